@@ -1,10 +1,13 @@
 //! What happened in a cluster, for people and for programs that follow it.
 
-use std::collections::BTreeMap;
+mod attributes;
+
 use std::fmt;
 use std::str::FromStr;
 
 use crate::time::{ClusterTime, WallTime};
+
+pub use attributes::Attributes;
 
 /// Something that happened. Each is derived from one applied change, the same on every manager.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -26,9 +29,9 @@ pub struct Event {
     /// The object's id; an image's name.
     pub id: String,
     /// What is to be told of it, by Docker's names: `name`, `image.old`, `node`.
-    pub attributes: BTreeMap<String, String>,
+    pub attributes: Attributes,
     /// The object's labels; a task's are its service's.
-    pub labels: BTreeMap<String, String>,
+    pub labels: Attributes,
 }
 
 macro_rules! words {

@@ -62,7 +62,7 @@ impl Told {
 fn said(event: &Event) -> String {
     format!(
         "{} {} {}",
-        event.kind, event.action, event.attributes["name"]
+        event.kind, event.action, &event.attributes["name"]
     )
 }
 
@@ -120,7 +120,7 @@ fn one_entry_tells_in_the_order_of_its_changes() {
             .iter()
             .all(|it| it.by == "anna@n1" && it.at == WallTime::from_unix_millis(5))
     );
-    assert_eq!(events[1].labels["tier"], "front");
+    assert_eq!(&events[1].labels["tier"], "front");
     let rest: Vec<_> = told.state.events_after((1, 0)).collect();
     assert_eq!(rest.len(), 1, "the second alone comes after the first");
 }
@@ -142,7 +142,7 @@ fn a_nodes_changes_are_told_with_old_and_new() {
         ("availability.new", "drain"),
         ("labels.new", "disk=ssd"),
     ] {
-        assert_eq!(event.attributes[name], value, "{event:?}");
+        assert_eq!(&event.attributes[name], value, "{event:?}");
     }
     let mut status = told.node(1).status;
     status.state = skep_proto::node::NodeState::Down;
@@ -152,14 +152,14 @@ fn a_nodes_changes_are_told_with_old_and_new() {
         status,
     };
     assert_eq!(told.apply("", vec![turned]), ["node down node-1"]);
-    assert_eq!(told.last().attributes["reason"], "silent for 3s");
+    assert_eq!(&told.last().attributes["reason"], "silent for 3s");
     let mut node = told.node(1);
     node.description.volumes = vec!["cache".into(), "rows".into()];
     assert_eq!(
         told.apply("", vec![put_node(node)]),
         ["volume create cache", "volume create rows"]
     );
-    assert_eq!(told.last().attributes["node"], "node-1");
+    assert_eq!(&told.last().attributes["node"], "node-1");
     let mut node = told.node(1);
     node.description.volumes = vec!["rows".into()];
     assert_eq!(
@@ -202,7 +202,7 @@ fn each_turn_of_an_update_is_told_and_its_steps_are_not() {
             }],
         );
         let attributes = told.last().attributes;
-        let of = |name: &str| attributes.get(name).cloned().unwrap_or_default();
+        let of = |name: &str| attributes[name].to_owned();
         let turned = (of("updatestate.old"), of("updatestate.new"), of("reason"));
         assert!(said.iter().all(|one| one == "service update web"));
         (said.len(), turned.0, turned.1, turned.2)
@@ -243,7 +243,7 @@ fn the_rungs_that_people_ask_about_are_told_of_a_task() {
     ] {
         rungs.extend(told.apply("", vec![seen(7, state, code)]));
     }
-    assert_eq!(told.last().attributes["note"], "it said so");
+    assert_eq!(&told.last().attributes["note"], "it said so");
     rungs.extend(told.apply("", vec![seen(7, TaskState::Failed, Some(137))]));
     assert_eq!(rungs, ["task running web.1", "task failed web.1"]);
     let event = told.last();
@@ -255,10 +255,10 @@ fn the_rungs_that_people_ask_about_are_told_of_a_task() {
         ("reason", "it said so"),
         ("image", skep_proto::image::BUILT_IN),
     ] {
-        assert_eq!(event.attributes[name], value, "{event:?}");
+        assert_eq!(&event.attributes[name], value, "{event:?}");
     }
     assert_eq!(
-        event.labels["tier"], "front",
+        &event.labels["tier"], "front",
         "a task has its service's labels"
     );
 }
@@ -393,7 +393,7 @@ async fn a_command_is_told_with_who_asked_and_what_the_cluster_did() {
     );
     let by: Vec<&str> = events.iter().map(|event| event.by.as_str()).collect();
     assert_eq!(by, ["anna@laptop", "", "", ""]);
-    assert_eq!(events[3].attributes["node"], "one");
+    assert_eq!(&events[3].attributes["node"], "one");
     let places: Vec<_> = events.iter().map(|it| (it.revision, it.position)).collect();
     assert!(places.is_sorted_by(|a, b| a < b), "{places:?}");
 

@@ -111,7 +111,7 @@ fn shown(event: &Event, format: Option<&Format>) -> anyhow::Result<String> {
 
 /// What is told of an event: its attributes, who asked for it, and its revision.
 fn told(event: &Event) -> BTreeMap<String, String> {
-    let mut told = event.attributes.clone();
+    let mut told = event.attributes.to_map();
     if !event.by.is_empty() {
         told.insert("by".into(), event.by.clone());
     }
@@ -161,7 +161,7 @@ fn json(event: &Event) -> Value {
     json!({
         "Type": event.kind.to_string(),
         "Action": event.action.to_string(),
-        "Actor": { "ID": event.id, "Attributes": event.attributes },
+        "Actor": { "ID": event.id, "Attributes": event.attributes.to_map() },
         "scope": "swarm",
         "time": event.at.unix_millis() / 1000,
         "timeNano": nanos(event),
@@ -178,7 +178,7 @@ fn fields(event: &Event) -> Value {
         "Action": event.action.to_string(),
         "Status": event.action.to_string(),
         "ID": event.id,
-        "From": event.attributes.get("image").cloned().unwrap_or_default(),
+        "From": event.attributes.get("image").unwrap_or_default(),
         "Actor": { "ID": event.id, "Attributes": told(event) },
         "Scope": "swarm",
         "Time": event.at.unix_millis() / 1000,
@@ -186,7 +186,7 @@ fn fields(event: &Event) -> Value {
         "Revision": event.revision,
         "Position": event.position,
         "By": event.by,
-        "Labels": event.labels,
+        "Labels": event.labels.to_map(),
     })
 }
 
@@ -208,9 +208,9 @@ mod tests {
             action: Action::Update,
             id: "abc".into(),
             attributes: [("name", "web"), ("replicas.new", "3")]
-                .map(|(name, value)| (name.to_owned(), value.to_owned()))
-                .into(),
-            labels: BTreeMap::new(),
+                .into_iter()
+                .collect(),
+            labels: Default::default(),
         }
     }
 

@@ -54,7 +54,7 @@ impl EventFilter {
 }
 
 fn fits(event: &Event, key: &str, value: &str) -> bool {
-    let told = |name: &str| event.attributes.get(name).map_or("", String::as_str);
+    let told = |name: &str| &event.attributes[name];
     // Of its own kind an object is named by id and name; of others by what is told of them.
     let named = |kind: EventKind, name: &str| {
         if event.kind == kind {
@@ -80,7 +80,7 @@ fn fits(event: &Event, key: &str, value: &str) -> bool {
         }
         "label" => match value.split_once('=') {
             Some((name, wanted)) => event.labels.get(name).is_some_and(|has| has == wanted),
-            None => event.labels.contains_key(value),
+            None => event.labels.get(value).is_some(),
         },
         // What happens on one node alone is no event of the cluster.
         "scope" => value == "swarm",
@@ -116,11 +116,8 @@ mod tests {
             kind,
             action,
             id: "abcdef".into(),
-            attributes: told
-                .iter()
-                .map(|(name, value)| ((*name).to_owned(), (*value).to_owned()))
-                .collect(),
-            labels: BTreeMap::from([("tier".to_owned(), "front".to_owned())]),
+            attributes: told.iter().copied().collect(),
+            labels: [("tier", "front")].into_iter().collect(),
         }
     }
 

@@ -163,7 +163,7 @@ fn a_token_is_made_once_and_its_name_is_its_own() {
         .map(|event| {
             format!(
                 "{} {} {}",
-                event.kind, event.action, event.attributes["name"]
+                event.kind, event.action, &event.attributes["name"]
             )
         })
         .collect();

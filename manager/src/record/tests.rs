@@ -265,8 +265,8 @@ fn event() -> Arc<Event> {
         kind: EventKind::Task,
         action: Action::Failed,
         id: TASK.to_string(),
-        attributes: [("exitCode".into(), "1".into())].into(),
-        labels: [("tier".into(), "front".into())].into(),
+        attributes: [("exitCode", "1")].into_iter().collect(),
+        labels: [("tier", "front")].into_iter().collect(),
     })
 }
 

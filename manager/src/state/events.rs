@@ -5,13 +5,14 @@
 //! its drafts record none.
 
 use std::collections::BTreeMap;
+use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 
 use imbl::OrdMap;
 use skep_proto::cluster::Cluster;
 use skep_proto::drill::Drill;
-use skep_proto::event::{Action, Event, EventKind};
+use skep_proto::event::{Action, Attributes, Event, EventKind};
 use skep_proto::file::{File, FileId};
 use skep_proto::ids::{DrillId, NetworkId, NodeId, ServiceId, TaskId, TokenId};
 use skep_proto::image::Image;
@@ -79,45 +80,54 @@ struct Note {
     kind: EventKind,
     action: Action,
     id: String,
-    attributes: BTreeMap<String, String>,
-    labels: BTreeMap<String, String>,
+    attributes: Attributes,
+    labels: Attributes,
 }
 
 impl Note {
-    fn new(kind: EventKind, action: Action, id: impl ToString, name: &str) -> Self {
-        Self {
+    fn new(kind: EventKind, action: Action, id: impl ToString, name: impl Display) -> Self {
+        let note = Self {
             kind,
             action,
             id: id.to_string(),
-            attributes: BTreeMap::from([("name".to_owned(), name.to_owned())]),
-            labels: BTreeMap::new(),
-        }
+            attributes: Attributes::with_room(),
+            labels: Attributes::default(),
+        };
+        note.with("name", name)
     }
 
     fn labels(mut self, labels: &BTreeMap<String, String>) -> Self {
-        self.labels.clone_from(labels);
+        self.labels = labels.iter().collect();
+        self
+    }
+
+    /// Tells `value`, whatever it is.
+    fn with(mut self, name: &str, value: impl Display) -> Self {
+        self.attributes.insert(name, value);
         self
     }
 
     /// Tells `value`, unless it is empty.
-    fn tell(mut self, name: &str, value: impl ToString) -> Self {
+    fn tell(self, name: &str, value: impl ToString) -> Self {
         let value = value.to_string();
-        if !value.is_empty() {
-            self.attributes.insert(name.to_owned(), value);
+        if value.is_empty() {
+            return self;
         }
-        self
+        self.with(name, value)
     }
 
     /// Tells `NAME.old` and `NAME.new` where they differ.
-    fn turned(self, name: &str, old: impl ToString, new: impl ToString) -> Self {
-        let (old, new) = (old.to_string(), new.to_string());
+    fn turned<T: Display + PartialEq>(self, name: &str, old: T, new: T) -> Self {
         if old == new {
             return self;
         }
-        let mut note = self;
-        note.attributes.insert(format!("{name}.old"), old);
-        note.attributes.insert(format!("{name}.new"), new);
-        note
+        self.with(&[name, ".old"].concat(), old)
+            .with(&[name, ".new"].concat(), new)
+    }
+
+    /// Whether it tells more than the name, which all do.
+    fn has_news(&self) -> bool {
+        self.attributes.iter().len() > 1
     }
 }
 
@@ -264,9 +274,9 @@ impl State {
 
 /// What an event takes in memory, about.
 fn bytes_of(event: &Event) -> usize {
-    let texts = event.attributes.iter().chain(&event.labels);
+    let texts = event.attributes.iter().chain(event.labels.iter());
     let texts = texts.flat_map(|(name, value)| [name, value]);
-    let lengths = texts.chain([&event.id, &event.by]).map(String::len);
+    let lengths = texts.chain([&*event.id, &*event.by]).map(str::len);
     lengths.fold(BESIDE, |sum, length| {
         sum.saturating_add(length).saturating_add(BESIDE)
     })
@@ -302,8 +312,7 @@ fn cluster(old: Option<&Cluster>, new: Option<&Cluster>) -> Vec<Note> {
         .tell("changed", changed.join(", "))
         .turned("featurelevel", old.feature_level, new.feature_level)
         .turned("autolock", old.unlock.is_some(), new.unlock.is_some());
-    // Its name is always told.
-    if update.attributes.len() > 1 {
+    if update.has_news() {
         vec![update]
     } else {
         Vec::new()

@@ -15,8 +15,8 @@ impl From<&Event> for v1::Event {
             kind: v1::EventKind::from(event.kind).into(),
             action: v1::EventAction::from(event.action).into(),
             id: event.id.clone(),
-            attributes: event.attributes.clone(),
-            labels: event.labels.clone(),
+            attributes: event.attributes.to_map(),
+            labels: event.labels.to_map(),
         }
     }
 }
@@ -34,8 +34,8 @@ impl TryFrom<v1::Event> for Event {
             kind: enumeration::<v1::EventKind, _>(from.kind, "kind")?,
             action: enumeration::<v1::EventAction, _>(from.action, "action")?,
             id: from.id,
-            attributes: from.attributes,
-            labels: from.labels,
+            attributes: from.attributes.into_iter().collect(),
+            labels: from.labels.into_iter().collect(),
         })
     }
 }

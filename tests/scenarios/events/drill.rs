@@ -52,7 +52,7 @@ fn a_drill_is_told_from_its_start_to_its_end() {
     let (said, event) = put("anna@n1", &|_| {});
     assert_eq!(said, ["drill start node-1"]);
     assert_eq!(
-        (event.by.as_str(), &*event.attributes["kind"]),
+        (event.by.as_str(), &event.attributes["kind"]),
         ("anna@n1", "link")
     );
     let (said, _) = put("", &|drill| drill.obeyed = obeyed(None));
@@ -66,7 +66,7 @@ fn a_drill_is_told_from_its_start_to_its_end() {
     };
     let (said, event) = put("anna@n1", &|drill| drill.end = end("failed"));
     assert_eq!(said, ["drill end node-1"]);
-    assert_eq!(event.attributes["verdict"], "failed");
+    assert_eq!(&event.attributes["verdict"], "failed");
     let undone = |after: u64, error: &str| Undone {
         failed_after: FUSE,
         undone_after: FUSE + Duration::from_secs(after),
@@ -74,7 +74,7 @@ fn a_drill_is_told_from_its_start_to_its_end() {
     };
     let (said, event) = put("", &|drill| drill.obeyed = obeyed(Some(undone(15, ""))));
     assert_eq!(said, ["drill undo node-1"]);
-    assert_eq!(event.attributes["lasted"], "15s");
+    assert_eq!(&event.attributes["lasted"], "15s");
     // One that its node could not make.
     let (said, event) = put("", &|drill| {
         drill.id = DrillId::new(8);
@@ -82,5 +82,5 @@ fn a_drill_is_told_from_its_start_to_its_end() {
         drill.obeyed = obeyed(Some(undone(0, "no right to")));
     });
     assert_eq!(said, ["drill start node-1", "drill rejected node-1"]);
-    assert_eq!(event.attributes["error"], "no right to");
+    assert_eq!(&event.attributes["error"], "no right to");
 }

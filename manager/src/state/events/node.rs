@@ -41,8 +41,7 @@ pub(super) fn notes(old: Option<&Node>, new: Option<&Node>) -> Vec<Note> {
         .turned("engine", &old.description.engine, &new.description.engine)
         .turned("address", old.address, new.address)
         .turned("manager", manager(old), manager(new));
-    // Its name is always told.
-    if update.attributes.len() > 1 {
+    if update.has_news() {
         notes.push(update);
     }
     notes.extend(volumes(old, new));

@@ -1,5 +1,7 @@
 //! What is told of a task: the rungs that people ask about, not each one. Pure.
 
+use std::fmt::Display;
+
 use skep_proto::event::{Action, EventKind};
 use skep_proto::task::{Task, TaskState};
 
@@ -34,44 +36,13 @@ impl State {
     }
 
     fn task_note(&self, action: Action, task: &Task) -> Note {
-        let service = self.services.get(&task.service);
-        let (name, labels) = service.map_or_else(
-            || (task.service.to_string(), Default::default()),
-            |service| (service.spec.name.clone(), service.spec.labels.clone()),
-        );
-        let node = task.node.and_then(|node| self.nodes.get(&node));
-        let image = self.template(task.service, task.template);
+        let note = self.described(action, task);
         let status = &task.status;
         let reason = if status.error.is_empty() {
             &status.message
         } else {
             &status.error
         };
-        let note = Note::new(
-            EventKind::Task,
-            action,
-            task.id,
-            &format!("{name}.{}", task.slot),
-        )
-        .labels(&labels)
-        .tell("service", name)
-        .tell("service.id", task.service)
-        .tell("slot", task.slot)
-        .tell(
-            "node",
-            node.map(|node| node.description.hostname.as_str())
-                .unwrap_or_default(),
-        )
-        .tell(
-            "node.id",
-            task.node.map(|node| node.to_string()).unwrap_or_default(),
-        )
-        .tell(
-            "image",
-            image
-                .map(|spec| spec.container.image.name.as_str())
-                .unwrap_or_default(),
-        );
         if !status.state.ended() {
             // What its user is to know while it runs, such as that its volume is a new and empty one.
             return match action {
@@ -82,6 +53,27 @@ impl State {
         let code = status.exit_code.map(|code| code.to_string());
         note.tell("exitCode", code.unwrap_or_default())
             .tell("reason", reason)
+    }
+
+    /// Whose task it is, where, and of what image.
+    fn described(&self, action: Action, task: &Task) -> Note {
+        let service = self.services.get(&task.service);
+        let owner: &dyn Display = service.map_or(&task.service, |it| &it.spec.name);
+        let name = format_args!("{owner}.{}", task.slot);
+        let mut note = Note::new(EventKind::Task, action, task.id, name)
+            .with("service", owner)
+            .with("service.id", task.service)
+            .with("slot", task.slot);
+        if let Some(service) = service {
+            note = note.labels(&service.spec.labels);
+        }
+        if let Some(spec) = service.and_then(|it| it.templates.get(&task.template)) {
+            note = note.tell("image", &spec.container.image.name);
+        }
+        let Some(id) = task.node else { return note };
+        let hostname = self.nodes.get(&id).map(|it| &*it.description.hostname);
+        note.with("node.id", id)
+            .tell("node", hostname.unwrap_or_default())
     }
 }
 

@@ -1,0 +1,129 @@
+//! Texts by name, in one piece of memory. Pure.
+//!
+//! Every manager makes three events for each task and keeps thousands: as a map of strings, what one tells takes
+//! fifteen allocations and a kilobyte.
+
+use std::collections::BTreeMap;
+use std::fmt::{self, Display, Write};
+use std::ops::Index;
+
+/// Bytes and names of what is told of a task, which most events are about.
+const USUAL: (usize, usize) = (160, 7);
+
+/// Texts by name, ascending by name. It holds 4 GiB at most, which no message comes near.
+#[derive(Clone, Default)]
+pub struct Attributes {
+    /// Each name and then its value, in the order in which they came.
+    text: String,
+    /// Where in `text` a name begins, its value begins, and that ends; ascending by name.
+    spans: Vec<[u32; 3]>,
+}
+
+impl Attributes {
+    /// None, with room for what an event usually tells.
+    pub fn with_room() -> Self {
+        Self {
+            text: String::with_capacity(USUAL.0),
+            spans: Vec::with_capacity(USUAL.1),
+        }
+    }
+
+    /// Gives `name` a value, in place of the one that it had.
+    pub fn insert(&mut self, name: &str, value: impl Display) {
+        let end = |text: &str| u32::try_from(text.len()).unwrap_or(u32::MAX);
+        let begin = end(&self.text);
+        self.text.push_str(name);
+        let middle = end(&self.text);
+        // A string takes whatever is written to it.
+        write!(self.text, "{value}").unwrap_or_default();
+        let span = [begin, middle, end(&self.text)];
+        match self.find(name) {
+            Ok(at) => self.spans[at] = span,
+            Err(at) => self.spans.insert(at, span),
+        }
+    }
+
+    /// The value of `name`.
+    pub fn get(&self, name: &str) -> Option<&str> {
+        let span = self.spans.get(self.find(name).ok()?)?;
+        Some(self.pair(*span).1)
+    }
+
+    /// Names and their values, ascending by name.
+    pub fn iter(&self) -> impl ExactSizeIterator<Item = (&str, &str)> {
+        self.spans.iter().map(|span| self.pair(*span))
+    }
+
+    /// The same as a map, for messages.
+    pub fn to_map(&self) -> BTreeMap<String, String> {
+        let owned = |(name, value): (&str, &str)| (name.to_owned(), value.to_owned());
+        self.iter().map(owned).collect()
+    }
+
+    fn find(&self, name: &str) -> Result<usize, usize> {
+        let spans = &self.spans;
+        spans.binary_search_by(|span| self.pair(*span).0.cmp(name))
+    }
+
+    fn pair(&self, [begin, middle, end]: [u32; 3]) -> (&str, &str) {
+        let part = |from, to| self.text.get(from as usize..to as usize);
+        part(begin, middle)
+            .zip(part(middle, end))
+            .unwrap_or_default()
+    }
+}
+
+/// The value of a name; empty where it has none.
+impl Index<&str> for Attributes {
+    type Output = str;
+
+    fn index(&self, name: &str) -> &str {
+        self.get(name).unwrap_or_default()
+    }
+}
+
+impl<N: AsRef<str>, V: Display> FromIterator<(N, V)> for Attributes {
+    fn from_iter<I: IntoIterator<Item = (N, V)>>(pairs: I) -> Self {
+        let mut all = Self::default();
+        for (name, value) in pairs {
+            all.insert(name.as_ref(), value);
+        }
+        all.text.shrink_to_fit();
+        all
+    }
+}
+
+impl PartialEq for Attributes {
+    fn eq(&self, other: &Self) -> bool {
+        self.iter().eq(other.iter())
+    }
+}
+
+impl Eq for Attributes {}
+
+impl fmt::Debug for Attributes {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_map().entries(self.iter()).finish()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::collection::vec;
+    use proptest::proptest;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn they_say_what_a_map_would(pairs in vec(("[aü]{0,2}", ".{0,3}"), 0..12)) {
+            let map: BTreeMap<&str, &str> = pairs.iter().map(|(n, v)| (&**n, &**v)).collect();
+            let ours: Attributes = pairs.iter().cloned().collect();
+            assert!(ours.iter().eq(map.clone()));
+            assert_eq!(ours, map.iter().collect(), "in whatever order they came");
+            for name in ["", "a", "aü", "b"] {
+                assert_eq!(ours.get(name), map.get(name).copied());
+            }
+        }
+    }
+}
