@@ -256,6 +256,13 @@ fn a_command_is_applied_whole_or_not_at_all_and_once() {
     };
     state.apply(13, &late);
     assert!(state.answered(RequestId::new(5)).is_none());
+    let mut untouched = state.clone();
+    untouched.apply(14, &Entry::default());
+    assert!(!state.apply(14, &entry).fits());
+    assert_eq!(
+        state, untouched,
+        "a single change that is refused leaves no trace"
+    );
 }
 
 #[test]

@@ -16,6 +16,7 @@ use std::sync::Arc;
 use skep_proto::cluster::Cluster;
 use skep_proto::ids::NetworkId;
 use skep_proto::image::Image;
+use skep_proto::service::Service;
 use skep_proto::time::ClusterTime;
 
 use super::{
@@ -36,10 +37,14 @@ impl State {
             };
         }
         self.note_looked(entry.looked);
-        let before = entry.atomic.then(|| self.clone());
+        // While a clone is held, each write copies its way through a table. A change that does not fit has written
+        // nothing, so one alone needs no way back.
+        let before = (entry.atomic && entry.changes.len() > 1).then(|| self.clone());
         let dropped = self.apply_all(entry);
-        if let Some(before) = before.filter(|_| !dropped.is_empty()) {
-            *self = before;
+        if entry.atomic && !dropped.is_empty() {
+            if let Some(before) = before {
+                *self = before;
+            }
         } else if let Some(id) = entry.request {
             let at = self.meta.time;
             self.index.requests.insert((at, id));
@@ -64,7 +69,9 @@ impl State {
         for (position, change) in entry.changes.iter().enumerate() {
             let before = self.witness(change);
             if let Err(reason) = self.apply_one(change) {
-                self.mark_subject(change);
+                if !entry.atomic {
+                    self.mark_subject(change);
+                }
                 dropped.push(Dropped { position, reason });
             } else if let Some(before) = before {
                 self.record(before, entry);
@@ -96,7 +103,7 @@ impl State {
             Change::DeleteNode { node, version } => self.delete_node(*node, *version),
             Change::Turned { node, status } => self.turn_node(*node, status),
             Change::GaveIngress { node, address } => self.give_ingress(*node, *address),
-            Change::PutService(service) => self.put_service(service),
+            Change::PutService(service) => self.put_service(Service::clone(service)),
             Change::Revised { service, kept } => self.revise(service, kept),
             Change::Progressed {
                 service,
@@ -175,11 +182,9 @@ impl State {
             return;
         };
         self.meta.looked = looked;
-        let seen = self.marks.iter().filter(|(_, at)| **at <= looked);
-        let seen: Vec<Mark> = seen.map(|(mark, _)| *mark).collect();
-        for mark in seen {
-            self.marks.remove(&mark);
-        }
+        // Nearly all go.
+        let unseen = self.marks.iter().filter(|(_, at)| **at > looked);
+        self.marks = unseen.map(|(mark, at)| (*mark, *at)).collect();
     }
 
     /// A plan has to look at `mark` again.

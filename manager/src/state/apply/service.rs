@@ -13,15 +13,15 @@ use crate::state::index::{held_ports, networks_of};
 use crate::state::{Holder, Mark, Misfit, State, uses};
 
 impl State {
-    pub(super) fn put_service(&mut self, service: &Arc<Service>) -> Result<(), Misfit> {
-        let old = self.services.get(&service.id).cloned();
+    pub(super) fn put_service(&mut self, mut new: Service) -> Result<(), Misfit> {
+        let old = self.services.get(&new.id).cloned();
         check_version(
-            || name(service),
-            service.version,
+            || name(&new),
+            new.version,
             old.as_ref().map(|old| old.version),
         )?;
-        self.check_service(service, old.as_deref())?;
-        let mut new = Service::clone(service);
+        self.check_service(&new, old.as_deref())?;
+        self.mark(Mark::Service(new.id));
         new.version = self.meta.index;
         let touched = shown_changes(old.as_deref(), &new);
         let ports_changed = old
@@ -44,7 +44,6 @@ impl State {
         if ports_changed && let Some(ingress) = self.ingress().map(|network| network.id) {
             self.touch(ingress);
         }
-        self.mark(Mark::Service(service.id));
         Ok(())
     }
 
@@ -57,7 +56,7 @@ impl State {
             history: stays.chain(&service.history).cloned().collect(),
             ..Service::clone(service)
         };
-        self.put_service(&Arc::new(whole))
+        self.put_service(whole)
     }
 
     fn check_service(&self, new: &Service, old: Option<&Service>) -> Result<(), Misfit> {

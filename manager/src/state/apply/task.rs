@@ -284,6 +284,13 @@ impl State {
 
     /// The networks on which the task shows otherwise than before have a new revision.
     fn touch_endpoints(&mut self, old: Option<&Task>, new: Option<&Task>) {
+        if old
+            .into_iter()
+            .chain(new)
+            .all(|it| it.attachments.is_empty())
+        {
+            return;
+        }
         let shown = |task: Option<&Task>| {
             let task = task?;
             Some((endpoint_at_home(task)?, self.endpoint(task), task.node))
