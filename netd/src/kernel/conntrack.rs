@@ -4,24 +4,30 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr};
 
 use netlink_packet_core::{
-    DefaultNla, NLM_F_ACK, NLM_F_DUMP, NLM_F_REQUEST, NetlinkMessage, NetlinkPayload, Nla,
+    DefaultNla, NLM_F_ACK, NLM_F_DUMP, NLM_F_REQUEST, NetlinkBuffer, NetlinkMessage,
+    NetlinkPayload, Nla, NlasIterator,
 };
 use netlink_packet_netfilter::conntrack::{
-    ConntrackAttribute, ConntrackMessage, IPTuple, ProtoInfo, ProtoInfoTCP, ProtoTuple, Protocol,
-    Tuple,
+    ConntrackAttribute, ConntrackMessage, IPTuple, ProtoTuple, Protocol, Tuple,
 };
 use netlink_packet_netfilter::{
     NetfilterHeader, NetfilterMessage, NetfilterMessageInner, NetfilterProtoFamily,
 };
 use netlink_sys::Socket;
 
-use super::nft::{receive, send};
+use super::nft::{receive, receive_where, send};
 use crate::step::Forget;
 
 /// CTA_ZONE: which of several equal connections is meant.
 const ZONE: u16 = 18;
 /// CTA_ID: it must still be this very connection.
 const ID: u16 = 12;
+/// NFNL_SUBSYS_CTNETLINK and IPCTNL_MSG_CT_NEW: a message that shows a connection.
+const CONNECTION: u16 = 0x100;
+/// Bytes of such a message before its attributes.
+const HEADERS: usize = 20;
+/// CTA_PROTOINFO, in it CTA_PROTOINFO_TCP, in it CTA_PROTOINFO_TCP_STATE.
+const TCP_STATE: [u16; 3] = [4, 1, 1];
 /// TCP_CONNTRACK_LAST_ACK, _TIME_WAIT and _CLOSE: nothing more is sent that could go astray.
 const CLOSED: std::ops::RangeInclusive<u8> = 6..=8;
 
@@ -31,21 +37,22 @@ const CLOSED: std::ops::RangeInclusive<u8> = 6..=8;
 /// kernel may keep the new one at the old one's place, and then even their ids are equal: the wrong one would go.
 pub(super) fn forget(socket: &Socket, which: &[Forget]) -> io::Result<usize> {
     let mut gone = 0usize;
-    for attributes in list(socket)? {
+    for attributes in open(socket)? {
         let named = which.iter().any(|one| matches(one, &attributes));
-        if named && !closed(&attributes) && delete(socket, attributes)? {
+        if named && delete(socket, attributes)? {
             gone = gone.saturating_add(1);
         }
     }
     Ok(gone)
 }
 
-fn list(socket: &Socket) -> io::Result<Vec<Vec<ConntrackAttribute>>> {
+/// Nearly all connections of a busy port are closed ones, and a node says that it leads to a new task only after this.
+fn open(socket: &Socket) -> io::Result<Vec<Vec<ConntrackAttribute>>> {
     let mut ask = message(ConntrackMessage::Get(Vec::new()));
     ask.header.flags = NLM_F_REQUEST | NLM_F_DUMP;
     send(socket, &mut [ask])?;
     let mut all = Vec::new();
-    for answer in receive(socket)? {
+    for answer in receive_where(socket, |message| !closed(message))? {
         match answer.payload {
             NetlinkPayload::InnerMessage(NetfilterMessage {
                 inner: NetfilterMessageInner::Conntrack(ConntrackMessage::New(attributes)),
@@ -121,16 +128,23 @@ fn is_datagram_to(tuple: &[Tuple], port: u16) -> bool {
     tuple.iter().any(is)
 }
 
-fn closed(attributes: &[ConntrackAttribute]) -> bool {
-    let protocols = attributes.iter().flat_map(|attribute| match attribute {
-        ConntrackAttribute::CtaProtoInfo(protocols) => &protocols[..],
-        _ => &[],
-    });
-    let mut tcp = protocols.flat_map(|protocol| match protocol {
-        ProtoInfo::TCP(tcp) => &tcp[..],
-        _ => &[],
-    });
-    tcp.any(|one| matches!(one, ProtoInfoTCP::State(state) if CLOSED.contains(state)))
+/// Whether a message shows a connection that is closed.
+fn closed(message: &[u8]) -> bool {
+    let shows_one =
+        NetlinkBuffer::new_checked(message).is_ok_and(|it| it.message_type() == CONNECTION);
+    let attributes = message.get(HEADERS..).filter(|_| shows_one);
+    attributes
+        .and_then(|all| byte_at(all, &TCP_STATE))
+        .is_some_and(|state| CLOSED.contains(&state))
+}
+
+/// The first byte of the attribute that these kinds lead to, each within the one before.
+fn byte_at(attributes: &[u8], kinds: &[u16]) -> Option<u8> {
+    let Some((kind, deeper)) = kinds.split_first() else {
+        return attributes.first().copied();
+    };
+    let mut all = NlasIterator::new(attributes).map_while(Result::ok);
+    byte_at(all.find(|it| it.kind() == *kind)?.value(), deeper)
 }
 
 #[derive(Clone, Copy, PartialEq)]
@@ -157,4 +171,29 @@ fn message(inner: ConntrackMessage) -> NetlinkMessage<NetfilterMessage> {
         NetfilterHeader::new(NetfilterProtoFamily::IPv4, 0, 0),
         inner,
     ))
+}
+
+#[cfg(test)]
+mod tests {
+    use netlink_packet_netfilter::conntrack::{ProtoInfo, ProtoInfoTCP};
+
+    use super::*;
+
+    #[test]
+    fn a_closed_connection_is_known_by_its_bytes() {
+        let is_closed = |state: Option<u8>| {
+            let tcp = state.map(|it| ProtoInfo::TCP(vec![ProtoInfoTCP::State(it)]));
+            let mut shown = message(ConntrackMessage::New(vec![
+                ConntrackAttribute::CtaTupleOrig(vec![Tuple::Ip(Vec::new())]),
+                ConntrackAttribute::CtaProtoInfo(tcp.into_iter().collect()),
+            ]));
+            shown.finalize();
+            let mut bytes = vec![0; shown.buffer_len()];
+            shown.serialize(&mut bytes);
+            closed(&bytes)
+        };
+        let states: Vec<u8> = (0..10).filter(|it| is_closed(Some(*it))).collect();
+        assert_eq!(states, [6, 7, 8]);
+        assert!(!is_closed(None) && !closed(&[]));
+    }
 }

@@ -139,6 +139,14 @@ pub(super) fn send(socket: &Socket, messages: &mut [Message]) -> io::Result<u32>
 
 /// Reads every answer that is there.
 pub(super) fn receive(socket: &Socket) -> io::Result<Vec<Message>> {
+    receive_where(socket, |_| true)
+}
+
+/// The same, of the messages whose bytes are `wanted`: others are neither parsed nor kept.
+pub(super) fn receive_where(
+    socket: &Socket,
+    wanted: fn(&[u8]) -> bool,
+) -> io::Result<Vec<Message>> {
     let mut answers = Vec::new();
     loop {
         let mut buffer = BytesMut::with_capacity(ANSWER);
@@ -154,7 +162,9 @@ pub(super) fn receive(socket: &Socket) -> io::Result<Vec<Message>> {
             let length = usize::try_from(length)
                 .unwrap_or(usize::MAX)
                 .next_multiple_of(4);
-            answers.push(Message::deserialize(rest).map_err(bad)?);
+            if wanted(rest.get(..length).unwrap_or(rest)) {
+                answers.push(Message::deserialize(rest).map_err(bad)?);
+            }
             rest = rest.get(length..).unwrap_or_default();
         }
     }

@@ -70,6 +70,11 @@ impl Outside {
 
     /// What is said happened when it was seen to happen.
     pub fn agrees(&self, what: &str, said: i64, (from, to): Between) {
+        let off = said - said.clamp(from, to.max(from));
+        println!(
+            "{what}: off by {off} ms; the machine was late by {} ms",
+            self.late
+        );
         let spare = NEAR + HANDS * self.late;
         assert!(
             said >= from - spare && said <= to + spare,
