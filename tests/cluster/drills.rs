@@ -5,6 +5,7 @@ mod days;
 mod disks;
 mod five;
 mod observer;
+mod requests;
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};

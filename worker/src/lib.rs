@@ -16,6 +16,7 @@ mod holders;
 pub mod identity;
 pub mod measures;
 mod members;
+pub mod probe;
 mod reach;
 pub mod report;
 pub mod resources;

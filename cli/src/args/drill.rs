@@ -69,8 +69,9 @@ pub struct MeasureArgs {
     /// Requests that may be lost; more fail the drill [default: they are counted and not judged].
     #[arg(long, value_name = "NUMBER")]
     pub max_lost: Option<u64>,
-    /// Ask here while the drill goes on: http://HOST:PORT/PATH or tcp://HOST:PORT; without a HOST every node that
-    /// is not cut off [default: TCP connections to every port that the services it touches publish].
+    /// Ask here while the drill goes on: http://HOST:PORT/PATH or tcp://HOST:PORT. Without a HOST every node that
+    /// is not cut off; a service as HOST is asked at its virtual address, from tasks on up to three nodes
+    /// [default: TCP connections to every port that the services it touches publish].
     #[arg(long, value_name = "URL", value_parser = crate::commands::drill::probe::read)]
     pub probe: Vec<crate::commands::drill::probe::Probe>,
     /// Make no requests.

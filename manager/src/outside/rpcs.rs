@@ -71,6 +71,7 @@ pub const CALLS: &[(&str, May)] = &[
     ("/skep.v1.Tokens/RemoveToken", May::Admin),
     ("/skep.v1.Streams/Logs", May::Read),
     ("/skep.v1.Streams/Exec", May::Admin),
+    ("/skep.v1.Streams/Probe", May::Admin),
 ];
 
 /// Who may make this call; `None`: nobody from outside.

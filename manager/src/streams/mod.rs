@@ -12,10 +12,10 @@ mod tasks;
 use std::time::Duration;
 
 use skep_proto::channel::{self, Identity};
-use skep_proto::node::NodeState;
+use skep_proto::node::{Node, NodeState};
 use skep_proto::task::Task;
-use skep_proto::wire::v1;
 use skep_proto::wire::v1::containers_client::ContainersClient;
+use skep_proto::wire::{self, v1};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status, Streaming};
@@ -56,19 +56,24 @@ impl Relay {
         let Some(node) = node else {
             return Err(format!("{name} is on no node"));
         };
+        let reached = self.reach_node(node).await;
+        reached.map_err(|why| format!("{name} is on {why}"))
+    }
+
+    /// A connection to a node, or its name with the reason why there is none.
+    async fn reach_node(&self, node: &Node) -> Result<Reached, String> {
         let host = &node.description.hostname;
         if node.status.state == NodeState::Down {
-            return Err(format!("{name} is on node {host}, which is down"));
+            return Err(format!("node {host}, which is down"));
         }
         let door = node
             .door()
-            .ok_or_else(|| format!("{name} is on node {host}, whose door is not known yet"))?;
-        let connected = channel::connect(door, None, &self.identity).await;
-        match connected {
+            .ok_or_else(|| format!("node {host}, whose door is not known yet"))?;
+        match channel::connect(door, None, &self.identity).await {
             Ok(channel) => Ok(Reached {
                 client: ContainersClient::new(channel),
             }),
-            Err(error) => Err(format!("{name} is on node {host}: {error}")),
+            Err(error) => Err(format!("node {host}: {error}")),
         }
     }
 }
@@ -82,6 +87,25 @@ struct Reached {
 impl v1::streams_server::Streams for Relay {
     type LogsStream = Answers<v1::LogsAnswer>;
     type ExecStream = Answers<v1::ExecOutput>;
+    type ProbeStream = Streaming<v1::Probed>;
+
+    async fn probe(
+        &self,
+        request: Request<v1::ProbeRequest>,
+    ) -> Result<Response<Self::ProbeStream>, Status> {
+        let (message, state) = (request.into_inner(), self.state().await);
+        let id = wire::id(&message.node, "node");
+        let id = id.map_err(|error| Status::invalid_argument(error.to_string()))?;
+        let node = state
+            .node(id)
+            .ok_or_else(|| Status::not_found(format!("there is no node {id}")))?;
+        let reached = self.reach_node(node).await;
+        let mut reached =
+            reached.map_err(|why| Status::unavailable(format!("cannot reach {why}")))?;
+        Ok(Response::new(
+            reached.client.probe(message).await?.into_inner(),
+        ))
+    }
 
     async fn logs(
         &self,

@@ -10,6 +10,7 @@ mod figures;
 mod labels;
 mod list;
 mod logs;
+mod probes;
 mod processes;
 
 use skep_proto::channel::{self, Connection};
@@ -29,6 +30,7 @@ pub(crate) use about::Sources;
 pub struct StreamServer {
     containers: Containers,
     readers: logs::Readers,
+    probes: probes::Probes,
     told: watch::Receiver<Told>,
     sources: Sources,
 }
@@ -47,6 +49,7 @@ impl StreamServer {
             sources,
             containers,
             readers: logs::Readers::default(),
+            probes: probes::Probes::default(),
         }
     }
 
@@ -80,6 +83,7 @@ impl v1::containers_server::Containers for StreamServer {
     type LogsStream = Answers<v1::ContainerLogs>;
     type ExecStream = Answers<v1::ExecOutput>;
     type StatsStream = Answers<v1::ContainerStatsAnswer>;
+    type ProbeStream = Answers<v1::Probed>;
 
     async fn list(
         &self,
@@ -140,6 +144,20 @@ impl v1::containers_server::Containers for StreamServer {
             self.containers.clone(),
             message,
         )))
+    }
+
+    async fn probe(
+        &self,
+        request: Request<v1::ProbeRequest>,
+    ) -> Result<Response<Self::ProbeStream>, Status> {
+        self.admit(&request)?;
+        let message = request.into_inner();
+        let inside = message
+            .task
+            .as_deref()
+            .map(|task| self.find(task))
+            .transpose()?;
+        Ok(Response::new(self.probes.begin(message, inside)?))
     }
 
     async fn top(

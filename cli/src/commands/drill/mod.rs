@@ -3,7 +3,9 @@
 //! A drill needs nobody to end: its node undoes what it did, and its lease ends by itself. So this command may be
 //! killed at any moment.
 
+mod asking;
 mod clock;
+mod doors;
 mod game_day;
 pub mod probe;
 mod run;

@@ -1,7 +1,6 @@
 //! Holds one drill: asks its services before, begins it, watches until all is as before, and ends it.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::SocketAddr;
 use std::time::Duration;
 
 use anyhow::Context;
@@ -12,11 +11,13 @@ use skep_proto::drill::{Drill, FUSE};
 use skep_proto::ids::{DrillId, NodeId};
 use skep_proto::node::{Node, NodeState};
 use skep_proto::wire::{self, WireId, v1};
+use skep_worker::probe::Pace;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
+use super::asking::ask_all;
 use super::clock::Clock;
-use super::probe::{Door, ask_all};
+use super::doors::Ground;
 use super::{Wanted, asked, budget, lease, looked_at};
 use crate::commands::client::{Client, persist, request};
 use crate::commands::rows::time;
@@ -73,21 +74,25 @@ pub async fn hold(client: &Client, wanted: Wanted) -> anyhow::Result<(Report, En
         // What was looked at is what is taken, also where it was chosen.
         message.target = chosen(kind, &plan)?;
     }
-    let doors = match measure.no_probe {
-        true => Vec::new(),
-        false => doors(client, &wanted, &plan).await?,
+    let nodes = nodes(client).await?;
+    let ground = Ground {
+        kind,
+        plan: &plan,
+        nodes: &nodes,
     };
-    let names = nodes(client).await?.into_iter();
-    let names: BTreeMap<NodeId, String> = names
+    let doors = match measure.no_probe || !plan.refusals.is_empty() {
+        true => Vec::new(),
+        false => ground.doors(client, &measure.probe).await?,
+    };
+    let names: BTreeMap<NodeId, String> = nodes
+        .into_iter()
         .map(|node| (node.id, node.description.hostname))
         .collect();
     let leader = name(&names, leader(client).await?);
     let clock = Clock::new();
     let (told, requests) = mpsc::channel(WAITING);
-    let asking = match plan.refusals.is_empty() {
-        true => ask_all(&doors, measure.rate, measure.probe_timeout, clock, &told),
-        false => JoinSet::new(),
-    };
+    let (rate, within) = (measure.rate, measure.probe_timeout);
+    let asking = ask_all(client, &doors, Pace { rate, within }, clock, &told).await?;
     if !asking.is_empty() {
         tokio::time::sleep(CALM).await;
     }
@@ -157,33 +162,6 @@ async fn nodes(client: &Client) -> anyhow::Result<Vec<Node>> {
     .await?;
     let nodes = answer.nodes.into_iter().filter_map(|entry| entry.node);
     nodes.map(|node| Ok(Node::try_from(node)?)).collect()
-}
-
-/// Where to ask: what was named, else what the services publish.
-async fn doors(
-    client: &Client,
-    wanted: &Wanted,
-    plan: &v1::DrillPlan,
-) -> anyhow::Result<Vec<Door>> {
-    if wanted.measure.probe.is_empty() {
-        let published = plan.doors.iter().map(|door| {
-            let address = door.address.clone().context("a door without an address")?;
-            let address = SocketAddr::try_from(address)?;
-            Ok(Door::published(&door.service, &door.node_name, address))
-        });
-        return published.collect();
-    }
-    let there = |node: &Node| {
-        let target = node.id.to_bytes() == plan.node && wanted.kind.cuts();
-        node.status.state == NodeState::Up && !target
-    };
-    let nodes = nodes(client).await?.into_iter().filter(there);
-    let nodes: Vec<SocketAddr> = nodes.map(|it| SocketAddr::new(it.address, 0)).collect();
-    let mut doors = Vec::new();
-    for probe in &wanted.measure.probe {
-        doors.extend(probe.doors(&nodes).await.context("--probe")?);
-    }
-    Ok(doors)
 }
 
 impl Watcher<'_> {

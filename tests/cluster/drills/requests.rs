@@ -1,0 +1,86 @@
+//! Requests during a drill: several nodes make them, and those that are lost are those that somebody outside misses.
+
+use serde_json::Value;
+use skep_harness::cluster::Cluster;
+
+use super::observer::{looked_at, page};
+use super::{PATIENT, REFUSED, drill, millis, passes, service};
+use crate::SKEP;
+
+/// From one request to the next, in milliseconds, by default.
+const EACH: i64 = 50;
+
+fn words(text: &str) -> Vec<&str> {
+    text.split(' ').collect()
+}
+
+/// The places of a report whose names have this in them.
+fn doors<'a>(report: &'a Value, part: &str) -> Vec<&'a Value> {
+    let all = report["requests"]["doors"].as_array().unwrap().iter();
+    all.filter(|door| door["name"].as_str().unwrap().contains(part))
+        .collect()
+}
+
+#[test]
+fn several_nodes_ask_and_lose_what_somebody_outside_misses() {
+    let cluster = Cluster::alone(SKEP, 1, 2);
+    cluster.skep("node-1", &["network", "create", "back"]);
+    let only = "--network back --publish 8081:80 --label drill.minimum=0 --restart-delay 2s";
+    service(&cluster, "only", &words(only));
+    let alone = cluster.attempt("node-1", &words("drill task only --probe http://only/"));
+    assert!(
+        alone.code == REFUSED && alone.err.contains("nobody could ask"),
+        "{alone:?}"
+    );
+    service(&cluster, "users", &words("--network back --mode global"));
+
+    let args = words(
+        "task only --max-lost 0 --probe http://:8081/ --probe http://only/ --probe-timeout 500ms",
+    );
+    let hold = || {
+        drill(
+            &cluster,
+            || "node-1".into(),
+            &[&args, &PATIENT[..2]].concat(),
+        )
+    };
+    let looks = vec![("only", page(&cluster, "node-1", 8081))];
+    let ((code, report), outside) = looked_at(&cluster, looks, hold);
+    assert_eq!(code, 1, "{report:#}");
+    for node in ["node-1", "node-2", "node-3"] {
+        for place in [":8081/", "http://only:80/"] {
+            assert_eq!(
+                doors(&report, &format!("{place} from {node}")).len(),
+                1,
+                "{report:#}"
+            );
+        }
+    }
+    let seen = outside.of("only");
+    let missed = (
+        seen.opened.0 - seen.closed.1 - EACH,
+        seen.opened.1 - seen.closed.0 + EACH,
+    );
+    for door in doors(&report, "") {
+        assert!(millis(&door["sent"]) > millis(&door["lost"]), "{door}");
+        outside.agrees(
+            &format!("lost of {}", door["name"]),
+            millis(&door["lost"]) * EACH,
+            missed,
+        );
+    }
+
+    let args = words("restart-daemon node-3 --max-lost 0 --probe tcp://users:80");
+    let report = passes(&cluster, || "node-1".into(), &args);
+    assert_eq!(doors(&report, "tcp://users:80 from").len(), 2, "{report:#}");
+    assert!(
+        doors(&report, "node-3").is_empty(),
+        "who fails does not ask"
+    );
+    cluster.until("nobody asks any more", || {
+        let threads = cluster
+            .run("node-2", &["sh", "-c", "cat /proc/*/task/*/comm"])
+            .out;
+        threads.contains("skep") && !threads.contains("probe")
+    });
+}
