@@ -13,6 +13,8 @@ use crate::time::{ClusterTime, WallTime};
 
 /// Revisions of a service that are kept, the one in force included.
 pub const REVISIONS_KEPT: usize = 12;
+/// Who writes the revision that undoes a failed update.
+pub const BY_ITSELF: &str = "skep";
 
 /// A service as the cluster keeps it.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -54,6 +56,13 @@ impl Service {
         self.history
             .iter()
             .find(|revision| revision.number == number)
+    }
+
+    /// The newest revision that somebody asked for, and no update that failed.
+    pub fn asked_for_last(&self) -> u64 {
+        let mut newest = self.history.iter().rev();
+        let asked = newest.find(|revision| revision.by != BY_ITSELF);
+        asked.map_or(self.revision, |revision| revision.number)
     }
 
     /// The update, while it is not at its end: it goes on, or is paused.

@@ -48,6 +48,19 @@ fn a_rollout_whose_command_was_killed_is_seen_to_its_end_by_the_next() {
         let said = format!("{}{}", again.out, again.err);
         assert!(said.contains("nothing to do"), "{again:?}");
     }
+    let status = |revision| {
+        cluster.attempt(
+            "node-1",
+            &["rollout", "status", "web", "--revision", revision],
+        )
+    };
+    assert_eq!((status("2").code, status("3").code), (0, 15));
+    update(&cluster, "node-1", &["-d", "--env-add", "V=3"]);
+    let late = status("2");
+    assert!(
+        late.code == 14 && late.err.contains("by revision 3"),
+        "{late:?}"
+    );
 }
 
 #[test]

@@ -26,7 +26,7 @@ pub async fn run(client: &Client, command: RolloutCommand) -> anyhow::Result<Exi
             watch::rollout(
                 client,
                 &args.service,
-                Goal::Settled,
+                args.revision.map_or(Goal::Settled, Goal::Revision),
                 Until::There,
                 args.wait,
             )

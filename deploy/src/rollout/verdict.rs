@@ -1,11 +1,8 @@
 //! What a picture of a service says of the revision that was asked for. Pure.
 
-use skep_proto::service::{Service, Update, UpdateState};
+use skep_proto::service::{BY_ITSELF, Service, Update, UpdateState};
 
 use super::End;
-
-/// Who writes the revision that undoes a failed update.
-const BY_ITSELF: &str = "skep";
 
 /// What was asked for, and how to tell that it is there.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -18,6 +15,14 @@ pub enum Goal {
 
 /// The end, if a picture of the service shows one. `converged` is what the manager says of its tasks.
 pub fn verdict(goal: Goal, service: &Service, converged: bool) -> Option<End> {
+    if let Goal::Revision(wanted) = goal
+        && wanted > service.revision
+    {
+        return Some(End::Refused(format!(
+            "service \"{0}\" has no revision {wanted}, its newest is {1}; see them with: skep rollout history {0}",
+            service.spec.name, service.revision
+        )));
+    }
     let reached = || converged.then_some(End::Converged);
     let Some(update) = &service.update else {
         return superseded(goal, service).or_else(reached);

@@ -20,8 +20,7 @@ use super::services::{answered, fitting};
 use super::{Control, TRIES, files, resolve};
 use crate::plan::level::reached;
 use crate::plan::{
-    Author, BY_ITSELF, CanaryError, aborted, comes_first, paused, promoted, resumed, revised,
-    rolled_back,
+    Author, CanaryError, aborted, comes_first, paused, promoted, resumed, revised, rolled_back,
 };
 use crate::raft::{ENTRY_MOST, Replicated};
 use crate::state::{Answer, Change, Entry, State};
@@ -261,7 +260,7 @@ impl Control {
                 // What came of it meanwhile, a rollback for instance, is another revision.
                 let made = asked.revision.filter(|_| makes == Makes::Revision);
                 let made = made.map(|from| from.saturating_add(1).min(service.revision));
-                let revision = made.unwrap_or_else(|| asked_for_last(&service));
+                let revision = made.unwrap_or_else(|| service.asked_for_last());
                 return Ok(Changed::of(service, revision));
             }
             let old = resolve::service(&state, &asked.reference)?;
@@ -294,13 +293,6 @@ impl Control {
             asked.reference
         )))
     }
-}
-
-/// The newest revision that somebody asked for, and no update that failed.
-fn asked_for_last(service: &Service) -> u64 {
-    let mut newest = service.history.iter().rev();
-    let asked = newest.find(|revision| revision.by != BY_ITSELF);
-    asked.map_or(service.revision, |revision| revision.number)
 }
 
 /// The changes from `old` to what was `made`, without the revisions that stay where all managers know how to read that:

@@ -46,9 +46,9 @@ pub use pool::{NetworkError, new_network};
 pub use seen::{Seen, SeenNode, Session};
 pub use standing::{Standing, standing};
 pub use update::{
-    Author, BY_ITSELF, BeforeError, CanaryError, RollbackError, aborted, comes_first, earlier,
-    first_revision, job_before, paused, promoted, resumed, revised, rolled_back, run_again, stuck,
-    waits_again, waits_for,
+    Author, BeforeError, CanaryError, RollbackError, aborted, comes_first, earlier, first_revision,
+    job_before, paused, promoted, resumed, revised, rolled_back, run_again, stuck, waits_again,
+    waits_for,
 };
 
 /// An entry is at most so large, in bytes; a pass cuts there and goes again.

@@ -27,7 +27,6 @@ use crate::state::{Change, Entry, State};
 
 pub use before::{BeforeError, job_before, run_again, stuck, waits_again, waits_for};
 pub use canary::{CanaryError, aborted, comes_first, promoted};
-pub use failure::BY_ITSELF;
 pub(super) use held::{given_up, leads_to, template_before, template_for};
 pub use revise::{
     Author, RollbackError, earlier, first_revision, paused, resumed, revised, rolled_back,

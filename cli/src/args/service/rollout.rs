@@ -214,6 +214,10 @@ pub enum RolloutCommand {
 pub struct RolloutWaitArgs {
     /// Id, beginning of an id, or name.
     pub service: String,
+    /// End as the command would that made this revision: with 14 where a later one took its place [default: the
+    /// newest, whoever asks for it].
+    #[arg(long, value_name = "REVISION", value_parser = clap::value_parser!(u64).range(1..))]
+    pub revision: Option<u64>,
     /// How to wait.
     #[command(flatten)]
     pub wait: WaitArgs,

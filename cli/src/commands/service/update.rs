@@ -15,7 +15,7 @@ use super::networks::{NetworkNames, network_id};
 use super::{files, get};
 use crate::args::image::AuthFromArg;
 use crate::args::read;
-use crate::args::service::{RollbackArgs, UpdateArgs, WaitArgs};
+use crate::args::service::{OutputArg, RollbackArgs, UpdateArgs, WaitArgs};
 use crate::commands::client::{Client, all_know, persist, request};
 use crate::commands::watch;
 use crate::{login, output};
@@ -183,6 +183,12 @@ async fn follow(
     }
     if wait.detach {
         return Ok(ExitCode::SUCCESS);
+    }
+    if !wait.quiet && wait.output != Some(OutputArg::Json) {
+        output::notice(&format!(
+            "revision {0}; to watch it from elsewhere: skep rollout status --revision {0} {name}",
+            answer.revision
+        ));
     }
     let goal = Goal::Revision(answer.revision);
     let until = until(&old.spec, answer);

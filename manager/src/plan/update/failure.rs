@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use skep_proto::service::{Service, Update, UpdateState};
+use skep_proto::service::{BY_ITSELF, Service, Update, UpdateState};
 use skep_proto::spec::{FailureAction, RestartCondition};
 use skep_proto::task::{Slot, Task, TaskState, TaskStatus};
 use skep_proto::time::ClusterTime;
@@ -11,9 +11,6 @@ use super::revise::{self, Author};
 use super::{Standing, Turned};
 use crate::plan::draft::Draft;
 use crate::state::{Change, State, Times};
-
-/// Who goes back when an update fails.
-pub const BY_ITSELF: &str = "skep";
 
 /// Adds slots whose new task failed; gives the reason of the last of them.
 pub(super) fn note(
