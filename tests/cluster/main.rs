@@ -43,6 +43,7 @@ mod rollouts;
 mod roots;
 mod secrets;
 mod silent;
+mod stack_order;
 mod stacks;
 mod templates;
 mod terminal;

@@ -107,7 +107,7 @@ impl<'c> Terminal<'c> {
 
     /// Waits for the end, of which the terminal is as it was before.
     pub fn ends(mut self, code: i32) -> String {
-        let seen = self.until("code ");
+        let seen = self.until("\ncode ");
         assert!(
             seen.contains(&format!("as before\r\ncode {code}.")),
             "{seen}"

@@ -77,6 +77,9 @@ pub struct DeployArgs {
     /// Do not wait until the services run; what depends on another is waited for nevertheless.
     #[arg(long, short)]
     pub detach: bool,
+    /// Wait until the services run and stay, as is done by default.
+    #[arg(long, conflicts_with = "detach")]
+    pub wait: bool,
     /// Show no progress.
     #[arg(long, short)]
     pub quiet: bool,

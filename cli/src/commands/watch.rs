@@ -341,15 +341,16 @@ impl<'a> Event<'a> {
     }
 }
 
-struct Shown {
-    service: Service,
-    tasks: Vec<Task>,
-    slots: Vec<SlotProgress>,
+/// What a picture shows.
+pub(super) struct Shown {
+    pub(super) service: Service,
+    pub(super) tasks: Vec<Task>,
+    pub(super) slots: Vec<SlotProgress>,
     /// Why a task of the newest spec has no node.
     no_place: Option<String>,
 }
 
-fn read(picture: &v1::ServiceProgress) -> anyhow::Result<Shown> {
+pub(super) fn read(picture: &v1::ServiceProgress) -> anyhow::Result<Shown> {
     let service = picture.service.clone();
     let service = Service::try_from(service.context("an answer without a service")?)?;
     let (mut tasks, mut slots, mut no_place) = (Vec::new(), Vec::new(), None);

@@ -107,25 +107,7 @@ impl Progress {
                 slots,
             } => {
                 overall.set_message(sum + &verifies);
-                let shown = if standing.len() > MOST_BARS {
-                    &[]
-                } else {
-                    standing
-                };
-                while slots.len() > shown.len() {
-                    if let Some(bar) = slots.pop() {
-                        bar.finish_and_clear();
-                    }
-                }
-                while slots.len() < shown.len() {
-                    let bar = ProgressBar::new(RUNGS);
-                    slots.push(all.add(bar.with_style(style("{prefix:>6}: [{bar:24}] {msg}"))));
-                }
-                for (bar, slot) in slots.iter().zip(shown) {
-                    bar.set_prefix(slot.slot.clone());
-                    bar.set_message(slot.message.clone());
-                    bar.set_position(slot.rung);
-                }
+                show_slots(all, overall, slots, standing);
             }
         }
     }
@@ -143,6 +125,28 @@ impl Progress {
                 super::notice(verdict);
             }
         }
+    }
+}
+
+/// Makes `bars`, which stand below `sum`, one for each slot, while those are few.
+pub fn show_slots(
+    all: &MultiProgress,
+    sum: &ProgressBar,
+    bars: &mut Vec<ProgressBar>,
+    slots: &[SlotProgress],
+) {
+    let shown = if slots.len() > MOST_BARS { &[] } else { slots };
+    for bar in bars.drain(shown.len().min(bars.len())..) {
+        bar.finish_and_clear();
+    }
+    while bars.len() < shown.len() {
+        let bar = ProgressBar::new(RUNGS).with_style(style("{prefix:>6}: [{bar:24}] {msg}"));
+        bars.push(all.insert_after(bars.last().unwrap_or(sum), bar));
+    }
+    for (bar, slot) in bars.iter().zip(shown) {
+        bar.set_prefix(slot.slot.clone());
+        bar.set_message(slot.message.clone());
+        bar.set_position(slot.rung);
     }
 }
 

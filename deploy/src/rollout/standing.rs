@@ -277,7 +277,10 @@ fn reason(new: &[&Task], desired: u32) -> String {
         .find(|task| task.status.state != TaskState::Running);
     waits.map_or_else(String::new, |task| {
         let (slot, state) = (task.slot, task.status.state);
-        format!(" ({slot}/{desired}: {state}: {})", said(task))
+        match said(task) {
+            "" => format!(" ({slot}/{desired}: {state})"),
+            why => format!(" ({slot}/{desired}: {state}: {why})"),
+        }
     })
 }
 

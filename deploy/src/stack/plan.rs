@@ -200,6 +200,16 @@ impl Plan {
         there.map(|there| there.id).collect()
     }
 
+    /// Services that get a new content of a secret or config when it is their turn, and not with all others: those
+    /// that get another spec, and those that depend on others.
+    pub fn in_turn(&self) -> Vec<ServiceId> {
+        let waits = |step: &&Step| !step.same || !step.wanted.after.is_empty();
+        let steps = self.services.iter().filter(waits);
+        steps
+            .filter_map(|step| Some(step.present.as_ref()?.id))
+            .collect()
+    }
+
     /// A network that was to be made is there.
     pub fn made(&mut self, name: &str, id: NetworkId) {
         self.known.insert(name.to_owned(), id);

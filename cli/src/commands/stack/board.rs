@@ -10,6 +10,7 @@ use skep_deploy::rollout::End;
 
 use crate::args::service::OutputArg;
 use crate::output;
+use crate::output::progress::{SlotProgress, show_slots};
 
 /// Shows a deploy.
 pub struct Board {
@@ -24,7 +25,8 @@ enum Form {
     Json,
     Bars {
         all: MultiProgress,
-        services: RefCell<BTreeMap<String, ProgressBar>>,
+        /// The sum of each, and its tasks.
+        services: RefCell<BTreeMap<String, (ProgressBar, Vec<ProgressBar>)>>,
     },
 }
 
@@ -86,6 +88,14 @@ impl Board {
         Ok(())
     }
 
+    /// The same with nothing behind it.
+    ///
+    /// # Errors
+    /// When nothing can be written.
+    pub fn said(&self, act: &'static str, kind: &str, name: &str) -> anyhow::Result<()> {
+        self.act(Act { act, kind, name }, "")
+    }
+
     /// Shows how a service stands.
     pub fn service(&self, standing: Standing<'_>) {
         let Standing {
@@ -101,15 +111,24 @@ impl Board {
             Form::Json => drop(say(&standing)),
             Form::Bars { all, services } => {
                 let mut services = services.borrow_mut();
-                let bar = services.entry(service.to_owned()).or_insert_with(|| {
+                let (bar, _) = services.entry(service.to_owned()).or_insert_with(|| {
                     let bar = all.add(ProgressBar::new(0).with_style(style()));
                     bar.set_prefix(service.to_owned());
-                    bar
+                    (bar, Vec::new())
                 });
                 bar.set_length(u64::from(desired));
                 bar.set_position(u64::from(running));
                 bar.set_message(message.to_owned());
             }
+        }
+    }
+
+    /// Shows on a terminal where these tasks of a service stand, below it.
+    pub fn tasks(&self, service: &str, slots: &[SlotProgress]) {
+        if let Form::Bars { all, services } = &self.form
+            && let Some((sum, bars)) = services.borrow_mut().get_mut(service)
+        {
+            show_slots(all, sum, bars, slots);
         }
     }
 
@@ -129,7 +148,9 @@ impl Board {
     /// When nothing can be written.
     pub fn finish(&self, stack: &str, end: &End, text: &str) -> anyhow::Result<()> {
         if let Form::Bars { services, .. } = &self.form {
-            services.borrow().values().for_each(ProgressBar::abandon);
+            for (sum, tasks) in services.borrow().values() {
+                tasks.iter().chain([sum]).for_each(ProgressBar::abandon);
+            }
         }
         if self.json {
             return say(&serde_json::json!({

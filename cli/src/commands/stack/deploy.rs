@@ -1,20 +1,20 @@
 //! `skep stack deploy` and `diff`: from files to a plan, from a plan to calls, then wait.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::process::ExitCode;
 use std::time::Instant;
 
 use anyhow::Context;
 use futures_util::{StreamExt, stream};
 use skep_deploy::rollout::{End, worst};
-use skep_deploy::stack::{FileStep, Plan, ServicePresent, Step, Wanted, plan};
+use skep_deploy::stack::{FileStep, Plan, Step, Wanted, plan};
 use skep_proto::spec::ServiceSpec;
-use skep_proto::wire::v1;
 
 use super::board::{Act, Board};
 use super::cluster::{Run, Why};
+use super::order::{AT_ONCE, Ordered, looked_up, under_way};
 use super::wait::{Waiting, Watched};
-use super::{cluster, files, origin, scoped, stored};
+use super::{cluster, files, scoped, stored};
 use crate::args::service::OutputArg;
 use crate::args::stack::{DeployArgs, DiffArgs, FileArgs, OriginArgs};
 use crate::commands::client::{Client, reaches_nobody};
@@ -25,12 +25,8 @@ use crate::reach::Said;
 
 /// What `--plan` and `diff` end with when something would change.
 const WOULD_CHANGE: u8 = 2;
-/// What a new service begins with.
-const FIRST_REVISION: u64 = 1;
 /// What is said to the bearer of a deploy token.
 const PRUNES_NOTHING: &str = "--prune: a deploy token may not remove services, and does not see which are left over; leave it out";
-/// Services that are looked at at once: a manager may have to ask a registry for each.
-const AT_ONCE: usize = 8;
 
 /// Does what `skep stack deploy` says.
 ///
@@ -243,49 +239,32 @@ async fn attempt(to: &Said, args: &DeployArgs, board: &Board) -> anyhow::Result<
         // Services are at other revisions now.
         plan = compared(&client, &wanted, args.prune, Some(&args.origin)).await?;
     }
+    let ordered = Ordered {
+        waiting: &waiting,
+        plan: &plan,
+        origin: &args.origin,
+        renewed: &renewed,
+        rotated: &rotated,
+    };
+    let mut changed = ordered.apply_all().await?;
     let mut known = under_way(&plan);
-    let changing = plan.changing();
-    let rotated = known
-        .values()
-        .filter(|it| rotated.contains(&it.name) && !changing.contains(&it.id));
-    let mut changed: Vec<Watched> = rotated.cloned().collect();
-    let same = plan.services.iter().filter(|step| step.same);
-    let looking = same.map(|step| again(&client, &plan, step, (args, board)));
-    let mut looking = stream::iter(looking).buffered(AT_ONCE);
-    while let Some(found) = looking.next().await {
-        let found = found?.filter(|found| changed.iter().all(|known| known.id != found.id));
-        changed.extend(found);
-    }
-    for step in plan.services.iter().filter(|step| !step.same) {
-        for before in &step.wanted.after {
-            if let Some(there) = known.get(&before.service) {
-                waiting.until(there, before.condition).await?;
-            }
-        }
-        let watched = apply(&client, &plan, step, (args, board)).await?;
-        known.insert(watched.name.clone(), watched.clone());
-        changed.push(watched);
-    }
+    known.extend(changed.clone());
     if stored::had_not_all(&client, &renewed).await? {
         let now = compared(&client, &wanted, args.prune, Some(&args.origin)).await?;
         let mut later = under_way(&now);
         later.retain(|name, it| known.get(name).is_none_or(|was| was.revision < it.revision));
-        changed.retain(|it| !later.contains_key(&it.name));
-        changed.extend(later.into_values());
-    }
-    let begun = known.into_values().filter(|it| is_unsettled(&plan, it));
-    let begun: Vec<Watched> = begun
-        .filter(|it| !changed.iter().any(|known| known.id == it.id))
-        .collect();
-    if !touched && changed.is_empty() && begun.is_empty() {
-        return Ok(End::NothingToDo);
+        changed.extend(later);
     }
     // What an earlier deploy began and did not see the end of.
-    changed.extend(begun);
+    known.retain(|name, it| is_unsettled(&plan, it) && !changed.contains_key(name));
+    changed.extend(known);
+    if !touched && changed.is_empty() {
+        return Ok(End::NothingToDo);
+    }
     if args.detach {
         return Ok(End::Begun);
     }
-    Ok(worst(waiting.all(changed).await))
+    Ok(worst(waiting.all(changed.into_values().collect()).await))
 }
 
 /// Removes the services that the files have no more, where that is asked for, and makes networks.
@@ -296,11 +275,11 @@ async fn clear_ground(
     board: &Board,
 ) -> anyhow::Result<()> {
     for left in plan.left_over.iter().filter(|_| prunes) {
-        said(board, "Removing", "service", &left.spec.name)?;
+        board.said("Removing", "service", &left.spec.name)?;
         cluster::remove_service(client, &left.id.to_string()).await?;
     }
     for network in plan.networks.clone() {
-        said(board, "Creating", "network", &network.name)?;
+        board.said("Creating", "network", &network.name)?;
         let id = cluster::create_network(client, &network).await?;
         plan.made(&network.name, id);
     }
@@ -325,7 +304,7 @@ async fn keep_files(
             Err(error) => error.context(format!("{kind} {name}")),
         };
         if step.present {
-            let renewed = stored::renew(client, step, &plan.changing()).await;
+            let renewed = stored::renew(client, step, &plan.in_turn()).await;
             let services = renewed.map_err(wrong)?;
             let users = match services.is_empty() {
                 true => "nobody uses it".to_owned(),
@@ -339,26 +318,12 @@ async fn keep_files(
             board.act(act, &format!(" ({users})"))?;
             updated.extend(services);
         } else {
-            said(board, "Creating", &kind.to_string(), name)?;
+            board.said("Creating", &kind.to_string(), name)?;
             let id = stored::create(client, kind, &step.wanted).await;
             plan.kept(name, id.map_err(wrong)?);
         }
     }
     Ok(updated)
-}
-
-/// The services of the files that are there, by name.
-fn under_way(plan: &Plan) -> BTreeMap<String, Watched> {
-    let there = plan
-        .services
-        .iter()
-        .filter_map(|step| step.present.as_ref());
-    let watched = there.map(|there| Watched {
-        name: there.spec.name.clone(),
-        id: there.id,
-        revision: there.revision,
-    });
-    watched.map(|it| (it.name.clone(), it)).collect()
 }
 
 fn is_unsettled(plan: &Plan, watched: &Watched) -> bool {
@@ -368,96 +333,4 @@ fn is_unsettled(plan: &Plan, watched: &Watched) -> bool {
         .filter_map(|step| step.present.as_ref());
     let mut there = there.filter(|there| there.id == watched.id);
     there.any(|there| there.unsettled)
-}
-
-async fn apply(
-    client: &Client,
-    plan: &Plan,
-    step: &Step,
-    (args, board): (&DeployArgs, &Board),
-) -> anyhow::Result<Watched> {
-    let name = step.wanted.spec.name.clone();
-    let spec = plan.bind(&step.wanted, step.present.as_ref());
-    let mut spec = spec.ok_or_else(|| {
-        End::Refused(format!(
-            "service {name}: a network, secret or config is missing"
-        ))
-    })?;
-    let wrong = |error: anyhow::Error| match error.downcast::<End>() {
-        Ok(End::Refused(why)) => End::Refused(format!("{}: {name}: {why}", step.wanted.at)).into(),
-        Ok(end) => end.into(),
-        Err(error) => error.context(format!("service {name}")),
-    };
-    origin::follow_tag(&args.origin, step, &mut spec);
-    let origin = origin::of(&args.origin, &spec)?;
-    let made = match &step.present {
-        None => {
-            said(board, "Creating", "service", &name)?;
-            let id = cluster::create_service(client, &spec, origin).await;
-            id.map(|id| (id, FIRST_REVISION))
-        }
-        Some(present) => {
-            said(board, "Updating", "service", &name)?;
-            let answer = cluster::update_service(client, present, &spec, origin, Run::Change).await;
-            answer.map(|answer| (present.id, answer.revision))
-        }
-    };
-    let (id, revision) = made.map_err(wrong)?;
-    Ok(Watched { name, id, revision })
-}
-
-/// Looks at a service that is as its files say: its image's tag may mean something else now, and it may lack a login.
-async fn again(
-    client: &Client,
-    plan: &Plan,
-    step: &Step,
-    (args, board): (&DeployArgs, &Board),
-) -> anyhow::Result<Option<Watched>> {
-    let Some((present, answer)) = looked_up(client, plan, step, &args.origin, Run::Look).await?
-    else {
-        return Ok(None);
-    };
-    if answer.unchanged {
-        return Ok(None);
-    }
-    let name = step.wanted.spec.name.clone();
-    said(board, "Updating", "service", &name)?;
-    let (id, revision) = (present.id, answer.revision);
-    Ok(Some(Watched { name, id, revision }))
-}
-
-/// What a manager says to a service that is as its files say; nothing where it is not to be looked at. A registry that
-/// does not answer changes nothing.
-async fn looked_up<'a>(
-    client: &Client,
-    plan: &Plan,
-    step: &'a Step,
-    args: &OriginArgs,
-    run: Run,
-) -> anyhow::Result<Option<(&'a ServicePresent, v1::UpdateServiceAnswer)>> {
-    let bound = plan.bind(&step.wanted, step.present.as_ref());
-    let (Some(present), Some(mut spec)) = (&step.present, bound) else {
-        return Ok(None);
-    };
-    if !origin::looks_again(args, step) {
-        return Ok(None);
-    }
-    origin::follow_tag(args, step, &mut spec);
-    let origin = origin::of(args, &spec)?;
-    match cluster::update_service(client, present, &spec, origin, run).await {
-        Ok(answer) => Ok(Some((present, answer))),
-        Err(error) => match error.downcast::<End>() {
-            Ok(End::Refused(why)) => {
-                let name = &spec.name;
-                output::notice(&format!("Warning: service {name} stays as it is: {why}"));
-                Ok(None)
-            }
-            Ok(end) => Err(end.into()),
-            Err(error) => Err(error),
-        },
-    }
-}
-
-fn said(board: &Board, act: &'static str, kind: &str, name: &str) -> anyhow::Result<()> {
-    board.act(Act { act, kind, name }, "")
 }

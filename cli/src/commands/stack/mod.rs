@@ -4,6 +4,7 @@ mod board;
 mod cluster;
 mod deploy;
 mod files;
+mod order;
 mod origin;
 mod remove;
 mod scoped;

@@ -16,7 +16,7 @@ use tonic::Code;
 use super::board::{self, Board};
 use super::cluster::{self, ask, end_of};
 use crate::commands::client::Client;
-use crate::commands::watch::with_last_words;
+use crate::commands::watch::{Shown, read, with_last_words};
 
 /// How often a job that has failed is looked at before it counts as given up: managers write down first that a task has
 /// ended, and then the one that tries again. A new leader may be chosen between the two.
@@ -101,8 +101,10 @@ impl Waiting<'_> {
                 Err(error) => End::Refused(format!("{}: {error:#}", of.name)),
             },
         };
-        if end != End::Converged {
-            self.board.ended(&end);
+        match end {
+            // The screen is for those that are not there yet.
+            End::Converged => self.board.tasks(&of.name, &[]),
+            _ => self.board.ended(&end),
         }
         end
     }
@@ -156,14 +158,12 @@ impl Waiting<'_> {
         watch: &mut Watch<'_>,
         picture: v1::ServiceProgress,
     ) -> anyhow::Result<Option<End>> {
-        let service = picture.service.context("an answer without a service")?;
-        let service = Service::try_from(service)?;
-        let mut tasks = Vec::new();
-        for entry in picture.tasks {
-            tasks.push(Task::try_from(
-                entry.task.context("an answer without a task")?,
-            )?);
-        }
+        let Shown {
+            service,
+            tasks,
+            slots,
+            ..
+        } = read(&picture)?;
         let seen = Picture {
             service: &service,
             tasks: &tasks,
@@ -183,6 +183,7 @@ impl Waiting<'_> {
             });
             watch.shown = line.to_owned();
         }
+        self.board.tasks(&watch.of.name, &slots);
         let end = match watch.completed {
             true => self.completed(watch.of, &service).await?,
             false => end,

@@ -1,0 +1,126 @@
+//! What depends on another service is made and updated once that one is well, whatever the reason of the update.
+
+use serde_json::Value;
+use skep_harness::cluster::Cluster;
+
+use crate::SKEP;
+use crate::archive::shell_root;
+use crate::images::given;
+use crate::stacks::Folder;
+use crate::terminal::{Terminal, skep};
+
+/// A task of `db` is well once somebody has given it a file.
+const SHOP: &str = "x-both: &both
+  image: box:1
+  command: [sleep, '100000']
+  stop_signal: SIGKILL
+  configs: [settings]
+  deploy: {update_config: {monitor: 100ms}}
+services:
+  db:
+    <<: *both
+    healthcheck: {test: [CMD, cat, /well], interval: 200ms, retries: 100000}
+  web:
+    <<: *both
+    environment: {PAGE: first}
+    depends_on:
+      db: {condition: service_healthy}
+configs:
+  settings: {file: ./settings}
+";
+
+fn tag(cluster: &Cluster, mark: &str) {
+    let import = ["image", "import", "-", "box:1"];
+    let ended = given(cluster, "node-1", &import, &shell_root(mark));
+    assert_eq!(ended.code, 0, "{ended:?}");
+}
+
+fn set(folder: &Folder, settings: &str) {
+    std::fs::write(folder.file().with_file_name("settings"), settings).unwrap();
+}
+
+fn shop() -> (Cluster, Folder) {
+    let (cluster, folder) = (Cluster::up(SKEP, 1, 0), Folder::new(SHOP));
+    tag(&cluster, "1");
+    set(&folder, "1");
+    (cluster, folder)
+}
+
+/// Of `web`; 0 where it is not there.
+fn revision(cluster: &Cluster) -> u64 {
+    let web = cluster.try_list("node-1", &["service", "inspect", "shop_web"]);
+    web.map_or(0, |web| web[0]["revision"].as_u64().unwrap())
+}
+
+/// Waits for a task of `db` that is not well yet. Gives the file that it lacks.
+fn unwell(cluster: &Cluster) -> String {
+    let mut pid = None;
+    cluster.until("a task of db is starting", || {
+        let tasks = cluster.try_list("node-1", &["service", "ps", "shop_db"]);
+        let starting = |task: &&Value| task["state"] == "starting";
+        pid = tasks
+            .iter()
+            .flatten()
+            .find(starting)
+            .and_then(|task| task["pid"].as_u64());
+        pid.is_some()
+    });
+    format!("/proc/{}/root/well", pid.unwrap())
+}
+
+/// Deploys twice: `web` is untouched for as long as `db` is not well, and follows it then.
+fn follows(cluster: &Cluster, folder: &Folder, why: &str) {
+    let before = revision(cluster);
+    let late = folder.stack(cluster, &["deploy", "--timeout", "1s"]);
+    assert_eq!(
+        (late.code, revision(cluster)),
+        (12, before),
+        "{why}: {late:?}"
+    );
+    cluster.run("node-1", &["touch", &unwell(cluster)]);
+    let ended = folder.stack(cluster, &["deploy", "--wait"]);
+    assert_eq!(
+        (ended.code, revision(cluster)),
+        (0, before + 1),
+        "{why}: {ended:?}"
+    );
+}
+
+#[test]
+fn nothing_is_made_or_updated_before_what_it_depends_on_is_well() {
+    let (cluster, folder) = shop();
+    follows(&cluster, &folder, "both are new");
+    let longer = SHOP.replace("'100000'", "'200000'");
+    folder.write(&longer);
+    follows(&cluster, &folder, "the file says something else");
+    tag(&cluster, "2");
+    follows(&cluster, &folder, "the tag does");
+    set(&folder, "2");
+    follows(&cluster, &folder, "the config does");
+    tag(&cluster, "3");
+    folder.write(&longer.replace("first", "second"));
+    follows(
+        &cluster,
+        &folder,
+        "the tag of one and the file of the other",
+    );
+}
+
+#[test]
+fn a_terminal_shows_a_bar_for_each_service_and_for_each_task_that_is_waited_for() {
+    let (cluster, folder) = shop();
+    let shown = |command: &str, sum: &str| {
+        let command = format!("TERM=xterm {} {command}", skep());
+        let mut terminal = Terminal::run(&cluster, "node-1", (&command, ""));
+        for text in [sum, "1/1: [", "] starting"] {
+            terminal.until(text);
+        }
+        cluster.run("node-1", &["touch", &unwell(&cluster)]);
+        terminal.ends(0);
+    };
+    shown(
+        &format!("stack deploy -c {} shop", folder.file().display()),
+        "shop_db: [",
+    );
+    shown("service update --force shop_db", "overall progress: ");
+}
