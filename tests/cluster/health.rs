@@ -176,3 +176,23 @@ fn what_is_not_well_any_more_is_replaced_and_says_why() {
         "{why}"
     );
 }
+
+#[test]
+fn a_check_that_hangs_has_failed() {
+    let cluster = Cluster::up(SKEP, 1, 0);
+    shell_image(&cluster);
+    let create = [
+        "service",
+        "create",
+        "-d",
+        "--name=app",
+        "--stop-signal=KILL",
+    ];
+    let run = ["--health-cmd", "sleep 1000", "shell:1", "sleep", "100000"];
+    cluster.skep("node-1", &[&create[..], &CHECK, &run].concat());
+    cluster.until("a task has failed for it", || {
+        let failed =
+            |task: &Value| task["state"] == "failed" && said(task).contains("took longer than");
+        tasks(&cluster, "app").iter().any(failed)
+    });
+}

@@ -299,3 +299,46 @@ fn log_drivers_keep_what_they_are_told_to() {
     refuse(&["--log-opt", "max-size=huge"], "max-size=10m");
     refuse(&["--log-opt", "colour=red"], "max-size and max-file");
 }
+
+#[test]
+fn each_driver_keeps_the_newest_lines_in_as_many_files_as_it_is_told() {
+    let cluster = cluster(1, 0);
+    let script = "i=0; while [ $i -lt 20000 ]; do echo line $i; i=$((i+1)); done; sleep 100000";
+    for driver in ["--log-driver=json-file", "--log-driver=local"] {
+        let options = [
+            driver,
+            "--log-opt=max-size=64k",
+            "--log-opt=max-file=2",
+            "--stop-signal=KILL",
+        ];
+        create(&cluster, &options, script);
+        let read = || cluster.attempt("node-1", &["service", "logs", "web"]).out;
+        cluster.until("all is written", || {
+            read().contains("line 19999") && cluster.running("node-1", "web").len() == 1
+        });
+        let (_, kept) = numbers(&read()).pop_first().unwrap();
+        assert!(
+            kept[0] > 10_000 && kept.iter().copied().eq(kept[0]..20_000),
+            "{driver}: {kept:?}"
+        );
+        let task = cluster.running("node-1", "web").remove(0);
+        let inspect = [
+            "container",
+            "inspect",
+            "--format={{.LogPath}}",
+            task["id"].as_str().unwrap(),
+        ];
+        let path = cluster.skep("node-1", &inspect);
+        let there = |ending| {
+            cluster
+                .run(
+                    "node-1",
+                    &["test", "-e", &format!("{}{ending}", path.trim())],
+                )
+                .code
+                == 0
+        };
+        assert_eq!(["", ".1", ".2"].map(there), [true, true, false], "{driver}");
+        cluster.skep("node-1", &["service", "rm", "web"]);
+    }
+}

@@ -97,6 +97,11 @@ fn three_nodes_run_the_digest_that_the_tag_meant() {
         let held = digest_on(&cluster, node, "outside:5000/app:1");
         assert_eq!(held, Some(image("1").digest()), "{node}");
     }
+    for task in cluster.running("node-1", "app") {
+        let mark = format!("/proc/{}/root/etc/mark", task["pid"]);
+        let read = cluster.run(task["node"].as_str().unwrap(), &["cat", &mark]);
+        assert_eq!(read.out, "1", "{task}");
+    }
     // The tag means something else now: what runs stays what it was.
     image("2").put(&store, "app", "1");
     cluster.skep("node-1", &["service", "scale", "-d", "app=4"]);

@@ -199,7 +199,13 @@ fn mounted(layers: &[PathBuf]) -> BTreeMap<PathBuf, String> {
 
 #[test]
 fn an_unpacked_image_is_file_by_file_what_umoci_makes_of_it() {
-    let layout = programs::Layout::new(&["nginx", "nginx-common"]);
+    let layout = programs::Layout::new(&[
+        "nginx",
+        "nginx-common",
+        "redis-server",
+        "redis-tools",
+        "postgresql-15",
+    ]);
     layout.add("odd", odd);
     layout.take("odd", "changed");
     layout.add_to("changed", changed);

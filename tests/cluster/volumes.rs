@@ -197,3 +197,28 @@ fn commands_of_volumes_refuse_with_a_reason() {
     assert_eq!(cluster.list("node-1", &["volume", "ls"]).len(), 1);
     cluster.skep("node-1", &["volume", "rm", "--force", "none", "rows"]);
 }
+
+#[test]
+fn what_is_read_only_takes_no_write_and_a_tmpfs_no_more_than_its_size() {
+    let cluster = Cluster::up(SKEP, 1, 0);
+    let options = [
+        "--read-only",
+        "--mount=type=volume,source=rows,target=/rows,ro",
+        "--mount=type=bind,source=/tmp,target=/shown,ro",
+        "--mount=type=bind,source=/tmp,target=/lent",
+        "--mount=type=tmpfs,target=/scratch,tmpfs-size=1m",
+    ];
+    create(&cluster, "app", &options, &[]);
+    let root = format!("/proc/{}/root", runs(&cluster, "app")["pid"]);
+    let write = |to: &str, size: &str| {
+        let script = format!("LC_ALL=C dd if=/dev/zero of={root}{to}/written bs={size} count=1");
+        cluster.run("node-1", &["sh", "-c", &script])
+    };
+    for to in ["", "/rows", "/shown"] {
+        assert!(write(to, "1").err.contains("Read-only"), "{to}");
+    }
+    assert_eq!(write("/lent", "1").code, 0);
+    assert_eq!(cluster.run("node-1", &["rm", "/tmp/written"]).code, 0);
+    assert_eq!(write("/scratch", "512K").code, 0);
+    assert!(write("/scratch", "2M").err.contains("No space"));
+}

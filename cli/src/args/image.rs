@@ -180,7 +180,7 @@ pub enum PullArg {
     Missing,
     /// For each task.
     Always,
-    /// Never.
+    /// Never; no registry is asked what a tag means either, so nodes that have pulled it themselves each run what they hold.
     Never,
 }
 
