@@ -11,6 +11,7 @@ mod autolock;
 mod bad_input;
 mod bad_versions;
 mod before_update;
+mod beside_docker;
 mod canaries;
 mod coming_over;
 mod drills;

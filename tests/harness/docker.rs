@@ -1,7 +1,7 @@
-//! Debian's Docker on a node of a lab, beside skep and without a network of its own on the machine.
+//! Debian's Docker on a node of a lab, beside skep.
 
 use std::io::{Read, Seek};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Stdio};
 use std::time::Instant;
 
@@ -19,8 +19,8 @@ const STORE: &str = "/run/lab/store/docker";
 pub struct Docker {
     child: Child,
     node: &'static str,
-    /// Words before its client's own.
-    client: Vec<String>,
+    /// Where its programs are, and it itself.
+    environment: Vec<String>,
 }
 
 impl Drop for Docker {
@@ -32,12 +32,36 @@ impl Drop for Docker {
 
 impl Docker {
     /// Starts it on a node, by the machine's own packages or such as `apt-get download` brings, with further
-    /// arguments.
+    /// arguments. It has no network of its own there.
     ///
     /// # Errors
     /// It does not listen; with the end of what it said.
     pub fn start(cluster: &Cluster, node: &'static str, further: &[&str]) -> anyhow::Result<Self> {
-        let environment = environment();
+        let alone = ["--bridge=none", "--iptables=false", "--ip6tables=false"];
+        Self::start_in(environment(), cluster, node, &[&alone, further].concat())
+    }
+
+    /// The same with its bridge and its rules, as it comes.
+    ///
+    /// # Errors
+    /// As there.
+    pub fn with_firewall(cluster: &Cluster, node: &'static str) -> anyhow::Result<Self> {
+        let tree = packages::tree(&["docker.io", "containerd", "runc", "iptables"]);
+        // Installing would have made this name.
+        let iptables = tree.join("usr/sbin/iptables");
+        if !iptables.exists() {
+            std::os::unix::fs::symlink("xtables-nft-multi", iptables)?;
+        }
+        Self::start_in(paths_in(&tree), cluster, node, &[])
+    }
+
+    fn start_in(
+        mut environment: Vec<String>,
+        cluster: &Cluster,
+        node: &'static str,
+        further: &[&str],
+    ) -> anyhow::Result<Self> {
+        environment.push(format!("DOCKER_HOST={SOCKET}"));
         let root = format!("--data-root={STORE}");
         let args = [
             "dockerd",
@@ -46,9 +70,6 @@ impl Docker {
             &root,
             "--exec-root=/run/docker",
             "--pidfile=/run/docker.pid",
-            "--bridge=none",
-            "--iptables=false",
-            "--ip6tables=false",
         ];
         let before = environment.iter().map(String::as_str);
         let argv = ["env"].into_iter().chain(before).chain(args);
@@ -60,12 +81,10 @@ impl Docker {
             .stdout(Stdio::null())
             .stderr(log.try_clone()?);
         let child = command.spawn().context("start dockerd")?;
-        let client = ["env".to_owned()].into_iter().chain(environment);
-        let client = client.chain(["docker", "-H", SOCKET].map(str::to_owned));
         let mut docker = Self {
             child,
             node,
-            client: client.collect(),
+            environment,
         };
         docker.until_it_listens(cluster, log)?;
         Ok(docker)
@@ -95,10 +114,21 @@ impl Docker {
     /// # Errors
     /// What it said when it failed.
     pub fn call(&self, cluster: &Cluster, args: &[&str]) -> anyhow::Result<String> {
-        let client = self.client.iter().map(String::as_str);
-        let argv: Vec<&str> = client.chain(args.iter().copied()).collect();
-        let ended = cluster.run(self.node, &argv);
-        ensure!(ended.code == 0, "docker {args:?}: {}", ended.err);
+        self.run(cluster, &[&["docker"], args].concat())
+    }
+
+    /// Runs a script that finds its programs, and gives what that printed.
+    ///
+    /// # Errors
+    /// What it said when it failed.
+    pub fn shell(&self, cluster: &Cluster, script: &str) -> anyhow::Result<String> {
+        self.run(cluster, &["sh", "-c", script])
+    }
+
+    fn run(&self, cluster: &Cluster, words: &[&str]) -> anyhow::Result<String> {
+        let environment: Vec<&str> = self.environment.iter().map(String::as_str).collect();
+        let ended = cluster.run(self.node, &[&["env"], &environment[..], words].concat());
+        ensure!(ended.code == 0, "{words:?}: {}", ended.err);
         Ok(ended.out)
     }
 }
@@ -111,12 +141,16 @@ fn environment() -> Vec<String> {
     {
         return Vec::new();
     }
-    let tree = packages::tree(&["docker.io", "containerd", "runc"]);
+    paths_in(&packages::tree(&["docker.io", "containerd", "runc"]))
+}
+
+fn paths_in(tree: &Path) -> Vec<String> {
     let tree = tree.display();
     let machine = format!("{}-linux-gnu", std::env::consts::ARCH);
     let own = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
     vec![
         format!("PATH={tree}/usr/sbin:{tree}/usr/bin:{own}"),
         format!("LD_LIBRARY_PATH={tree}/lib/{machine}:{tree}/usr/lib/{machine}"),
+        format!("XTABLES_LIBDIR={tree}/usr/lib/{machine}/xtables"),
     ]
 }

@@ -44,7 +44,6 @@ pub struct Finding {
     /// What was found, and what does not work without it.
     pub found: String,
     /// A command or a step that mends it.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub mend: Option<String>,
 }
 

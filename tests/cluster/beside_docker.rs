@@ -1,0 +1,91 @@
+//! A node on a machine where Debian's Docker runs as it comes: with its bridge, its firewall and its Swarm.
+
+use std::net::SocketAddr;
+
+use skep_cli::demo::ask;
+use skep_harness::cluster::Cluster;
+use skep_harness::docker::Docker;
+
+use crate::SKEP;
+
+fn words(text: &str) -> Vec<&str> {
+    text.split(' ').collect()
+}
+
+/// What mends the miss of this name; `None` where there is none.
+fn mend(cluster: &Cluster, check: &str) -> Option<String> {
+    let args = words("check --data-root /run/lab/store/checked --format {{.Check}}={{.Mend}}");
+    let found = cluster.attempt("node-1", &args);
+    let mut lines = found.out.lines().filter_map(|line| line.split_once('='));
+    let (_, mend) = lines
+        .find(|(name, _)| *name == check)
+        .unwrap_or_else(|| panic!("{found:?}"));
+    mend.contains("skep").then(|| mend.to_owned())
+}
+
+fn answers(cluster: &Cluster, node: &str, port: u16) -> bool {
+    let at = SocketAddr::from((cluster.lab.address(node).unwrap(), port));
+    cluster
+        .lab
+        .in_network("outside", || ask::get(at).is_ok())
+        .unwrap()
+}
+
+#[test]
+fn a_node_beside_docker_takes_other_ports_and_touches_none_of_its_rules() {
+    let cluster = Cluster::bare(SKEP, 2);
+    // Docker drops what is forwarded where it is the one who turns forwarding on.
+    cluster.run(
+        "node-1",
+        &["sh", "-c", "echo 0 > /proc/sys/net/ipv4/ip_forward"],
+    );
+    let docker = Docker::with_firewall(&cluster, "node-1").unwrap();
+    let address = cluster.lab.address("node-1").unwrap();
+    let shell = |script: &str| docker.shell(&cluster, script).unwrap();
+    shell(&format!(
+        "docker swarm init --advertise-addr {address} --availability drain"
+    ));
+    cluster.until("its Swarm has its rules", || {
+        shell("iptables -S").contains("-o docker_gwbridge -j DROP")
+    });
+    assert!(
+        mend(&cluster, "port 2377/tcp")
+            .unwrap()
+            .contains("--control-port")
+    );
+    let taken = cluster.attempt("node-1", &["swarm", "init"]);
+    assert!(taken.code != 0 && taken.err.contains("-port"), "{taken:?}");
+
+    let rules = || shell("iptables -S && iptables -t nat -S");
+    let before = rules();
+    let made = cluster.attempt(
+        "node-1",
+        &words("swarm init --control-port 2378 --data-path-port 4790"),
+    );
+    let said = format!("{}{}", made.out, made.err);
+    assert!(made.code == 0 && said.contains("chain FORWARD"), "{made:?}");
+    let token = cluster.skep("node-1", &words("swarm join-token -q worker"));
+    cluster.skep(
+        "node-2",
+        &words(&format!(
+            "swarm join --token {} {address}:2378",
+            token.trim()
+        )),
+    );
+    let create =
+        "service create --name web --constraint node.hostname==node-1 --publish 8080:80 skep/hello";
+    cluster.skep("node-1", &words(create));
+    cluster.until("the overlay leads to its task", || {
+        answers(&cluster, "node-2", 8080)
+    });
+    assert!(!answers(&cluster, "node-1", 8080), "Docker's policy drops");
+    assert_eq!(rules(), before);
+
+    shell(&mend(&cluster, "forwarding").unwrap());
+    assert_eq!(mend(&cluster, "forwarding"), None);
+    cluster.until("its own port is open", || answers(&cluster, "node-1", 8080));
+    let mended = rules();
+    cluster.skep("node-1", &words("swarm leave --force"));
+    assert_eq!(rules(), mended);
+    assert!(shell("docker node ls").contains("Leader"));
+}
