@@ -125,7 +125,7 @@ pub fn measure() -> anyhow::Result<Vec<Line>> {
     let blobs: Result<Vec<_>, _> = blobs
         .map(|blob| format!("sha256:{}", hex(blob)).parse())
         .collect();
-    lines.push(wire::measure(&cluster, image, &blobs?)?);
+    lines.extend(wire::measure(&cluster, image, &blobs?)?);
     lines.push(second(&cluster, &layers, pull)?);
     Ok(lines)
 }

@@ -22,7 +22,9 @@ use tokio_stream::StreamExt;
 use crate::report::{Line, Times};
 use crate::start::in_node;
 
-const TIMES: usize = 15;
+const TIMES: usize = 9;
+/// Speeds of links, as tc(8) writes them. The lab's own is a copy in memory.
+const LINKS: [&str; 3] = ["10gbit", "2500mbit", "1gbit"];
 /// For a plain stream between two nodes.
 const CHUNK: usize = 256 << 10;
 /// Layers that a worker fetches side by side.
@@ -30,8 +32,28 @@ const SIDE_BY_SIDE: usize = 3;
 /// Where nodes hear each other.
 const PORT: u16 = 2377;
 
-/// One line. Node-1 holds the image and leads; node-2 takes its layers as a worker does.
-pub fn measure(cluster: &Cluster, image: Digest, layers: &[Digest]) -> anyhow::Result<Line> {
+/// A line for each kind of link. Node-1 holds the image and leads; node-2 takes its layers as a worker does.
+pub fn measure(cluster: &Cluster, image: Digest, layers: &[Digest]) -> anyhow::Result<Vec<Line>> {
+    let mut lines = vec![over(cluster, "memory", image, layers)?];
+    for rate in LINKS {
+        shape(
+            cluster,
+            &format!("add dev eth0 root tbf rate {rate} burst 1mb latency 20ms"),
+        )?;
+        lines.push(over(cluster, rate, image, layers)?);
+        shape(cluster, "del dev eth0 root")?;
+    }
+    Ok(lines)
+}
+
+/// Tells the kernel how fast node-1 sends.
+fn shape(cluster: &Cluster, how: &str) -> anyhow::Result<()> {
+    let ended = cluster.run("node-1", &["sh", "-c", &format!("tc qdisc {how}")]);
+    ensure!(ended.code == 0, "tc, of Debian's iproute2: {}", ended.err);
+    Ok(())
+}
+
+fn over(cluster: &Cluster, link: &str, image: Digest, layers: &[Digest]) -> anyhow::Result<Line> {
     let door = SocketAddr::from((cluster.lab.address("node-1")?, PORT));
     let home = in_node(cluster, "node-2", "run/lab/store/data")?;
     let credentials = Home::new(Path::new(&home)).load()?;
@@ -57,7 +79,7 @@ pub fn measure(cluster: &Cluster, image: Digest, layers: &[Digest]) -> anyhow::R
     let speed = floor.median().as_secs_f64() / ours.median().as_secs_f64();
     Ok(Line {
         what: format!(
-            "{} MB of layers from node to node, received and checked: {speed:.2} × the speed of plain TCP",
+            "{} MB of layers from node to node by {link}, received and checked: {speed:.2} × the speed of plain TCP",
             bytes / 1_000_000
         ),
         measured: ours.shown(),

@@ -25,7 +25,8 @@ use super::identity::Identity;
 use super::token::JoinToken;
 use super::verify::Expected;
 use super::{
-    CONNECT_TIMEOUT, CONNECTION_WINDOW, KEEPALIVE, KEEPALIVE_TIMEOUT, STREAM_WINDOW, provider,
+    CONNECT_TIMEOUT, CONNECTION_WINDOW, FRAME, KEEPALIVE, KEEPALIVE_TIMEOUT, STREAM_WINDOW,
+    provider,
 };
 use crate::node::Role;
 
@@ -154,6 +155,7 @@ fn endpoint() -> Endpoint {
     Endpoint::from(uri)
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
+        .max_frame_size(FRAME)
 }
 
 fn node_connector(

@@ -55,6 +55,9 @@ pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 const STREAM_WINDOW: u32 = 1024 * 1024;
 /// Bytes that all streams of a connection may have under way.
 const CONNECTION_WINDOW: u32 = 4 * STREAM_WINDOW;
+/// Bytes of a frame of an answer. Each is written by itself and wakes its reader: at the usual 16 KiB that costs a blob more
+/// than its encryption.
+const FRAME: u32 = 128 * 1024;
 
 /// The provider of all cryptography, named here so that no other crate's choice can make it ambiguous.
 fn provider() -> Arc<CryptoProvider> {
