@@ -50,6 +50,12 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .bytes(".skep.v1.SnapshotChunk")
         .bytes(".skep.v1.ImageChunk")
         .bytes(".skep.v1.ArchiveChunk")
+        // A plan has thousands of changes, and each would be as large as a whole service.
+        .boxed(".skep.v1.Change.change.put_cluster")
+        .boxed(".skep.v1.Change.change.put_node")
+        .boxed(".skep.v1.Change.change.put_service")
+        .boxed(".skep.v1.Change.change.revised")
+        .boxed(".skep.v1.Change.change.put_drill")
         .skip_debug([
             ".skep.v1.Authority",
             ".skep.v1.JoinSecrets",

@@ -92,8 +92,8 @@ fn versioned<T: WireId>(id: T, version: u64) -> v1::VersionedId {
 
 fn write_change(change: &Change) -> Wire {
     match change {
-        Change::PutCluster(cluster) => Wire::PutCluster(cluster.as_ref().into()),
-        Change::PutNode(node) => Wire::PutNode(node.as_ref().into()),
+        Change::PutCluster(cluster) => Wire::PutCluster(Box::new(cluster.as_ref().into())),
+        Change::PutNode(node) => Wire::PutNode(Box::new(node.as_ref().into())),
         Change::DeleteNode { node, version } => Wire::DeleteNode(versioned(*node, *version)),
         Change::Turned { node, status } => Wire::Turned(v1::Turned {
             node: node.to_bytes(),
@@ -103,11 +103,11 @@ fn write_change(change: &Change) -> Wire {
             node: node.to_bytes(),
             address: address.octets().to_vec(),
         }),
-        Change::PutService(service) => Wire::PutService(with_auth(service)),
-        Change::Revised { service, kept } => Wire::Revised(v1::Revised {
+        Change::PutService(service) => Wire::PutService(Box::new(with_auth(service))),
+        Change::Revised { service, kept } => Wire::Revised(Box::new(v1::Revised {
             service: Some(with_auth(service)),
             kept: kept.clone(),
-        }),
+        })),
         Change::Progressed {
             service,
             version,
@@ -156,7 +156,7 @@ fn write_change(change: &Change) -> Wire {
         }),
         Change::PutToken(stored) => Wire::PutToken(stored.as_ref().into()),
         Change::DeleteToken { token, version } => Wire::DeleteToken(versioned(*token, *version)),
-        Change::PutDrill(drill) => Wire::PutDrill(drill.as_ref().into()),
+        Change::PutDrill(drill) => Wire::PutDrill(Box::new(drill.as_ref().into())),
         Change::PutImage(image) => Wire::PutImage(image.as_ref().into()),
         Change::DeleteImage { name } => Wire::DeleteImage(name.clone()),
     }
@@ -178,8 +178,8 @@ fn read_change(from: v1::Change) -> Result<Change, WireError> {
         )
     })?;
     Ok(match change {
-        Wire::PutCluster(cluster) => Change::PutCluster(Arc::new(whole(cluster, "put_cluster")?)),
-        Wire::PutNode(node) => Change::PutNode(Arc::new(whole(node, "put_node")?)),
+        Wire::PutCluster(cluster) => Change::PutCluster(Arc::new(whole(*cluster, "put_cluster")?)),
+        Wire::PutNode(node) => Change::PutNode(Arc::new(whole(*node, "put_node")?)),
         Wire::DeleteNode(it) => Change::DeleteNode {
             node: id::<NodeId>(&it.id, "delete_node.id")?,
             version: it.version,
@@ -192,8 +192,8 @@ fn read_change(from: v1::Change) -> Result<Change, WireError> {
             node: id(&it.node, "gave_ingress.node")?,
             address: ipv4(&it.address, "gave_ingress.address")?,
         },
-        Wire::PutService(service) => Change::PutService(Arc::new(whole(service, "put_service")?)),
-        Wire::Revised(it) => revised(it)?,
+        Wire::PutService(service) => Change::PutService(Arc::new(whole(*service, "put_service")?)),
+        Wire::Revised(it) => revised(*it)?,
         Wire::Progressed(it) => progressed(it)?,
         Wire::DeleteService(it) => Change::DeleteService {
             service: id::<ServiceId>(&it.id, "delete_service.id")?,
@@ -235,7 +235,7 @@ fn read_change(from: v1::Change) -> Result<Change, WireError> {
         Wire::DropContent(it) => drop_content(it)?,
         Wire::PutToken(stored) => Change::PutToken(Arc::new(whole(stored, "put_token")?)),
         Wire::DeleteToken(it) => delete_token(it)?,
-        Wire::PutDrill(it) => Change::PutDrill(Arc::new(whole(it, "put_drill")?)),
+        Wire::PutDrill(it) => Change::PutDrill(Arc::new(whole(*it, "put_drill")?)),
         Wire::PutImage(image) => Change::PutImage(Arc::new(whole(image, "put_image")?)),
         Wire::DeleteImage(name) => Change::DeleteImage { name },
     })

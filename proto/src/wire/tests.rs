@@ -122,3 +122,8 @@ fn a_cluster_at_a_later_level_is_not_read() {
     );
     assert!(why.contains(&said), "{why}");
 }
+
+#[test]
+fn the_change_of_a_task_takes_little_more_memory_than_the_task() {
+    assert!(size_of::<v1::Change>() <= 2 * size_of::<v1::Task>());
+}
