@@ -23,7 +23,7 @@ const PEER: (f64, f64) = (8_600.0, 1_000.0);
 const ONE: Duration = Duration::from_millis(5);
 /// A pass cuts at some thousand tasks: so many are enough for all.
 const PASSES: u32 = 1000;
-/// One change is planned so often.
+/// What takes less than a second is planned so often.
 const REPEATS: u32 = 15;
 
 /// A state with its leader's memory, and what planning took.
@@ -36,8 +36,12 @@ struct Cluster {
 
 /// The figures of plans.
 pub fn measure() -> anyhow::Result<Vec<Line>> {
-    let mut small = Cluster::new(1_000);
-    small.create("web", 10_000, builders::task_spec())?;
+    let mut small = Vec::new();
+    for _ in 0..REPEATS {
+        let mut cluster = Cluster::new(1_000);
+        cluster.create("web", 10_000, builders::task_spec())?;
+        small.push(cluster.planned);
+    }
     let mut large = Cluster::new(5_000);
     let mut task = builders::task_spec();
     task.constraints = vec![Constraint::equal(Key::Label("disk".into()), "ssd")];
@@ -47,7 +51,7 @@ pub fn measure() -> anyhow::Result<Vec<Line>> {
         rate(
             "10,000 tasks on 1,000 nodes, made and placed",
             10_000,
-            small.planned,
+            Times::new(small).median(),
             PEER.0,
             "≥ 100,000/s",
         ),

@@ -47,7 +47,7 @@ fn check(third: NodeState, images: Option<BTreeSet<Digest>>, expected: Option<Ho
     state.apply(1, &entry);
     let mut seen = Seen::default();
     let entry = |images| SeenNode {
-        images,
+        images: Arc::new(images),
         ..SeenNode::default()
     };
     let mine = BTreeSet::from([IMAGE, BUILT_IN]);

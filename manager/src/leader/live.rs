@@ -56,7 +56,7 @@ struct NodeLive {
     deadline: Instant,
     /// Revisions that are programmed.
     networks: BTreeMap<NetworkId, u64>,
-    images: BTreeSet<Digest>,
+    images: Arc<BTreeSet<Digest>>,
     /// Published ports that another program on the node holds.
     taken_ports: Vec<(Protocol, u16)>,
     /// Machines that ask to be this node while another one has its session.
@@ -301,8 +301,8 @@ impl Live {
     /// The node holds these images whole.
     pub fn images(&self, session: &Session, images: BTreeSet<Digest>) {
         self.in_session(session, |entry| {
-            let news = entry.images != images;
-            entry.images = images;
+            let news = *entry.images != images;
+            entry.images = Arc::new(images);
             news
         });
     }
@@ -425,7 +425,7 @@ impl NodeLive {
             left: false,
             deadline,
             networks: BTreeMap::new(),
-            images: BTreeSet::new(),
+            images: Arc::default(),
             taken_ports: Vec::new(),
             claims: BTreeMap::new(),
         }

@@ -4,6 +4,7 @@
 //! `wake_at`, and never writes it.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use skep_proto::ids::{NetworkId, NodeId};
 use skep_proto::image::Digest;
@@ -24,8 +25,8 @@ pub struct SeenNode {
     pub session: Session,
     /// Revision it has programmed, for each network.
     pub acknowledged: BTreeMap<NetworkId, u64>,
-    /// Manifests of images it holds whole.
-    pub images: BTreeSet<Digest>,
+    /// Manifests of images it holds whole; shared, since each pass is shown those of all nodes.
+    pub images: Arc<BTreeSet<Digest>>,
 }
 
 /// A node's session with the leader.

@@ -29,10 +29,7 @@ pub struct Standing {
 
 /// Where a service stands.
 pub fn standing(state: &State, service: &Service) -> Standing {
-    let there = |task: &Task| {
-        let node = task.node.and_then(|id| state.node(id));
-        node.is_none_or(|node| node.status.state != NodeState::Down)
-    };
+    let there = |task: &Task| task.node.is_none_or(|id| !state.is_down(id));
     let runs = |task: &Task| {
         let (is, wants) = (task.status.state, task.desired);
         is == TaskState::Running && wants == TaskState::Running && there(task)

@@ -54,12 +54,11 @@ impl State {
     /// Ingress is on every node while some service publishes there, and until the last address on it is free: only who shows a
     /// network can acknowledge that something of it is gone.
     pub fn uses_ingress(&self) -> bool {
-        let held = |(_, holder)| matches!(holder, Holder::Task(_));
         let mut ports = self.ports();
         ports.any(|(_, _, _, mode)| mode == PublishMode::Ingress)
             || self
                 .ingress()
-                .is_some_and(|network| self.addresses(network.id).any(held))
+                .is_some_and(|network| self.index.attached.contains_key(&network.id))
     }
 
     /// What is told to all nodes, or looked at by all.

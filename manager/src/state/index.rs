@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
+use imbl::OrdMap;
 use skep_proto::ids::{NetworkId, NodeId, ServiceId, TaskId};
 use skep_proto::network::Network;
 use skep_proto::node::{Availability, Node, NodeState};
@@ -244,17 +245,7 @@ impl State {
     }
 
     fn count_wanted(&mut self, slot: (ServiceId, Slot), way: Direction) {
-        let before = self.index.filled.get(&slot).copied().unwrap_or_default();
-        let now = match way {
-            Direction::Up => before.saturating_add(1),
-            Direction::Down => before.saturating_sub(1),
-        };
-        if now == 0 {
-            self.index.filled.remove(&slot);
-        } else {
-            self.index.filled.insert(slot, now);
-        }
-        if now > 1 {
+        if way.count(&mut self.index.filled, slot) > 1 {
             self.index.doubled.insert(slot);
         } else {
             self.index.doubled.remove(&slot);
@@ -267,6 +258,7 @@ impl State {
         }
         for at in old.into_iter().flat_map(|task| task.attachments.iter()) {
             self.index.addresses.remove(&(at.network, at.address));
+            Direction::Down.count(&mut self.index.attached, at.network);
         }
         for (task, at) in new
             .into_iter()
@@ -274,6 +266,7 @@ impl State {
         {
             let key = (at.network, at.address);
             self.index.addresses.insert(key, Holder::Task(task));
+            Direction::Up.count(&mut self.index.attached, at.network);
         }
     }
 
@@ -318,10 +311,10 @@ impl State {
             return;
         }
         if let Some((service, node)) = was {
-            self.count_spread(service, node, Direction::Down);
+            Direction::Down.count(&mut self.index.spread, (service, node));
         }
         if let Some((service, node)) = is {
-            self.count_spread(service, node, Direction::Up);
+            Direction::Up.count(&mut self.index.spread, (service, node));
         }
     }
 
@@ -342,19 +335,6 @@ impl State {
             self.index.loads.remove(&node);
         } else {
             self.index.loads.insert(node, load);
-        }
-    }
-
-    fn count_spread(&mut self, service: ServiceId, node: NodeId, way: Direction) {
-        let spread = self.spread_of(service, node);
-        let spread = match way {
-            Direction::Up => spread.saturating_add(1),
-            Direction::Down => spread.saturating_sub(1),
-        };
-        if spread == 0 {
-            self.index.spread.remove(&(service, node));
-        } else {
-            self.index.spread.insert((service, node), spread);
         }
     }
 
@@ -417,6 +397,22 @@ impl Waits {
 enum Direction {
     Up,
     Down,
+}
+
+impl Direction {
+    /// Counts one this way, and gives how many there are then. Of none nothing is kept.
+    fn count<K: Ord + Clone>(self, counts: &mut OrdMap<K, u32>, key: K) -> u32 {
+        let before = counts.get(&key).copied().unwrap_or_default();
+        let now = match self {
+            Self::Up => before.saturating_add(1),
+            Self::Down => before.saturating_sub(1),
+        };
+        match now {
+            0 => counts.remove(&key),
+            _ => counts.insert(key, now),
+        };
+        now
+    }
 }
 
 /// Whether `task` takes room on its node: it has not ended.

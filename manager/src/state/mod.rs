@@ -118,6 +118,8 @@ struct Index {
     /// Contents that are kept and not the newest of their file.
     superseded: OrdSet<(FileId, u64)>,
     addresses: OrdMap<(NetworkId, Ipv4Addr), Holder>,
+    /// How many of them tasks hold, where they hold some.
+    attached: OrdMap<NetworkId, u32>,
     ports: OrdMap<(Protocol, u16, ServiceId), PublishMode>,
     loads: OrdMap<NodeId, Load>,
     spread: OrdMap<(ServiceId, NodeId), u32>,

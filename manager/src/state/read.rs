@@ -87,6 +87,11 @@ impl State {
         self.index.down.iter().filter_map(|id| self.nodes.get(id))
     }
 
+    /// Whether a node is down. Few are, so this is faster than a look at it.
+    pub fn is_down(&self, id: NodeId) -> bool {
+        self.index.down.contains(&id)
+    }
+
     /// The node with this small number.
     pub fn node_numbered(&self, number: u16) -> Option<NodeId> {
         self.index.numbers.get(&number).copied()
