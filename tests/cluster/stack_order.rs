@@ -98,6 +98,9 @@ fn nothing_is_made_or_updated_before_what_it_depends_on_is_well() {
     set(&folder, "2");
     follows(&cluster, &folder, "the config does");
     tag(&cluster, "3");
+    set(&folder, "3");
+    follows(&cluster, &folder, "both do, which is one update");
+    tag(&cluster, "4");
     folder.write(&longer.replace("first", "second"));
     follows(
         &cluster,

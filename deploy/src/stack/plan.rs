@@ -12,7 +12,7 @@ use skep_proto::spec::{FileUse, NetworkUse, ServiceSpec};
 use skep_proto::time::WallTime;
 
 use super::place::Trouble;
-use super::wanted::{FileWanted, NAMESPACE, NetworkWanted, ServiceWanted, Wanted};
+use super::wanted::{Dependency, FileWanted, NAMESPACE, NetworkWanted, ServiceWanted, Wanted};
 
 /// What a cluster has.
 #[derive(Clone, Debug, Default)]
@@ -76,6 +76,8 @@ pub struct ServicePresent {
     pub spec: Arc<ServiceSpec>,
     /// Its tasks are on their way there, or an update of it waits for somebody.
     pub unsettled: bool,
+    /// It has a canary on which nobody has decided.
+    pub canary: bool,
 }
 
 /// What is to be done, in this order.
@@ -201,13 +203,29 @@ impl Plan {
     }
 
     /// Services that get a new content of a secret or config when it is their turn, and not with all others: those
-    /// that get another spec, and those that depend on others.
+    /// that get another spec, and those that depend on others. Not one with a canary: for that the new content is
+    /// refused, before anybody has it.
     pub fn in_turn(&self) -> Vec<ServiceId> {
-        let waits = |step: &&Step| !step.same || !step.wanted.after.is_empty();
-        let steps = self.services.iter().filter(waits);
-        steps
-            .filter_map(|step| Some(step.present.as_ref()?.id))
-            .collect()
+        let waits = |step: &Step| {
+            let there = step.present.as_ref()?;
+            let depends = !step.wanted.after.is_empty() && !there.canary;
+            (!step.same || depends).then_some(there.id)
+        };
+        self.services.iter().filter_map(waits).collect()
+    }
+
+    /// What a service depends on, also by way of others; the farthest first.
+    pub fn needed_by(&self, service: &str) -> Vec<&Dependency> {
+        let mut needed: Vec<&Dependency> = Vec::new();
+        for wanted in self.services.iter().rev().map(|step| &step.wanted) {
+            let name = &wanted.spec.name;
+            if name == service || needed.iter().any(|it| it.service == *name) {
+                needed.retain(|it| !wanted.after.contains(it));
+                needed.extend(&wanted.after);
+            }
+        }
+        needed.reverse();
+        needed
     }
 
     /// A network that was to be made is there.

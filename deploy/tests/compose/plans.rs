@@ -52,6 +52,7 @@ fn deployed(text: &str) -> Present {
             revision: 1,
             spec: Arc::new(spec),
             unsettled: false,
+            canary: false,
         });
     }
     present
@@ -228,6 +229,7 @@ fn secrets_and_configs_are_made_first_and_services_keep_the_revision_they_have()
         revision: 1,
         spec: Arc::new(spec.clone()),
         unsettled: false,
+        canary: false,
     };
     assert_eq!(plan.bind(&wanted, Some(&there)), Some(spec));
 }
@@ -284,6 +286,7 @@ fn who_sees_services_alone_compares_them_and_makes_nothing() {
         revision: 1,
         spec: Arc::new(spec),
         unsettled: false,
+        canary: false,
     };
     let blind = Present::of_services("shop", vec![there.clone()], Vec::new());
     let plan = planned(FILED, &blind);
@@ -295,4 +298,22 @@ fn who_sees_services_alone_compares_them_and_makes_nothing() {
         "{c: {content: two}, d: {content: x}}",
     );
     assert!(planned(&without, &blind).files.iter().any(|it| !it.present));
+}
+
+#[test]
+fn a_service_waits_for_what_is_behind_others_and_a_canary_for_nobody() {
+    let files = "services:
+  web: {image: x, depends_on: [api]}
+  api: {image: x, depends_on: [db]}
+  db: {image: x}
+";
+    let mut present = deployed(files);
+    let plan = planned(files, &present);
+    let needed =
+        |name| -> Vec<&str> { plan.needed_by(name).iter().map(|it| &*it.service).collect() };
+    assert_eq!(needed("shop_web"), ["shop_db", "shop_api"]);
+    assert_eq!(needed("shop_api"), ["shop_db"]);
+    assert_eq!(plan.in_turn(), [2, 3].map(ServiceId::new));
+    present.services[2].canary = true;
+    assert_eq!(planned(files, &present).in_turn(), [ServiceId::new(2)]);
 }

@@ -161,6 +161,9 @@ fn there(entry: v1::ServiceEntry) -> anyhow::Result<Option<ServicePresent>> {
         version: service.version,
         revision: service.revision,
         unsettled: left || service.unfinished().is_some(),
+        canary: service
+            .unfinished()
+            .is_some_and(|it| it.canary_of().is_some()),
         spec: service.spec,
     }))
 }

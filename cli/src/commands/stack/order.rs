@@ -52,7 +52,7 @@ impl Ordered<'_> {
             if step.same && !moved && !rotated {
                 continue;
             }
-            for needed in &step.wanted.after {
+            for needed in self.plan.needed_by(name) {
                 if let Some(there) = changed.get(&needed.service).or(before.get(&needed.service)) {
                     self.waiting.until(there, needed.condition).await?;
                 }
@@ -61,9 +61,11 @@ impl Ordered<'_> {
                 changed.insert(name.clone(), self.apply(step).await?);
                 continue;
             };
+            // A new image does not begin with the old content.
+            let run = if rotated { Run::Change } else { Run::Look };
             if moved
                 && let Some((_, answer)) =
-                    looked_up(client, self.plan, step, self.origin, Run::Look).await?
+                    looked_up(client, self.plan, step, self.origin, run).await?
             {
                 self.waiting.board.said("Updating", "service", name)?;
                 watched.revision = answer.revision;
@@ -73,9 +75,8 @@ impl Ordered<'_> {
                 for file in self.renewed {
                     stored::renew(client, file, &held).await?;
                 }
-                watched.revision = service::read(client, &watched.id.to_string())
-                    .await?
-                    .asked_for_last();
+                let now = service::read(client, &watched.id.to_string()).await?;
+                watched.revision = watched.revision.max(now.asked_for_last());
             }
             changed.insert(name.clone(), watched);
         }
