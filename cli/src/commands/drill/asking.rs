@@ -76,9 +76,17 @@ impl Asking {
         }
     }
 
-    /// The same door is asked from here, so the drill goes on without a node that cannot.
+    /// The same door is asked from here, so the drill goes on without a node that cannot ask, or that a firewall
+    /// keeps out from the first request on.
     async fn besides(self) {
-        let why = self.follow(self.open().await).await;
+        let reaches = async {
+            let mut ends = self.open().await?;
+            match ends.message().await?.and_then(|first| first.error) {
+                Some(why) => Err(Status::failed_precondition(why)),
+                None => Ok(ends),
+            }
+        };
+        let why = self.follow(reaches.await).await;
         output::notice(&format!("Warning: {} is not asked: {why}", self.door.name));
     }
 

@@ -225,7 +225,7 @@ fn refused(why: String) -> anyhow::Error {
     said(&Status::invalid_argument(why))
 }
 
-/// Tasks that run and are to run.
+/// Tasks that run and are to go on: not those of jobs.
 async fn running(client: &Client) -> anyhow::Result<Vec<Task>> {
     let answer = persist(|| {
         let mut control = client.control.clone();
@@ -235,5 +235,21 @@ async fn running(client: &Client) -> anyhow::Result<Vec<Task>> {
     let tasks = answer.tasks.into_iter().filter_map(|entry| entry.task);
     let mut tasks = tasks.map(Task::try_from).collect::<Result<Vec<_>, _>>()?;
     tasks.retain(|it| (it.status.state, it.desired) == (TaskState::Running, TaskState::Running));
+    let listed = persist(|| {
+        let mut control = client.control.clone();
+        async move {
+            control
+                .list_services(v1::ListServicesRequest::default())
+                .await
+        }
+    })
+    .await?;
+    let jobs = listed
+        .services
+        .into_iter()
+        .filter(|it| it.completed.is_some());
+    for job in jobs.filter_map(|it| it.service) {
+        tasks.retain(|task| task.service.to_bytes() != job.id);
+    }
     Ok(tasks)
 }
