@@ -134,6 +134,7 @@ impl Machine {
             .expect("qemu-system-x86_64 starts; it is in Debian's package qemu-system-x86");
         *self.power() = Some(child);
         self.until_it_is_back();
+        assert_eq!(self.ask("(exit 7)", |_| ()), Some(7), "a failure is seen");
     }
 
     /// Takes its power away, whatever it does.
@@ -234,7 +235,8 @@ impl Machine {
         let mut shell = self.shell()?;
         shell.get_ref().set_read_timeout(Some(DEADLINE)).ok()?;
         let (mark, printed) = mark();
-        let asked = format!("{{ {command}\n}} </dev/null 2>&1; echo; echo {printed} $?\n");
+        let asked =
+            format!("{{ {command}\n}} </dev/null 2>&1; code=$?; echo; echo {printed} $code\n");
         shell.get_mut().write_all(asked.as_bytes()).ok()?;
         println!("node-{}: {command}", self.number);
         for said in shell.lines() {
