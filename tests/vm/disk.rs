@@ -8,7 +8,8 @@ use skep_harness::packages;
 
 /// Machines that have an address.
 const MACHINES: usize = 3;
-const PACKAGES: &str = "linux-image-cloud-amd64,systemd-sysv,udev,iproute2,procps,ca-certificates";
+const PACKAGES: &str =
+    "linux-image-cloud-amd64,systemd-sysv,udev,iproute2,procps,ca-certificates,nfs-kernel-server";
 
 /// Root's shell behind the serial port `commands`. It ends whenever nobody is connected.
 const COMMANDS: &str = "[Unit]
@@ -48,7 +49,7 @@ pub fn mac(number: usize) -> String {
 
 /// The disk, made where it is not there yet.
 pub fn debian() -> Base {
-    let place = packages::cache().join("machine-1");
+    let place = packages::cache().join("machine-2");
     let base = |place: &Path| Base {
         disk: place.join("disk"),
         kernel: place.join("kernel"),
@@ -96,6 +97,8 @@ fn settle(root: &Path) {
     let mut enable = Command::new("chroot");
     enable.arg(root).args(["systemctl", "--quiet", "enable"]);
     run(enable.args(units), "coreutils");
+    // One machine starts it, for a while.
+    fs::remove_file(system.join("multi-user.target.wants/nfs-server.service")).expect("a server");
 }
 
 fn run(command: &mut Command, package: &str) {

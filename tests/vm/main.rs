@@ -12,6 +12,7 @@
 
 mod disk;
 mod machine;
+mod nfs;
 mod package;
 
 use std::thread;
@@ -26,7 +27,7 @@ const WRITES: usize = 400;
 /// The power goes when so many were acknowledged.
 const ENOUGH: usize = 20;
 
-/// Three machines with the package form a cluster that survives a reboot of each, and a power cut of all of them while a user
+/// Three machines with the package form a cluster that shares volumes by NFS and survives a reboot of each, and a power cut of all of them while a user
 /// writes: what was acknowledged is there, and so are the service's tasks.
 #[test]
 fn three_machines_survive_reboots_and_power_cuts() {
@@ -41,6 +42,7 @@ fn three_machines_survive_reboots_and_power_cuts() {
         }
     });
     found(&machines);
+    nfs::rows_follow_their_task(&machines);
     for machine in &machines {
         machine.reboot();
         settled(&machines, "after a reboot");
