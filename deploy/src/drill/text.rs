@@ -28,13 +28,15 @@ fn write(out: &mut String, report: &Report) -> std::fmt::Result {
         writeln!(out, "  - {reason}")?;
     }
     writeln!(out)?;
+    let doors = report.requests.doors.iter();
+    let width = doors.map(|door| door.name.len()).fold(28, usize::max);
     for (name, value) in rows(report) {
-        writeln!(out, "  {name:<28} {value}")?;
+        writeln!(out, "  {name:<width$} {value}")?;
     }
     for service in &report.services {
         writeln!(
             out,
-            "  {:<28} {} of {} tasks at least",
+            "  {:<width$} {} of {} tasks at least",
             format!("service {}", service.name),
             service.lowest,
             service.desired
@@ -43,7 +45,7 @@ fn write(out: &mut String, report: &Report) -> std::fmt::Result {
     for door in &report.requests.doors {
         write!(
             out,
-            "  {:<28} {} of {} requests lost, longest gap {}, slowest {}",
+            "  {:<width$} {} of {} requests lost, longest gap {}, slowest {}",
             door.name,
             door.lost,
             door.sent,
