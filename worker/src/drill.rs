@@ -221,7 +221,7 @@ impl<E: Exec, K: Kernel> Drills<E, K> {
         };
         // What was never made did not last.
         let undone = match done {
-            Ok(()) => undone(failed_after, accepted.elapsed(), String::new()),
+            Ok(took) => undone(failed_after + took, accepted.elapsed(), String::new()),
             Err(error) => undone(failed_after, failed_after, error),
         };
         tracing::warn!(drill.id = %fault.id, error = undone.error, "a drill is over");
@@ -242,7 +242,8 @@ impl<E: Exec, K: Kernel> Drills<E, K> {
         self.say(&fault, Some(undone));
     }
 
-    async fn fail(&self, fault: &Fault, stop: &CancellationToken) -> Result<(), String> {
+    /// Gives how long it took until the failure was there.
+    async fn fail(&self, fault: &Fault, stop: &CancellationToken) -> Result<Duration, String> {
         let over = async {
             tokio::select! {
                 () = tokio::time::sleep(fault.lasts.min(LASTS_AT_MOST)) => {}
@@ -250,7 +251,7 @@ impl<E: Exec, K: Kernel> Drills<E, K> {
             }
         };
         match &fault.what {
-            Failing::Task(task) => self.kill(*task).await,
+            Failing::Task(task) => self.kill(*task).await.map(|()| Duration::ZERO),
             Failing::Daemon => {
                 let error = (self.means.again)();
                 Err(format!("the daemon cannot start again: {error}"))
@@ -259,7 +260,7 @@ impl<E: Exec, K: Kernel> Drills<E, K> {
                 let cut = self.cut(ports).await?;
                 over.await;
                 drop(cut);
-                Ok(())
+                Ok(Duration::ZERO)
             }
             Failing::Disk(fill) => {
                 let (root, fill) = (self.means.data_root.clone(), *fill);
@@ -274,7 +275,7 @@ impl<E: Exec, K: Kernel> Drills<E, K> {
                     () = self.kill_on() => {}
                 }
                 drop(cut);
-                Ok(())
+                Ok(Duration::ZERO)
             }
         }
     }
@@ -312,9 +313,11 @@ impl<E: Exec, K: Kernel> Drills<E, K> {
     }
 }
 
-/// Takes what is free, and what becomes free, until it is over; then gives it back.
-async fn full(mut filler: Filler, over: impl Future<Output = ()>) -> Result<(), String> {
+/// Takes what is free, and what becomes free, until it is over; then gives it back. Says how long it took until
+/// nothing was left: no time, where it never came to that.
+async fn full(mut filler: Filler, over: impl Future<Output = ()>) -> Result<Duration, String> {
     tokio::pin!(over);
+    let (begin, mut took) = (Instant::now(), None);
     loop {
         let filled = off_runtime(move || {
             let filled = filler.fill();
@@ -325,7 +328,10 @@ async fn full(mut filler: Filler, over: impl Future<Output = ()>) -> Result<(), 
         filler = filled.0;
         let pause = match filled.1 {
             Filled::Partly => Duration::ZERO,
-            Filled::Whole => FILL_EVERY,
+            Filled::Whole => {
+                took.get_or_insert_with(|| begin.elapsed());
+                FILL_EVERY
+            }
         };
         tokio::select! {
             biased;
@@ -335,7 +341,7 @@ async fn full(mut filler: Filler, over: impl Future<Output = ()>) -> Result<(), 
     }
     off_runtime(move || {
         drop(filler);
-        Ok(())
+        Ok(took.unwrap_or_default())
     })
     .await
 }
