@@ -22,6 +22,10 @@ const ONLY: u16 = 8081;
 /// elsewhere while it is cut off still, also on a busy machine.
 const CUT: &str = "8s";
 
+/// Who leads to a task says so once it has gone through the connections that it knows. A build that is not optimised gets so
+/// many milliseconds for that.
+const SAYS_SO: i64 = if cfg!(debug_assertions) { 1_000 } else { 0 };
+
 /// Each manager has a task of `web`, and one of the workers has all there is of `only`.
 fn five(cluster: Cluster) -> Cluster {
     apart(&cluster, OWN_DISK);
@@ -77,7 +81,8 @@ fn a_task(cluster: &Cluster) {
     let (report, outside) = looked_at(cluster, vec![("only", only(cluster, ""))], hold);
     let seen = outside.of("only");
     outside.agrees("a task's end", millis(&report["failed_at_ms"]), seen.closed);
-    outside.agrees("a task's next", at(&report, "recovered_ms"), seen.opened);
+    let next = (seen.opened.0, seen.opened.1 + SAYS_SO);
+    outside.agrees("a task's next", at(&report, "recovered_ms"), next);
 }
 
 fn a_worker_cut_off(cluster: &Cluster, kind: &str) {
@@ -90,12 +95,13 @@ fn a_worker_cut_off(cluster: &Cluster, kind: &str) {
     let hold = || passes(cluster, || "node-1".into(), &args);
     let (report, outside) = looked_at(cluster, looks, hold);
     let (seen, only) = (outside.of("door"), outside.of("only"));
+    let elsewhere = (only.opened.0, only.opened.1 + SAYS_SO);
     let down = event(cluster, "node-1", "node", "down", &target);
     let failed = millis(&report["failed_at_ms"]);
     outside.agrees(&format!("{kind}: the failure"), failed, seen.closed);
     for (what, measured, seen) in [
         ("seen down", "detected_ms", down),
-        ("its task elsewhere", "recovered_ms", only.opened),
+        ("its task elsewhere", "recovered_ms", elsewhere),
         ("its end", "lasted_ms", seen.opened),
     ] {
         outside.agrees(&format!("{kind}: {what}"), at(&report, measured), seen);

@@ -69,6 +69,7 @@ impl Outside {
     }
 
     /// What is said happened when it was seen to happen.
+    #[expect(clippy::print_stdout, reason = "how near it was is a figure to keep")]
     pub fn agrees(&self, what: &str, said: i64, (from, to): Between) {
         let off = said - said.clamp(from, to.max(from));
         println!(
