@@ -288,7 +288,7 @@ fn on_storage_that_nodes_share(cluster: &Cluster, storage: &Path) {
     assert_eq!(sql(cluster, "select count(*) from kept"), "1000");
     // Never two at once: each says that it found the files closed.
     cluster.until("both have begun after a shutdown", || {
-        let log = cluster.attempt("node-1", &["service", "logs", "db"]).err;
+        let log = cluster.attempt("node-1", &["service", "logs", "db"]).out;
         log.matches("database system was shut down at").count() == 2
     });
 

@@ -71,11 +71,8 @@ impl Alone {
     pub async fn found_with(feature_level: u32, resolver: SharedResolver) -> Self {
         channel::install_provider();
         let directory = tempfile::tempdir().expect("a directory");
-        let (cluster, node, raft) = (
-            ClusterId::new(rand::random()),
-            NodeId::new(rand::random()),
-            RaftId(rand::random()),
-        );
+        let cluster = ClusterId::new(rand::random());
+        let (node, raft) = (NodeId::new(rand::random()), RaftId(rand::random()));
         let now = SystemTime::now();
         let authority = ca::make_root(cluster, now).expect("a root");
         let request = csr::request().expect("a request");
@@ -104,8 +101,7 @@ impl Alone {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await;
         let listener = listener.expect("a port");
         let address = listener.local_addr().expect("an address");
-        let ids = (node, raft);
-        let manager = start(&directory, ids, &identity, &resolver).await;
+        let manager = start(&directory, (node, raft), &identity, &resolver).await;
         let founding = Founding {
             cluster: Cluster {
                 id: cluster,

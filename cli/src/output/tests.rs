@@ -182,7 +182,7 @@ fn a_key_of_one_list_is_none_of_another_whose_rows_have_a_field_of_that_name() {
         "reference=web",
         "ancestor=web",
     ] {
-        let error = filter::pass(&[&service], &[text.into()]).err().expect(text);
+        let error = filter::pass(&[&service], &[text.into()]).expect_err(text);
         let words = "this list is filtered by name, label, mode";
         assert!(error.to_string().ends_with(words), "{error}");
     }
