@@ -93,7 +93,9 @@ impl Cluster {
         Self::in_turn(program, nodes, &[], Turn::alone()).founded(managers, workers)
     }
 
-    fn founded(self, managers: usize, workers: usize) -> Self {
+    /// Makes a cluster of bare machines: managers, then workers, all ready.
+    #[must_use]
+    pub fn founded(self, managers: usize, workers: usize) -> Self {
         self.skep("node-1", &["swarm", "init"]);
         for number in 2..=managers + workers {
             let role = if number <= managers {
@@ -177,6 +179,32 @@ impl Cluster {
             self.succeed(on, &["rollout", "status", "--quiet", service]);
         }
         out
+    }
+
+    /// As [`Self::skep`], with the words of a line.
+    pub fn typed(&self, on: &str, line: &str) -> String {
+        self.skep(on, &line.split_whitespace().collect::<Vec<_>>())
+    }
+
+    /// As [`Self::attempt`], with the words of a line.
+    pub fn tried(&self, on: &str, line: &str) -> Ended {
+        self.attempt(on, &line.split_whitespace().collect::<Vec<_>>())
+    }
+
+    /// Runs a script in a node. Gives what it printed.
+    ///
+    /// # Panics
+    /// When it fails, with what it said.
+    pub fn shell(&self, on: &str, script: &str) -> String {
+        let ended = self.run(on, &["sh", "-ec", script]);
+        assert_eq!(ended.code, 0, "{script}: {}\n{}", ended.err, self.logs());
+        ended.out
+    }
+
+    /// How often the log of a node's daemon has these words.
+    pub fn logged(&self, on: &str, words: &str) -> usize {
+        let log = self.lab.logs(on).unwrap_or_default();
+        String::from_utf8_lossy(&log).matches(words).count()
     }
 
     fn succeed(&self, on: &str, args: &[&str]) -> String {
