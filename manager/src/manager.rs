@@ -1,6 +1,6 @@
 //! Puts a manager together: what the daemon starts, asks for its doors and stops.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -61,6 +61,9 @@ pub struct Config {
     pub node: NodeId,
     /// Its Raft number, given when it joined; a founder's is drawn.
     pub raft: RaftId,
+    /// The address at which others have reached it, if that is one of its machine. Without it, it asks nobody for a vote
+    /// and sends no entries: it may be a copy of that machine, and two would lead under one number.
+    pub home: Option<IpAddr>,
     /// The keys of its directory, open.
     pub vault: Vault,
     /// Proves who it is.
@@ -145,7 +148,8 @@ impl Manager {
         settings.election_timeout = config.election_timeout;
         settings.id = Some(config.raft.0);
         settings.vault = Some(config.vault.clone());
-        let transport = Arc::new(GrpcTransport::new(connector(config.identity.clone())));
+        let connector = connector(config.identity.clone(), config.home);
+        let transport = Arc::new(GrpcTransport::new(connector));
         let consensus = Consensus::<State>::open(settings, transport).await?;
         let ring = Ring::new(consensus.clone());
         let (stop, live, mut parts) = (CancellationToken::new(), Live::default(), JoinSet::new());
@@ -316,7 +320,7 @@ impl Manager {
             leads: leadership.own,
             // One that the others do not answer leads nobody.
             leader_known: match leadership.own {
-                true => self.consensus.could_decide(|_| true).is_ok(),
+                true => self.consensus.majority_answers(),
                 false => leadership.leader.is_some(),
             },
             sessions: self.live.sessions(),
@@ -410,9 +414,13 @@ async fn keep_locked(ring: Ring, vault: Vault) {
 /// Makes Raft's channels to other managers.
 fn connector(
     identity: Identity,
+    home: Option<IpAddr>,
 ) -> impl Fn(&Target, Lane) -> Result<tonic::transport::Channel, TransportError> {
     move |target, lane| {
         let unreachable = |reason: String| TransportError::Unreachable(reason);
+        if let Some(home) = home.filter(|it| !channel::has_address(*it)) {
+            return Err(unreachable(format!("this machine is not at {home}")));
+        }
         let address = target.address.parse().map_err(|error| {
             unreachable(format!("\"{}\" is not an address: {error}", target.address))
         })?;

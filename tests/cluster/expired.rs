@@ -27,6 +27,11 @@ fn authority(cluster: &Cluster, scratch: &Path) -> Authority {
 
 /// Has the certificate of a node whose daemon is off as it would be had it been signed a year ago.
 fn outlive_certificate(cluster: &Cluster, node: &str, authority: &Authority) {
+    sign_at(cluster, node, authority, SystemTime::now() - 365 * DAY);
+}
+
+/// The same for any time. It holds for 90 days from then.
+fn sign_at(cluster: &Cluster, node: &str, authority: &Authority, signed: SystemTime) {
     // Nodes have a /tmp of their own.
     let scratch = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let file = scratch.path().join("identity");
@@ -36,7 +41,6 @@ fn outlive_certificate(cluster: &Cluster, node: &str, authority: &Authority) {
     let mut held = home.load().unwrap().unwrap();
     let peer = Peer::of_certificate(&held.chain[0]).unwrap();
     let request = csr::request_with(&held.key).unwrap();
-    let signed = SystemTime::now() - 365 * DAY;
     let chain = ca::sign(authority, &request.csr, (&peer, None), 90 * DAY, signed);
     held.chain = vec![chain.unwrap()];
     home.store(&held).unwrap();
@@ -137,4 +141,39 @@ fn managers_that_were_all_off_for_longer_than_their_certificates_find_each_other
     cluster.start("node-1");
     cluster.skep("node-1", &["swarm", "init", "--force-new-cluster"]);
     cluster.until("its own worker reaches it", || cluster.ready() == 1);
+}
+
+/// A manager and a worker that have started again, with certificates that were signed then.
+fn signed_at(signed: SystemTime) -> Cluster {
+    let cluster = Cluster::up(SKEP, 1, 1);
+    let scratch = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let authority = authority(&cluster, scratch.path());
+    for node in ["node-2", "node-1"] {
+        cluster.lab.kill_daemon(node).unwrap();
+        sign_at(&cluster, node, &authority, signed);
+    }
+    cluster.start("node-1");
+    cluster.until("the worker counts as down", || cluster.ready() == 1);
+    cluster.start("node-2");
+    cluster
+}
+
+#[test]
+fn an_old_certificate_is_renewed_while_the_session_stands() {
+    let cluster = signed_at(SystemTime::now() - 80 * DAY);
+    cluster.until("it is renewed", || {
+        cluster.logged("node-2", "certificate renewed") > 0
+    });
+    global(&cluster, 2);
+    assert_eq!(cluster.logged("node-2", "session ended"), 0);
+}
+
+#[test]
+fn certificates_of_a_clock_that_was_ahead_are_named_as_such_and_replaced() {
+    let cluster = signed_at(SystemTime::now() + 365 * DAY);
+    cluster.until("its log names the clocks", || {
+        cluster.logged("node-2", "compare the clocks") > 0
+    });
+    come_back(&cluster, "node-2");
+    global(&cluster, 2);
 }

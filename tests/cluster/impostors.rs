@@ -80,19 +80,17 @@ fn stops(cluster: &Cluster) -> usize {
     said.matches("this machine stops taking part").count()
 }
 
-/// Gives node-5 all that `origin` has on its disk, as a copied virtual machine does.
-fn clone(cluster: &Cluster, origin: &str) {
+/// Gives another machine all that `origin` has on its disk, as a copied virtual machine has. Both daemons are off then.
+fn clone(cluster: &Cluster, origin: &str, other: &str) {
     // Nodes have a /tmp of their own.
     let scratch = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let copy = scratch.path().join("data");
     let copy = copy.to_str().unwrap();
+    cluster.lab.kill_daemon(other).unwrap();
     cluster.lab.kill_daemon(origin).unwrap();
     run(cluster, origin, &["cp", "-a", DATA_ROOT, copy]);
-    cluster.start(origin);
-    cluster.until("all are ready", || cluster.ready() == 4);
-    run(cluster, "node-5", &["rm", "-r", DATA_ROOT]);
-    run(cluster, "node-5", &["cp", "-a", copy, DATA_ROOT]);
-    cluster.start("node-5");
+    run(cluster, other, &["rm", "-r", DATA_ROOT]);
+    run(cluster, other, &["cp", "-a", copy, DATA_ROOT]);
 }
 
 #[test]
@@ -112,9 +110,11 @@ fn a_machine_that_is_a_copy_of_a_node_is_refused_and_harms_nobody() {
     cluster.skep("node-1", &[&["swarm", "update"], &slow[..]].concat());
     let before = global(&cluster, 4);
     for origin in ["node-4", "node-3"] {
-        cluster.lab.kill_daemon("node-5").unwrap();
         let said = stops(&cluster);
-        clone(&cluster, origin);
+        clone(&cluster, origin, "node-5");
+        cluster.start(origin);
+        cluster.until("all are ready", || cluster.ready() == 4);
+        cluster.start("node-5");
         cluster.until("the copy is refused", || {
             let address = cluster.lab.address(origin).unwrap();
             let says = format!("the machine at {address} is node");
@@ -147,4 +147,26 @@ fn a_machine_that_is_a_copy_of_a_node_is_refused_and_harms_nobody() {
     }
     cluster.join("node-5", "worker");
     cluster.until("it is a node of its own", || cluster.ready() == 5);
+}
+
+#[test]
+fn a_copy_of_a_manager_that_starts_first_neither_leads_nor_takes_its_place() {
+    let cluster = Cluster::bare(SKEP, 3).founded(2, 0);
+    let both = || managers(&cluster).matches("Reachable").count() == 1;
+    cluster.until("both vote", both);
+    clone(&cluster, "node-2", "node-3");
+    cluster.start("node-3");
+    // With the vote of node-1 it would have a majority.
+    let made = cluster.tried("node-3", "network create by-the-copy");
+    assert_ne!(made.code, 0);
+    assert_eq!(cluster.logged("node-3", "this manager leads"), 0);
+    let refused = cluster.tried("node-3", "swarm leave");
+    assert!(refused.err.contains("may be a copy"), "{refused:?}");
+    cluster.start("node-2");
+    cluster.until("the copy takes no part", || {
+        cluster.logged("node-3", "stops taking part") > 0
+    });
+    cluster.typed("node-3", "swarm leave --force");
+    takes_changes(&cluster, "after");
+    cluster.until("both vote", both);
 }

@@ -217,10 +217,8 @@ fn a_departure_that_would_cost_the_quorum_is_refused() {
     let leads = cluster.leader("node-1").expect("a leader");
     let others: Vec<String> = (1..=3).map(node).filter(|it| *it != leads).collect();
     let (alive, dead) = (&others[0], &others[1]);
-    cluster.lab.kill(dead).unwrap();
-    cluster.until("the dead one is missed", || {
-        managers(&cluster, &leads).len() == 2
-    });
+    // The first time before anybody misses it.
+    cluster.lab.kill_daemon(dead).unwrap();
     for on in [&leads, alive] {
         let refused = cluster.attempt(on, &["node", "demote", alive]);
         assert_eq!(refused.code, 1);
@@ -281,4 +279,28 @@ fn a_leader_that_dies_in_the_middle_leaves_it_to_the_next() {
         is_worker(&cluster, &leads)
     });
     write(&cluster, "node-5", "at-the-very-end");
+}
+
+#[test]
+fn leaders_that_are_gone_for_good_are_replaced_one_after_another() {
+    let cluster = Cluster::up(SKEP, 3, 2);
+    let mut there = vec![1, 2, 3];
+    for newcomer in [4, 5] {
+        until_managers(&cluster, &node(there[0]), &there);
+        let led = cluster.leader(&node(there[0])).expect("a leader");
+        cluster.lab.kill(&led).unwrap();
+        there.retain(|it| node(*it) != led);
+        let on = node(there[0]);
+        // It counts until somebody says that it does not come back.
+        cluster.skep(&on, &["node", "demote", &led]);
+        cluster.until("the next one is taken", || {
+            cluster
+                .attempt(&on, &["node", "promote", &node(newcomer)])
+                .code
+                == 0
+        });
+        there.push(newcomer);
+    }
+    until_managers(&cluster, "node-5", &there);
+    write(&cluster, "node-5", "at-the-end");
 }

@@ -219,6 +219,7 @@ async fn start(
     let config = skep_manager::Config {
         vault: skep_manager::Vault::open(&manager, &Lock::default()).expect("keys"),
         resolver: Arc::clone(resolver),
+        home: None,
         directory: manager,
         node,
         raft,

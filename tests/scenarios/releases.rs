@@ -105,6 +105,7 @@ async fn a_manager_goes_on_with_what_each_release_has_stored() {
             raft: member.raft.expect("a manager"),
             identity: Identity::new(&held).expect("they fit together"),
             election_timeout: ElectionTimeout::default(),
+            home: None,
             resolver: Arc::new(NoRegistry),
         });
         let manager = manager.await.expect("it starts");

@@ -32,7 +32,7 @@ const AGAIN: Duration = Duration::from_secs(30);
 /// Nodes ask for what the cluster's new root signs within this of each other, not all at once.
 const SPREAD: Duration = Duration::from_secs(2);
 /// What to do about a certificate that ran out.
-const RAN_OUT: &str = "this node's certificate has run out; its containers go on. Where this machine's clock is right, let it \
+const RAN_OUT: &str = "this node's certificate has run out, or does not hold yet; its containers go on. Where this machine's clock is right, let it \
                        come back with a join token of its role, which \"skep swarm join-token\" prints on a manager: skep \
                        swarm join --token TOKEN HOST:PORT";
 /// A clock that was set should be noticed within this.
@@ -303,7 +303,7 @@ async fn renew_itself(
     };
     // Where it cannot be kept, the next start signs another one.
     identity.replace(&next)?;
-    tracing::warn!("this manager's certificate had run out: it has signed the next one itself");
+    tracing::warn!("this manager's certificate did not hold: it has signed the next one itself");
     home.store(&next)?;
     Ok(true)
 }
@@ -319,7 +319,7 @@ pub async fn keep_renewed(
 ) {
     let mut random: u32 = rand::random();
     loop {
-        if identity.ends() <= SystemTime::now() {
+        if !identity.holds(SystemTime::now()) {
             match renew_itself(&identity, &itself, &home).await {
                 Ok(true) => continue,
                 Ok(false) => {}
@@ -329,7 +329,9 @@ pub async fn keep_renewed(
         let Told {
             managers, roots, ..
         } = told.borrow_and_update().clone();
-        let left = identity.renew_at(random).duration_since(SystemTime::now());
+        let now = SystemTime::now();
+        let left = identity.renew_at(random).duration_since(now);
+        let left = left.ok().filter(|_| identity.holds(now));
         let turned = roots.is_some_and(|roots| roots != identity.roots());
         let pause = pause(left.unwrap_or_default(), turned, random);
         if !pause.is_zero() {
@@ -339,14 +341,14 @@ pub async fn keep_renewed(
             }
         }
         match renew(&identity, &dial, &managers, None, &home).await {
-            Ok(_) if identity.renew_at(random) > SystemTime::now() => {
+            Ok(_) if identity.holds(now) && identity.renew_at(random) > SystemTime::now() => {
                 random = rand::random();
                 tracing::info!("certificate renewed");
             }
             Ok(_) => tokio::time::sleep(AGAIN).await,
             Err(error) => {
                 tracing::warn!(error = %error, "cannot renew the certificate yet");
-                if identity.ends() <= SystemTime::now() {
+                if !identity.holds(SystemTime::now()) {
                     tracing::error!("{RAN_OUT}");
                 }
                 if !turned {

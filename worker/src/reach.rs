@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use skep_proto::channel::has_address;
 use skep_proto::node::Role;
 use tonic::transport::Channel;
 
 use crate::dial::Dial;
-use crate::resources;
 
 /// Who does not answer within this is not waited for alone. A handshake takes a few milliseconds; a machine without
 /// power never answers, and nodes that look for a leader for three seconds are down.
@@ -73,7 +73,7 @@ pub(crate) fn at_home(door: SocketAddr) -> Option<SocketAddr> {
         IpAddr::V4(_) => IpAddr::from(Ipv4Addr::LOCALHOST),
         IpAddr::V6(_) => IpAddr::from(Ipv6Addr::LOCALHOST),
     };
-    let moved = !resources::has_address(door.ip());
+    let moved = !has_address(door.ip());
     moved.then(|| SocketAddr::new(here, door.port()))
 }
 

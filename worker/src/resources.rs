@@ -1,10 +1,10 @@
 //! What this machine is and has.
 
 use std::collections::BTreeMap;
-use std::io::ErrorKind;
-use std::net::{IpAddr, Ipv4Addr, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr};
 
 use ipnet::Ipv4Net;
+use skep_proto::channel::has_address;
 use skep_proto::level;
 use skep_proto::node::NodeDescription;
 use skep_proto::resources::Resources;
@@ -46,12 +46,6 @@ pub fn describe(labels: &BTreeMap<String, String>) -> NodeDescription {
         level: level::KNOWN,
         roots: None,
     }
-}
-
-/// Whether this machine has `address`. What its network gave it may be another one after a restart.
-pub fn has_address(address: IpAddr) -> bool {
-    let bound = UdpSocket::bind((address, 0));
-    !bound.is_err_and(|error| error.kind() == ErrorKind::AddrNotAvailable)
 }
 
 /// Whether others are to reach this node where it calls from, and not at `joined`, the address by which it joined. Once it

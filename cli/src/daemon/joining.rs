@@ -118,6 +118,7 @@ pub fn membership(
         raft: joined.raft,
         // Its log is made once this is written down.
         begun: false,
+        at_home: false,
         advertise: advertise
             .context("no way to a manager; name this node's address with --advertise-addr")?,
         listen,

@@ -2,7 +2,7 @@
 
 use std::fs::{self, File};
 use std::io::Write;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
@@ -25,6 +25,8 @@ pub struct Membership {
     pub raft: Option<RaftId>,
     /// Whether it has begun a log under that number: from then on it must never take part with another one.
     pub begun: bool,
+    /// Whether its machine has had the advertised address under that number; behind a translation of addresses it has not.
+    pub at_home: bool,
     /// Where other nodes reach it.
     pub advertise: SocketAddr,
     /// Where it listens for them.
@@ -42,6 +44,8 @@ struct Record {
     /// Absent in the first releases' files.
     #[serde(default)]
     begun: bool,
+    #[serde(default)]
+    at_home: bool,
     advertise: SocketAddr,
     listen: SocketAddr,
     managers: Vec<SocketAddr>,
@@ -73,6 +77,7 @@ impl Membership {
             node: record.node.parse()?,
             raft: record.raft.map(RaftId),
             begun: record.begun,
+            at_home: record.at_home,
             advertise: record.advertise,
             listen: record.listen,
             managers: record.managers,
@@ -90,11 +95,17 @@ impl Membership {
             node: self.node.to_string(),
             raft: self.raft.map(|raft| raft.0),
             begun: self.begun,
+            at_home: self.at_home,
             advertise: self.advertise,
             listen: self.listen,
             managers: self.managers.clone(),
         };
         replace(&root.join(FILE), &serde_json::to_vec_pretty(&record)?)
+    }
+
+    /// The address that tells a manager's machine from a copy of it, if there is one.
+    pub fn home(&self) -> Option<IpAddr> {
+        self.at_home.then(|| self.advertise.ip())
     }
 
     /// Changes it, on the disk first: where that fails, nothing is changed here either, and whoever tries again finds it so.
@@ -150,6 +161,7 @@ mod tests {
             node: NodeId::new(2),
             raft: Some(RaftId(3)),
             begun: true,
+            at_home: true,
             advertise: "192.0.2.1:2377".parse().unwrap(),
             listen: "0.0.0.0:2377".parse().unwrap(),
             managers: vec!["192.0.2.2:2377".parse().unwrap()],

@@ -204,7 +204,7 @@ impl Node {
         let identity = Identity::new(held)?;
         let manager = match (membership.raft, vault) {
             (Some(raft), Some(vault)) => {
-                let number = (membership.node, raft);
+                let number = (&membership, raft);
                 Some(self.manage(number, &identity, vault).await?)
             }
             _ => None,
@@ -220,13 +220,14 @@ impl Node {
     /// Starts this node's manager.
     async fn manage(
         &self,
-        (node, raft): (NodeId, RaftId),
+        (membership, raft): (&Membership, RaftId),
         identity: &Identity,
         vault: Vault,
     ) -> anyhow::Result<Manager> {
         let config = skep_manager::Config {
             directory: self.config.data_root.join(MANAGER),
-            node,
+            node: membership.node,
+            home: membership.home(),
             raft,
             vault,
             identity: identity.clone(),
@@ -377,6 +378,7 @@ impl Node {
             node: plan.founding.node.id,
             raft: Some(plan.raft),
             begun: true,
+            at_home: true,
             advertise,
             listen,
             managers: vec![advertise],
@@ -384,7 +386,7 @@ impl Node {
         let identity = Identity::new(&plan.credentials)?;
         let vault = self.vault(&Lock::from(&plan.founding.cluster))?;
         self.seal_with(Some(&vault));
-        let number = (membership.node, plan.raft);
+        let number = (&membership, plan.raft);
         let manager = self.manage(number, &identity, vault).await?;
         let (worker_token, manager_token) = plan.tokens();
         let unlock = plan.founding.cluster.unlock.clone();
@@ -426,7 +428,7 @@ impl Node {
     ) -> anyhow::Result<Joined> {
         let mut phase = self.phase.lock().await;
         if let Phase::Active(active) = &mut *phase {
-            if active.identity.ends() <= SystemTime::now() {
+            if !active.identity.holds(SystemTime::now()) {
                 return self.come_back(active, token, &managers).await;
             }
             if let Some(found) = elsewhere::find_again(active, &managers).await? {

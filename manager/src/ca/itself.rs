@@ -23,6 +23,9 @@ pub enum NotItself {
         "by what it has of the cluster's state, it is no manager of it, or its certificate is of another root"
     )]
     Unknown,
+    /// No certificate holds both now and then.
+    #[error("its certificate begins years from now: look at this machine's clock")]
+    Clock,
     /// What it has cannot be read.
     #[error(transparent)]
     Held(#[from] IdentityError),
@@ -34,8 +37,8 @@ pub enum NotItself {
     Sign(#[from] CaError),
 }
 
-/// The next credentials of the manager with the number `raft`, made from `state`, in place of those in `held`, which have run
-/// out by `now`.
+/// The next credentials of the manager with the number `raft`, made from `state`, in place of those in `held`, which do not
+/// hold at `now`.
 ///
 /// # Errors
 /// When `state` does not have it as a manager, or knows less than who signed its last certificate.
@@ -56,9 +59,14 @@ pub fn sign_itself(
     // It holds from when the last one did: if it is this machine's clock that is ahead, what it signs goes on to hold once that
     // is put right.
     let expiry = cluster.spec.certificate_expiry.min(LONGEST_LIFE);
-    let (begins, _) = validity(former)?;
+    let (begins, ends) = validity(former)?;
     let signed = (begins + BACKDATED).clamp(now + expiry - LONGEST_LIFE, now);
     let life = expiry + now.duration_since(signed).unwrap_or_default();
+    // And for as long as the last one does, for a clock that is behind.
+    let life = life.max(ends.duration_since(signed).unwrap_or_default());
+    if life > LONGEST_LIFE {
+        return Err(NotItself::Clock);
+    }
     let request = csr::request()?;
     Ok(Credentials {
         chain: issue(

@@ -14,13 +14,11 @@ use tonic::Status;
 
 use super::nodes::answered;
 use super::{Control, resolve};
-use crate::raft::Voting;
+use crate::raft::{MembershipError, Voting};
 use crate::state::{Answer, Change, State};
 
 /// The other managers agree within this to go on without one.
 const DEPARTURE: Duration = Duration::from_secs(15);
-/// A leader that was elected just now has heard from the others within this.
-const HEARD: Duration = Duration::from_secs(2);
 /// From one look to the next.
 const LOOK: Duration = Duration::from_millis(20);
 
@@ -69,7 +67,9 @@ impl Control {
         let _alone = self.departures.lock().await;
         let state = self.read().await?;
         if let Some(id) = answered(&state, request)? {
-            return Ok(id);
+            // The leader that was asked first may have died before the group went on without it. Its number is gone with it.
+            let goes = |raft| !self.ring.stale().managers().any(|it| has_number(it, raft));
+            return self.until_out(goes).await.map(|()| id);
         }
         let node = resolve::node(&state, reference)?;
         if node.manager.is_none() {
@@ -109,8 +109,7 @@ impl Control {
         }
         self.commit(request, Answer::Node(node.id), vec![change])
             .await?;
-        self.until_out(node.manager.as_ref().map(|it| it.raft))
-            .await?;
+        self.until_out(|raft| has_number(node, raft)).await?;
         Ok(node.id)
     }
 
@@ -136,26 +135,29 @@ impl Control {
                 }
             }));
         }
-        let asked = Instant::now();
-        while let Err(error) = self.consensus.could_decide(stays) {
-            if departure == Departure::LeftByForce {
-                return Ok(());
-            }
-            if asked.elapsed() > HEARD {
-                return Err(Status::failed_precondition(format!(
-                    "without node {name} the cluster would have no quorum: {error}"
-                )));
-            }
-            tokio::time::sleep(LOOK).await;
+        if departure == Departure::LeftByForce {
+            return Ok(());
         }
-        Ok(())
+        let answered = self
+            .consensus
+            .roll_call(|voters| voters.retain(|id| stays(*id)));
+        answered.await.map_err(|error| match error {
+            MembershipError::LosesQuorum { .. } => Status::failed_precondition(format!(
+                "without node {name} the cluster would have no quorum: {error}"
+            )),
+            _ => Status::unavailable(error.to_string()),
+        })
     }
 
-    /// Waits until a manager has no vote any more: only then may it stop.
-    async fn until_out(&self, raft: Option<RaftId>) -> Result<(), Status> {
+    /// Waits until those that go have no vote any more: only then may they stop.
+    async fn until_out(&self, goes: impl Fn(RaftId) -> bool) -> Result<(), Status> {
         let begin = Instant::now();
-        let member = |id: RaftId| self.consensus.members().iter().any(|(it, _)| it.id == id.0);
-        while raft.is_some_and(member) {
+        while self
+            .consensus
+            .members()
+            .iter()
+            .any(|(it, _)| goes(RaftId(it.id)))
+        {
             if begin.elapsed() > DEPARTURE {
                 return Err(Status::deadline_exceeded(
                     "the node is no manager any more, but the managers have not agreed yet to go on without it; wait \
@@ -166,4 +168,8 @@ impl Control {
         }
         Ok(())
     }
+}
+
+fn has_number(node: &Node, raft: RaftId) -> bool {
+    node.manager.as_ref().is_some_and(|it| it.raft == raft)
 }

@@ -166,7 +166,13 @@ impl Dispatch {
     }
 
     fn is_alone(&self, node: NodeId, from: IpAddr) -> Alone {
-        let spec = self.ring.stale().cluster().map(|it| it.spec.heartbeat);
+        let state = self.ring.stale();
+        // Of two machines that are one manager, it is the one that the others call, whichever came first.
+        let manager = state.node(node).and_then(|it| it.manager.as_ref());
+        if manager.is_some_and(|it| it.address.ip() == from.to_canonical()) {
+            return Alone::Yes;
+        }
+        let spec = state.cluster().map(|it| it.spec.heartbeat);
         let beat = spec.unwrap_or_default();
         self.live.is_alone((node, from), Instant::now(), beat)
     }

@@ -175,7 +175,7 @@ impl<S: Replicated> Consensus<S> {
         let metrics = self.0.raft.metrics();
         let metrics = metrics.borrow_watched();
         let voters = metrics.membership_config.voter_ids().collect();
-        self.alive(&voters, &metrics)
+        alive(self.0.id, &voters, &metrics, patience(&self.0.raft))
     }
 
     /// Whether a manager answers, as the leader knows it; of others, whoever does not lead knows nothing.
@@ -183,11 +183,6 @@ impl<S: Replicated> Consensus<S> {
         let metrics = self.0.raft.metrics();
         let metrics = metrics.borrow_watched();
         id == self.0.id || answers(id, &metrics, patience(&self.0.raft))
-    }
-
-    /// How many of `voters` answer, this leader counted.
-    fn alive(&self, voters: &BTreeSet<u64>, metrics: &RaftMetrics<Types>) -> usize {
-        alive(self.0.id, voters, metrics, patience(&self.0.raft))
     }
 
     /// Lets a manager follow without a vote. Once more with another address: it moves there.
@@ -232,7 +227,7 @@ impl<S: Replicated> Consensus<S> {
             tokio::time::sleep(RETRY).await;
         }
         self.wait_caught_up(id, bound).await?;
-        self.check_quorum(|voters| voters.insert(id))?;
+        self.roll_call(|voters| voters.extend([id])).await?;
         self.change(ChangeMembers::AddVoterIds(BTreeSet::from([id])))
             .await
     }
@@ -266,7 +261,8 @@ impl<S: Replicated> Consensus<S> {
             return Err(MembershipError::Unknown(id));
         };
         if *voting == Voting::Yes {
-            self.check_quorum(|voters| voters.remove(&id))?;
+            self.roll_call(|voters| voters.retain(|it| *it != id))
+                .await?;
             if id == self.0.id && self.0.leadership.borrow().own {
                 let leader = Some(self.transfer_leader(None).await?);
                 return Err(MembershipError::NotLeader { leader });
@@ -309,47 +305,45 @@ impl<S: Replicated> Consensus<S> {
         }
     }
 
-    /// Whether those of the voters that stay could decide by themselves: more than half of them answer. For the
-    /// leader alone.
-    ///
-    /// # Errors
-    /// [`MembershipError::LosesQuorum`] with how many there are.
-    pub fn could_decide(&self, stays: impl Fn(u64) -> bool) -> Result<(), MembershipError> {
-        let metrics = self.0.raft.metrics();
-        let metrics = metrics.borrow_watched();
-        let voters = metrics.membership_config.voter_ids();
-        let voters: BTreeSet<u64> = voters.filter(|id| stays(*id)).collect();
-        let alive = self.alive(&voters, &metrics);
-        if alive < voters.len() / 2 + 1 {
-            return Err(MembershipError::LosesQuorum {
-                voters: voters.len(),
-                alive,
-            });
-        }
-        Ok(())
+    /// Whether more than half of the voters answer. For the leader alone.
+    pub fn majority_answers(&self) -> bool {
+        majority_answers(self.0.id, &self.0.raft)
     }
 
-    /// Refuses a change of voters that would leave too few who answer.
-    fn check_quorum(
+    /// Waits until more than half of the voters, as `edit` leaves them, have answered what was sent after this call. That
+    /// one answered a moment ago says nothing: a change of voters is in force once it is written, and one that counts on a
+    /// manager that has just died can neither be committed nor taken back.
+    ///
+    /// # Errors
+    /// [`MembershipError::LosesQuorum`] with how many did, after 2 s or two election timeouts; or this one does not lead.
+    pub async fn roll_call(
         &self,
-        edit: impl FnOnce(&mut BTreeSet<u64>) -> bool,
+        edit: impl Fn(&mut BTreeSet<u64>),
     ) -> Result<(), MembershipError> {
-        let metrics = self.0.raft.metrics();
-        let metrics = metrics.borrow_watched();
-        if metrics.current_leader != Some(self.0.id) {
-            // Whoever leads checks it.
-            return Ok(());
+        let (asked, metrics) = (Instant::now(), self.0.raft.metrics());
+        loop {
+            let (voters, alive) = {
+                let metrics = metrics.borrow_watched();
+                if metrics.current_leader != Some(self.0.id) {
+                    break;
+                }
+                let mut voters = metrics.membership_config.voter_ids().collect();
+                edit(&mut voters);
+                (
+                    voters.len(),
+                    alive(self.0.id, &voters, &metrics, asked.elapsed()),
+                )
+            };
+            if alive > voters / 2 {
+                return Ok(());
+            }
+            if asked.elapsed() > 2 * patience(&self.0.raft) {
+                return Err(MembershipError::LosesQuorum { voters, alive });
+            }
+            tokio::time::sleep(RETRY).await;
         }
-        let mut voters: BTreeSet<u64> = metrics.membership_config.voter_ids().collect();
-        edit(&mut voters);
-        let alive = self.alive(&voters, &metrics);
-        if alive < voters.len() / 2 + 1 {
-            return Err(MembershipError::LosesQuorum {
-                voters: voters.len(),
-                alive,
-            });
-        }
-        Ok(())
+        let leader = self.0.leadership.borrow().leader.clone();
+        Err(MembershipError::NotLeader { leader })
     }
 
     async fn wait_caught_up(&self, id: u64, bound: Duration) -> Result<(), MembershipError> {

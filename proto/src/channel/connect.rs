@@ -3,7 +3,7 @@
 use std::error::Error as _;
 use std::fmt;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -135,6 +135,12 @@ pub async fn connect_unix(path: &Path) -> Result<Channel, ConnectError> {
     });
     let channel = endpoint().connect_with_connector(dial).await;
     channel.map_err(|error| refused(innermost(&error)))
+}
+
+/// Whether this machine has `address`. What its network gave it may be another one after a restart.
+pub fn has_address(address: IpAddr) -> bool {
+    let bound = UdpSocket::bind((address, 0));
+    !bound.is_err_and(|error| error.kind() == io::ErrorKind::AddrNotAvailable)
 }
 
 /// The first cause of what went wrong with a connection: what stands above it says little.

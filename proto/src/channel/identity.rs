@@ -122,6 +122,12 @@ impl Identity {
         self.0.load().ends
     }
 
+    /// Whether the certificate holds at `now`. One that was signed by a clock that was ahead does not yet.
+    pub fn holds(&self, now: SystemTime) -> bool {
+        let held = self.0.load();
+        (held.begins..held.ends).contains(&now)
+    }
+
     /// Whether the certificate holds at `now`, and for another tenth of its life.
     pub fn holds_on(&self, now: SystemTime) -> bool {
         let held = self.0.load();

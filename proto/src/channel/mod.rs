@@ -24,7 +24,9 @@ mod tests;
 pub use accept::{Accepted, Connection, Incoming, accept, server};
 pub use access::{AccessError, AccessToken};
 pub use authorize::{caller, peer_of, required};
-pub use connect::{ConnectError, connect, connect_lazy, connect_pinned, connect_unix, innermost};
+pub use connect::{
+    ConnectError, connect, connect_lazy, connect_pinned, connect_unix, has_address, innermost,
+};
 pub use identity::{
     BACKDATED, Credentials, Identity, IdentityError, renewal, validity, was_signed_by,
 };

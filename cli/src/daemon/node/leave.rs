@@ -4,7 +4,8 @@ use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use skep_proto::ids::{NodeId, RequestId};
+use skep_proto::channel::has_address;
+use skep_proto::ids::RequestId;
 use skep_proto::wire::v1::control_client::ControlClient;
 use skep_proto::wire::{WireId, v1};
 use skep_worker::Worker;
@@ -53,7 +54,7 @@ impl Node {
         };
         // A copy of a manager would take out the one it was copied from.
         if active.manager.is_some() && !is_copy(active).await {
-            let removed = self.leave_group(active.membership.node, force).await;
+            let removed = self.leave_group(&active.membership, force).await;
             match removed {
                 Err(error) if force => {
                     tracing::warn!(
@@ -80,7 +81,13 @@ impl Node {
         self.sweep()
     }
 
-    async fn leave_group(&self, node: NodeId, force: bool) -> anyhow::Result<()> {
+    async fn leave_group(&self, membership: &Membership, force: bool) -> anyhow::Result<()> {
+        if let Some(home) = membership.home().filter(|it| !has_address(*it)) {
+            bail!(
+                "this machine is not at {home}, and may be a copy of the manager that is: leave with --force; where it is that \
+                 manager itself, type on another one: skep node demote, then skep node rm --force"
+            );
+        }
         let door = self
             .door
             .read()
@@ -89,7 +96,7 @@ impl Node {
         let control = ControlClient::new(door.context("this node's manager is not there")?);
         let message = v1::RemoveManagerRequest {
             request: RequestId::new(rand::random()).to_bytes(),
-            reference: node.to_string(),
+            reference: membership.node.to_string(),
             force,
         };
         crate::commands::client::persist(|| {

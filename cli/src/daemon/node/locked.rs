@@ -186,10 +186,9 @@ impl Node {
         let identity = Identity::new(&self.home.load()?.context(GONE)?)?;
         let listener: TcpListener = serve::listen_again(membership.listen)?;
         let manager = match (number, vault) {
-            (Some(raft), Some(vault)) => Some(
-                self.manage((membership.node, raft), &identity, vault)
-                    .await?,
-            ),
+            (Some(raft), Some(vault)) => {
+                Some(self.manage((&membership, raft), &identity, vault).await?)
+            }
             _ => None,
         };
         let Phase::Locked(locked) = std::mem::replace(&mut *phase, Phase::Inactive) else {

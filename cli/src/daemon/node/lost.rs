@@ -10,8 +10,8 @@ use std::sync::Arc;
 
 use anyhow::Context;
 use skep_manager::raft::has_log;
+use skep_proto::channel::has_address;
 use skep_proto::ids::RaftId;
-use skep_worker::resources;
 
 use super::{Active, MANAGER, Node, Phase};
 use crate::daemon::membership::Membership;
@@ -24,12 +24,14 @@ const LOST: &str = "this manager's log is gone, and with it what it voted for an
 const ASIDE: &str = "aside";
 
 impl Active {
-    /// Remembers that this node's manager has begun its log, if it has one.
+    /// Remembers that this node's manager has begun its log, and where, if it has one.
     pub(super) fn has_begun(&mut self, data_root: &Path) -> anyhow::Result<()> {
-        if self.manager.is_none() || self.membership.begun {
+        let known = &mut self.membership;
+        let at_home = known.at_home || has_address(known.advertise.ip());
+        if self.manager.is_none() || (known.begun && known.at_home == at_home) {
             return Ok(());
         }
-        self.membership.change(data_root, |it| it.begun = true)
+        known.change(data_root, |it| (it.begun, it.at_home) = (true, at_home))
     }
 }
 
@@ -48,7 +50,7 @@ impl Node {
             return Ok(None);
         }
         let address = membership.advertise.ip();
-        if membership.raft.is_some() && !resources::has_address(address) {
+        if membership.raft.is_some() && !has_address(address) {
             tracing::warn!(
                 "this machine does not have {address} just now, where other managers reach this one: it goes on by itself. \
                  Where it has another address for good, type on another manager: skep node demote, then skep node promote; \

@@ -163,7 +163,7 @@ impl Node {
             })?;
         }
         self.reseal(Some(&vault))?;
-        let number = (active.membership.node, raft);
+        let number = (&active.membership, raft);
         active.manager = Some(self.manage(number, &active.identity, vault).await?);
         if let Err(error) = self.open_doors(active) {
             // The next try begins it again.
@@ -188,7 +188,7 @@ impl Node {
         // The keys that open it go with the log.
         self.reseal(None)?;
         active.membership.change(&self.config.data_root, |it| {
-            (it.raft, it.begun) = (None, false);
+            (it.raft, it.begun, it.at_home) = (None, false, false);
             it.managers.clone_from(&renewed.managers);
         })?;
         if let Some(manager) = active.manager.take() {

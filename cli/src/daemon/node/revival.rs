@@ -74,6 +74,7 @@ impl Node {
             node,
             raft: Some(raft),
             begun: true,
+            at_home: true,
             advertise,
             listen,
             managers: vec![advertise],

@@ -59,8 +59,9 @@ pub enum LogError {
     /// Something acknowledged is damaged on disk.
     #[error(
         "raft log segment {segment} is damaged at byte {at} although newer records follow; \
-         refusing to start with an older state: restore this manager's data root from a copy, or \
-         remove it and join the cluster again as a new manager"
+         refusing to start with an older state: move the directory \"manager\" out of the data root, start \
+         again, and on another manager: skep node demote, then skep node promote; where no other one is \
+         left, restore a backup"
     )]
     Corrupt {
         /// The segment's file.
