@@ -37,13 +37,10 @@ pub(crate) fn of_token(name: &str, from: &str) -> String {
     format!("{TOKEN}{name}@{from}")
 }
 
-/// Who is written down as having asked: who came by a token is that, whoever the client says it is.
+/// Who is written down as having asked: what a client says counts only where no door knows.
 pub(crate) fn author(claimed: String) -> String {
     let asked = asked();
-    match asked.starts_with(TOKEN) {
-        true => asked,
-        false => claimed,
-    }
+    if asked.is_empty() { claimed } else { asked }
 }
 
 #[cfg(test)]
@@ -65,12 +62,12 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_token_is_not_hidden_behind_what_a_client_says() {
+    async fn nobody_is_hidden_behind_what_a_client_says() {
         let claimed = || author("root@node-1".to_owned());
         let mut headers = HeaderMap::new();
         headers.insert(HEADER, HeaderValue::from_static("anna@host"));
         let said = remembered(&headers, async { claimed() }).await;
-        assert_eq!(said, "root@node-1");
+        assert_eq!(said, "anna@host");
         let token = HeaderValue::from_str(&of_token("ci", "10.0.0.9")).expect("a header");
         headers.insert(HEADER, token);
         let said = remembered(&headers, async { claimed() }).await;

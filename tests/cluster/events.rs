@@ -130,3 +130,20 @@ fn who_follows_loses_and_doubles_nothing_when_the_leader_dies() {
     };
     assert!(both.iter().any(died), "its death is told");
 }
+
+#[test]
+fn a_command_that_follows_goes_on_where_it_was_when_its_daemon_is_back() {
+    let cluster = Cluster::up(SKEP, 3, 0);
+    let follow =
+        "skep-tested events --since rev:0 -f type=secret --format '{{.Actor.Attributes.name}}'";
+    cluster.shell("node-2", &format!("{follow} </dev/null >/tmp/told 2>&1 &"));
+    let told = || cluster.run("node-2", &["cat", "/tmp/told"]).out;
+    crate::secrets::create(&cluster, "secret", "before", "x");
+    cluster.until("it follows", || told() == "before\n");
+    cluster.lab.kill_daemon("node-2").unwrap();
+    crate::secrets::create(&cluster, "secret", "during", "x");
+    cluster.start("node-2");
+    crate::secrets::create(&cluster, "secret", "after", "x");
+    cluster.until("it goes on", || told().contains("after"));
+    assert_eq!(told(), "before\nduring\nafter\n");
+}

@@ -7,9 +7,9 @@ use std::collections::BTreeMap;
 use skep_proto::event::{Action, Event, EventKind};
 
 /// What can be filtered by.
-const KEYS: [&str; 11] = [
-    "type", "event", "service", "node", "task", "network", "volume", "image", "label", "scope",
-    "by",
+const KEYS: [&str; 13] = [
+    "type", "event", "service", "node", "task", "network", "volume", "secret", "config", "image",
+    "label", "scope", "by",
 ];
 
 /// What passes.
@@ -71,6 +71,8 @@ fn fits(event: &Event, key: &str, value: &str) -> bool {
         "task" => named(EventKind::Task, "task"),
         "network" => named(EventKind::Network, "network"),
         "volume" => named(EventKind::Volume, "volume"),
+        "secret" => named(EventKind::Secret, "secret"),
+        "config" => named(EventKind::Config, "config"),
         "image" => {
             let of = ["image", "image.new"].map(told);
             let tagged = of
@@ -161,6 +163,9 @@ mod tests {
         check(&task, &[("label", "tier=back")], "no");
         check(&task, &[("network", "web")], "no");
         check(&task, &[("scope", "local")], "no");
+        let secret = event(EventKind::Secret, Action::Create, &[("name", "key")]);
+        check(&secret, &[("secret", "key")], "passes");
+        check(&secret, &[("config", "key")], "no");
     }
 
     #[test]

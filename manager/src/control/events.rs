@@ -90,7 +90,17 @@ impl Control {
                 )));
             }
             Some(Moment::Place(place)) => (place, None),
-            Some(Moment::Wall(at)) => ((0, 0), Some((at, now))),
+            Some(Moment::Wall(at)) => {
+                // Who is cut off asks for what came after a place, and no longer for a time.
+                let older = state
+                    .events_after((0, 0))
+                    .take_while(|it| it.at < at)
+                    .last();
+                (
+                    older.map_or((0, 0), |it| (it.revision, it.position)),
+                    Some((at, now)),
+                )
+            }
         };
         let gone = missed(&state, since, place);
         let reader = Reader {

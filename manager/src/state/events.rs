@@ -301,6 +301,7 @@ fn cluster(old: Option<&Cluster>, new: Option<&Cluster>) -> Vec<Note> {
             "root certificate",
             old.authority.certificate != new.authority.certificate,
         ),
+        ("next root certificate", old.issuer() != new.issuer()),
         ("unlock key", old.unlock != new.unlock),
     ];
     let changed: Vec<&str> = changed
