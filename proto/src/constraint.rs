@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
 
+use ipnet::IpNet;
+
 use crate::node::Node;
 
 /// One demand, or several of which one is enough.
@@ -265,17 +267,20 @@ impl Constraint {
         }
     }
 
-    /// Whether `node` meets this. An absent label is unequal to every value; case does not count.
+    /// Whether `node` meets this. An absent label is unequal to every value; case does not count; `node.ip` is equal to
+    /// a range that it is in.
     pub fn met_by(&self, node: &Node) -> bool {
         self.met_alone(node) || self.or.iter().any(|other| other.met_by(node))
     }
 
     fn met_alone(&self, node: &Node) -> bool {
         let found = self.key.of(node);
-        let equal = || {
-            found
-                .as_deref()
-                .is_some_and(|found| like(&self.value, found))
+        let equal = |word: &str| {
+            let range = (self.key == Key::Ip).then(|| word.parse::<IpNet>());
+            match range {
+                Some(Ok(range)) => range.contains(&node.address),
+                _ => found.as_deref().is_some_and(|found| like(word, found)),
+            }
         };
         let ordered = |order: std::cmp::Ordering| {
             let found = found.as_deref().and_then(number);
@@ -283,14 +288,9 @@ impl Constraint {
             found.is_some_and(|(found, bound)| found.partial_cmp(&bound) == Some(order))
         };
         match self.operator {
-            Operator::Equal => equal(),
-            Operator::NotEqual => !equal(),
-            Operator::In => {
-                let mut words = self.value.split(',');
-                found
-                    .as_deref()
-                    .is_some_and(|found| words.any(|word| like(word, found)))
-            }
+            Operator::Equal => equal(&self.value),
+            Operator::NotEqual => !equal(&self.value),
+            Operator::In => self.value.split(',').any(equal),
             Operator::Exists => found.is_some(),
             Operator::Less => ordered(std::cmp::Ordering::Less),
             Operator::Greater => ordered(std::cmp::Ordering::Greater),

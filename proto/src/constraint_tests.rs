@@ -144,3 +144,24 @@ fn numbers_are_compared_as_numbers_and_absent_labels_are_equal_to_nothing() {
         assert_eq!(constraint.met_by(&node), met, "{text}");
     }
 }
+
+#[test]
+fn an_address_is_equal_to_a_range_that_it_is_in() {
+    let node = Node {
+        address: [10, 0, 3, 7].into(),
+        ..node()
+    };
+    for (text, met) in [
+        ("node.ip==10.0.3.0/24", true),
+        ("node.ip!=10.0.3.0/24", false),
+        ("node.ip==10.0.4.0/24", false),
+        ("node.ip in (10.0.4.0/24, 10.0.0.0/22)", true),
+        ("node.hostname==10.0.3.0/24", false),
+    ] {
+        assert_eq!(
+            text.parse::<Constraint>().unwrap().met_by(&node),
+            met,
+            "{text}"
+        );
+    }
+}
