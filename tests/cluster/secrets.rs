@@ -371,3 +371,31 @@ configs: {page: {content: hello-1}}
     assert!(cluster.list("node-1", &["secret", "ls"]).is_empty());
     assert!(cluster.list("node-1", &["config", "ls"]).is_empty());
 }
+
+#[test]
+fn a_rotation_resumes_no_update_and_names_whom_it_does_not_reach() {
+    let cluster = cluster(1, 0);
+    create(&cluster, "secret", "key", "one");
+    let options = [
+        "--secret=key",
+        "--replicas=2",
+        "--update-delay=1h",
+        "--stop-signal=KILL",
+    ];
+    run(&cluster, "web", &options, "exec sleep 100000");
+    cluster.until("it runs", || cluster.running("node-1", "web").len() == 2);
+    let rolling = ["secret", "rotate", "--rolling", "key"];
+    assert_eq!(filed(&cluster, &rolling, "two").code, 0);
+    cluster.typed("node-1", "rollout pause web");
+    let refused = filed(&cluster, &rolling, "three");
+    assert!(
+        refused.code != 0 && refused.err.contains("has a paused update"),
+        "{refused:?}"
+    );
+    cluster.typed("node-1", "service rollback -d web");
+    let said = filed(&cluster, &["secret", "rotate", "key"], "three").err;
+    assert!(
+        said.contains("keep an older content: web") && !said.contains("replaced"),
+        "{said}"
+    );
+}

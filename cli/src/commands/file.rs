@@ -340,17 +340,28 @@ async fn rotate(client: &Client, kind: FileKind, args: RotateArgs) -> anyhow::Re
     .await?;
     output::line(&args.name)?;
     output::notice(&told(&answer, rotation));
+    if rotation != Rotation::Rolling && !answer.behind.is_empty() {
+        output::notice(&format!(
+            "Warning: these went back from a rolling rotation and keep an older content: {}; repeat with --rolling",
+            answer.behind.join(", ")
+        ));
+    }
     Ok(ExitCode::SUCCESS)
 }
 
 fn told(answer: &v1::RotateFileAnswer, rotation: Rotation) -> String {
-    let services = answer.services.join(", ");
+    let reached = answer
+        .services
+        .iter()
+        .filter(|it| !answer.behind.contains(it));
+    let services = reached.cloned().collect::<Vec<_>>().join(", ");
     let revision = answer.revision;
     if answer.unchanged {
         return format!("nothing changed: revision {revision} has this content");
     }
     match rotation {
-        _ if services.is_empty() => format!("revision {revision}; no service uses it"),
+        _ if answer.services.is_empty() => format!("revision {revision}; no service uses it"),
+        _ if services.is_empty() => format!("revision {revision}"),
         Rotation::Rolling => format!("revision {revision}; being updated: {services}"),
         Rotation::InPlace { .. } => {
             format!("revision {revision}; replaced in the containers of: {services}")

@@ -11,7 +11,7 @@ use skep_proto::file::{
 };
 use skep_proto::ids::{RequestId, ServiceId};
 use skep_proto::level::Feature;
-use skep_proto::service::Service;
+use skep_proto::service::{Service, Update};
 use skep_proto::spec::{FileUse, STACK, ServiceSpec};
 use skep_proto::template::TemplateError;
 use skep_proto::validate;
@@ -187,7 +187,7 @@ impl Control {
     async fn roll_out(&self, id: FileId, changing: &[ServiceId]) -> Result<usize, Status> {
         let mut rolled = 0;
         for service in behind(&self.ring.stale(), id, changing) {
-            for _ in 0..TRIES {
+            for tried in 1..=TRIES {
                 let state = self.read().await?;
                 let old = state.service(service).filter(|it| it.removed.is_none());
                 let Some(new) = old.and_then(|old| repinned(&state, old, id)) else {
@@ -202,7 +202,7 @@ impl Control {
                 let outcome = self.ring.propose(entry).await;
                 let outcome = outcome.map_err(|error| refuse::not_committed(&error))?;
                 match refuse::check(&outcome) {
-                    Err(status) if status.code() == Code::Aborted => continue,
+                    Err(status) if status.code() == Code::Aborted && tried < TRIES => continue,
                     other => other?,
                 }
                 rolled += 1;
@@ -324,21 +324,24 @@ fn changes_next(state: &State, service: &Service, changing: &[ServiceId]) -> boo
 }
 
 /// Who gets a new content task by task gets all else of its newest spec so too. That would promote a canary on which
-/// nobody has decided.
+/// nobody has decided, or resume what somebody has paused.
 fn promotes_none(state: &State, id: FileId, asked: &Rotate) -> Result<(), Status> {
     let newest = state.file(id).map_or(0, |file| file.newest());
     let same = state.content(id, newest) == Some(&asked.content);
-    let mut canaries = rolled(state, id, &asked.changing).filter(|it| {
-        let holds = it.unfinished().is_some_and(|it| it.canary_of().is_some());
-        holds && (!same || lags(state, it, id))
-    });
-    canaries.next().map_or(Ok(()), |it| {
-        Err(Status::failed_precondition(format!(
-            "service \"{0}\" has a canary, and a rolling rotation would bring its version to all tasks; decide first: \
-             skep rollout promote {0}, or skep rollout abort {0}; or rotate in place, without --rolling",
-            it.spec.name
-        )))
-    })
+    for service in rolled(state, id, &asked.changing).filter(|it| !same || lags(state, it, id)) {
+        let by_hand = |it: &Update| it.failed.is_empty() && it.waits_for().is_none();
+        let (has, on, back) = match service.unfinished() {
+            Some(it) if it.canary_of().is_some() => ("a canary", "promote", "abort"),
+            Some(it) if it.state.paused() && by_hand(it) => ("a paused update", "resume", "undo"),
+            _ => continue,
+        };
+        return Err(Status::failed_precondition(format!(
+            "service \"{0}\" has {has}, and a rolling rotation would bring its version to all tasks; decide first: \
+             skep rollout {on} {0}, or skep rollout {back} {0}; or rotate in place, without --rolling",
+            service.spec.name
+        )));
+    }
+    Ok(())
 }
 
 /// Services that a rolling rotation of a file concerns; none that is `changing`.

@@ -9,7 +9,7 @@ use tonic::Status;
 use super::files::{Rotate, users};
 use super::rollout::Run;
 use super::{Control, refuse, resolve};
-use crate::state::State;
+use crate::state::{State, uses};
 
 impl Control {
     pub(super) async fn file_created(
@@ -103,6 +103,7 @@ impl Control {
             revision: rotated.file.newest(),
             unchanged: rotated.unchanged,
             services: rotated.services,
+            behind: behind(&self.ring.stale(), &rotated.file),
         })
     }
 }
@@ -135,4 +136,12 @@ fn entry(state: &State, file: &File) -> v1::FileEntry {
         services: users(state, file.id),
         kept: Vec::new(),
     }
+}
+
+/// Names of the services whose spec in force is not given the newest content.
+fn behind(state: &State, file: &File) -> Vec<String> {
+    let older = |(id, pinned)| id == file.id && state.resolved(id, pinned) < Some(file.newest());
+    let users = state.users_of_file(file.id);
+    let behind = users.filter(|service| uses(&service.spec.task).any(older));
+    behind.map(|service| service.spec.name.clone()).collect()
 }
