@@ -150,7 +150,7 @@ fn all_killed_and_started_in_any_order_come_back() {
 
 #[test]
 fn a_short_cut_changes_nothing() {
-    let cluster = Cluster::up(SKEP, 1, 2);
+    let cluster = Cluster::alone(SKEP, 1, 2);
     three_replicas(&cluster);
     let ids = |tasks: Vec<Value>| -> BTreeSet<String> {
         tasks
@@ -159,11 +159,16 @@ fn a_short_cut_changes_nothing() {
             .collect()
     };
     let before = ids(cluster.running("node-1", "web"));
-    cluster.lab.cut("node-3").unwrap();
-    // Two seconds of silence are what is tested.
-    std::thread::park_timeout(Duration::from_secs(2));
-    cluster.lab.heal("node-3").unwrap();
-    cluster.until("all nodes are ready", || cluster.ready() == 3);
+    for _ in 0..3 {
+        cluster.lab.cut("node-3").unwrap();
+        // Two seconds of silence are what is tested.
+        std::thread::park_timeout(Duration::from_secs(2));
+        cluster.lab.heal("node-3").unwrap();
+        // Beyond its deadline; and the next cut begins a third of a beat later.
+        std::thread::park_timeout(Duration::from_millis(2160));
+    }
+    let down = cluster.typed("node-1", "events --since rev:0 --until 0s -f event=down");
+    assert_eq!(down, "");
     assert_eq!(before, ids(cluster.running("node-1", "web")));
 }
 
@@ -181,5 +186,25 @@ fn a_node_that_was_cut_for_longer_gives_up_what_was_replaced() {
         let tasks = cluster.list("node-1", &["service", "ps", "web"]);
         let live = |task: &&Value| task["state"] == "running";
         cluster.ready() == 3 && tasks.iter().filter(live).count() == 3
+    });
+}
+
+#[test]
+fn when_all_workers_fall_silent_their_tasks_move_node_by_node_and_say_why() {
+    let cluster = Cluster::up(SKEP, 3, 3);
+    cluster.typed(
+        "node-1",
+        "service create --name web --replicas 6 skep/hello",
+    );
+    for number in 4..=6 {
+        cluster.lab.cut(&node(number)).unwrap();
+    }
+    cluster.until("the reason is shown", || {
+        let shown = cluster.tried("node-1", "service ps --no-trunc web");
+        shown.out.contains("more than half of the workers")
+    });
+    cluster.until("all run on managers", || {
+        cluster.running("node-1", "web").len() == 6
+            && spread(&cluster, "node-1", "web") == (1..=3).map(node).collect()
     });
 }

@@ -236,7 +236,10 @@ fn when_most_nodes_fall_silent_at_once_they_are_replaced_one_at_a_time() {
     assert_eq!(on, [0, 1, 1], "the first has its turn at once");
     assert_eq!(last.wake_at, Some(ClusterTime::from_millis(13_000)));
     let message = &bench.state.node(NodeId::new(2)).unwrap().status.message;
-    assert!(message.contains("more than half of the nodes"), "{message}");
+    assert!(
+        message.contains("more than half of the workers"),
+        "{message}"
+    );
     bench.now = 13_000;
     bench.settle();
     assert_eq!(wanted_on(&bench, NodeId::new(2)).len(), 0);

@@ -1,4 +1,4 @@
-//! Tells a storm from the loss of nodes: when more than half of the nodes that take tasks fall silent at once, it is
+//! Tells a storm from the loss of nodes: when more than half of the workers fall silent at once, it is
 //! more likely the managers' network. Then their tasks are replaced one node at a time. Pure.
 
 use std::collections::BTreeMap;
@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use skep_proto::ids::NodeId;
-use skep_proto::node::Node;
+use skep_proto::node::{Node, NodeState, Role};
 use skep_proto::time::ClusterTime;
 
 use crate::state::State;
@@ -15,7 +15,7 @@ use crate::state::State;
 const DOWN_AFTER: Duration = Duration::from_secs(3);
 
 /// What a node that waits its turn says of itself.
-pub(super) const REASON: &str = "more than half of the nodes that take tasks fell silent at once: their tasks are \
+pub(super) const REASON: &str = "more than half of the workers fell silent at once: their tasks are \
                                  replaced one node at a time, as it is more likely the managers' network";
 
 /// How long a node must be silent to be down: also the time within which falling silent is "at once", and
@@ -30,35 +30,51 @@ pub(super) fn period(state: &State) -> Duration {
 /// once, each later one a period after the one before. A drained node has no tasks to lose and does not count.
 pub(super) fn turns(state: &State) -> BTreeMap<NodeId, ClusterTime> {
     let takes_tasks = |node: &&Arc<Node>| !node.spec.availability.drains();
-    let down = state.down_nodes().filter(takes_tasks);
-    let mut down: Vec<(ClusterTime, NodeId)> =
-        down.map(|node| (node.status.since, node.id)).collect();
+    let mut down: Vec<&Arc<Node>> = state.down_nodes().filter(takes_tasks).collect();
+    let mut turns = BTreeMap::new();
     // Nearly always none is down: then the others need not be counted.
     if down.is_empty() {
-        return BTreeMap::new();
+        return turns;
     }
-    let all = state.nodes().filter(takes_tasks).count();
-    if down.len().saturating_mul(2) <= all {
-        return BTreeMap::new();
-    }
-    down.sort_unstable();
-    let period = period(state);
-    for first in 0..down.len() {
-        let Some(later) = down.get(first..) else {
-            break;
-        };
-        let Some((begin, _)) = later.first().copied() else {
-            break;
-        };
-        let within = later
+    down.sort_by_key(|node| (node.status.since, node.id));
+    let up = state.nodes().filter(takes_tasks);
+    let up: Vec<&Arc<Node>> = up
+        .filter(|node| node.status.state == NodeState::Up)
+        .collect();
+    let came_last = up.iter().map(|node| node.status.since).max();
+    let (period, working) = (period(state), workers(&up));
+    let mut later = down.as_slice();
+    while let [first, others @ ..] = later {
+        let begin = first.status.since;
+        let at_once = later.partition_point(|node| node.status.since.since(begin) <= period);
+        let (within, after) = later.split_at(at_once);
+        // It stays a storm when some are back: that is when the others are about to be.
+        let was = within
             .iter()
-            .take_while(|(since, _)| since.since(begin) <= period);
-        if within.clone().count().saturating_mul(2) > all {
-            let numbered = (0u32..).zip(within);
-            return numbered
-                .map(|(number, (_, node))| (*node, begin.after(period.saturating_mul(number))))
-                .collect();
+            .any(|node| node.status.message.ends_with(REASON));
+        if !was && workers(within) <= working.saturating_add(workers(after)) {
+            later = others;
+            continue;
         }
+        let nth = |number: usize| {
+            begin.after(period.saturating_mul(u32::try_from(number).unwrap_or(u32::MAX)))
+        };
+        // Nobody has its turn while nodes come back, for as long as it would take to replace all.
+        let calm = came_last
+            .filter(|at| *at > begin)
+            .map_or(begin, |at| at.after(period));
+        let calm = calm.min(nth(at_once.saturating_add(working)));
+        let numbered = within.iter().enumerate();
+        turns.extend(numbered.map(|(number, node)| (node.id, nth(number).max(calm))));
+        later = after;
     }
-    BTreeMap::new()
+    turns
+}
+
+/// Managers are on the managers' side of any network.
+fn workers(nodes: &[&Arc<Node>]) -> usize {
+    nodes
+        .iter()
+        .filter(|node| node.spec.role == Role::Worker)
+        .count()
 }
