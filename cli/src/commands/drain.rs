@@ -1,9 +1,15 @@
 //! `skep node drain`.
 
+use std::collections::BTreeSet;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use skep_proto::wire::v1;
+use anyhow::ensure;
+use skep_proto::ids::ServiceId;
+use skep_proto::node::{Node, NodeState};
+use skep_proto::task::{Slot, Task, TaskState};
+use skep_proto::wire::{self, v1};
+use tonic::{Code, Response};
 
 use super::client::{Client, persist, request};
 use super::node;
@@ -15,9 +21,18 @@ const OUT_OF_TIME: u8 = 124;
 /// From one look to the next.
 const LOOK: Duration = Duration::from_millis(200);
 
-/// Drains a node, and waits until nothing runs there where asked to.
+type Slots = BTreeSet<(ServiceId, Slot)>;
+
+/// Drains a node; where asked to, waits until nothing runs there and, without `--force`, until what did runs elsewhere.
 pub(super) async fn run(client: &Client, args: DrainArgs) -> anyhow::Result<ExitCode> {
     let reference = node::reference(client, &args.node).await?;
+    let there = tasks(client, Vec::new(), vec![reference.clone()]).await?;
+    let moves = |task: &&Task| {
+        !args.force
+            && task.status.state == TaskState::Running
+            && matches!(task.slot, Slot::Replica(_))
+    };
+    let mut moving: Slots = there.iter().filter(moves).map(slot).collect();
     let message = v1::DrainNodeRequest {
         request: request(),
         reference: reference.clone(),
@@ -35,19 +50,21 @@ pub(super) async fn run(client: &Client, args: DrainArgs) -> anyhow::Result<Exit
     let begin = Instant::now();
     let mut last = None;
     loop {
-        let left = left(client, &reference).await?;
+        let here = still_there(client, &reference).await?;
+        moving = on_their_way(client, &moving, &here).await?;
+        let left = here.union(&moving).count();
         if left == 0 {
             output::line(&args.node)?;
             return Ok(ExitCode::SUCCESS);
         }
         if last.replace(left) != Some(left) {
             let tasks = if left == 1 { "task" } else { "tasks" };
-            output::notice(&format!("{left} {tasks} left on {}", args.node));
+            output::notice(&format!("{left} {tasks} left to move from {}", args.node));
         }
         if !args.timeout.is_zero() && begin.elapsed() >= args.timeout {
             output::notice(&format!(
-                "Error: {left} are left on {} after {:?}; the drain goes on, see what they wait for with: skep \
-                 node ps {}",
+                "Error: {left} have not moved from {} after {:?}; the drain goes on, see what they wait for with: skep \
+                 node ps {}, and skep service ls",
                 args.node, args.timeout, args.node
             ));
             return Ok(ExitCode::from(OUT_OF_TIME));
@@ -56,32 +73,65 @@ pub(super) async fn run(client: &Client, args: DrainArgs) -> anyhow::Result<Exit
     }
 }
 
-/// Tasks on the node that have not ended.
-async fn left(client: &Client, node: &str) -> anyhow::Result<usize> {
+/// Slots with a task on the node that has not ended. One that is down will not say so: there it is enough that it is to.
+async fn still_there(client: &Client, reference: &str) -> anyhow::Result<Slots> {
+    let node: Node = wire::message(node::get(client, reference).await?.node, "node")?;
+    ensure!(
+        node.spec.availability.drains(),
+        "the drain of {} was called off; see by whom with: skep events --since 1h --until 0s -f type=node",
+        node.description.hostname
+    );
+    let down = node.status.state == NodeState::Down;
+    let gone =
+        |task: &Task| task.status.state.ended() || (down && task.desired > TaskState::Running);
+    let there = tasks(client, Vec::new(), vec![reference.to_owned()]).await?;
+    Ok(there.iter().filter(|task| !gone(task)).map(slot).collect())
+}
+
+/// Those of `moving` that are still `here`, or whose next task does not run yet.
+async fn on_their_way(client: &Client, moving: &Slots, here: &Slots) -> anyhow::Result<Slots> {
+    let lags = |task: &&Task| {
+        let arrived = matches!(task.status.state, TaskState::Running | TaskState::Complete);
+        task.desired <= TaskState::Running && !arrived
+    };
+    let mut open = here.clone();
+    let services: BTreeSet<ServiceId> = moving.difference(here).map(|it| it.0).collect();
+    for service in services {
+        let all = tasks(client, vec![service.to_string()], Vec::new()).await?;
+        open.extend(all.iter().filter(lags).map(slot));
+    }
+    Ok(moving & &open)
+}
+
+/// What is not there, such as a service that was removed meanwhile, has none.
+async fn tasks(
+    client: &Client,
+    services: Vec<String>,
+    nodes: Vec<String>,
+) -> anyhow::Result<Vec<Task>> {
     let message = v1::ListTasksRequest {
-        nodes: vec![node.to_owned()],
+        services,
+        nodes,
         ..Default::default()
     };
     let answer = persist(|| {
         let (mut control, message) = (client.control.clone(), message.clone());
-        async move { control.list_tasks(message).await }
+        async move {
+            match control.list_tasks(message).await {
+                Err(status) if status.code() == Code::NotFound => {
+                    Ok(Response::new(v1::ListTasksAnswer::default()))
+                }
+                answer => answer,
+            }
+        }
     })
     .await?;
-    let live = answer.tasks.iter().filter(|entry| {
-        let status = entry.task.as_ref().and_then(|task| task.status.as_ref());
-        status.is_some_and(|status| !ended(status.state()))
-    });
-    Ok(live.count())
+    let entries = answer.tasks.into_iter();
+    entries
+        .map(|entry| Ok(wire::message(entry.task, "task")?))
+        .collect()
 }
 
-fn ended(state: v1::TaskState) -> bool {
-    matches!(
-        state,
-        v1::TaskState::Complete
-            | v1::TaskState::Shutdown
-            | v1::TaskState::Failed
-            | v1::TaskState::Rejected
-            | v1::TaskState::Orphaned
-            | v1::TaskState::Remove
-    )
+fn slot(task: &Task) -> (ServiceId, Slot) {
+    (task.service, task.slot)
 }

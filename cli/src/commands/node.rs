@@ -102,7 +102,7 @@ pub(super) async fn reference(client: &Client, text: &str) -> anyhow::Result<Str
     Ok(wire::id::<NodeId>(&node, "node")?.to_string())
 }
 
-async fn get(client: &Client, text: &str) -> anyhow::Result<v1::NodeEntry> {
+pub(super) async fn get(client: &Client, text: &str) -> anyhow::Result<v1::NodeEntry> {
     let message = v1::GetRequest {
         reference: reference(client, text).await?,
         read: None,
