@@ -34,6 +34,10 @@ fn what_cannot_be_is_refused_with_a_sentence() {
             "character 1",
         ),
         (with(&["--publish", "99999:80", "skep/hello"]), "65535"),
+        (
+            with(&["--endpoint-mode=dnsrr", "--publish=81:80", "skep/hello"]),
+            "dnsrr",
+        ),
         (vec!["service", "rm", "none-such"], "none-such"),
         (vec!["service", "scale", "none-such=2"], "none-such"),
         (

@@ -221,3 +221,99 @@ fn a_drain_that_takes_too_long_goes_on_and_says_so_by_its_code() {
     assert_eq!(late.code, 124, "{}", late.err);
     assert!(late.err.contains("the drain goes on"), "{}", late.err);
 }
+
+/// Runs `web` on node-2, and wherever else it is placed later; a task is healthy on a node that has `/run/well`.
+fn well_on_node_2(cluster: &Cluster, more: &[&str]) {
+    cluster.shell("node-2", "touch /run/well");
+    cluster.typed("node-1", "node update --availability pause node-1");
+    let options = [
+        "--mount=type=bind,src=/run,dst=/node,readonly",
+        "--health-cmd=cat /node/well",
+        "--health-start-period=10m",
+        "--health-start-interval=100ms",
+        "--stop-signal=KILL",
+    ];
+    crate::secrets::run(
+        cluster,
+        "web",
+        &[&options, more].concat(),
+        "exec sleep 100000",
+    );
+    cluster.until("it runs", || places(cluster, "web") == ["node-2"]);
+    cluster.typed("node-1", "node update --availability active node-1");
+}
+
+#[test]
+fn a_drain_ends_a_task_only_when_its_replacement_is_healthy() {
+    let cluster = crate::secrets::cluster(1, 1);
+    well_on_node_2(&cluster, &[]);
+    std::thread::scope(|scope| {
+        let waits = scope.spawn(|| cluster.tried("node-1", "node drain --wait node-2"));
+        cluster.until("the next one starts", || {
+            nodes_in(&cluster, "web", "starting") == ["node-1"]
+        });
+        assert_eq!(places(&cluster, "web"), ["node-2"]);
+        cluster.typed("node-1", "node update --availability active node-2");
+        let ended = waits.join().unwrap();
+        assert!(
+            ended.code == 1 && ended.err.contains("called off"),
+            "{ended:?}"
+        );
+    });
+    cluster.shell("node-1", "touch /run/well");
+    cluster.typed("node-1", "node drain --wait node-2");
+    assert_eq!(places(&cluster, "web"), ["node-1"]);
+}
+
+#[test]
+fn a_drain_is_not_done_while_what_had_to_stop_first_runs_nowhere() {
+    let cluster = crate::secrets::cluster(1, 1);
+    well_on_node_2(&cluster, &["--mount=type=volume,src=files,dst=/files"]);
+    let late = cluster.tried("node-1", "node drain --wait --timeout 4s node-2");
+    assert_eq!(late.code, 124, "{late:?}");
+}
+
+#[test]
+fn a_drain_does_not_wait_for_a_word_from_a_dead_node() {
+    let cluster = Cluster::up(SKEP, 1, 1);
+    create(&cluster, "web", &["--replicas", "2"]);
+    cluster.lab.kill("node-2").unwrap();
+    cluster.typed("node-1", "node drain --wait node-2");
+    assert_eq!(places(&cluster, "web"), ["node-1", "node-1"]);
+}
+
+#[test]
+fn a_global_update_that_a_node_has_no_room_for_pauses_says_so_and_goes_on_when_resumed() {
+    let cluster = Cluster::up_with(SKEP, 1, 1, &["--node-generic-resource=gpu=1"]);
+    create(&cluster, "hog", &["--generic-resource=gpu=1"]);
+    create(
+        &cluster,
+        "all",
+        &["--mode=global", "--update-monitor=100ms"],
+    );
+    let slip = cluster.tried(
+        "node-1",
+        "service update --constraint-add node.labels.slip==1 all",
+    );
+    assert!(
+        slip.code != 0 && slip.err.contains("would end on all nodes"),
+        "{slip:?}"
+    );
+    cluster.typed(
+        "node-1",
+        "service update -d --generic-resource-add gpu=1 --update-progress-deadline 8s all",
+    );
+    let shown = |words: &str| {
+        cluster
+            .typed("node-1", "service inspect all")
+            .contains(words)
+    };
+    cluster.until("it is paused, with the reason", || {
+        shown("insufficient gpu")
+    });
+    // The deadline begins anew, and room that comes within it is taken.
+    cluster.typed("node-1", "rollout resume -d all");
+    cluster.typed("node-1", "service rm hog");
+    cluster.until("it is through", || shown("update completed"));
+    assert_eq!(places(&cluster, "all").len(), 2);
+}

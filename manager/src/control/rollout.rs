@@ -10,7 +10,7 @@ use skep_proto::image::split_registry;
 use skep_proto::level::Feature;
 use skep_proto::login::Logins;
 use skep_proto::service::{Revision, Service};
-use skep_proto::spec::ServiceSpec;
+use skep_proto::spec::{FailureAction, Mode, ServiceSpec};
 use skep_proto::wire::v1;
 use tonic::{Code, Status};
 
@@ -20,7 +20,8 @@ use super::services::{answered, fitting};
 use super::{Control, TRIES, files, resolve};
 use crate::plan::level::reached;
 use crate::plan::{
-    Author, CanaryError, aborted, comes_first, paused, promoted, resumed, revised, rolled_back,
+    Author, CanaryError, aborted, comes_first, forgiven, nowhere, paused, promoted, resumed,
+    revised, rolled_back,
 };
 use crate::raft::{ENTRY_MOST, Replicated};
 use crate::state::{Answer, Change, Entry, State};
@@ -132,6 +133,7 @@ impl Control {
                 files::take_newest(state, &mut spec, None);
             }
             fitting(state, &spec, Some(&old.spec))?;
+            keeps_a_node(state, old, &spec)?;
             let logins = logins(old, &spec, &image)?;
             let mut new = match (spec == *old.spec, how.canary) {
                 (true, _) => old.clone(),
@@ -277,7 +279,12 @@ impl Control {
             if asked.run == Run::Try {
                 return Ok(Changed::of(Arc::new(made.service), revision));
             }
-            let changes = written(&state, &old, made);
+            let paused = old.unfinished().is_some_and(|it| it.state.paused());
+            let resumes = makes == Makes::Nothing && paused && made.service.updating().is_some();
+            let mut changes = written(&state, &old, made);
+            if resumes {
+                changes.extend(forgiven(&state, &old));
+            }
             let answer = Answer::Service(old.id);
             match self.commit(asked.request, answer, changes).await {
                 Ok(_) => known = Some(old.id),
@@ -359,6 +366,22 @@ fn same_kind(old: &Service, new: &ServiceSpec) -> Result<(), Status> {
         "--mode: service \"{0}\" cannot become another kind of service; remove it and create it anew",
         old.spec.name
     )))
+}
+
+/// A global service leaves at once every node that its spec is not for. Where that is all of them no new task could fail,
+/// and a slip in a constraint would end the service as an update that went well.
+fn keeps_a_node(state: &State, old: &Service, new: &ServiceSpec) -> Result<(), Status> {
+    if new.mode != Mode::Global || new.update.failure_action == FailureAction::Continue {
+        return Ok(());
+    }
+    match (nowhere(state, &old.spec.task), nowhere(state, &new.task)) {
+        (None, Some(why)) => Err(Status::failed_precondition(format!(
+            "global service \"{}\" would end on all nodes at once: {why}; if that is meant, add \
+             --update-failure-action continue",
+            new.name
+        ))),
+        _ => Ok(()),
+    }
 }
 
 fn check_revision(service: &Service, made_from: Option<u64>) -> Result<(), Status> {

@@ -141,7 +141,8 @@ pub(super) fn fitting(
     spec: &ServiceSpec,
     old: Option<&ServiceSpec>,
 ) -> Result<(), Status> {
-    validate::changed_service(spec, old).map_err(|error| refuse::invalid(&error))?;
+    validate::changed_service(spec, old)
+        .map_err(|error| Status::invalid_argument(format!("service {:?}: {error}", spec.name)))?;
     if templated(state, &spec.task) {
         reached(state, Feature::Templates).map_err(|below| refuse::below(&below))?;
         files::filled(state, spec)?;

@@ -73,6 +73,7 @@ pub(super) fn unfit(
     node: &Node,
 ) -> Option<Unfit> {
     unready(node)
+        .next()
         .or_else(|| too_old(state, spec, node))
         .or_else(|| unsuitable(spec, node))
         .or_else(|| occupied(state, service, spec, node))
@@ -86,7 +87,7 @@ pub(super) fn all_unfit(
     spec: &TaskSpec,
     node: &Node,
 ) -> Vec<Unfit> {
-    let mut found: Vec<Unfit> = unready(node).into_iter().collect();
+    let mut found: Vec<Unfit> = unready(node).collect();
     found.extend(too_old(state, spec, node));
     found.extend(unmet(spec, node).map(Unfit::Constraint));
     found.extend(wrong_platform(spec, node));
@@ -98,11 +99,10 @@ pub(super) fn all_unfit(
 }
 
 /// A node that takes no task at all now.
-fn unready(node: &Node) -> Option<Unfit> {
-    if node.status.state != NodeState::Up {
-        return Some(Unfit::NotUp);
-    }
-    (node.spec.availability != Availability::Active).then_some(Unfit::NotActive)
+fn unready(node: &Node) -> impl Iterator<Item = Unfit> {
+    let down = (node.status.state != NodeState::Up).then_some(Unfit::NotUp);
+    let idle = (node.spec.availability != Availability::Active).then_some(Unfit::NotActive);
+    down.into_iter().chain(idle)
 }
 
 /// A release that would run the task without its files, or with templates as they are written. What runs already is
@@ -128,6 +128,15 @@ pub fn templated(state: &State, spec: &TaskSpec) -> bool {
 pub(super) fn unsuitable(spec: &TaskSpec, node: &Node) -> Option<Unfit> {
     let constraint = unmet(spec, node).next().map(Unfit::Constraint);
     constraint.or_else(|| wrong_platform(spec, node))
+}
+
+/// Why no machine is one for this spec, however empty; `None` if there is one.
+pub fn nowhere(state: &State, spec: &TaskSpec) -> Option<String> {
+    let mut turned_away = BTreeMap::new();
+    for node in state.nodes() {
+        count(&mut turned_away, unsuitable(spec, node)?);
+    }
+    Some(explain(&turned_away))
 }
 
 /// What of the node is taken by other tasks.
@@ -246,6 +255,12 @@ fn ports_in_use(state: &State, service: &Service, node: &Node) -> impl Iterator<
     };
     let in_use = ports.into_iter().filter(move |port| open(port));
     in_use.map(|port| port.published)
+}
+
+/// One more node was turned away for this.
+pub(super) fn count(turned_away: &mut BTreeMap<Unfit, usize>, unfit: Unfit) {
+    let count = turned_away.entry(unfit).or_default();
+    *count = count.saturating_add(1);
 }
 
 /// One sentence that names every filter and how many nodes it turned away.

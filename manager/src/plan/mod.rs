@@ -40,15 +40,15 @@ use skep_proto::time::{ClusterTime, WallTime};
 use crate::state::{Change, Entry, Mark, State};
 use draft::Draft;
 
-pub use filter::templated;
+pub use filter::{nowhere, templated};
 pub use ids::Ids;
 pub use pool::{NetworkError, new_network};
 pub use seen::{Seen, SeenNode, Session};
 pub use standing::{Standing, standing};
 pub use update::{
     Author, BeforeError, CanaryError, RollbackError, aborted, comes_first, earlier, first_revision,
-    job_before, paused, promoted, resumed, revised, rolled_back, run_again, stuck, waits_again,
-    waits_for,
+    forgiven, job_before, paused, promoted, resumed, revised, rolled_back, run_again, stuck,
+    waits_again, waits_for,
 };
 
 /// An entry is at most so large, in bytes; a pass cuts there and goes again.

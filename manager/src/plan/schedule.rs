@@ -16,7 +16,7 @@ use skep_proto::task::{Slot, Task, TaskState, TaskStatus};
 use skep_proto::time::ClusterTime;
 
 use super::draft::Draft;
-use super::filter::{self, Unfit};
+use super::filter::{self, Unfit, count};
 use super::spread::{Candidates, Leaf, Rank};
 use crate::state::{Change, FAILURES_KEPT, State};
 
@@ -35,7 +35,7 @@ pub(super) fn place(draft: &mut Draft<'_>) {
             _ => groups.push((key, vec![task.id])),
         }
     }
-    for ((service, template), tasks) in groups {
+    for ((service, template), mut tasks) in groups {
         let Some(service) = draft.state.service(service).cloned() else {
             continue;
         };
@@ -44,6 +44,11 @@ pub(super) fn place(draft: &mut Draft<'_>) {
         };
         if tasks.iter().all(|id| draft.full_for(*id)) {
             continue;
+        }
+        // A place that an update made free is for the slot that gave it up: without it the update would not go on.
+        if let Some(update) = service.unfinished() {
+            let gave_up = |task: &Arc<Task>| update.replacing.contains(&task.slot);
+            tasks.sort_by_cached_key(|id| !draft.state.task(*id).is_some_and(gave_up));
         }
         if service.spec.mode.is_global() {
             place_at_home(draft, &service, &spec, &tasks);
@@ -249,9 +254,4 @@ fn say_why(draft: &mut Draft<'_>, task: &Task, reason: &str) {
         task: task.id,
         status,
     });
-}
-
-fn count(turned_away: &mut BTreeMap<Unfit, usize>, unfit: Unfit) {
-    let count = turned_away.entry(unfit).or_default();
-    *count = count.saturating_add(1);
 }

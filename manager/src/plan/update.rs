@@ -29,7 +29,7 @@ pub use before::{BeforeError, job_before, run_again, stuck, waits_again, waits_f
 pub use canary::{CanaryError, aborted, comes_first, promoted};
 pub(super) use held::{given_up, leads_to, template_before, template_for};
 pub use revise::{
-    Author, RollbackError, earlier, first_revision, paused, resumed, revised, rolled_back,
+    Author, RollbackError, earlier, first_revision, forgiven, paused, resumed, revised, rolled_back,
 };
 
 /// The tasks of a slot that are to run.

@@ -320,6 +320,9 @@ fn elsewhere(state: &State, service: &Service, task: &Task, now: ClusterTime) ->
             node.description.hostname, node.status.state, node.status.message
         ),
         Some(_) if status.state == TaskState::Running => "it runs".to_owned(),
+        Some(_) if (task.desired, status.state) == (TaskState::Ready, TaskState::Ready) => {
+            "it is ready, and starts when the task before it has ended".to_owned()
+        }
         Some(node) => format!(
             "its node {} is at it, the task is {}{because}",
             node.description.hostname, status.state

@@ -7,11 +7,11 @@ use std::sync::Arc;
 
 use skep_proto::service::{REVISIONS_KEPT, Revision, Service, Update, UpdateState};
 use skep_proto::spec::{EndpointMode, Mode, ServiceSpec};
-use skep_proto::task::{Slot, TaskState};
+use skep_proto::task::{Slot, Task, TaskState};
 use skep_proto::time::WallTime;
 
 use super::before;
-use crate::plan::LARGEST_ENTRY;
+use crate::plan::{LARGEST_ENTRY, LARGEST_PASS};
 use crate::record::encode_entry;
 use crate::state::{Change, Entry, Misfit, State};
 
@@ -182,11 +182,11 @@ fn follow(state: &State, old: &Service, spec: ServiceSpec, author: Author, way: 
         let job = matches!(spec.mode, Mode::ReplicatedJob { .. } | Mode::GlobalJob);
         new.update = (!job).then(|| begin(state, old, &new, author.at, way));
     } else if let Some(update) = new.update.as_mut().filter(|it| !it.state.finished()) {
-        update.config = if update.state.rolls_back() {
-            old.spec.rollback.clone()
-        } else {
-            spec.update.clone()
-        };
+        if !update.state.rolls_back() {
+            update.config = spec.update.clone();
+        } else if spec.rollback != old.spec.rollback {
+            update.config = spec.rollback.clone();
+        }
     }
     remember(&mut new, old, author);
     new
@@ -332,4 +332,22 @@ pub fn resumed(service: &Service, message: String) -> Option<Service> {
         update: Some(update),
         ..service.clone()
     })
+}
+
+/// Ends the new tasks that do not run in slots that failed, for an update that is resumed: their slots get others. These
+/// are past their deadline, or have ended for good, and would fail it again at once.
+pub fn forgiven(state: &State, service: &Service) -> Vec<Change> {
+    let failed = service.update.iter().flat_map(|update| &update.failed);
+    // The next one would not wait for an old task that is still to end.
+    let stops = |task: &Arc<Task>| task.desired > TaskState::Running && !task.status.state.ended();
+    let failed = failed.filter(|slot| !state.tasks_in(service.id, **slot).any(stops));
+    let tasks = failed.flat_map(|slot| state.tasks_in(service.id, *slot));
+    let new =
+        tasks.filter(|it| it.template == service.template && it.desired <= TaskState::Running);
+    let stuck = new.filter(|task| task.status.state != TaskState::Running);
+    let end = |task: &Arc<Task>| Change::SetDesired {
+        task: task.id,
+        desired: TaskState::Shutdown,
+    };
+    stuck.take(LARGEST_PASS).map(end).collect()
 }
