@@ -268,3 +268,22 @@ fn a_node_that_joined_after_the_backup_is_refused_and_keeps_its_containers() {
         "containers were touched"
     );
 }
+
+#[test]
+fn a_backup_of_another_cluster_is_refused_and_changes_nothing() {
+    let cluster = Cluster::bare(SKEP, 2).founded(1, 0);
+    cluster.typed("node-2", "swarm init");
+    cluster.typed("node-2", "network create own");
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let file = directory.path().join("other.backup");
+    cluster.shell(
+        "node-1",
+        &format!("skep-tested swarm backup -o - > '{}'", file.display()),
+    );
+    let refused = cluster.attempt("node-2", &["swarm", "restore", file.to_str().unwrap()]);
+    assert!(
+        refused.code != 0 && refused.err.contains("is in cluster"),
+        "{refused:?}"
+    );
+    cluster.typed("node-2", "network inspect own");
+}

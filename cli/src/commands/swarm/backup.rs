@@ -30,7 +30,11 @@ pub async fn save(client: &Client, args: &BackupArgs) -> anyhow::Result<ExitCode
                 "a backup is not for a terminal: name a file with -o FILE, or redirect the output"
             );
         }
-        receive(client, &mut std::io::stdout()).await?;
+        let (mut bytes, mut out) = (Vec::new(), std::io::stdout());
+        receive(client, &mut bytes).await?;
+        Backup::read(&mut bytes.as_slice()).context("what came cannot be read back")?;
+        let written = out.write_all(&bytes).and_then(|()| out.flush());
+        written.context("cannot write the backup")?;
         return Ok(ExitCode::SUCCESS);
     }
     let place = &args.output;
