@@ -54,6 +54,8 @@ macro_rules! id {
     ($(#[$doc:meta])* $name:ident) => {
         $(#[$doc])*
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+        // Aligned to 16 bytes, a third of many keys in a manager's tables would be padding.
+        #[repr(Rust, packed(8))]
         pub struct $name(u128);
 
         impl $name {

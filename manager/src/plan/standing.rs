@@ -49,11 +49,12 @@ pub fn standing(state: &State, service: &Service) -> Standing {
     };
     // An update passes over a node that is paused: what it has is as it is to be until the node takes tasks again.
     let passed_over = |task: &Task| claim(state, service, task.slot) == Claim::Keep;
-    let settled = state.tasks_of(service.id).all(|task| {
+    let settled = |task: &Arc<Task>| {
         let done = task.status.state.ended() || !there(task);
         done || (runs(task) && (as_asked(service, task) || passed_over(task)))
-    });
-    standing.converged = settled && standing.running == standing.desired;
+    };
+    standing.converged =
+        standing.running == standing.desired && state.tasks_of(service.id).all(settled);
     standing
 }
 

@@ -11,9 +11,8 @@ use skep_proto::ids::{NetworkId, NodeId};
 use skep_proto::node::Node;
 use skep_proto::service::{PortBinding, Service};
 use skep_proto::spec::{PortSpec, PublishMode, TaskSpec};
-use skep_proto::task::Task;
 
-use super::{Holder, State, uses};
+use super::{Holder, State, Timed, uses};
 
 /// Nodes whose assignment, or place in the cluster, may be another one after a change.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -165,23 +164,23 @@ impl State {
     fn tasks_concern_few(&self, before: &Self, nodes: &mut BTreeSet<NodeId>) -> bool {
         for change in before.tasks.diff(&self.tasks) {
             match change {
-                DiffItem::Add(_, task) => nodes.extend(task.node),
-                DiffItem::Remove(id, task) => {
+                DiffItem::Add(_, new) => nodes.extend(new.task.node),
+                DiffItem::Remove(_, old) => {
+                    let task = &old.task;
                     let mut others = self.tasks_in(task.service, task.slot);
-                    let ran = before.times(*id).running.is_some();
+                    let ran = old.times().running.is_some();
                     if ran && others.any(|other| !other.status.state.ended()) {
                         return false;
                     }
                     nodes.extend(task.node);
                 }
                 DiffItem::Update {
-                    old: (id, old),
+                    old: (_, old),
                     new: (_, new),
                 } => {
-                    let drained = |state: &Self| state.times(*id).drained;
-                    if told(old) != told(new) || drained(before) != drained(self) {
-                        nodes.extend(old.node);
-                        nodes.extend(new.node);
+                    if told(old) != told(new) {
+                        nodes.extend(old.task.node);
+                        nodes.extend(new.task.node);
                     }
                 }
             }
@@ -191,13 +190,15 @@ impl State {
 }
 
 /// What its node is told of a task, besides what service and networks say.
-fn told(task: &Task) -> impl PartialEq {
+fn told(timed: &Timed) -> impl PartialEq {
+    let task = &timed.task;
     let ended = task.status.state.ended();
     (
         task.node,
         task.template,
         task.desired,
         ended,
+        timed.times().drained,
         &task.attachments,
     )
 }

@@ -76,6 +76,7 @@ pub(super) enum Witness {
 }
 
 /// What is told of an object, before it has a place in the order.
+#[derive(Clone)]
 struct Note {
     kind: EventKind,
     action: Action,
@@ -163,7 +164,7 @@ impl State {
         if self.journal.recording == Recording::Off {
             return None;
         }
-        let task = |id: &TaskId| Witness::Task(*id, self.tasks.get(id).cloned());
+        let task = |id: &TaskId| Witness::Task(*id, self.task(*id).cloned());
         let node = |id: &NodeId| Witness::Node(*id, self.nodes.get(id).cloned());
         let service = |id: &ServiceId| Witness::Service(*id, self.services.get(id).cloned());
         let network = |id: &NetworkId| Witness::Network(*id, self.networks.get(id).cloned());
@@ -205,7 +206,7 @@ impl State {
                 service::notes(old.as_deref(), self.services.get(&id).map(|it| &**it))
             }
             Witness::Task(id, old) => {
-                self.task_notes(old.as_deref(), self.tasks.get(&id).map(|it| &**it))
+                self.task_notes(old.as_deref(), self.task(id).map(|it| &**it))
             }
             Witness::Network(id, old) => {
                 network(old.as_deref(), self.networks.get(&id).map(|it| &**it))

@@ -11,14 +11,13 @@ use imbl::OrdMap;
 use skep_proto::ids::{NetworkId, NodeId, ServiceId, TaskId};
 use skep_proto::network::Network;
 use skep_proto::node::{Availability, Node, NodeState};
-use skep_proto::resources::Resources;
 use skep_proto::service::Service;
-use skep_proto::spec::{EndpointMode, Protocol, PublishMode};
+use skep_proto::spec::{EndpointMode, Protocol, PublishMode, TaskSpec};
 use skep_proto::task::{Slot, Task, TaskState};
 use skep_proto::time::ClusterTime;
 
 use super::files::files_of;
-use super::{Holder, State, Times};
+use super::{Holder, State, Timed, Times};
 
 impl State {
     pub(super) fn index_node(&mut self, id: NodeId, new: Option<Arc<Node>>) {
@@ -141,29 +140,20 @@ impl State {
 
     /// Only what changes is written: a task's way up the ladder touches few of the indexes.
     pub(super) fn index_task(&mut self, id: TaskId, new: Option<(Arc<Task>, Times)>) {
-        let old = self.tasks.get(&id).cloned();
-        let old_times = self.times(id);
-        let was = old.as_deref().map(|task| Waits::of(task, old_times));
+        let old = match &new {
+            Some((task, times)) => self.tasks.insert(id, Timed::new(task.clone(), *times)),
+            None => self.tasks.remove(&id),
+        };
+        let was = old.as_ref().map(|it| Waits::of(&it.task, it.times()));
         let is = new.as_ref().map(|(task, times)| Waits::of(task, *times));
         self.index_waits(id, was.unwrap_or_default(), is.unwrap_or_default());
-        let (one, other) = (old.as_deref(), new.as_ref().map(|(task, _)| task.as_ref()));
+        let one = old.as_ref().map(|it| &*it.task);
+        let other = new.as_ref().map(|(task, _)| &**task);
         self.index_slot(one, other);
         self.index_attempts(one, other);
         self.index_addresses(one, other);
         self.index_room(one, other);
         self.index_spread(one, other);
-        match new {
-            Some((task, times)) => {
-                if times != old_times {
-                    self.times.insert(id, times);
-                }
-                self.tasks.insert(id, task);
-            }
-            None => {
-                self.times.remove(&id);
-                self.tasks.remove(&id);
-            }
-        }
     }
 
     fn index_waits(&mut self, id: TaskId, was: Waits, is: Waits) {
@@ -172,7 +162,6 @@ impl State {
             (&mut index.held, was.held, is.held),
             (&mut index.draining, was.draining, is.draining),
             (&mut index.releasing, was.releasing, is.releasing),
-            (&mut index.lost, was.lost, is.lost),
         ] {
             if was && !is {
                 set.remove(&id);
@@ -272,35 +261,24 @@ impl State {
 
     /// What a task takes on its node: nothing once it has ended.
     fn index_room(&mut self, old: Option<&Task>, new: Option<&Task>) {
-        let there = |task: Option<&Task>| task.and_then(|task| Some((task.node?, task.id)));
-        let (was_at, is_at) = (there(old), there(new));
-        let takes = |task: Option<&Task>| task.filter(|task| takes_room(task)).is_some();
-        let taken = was_at.and_then(|key| self.index.by_node.get(&key).copied());
-        let same = was_at == is_at && takes(old) == takes(new);
-        if same {
-            return;
-        }
-        if let (Some(old), Some((node, _))) = (old.filter(|task| takes_room(task)), was_at) {
-            self.count(old, node, taken.unwrap_or_default(), Direction::Down);
-        }
-        if was_at != is_at
-            && let Some(key) = was_at
-        {
-            self.index.by_node.remove(&key);
-        }
-        let Some((new, key)) = new.zip(is_at) else {
-            return;
-        };
-        let reserved = match taken.filter(|_| was_at == is_at) {
-            Some(reserved) => reserved,
-            None => {
-                let reserved = self.reservations(new);
-                self.index.by_node.insert(key, reserved);
-                reserved
+        let there = |task: &Task| Some((task.node?, task.id));
+        let (was, is) = (old.and_then(there), new.and_then(there));
+        if was != is {
+            if let Some(key) = was {
+                self.index.by_node.remove(&key);
             }
-        };
-        if takes_room(new) {
-            self.count(new, key.0, reserved, Direction::Up);
+            self.index.by_node.extend(is);
+        }
+        let takes = |task: &Task| task.node.filter(|_| takes_room(task));
+        let (was, is) = (old.and_then(takes), new.and_then(takes));
+        if was == is {
+            return;
+        }
+        if let Some((task, node)) = old.zip(was) {
+            self.count(task, node, Direction::Down);
+        }
+        if let Some((task, node)) = new.zip(is) {
+            self.count(task, node, Direction::Up);
         }
     }
 
@@ -318,9 +296,13 @@ impl State {
         }
     }
 
-    fn count(&mut self, task: &Task, node: NodeId, reserved: Resources, way: Direction) {
-        self.count_generic(task, node, way);
-        let mut load = self.load_of(node);
+    /// A task gives back what it took: its spec stays as it is for as long as the task is there.
+    fn count(&mut self, task: &Task, node: NodeId, way: Direction) {
+        let Some(spec) = self.template(task.service, task.template).cloned() else {
+            return;
+        };
+        self.count_generic(&spec, node, way);
+        let (mut load, reserved) = (self.load_of(node), spec.reservations);
         match way {
             Direction::Up => {
                 load.tasks = load.tasks.saturating_add(1);
@@ -338,10 +320,7 @@ impl State {
         }
     }
 
-    fn count_generic(&mut self, task: &Task, node: NodeId, way: Direction) {
-        let Some(spec) = self.template(task.service, task.template).cloned() else {
-            return;
-        };
+    fn count_generic(&mut self, spec: &TaskSpec, node: NodeId, way: Direction) {
         for (kind, amount) in &spec.generic {
             let taken = self.generic_taken(node, kind);
             let taken = match way {
@@ -356,13 +335,6 @@ impl State {
             }
         }
     }
-
-    /// What `task` reserves on its node.
-    fn reservations(&self, task: &Task) -> Resources {
-        self.template(task.service, task.template)
-            .map(|spec| spec.reservations)
-            .unwrap_or_default()
-    }
 }
 
 /// What a task waits for: in which of the small indexes it stands.
@@ -373,7 +345,6 @@ struct Waits {
     held: bool,
     draining: bool,
     releasing: bool,
-    lost: bool,
     delayed: Option<ClusterTime>,
 }
 
@@ -387,7 +358,6 @@ impl Waits {
             held: task.desired == TaskState::Ready && task.start_at.is_none() && !ended,
             draining: !to_run && !ended && task.node.is_some() && !times.drained,
             releasing: ended && !task.attachments.is_empty(),
-            lost: times.lost && !ended,
             delayed: task.start_at.filter(|_| task.desired == TaskState::Ready),
         }
     }

@@ -68,7 +68,7 @@ pub struct State {
     cluster: Option<Arc<Cluster>>,
     nodes: OrdMap<NodeId, Arc<Node>>,
     services: OrdMap<ServiceId, Arc<Service>>,
-    tasks: OrdMap<TaskId, Arc<Task>>,
+    tasks: OrdMap<TaskId, Timed>,
     networks: OrdMap<NetworkId, Arc<Network>>,
     images: OrdMap<String, Arc<Image>>,
     files: OrdMap<FileId, Arc<File>>,
@@ -79,8 +79,6 @@ pub struct State {
     /// Addresses of nodes on the ingress network.
     gateways: OrdMap<NodeId, Ipv4Addr>,
     requests: OrdMap<RequestId, Answered>,
-    /// When what happened to each task.
-    times: OrdMap<TaskId, Times>,
     restarts: OrdMap<(ServiceId, Slot), Arc<Restarts>>,
     failures: OrdMap<(ServiceId, NodeId), Arc<Vec<ClusterTime>>>,
     /// Nodes that were removed, with the log index of that.
@@ -91,6 +89,26 @@ pub struct State {
     marks: OrdMap<Mark, u64>,
     journal: events::Journal,
     index: Index,
+}
+
+/// A task and when what happened to it. Ids are random, so an entry with thousands of tasks copies most of their table, and
+/// several such copies are in use at a time: it holds nothing but pointers.
+#[derive(Clone, PartialEq, Eq, Debug)]
+struct Timed {
+    task: Arc<Task>,
+    /// None while nothing has happened.
+    times: Option<Arc<Times>>,
+}
+
+impl Timed {
+    fn new(task: Arc<Task>, times: Times) -> Self {
+        let times = (times != Times::default()).then(|| Arc::new(times));
+        Self { task, times }
+    }
+
+    fn times(&self) -> Times {
+        self.times.as_deref().copied().unwrap_or_default()
+    }
 }
 
 /// What can be found without looking at everything; a function of the tables.
@@ -111,8 +129,7 @@ struct Index {
     over: OrdSet<(ServiceId, Slot, TaskId)>,
     /// Tasks that have been told to end.
     leaving: OrdSet<(ServiceId, Slot, TaskId)>,
-    /// Tasks by node, with what they reserve there.
-    by_node: OrdMap<(NodeId, TaskId), Resources>,
+    by_node: OrdSet<(NodeId, TaskId)>,
     by_network: OrdSet<(NetworkId, ServiceId)>,
     by_file: OrdSet<(FileId, ServiceId)>,
     /// Contents that are kept and not the newest of their file.
@@ -133,8 +150,6 @@ struct Index {
     draining: OrdSet<TaskId>,
     /// Tasks that ended and still hold addresses.
     releasing: OrdSet<TaskId>,
-    /// Tasks that were told to end when their node was down, and have not been seen to.
-    lost: OrdSet<TaskId>,
     /// What tasks of a node that have not ended reserve of other things, by kind.
     generic: OrdMap<(NodeId, String), u64>,
     /// Services that have a task on each node that meets the constraints.

@@ -86,7 +86,6 @@ pub enum Object {
 impl State {
     /// All pieces, in an order that `from_objects` takes.
     pub fn objects(&self) -> impl Iterator<Item = Object> + '_ {
-        let times = |task: &Arc<Task>| self.times.get(&task.id).copied().unwrap_or_default();
         std::iter::once(Object::Meta(self.meta))
             .chain(self.cluster.iter().cloned().map(Object::Cluster))
             .chain(self.nodes.values().cloned().map(Object::Node))
@@ -110,7 +109,7 @@ impl State {
             .chain(
                 self.tasks
                     .values()
-                    .map(move |task| Object::Task(task.clone(), times(task))),
+                    .map(|it| Object::Task(it.task.clone(), it.times())),
             )
             .chain(self.tokens.values().cloned().map(Object::Token))
             .chain(self.images.values().cloned().map(Object::Image))

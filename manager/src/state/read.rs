@@ -17,7 +17,7 @@ use skep_proto::spec::{Mode, Protocol, PublishMode, TaskSpec};
 use skep_proto::task::{Slot, Task, TaskState};
 use skep_proto::time::ClusterTime;
 
-use super::{Answered, Holder, Load, Mark, Meta, Restarts, State, Times};
+use super::{Answered, Holder, Load, Mark, Meta, Restarts, State, Timed, Times};
 
 const LEAST: TaskId = TaskId::new(0);
 const MOST: TaskId = TaskId::new(u128::MAX);
@@ -109,10 +109,13 @@ impl State {
     /// Nodes that have no address on ingress, ascending by id.
     pub fn nodes_without_gateway(&self) -> impl Iterator<Item = NodeId> + '_ {
         let mut given = self.gateways.keys().peekable();
-        self.nodes.keys().copied().filter(move |node| {
-            while given.next_if(|one| *one < node).is_some() {}
-            given.next_if_eq(&node).is_none()
-        })
+        let without = self
+            .nodes
+            .keys()
+            .filter(move |node| given.next_if_eq(node).is_none());
+        without
+            .copied()
+            .take(self.nodes.len().saturating_sub(self.gateways.len()))
     }
 
     /// A node's address on ingress.
@@ -219,17 +222,17 @@ impl State {
 
     /// A task.
     pub fn task(&self, id: TaskId) -> Option<&Arc<Task>> {
-        self.tasks.get(&id)
+        self.tasks.get(&id).map(|it| &it.task)
     }
 
     /// All tasks, ascending by id.
     pub fn tasks(&self) -> impl Iterator<Item = &Arc<Task>> {
-        self.tasks.values()
+        self.tasks.values().map(|it| &it.task)
     }
 
     /// When what happened to a task.
     pub fn times(&self, task: TaskId) -> Times {
-        self.times.get(&task).copied().unwrap_or_default()
+        self.tasks.get(&task).map(Timed::times).unwrap_or_default()
     }
 
     /// Tasks of a service, ascending by slot, then id.
@@ -238,7 +241,7 @@ impl State {
         self.index
             .by_service
             .range(range)
-            .filter_map(|(_, _, id)| self.tasks.get(id))
+            .filter_map(|(_, _, id)| self.task(*id))
     }
 
     /// Tasks in a slot, ascending by id.
@@ -247,7 +250,7 @@ impl State {
         self.index
             .by_service
             .range(range)
-            .filter_map(|(_, _, id)| self.tasks.get(id))
+            .filter_map(|(_, _, id)| self.task(*id))
     }
 
     /// Slots of a service that have a task that is to run, ascending.
@@ -290,7 +293,7 @@ impl State {
     /// Tasks that were given to a node, ended ones too, ascending by id.
     pub fn tasks_on(&self, node: NodeId) -> impl Iterator<Item = &Arc<Task>> {
         let range = self.index.by_node.range((node, LEAST)..=(node, MOST));
-        range.filter_map(|((_, id), _)| self.tasks.get(id))
+        range.filter_map(|(_, id)| self.task(*id))
     }
 
     /// What the tasks of a node that have not ended take.
@@ -327,34 +330,28 @@ impl State {
         self.index
             .pending
             .iter()
-            .filter_map(|(_, _, id)| self.tasks.get(id))
+            .filter_map(|(_, _, id)| self.task(*id))
     }
 
     /// Tasks that are to run at a time, also those that ended before it, ascending by it.
     pub fn delayed(&self) -> impl Iterator<Item = (ClusterTime, &Arc<Task>)> {
         let found = self.index.delayed.iter();
-        found.filter_map(|(at, id)| Some((*at, self.tasks.get(id)?)))
+        found.filter_map(|(at, id)| Some((*at, self.task(*id)?)))
     }
 
     /// Tasks that are made ready and wait for the end of the one before in their slot.
     pub fn held(&self) -> impl Iterator<Item = &Arc<Task>> {
-        self.index.held.iter().filter_map(|id| self.tasks.get(id))
+        self.index.held.iter().filter_map(|id| self.task(*id))
     }
 
     /// Tasks that are to stop and may not be sent the stop signal yet.
     pub fn draining(&self) -> impl Iterator<Item = &Arc<Task>> {
-        self.index
-            .draining
-            .iter()
-            .filter_map(|id| self.tasks.get(id))
+        self.index.draining.iter().filter_map(|id| self.task(*id))
     }
 
     /// Tasks that ended and still hold addresses.
     pub fn releasing(&self) -> impl Iterator<Item = &Arc<Task>> {
-        self.index
-            .releasing
-            .iter()
-            .filter_map(|id| self.tasks.get(id))
+        self.index.releasing.iter().filter_map(|id| self.task(*id))
     }
 
     /// New attempts in a slot.

@@ -201,9 +201,8 @@ impl State {
 
     /// What a dropped change was about has to be looked at again: its plan counted on it.
     fn mark_subject(&mut self, change: &Change) {
-        let of_task = |id| {
-            self.tasks
-                .get(id)
+        let of_task = |id: &_| {
+            self.task(*id)
                 .map(|task| Mark::Slot(task.service, task.slot))
         };
         let mark = match change {

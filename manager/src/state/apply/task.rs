@@ -16,7 +16,7 @@ use crate::state::{
 
 impl State {
     pub(super) fn put_task(&mut self, task: &Arc<Task>) -> Result<(), Misfit> {
-        let old = self.tasks.get(&task.id).cloned();
+        let old = self.task(task.id).cloned();
         check_version(
             || name(task.id),
             task.version,
@@ -187,7 +187,7 @@ impl State {
             drained: true,
             ..self.times(id)
         };
-        self.write_task(&old, Task::clone(&old), times);
+        self.write_task(Some(&old), Task::clone(&old), times);
         if times.lost {
             // It served until now.
             for at in &old.attachments {
@@ -230,12 +230,12 @@ impl State {
     }
 
     fn found(&self, id: TaskId) -> Result<Arc<Task>, Misfit> {
-        let found = self.tasks.get(&id).cloned();
+        let found = self.task(id).cloned();
         found.ok_or_else(|| Misfit::Missing { object: name(id) })
     }
 
     fn replace_task(&mut self, old: Option<&Arc<Task>>, task: Task) {
-        let mut times = self.times(task.id);
+        let mut times = old.map_or_else(Times::default, |old| self.times(old.id));
         let now = self.meta.time;
         if task.desired > TaskState::Running && times.stopping.is_none() {
             times.stopping = Some(now);
@@ -260,25 +260,14 @@ impl State {
                 self.note_given(at.network, at.address);
             }
         }
-        match old {
-            Some(old) => self.write_task(&old.clone(), task, times),
-            None => self.write_new(task, times),
-        }
+        self.write_task(old.map(AsRef::as_ref), task, times);
     }
 
-    fn write_new(&mut self, mut task: Task, times: Times) {
+    fn write_task(&mut self, old: Option<&Task>, mut task: Task, times: Times) {
         task.version = self.meta.index;
         self.mark(Mark::Slot(task.service, task.slot));
         let task = Arc::new(task);
-        self.touch_endpoints(None, Some(&task));
-        self.index_task(task.id, Some((task, times)));
-    }
-
-    fn write_task(&mut self, old: &Task, mut task: Task, times: Times) {
-        task.version = self.meta.index;
-        self.mark(Mark::Slot(task.service, task.slot));
-        let task = Arc::new(task);
-        self.touch_endpoints(Some(old), Some(&task));
+        self.touch_endpoints(old, Some(&task));
         self.index_task(task.id, Some((task, times)));
     }
 

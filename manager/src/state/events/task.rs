@@ -13,7 +13,7 @@ impl State {
             // How it ended was told; one that never had a node ends here.
             let unplaced = old.filter(|old| old.node.is_none() && !old.status.state.ended());
             return unplaced
-                .map(|old| self.task_note(Action::Remove, old))
+                .map(|old| note(self.described(old), Action::Remove, old))
                 .into_iter()
                 .collect();
         };
@@ -29,38 +29,22 @@ impl State {
         if was != Some(is) {
             actions.extend(told(is));
         }
-        actions
-            .into_iter()
-            .map(|action| self.task_note(action, new))
+        if actions.is_empty() {
+            return Vec::new();
+        }
+        let described = std::iter::repeat_n(self.described(new), actions.len());
+        described
+            .zip(actions)
+            .map(|(it, action)| note(it, action, new))
             .collect()
     }
 
-    fn task_note(&self, action: Action, task: &Task) -> Note {
-        let note = self.described(action, task);
-        let status = &task.status;
-        let reason = if status.error.is_empty() {
-            &status.message
-        } else {
-            &status.error
-        };
-        if !status.state.ended() {
-            // What its user is to know while it runs, such as that its volume is a new and empty one.
-            return match action {
-                Action::Running => note.tell("note", &status.message),
-                _ => note,
-            };
-        }
-        let code = status.exit_code.map(|code| code.to_string());
-        note.tell("exitCode", code.unwrap_or_default())
-            .tell("reason", reason)
-    }
-
     /// Whose task it is, where, and of what image.
-    fn described(&self, action: Action, task: &Task) -> Note {
+    fn described(&self, task: &Task) -> Note {
         let service = self.services.get(&task.service);
         let owner: &dyn Display = service.map_or(&task.service, |it| &it.spec.name);
         let name = format_args!("{owner}.{}", task.slot);
-        let mut note = Note::new(EventKind::Task, action, task.id, name)
+        let mut note = Note::new(EventKind::Task, Action::New, task.id, name)
             .with("service", owner)
             .with("service.id", task.service)
             .with("slot", task.slot);
@@ -75,6 +59,31 @@ impl State {
         note.with("node.id", id)
             .tell("node", hostname.unwrap_or_default())
     }
+}
+
+fn note(described: Note, action: Action, task: &Task) -> Note {
+    let (note, status) = (
+        Note {
+            action,
+            ..described
+        },
+        &task.status,
+    );
+    let reason = if status.error.is_empty() {
+        &status.message
+    } else {
+        &status.error
+    };
+    if !status.state.ended() {
+        // What its user is to know while it runs, such as that its volume is a new and empty one.
+        return match action {
+            Action::Running => note.tell("note", &status.message),
+            _ => note,
+        };
+    }
+    let code = status.exit_code.map(|code| code.to_string());
+    note.tell("exitCode", code.unwrap_or_default())
+        .tell("reason", reason)
 }
 
 fn told(state: TaskState) -> Option<Action> {
