@@ -5,6 +5,7 @@
 
 use std::time::{Duration, Instant};
 
+use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::leader::Live;
@@ -22,8 +23,9 @@ const MARKED: usize = 1024;
 /// After a proposal that failed.
 const AGAIN: Duration = Duration::from_millis(100);
 
-/// Plans until `end`. The first pass looks everywhere, as a new leader must.
-pub async fn run(ring: Ring, live: Live, end: CancellationToken) {
+/// Plans until `end`. The first pass looks everywhere, as a new leader must. `cuts` is told whether a pass was cut, until
+/// the rest is committed.
+pub async fn run(ring: Ring, live: Live, cuts: watch::Sender<bool>, end: CancellationToken) {
     let mut ids = Ids::new(rand::random());
     let (mut changes, mut news) = (ring.watch(), live.watch());
     let (mut scope, mut looked) = (Scope::Full, 0);
@@ -42,12 +44,18 @@ pub async fn run(ring: Ring, live: Live, end: CancellationToken) {
             measures().changes.observe(pass.changes.len() as f64);
             // What was looked at counts once it is committed: until then the next pass looks there again.
             let whole = pass.looked.is_some();
+            let cut = !whole && pass.wake_at.is_some_and(|at| at <= now);
+            cuts.send_modify(|was| *was |= cut);
             name_late(&state, &pass);
+            // Or it would keep all that the entry replaces.
+            drop(state);
             if commit(&ring, pass.into_entry(now, wall_time())).await && whole {
                 scope = Scope::Marked;
             }
+            cuts.send_replace(cut);
             continue;
         }
+        cuts.send_replace(false);
         if let Some(index) = pass.looked {
             (scope, looked) = (Scope::Marked, index);
         }

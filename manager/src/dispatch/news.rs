@@ -4,12 +4,17 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use skep_proto::ids::NodeId;
 use tokio::sync::watch;
 
 use crate::ring::Ring;
 use crate::state::Concerned;
+
+/// So long news wait for the rest of a plan that was cut: the time of three or four passes. Each pass has a few tasks for
+/// every node, and each node would be told, write down and report for each of them.
+const GATHERED: Duration = Duration::from_millis(500);
 
 /// Who is to be woken, with the log index of the last change that may concern it. Cheap to clone; all clones are one.
 #[derive(Clone, Default)]
@@ -26,13 +31,14 @@ impl News {
         sender.subscribe()
     }
 
-    /// Looks at all that is committed, for as long as this manager leads.
-    pub async fn run(self, ring: Ring) {
+    /// Looks at all that is committed, for as long as this manager leads. `cut` says whether more of a plan is to come.
+    pub async fn run(self, ring: Ring, mut cut: watch::Receiver<bool>) {
         let mut changes = ring.watch();
         let mut before = changes.borrow_and_update().state.clone();
         // Who listens already may have looked at less.
         self.tell(&Concerned::All, before.applied());
         while changes.changed().await.is_ok() {
+            let _ = tokio::time::timeout(GATHERED, cut.wait_for(|cut| !cut)).await;
             let state = changes.borrow_and_update().state.clone();
             self.tell(&state.concerned_since(&before), state.applied());
             before = state;

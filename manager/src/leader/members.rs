@@ -26,6 +26,7 @@ pub async fn run(ring: Ring, consensus: Consensus<State>, scope: CancellationTok
     while !scope.is_cancelled() {
         let state = changes.borrow_and_update().state.clone();
         let settled = settle(&state, &ring, &consensus).await;
+        drop(state);
         let again = tokio::time::sleep(AGAIN);
         tokio::select! {
             changed = changes.changed() => if changed.is_err() { return },

@@ -66,8 +66,14 @@ pub async fn run(
             let full = session_deadline(&ring.stale());
             live.begin(&ring.stale(), scope.clone(), Instant::now(), full);
             let mut parts = JoinSet::new();
-            parts.spawn(reconcile::run(ring.clone(), live.clone(), scope.clone()));
-            parts.spawn(news.clone().run(ring.clone()));
+            let (cuts, cut) = watch::channel(false);
+            parts.spawn(reconcile::run(
+                ring.clone(),
+                live.clone(),
+                cuts,
+                scope.clone(),
+            ));
+            parts.spawn(news.clone().run(ring.clone(), cut));
             parts.spawn(members::run(ring.clone(), consensus.clone(), scope.clone()));
             parts.spawn(runs(live.clone()));
             tokio::select! {
