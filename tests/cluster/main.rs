@@ -44,6 +44,7 @@ mod rollouts;
 mod roots;
 mod secrets;
 mod silent;
+mod snapshots;
 mod stack_order;
 mod stacks;
 mod templates;

@@ -1,4 +1,4 @@
-//! The README's tour of registries and stacks, typed as it stands there.
+//! The README's tours, typed as they stand there.
 
 use std::path::Path;
 
@@ -10,8 +10,6 @@ use skep_harness::registry::{Kind, Registry};
 use crate::SKEP;
 use crate::archive::shell_root;
 
-/// How the tour begins.
-const FIRST: &str = "skep login ";
 const STACK: &str = "services:
   web:
     image: nginx:1.27
@@ -20,10 +18,10 @@ const STACK: &str = "services:
     image: outside:5443/app:1
 ";
 
-/// Its lines without what is said of them.
-fn lines() -> Vec<&'static str> {
+/// The lines of the tour that begins so, without what is said of them.
+fn lines(first: &str) -> Vec<&'static str> {
     let readme = include_str!("../../README.md").lines().map(str::trim);
-    let tour = readme.skip_while(|line| !line.starts_with(FIRST));
+    let tour = readme.skip_while(|line| !line.starts_with(first));
     let lines = tour.take_while(|line| !line.is_empty());
     let typed = lines.map(|line| line.split(" #").next().unwrap_or(line));
     typed.map(str::trim).collect()
@@ -68,7 +66,7 @@ fn what_the_readme_says_of_registries_works_as_it_is_typed() {
     std::fs::write(home.join("compose.yaml"), STACK).unwrap();
     let mut task = String::new();
     let mut said = Vec::new();
-    for line in lines() {
+    for line in lines("skep login ") {
         if line.contains("TASK") {
             task = cluster.running("node-1", "shop_web")[0]["id"]
                 .as_str()
@@ -87,4 +85,28 @@ fn what_the_readme_says_of_registries_works_as_it_is_typed() {
     assert!(logs.contains("library/nginx 1.28"), "{logs}");
     assert_eq!(inside, "library/nginx 1.27\n", "it went back");
     assert_eq!(cluster.running("node-1", "shop_app").len(), 1);
+}
+
+#[test]
+fn the_first_tour_works_as_it_is_typed() {
+    let cluster = Cluster::up(SKEP, 3, 0);
+    let mut said = String::new();
+    for line in lines("skep lab up").iter().flat_map(|it| it.split("; ")) {
+        match line.splitn(6, ' ').collect::<Vec<_>>()[2..] {
+            ["up" | "down"] => {}
+            ["kill", node] => cluster.lab.kill(node).unwrap(),
+            ["start", node] => cluster.start(node),
+            // Its image has no shell: the other tour shows that.
+            ["exec", _, "--", command] if command.contains("TASK") => {}
+            ["exec", node, "--", command] => {
+                said += &cluster.shell(node, &here(command, "").replace("/var/tmp", "/tmp"))
+            }
+            _ => panic!("{line}"),
+        }
+    }
+    assert!(said.contains("--label-add disk=ssd"), "{said}");
+    cluster.until("all of it runs on the last one", || {
+        let tasks = cluster.running("node-3", "web");
+        tasks.iter().filter(|it| it["node"] == "node-3").count() == 3
+    });
 }
