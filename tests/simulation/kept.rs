@@ -25,7 +25,7 @@ struct Kept {
 }
 
 const KEPT: [Kept; 1] = [Kept {
-    seed: 15,
+    seed: 9,
     flaw: Bug::LostComeLast,
     broke: 9,
     story: "Managers died and were cut off while a node was down; in the pass in which its tasks were lost, another \

@@ -24,31 +24,24 @@ use crate::state::{Change, FAILURES_KEPT, State};
 const FAILURES_COUNT_FOR: Duration = Duration::from_secs(300);
 
 pub(super) fn place(draft: &mut Draft<'_>) {
-    let mut groups: Vec<((ServiceId, u64), Vec<TaskId>)> = Vec::new();
+    let mut groups: BTreeMap<(ServiceId, u64), Vec<(Slot, TaskId)>> = BTreeMap::new();
     for task in draft.state.pending() {
         if task.status.state != TaskState::Pending {
             continue;
         }
-        let key = (task.service, task.template);
-        match groups.last_mut() {
-            Some((last, tasks)) if *last == key => tasks.push(task.id),
-            _ => groups.push((key, vec![task.id])),
-        }
+        let alike = groups.entry((task.service, task.template)).or_default();
+        alike.push((task.slot, task.id));
     }
-    for ((service, template), mut tasks) in groups {
+    for ((service, template), tasks) in groups {
         let Some(service) = draft.state.service(service).cloned() else {
             continue;
         };
         let Some(spec) = service.templates.get(&template).cloned() else {
             continue;
         };
+        let tasks = in_turn(&service, tasks);
         if tasks.iter().all(|id| draft.full_for(*id)) {
             continue;
-        }
-        // A place that an update made free is for the slot that gave it up: without it the update would not go on.
-        if let Some(update) = service.unfinished() {
-            let gave_up = |task: &Arc<Task>| update.replacing.contains(&task.slot);
-            tasks.sort_by_cached_key(|id| !draft.state.task(*id).is_some_and(gave_up));
         }
         if service.spec.mode.is_global() {
             place_at_home(draft, &service, &spec, &tasks);
@@ -56,6 +49,18 @@ pub(super) fn place(draft: &mut Draft<'_>) {
             place_group(draft, &service, &spec, &tasks);
         }
     }
+}
+
+/// The lowest slots first, since scaling down takes the highest: what goes then is what found no place, and what stays is
+/// still spread. But a place that an update made free is for the slot that gave it up, or the update would not go on.
+fn in_turn(service: &Service, mut tasks: Vec<(Slot, TaskId)>) -> Vec<TaskId> {
+    let gave_up = |slot| {
+        service
+            .unfinished()
+            .is_some_and(|it| it.replacing.contains(&slot))
+    };
+    tasks.sort_by_key(|(slot, _)| (!gave_up(*slot), *slot));
+    tasks.into_iter().map(|(_, id)| id).collect()
 }
 
 /// Places tasks that belong to a node each: there or nowhere.
