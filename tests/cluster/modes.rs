@@ -268,9 +268,28 @@ fn a_drain_ends_a_task_only_when_its_replacement_is_healthy() {
 #[test]
 fn a_drain_is_not_done_while_what_had_to_stop_first_runs_nowhere() {
     let cluster = crate::secrets::cluster(1, 1);
-    well_on_node_2(&cluster, &["--mount=type=volume,src=files,dst=/files"]);
+    well_on_node_2(
+        &cluster,
+        &[
+            "--mount=type=volume,src=files,dst=/files",
+            "--restart-condition=none",
+        ],
+    );
     let late = cluster.tried("node-1", "node drain --wait --timeout 4s node-2");
     assert_eq!(late.code, 124, "{late:?}");
+    let pid = || {
+        let tasks = cluster.list("node-1", &["service", "ps", "web"]);
+        tasks.iter().find(|it| it["node"] == "node-1")?["pid"].as_u64()
+    };
+    cluster.until("the next one has started", || {
+        pid().is_some_and(|pid| pid > 1)
+    });
+    cluster.shell("node-1", &format!("kill -9 {}", pid().unwrap()));
+    let failed = cluster.tried("node-1", "node drain --wait node-2");
+    assert!(
+        failed.code == 1 && failed.err.contains("not tried again"),
+        "{failed:?}"
+    );
 }
 
 #[test]

@@ -302,12 +302,12 @@ pub struct NodeUpdateArgs {
 /// How to drain a node.
 ///
 /// Ends with 0 when the node is drained (or, without --wait, when the drain has begun), with 1 when it was
-/// refused, and with 124 when time ran out; the drain goes on then.
+/// refused or called off or a task failed elsewhere for good, and with 124 when time ran out; the drain goes on then.
 #[derive(Args, Debug)]
 pub struct DrainArgs {
     /// Id, beginning of an id, host name, or `self`.
     pub node: String,
-    /// Wait until nothing runs there any more.
+    /// Wait until nothing runs there any more and, without --force, until all of it runs elsewhere.
     #[arg(long)]
     pub wait: bool,
     /// Wait no longer than this; 0s is for ever.

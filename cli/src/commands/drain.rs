@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use anyhow::ensure;
+use anyhow::{bail, ensure};
 use skep_proto::ids::ServiceId;
 use skep_proto::node::{Node, NodeState};
 use skep_proto::task::{Slot, Task, TaskState};
@@ -26,13 +26,10 @@ type Slots = BTreeSet<(ServiceId, Slot)>;
 /// Drains a node; where asked to, waits until nothing runs there and, without `--force`, until what did runs elsewhere.
 pub(super) async fn run(client: &Client, args: DrainArgs) -> anyhow::Result<ExitCode> {
     let reference = node::reference(client, &args.node).await?;
-    let there = tasks(client, Vec::new(), vec![reference.clone()]).await?;
-    let moves = |task: &&Task| {
-        !args.force
-            && task.status.state == TaskState::Running
-            && matches!(task.slot, Slot::Replica(_))
+    let mut moving = match args.wait && !args.force {
+        true => to_move(client, &reference).await?,
+        false => Slots::new(),
     };
-    let mut moving: Slots = there.iter().filter(moves).map(slot).collect();
     let message = v1::DrainNodeRequest {
         request: request(),
         reference: reference.clone(),
@@ -48,10 +45,24 @@ pub(super) async fn run(client: &Client, args: DrainArgs) -> anyhow::Result<Exit
         return Ok(ExitCode::SUCCESS);
     }
     let begin = Instant::now();
-    let mut last = None;
+    let (mut last, mut lagged) = (None, Vec::new());
     loop {
         let here = still_there(client, &reference).await?;
-        moving = on_their_way(client, &moving, &here).await?;
+        let lagging = lagging(client, &(&moving - &here)).await?;
+        // The next attempt is made at once, even one that has to wait.
+        let given_up = |it: &&Task| {
+            it.status.state.ended() && it.desired == TaskState::Running && lagged.contains(*it)
+        };
+        if let Some(task) = lagging.iter().find(given_up) {
+            bail!(
+                "a task of {} failed elsewhere and is not tried again; see: skep task why {}",
+                args.node,
+                task.id
+            );
+        }
+        moving = &moving & &here;
+        moving.extend(lagging.iter().map(slot));
+        lagged = lagging;
         let left = here.union(&moving).count();
         if left == 0 {
             output::line(&args.node)?;
@@ -73,6 +84,18 @@ pub(super) async fn run(client: &Client, args: DrainArgs) -> anyhow::Result<Exit
     }
 }
 
+/// Slots that run on the node; where it drains already, also those that were stopped there.
+async fn to_move(client: &Client, reference: &str) -> anyhow::Result<Slots> {
+    let node: Node = wire::message(node::get(client, reference).await?.node, "node")?;
+    let moves = |task: &&Task| match (task.slot, task.status.state) {
+        (Slot::Replica(_), TaskState::Running) => true,
+        (Slot::Replica(_), TaskState::Shutdown) => node.spec.availability.drains(),
+        _ => false,
+    };
+    let there = tasks(client, Vec::new(), vec![reference.to_owned()]).await?;
+    Ok(there.iter().filter(moves).map(slot).collect())
+}
+
 /// Slots with a task on the node that has not ended. One that is down will not say so: there it is enough that it is to.
 async fn still_there(client: &Client, reference: &str) -> anyhow::Result<Slots> {
     let node: Node = wire::message(node::get(client, reference).await?.node, "node")?;
@@ -88,19 +111,18 @@ async fn still_there(client: &Client, reference: &str) -> anyhow::Result<Slots> 
     Ok(there.iter().filter(|task| !gone(task)).map(slot).collect())
 }
 
-/// Those of `moving` that are still `here`, or whose next task does not run yet.
-async fn on_their_way(client: &Client, moving: &Slots, here: &Slots) -> anyhow::Result<Slots> {
-    let lags = |task: &&Task| {
+/// Tasks of these slots that are to run and do not.
+async fn lagging(client: &Client, slots: &Slots) -> anyhow::Result<Vec<Task>> {
+    let lags = |task: &Task| {
         let arrived = matches!(task.status.state, TaskState::Running | TaskState::Complete);
-        task.desired <= TaskState::Running && !arrived
+        task.desired <= TaskState::Running && !arrived && slots.contains(&slot(task))
     };
-    let mut open = here.clone();
-    let services: BTreeSet<ServiceId> = moving.difference(here).map(|it| it.0).collect();
-    for service in services {
+    let mut found = Vec::new();
+    for service in slots.iter().map(|it| it.0).collect::<BTreeSet<_>>() {
         let all = tasks(client, vec![service.to_string()], Vec::new()).await?;
-        open.extend(all.iter().filter(lags).map(slot));
+        found.extend(all.into_iter().filter(lags));
     }
-    Ok(moving & &open)
+    Ok(found)
 }
 
 /// What is not there, such as a service that was removed meanwhile, has none.
