@@ -37,6 +37,8 @@ pub enum Feature {
     Revisions,
     /// Names of images with the worker that gave them.
     WorkersNames,
+    /// Ranges of addresses in constraints.
+    Ranges,
 }
 
 impl Feature {
@@ -51,7 +53,7 @@ impl Feature {
             | Self::RootRotation => 2,
             Self::Templates => 3,
             Self::JobsBefore | Self::PastNetworks => 4,
-            Self::Removals | Self::Revisions | Self::WorkersNames => 5,
+            Self::Removals | Self::Revisions | Self::WorkersNames | Self::Ranges => 5,
         }
     }
 }
@@ -69,6 +71,7 @@ impl fmt::Display for Feature {
             Self::JobsBefore => "jobs before updates",
             Self::PastNetworks => "removals of networks that only tasks of the past were on",
             Self::Removals => "nodes that stay known as removed",
+            Self::Ranges => "ranges of addresses in constraints",
             Self::Revisions => "revisions written alone",
             Self::WorkersNames => "names of images with the worker that gave them",
         })

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use skep_proto::constraint::{Constraint, Key};
 use skep_proto::ids::{RequestId, ServiceId};
 use skep_proto::level::Feature;
 use skep_proto::login::Logins;
@@ -147,6 +148,10 @@ pub(super) fn fitting(
         reached(state, Feature::Templates).map_err(|below| refuse::below(&below))?;
         files::filled(state, spec)?;
     }
+    let new = |it: &&Constraint| old.is_none_or(|old| !old.task.constraints.contains(it));
+    if spec.task.constraints.iter().filter(new).any(names_range) {
+        reached(state, Feature::Ranges).map_err(|below| refuse::below(&below))?;
+    }
     patient_enough(state, spec)?;
     leaves_the_cluster_its_ports(state, spec, old)?;
     for used in &spec.task.networks {
@@ -163,6 +168,12 @@ pub(super) fn fitting(
         }
     }
     Ok(())
+}
+
+/// A leader that compares it as text would end the tasks.
+fn names_range(constraint: &Constraint) -> bool {
+    (constraint.key == Key::Ip && constraint.value.contains('/'))
+        || constraint.or.iter().any(names_range)
 }
 
 /// A node is not known to be silent before it is down: no service can lose its tasks earlier.
