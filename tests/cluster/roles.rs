@@ -304,3 +304,36 @@ fn leaders_that_are_gone_for_good_are_replaced_one_after_another() {
     until_managers(&cluster, "node-5", &there);
     write(&cluster, "node-5", "at-the-end");
 }
+
+#[test]
+fn roles_change_in_an_order_that_is_drawn() {
+    let cluster = Cluster::up(SKEP, 1, 4);
+    let mut there = vec![1];
+    for step in 0..16 {
+        let (on, drawn) = (
+            node(there[rand::random_range(0..there.len())]),
+            rand::random_range(1..=5),
+        );
+        let verb = match there.iter().position(|it| *it == drawn) {
+            Some(_) if there.len() == 1 => continue,
+            Some(at) => {
+                there.remove(at);
+                "demote"
+            }
+            None => {
+                there.push(drawn);
+                "promote"
+            }
+        };
+        // Shown where it fails.
+        println!("on {on}: {verb} {drawn}");
+        cluster.skep(&on, &["node", verb, &node(drawn)]);
+        until_managers(&cluster, &node(there[0]), &there);
+        write(&cluster, &node(there[0]), &format!("step-{step}"));
+        cluster.until("all are ready", || {
+            nodes(&cluster, &node(there[0]))
+                .iter()
+                .all(|it| it["state"] == "ready")
+        });
+    }
+}

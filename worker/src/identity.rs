@@ -318,6 +318,8 @@ pub async fn keep_renewed(
     home: Home,
 ) {
     let mut random: u32 = rand::random();
+    // One that managers have just given holds by their clocks, whatever this machine's says.
+    let mut given = None;
     loop {
         if !identity.holds(SystemTime::now()) {
             match renew_itself(&identity, &itself, &home).await {
@@ -331,7 +333,9 @@ pub async fn keep_renewed(
         } = told.borrow_and_update().clone();
         let now = SystemTime::now();
         let left = identity.renew_at(random).duration_since(now);
-        let left = left.ok().filter(|_| identity.holds(now));
+        let left = left
+            .ok()
+            .filter(|_| identity.holds(now) || given == Some(identity.ends()));
         let turned = roots.is_some_and(|roots| roots != identity.roots());
         let pause = pause(left.unwrap_or_default(), turned, random);
         if !pause.is_zero() {
@@ -341,8 +345,8 @@ pub async fn keep_renewed(
             }
         }
         match renew(&identity, &dial, &managers, None, &home).await {
-            Ok(_) if identity.holds(now) && identity.renew_at(random) > SystemTime::now() => {
-                random = rand::random();
+            Ok(_) if identity.renew_at(random) > SystemTime::now() => {
+                (random, given) = (rand::random(), Some(identity.ends()));
                 tracing::info!("certificate renewed");
             }
             Ok(_) => tokio::time::sleep(AGAIN).await,

@@ -24,7 +24,7 @@ impl Control {
     ) -> Result<NodeId, Status> {
         let state = self.read().await?;
         if let Some(id) = answered(&state, request)? {
-            return Ok(id);
+            return self.until_worker(&state, id).await;
         }
         let old = resolve::node(&state, reference)?;
         if old.spec == spec {

@@ -45,7 +45,7 @@ impl Control {
         let _alone = self.departures.lock().await;
         let state = self.read().await?;
         if let Some(id) = answered(&state, request)? {
-            return Ok(id);
+            return self.until_worker(&state, id).await;
         }
         let node = resolve::node(&state, &node.to_string())?;
         let new = Change::PutNode(Arc::new(Node {
@@ -55,6 +55,14 @@ impl Control {
         }));
         self.depart((request, new), &state, &node, Departure::Demoted)
             .await
+    }
+
+    /// For a repeat of a node's change: the leader that was asked first may have died before a demoted one was out.
+    pub(super) async fn until_worker(&self, state: &State, id: NodeId) -> Result<NodeId, Status> {
+        let goes = state.node(id).filter(|node| !node.manages());
+        self.until_out(|raft| goes.is_some_and(|it| has_number(it, raft)))
+            .await?;
+        Ok(id)
     }
 
     /// Takes a manager out of the Raft group and out of the cluster.

@@ -54,7 +54,7 @@ impl Node {
             tracing::warn!(
                 "this machine does not have {address} just now, where other managers reach this one: it goes on by itself. \
                  Where it has another address for good, type on another manager: skep node demote, then skep node promote; \
-                 where there is none: skep swarm init --force-new-cluster --advertise-addr ADDRESS"
+                 where the others are no majority: skep swarm init --force-new-cluster --advertise-addr ADDRESS"
             );
         }
         Ok(membership.raft)
