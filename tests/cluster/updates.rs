@@ -251,3 +251,15 @@ fn start_first_ends_where_ports_and_bounds_leave_no_second_place() {
         });
     }
 }
+
+#[test]
+fn an_update_goes_on_when_the_task_that_it_waits_for_dies_with_its_node() {
+    let cluster = Cluster::up(SKEP, 1, 1);
+    create(&cluster, "2", &[]);
+    // It is told to stop its task, and never says that it did.
+    cluster.lab.kill("node-2").unwrap();
+    let ended = update(&cluster, "node-1", &["--force", "--update-parallelism=2"]);
+    assert_eq!(ended.code, 0, "{ended:?}");
+    let tasks = cluster.running("node-1", "web");
+    assert_eq!(tasks.iter().filter(|it| it["node"] == "node-1").count(), 2);
+}

@@ -11,7 +11,7 @@ use skep_proto::file::{
 };
 use skep_proto::ids::{RequestId, ServiceId};
 use skep_proto::level::Feature;
-use skep_proto::service::{Service, Update};
+use skep_proto::service::{Service, Update, UpdateState};
 use skep_proto::spec::{FileUse, STACK, ServiceSpec};
 use skep_proto::template::TemplateError;
 use skep_proto::validate;
@@ -332,7 +332,9 @@ fn promotes_none(state: &State, id: FileId, asked: &Rotate) -> Result<(), Status
         let by_hand = |it: &Update| it.failed.is_empty() && it.waits_for().is_none();
         let (has, on, back) = match service.unfinished() {
             Some(it) if it.canary_of().is_some() => ("a canary", "promote", "abort"),
-            Some(it) if it.state.paused() && by_hand(it) => ("a paused update", "resume", "undo"),
+            Some(it) if it.state == UpdateState::Paused && by_hand(it) => {
+                ("a paused update", "resume", "undo")
+            }
             _ => continue,
         };
         return Err(Status::failed_precondition(format!(

@@ -283,7 +283,7 @@ impl Control {
             let resumes = makes == Makes::Nothing && paused && made.service.updating().is_some();
             let mut changes = written(&state, &old, made);
             if resumes {
-                changes.extend(forgiven(&state, &old));
+                changes.extend(forgiven(&state, &old, self.ring.now()));
             }
             let answer = Answer::Service(old.id);
             match self.commit(asked.request, answer, changes).await {

@@ -130,11 +130,12 @@ pub(super) fn unsuitable(spec: &TaskSpec, node: &Node) -> Option<Unfit> {
     constraint.or_else(|| wrong_platform(spec, node))
 }
 
-/// Why no machine is one for this spec, however empty; `None` if there is one.
+/// Why no machine that is there is one for this spec, however empty; `None` if there is one.
 pub fn nowhere(state: &State, spec: &TaskSpec) -> Option<String> {
     let mut turned_away = BTreeMap::new();
     for node in state.nodes() {
-        count(&mut turned_away, unsuitable(spec, node)?);
+        let down = state.is_down(node.id).then_some(Unfit::NotUp);
+        count(&mut turned_away, unsuitable(spec, node).or(down)?);
     }
     Some(explain(&turned_away))
 }

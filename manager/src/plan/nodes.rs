@@ -156,8 +156,7 @@ fn enforce(draft: &mut Draft<'_>, node: &Node) {
             continue;
         };
         let sum = kept.plus(spec.reservations);
-        let short = (spec.reservations.nano_cpus > 0 && sum.nano_cpus > has.resources.nano_cpus)
-            || (spec.reservations.memory > 0 && sum.memory > has.resources.memory);
+        let short = !has.resources.holds(sum);
         let lacks = |(kind, amount): (&String, &u64)| {
             let sum = things.get(kind).copied().unwrap_or_default();
             sum.saturating_add(*amount) > has.generic.get(kind).copied().unwrap_or_default()

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use skep_proto::ids::{NodeId, ServiceId, TaskId};
 use skep_proto::node::{Availability, NodeState};
 use skep_proto::service::{Service, Update};
-use skep_proto::spec::Mode;
+use skep_proto::spec::{Mode, UpdateOrder};
 use skep_proto::task::{Slot, Task, TaskState, TaskStatus};
 use skep_proto::time::ClusterTime;
 
@@ -121,10 +121,9 @@ fn open_slots(state: &State, service: &Service, replicas: u32) -> Vec<Slot> {
         replicas
     };
     let mut filled = state.filled(service.id).peekable();
-    let lacking = (1..=wanted).map(Slot::Replica).filter(|slot| {
-        while filled.next_if(|one| one < slot).is_some() {}
-        filled.next_if_eq(slot).is_none()
-    });
+    let lacking = (1..=wanted)
+        .map(Slot::Replica)
+        .filter(|slot| filled.next_if_eq(slot).is_none());
     let mut slots: Vec<Slot> = lacking.take(LARGEST_PASS.saturating_add(1)).collect();
     slots.extend(state.doubled(service.id));
     slots.extend(state.giving_way(service.id));
@@ -228,13 +227,20 @@ pub(super) fn make(
 }
 
 /// A new task. It is held until the one before it in its slot is over where two at once could spoil something: what a
-/// job does, or files.
+/// job does, or files; and where an update that stops first is at this slot.
 pub(super) fn run_anew(draft: &mut Draft<'_>, service: &Service, slot: Slot) {
     let job = service.spec.mode.is_job();
+    let stops_first =
+        |it: &Update| it.config.order == UpdateOrder::StopFirst && it.replacing.contains(&slot);
+    let stops = |task: &Task| {
+        task.desired > TaskState::Running && service.unfinished().is_some_and(stops_first)
+    };
     let in_the_way = {
         let state = &draft.state;
         let mut before = state.tasks_in(service.id, slot);
-        before.any(|task| !task.status.state.ended() && (job || filter::writes(state, task)))
+        before.any(|task| {
+            !task.status.state.ended() && (job || stops(task) || filter::writes(state, task))
+        })
     };
     if in_the_way {
         put_new(draft, service, slot, (TaskState::Ready, None));

@@ -202,7 +202,9 @@ mod tests {
                 delay: Duration::from_secs(policy),
                 ..RestartPolicy::default()
             };
-            delay(&policy, failed).as_secs()
+            let delay = delay(&policy, failed);
+            assert_eq!(delay.subsec_nanos(), 0);
+            delay.as_secs()
         };
         let of_five: Vec<u64> = (0..=12).map(|failed| seconds(5, failed)).collect();
         assert_eq!(

@@ -56,16 +56,15 @@ pub(super) fn turns(state: &State) -> BTreeMap<NodeId, ClusterTime> {
             later = others;
             continue;
         }
-        let nth = |number: usize| {
-            begin.after(period.saturating_mul(u32::try_from(number).unwrap_or(u32::MAX)))
-        };
+        let periods =
+            |number: usize| period.saturating_mul(u32::try_from(number).unwrap_or(u32::MAX));
         // Nobody has its turn while nodes come back, for as long as it would take to replace all.
         let calm = came_last
             .filter(|at| *at > begin)
             .map_or(begin, |at| at.after(period));
-        let calm = calm.min(nth(at_once.saturating_add(working)));
+        let calm = calm.min(begin.after(periods(at_once.saturating_add(working))));
         let numbered = within.iter().enumerate();
-        turns.extend(numbered.map(|(number, node)| (node.id, nth(number).max(calm))));
+        turns.extend(numbered.map(|(number, node)| (node.id, calm.after(periods(number)))));
         later = after;
     }
     turns

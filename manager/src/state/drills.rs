@@ -211,7 +211,8 @@ mod tests {
         let mut long = ended(&state, 1);
         long.end.as_mut().unwrap().report = "x".repeat(REPORT_AT_MOST + 1);
         assert!(!put(&mut state, 14, Change::PutDrill(Arc::new(long))).fits());
-        let end = ended(&state, 1);
+        let mut end = ended(&state, 1);
+        end.end.as_mut().unwrap().report = "x".repeat(REPORT_AT_MOST);
         assert!(put(&mut state, 15, Change::PutDrill(Arc::new(end))).fits());
         let mut anew = Drill::clone(state.drill(DrillId::new(1)).unwrap());
         anew.end = None;

@@ -6,7 +6,6 @@ use std::net::Ipv4Addr;
 use std::ops::Bound;
 use std::sync::Arc;
 
-use ipnet::Ipv4Net;
 use skep_proto::cluster::Cluster;
 use skep_proto::ids::{NetworkId, NodeId, RequestId, ServiceId, TaskId};
 use skep_proto::image::Image;
@@ -397,11 +396,6 @@ impl State {
     /// Log index of the last change to anything in a network's view.
     pub fn revision(&self, network: NetworkId) -> u64 {
         self.revisions.get(&network).copied().unwrap_or_default()
-    }
-
-    /// Ranges of all networks.
-    pub fn subnets(&self) -> impl Iterator<Item = Ipv4Net> + '_ {
-        self.networks.values().map(|network| network.subnet)
     }
 
     /// Addresses held on a network, ascending.

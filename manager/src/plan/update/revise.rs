@@ -8,7 +8,7 @@ use std::sync::Arc;
 use skep_proto::service::{REVISIONS_KEPT, Revision, Service, Update, UpdateState};
 use skep_proto::spec::{EndpointMode, Mode, ServiceSpec};
 use skep_proto::task::{Slot, Task, TaskState};
-use skep_proto::time::WallTime;
+use skep_proto::time::{ClusterTime, WallTime};
 
 use super::before;
 use crate::plan::{LARGEST_ENTRY, LARGEST_PASS};
@@ -334,17 +334,21 @@ pub fn resumed(service: &Service, message: String) -> Option<Service> {
     })
 }
 
-/// Ends the new tasks that do not run in slots that failed, for an update that is resumed: their slots get others. These
-/// are past their deadline, or have ended for good, and would fail it again at once.
-pub fn forgiven(state: &State, service: &Service) -> Vec<Change> {
-    let failed = service.update.iter().flat_map(|update| &update.failed);
-    // The next one would not wait for an old task that is still to end.
-    let stops = |task: &Arc<Task>| task.desired > TaskState::Running && !task.status.state.ended();
-    let failed = failed.filter(|slot| !state.tasks_in(service.id, **slot).any(stops));
-    let tasks = failed.flat_map(|slot| state.tasks_in(service.id, *slot));
+/// For an update that is resumed at `now`: ends the new tasks that do not run, where their slot has failed or their deadline
+/// has passed. They would fail it again at once; their slots get others.
+pub fn forgiven(state: &State, service: &Service, now: ClusterTime) -> Vec<Change> {
+    let Some(update) = &service.update else {
+        return Vec::new();
+    };
+    let deadline = update.config.progress_deadline;
+    let tasks = state.tasks_of(service.id);
     let new =
         tasks.filter(|it| it.template == service.template && it.desired <= TaskState::Running);
-    let stuck = new.filter(|task| task.status.state != TaskState::Running);
+    let stuck = new.filter(|task| match task.status.state {
+        TaskState::Running => false,
+        _ if update.failed.contains(&task.slot) => true,
+        state => !state.ended() && deadline.is_some_and(|it| task.created.after(it) <= now),
+    });
     let end = |task: &Arc<Task>| Change::SetDesired {
         task: task.id,
         desired: TaskState::Shutdown,
