@@ -15,7 +15,8 @@ use skep_proto::time::WallTime;
 
 use skep_harness::builders;
 
-use crate::updates::{Bench, config};
+use crate::bench::Bench;
+use crate::updates::config;
 
 const JOB: ServiceId = ServiceId::new(200);
 const NET: NetworkId = NetworkId::new(300);
@@ -109,7 +110,7 @@ fn failing(action: FailureAction) -> UpdateConfig {
 
 #[test]
 fn no_task_is_replaced_before_the_job_has_ended_well() {
-    let mut bench = Bench::new(3, 3, config());
+    let mut bench = Bench::serving(3, 3, config());
     let before = bench.all();
     bench.after_a_job();
     bench.now = 100_000;
@@ -137,7 +138,7 @@ fn no_task_is_replaced_before_the_job_has_ended_well() {
 #[test]
 fn a_job_that_fails_leaves_everything_as_it_is_and_can_be_run_again() {
     for action in [FailureAction::Pause, FailureAction::Continue] {
-        let mut bench = Bench::new(3, 3, failing(action));
+        let mut bench = Bench::serving(3, 3, failing(action));
         let before = bench.all();
         bench.after_a_job();
         bench.job_ends(TaskState::Failed, 3);
@@ -164,7 +165,7 @@ fn a_job_that_fails_leaves_everything_as_it_is_and_can_be_run_again() {
 
 #[test]
 fn a_job_that_fails_takes_the_update_back_where_that_was_asked_for() {
-    let mut bench = Bench::new(3, 3, failing(FailureAction::Rollback));
+    let mut bench = Bench::serving(3, 3, failing(FailureAction::Rollback));
     let before = bench.all();
     bench.after_a_job();
     bench.job_ends(TaskState::Failed, 3);
@@ -179,7 +180,7 @@ fn a_job_that_fails_takes_the_update_back_where_that_was_asked_for() {
 
 #[test]
 fn what_is_asked_for_while_the_job_runs_waits_too_and_after_its_failure_does_not() {
-    let mut bench = Bench::new(3, 3, config());
+    let mut bench = Bench::serving(3, 3, config());
     bench.after_a_job();
     bench.new_version();
     bench.obey_all();
@@ -193,7 +194,7 @@ fn what_is_asked_for_while_the_job_runs_waits_too_and_after_its_failure_does_not
 
 #[test]
 fn a_job_that_is_removed_stops_the_update() {
-    let mut bench = Bench::new(3, 3, config());
+    let mut bench = Bench::serving(3, 3, config());
     bench.after_a_job();
     bench.remove_job();
     assert_eq!(bench.update().state, UpdateState::Paused);
@@ -202,7 +203,7 @@ fn a_job_that_is_removed_stops_the_update() {
 
 #[test]
 fn an_update_whose_failed_job_was_removed_waits_for_another() {
-    let mut bench = Bench::new(3, 3, config());
+    let mut bench = Bench::serving(3, 3, config());
     bench.after_a_job();
     bench.job_ends(TaskState::Failed, 3);
     let spec = bench.state.service(JOB).unwrap().spec.as_ref().clone();
@@ -221,7 +222,7 @@ fn an_update_whose_failed_job_was_removed_waits_for_another() {
 
 #[test]
 fn a_network_goes_that_only_a_finished_job_and_ended_tasks_were_on() {
-    let mut bench = Bench::new(3, 2, config());
+    let mut bench = Bench::serving(3, 2, config());
     let spec = builders::network_spec("front");
     let network = new_network(&bench.state, NET, spec, WallTime::default()).unwrap();
     bench.put(Change::PutNetwork(network.into()));
@@ -250,7 +251,7 @@ fn a_network_goes_that_only_a_finished_job_and_ended_tasks_were_on() {
 
 #[test]
 fn there_is_no_job_where_no_task_is_replaced() {
-    let bench = Bench::new(3, 3, config());
+    let bench = Bench::serving(3, 3, config());
     let old = bench.service();
     let check = |change: &dyn Fn(&mut ServiceSpec)| {
         let mut spec = old.spec.as_ref().clone();

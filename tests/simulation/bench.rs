@@ -6,18 +6,21 @@ use skep_harness::builders;
 use skep_harness::check::same_input_gives_the_same_plan;
 use skep_manager::plan::{Ids, Plan, Seen, Session, new_network, plan};
 use skep_manager::state::{Change, Entry, State};
+use skep_proto::cluster::Cluster;
 use skep_proto::ids::{NetworkId, NodeId, ServiceId};
 use skep_proto::network::NetworkSpec;
 use skep_proto::node::{Availability, Node};
 use skep_proto::service::Service;
-use skep_proto::spec::{Mode, ServiceSpec, TaskSpec};
+use skep_proto::spec::{Mode, PublishMode, ServiceSpec, TaskSpec};
 use skep_proto::task::{Task, TaskState, TaskStatus};
 use skep_proto::time::{ClusterTime, WallTime};
 
 pub(crate) const WEB: ServiceId = ServiceId::new(100);
+pub(crate) const OTHER: ServiceId = ServiceId::new(101);
 pub(crate) const NET: NetworkId = NetworkId::new(200);
 
 /// A state with its leader's memory and clock.
+#[derive(Clone)]
 pub(crate) struct Bench {
     pub(crate) state: State,
     pub(crate) seen: Seen,
@@ -42,23 +45,108 @@ impl Bench {
         bench
     }
 
+    #[track_caller]
     pub(crate) fn put(&mut self, change: Change) {
-        let time = ClusterTime::from_millis(self.now);
+        assert_eq!(self.attempt(change), None);
+    }
+
+    /// The change does not fit, for a reason with these words.
+    #[track_caller]
+    pub(crate) fn refuses(&mut self, change: Change, words: &str) {
+        let why = self.attempt(change).expect("it is refused");
+        assert!(why.contains(words), "{why}");
+    }
+
+    fn attempt(&mut self, change: Change) -> Option<String> {
         let entry = Entry {
-            time,
+            time: ClusterTime::from_millis(self.now),
             changes: vec![change],
             ..Entry::default()
         };
         let outcome = self.state.apply(self.state.applied() + 1, &entry);
-        assert!(outcome.fits(), "{outcome:?}");
+        outcome.dropped.first().map(|it| it.reason.to_string())
+    }
+
+    /// The next plan; nothing becomes of it.
+    pub(crate) fn pass(&self) -> Plan {
+        let (time, wall) = (ClusterTime::from_millis(self.now), WallTime::default());
+        plan(&self.state, &self.seen, time, wall, &mut self.ids.clone())
+    }
+
+    /// Settles at a time, in milliseconds.
+    pub(crate) fn at(&mut self, now: u64) -> Plan {
+        self.now = now;
+        self.settle()
+    }
+
+    /// The task as it is now.
+    pub(crate) fn task(&self, task: &Task) -> Arc<Task> {
+        self.state.task(task.id).unwrap().clone()
+    }
+
+    /// The only task that is to run.
+    #[track_caller]
+    pub(crate) fn only(&self) -> Arc<Task> {
+        let [only] = self.wanted().try_into().unwrap();
+        only
+    }
+
+    /// A second service.
+    pub(crate) fn other(&mut self, replicas: u32, how: impl FnOnce(&mut ServiceSpec)) {
+        self.put(other(replicas, how));
+        self.settle();
+    }
+
+    /// Changes the cluster's own object.
+    pub(crate) fn edit_cluster(&mut self, how: impl FnOnce(&mut Cluster)) {
+        self.put(Change::PutCluster(edited(
+            self.state.cluster().unwrap(),
+            how,
+        )));
+    }
+
+    /// A node.
+    pub(crate) fn node(&self, number: u128) -> Arc<Node> {
+        self.state.node(NodeId::new(number)).unwrap().clone()
+    }
+
+    /// Takes a node out of the cluster.
+    pub(crate) fn remove_node(&mut self, number: u128) {
+        let (node, version) = (NodeId::new(number), self.node(number).version);
+        self.put(Change::DeleteNode { node, version });
+    }
+
+    /// What removes the network.
+    pub(crate) fn no_network(&self) -> Change {
+        let (network, version) = (NET, self.state.network(NET).unwrap().version);
+        Change::DeleteNetwork { network, version }
+    }
+
+    /// A task is seen there, and says why it does not run.
+    pub(crate) fn complains(
+        &mut self,
+        task: &Task,
+        state: TaskState,
+        error: &str,
+        exit_code: Option<i32>,
+    ) {
+        let status = TaskStatus {
+            error: error.into(),
+            exit_code,
+            ..TaskStatus::of(state, WallTime::default())
+        };
+        self.put(Change::Observed {
+            task: task.id,
+            status,
+        });
     }
 
     /// Plans until there is nothing to do, and remembers having looked, as a leader does; gives the last plan.
     pub(crate) fn settle(&mut self) -> Plan {
         let time = ClusterTime::from_millis(self.now);
-        for _ in 0..10 {
+        for _ in 0..20 {
             let ids = self.ids.clone();
-            let wall = WallTime::default();
+            let wall = WallTime::from_unix_millis(self.now);
             let made = plan(&self.state, &self.seen, time, wall, &mut self.ids);
             let (state, seen) = (&self.state, &self.seen);
             same_input_gives_the_same_plan(&made, state, seen, (time, wall), &ids).unwrap();
@@ -66,7 +154,7 @@ impl Bench {
                 self.seen.looked = made.looked.unwrap_or(self.seen.looked);
                 return made;
             }
-            let entry = made.into_entry(time, WallTime::default());
+            let entry = made.into_entry(time, wall);
             assert!(self.state.apply(self.state.applied() + 1, &entry).fits());
         }
         panic!("it does not settle");
@@ -194,7 +282,7 @@ impl Bench {
         });
     }
 
-    fn network_as(&mut self, spec: NetworkSpec) {
+    pub(crate) fn network_as(&mut self, spec: NetworkSpec) {
         let network = new_network(&self.state, NET, spec, WallTime::default()).unwrap();
         self.put(Change::PutNetwork(Arc::new(network)));
     }
@@ -218,4 +306,47 @@ impl Bench {
 
 pub(crate) fn two() -> Bench {
     Bench::new(vec![builders::up_node(1), builders::up_node(2)])
+}
+
+/// So many nodes, the network, and the service with all of its tasks running that have a place.
+pub(crate) fn running(nodes: u8, replicas: u32, how: impl FnOnce(&mut ServiceSpec)) -> Bench {
+    let mut bench = Bench::new((1..=nodes).map(builders::up_node).collect());
+    bench.network();
+    let mut spec = builders::service_spec("web", replicas, builders::task_spec());
+    how(&mut spec);
+    bench.put(Change::PutService(
+        builders::service(WEB.bits(), spec).into(),
+    ));
+    bench.obey_all();
+    bench
+}
+
+/// What makes a second service.
+pub(crate) fn other(replicas: u32, how: impl FnOnce(&mut ServiceSpec)) -> Change {
+    let mut spec = builders::service_spec("other", replicas, builders::task_spec());
+    how(&mut spec);
+    Change::PutService(builders::service(OTHER.bits(), spec).into())
+}
+
+pub(crate) fn plain(_: &mut ServiceSpec) {}
+
+pub(crate) fn attached(spec: &mut ServiceSpec) {
+    spec.task.networks = vec![builders::on(NET)];
+}
+
+/// Tasks have this constraint.
+pub(crate) fn only_on(constraint: &str) -> impl Fn(&mut ServiceSpec) {
+    move |spec| spec.task.constraints = vec![constraint.parse().unwrap()]
+}
+
+/// Port 8080 is published so.
+pub(crate) fn published(mode: PublishMode) -> impl Fn(&mut ServiceSpec) {
+    move |spec| spec.ports = vec![builders::publish(Some(8080), mode)]
+}
+
+/// A copy with something else in it.
+pub(crate) fn edited<T: Clone>(object: &Arc<T>, how: impl FnOnce(&mut T)) -> Arc<T> {
+    let mut copy = T::clone(object);
+    how(&mut copy);
+    Arc::new(copy)
 }

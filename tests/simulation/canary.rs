@@ -14,7 +14,8 @@ use skep_proto::task::Slot;
 
 use skep_harness::builders;
 
-use crate::updates::{Bench, config};
+use crate::bench::Bench;
+use crate::updates::config;
 
 impl Bench {
     fn canary(&self, first: u32) -> Result<Service, CanaryError> {
@@ -25,14 +26,14 @@ impl Bench {
         comes_first(&self.state, &old, new, first)
     }
 
-    fn take(&mut self, service: Service) {
+    pub(super) fn take(&mut self, service: Service) {
         self.put(Change::PutService(service.into()));
         self.settle();
     }
 
     /// A canary of the next version that holds.
     fn held(nodes: u8, replicas: u32, first: u32, update: UpdateConfig) -> Self {
-        let mut bench = Self::new(nodes, replicas, update);
+        let mut bench = Self::serving(nodes, replicas, update);
         bench.take(bench.canary(first).unwrap());
         bench.watched();
         assert_eq!(bench.update().state, UpdateState::Canary);
@@ -62,7 +63,7 @@ impl Bench {
 
 #[test]
 fn the_first_slots_are_replaced_and_watched_and_the_rest_waits_for_the_word() {
-    let mut bench = Bench::new(3, 5, config());
+    let mut bench = Bench::serving(3, 5, config());
     bench.take(bench.canary(2).unwrap());
     bench.obey_all();
     assert_eq!(bench.new_slots(), [Slot::Replica(1), Slot::Replica(2)]);
@@ -158,7 +159,7 @@ fn one_canary_that_fails_acts_whatever_may_fail_of_all() {
         failure_action: FailureAction::Rollback,
         ..config()
     };
-    let mut bench = Bench::new(3, 5, update.clone());
+    let mut bench = Bench::serving(3, 5, update.clone());
     bench.take(bench.canary(1).unwrap());
     bench.obey();
     bench.settle();
@@ -283,7 +284,7 @@ fn a_global_service_has_its_canary_on_so_many_nodes() {
 
 #[test]
 fn what_leaves_nothing_to_hold_for_is_refused() {
-    let bench = Bench::new(2, 3, config());
+    let bench = Bench::serving(2, 3, config());
     assert_eq!(bench.canary(0), Err(CanaryError::None));
     assert!(matches!(
         bench.canary(3),
@@ -312,7 +313,7 @@ fn what_leaves_nothing_to_hold_for_is_refused() {
 fn a_slot_that_was_scaled_away_and_comes_again_is_not_among_the_first_for_that() {
     let replicas =
         |replicas| move |spec: &mut ServiceSpec| spec.mode = Mode::Replicated { replicas };
-    let mut bench = Bench::new(3, 4, at_once());
+    let mut bench = Bench::serving(3, 4, at_once());
     // All slots are given up, and get the newest spec whatever comes first.
     bench.change(|spec| spec.task.force += 1);
     bench.take(bench.canary(1).unwrap());
@@ -330,4 +331,30 @@ fn at_once() -> UpdateConfig {
         parallelism: 0,
         ..config()
     }
+}
+
+#[test]
+fn a_node_that_is_back_finds_that_another_came_first_in_its_place() {
+    let mut bench = crate::bench::running(3, 0, |it| it.mode = Mode::Global);
+    bench.take(bench.canary(1).unwrap());
+    for availability in [Availability::Drain, Availability::Active] {
+        bench.watched();
+        bench.set(1, availability);
+    }
+    bench.watched();
+    assert_eq!((bench.running(1), bench.running(2)), (2, 1));
+}
+
+#[test]
+fn new_slots_get_the_last_version_that_was_whole_though_no_task_of_it_is_left() {
+    let mut bench = Bench::serving(2, 2, config());
+    bench.edit_cluster(|it| it.spec.task_history = 0);
+    bench.new_version();
+    bench.watched();
+    bench.new_version();
+    bench.obey_all();
+    bench.take(bench.canary(1).unwrap());
+    bench.scale(3);
+    bench.obey_all();
+    assert_eq!([2, 3, 4].map(|it| bench.running(it)), [1, 1, 1]);
 }

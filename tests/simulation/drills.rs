@@ -14,7 +14,7 @@ use skep_proto::spec::{Mode, RestartCondition, ServiceSpec};
 use skep_proto::task::TaskState;
 use skep_proto::time::{ClusterTime, WallTime};
 
-use crate::bench::{Bench, NET, WEB};
+use crate::bench::{Bench, NET, OTHER, WEB};
 
 const LEADER: NodeId = NodeId::new(1);
 
@@ -363,4 +363,45 @@ fn who_has_not_got_the_new_names_is_named() {
         !late.contains(&NodeId::new(3)) && !late.is_empty(),
         "{late:?}"
     );
+}
+
+#[test]
+fn only_what_runs_and_was_asked_for_is_taken() {
+    let mut bench = world(1, 2);
+    bench.other(1, crate::bench::plain);
+    let starts = bench.state.tasks_of(OTHER).next().unwrap().id;
+    let found = look(&bench, DrillKind::Task, Some(Target::Task(starts)));
+    assert!(
+        found.refusals[0].contains("only a task that runs"),
+        "{found:?}"
+    );
+    let of_other = wish(DrillKind::Task, Some(Target::Service(OTHER)));
+    assert_eq!(
+        drilled(&bench.state, &bench.seen, ClusterTime::ZERO, &of_other),
+        None
+    );
+    let link = look(&bench, DrillKind::Link, of_node(2));
+    assert!(
+        !steps(&bench.state, &wish(DrillKind::Link, None), &link)
+            .concat()
+            .contains("killed")
+    );
+}
+
+#[test]
+fn the_leader_comes_last_and_half_of_the_managers_are_too_few() {
+    let bench = world(3, 0);
+    let from_outside = Wish {
+        asked_on: None,
+        ..wish(DrillKind::Link, None)
+    };
+    let found = drilled(&bench.state, &bench.seen, ClusterTime::ZERO, &from_outside);
+    assert_eq!(found.unwrap().target, "node-2");
+    for managers in [1, 2] {
+        let found = look(&world(managers, 1), DrillKind::Leader, None);
+        assert!(
+            found.refusals.concat().contains("is a manager"),
+            "{found:?}"
+        );
+    }
 }

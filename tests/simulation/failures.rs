@@ -9,7 +9,8 @@ use skep_manager::state::{Change, Entry};
 use skep_proto::service::UpdateState;
 use skep_proto::spec::{FailureAction, PublishMode, ServiceSpec, UpdateConfig};
 
-use crate::updates::{Bench, config};
+use crate::bench::Bench;
+use crate::updates::config;
 
 #[test]
 fn an_update_that_is_to_go_on_over_failures_does_and_says_how_many_there_were() {
@@ -17,7 +18,7 @@ fn an_update_that_is_to_go_on_over_failures_does_and_says_how_many_there_were() 
         failure_action: FailureAction::Continue,
         ..config()
     };
-    let mut bench = Bench::new(3, 3, update);
+    let mut bench = Bench::serving(3, 3, update);
     bench.new_version();
     bench.obey();
     bench.settle();
@@ -38,7 +39,7 @@ fn a_ratio_of_failures_may_be_borne() {
         max_failure_millionths: 500_000,
         ..config()
     };
-    let mut bench = Bench::new(2, 2, update);
+    let mut bench = Bench::serving(2, 2, update);
     bench.new_version();
     bench.obey();
     bench.settle();
@@ -93,7 +94,7 @@ fn large(revisions: &str, bytes: usize) -> Bench {
         failure_action: FailureAction::Rollback,
         ..config()
     };
-    let mut bench = Bench::new(1, 1, update);
+    let mut bench = Bench::serving(1, 1, update);
     for letter in revisions.chars() {
         bench.obey_all();
         bench.now += 10_000;

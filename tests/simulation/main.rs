@@ -16,21 +16,30 @@ use skep_harness::world::bug::Bug;
 use skep_harness::world::many::many;
 use skep_harness::world::{Summary, live, live_with_files};
 
+mod allocation;
 mod before;
 mod bench;
 mod canary;
+mod contents;
 mod drills;
+mod events;
 mod failures;
+mod guards;
 mod kept;
 mod levels;
+mod losses;
 mod modes;
 mod nodes;
+mod passes;
 mod placement;
 mod plans;
+mod reasons;
 mod roots;
 mod silent;
+mod turns;
 mod unmarked;
 mod updates;
+mod views;
 mod writers;
 
 /// Seeds of a run when `SKEP_SEEDS` does not say.

@@ -99,7 +99,7 @@ fn tasks_that_start_first_are_spread_as_if_the_old_ones_had_gone() {
         delay: Duration::from_secs(10),
         ..updates::config()
     };
-    let mut bench = updates::Bench::new(3, 3, update);
+    let mut bench = Bench::serving(3, 3, update);
     bench.new_version();
     for _ in 0..3 {
         bench.obey_all();

@@ -4,30 +4,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use skep_harness::builders;
-use skep_harness::check::same_input_gives_the_same_plan;
-use skep_manager::plan::{
-    Author, Ids, Plan, Seen, Session, paused, plan, resumed, revised, rolled_back,
-};
-use skep_manager::state::{Change, Entry, State};
-use skep_proto::ids::{NodeId, ServiceId};
+use skep_manager::plan::{Author, Session, paused, resumed, revised, rolled_back};
+use skep_manager::state::Change;
+use skep_proto::ids::NodeId;
 use skep_proto::node::Node;
 use skep_proto::service::{Service, Update, UpdateState};
 use skep_proto::spec::{FailureAction, Mode, PublishMode, ServiceSpec, UpdateConfig, UpdateOrder};
 use skep_proto::task::{Slot, Task, TaskState, TaskStatus};
 use skep_proto::time::{ClusterTime, WallTime};
 
-const WEB: ServiceId = ServiceId::new(100);
+use crate::bench::{Bench, WEB};
 
-/// A cluster with one service, whose workers do what they are told when `obey` is called.
-pub(super) struct Bench {
-    pub(super) state: State,
-    pub(super) seen: Seen,
-    ids: Ids,
-    pub(super) now: u64,
-}
-
+/// With one service, whose workers do what they are told when `obey` is called.
 impl Bench {
-    pub(super) fn new(nodes: u8, replicas: u32, update: UpdateConfig) -> Self {
+    pub(super) fn serving(nodes: u8, replicas: u32, update: UpdateConfig) -> Self {
         let spec = ServiceSpec {
             rollback: update.clone(),
             update,
@@ -43,51 +33,11 @@ impl Bench {
         if spec.rollback.failure_action == FailureAction::Rollback {
             spec.rollback.failure_action = FailureAction::Pause;
         }
-        let mut bench = Self {
-            state: State::default(),
-            seen: Seen::default(),
-            ids: Ids::new(1),
-            now: 0,
-        };
-        bench.put(Change::PutCluster(Arc::new(builders::cluster())));
-        for node in nodes {
-            bench.seen.nodes.entry(node.id).or_default().session = Session::Open;
-            bench.put(Change::PutNode(Arc::new(node)));
-        }
+        let mut bench = Self::new(nodes);
         let service = builders::service(WEB.bits(), spec);
         bench.put(Change::PutService(Arc::new(service)));
         bench.settle();
         bench
-    }
-
-    pub(super) fn put(&mut self, change: Change) {
-        let entry = Entry {
-            time: ClusterTime::from_millis(self.now),
-            changes: vec![change],
-            ..Entry::default()
-        };
-        let outcome = self.state.apply(self.state.applied() + 1, &entry);
-        assert!(outcome.fits(), "{outcome:?}");
-    }
-
-    /// Plans until there is nothing to do; gives the last plan.
-    pub(super) fn settle(&mut self) -> Plan {
-        let time = ClusterTime::from_millis(self.now);
-        for _ in 0..20 {
-            let wall = WallTime::from_unix_millis(self.now);
-            let ids = self.ids.clone();
-            let made = plan(&self.state, &self.seen, time, wall, &mut self.ids);
-            same_input_gives_the_same_plan(&made, &self.state, &self.seen, (time, wall), &ids)
-                .unwrap();
-            if made.changes.is_empty() {
-                return made;
-            }
-            let outcome = self
-                .state
-                .apply(self.state.applied() + 1, &made.into_entry(time, wall));
-            assert!(outcome.fits(), "{outcome:?}");
-        }
-        panic!("it does not settle");
     }
 
     pub(super) fn service(&self) -> Arc<Service> {
@@ -99,30 +49,30 @@ impl Bench {
     }
 
     pub(super) fn change(&mut self, change: impl FnOnce(&mut ServiceSpec)) {
+        self.revise(change);
+        self.settle();
+    }
+
+    /// As `change`, and no plan is made.
+    pub(super) fn revise(&mut self, change: impl FnOnce(&mut ServiceSpec)) {
         let old = self.service();
         let mut spec = old.spec.as_ref().clone();
         change(&mut spec);
         let new = revised(&self.state, &old, spec, Author::default());
         self.put(Change::PutService(Arc::new(new)));
-        self.settle();
     }
 
     pub(super) fn new_version(&mut self) {
         self.change(|spec| spec.task.force += 1);
     }
 
-    fn see(&mut self, task: &Task, state: TaskState, exit_code: Option<i32>) {
+    pub(super) fn reports(&mut self, task: &Task, state: TaskState, exit_code: Option<i32>) {
         let status = TaskStatus {
             exit_code,
             ..TaskStatus::of(state, WallTime::from_unix_millis(self.now))
         };
         let task = task.id;
         self.put(Change::Observed { task, status });
-    }
-
-    pub(super) fn tasks(&self, of: impl Fn(&Task) -> bool) -> Vec<Arc<Task>> {
-        let tasks = self.state.tasks_of(WEB);
-        tasks.filter(|task| of(task)).cloned().collect()
     }
 
     /// Tasks of a template that run and are to run.
@@ -146,7 +96,7 @@ impl Bench {
         });
         for task in &behind {
             let reached = task.desired.min(TaskState::Shutdown);
-            self.see(task, reached, None);
+            self.reports(task, reached, None);
         }
         !behind.is_empty()
     }
@@ -170,7 +120,7 @@ impl Bench {
                 && !task.status.state.ended()
         });
         let new = new.first().expect("a new task").clone();
-        self.see(&new, TaskState::Failed, Some(3));
+        self.reports(&new, TaskState::Failed, Some(3));
         self.settle();
     }
 }
@@ -182,7 +132,7 @@ pub(super) fn config() -> UpdateConfig {
     }
 }
 
-fn start_first() -> UpdateConfig {
+pub(super) fn start_first() -> UpdateConfig {
     UpdateConfig {
         order: UpdateOrder::StartFirst,
         ..config()
@@ -191,7 +141,7 @@ fn start_first() -> UpdateConfig {
 
 #[test]
 fn replicas_are_replaced_one_by_one_and_watched() {
-    let mut bench = Bench::new(3, 3, config());
+    let mut bench = Bench::serving(3, 3, config());
     bench.new_version();
     let mut least = 3;
     loop {
@@ -216,14 +166,14 @@ fn replicas_are_replaced_one_by_one_and_watched() {
 
 #[test]
 fn a_new_task_is_made_ready_while_the_old_one_ends() {
-    let mut bench = Bench::new(2, 2, config());
+    let mut bench = Bench::serving(2, 2, config());
     bench.new_version();
     let new = bench.tasks(|task| task.template == 2);
     assert_eq!(new.len(), 1);
     assert_eq!(new[0].desired, TaskState::Ready);
     assert!(new[0].node.is_some(), "it has its place");
     let old = bench.tasks(|task| task.desired == TaskState::Shutdown);
-    bench.see(&old[0], TaskState::Shutdown, Some(0));
+    bench.reports(&old[0], TaskState::Shutdown, Some(0));
     bench.settle();
     let new = bench.tasks(|task| task.template == 2);
     assert_eq!(new[0].desired, TaskState::Running);
@@ -235,7 +185,7 @@ fn a_parallelism_of_zero_replaces_all_in_one_entry() {
         parallelism: 0,
         ..config()
     };
-    let mut bench = Bench::new(2, 20, update);
+    let mut bench = Bench::serving(2, 20, update);
     let before = bench.state.applied();
     bench.new_version();
     assert_eq!(
@@ -257,7 +207,7 @@ fn the_next_batch_waits_for_the_delay() {
         delay: Duration::from_secs(10),
         ..config()
     };
-    let mut bench = Bench::new(2, 4, update);
+    let mut bench = Bench::serving(2, 4, update);
     bench.new_version();
     bench.obey_all();
     assert_eq!((bench.running(1), bench.running(2)), (2, 2));
@@ -272,12 +222,12 @@ fn the_next_batch_waits_for_the_delay() {
 
 #[test]
 fn start_first_stops_the_old_one_once_the_new_one_runs() {
-    let mut bench = Bench::new(2, 2, start_first());
+    let mut bench = Bench::serving(2, 2, start_first());
     bench.new_version();
     assert_eq!(bench.running(1), 2, "nothing is stopped yet");
     let new = bench.tasks(|task| task.template == 2);
     assert_eq!(new[0].desired, TaskState::Running);
-    bench.see(&new[0], TaskState::Running, None);
+    bench.reports(&new[0], TaskState::Running, None);
     bench.settle();
     assert_eq!((bench.running(1), bench.running(2)), (1, 1));
     bench.obey_all();
@@ -300,7 +250,7 @@ fn start_first_with_a_host_port_takes_the_place_of_the_old_one() {
 
 #[test]
 fn what_fits_nowhere_leaves_a_start_first_service_as_it_was() {
-    let mut bench = Bench::new(2, 2, start_first());
+    let mut bench = Bench::serving(2, 2, start_first());
     bench.change(|spec| spec.task.constraints = vec!["node.hostname==mars".parse().unwrap()]);
     bench.obey_all();
     assert_eq!(bench.running(1), 2);
@@ -309,10 +259,10 @@ fn what_fits_nowhere_leaves_a_start_first_service_as_it_was() {
 
 #[test]
 fn a_new_task_that_ends_pauses_the_update_and_the_others_stay() {
-    let mut bench = Bench::new(3, 3, config());
+    let mut bench = Bench::serving(3, 3, config());
     bench.new_version();
     let old = bench.tasks(|task| task.desired == TaskState::Shutdown);
-    bench.see(&old[0], TaskState::Shutdown, Some(0));
+    bench.reports(&old[0], TaskState::Shutdown, Some(0));
     bench.settle();
     bench.fail_new();
     let update = bench.update();
@@ -333,7 +283,7 @@ fn a_failed_update_goes_back_and_keeps_what_was_scaled_meanwhile() {
         failure_action: FailureAction::Rollback,
         ..config()
     };
-    let mut bench = Bench::new(3, 3, update);
+    let mut bench = Bench::serving(3, 3, update);
     let stays: Vec<_> = bench.tasks(|task| task.slot != Slot::Replica(1));
     bench.new_version();
     bench.change(|spec| spec.mode = Mode::Replicated { replicas: 4 });
@@ -361,7 +311,7 @@ fn a_failed_update_goes_back_and_keeps_what_was_scaled_meanwhile() {
 
 #[test]
 fn a_rollback_that_fails_waits_for_somebody() {
-    let mut bench = Bench::new(2, 2, config());
+    let mut bench = Bench::serving(2, 2, config());
     bench.new_version();
     bench.obey_all();
     bench.now = 10_000;
@@ -385,7 +335,7 @@ fn a_batch_that_does_not_run_in_time_has_failed() {
         progress_deadline: Some(Duration::from_secs(30)),
         ..config()
     };
-    let mut bench = Bench::new(2, 2, update);
+    let mut bench = Bench::serving(2, 2, update);
     bench.new_version();
     let wakes = bench.settle().wake_at.expect("the deadline wakes");
     bench.now = wakes.millis();
@@ -402,7 +352,7 @@ fn a_batch_that_does_not_run_in_time_has_failed() {
 
 #[test]
 fn a_task_lost_with_its_node_is_no_failure_and_keeps_its_version() {
-    let mut bench = Bench::new(3, 3, config());
+    let mut bench = Bench::serving(3, 3, config());
     bench.new_version();
     let untouched = bench.tasks(|task| task.desired == TaskState::Running && task.template == 1);
     let node = untouched[0].node.unwrap();
@@ -421,7 +371,7 @@ fn a_task_lost_with_its_node_is_no_failure_and_keeps_its_version() {
 
 #[test]
 fn a_change_in_the_middle_goes_on_from_where_it_is() {
-    let mut bench = Bench::new(3, 3, config());
+    let mut bench = Bench::serving(3, 3, config());
     bench.new_version();
     bench.new_version();
     let update = bench.update();
@@ -439,7 +389,7 @@ fn a_change_in_the_middle_goes_on_from_where_it_is() {
 /// What the service ran before is asked for again while it is replaced, and fails as well.
 #[test]
 fn a_way_back_that_leads_nowhere_else_is_a_pause() {
-    let mut bench = Bench::new(
+    let mut bench = Bench::serving(
         3,
         3,
         UpdateConfig {
@@ -460,7 +410,7 @@ fn a_way_back_that_leads_nowhere_else_is_a_pause() {
 
 #[test]
 fn a_paused_update_replaces_nothing_more() {
-    let mut bench = Bench::new(3, 3, config());
+    let mut bench = Bench::serving(3, 3, config());
     bench.new_version();
     let stopped = paused(&bench.service(), "paused".into()).unwrap();
     bench.put(Change::PutService(Arc::new(stopped)));
@@ -473,7 +423,7 @@ fn a_paused_update_replaces_nothing_more() {
 
 #[test]
 fn only_so_many_revisions_are_kept_and_any_of_them_can_be_had_again() {
-    let mut bench = Bench::new(2, 1, config());
+    let mut bench = Bench::serving(2, 1, config());
     for _ in 0..30 {
         bench.new_version();
         bench.obey_all();

@@ -14,6 +14,9 @@ use crate::health::{Health, Known, Outcome};
 
 use super::{Action, Cause, Checked, Ending, Lacking, Local, Moment, Stage, signals, step};
 
+#[path = "step_status_tests.rs"]
+mod status;
+
 fn task(desired: TaskState, drained: bool) -> AssignedTask {
     AssignedTask {
         auth: None,

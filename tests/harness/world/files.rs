@@ -16,7 +16,8 @@ use super::rng::Rng;
 /// A content, by file and revision.
 pub type Held = (FileId, u64);
 
-const KEY: SecretId = SecretId::new(1);
+/// The secret.
+pub const KEY: SecretId = SecretId::new(1);
 const PAGE: ConfigId = ConfigId::new(2);
 
 /// All files of the world.
@@ -69,7 +70,8 @@ pub fn give(task: &mut TaskSpec, state: &State, rng: &mut Rng) {
     }
 }
 
-fn used<I: Copy + Into<FileId>>(state: &State, id: I, target: &str) -> FileUse<I> {
+/// A use of the newest revision.
+pub fn used<I: Copy + Into<FileId>>(state: &State, id: I, target: &str) -> FileUse<I> {
     FileUse {
         id,
         name: "f".into(),

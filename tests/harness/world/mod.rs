@@ -9,7 +9,7 @@ pub mod bug;
 mod chaos;
 mod clock;
 pub mod fault;
-mod files;
+pub mod files;
 mod group;
 mod leader;
 mod links;
@@ -306,6 +306,7 @@ impl World {
         self.note(5, check::no_placement_exceeds_a_node(after));
         self.note(6, check::unfit_nodes_get_no_new_task(before, after));
         self.note(7, check::a_removed_service_leaves_nothing(after));
+        self.note(13, check::acknowledged_is_kept(after, &self.user.certain()));
         self.note(14, check::updates_keep_what_they_promise(before, after));
         self.count_updates(before, after);
     }

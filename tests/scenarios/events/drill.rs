@@ -72,7 +72,9 @@ fn a_drill_is_told_from_its_start_to_its_end() {
         undone_after: FUSE + Duration::from_secs(after),
         error: error.into(),
     };
-    let (said, event) = put("", &|drill| drill.obeyed = obeyed(Some(undone(15, ""))));
+    let (said, event) = put("", &|drill| {
+        drill.obeyed = obeyed(Some(undone(15, "one rule stayed")))
+    });
     assert_eq!(said, ["drill undo node-1"]);
     assert_eq!(&event.attributes["lasted"], "15s");
     // One that its node could not make.

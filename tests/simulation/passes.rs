@@ -1,0 +1,147 @@
+//! A single pass: where it looks, which facts it proposes, and where it is cut.
+
+use skep_harness::builders;
+use skep_manager::plan::level::too_old_to_manage;
+use skep_manager::plan::{LARGEST_PASS, Scope, plan_within};
+use skep_manager::state::Change;
+use skep_proto::cluster::Cluster;
+use skep_proto::node::Availability;
+use skep_proto::service::UpdateState;
+use skep_proto::spec::UpdateOrder;
+use skep_proto::task::Slot;
+use skep_proto::time::{ClusterTime, WallTime};
+
+use crate::bench::{Bench, OTHER, WEB, attached, only_on, plain, running};
+
+/// The kinds of the next plan's changes.
+fn facts(bench: &Bench) -> Vec<String> {
+    let kind = |change: &Change| {
+        format!("{change:?}")
+            .chars()
+            .take_while(char::is_ascii_alphabetic)
+            .collect()
+    };
+    bench.pass().changes.iter().map(kind).collect()
+}
+
+#[test]
+fn what_was_looked_at_is_left_to_a_full_pass() {
+    let mut bench = running(2, 1, plain);
+    bench.set(1, Availability::Drain);
+    bench.seen.looked = bench.state.applied();
+    assert_eq!(facts(&bench), [""; 0]);
+    let time = (ClusterTime::ZERO, WallTime::default());
+    let full = plan_within(
+        Scope::Full,
+        &bench.state,
+        &bench.seen,
+        time,
+        &mut bench.ids.clone(),
+    );
+    assert_ne!(full.changes, []);
+    bench.edit_cluster(|it| it.spec.task_history += 1);
+    assert_eq!(
+        bench.pass().changes,
+        full.changes,
+        "other settings are a reason for one"
+    );
+    bench.seen.looked = bench.state.applied();
+    assert_eq!(facts(&bench), [""; 0]);
+}
+
+#[test]
+fn what_runs_as_it_should_is_in_no_index_that_every_pass_reads() {
+    let mut bench = running(1, 2, attached);
+    let state = &bench.state;
+    assert!(state.filled(WEB).eq([1, 2].map(Slot::Replica)));
+    let tasks = [state.pending().count(), state.releasing().count()];
+    let slots = [state.doubled(WEB).count(), state.over(WEB).count()];
+    assert_eq!((tasks, slots, state.lacking().count()), ([0; 2], [0; 2], 0));
+    bench.set(1, Availability::Surge);
+    assert_eq!(
+        [WEB, OTHER].map(|it| bench.state.giving_way(it).count()),
+        [2, 0]
+    );
+}
+
+#[test]
+fn an_update_is_written_in_facts_that_fit_beside_a_report() {
+    let mut bench = running(1, 1, attached);
+    let mut first = bench.clone();
+    bench.revise(|it| it.task.force += 1);
+    assert_eq!(facts(&bench), ["Progressed", "Replaced", "PutTask"]);
+    first.change(|it| (it.task.force, it.update.order) = (1, UpdateOrder::StartFirst));
+    first.obey();
+    assert_eq!(facts(&first), ["Progressed", "Replaced"]);
+}
+
+#[test]
+fn a_plan_carries_its_time() {
+    let mut bench = running(1, 0, plain);
+    bench.scale(1);
+    bench.at(700);
+    assert_eq!(bench.state.time(), ClusterTime::from_millis(700));
+    assert_eq!(
+        bench.state.newest_event().unwrap().at,
+        WallTime::from_unix_millis(700)
+    );
+}
+
+#[test]
+fn a_pass_is_cut_after_so_many_objects_and_finishes_those() {
+    let mut bench = running(1, 0, plain);
+    bench.scale(5000);
+    let pass = bench.pass();
+    assert_eq!(
+        (pass.changes.len(), pass.looked, pass.wake_at),
+        (LARGEST_PASS, None, Some(ClusterTime::ZERO))
+    );
+    assert!(
+        pass.changes
+            .iter()
+            .all(|it| matches!(it, Change::PutTask(task) if task.node.is_some()))
+    );
+}
+
+/// `settle` holds each entry against the largest.
+#[test]
+fn long_reasons_and_large_services_take_several_entries() {
+    let long = "x".repeat(100_000);
+    let mut bench = running(1, 12, only_on(&format!("node.hostname=={long}")));
+    bench.join(builders::up_node(2));
+    assert_eq!(bench.pass().looked, None);
+    bench.settle();
+    assert!(
+        bench
+            .wanted()
+            .iter()
+            .all(|it| it.status.error.ends_with("on 2 nodes)"))
+    );
+    for number in 1..=12 {
+        let mut spec = builders::service_spec(&format!("large-{number}"), 0, builders::task_spec());
+        attached(&mut spec);
+        spec.labels.insert("long".into(), long.clone());
+        bench.put(Change::PutService(builders::service(number, spec).into()));
+    }
+    assert_eq!(bench.pass().looked, None);
+}
+
+#[test]
+fn specs_that_no_task_names_go_with_their_addresses() {
+    let mut bench = running(1, 0, attached);
+    bench.change(|it| it.task.networks.clear());
+    assert!(bench.service().templates.keys().eq([&2]) && bench.service().vips.is_empty());
+    assert_eq!(bench.update().state, UpdateState::Completed);
+}
+
+#[test]
+fn a_release_manages_only_clusters_that_it_knows_all_of() {
+    let cluster = Cluster {
+        feature_level: 3,
+        ..builders::cluster()
+    };
+    assert_eq!(
+        [2, 3, 4].map(|it| too_old_to_manage(&cluster, it).is_some()),
+        [true, false, false]
+    );
+}

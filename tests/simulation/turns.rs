@@ -1,0 +1,371 @@
+//! Where an update turns: which slot is next, what counts as failed, and how it pauses, goes on and goes back.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use skep_harness::builders;
+use skep_manager::plan::{
+    Author, earlier, forgiven, job_before, paused, resumed, rolled_back, standing, stuck,
+};
+use skep_manager::state::Change;
+use skep_proto::node::Availability;
+use skep_proto::service::UpdateState;
+use skep_proto::spec::{
+    ContainerSpec, FailureAction, HealthTest, Mode, RestartCondition, ServiceSpec, UpdateOrder,
+};
+use skep_proto::task::{Slot, Task, TaskState};
+use skep_proto::time::ClusterTime;
+
+use crate::bench::{Bench, plain, running};
+
+const HOUR: Duration = Duration::from_secs(3600);
+
+fn first(spec: &mut ServiceSpec) {
+    spec.update.order = UpdateOrder::StartFirst;
+}
+
+/// Two replicas, of which the first is being replaced; its new task is to start now.
+fn begun(how: impl FnOnce(&mut ServiceSpec)) -> (Bench, Arc<Task>) {
+    let mut bench = running(2, 2, how);
+    bench.new_version();
+    for old in bench.tasks(|it| it.desired == TaskState::Shutdown) {
+        bench.see(&old, TaskState::Shutdown);
+    }
+    bench.settle();
+    let new = bench.tasks(|it| it.template == 2).remove(0);
+    (bench, new)
+}
+
+fn replacing(bench: &Bench) -> Vec<String> {
+    bench
+        .update()
+        .replacing
+        .iter()
+        .map(ToString::to_string)
+        .collect()
+}
+
+fn roll_back(bench: &mut Bench) {
+    bench.take(rolled_back(&bench.state, &bench.service(), None, Author::default()).unwrap());
+}
+
+/// What a resume would end.
+fn ended(bench: &Bench) -> Vec<Change> {
+    forgiven(
+        &bench.state,
+        &bench.service(),
+        ClusterTime::from_millis(bench.now),
+    )
+}
+
+/// As the door does it.
+fn resume(bench: &mut Bench) {
+    for change in ended(bench) {
+        bench.put(change);
+    }
+    bench.take(resumed(&bench.service(), String::new()).unwrap());
+}
+
+#[test]
+fn slots_in_which_nothing_is_lost_do_not_wait_for_their_turn() {
+    let at_once = |bench: &Bench| {
+        let mut bench = bench.clone();
+        bench.new_version();
+        bench.tasks(|it| it.template == 2).len()
+    };
+    assert_eq!(
+        at_once(&running(1, 2, |it| it.task.max_per_node = Some(1))),
+        2
+    );
+    let mut bench = running(1, 2, plain);
+    bench.see(&bench.wanted()[1], TaskState::Failed);
+    assert_eq!(at_once(&bench), 2, "it has ended");
+    bench.settle();
+    assert_eq!(at_once(&bench), 2, "it is tried again");
+    bench.now = 5000;
+    bench.obey_all();
+    assert_eq!(at_once(&bench), 1, "it runs again");
+}
+
+#[test]
+fn a_place_that_is_given_up_goes_to_the_same_slot() {
+    let mut bench = running(3, 3, |it| {
+        first(it);
+        it.task.max_per_node = Some(1);
+    });
+    // The first slot has no place from now on.
+    bench.remove_node(1);
+    bench.settle();
+    bench.new_version();
+    bench.obey_all();
+    assert_eq!((bench.running(1), bench.running(2)), (0, 2));
+}
+
+#[test]
+fn a_task_that_starts_first_goes_where_the_old_one_leaves_and_takes_its_time() {
+    let mut bench = running(3, 3, first);
+    bench.new_version();
+    for number in 1..=3 {
+        let both = bench.tasks(|it| it.slot == Slot::Replica(number));
+        assert_eq!(both[0].node, both[1].node);
+        let new = both.iter().find(|it| it.template == 2).unwrap();
+        bench.complains(new, TaskState::Preparing, "no image yet", None);
+        bench.settle();
+        assert_eq!(bench.running(1) + bench.running(2), 3);
+        bench.run();
+    }
+}
+
+#[test]
+fn what_has_not_come_to_run_ends_before_the_next_one_starts() {
+    let mut bench = running(1, 0, first);
+    bench.scale(1);
+    bench.settle();
+    bench.new_version();
+    assert_eq!(bench.only().desired, TaskState::Ready);
+}
+
+#[test]
+fn an_update_goes_on_when_the_task_that_it_waits_for_goes_with_its_node() {
+    let mut bench = running(3, 3, plain);
+    let home = bench.wanted()[0].node.unwrap();
+    bench.new_version();
+    bench.remove_node(home.bits());
+    bench.obey_all();
+    assert_eq!(bench.running(2), 3);
+}
+
+#[test]
+fn a_slot_that_is_scaled_away_is_not_waited_for() {
+    let (mut bench, _) = begun(|it| it.update.parallelism = 0);
+    bench.scale(1);
+    bench.settle();
+    assert_eq!(replacing(&bench), ["1"]);
+}
+
+#[test]
+fn an_update_waits_where_no_node_takes_tasks_and_for_its_last_delay() {
+    let mut bench = running(1, 0, |it| (it.mode, it.update.delay) = (Mode::Global, HOUR));
+    bench.set(1, Availability::Pause);
+    bench.new_version();
+    assert_eq!(bench.update().state, UpdateState::Updating);
+    bench.set(1, Availability::Active);
+    bench.obey_all();
+    bench.at(3_599_999);
+    assert_eq!(bench.update().state, UpdateState::Updating);
+}
+
+#[test]
+fn a_task_fails_an_update_by_its_own_end() {
+    for (state, error, code, said) in [
+        (TaskState::Rejected, "no image", None, "rejected: no image"),
+        (TaskState::Complete, "", Some(0), "ended with exit code 0"),
+        (
+            TaskState::Failed,
+            "unhealthy",
+            Some(137),
+            "unhealthy (exit code 137)",
+        ),
+        (
+            TaskState::Failed,
+            "exited with code 3",
+            Some(3),
+            "exited with code 3",
+        ),
+        (
+            TaskState::Failed,
+            "its machine started again",
+            None,
+            "update in progress",
+        ),
+    ] {
+        let (mut bench, new) = begun(plain);
+        bench.complains(&new, state, error, code);
+        bench.settle();
+        assert!(
+            bench.update().message.ends_with(said),
+            "{}",
+            bench.update().message
+        );
+        assert_eq!(replacing(&bench), ["1"]);
+    }
+}
+
+#[test]
+fn a_task_that_runs_has_no_deadline_and_is_watched_for_so_long() {
+    for (now, state) in [(4999, UpdateState::Paused), (5000, UpdateState::Updating)] {
+        let (mut bench, _) = begun(|it| {
+            (it.update.delay, it.update.progress_deadline) = (HOUR, Some(Duration::from_secs(1)))
+        });
+        bench.run();
+        bench.at(now);
+        bench.fail_new();
+        assert_eq!(bench.update().state, state);
+    }
+}
+
+#[test]
+fn the_delay_after_a_failure_counts_from_it() {
+    let (mut bench, _) =
+        begun(|it| (it.update.delay, it.update.failure_action) = (HOUR, FailureAction::Continue));
+    bench.now = 3000;
+    bench.fail_new();
+    for (now, slot) in [(3_602_999, "1"), (3_603_000, "2")] {
+        bench.at(now);
+        assert_eq!(replacing(&bench), [slot]);
+    }
+}
+
+#[test]
+fn beside_an_old_task_a_failed_one_is_not_tried_again_until_the_update_goes_on() {
+    let mut bench = running(1, 1, first);
+    bench.new_version();
+    bench.fail_new();
+    assert_eq!(bench.only().template, 1);
+    assert!(!standing(&bench.state, &bench.service()).converged);
+    assert_eq!(ended(&bench), []);
+    resume(&mut bench);
+    bench.obey_all();
+    assert_eq!(bench.only().template, 2);
+}
+
+#[test]
+fn a_resumed_update_has_its_whole_deadline_again_and_still_stops_first() {
+    let (mut failed, new) = begun(|it| it.update.progress_deadline = Some(HOUR));
+    failed.see(&new, TaskState::Starting);
+    let mut by_hand = failed.clone();
+    by_hand.take(paused(&by_hand.service(), String::new()).unwrap());
+    assert_eq!(ended(&by_hand), [], "it has time left");
+    for mut bench in [failed, by_hand] {
+        bench.at(3_600_000);
+        resume(&mut bench);
+        assert_eq!(
+            bench.settle().wake_at,
+            Some(ClusterTime::from_millis(7_200_000))
+        );
+        assert_eq!(bench.wanted()[0].desired, TaskState::Ready);
+    }
+}
+
+#[test]
+fn a_resumed_update_tries_again_what_no_policy_would() {
+    let (mut bench, _) = begun(|it| it.task.restart.condition = RestartCondition::None);
+    bench.fail_new();
+    resume(&mut bench);
+    bench.obey_all();
+    assert_eq!(bench.running(2), 2);
+}
+
+#[test]
+fn a_drain_in_an_update_holds_nothing_back() {
+    let (mut bench, new) = begun(|it| it.update.delay = HOUR);
+    bench.run();
+    bench.join(builders::up_node(3));
+    bench.set(bench.wanted()[1].node.unwrap().bits(), Availability::Drain);
+    bench.set(new.node.unwrap().bits(), Availability::Surge);
+    bench.settle();
+    assert!(
+        bench
+            .wanted()
+            .iter()
+            .all(|it| it.desired == TaskState::Running)
+    );
+}
+
+#[test]
+fn a_way_back_has_settings_of_its_own_which_can_be_changed_on_it() {
+    let (mut bench, _) = begun(|it| it.rollback.parallelism = 7);
+    let parallelism = |bench: &Bench| bench.update().config.parallelism;
+    let mut faster = bench.clone();
+    faster.change(|it| it.update.parallelism = 2);
+    assert_eq!(parallelism(&faster), 2);
+    roll_back(&mut bench);
+    assert_eq!((parallelism(&bench), bench.update().total), (7, 1));
+    bench.change(|it| it.rollback.parallelism = 3);
+    assert_eq!(parallelism(&bench), 3);
+    bench.take(paused(&bench.service(), String::new()).unwrap());
+    assert_eq!(bench.update().state, UpdateState::RollbackPaused);
+    resume(&mut bench);
+    assert_eq!(bench.update().state, UpdateState::RollbackStarted);
+    bench.new_version();
+    assert_eq!(bench.update().from, 4, "and not what it went back from");
+}
+
+#[test]
+fn a_failed_update_takes_back_its_own_replicas_at_once_and_only_once() {
+    let mut bench = running(1, 1, |it| {
+        (it.update.failure_action, it.rollback.failure_action) =
+            (FailureAction::Rollback, FailureAction::Rollback);
+    });
+    bench.change(|it| (it.task.force, it.mode) = (1, Mode::Replicated { replicas: 2 }));
+    bench.obey_all();
+    bench.now = 1000;
+    bench.reports(&bench.wanted()[0], TaskState::Failed, Some(1));
+    assert!(
+        bench
+            .pass()
+            .changes
+            .iter()
+            .any(|it| matches!(it, Change::PutTask(task) if task.template == 1))
+    );
+    bench.obey_all();
+    assert_eq!(
+        (bench.only().template, bench.service().updated.unix_millis()),
+        (1, 1000)
+    );
+    bench.fail_new();
+    assert_eq!(bench.update().state, UpdateState::RollbackPaused);
+}
+
+#[test]
+fn the_revision_before_is_one_that_differs() {
+    let mut bench = running(1, 0, plain);
+    bench.new_version();
+    bench.change(plain);
+    assert_eq!(earlier(&bench.service(), None).unwrap().number, 1);
+    assert!(!stuck(&bench.state, &bench.service()));
+}
+
+#[test]
+fn a_drain_that_is_called_off_in_a_pause_leaves_one_task_of_the_old_version() {
+    let mut bench = running(2, 1, plain);
+    bench.revise(|it| it.task.force += 1);
+    bench.take(paused(&bench.service(), String::new()).unwrap());
+    bench.set(1, Availability::Surge);
+    bench.settle();
+    bench.obey();
+    bench.set(1, Availability::Active);
+    bench.settle();
+    assert_eq!(bench.only().template, 1);
+}
+
+#[test]
+fn a_job_with_a_new_spec_has_done_nothing_yet() {
+    let mut bench = running(1, 0, |it| it.mode = Mode::GlobalJob);
+    bench.see(&bench.only(), TaskState::Complete);
+    bench.revise(|it| it.task.force += 1);
+    assert_eq!(standing(&bench.state, &bench.service()).completed, Some(0));
+}
+
+#[test]
+fn a_job_before_runs_its_own_command_and_answers_to_nothing() {
+    let mut spec = builders::service_spec("web", 3, builders::task_spec());
+    (spec.lost_after, spec.task.max_per_node) = (Some(HOUR), Some(1));
+    let own = &mut spec.task.container;
+    (own.entrypoint, own.hostname, own.env) =
+        (vec!["serve".into()], Some("web".into()), vec!["A=1".into()]);
+    let job = job_before(
+        &spec,
+        ContainerSpec::new("tools:1").image,
+        vec!["migrate".into()],
+    );
+    assert_eq!((job.lost_after, job.task.max_per_node), (Some(HOUR), None));
+    let mut found = job.task.container;
+    assert_eq!(found.health.take().unwrap().test, Some(HealthTest::None));
+    let expected = ContainerSpec {
+        args: vec!["migrate".into()],
+        env: vec!["A=1".into()],
+        ..ContainerSpec::new("tools:1")
+    };
+    assert_eq!(found, expected);
+}

@@ -1,0 +1,217 @@
+//! What nodes are told, which of them a change concerns, and when a network has another revision.
+
+use skep_harness::builders;
+use skep_manager::dispatch::assign::{assign, nothing, view};
+use skep_manager::plan::Session;
+use skep_manager::state::{Change, endpoint_at_home};
+use skep_proto::ids::{NodeId, RaftId};
+use skep_proto::node::{ManagerStatus, Node, NodeState};
+use skep_proto::spec::{PublishMode, ServiceSpec};
+use skep_proto::task::{Task, TaskState};
+use skep_proto::view::EndpointState;
+
+use crate::bench::{Bench, OTHER, WEB, attached, edited, other, plain, published, running};
+
+const FIRST: NodeId = NodeId::new(1);
+
+type Step<'a> = &'a dyn Fn(&mut Bench);
+
+/// Of two nodes those that a step concerns, and the networks that it gives another revision.
+#[track_caller]
+fn check(bench: &Bench, step: Step<'_>, expected: &str) {
+    let mut after = bench.clone();
+    step(&mut after);
+    let (before, after) = (&bench.state, &after.state);
+    let concerned = after.concerned_since(before);
+    let nodes = [(1, "1"), (2, "2")]
+        .into_iter()
+        .filter(|it| concerned.has(NodeId::new(it.0)));
+    let networks = after
+        .networks()
+        .filter(|it| after.revision(it.id) != before.revision(it.id));
+    let found: Vec<&str> = nodes
+        .map(|it| it.1)
+        .chain(networks.map(|it| &*it.spec.name))
+        .collect();
+    assert_eq!(found.join(" "), expected);
+}
+
+fn seat(node: &mut Node) {
+    node.manager = Some(ManagerStatus {
+        raft: RaftId(1),
+        address: (node.address, 2377).into(),
+    });
+}
+
+#[test]
+fn a_node_concerns_others_as_a_manager_or_by_its_tasks() {
+    let bench = running(2, 1, attached);
+    let renamed = |node: &mut Node| node.description.hostname = "new".into();
+    check(&bench, &|it| it.label(1, "a", "b"), "1");
+    check(&bench, &|it| it.edit_node(2, renamed), "2");
+    check(&bench, &|it| it.edit_node(1, renamed), "1 2");
+    check(&bench, &|it| it.edit_node(2, seat), "1 2");
+    check(
+        &bench,
+        &|it| it.edit_node(1, |node| node.status.state = NodeState::Down),
+        "1 front ingress",
+    );
+    check(&bench, &|it| it.remove_node(2), "2 ingress");
+    check(&bench, &|it| it.join(builders::up_node(3)), "ingress");
+    check(
+        &bench,
+        &|it| it.put(Change::PutNode(edited(&builders::up_node(3).into(), seat))),
+        "1 2 ingress",
+    );
+}
+
+#[test]
+fn a_service_concerns_the_nodes_of_its_tasks_by_what_they_are_told() {
+    let bench = running(2, 1, attached);
+    check(&bench, &|it| it.scale(2), "");
+    check(&bench, &|it| it.revise(|spec| spec.task.force += 1), "1");
+    check(
+        &bench,
+        &|it| it.revise(|spec| spec.name = "app".into()),
+        "1 front",
+    );
+    check(
+        &bench,
+        &|it| it.revise(|spec| spec.task.networks[0].aliases = vec!["www".into()]),
+        "1 front",
+    );
+    check(
+        &bench,
+        &|it| it.edit(|service| service.vips.clear()),
+        "1 front",
+    );
+    check(&bench, &|it| it.remove(WEB), "1 front ingress");
+    check(&bench, &|it| it.put(other(0, plain)), "ingress");
+    check(
+        &bench,
+        &|it| it.put(other(0, published(PublishMode::Ingress))),
+        "1 2 ingress",
+    );
+}
+
+#[test]
+fn a_task_concerns_its_network_when_it_shows_otherwise() {
+    let mut bench = running(2, 0, attached);
+    bench.scale(1);
+    bench.settle();
+    check(&bench, &|it| it.see(&it.only(), TaskState::Preparing), "");
+    check(
+        &bench,
+        &|it| it.see(&it.only(), TaskState::Running),
+        "1 front",
+    );
+    let shown = |how: fn(&mut Task)| endpoint_at_home(&edited(&bench.only(), how));
+    assert_eq!(shown(|it| it.node = None), None);
+    assert_eq!(
+        shown(|it| (it.status.state, it.desired) = (TaskState::Running, TaskState::Ready)),
+        Some(EndpointState::Starting)
+    );
+}
+
+#[test]
+fn what_was_lost_leaves_its_network_when_the_next_one_runs_on_another() {
+    let mut bench = running(2, 1, attached);
+    bench.session(1, Session::Silent);
+    bench.change(|it| it.task.networks.clear());
+    check(
+        &bench,
+        &|it| it.see(&it.only(), TaskState::Running),
+        "1 front",
+    );
+}
+
+#[test]
+fn a_task_that_is_forgotten_concerns_all_only_while_its_slot_has_another() {
+    let mut bench = running(2, 1, plain);
+    let task = bench.only();
+    let forget = |it: &mut Bench| {
+        it.put(Change::DeleteTask {
+            task: task.id,
+            version: it.task(&task).version,
+        })
+    };
+    bench.see(&task, TaskState::Failed);
+    check(&bench, &forget, "1");
+    bench.settle();
+    check(&bench, &forget, "1 2");
+}
+
+#[test]
+fn ingress_is_on_all_nodes_from_the_first_port_to_the_last_address() {
+    assert!(
+        !running(2, 1, published(PublishMode::Host))
+            .state
+            .uses_ingress()
+    );
+    let mut bench = running(2, 0, published(PublishMode::Ingress));
+    let shown = view(&bench.state, FIRST);
+    assert_eq!(
+        (shown.nodes.len(), shown.networks[0].services[0].id),
+        (2, WEB)
+    );
+    bench.scale(1);
+    bench.obey_all();
+    let task = bench.only().id;
+    bench.remove(WEB);
+    bench.obey_all();
+    assert!(bench.state.uses_ingress());
+    check(&bench, &|it| it.put(Change::Released { task }), "1 2");
+}
+
+#[test]
+fn a_service_is_found_on_a_network_while_it_is_to_be_there_or_has_a_task_there() {
+    let mut bench = running(1, 1, attached);
+    bench.other(0, |it| {
+        attached(it);
+        it.task.networks[0].aliases = vec!["www".into()];
+    });
+    bench.revise(|it| it.task.networks.clear());
+    let found = view(&bench.state, FIRST).networks.remove(0).services;
+    let found: Vec<_> = found.into_iter().map(|it| (it.id, it.aliases)).collect();
+    assert_eq!(found, [(WEB, vec![]), (OTHER, vec!["www".to_owned()])]);
+}
+
+#[test]
+fn a_node_keeps_a_task_until_it_has_ended_and_is_to_be_removed() {
+    let bench = running(1, 1, plain);
+    let task = bench.only();
+    for (state, desired, kept) in [
+        (TaskState::Failed, TaskState::Shutdown, 1),
+        (TaskState::Running, TaskState::Remove, 1),
+        (TaskState::Failed, TaskState::Remove, 0),
+    ] {
+        let mut bench = bench.clone();
+        bench.see(&task, state);
+        bench.put(Change::SetDesired {
+            task: task.id,
+            desired,
+        });
+        assert_eq!(
+            assign(&bench.state, FIRST, 1).tasks.len(),
+            kept,
+            "{state} {desired}"
+        );
+    }
+    let of = nothing(&bench.state, 7).generation;
+    assert_eq!(
+        (of.incarnation, of.term, of.index),
+        (1, 7, bench.state.applied())
+    );
+}
+
+#[test]
+fn a_task_of_an_earlier_spec_is_filled_with_the_labels_of_then() {
+    let version = |number: &str, spec: &mut ServiceSpec| {
+        spec.labels = [("version".into(), number.into())].into();
+        spec.task.container.env = vec![format!("V{number}={{{{.Service.Name}}}}")];
+    };
+    let mut bench = running(1, 1, |it| version("1", it));
+    bench.revise(|it| version("2", it));
+    let told = assign(&bench.state, FIRST, 1).tasks[&bench.only().id].clone();
+    assert_eq!(told.surroundings.as_ref().unwrap().labels["version"], "1");
+}
