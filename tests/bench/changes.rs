@@ -13,11 +13,11 @@ use tokio::task::JoinSet;
 use tonic::Code;
 
 use crate::cluster::{User, creation, user};
+use crate::etcd;
 use crate::loss::{nodes, until_whole};
-use crate::proposals;
 use crate::report::{Line, Times, shown};
 
-const CLIENTS: u32 = 256;
+pub const CLIENTS: u32 = 256;
 const EACH: u32 = 100;
 const ALONE: u32 = 1_000;
 const STOPS: usize = 15;
@@ -28,32 +28,59 @@ const PATIENCE: Duration = Duration::from_secs(60);
 /// Changes that are to be accepted before and after a stop.
 const AROUND: usize = 50;
 
-/// One client, then many: each changes a label of a service of its own, at the leader's socket.
+/// Somebody who makes the same call again and again.
+pub trait Caller: Send + 'static {
+    fn call(&mut self) -> impl Future<Output = Result<(), tonic::Status>> + Send;
+}
+
+/// One client, then many: each changes a label of a service of its own, at the leader's socket. Beside it the same for a
+/// call that does nothing, and for etcd.
 pub async fn measure() -> anyhow::Result<Vec<Line>> {
     let cluster = crate::cluster::up(3, 0)?;
-    let found = nodes(&mut user(&cluster, "node-1").await?).await?;
-    let leader = found.iter().find(|node| node.leader);
-    let leader = leader.context("no leader")?.name.clone();
-    let beside = std::env::current_exe()?;
-    let directory = tempfile::tempdir_in(beside.parent().context("a directory")?)?;
-    let bare = proposals::bare(&directory.path().join("bare"))?;
+    let leader = cluster.leader("node-1").context("no leader")?;
     let mut users = Vec::new();
     for number in 0..CLIENTS {
         users.push(Changing::new(user(&cluster, &leader).await?, number).await?);
     }
+    let idle: Vec<User> = users.iter().map(|it| it.user.clone()).collect();
+    let ((alone, rate), idle) = (timed(users).await?, timed(idle).await?);
+    drop(cluster);
+    let mut lines = Vec::new();
+    for (beside, (one, many)) in [
+        ("a call that is refused unread", idle),
+        ("etcd, puts of 1 KiB", etcd::measure()?),
+    ] {
+        lines.push(Line {
+            what: "single change, one client, three managers".into(),
+            ratio: alone.median().as_secs_f64() / one.median().as_secs_f64(),
+            measured: alone.shown(),
+            floor: format!("{}, {beside}", one.shown()),
+            goal: "≤ 1 ms",
+        });
+        lines.push(Line {
+            what: format!("single changes, {CLIENTS} clients, three managers"),
+            measured: format!("{rate:.0} a second"),
+            floor: format!("{many:.0} a second, {beside}"),
+            ratio: many / rate,
+            goal: "≥ 20,000/s",
+        });
+    }
+    Ok(lines)
+}
+
+/// How long calls of the first one alone take, and how many all make in a second.
+pub async fn timed(mut callers: Vec<impl Caller>) -> anyhow::Result<(Times, f64)> {
     let mut alone = Vec::new();
     for _ in 0..ALONE {
         let begin = Instant::now();
-        users[0].change().await?;
+        callers[0].call().await?;
         alone.push(begin.elapsed());
     }
-    let alone = Times::new(alone);
-    let begin = Instant::now();
-    let mut all = JoinSet::new();
-    for mut user in users {
+    let (begin, mut all) = (Instant::now(), JoinSet::new());
+    for mut caller in callers {
         all.spawn(async move {
             for _ in 0..EACH {
-                user.change().await?;
+                caller.call().await?;
             }
             anyhow::Ok(())
         });
@@ -61,25 +88,29 @@ pub async fn measure() -> anyhow::Result<Vec<Line>> {
     while let Some(ended) = all.join_next().await {
         ended??;
     }
-    let rate = f64::from(CLIENTS * EACH) / begin.elapsed().as_secs_f64();
-    let each = bare.median().as_secs_f64();
-    eprintln!("changes: {}, {rate:.0} a second", alone.shown());
-    Ok(vec![
-        Line {
-            what: "single change, one client, three managers".into(),
-            ratio: alone.median().as_secs_f64() / each,
-            measured: alone.shown(),
-            floor: format!("{} write + fdatasync", bare.shown()),
-            goal: "≤ 1 ms",
-        },
-        Line {
-            what: format!("single changes, {CLIENTS} clients, three managers"),
-            measured: format!("{rate:.0} a second"),
-            floor: format!("{:.0} a second, write + fdatasync one by one", 1.0 / each),
-            ratio: 1.0 / each / rate,
-            goal: "≥ 20,000/s",
-        },
-    ])
+    Ok((
+        Times::new(alone),
+        f64::from(CLIENTS * EACH) / begin.elapsed().as_secs_f64(),
+    ))
+}
+
+impl Caller for Changing {
+    async fn call(&mut self) -> Result<(), tonic::Status> {
+        self.change().await
+    }
+}
+
+/// An empty request, which the door refuses before it looks at any state: the way there and back alone.
+impl Caller for User {
+    async fn call(&mut self) -> Result<(), tonic::Status> {
+        match self
+            .update_service(v1::UpdateServiceRequest::default())
+            .await
+        {
+            Err(status) if status.code() == Code::InvalidArgument => Ok(()),
+            other => Err(tonic::Status::unknown(format!("{other:?}"))),
+        }
+    }
 }
 
 /// A user and the service that it changes again and again.

@@ -11,6 +11,7 @@
 
 mod changes;
 mod cluster;
+mod etcd;
 mod floor;
 mod images;
 mod logs;

@@ -130,7 +130,7 @@ pub async fn measure() -> anyhow::Result<Vec<Line>> {
 }
 
 /// Writes of 1 KiB into space that is there already, as the log does.
-pub fn bare(path: &std::path::Path) -> anyhow::Result<Times> {
+fn bare(path: &std::path::Path) -> anyhow::Result<Times> {
     let file = File::create(path)?;
     let length = u64::try_from(LEN)?;
     file.write_all_at(&vec![0; LEN * usize::try_from(BARE)?], 0)?;

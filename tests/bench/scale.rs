@@ -19,7 +19,9 @@ use crate::start::{NODE, daemon_holds};
 
 const WORKERS: usize = 1_000;
 const REPLICAS: u32 = 10_000;
-const TIMES: usize = 3;
+const TIMES: u32 = 3;
+/// Memory is also looked at after so many services: what connections and events take counts less then.
+const SERVICES: u32 = 10;
 /// As workers do by default.
 const BEAT: Duration = Duration::from_millis(500);
 /// Workers that join side by side.
@@ -60,42 +62,45 @@ async fn with_workers(
     );
     let mut user = user(cluster, NODE).await?;
     let before = daemon_holds(cluster)?;
-    let mut held = before;
-    let mut taken = Vec::new();
-    for number in 0..TIMES {
+    let (mut taken, mut lines) = (Vec::new(), Vec::new());
+    for number in 1..=SERVICES {
         let name = format!("placed-{number}");
         let begin = Instant::now();
         user.create_service(creation(&name)).await?;
         until_running(&mut user, &name, REPLICAS, Duration::from_millis(20)).await?;
         taken.push(begin.elapsed());
-        held = daemon_holds(cluster)?;
+        if [TIMES, SERVICES].contains(&number) {
+            lines.push(rate(&Times::new(taken.clone())));
+            lines.push(memory(daemon_holds(cluster)? - before, REPLICAS * number));
+        }
     }
-    drop(workers);
-    let tasks = REPLICAS * u32::try_from(TIMES)?;
-    let taken = Times::new(taken);
+    Ok(lines)
+}
+
+fn rate(taken: &Times) -> Line {
     let rate = f64::from(REPLICAS) / taken.median().as_secs_f64();
-    let each = (held - before) * 1024.0 / f64::from(tasks);
-    eprintln!("{REPLICAS} tasks placed and reported: {}", taken.shown());
-    Ok(vec![
-        Line {
-            what: format!(
-                "{REPLICAS} tasks on {WORKERS} workers, from the call until all are reported running, three managers"
-            ),
-            measured: format!("{rate:.0} a second; {}", taken.shown()),
-            floor: format!("Nomad, elsewhere: {PEER:.0} placements a second"),
-            ratio: PEER / rate,
-            goal: "≥ 10,000/s",
-        },
-        Line {
-            what: format!(
-                "what the leader holds more for each of {tasks} running tasks, log and events included"
-            ),
-            measured: format!("{each:.1} KiB"),
-            floor: "2 KiB".into(),
-            ratio: each / 2.0,
-            goal: "≤ 2 KiB",
-        },
-    ])
+    Line {
+        what: format!(
+            "{REPLICAS} tasks on {WORKERS} workers, from the call until all are reported running, three managers"
+        ),
+        measured: format!("{rate:.0} a second; {}", taken.shown()),
+        floor: format!("Nomad, elsewhere: {PEER:.0} placements a second"),
+        ratio: PEER / rate,
+        goal: "≥ 10,000/s",
+    }
+}
+
+fn memory(mebibytes: f64, tasks: u32) -> Line {
+    let each = mebibytes * 1024.0 / f64::from(tasks);
+    Line {
+        what: format!(
+            "what the leader holds more for each of {tasks} running tasks, log and events included"
+        ),
+        measured: format!("{each:.2} KiB"),
+        floor: "2 KiB".into(),
+        ratio: each / 2.0,
+        goal: "≤ 2 KiB",
+    }
 }
 
 /// Workers with their sessions open, as many joining at once as the machine has some use for.

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use skep_proto::assignment::Assignment;
+use skep_proto::assignment::{AssignedTask, Assignment};
 use skep_proto::channel::{self, Credentials, Identity, JoinToken, csr};
 use skep_proto::difference::{Difference, apply_difference};
 use skep_proto::ids::{NodeId, TaskId};
@@ -161,17 +161,20 @@ async fn obey(
             message = told.message() => message,
         };
         let Ok(Some(message)) = message else { return };
-        let sequence = match message.message {
+        let (sequence, changed) = match message.message {
             Some(Told::Whole(whole)) => {
-                let new = wire::message(whole.assignment, "assignment").expect("an assignment");
+                let new: Assignment =
+                    wire::message(whole.assignment, "assignment").expect("an assignment");
+                let all = new.tasks.values().cloned().collect();
                 *held.lock().expect("not poisoned") = new;
-                whole.sequence
+                (whole.sequence, all)
             }
             Some(Told::Difference(step)) => {
                 let new: Difference =
                     wire::message(step.difference, "difference").expect("a difference");
+                let changed = new.put_tasks.clone();
                 apply_difference(&mut held.lock().expect("not poisoned"), new).expect("it fits");
-                step.sequence
+                (step.sequence, changed)
             }
             Some(Told::Place(told)) => {
                 let told = Place::try_from(told).expect("a place");
@@ -193,7 +196,7 @@ async fn obey(
         let refused = String::new();
         let stored = Said::Acknowledgement(v1::Acknowledgement { sequence, refused });
         reports += 1;
-        let report = report(&held.lock().expect("not poisoned"));
+        let report = report(&held.lock().expect("not poisoned"), &changed);
         let news = Said::Report(v1::NumberedReport {
             number: reports,
             report: Some(report),
@@ -223,15 +226,14 @@ async fn renew(manager: SocketAddr, identity: &Identity) -> Result<(), tonic::St
     Ok(())
 }
 
-/// Every task got to where it is to be.
-fn report(assignment: &Assignment) -> v1::Report {
+/// Every task got to where it is to be. As a real worker, it says so of those that have changed.
+fn report(assignment: &Assignment, changed: &[Arc<AssignedTask>]) -> v1::Report {
     let reached = |desired: TaskState| match desired {
         TaskState::Ready | TaskState::Running => desired,
         _ => TaskState::Shutdown,
     };
-    let tasks: Vec<(TaskId, TaskStatus)> = assignment
-        .tasks
-        .values()
+    let tasks: Vec<(TaskId, TaskStatus)> = changed
+        .iter()
         .map(|task| {
             (
                 task.id,

@@ -1,0 +1,137 @@
+//! A cluster of the release before is brought to this one, node by node, and works at every step.
+
+#![expect(
+    clippy::unwrap_used,
+    reason = "a test ends where an expectation is broken"
+)]
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use skep_harness::cluster::{Cluster, node};
+use skep_proto::level::KNOWN;
+
+const SKEP: &str = env!("CARGO_BIN_EXE_skep-tested");
+/// Until releases have tags: the last commit of the feature level before this one.
+const BEFORE: &str = "77bfaac";
+/// Daemon and command line of a node.
+const INSTALLED: &str = "/run/lab/bin/skep-tested";
+const NODES: usize = 4;
+
+/// The program of the release before, built once.
+fn former() -> PathBuf {
+    let place = Path::new(env!("CARGO_TARGET_TMPDIR")).join(BEFORE);
+    let build = "mkdir -p \"$1\"; git archive \"$0\" | tar -xC \"$1\"; cd \"$1\"; \
+                 CARGO_INCREMENTAL=0 cargo build --locked --workspace --bin skep --target-dir target";
+    let mut shell = Command::new("sh");
+    shell.args(["-ec", build, BEFORE]).arg(&place);
+    let built = shell
+        .current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/.."))
+        .status();
+    assert!(
+        built.unwrap().success(),
+        "cannot build {BEFORE}; a shallow clone lacks it: git fetch --unshallow"
+    );
+    place.join("target/debug/skep")
+}
+
+/// As a package does it. Only the lists that the harness reads are always made by the command line of this release.
+fn install(cluster: &Cluster, on: &str, program: &Path) {
+    cluster.lab.stop_daemon(on).unwrap();
+    let script = format!(
+        "#!/bin/sh\ncase \"$*\" in *--format?array) exec '{SKEP}' \"$@\";; esac\nexec '{}' \"$@\"",
+        program.display()
+    );
+    let put = format!(
+        "new=$(mktemp); cat >$new <<'END'\n{script}\nEND\nchmod +x $new; mount --bind $new {INSTALLED}"
+    );
+    cluster.shell(on, &put);
+    cluster.start(on);
+}
+
+fn lead(cluster: &Cluster, wanted: &str) {
+    cluster.until("it leads", || match cluster.leader(wanted) {
+        Some(leader) if leader != wanted => {
+            // One that hands over would choose the same one each time.
+            cluster.lab.kill_daemon(&leader).unwrap();
+            cluster.start(&leader);
+            false
+        }
+        leader => leader.is_some(),
+    });
+    cluster.until("all are ready", || cluster.ready() == NODES);
+}
+
+/// Each manager is asked for a change that every node has to follow.
+fn works(cluster: &Cluster) {
+    for on in (1..=3).map(node) {
+        let count = cluster.list(&on, &["secret", "ls"]).len();
+        cluster.shell(
+            &on,
+            &format!("echo sesame | {INSTALLED} secret create key-{count} -"),
+        );
+        cluster.typed(
+            &on,
+            &format!("service update --secret-add key-{count} changes"),
+        );
+        assert_eq!(cluster.running(&on, "changes").len(), NODES);
+        cluster.typed(&on, "service logs stays");
+    }
+    // Each tells them from its own state.
+    let told =
+        |on: usize| cluster.typed(&node(on), "events --since rev:0 --until 0s -f type=service");
+    assert_eq!([told(2), told(3)], [told(1), told(1)]);
+}
+
+#[test]
+fn two_releases_run_side_by_side_and_no_container_stops() {
+    let (former, this) = (former(), Path::new(SKEP));
+    let cluster = Cluster::bare(SKEP, NODES);
+    (1..=NODES).for_each(|it| install(&cluster, &node(it), &former));
+    let cluster = cluster.founded(3, 1);
+    cluster.typed("node-1", "network create front");
+    let how =
+        "--mode global --network front --update-parallelism 2 --update-monitor 100ms skep/hello";
+    for name in ["stays", "changes"] {
+        cluster.typed("node-1", &format!("service create --name {name} {how}"));
+    }
+    let containers = || -> BTreeSet<String> {
+        let tasks = cluster.running("node-1", "stays");
+        tasks
+            .iter()
+            .map(|it| format!("{} {}", it["id"], it["pid"]))
+            .collect()
+    };
+    let risen = || {
+        let told = cluster.typed("node-1", "events --since rev:0 --until 0s -f type=cluster");
+        told.contains(&format!("featurelevel.new={KNOWN}"))
+    };
+    let before = containers();
+    assert_eq!(before.len(), NODES);
+    // Who gets which release, and who leads then. Until the level has risen there is a way back.
+    for (on, program, leader) in [
+        ("node-2", this, "node-1"),
+        ("node-3", this, "node-3"),
+        ("node-3", &former, "node-2"),
+        ("node-1", this, "node-3"),
+    ] {
+        install(&cluster, on, program);
+        lead(&cluster, leader);
+        works(&cluster);
+        assert!(!risen());
+        if leader == "node-2" {
+            let refused = cluster.tried(
+                leader,
+                "service update --constraint-add node.ip==0.0.0.0/0 changes",
+            );
+            assert!(refused.err.contains("need feature level"), "{refused:?}");
+        }
+    }
+    for on in ["node-3", "node-4"] {
+        install(&cluster, on, this);
+        cluster.until("the level has risen", risen);
+        works(&cluster);
+    }
+    assert_eq!(containers(), before);
+}
