@@ -85,7 +85,7 @@ async fn damage_before_a_good_record_refuses_the_start() {
         let text = refused.to_string();
         assert!(matches!(refused, LogError::Corrupt { .. }), "{text}");
         assert!(
-            text.contains(FIRST) && text.contains("join the cluster again"),
+            text.contains(FIRST) && text.contains("skep node promote"),
             "{text}"
         );
     }
