@@ -14,7 +14,7 @@ pub struct EventsArgs {
     /// Up to then, and end; the same forms [default: for ever].
     #[arg(long, value_name = "WHEN", value_parser = moment)]
     pub until: Option<Moment>,
-    /// Only what fits: type=service, event=update, service=web, node=, task=, network=, volume=, image=, label=, scope=,
+    /// Only what fits: type=service, event=update, service=web, node=, task=, network=, volume=, secret=, config=, image=, label=, scope=,
     /// by=. One key given twice: either; several keys: all.
     #[arg(long, short, value_name = "KEY=VALUE")]
     pub filter: Vec<String>,

@@ -74,7 +74,7 @@ pub(super) async fn run(client: &Client, args: DrainArgs) -> anyhow::Result<Exit
         }
         if !args.timeout.is_zero() && begin.elapsed() >= args.timeout {
             output::notice(&format!(
-                "Error: {left} have not moved from {} after {:?}; the drain goes on, see what they wait for with: skep \
+                "Error: {left} still to move from {} after {:?}; the drain goes on, see what it waits for with: skep \
                  node ps {}, and skep service ls",
                 args.node, args.timeout, args.node
             ));
