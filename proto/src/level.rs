@@ -8,7 +8,7 @@ use std::fmt;
 /// What every release knows.
 pub const FIRST: u32 = 1;
 /// What this release knows.
-pub const KNOWN: u32 = 5;
+pub const KNOWN: u32 = 6;
 
 /// What came later than [`FIRST`].
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -39,6 +39,10 @@ pub enum Feature {
     WorkersNames,
     /// Ranges of addresses in constraints.
     Ranges,
+    /// Nodes store their records with field tags.
+    TaggedRecords,
+    /// A task that a drill kills does not count as a failure.
+    DrillKills,
 }
 
 impl Feature {
@@ -54,6 +58,7 @@ impl Feature {
             Self::Templates => 3,
             Self::JobsBefore | Self::PastNetworks => 4,
             Self::Removals | Self::Revisions | Self::WorkersNames | Self::Ranges => 5,
+            Self::TaggedRecords | Self::DrillKills => 6,
         }
     }
 }
@@ -72,6 +77,8 @@ impl fmt::Display for Feature {
             Self::PastNetworks => "removals of networks that only tasks of the past were on",
             Self::Removals => "nodes that stay known as removed",
             Self::Ranges => "ranges of addresses in constraints",
+            Self::TaggedRecords => "node records with field tags",
+            Self::DrillKills => "drill kills that do not count as failures",
             Self::Revisions => "revisions written alone",
             Self::WorkersNames => "names of images with the worker that gave them",
         })

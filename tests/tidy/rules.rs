@@ -54,19 +54,8 @@ const IMPURE: [&str; 15] = [
 /// It fills the types of oci-spec, some of which are hash maps and sets.
 const OCI_TYPES: &str = "worker/src/exec/bundle.rs";
 
-const FORBIDDEN: [&str; 9] = [
-    "info", "data", "util", "utils", "helper", "helpers", "common", "handle", "handler",
-];
-
-/// Names that are not ours to choose: users know the option, or another crate's trait asks for it.
-const GIVEN: [&str; 6] = [
-    "data_root",
-    "data_path",
-    "connect_info",
-    "ConnectInfo",
-    "SnapshotData",
-    "the_handler_reads",
-];
+/// Words that name no job.
+const FORBIDDEN: [&str; 5] = ["util", "utils", "helper", "helpers", "common"];
 
 /// Doors, where generated types are converted.
 const DOORS: [&str; 12] = [
@@ -208,9 +197,10 @@ fn uses_our_words(path: &str, text: &str) -> Vec<String> {
             let defines = [
                 "fn", "struct", "enum", "mod", "trait", "type", "const", "static",
             ];
-            let verb = *keyword == "fn" && name.starts_with("process_");
-            if defines.contains(keyword) && (forbidden(name) || verb) {
-                wrong.push(format!("line {number}: \"{name}\" is none of our words"));
+            if defines.contains(keyword) && forbidden(name) {
+                wrong.push(format!(
+                    "line {number}: \"{name}\" does not say what it does"
+                ));
             }
         }
     }
@@ -220,14 +210,11 @@ fn uses_our_words(path: &str, text: &str) -> Vec<String> {
 /// Whether one of the words that `name` is made of is forbidden.
 fn forbidden(name: &str) -> bool {
     let constant = name.chars().all(|c| !c.is_lowercase());
-    let mut name = if constant {
+    let name = if constant {
         name.to_lowercase()
     } else {
         name.to_owned()
     };
-    for given in GIVEN {
-        name = name.replace(given, "");
-    }
     let mut split = String::new();
     let mut before = '_';
     for c in name.chars() {

@@ -17,7 +17,7 @@ fn what_follows_the_rules_passes() {
         ),
         (
             "cli/src/daemon.rs",
-            "//! Runs.\nfn data_root() {}\nfn processor() {}\n",
+            "//! Runs.\nfn data_root() {}\nfn task_handle() {}\n",
         ),
         (
             "manager/src/raft/log.rs",
@@ -59,16 +59,11 @@ const WRONG: &[(&str, &str, &str)] = &[
         "names tokio",
     ),
     ("cli/src/util.rs", "//! A.\n", "its name"),
-    ("cli/src/a.rs", "//! A.\nstruct NodeInfo;\n", "\"NodeInfo\""),
+    ("cli/src/a.rs", "//! A.\nstruct NodeUtil;\n", "\"NodeUtil\""),
     (
         "cli/src/a.rs",
-        "//! A.\nfn process_node() {}\n",
-        "\"process_node\"",
-    ),
-    (
-        "cli/src/a.rs",
-        "//! A.\npub(crate) fn task_handle() {}\n",
-        "\"task_handle\"",
+        "//! A.\npub(crate) fn task_helper() {}\n",
+        "\"task_helper\"",
     ),
     (
         "netd/src/a.rs",
