@@ -47,7 +47,7 @@ pub fn run() -> ExitCode {
     match obey(cli) {
         Ok(code) => code,
         Err(error) => {
-            output::notice(&format!("Error: {error:#}"));
+            output::error(&error);
             commands::client::code_of(&error)
         }
     }

@@ -4,6 +4,8 @@
 //! each with a time; `watch` says what they show, `report` what comes of it. It begins nothing, asks nobody and
 //! looks at no clock.
 
+mod audit;
+mod census;
 mod game;
 mod html;
 mod report;
@@ -12,6 +14,8 @@ mod text;
 mod trend;
 mod watch;
 
+pub use audit::{Audit, Findings};
+pub use census::Census;
 pub use game::{GameDay, StepEnd, StepReport};
 pub use html::{game_html, html};
 pub use report::{Budget, Headline, Measured, Moment, Report, ServiceReport, Verdict};

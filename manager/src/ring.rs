@@ -12,7 +12,8 @@ use tokio::sync::watch;
 
 use crate::by;
 use crate::measures::{measures, seconds_since};
-use crate::raft::{Consensus, ProposeError, Published, ReadError};
+use crate::plan::drill::Voters;
+use crate::raft::{Consensus, ProposeError, Published, ReadError, Voting};
 use crate::state::{Answer, Change, Entry, Outcome, State};
 
 /// Reads and proposes. Cheap to clone.
@@ -58,6 +59,21 @@ impl Ring {
     pub fn is_member(&self, raft: RaftId) -> bool {
         let members = self.consensus.members();
         members.iter().any(|(member, _)| member.id == raft.0)
+    }
+
+    /// The voters and which of them answer. Only the leader knows that.
+    pub fn voters(&self, state: &State) -> Voters {
+        let members = self.consensus.members().into_iter();
+        let voting = members.filter(|(_, voting)| *voting == Voting::Yes);
+        let voting: Vec<u64> = voting.map(|(member, _)| member.id).collect();
+        let answers = |raft: u64| voting.contains(&raft) && self.consensus.answers(raft);
+        let reachable = state
+            .nodes()
+            .filter(|node| node.manager.as_ref().is_some_and(|it| answers(it.raft.0)));
+        Voters {
+            count: voting.len(),
+            reachable: reachable.map(|node| node.id).collect(),
+        }
     }
 
     /// Wakes whenever something was applied.

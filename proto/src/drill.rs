@@ -25,6 +25,8 @@ pub const REPORT_AT_MOST: usize = 32 << 10;
 pub const LABEL: &str = "drill";
 /// Label of a service: so many of its tasks run at all times, 1 by default.
 pub const MINIMUM: &str = "drill.minimum";
+/// Label of a service: with the value `true`, its tasks may come back on an empty volume.
+pub const ALLOW_EMPTY_VOLUMES: &str = "drill.allow-empty-volumes";
 
 /// What kind of failure.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]

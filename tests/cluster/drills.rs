@@ -6,6 +6,7 @@ mod disks;
 mod five;
 mod observer;
 mod requests;
+mod verdicts;
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -24,7 +25,9 @@ const REFUSED: i32 = 15;
 
 fn service(cluster: &Cluster, name: &str, args: &[&str]) {
     let args = [
-        &["service", "create", "--name", name],
+        &["service", "create", "--name", name][..],
+        // A drill waits for the monitor time.
+        &["--update-monitor", "1s"],
         args,
         &["skep/hello"],
     ]

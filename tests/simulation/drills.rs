@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use skep_harness::builders::{self, MIB};
-use skep_manager::plan::drill::{Drilled, Target, Wish, behind, cut_ports, drilled, steps};
+use skep_manager::plan::drill::{Drilled, Target, Voters, Wish, behind, cut_ports, drilled, steps};
 use skep_manager::state::Change;
 use skep_proto::drill::{Drill, DrillEnd, DrillKind, FUSE, Fill, Obeyed};
 use skep_proto::ids::{DrillId, NodeId, RaftId};
@@ -15,6 +15,9 @@ use skep_proto::task::TaskState;
 use skep_proto::time::{ClusterTime, WallTime};
 
 use crate::bench::{Bench, NET, OTHER, WEB};
+
+mod guards;
+mod verdicts;
 
 const LEADER: NodeId = NodeId::new(1);
 
@@ -47,7 +50,13 @@ fn wish(kind: DrillKind, target: Option<Target>) -> Wish {
         lasts: Duration::from_secs(15),
         asked_on: Some(LEADER),
         leader: LEADER,
+        voters: voters(3, &[1, 2, 3]),
     }
+}
+
+fn voters(count: usize, reachable: &[u128]) -> Voters {
+    let reachable = reachable.iter().copied().map(NodeId::new).collect();
+    Voters { count, reachable }
 }
 
 fn of_node(number: u128) -> Option<Target> {
@@ -56,7 +65,12 @@ fn of_node(number: u128) -> Option<Target> {
 
 fn look(bench: &Bench, kind: DrillKind, target: Option<Target>) -> Drilled {
     let now = ClusterTime::from_millis(bench.now);
-    drilled(&bench.state, &bench.seen, now, &wish(kind, target)).unwrap()
+    let managers: Vec<u128> = bench.state.managers().map(|it| it.id.bits()).collect();
+    let wish = Wish {
+        voters: voters(managers.len(), &managers),
+        ..wish(kind, target)
+    };
+    drilled(&bench.state, &bench.seen, now, &wish).unwrap()
 }
 
 fn refused(bench: &Bench, kind: DrillKind, target: Option<Target>, why: &str) {
@@ -157,15 +171,19 @@ fn a_target_is_chosen_that_can_be_spared() {
 fn a_majority_of_managers_has_to_be_left() {
     let mut bench = world(3, 1);
     let other = Some(NodeId::new(4));
-    let ask = |bench: &Bench, number| {
+    let ask = |bench: &Bench, number, reachable: &[u128]| {
         let wish = Wish {
+            voters: voters(3, reachable),
             asked_on: other,
             ..wish(DrillKind::Link, of_node(number))
         };
         let found = drilled(&bench.state, &bench.seen, ClusterTime::ZERO, &wish);
         found.unwrap().refusals
     };
-    assert_eq!(ask(&bench, 2), [""; 0]);
+    assert_eq!(ask(&bench, 2, &[1, 2, 3]), [""; 0]);
+    // node-3 is ready as a node, and does not answer as a manager.
+    assert!(ask(&bench, 2, &[1, 2]).concat().contains("1 of 3"));
+    assert_eq!(ask(&bench, 3, &[1, 2]), [""; 0]);
     bench.put(Change::Turned {
         node: NodeId::new(3),
         status: skep_proto::node::NodeStatus {
@@ -177,12 +195,16 @@ fn a_majority_of_managers_has_to_be_left() {
     bench.session(3, skep_manager::plan::Session::Silent);
     bench.settle();
     bench.run();
-    let refusals = ask(&bench, 2).join("; ");
+    let refusals = ask(&bench, 2, &[1, 2]).join("; ");
     assert!(
         refusals.contains("node-2 is a manager: without it 1 of 3"),
         "{refusals}"
     );
-    assert!(ask(&bench, 3).join("; ").contains("node-3 is down"));
+    assert!(
+        ask(&bench, 3, &[1, 2])
+            .join("; ")
+            .contains("node-3 is down")
+    );
     // A task may end all the same.
     assert_eq!(look(&bench, DrillKind::Task, None).refusals, [""; 0]);
 }

@@ -2,28 +2,29 @@
 //!
 //! What a supervisor knows (that a container runs, how it ended) is not written twice.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
 use prost::Message;
 use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition};
-use serde::{Deserialize, Serialize};
 use skep_proto::assignment::Assignment;
-use skep_proto::file::{FileId, FileKind};
 use skep_proto::ids::TaskId;
-use skep_proto::time::WallTime;
 use skep_proto::wire::v1;
 
 use crate::drill::DrillRecord;
-use crate::health::Known;
-use crate::step::{Cause, Checked, Ending, Local, Moment, Stage};
+use crate::step::{Local, Moment};
+use record::{Format, ManagersRecord, Record, RecordError, TaskRecord};
+
+mod positional;
+mod record;
+mod recover;
 
 const FILE: &str = "worker.redb";
-/// Of every record in it; it stands in front of each.
-const VERSION: u8 = 1;
+/// The first byte of the records that have only ever had one format.
+const VERSION: u8 = Format::Positional as u8;
 
 const SINGLE: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("single");
 const TASKS: TableDefinition<'_, u128, &[u8]> = TableDefinition::new("tasks");
@@ -35,24 +36,34 @@ const ASSIGNMENT: &str = "assignment";
 const MANAGERS: &str = "managers";
 const DRILL: &str = "drill";
 const MOVED: &str = "moved";
+/// Present once the records are in the tagged format.
+const MIGRATED: &str = "tagged";
 
 /// Why something is not remembered.
 #[derive(Debug, thiserror::Error)]
 pub enum DbError {
     /// The database says no.
-    #[error("cannot {act} in the worker's database: {source}")]
+    #[error("cannot {act} in the worker database {FILE}: {source}")]
     Database {
         /// What was tried.
         act: &'static str,
         /// Why not.
         source: Box<redb::Error>,
     },
-    /// A record that a later release wrote, or a damaged one.
+    /// A record that a later release wrote.
     #[error(
-        "the worker's database holds {what} that this release cannot read ({reason}): \
+        "the worker database {FILE} holds {what} that this release cannot read ({reason}): \
          start the release that wrote it"
     )]
     Unreadable {
+        /// Which record.
+        what: &'static str,
+        /// What is wrong with it.
+        reason: String,
+    },
+    /// A record that no release wrote in this form.
+    #[error("the worker database {FILE} holds {what} that is damaged: {reason}")]
+    Damaged {
         /// Which record.
         what: &'static str,
         /// What is wrong with it.
@@ -70,6 +81,16 @@ fn failed<E: Into<redb::Error>>(act: &'static str) -> impl FnOnce(E) -> DbError 
     }
 }
 
+fn unreadable(what: &'static str) -> impl Fn(RecordError) -> DbError {
+    move |error| match error {
+        RecordError::Newer(version) => DbError::Unreadable {
+            what,
+            reason: format!("version {version}"),
+        },
+        RecordError::Damaged(reason) => DbError::Damaged { what, reason },
+    }
+}
+
 /// The database; clones are the same one.
 #[derive(Clone, Debug)]
 pub struct Db(Arc<Held>);
@@ -79,6 +100,8 @@ pub struct Db(Arc<Held>);
 struct Held {
     path: PathBuf,
     open: RwLock<Open>,
+    /// Whether records are written in the tagged format.
+    tagged: AtomicBool,
 }
 
 #[derive(Debug)]
@@ -91,9 +114,14 @@ struct Open {
 
 impl Held {
     fn open(path: PathBuf) -> Result<Self, redb::Error> {
-        let database = Some(Database::create(&path)?);
-        let open = RwLock::new(Open { times: 1, database });
-        Ok(Self { path, open })
+        let mut database = Database::create(&path)?;
+        database.check_integrity()?;
+        let database = Some(database);
+        Ok(Self {
+            path,
+            open: RwLock::new(Open { times: 1, database }),
+            tagged: AtomicBool::new(false),
+        })
     }
 
     fn with<T>(
@@ -121,135 +149,6 @@ impl Held {
     }
 }
 
-/// What is kept of a task: that it was told to end, and how it ended.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-struct TaskRecord {
-    since_ms: u64,
-    stopped: bool,
-    killed: bool,
-    ending: Option<EndingRecord>,
-}
-
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-struct EndingRecord {
-    cause: CauseRecord,
-    error: String,
-    removed: bool,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-enum CauseRecord {
-    Exited(i32),
-    CouldNotBegin,
-    Cancelled,
-    Lost,
-}
-
-/// What later releases keep of a task, behind its record: earlier ones pass over it.
-#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-struct HealthRecord {
-    well: bool,
-    unwell: Option<String>,
-}
-
-impl HealthRecord {
-    fn of(local: &Local) -> Self {
-        Self {
-            well: local.health.is_well(),
-            unwell: local.unwell.clone(),
-        }
-    }
-}
-
-/// What the release after that keeps behind both: which secrets and configs its container shows, by id and revision,
-/// never what is in them.
-#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-struct FilesRecord {
-    secrets: Vec<(u128, u64)>,
-    configs: Vec<(u128, u64)>,
-}
-
-impl FilesRecord {
-    fn of(local: &Local) -> Self {
-        let mut record = Self::default();
-        for (file, revision) in &local.files {
-            match file {
-                FileId::Secret(id) => record.secrets.push((id.bits(), *revision)),
-                FileId::Config(id) => record.configs.push((id.bits(), *revision)),
-            }
-        }
-        record
-    }
-
-    fn files(self) -> BTreeMap<FileId, u64> {
-        let file = |kind| move |(bits, revision)| (FileId::new(kind, bits), revision);
-        let secrets = self.secrets.into_iter().map(file(FileKind::Secret));
-        let configs = self.configs.into_iter().map(file(FileKind::Config));
-        secrets.chain(configs).collect()
-    }
-}
-
-impl TaskRecord {
-    fn of(local: &Local) -> Self {
-        let ending = match &local.stage {
-            Stage::Ended(ending) => Some((ending, false)),
-            Stage::Removed(ending) => Some((ending, true)),
-            _ => None,
-        };
-        Self {
-            since_ms: local.since.unix_millis(),
-            stopped: local.stopped.is_some(),
-            killed: local.killed,
-            ending: ending.map(|(ending, removed)| EndingRecord {
-                cause: match ending.cause {
-                    Cause::Exited(code) => CauseRecord::Exited(code),
-                    Cause::CouldNotBegin => CauseRecord::CouldNotBegin,
-                    Cause::Cancelled => CauseRecord::Cancelled,
-                    Cause::Lost => CauseRecord::Lost,
-                },
-                error: ending.error.clone(),
-                removed,
-            }),
-        }
-    }
-
-    fn local(self, health: HealthRecord, files: FilesRecord, now: Moment) -> Local {
-        let stage = self.ending.map_or(Stage::Absent, |record| {
-            let ending = Ending {
-                cause: match record.cause {
-                    CauseRecord::Exited(code) => Cause::Exited(code),
-                    CauseRecord::CouldNotBegin => Cause::CouldNotBegin,
-                    CauseRecord::Cancelled => Cause::Cancelled,
-                    CauseRecord::Lost => Cause::Lost,
-                },
-                error: record.error,
-            };
-            match record.removed {
-                true => Stage::Removed(ending),
-                false => Stage::Ended(ending),
-            }
-        });
-        Local {
-            stage,
-            since: WallTime::from_unix_millis(self.since_ms),
-            settled: false,
-            // The grace begins anew: nobody knows how long the daemon was away.
-            stopped: self.stopped.then_some(now),
-            killed: self.killed,
-            lacking: None,
-            note: String::new(),
-            health: Checked::Unknown(match health.well {
-                true => Known::Well,
-                false => Known::Nothing,
-            }),
-            unwell: health.unwell,
-            files: files.files(),
-            contents: BTreeSet::new(),
-            give_again: now,
-        }
-    }
-}
-
 impl Db {
     /// Removes what a worker remembered below `root`; nothing happens where there is nothing.
     ///
@@ -264,8 +163,19 @@ impl Db {
         }
     }
 
-    /// Opens or makes the database below `root`.
+    /// Whether there is a database below `root`.
+    pub fn exists(root: &Path) -> bool {
+        root.join(FILE).exists()
+    }
+
+    /// Opens or creates the database below `root`. A damaged one is set aside and replaced by an empty one: managers
+    /// send its content again, and containers keep running until then.
     pub fn open(root: &Path) -> Result<Self, DbError> {
+        recover::open(root)
+    }
+
+    /// Opens the file and reads every record once.
+    fn open_checked(root: &Path) -> Result<Self, DbError> {
         let held = Held::open(root.join(FILE)).map_err(failed("open"))?;
         let made = held.with(|database| {
             let writing = database.begin_write()?;
@@ -274,7 +184,32 @@ impl Db {
             writing.commit().map_err(redb::Error::from)
         });
         made.map_err(failed("make tables"))?;
-        Ok(Self(Arc::new(held)))
+        let db = Self(Arc::new(held));
+        let tagged = db.get(MIGRATED)?.is_some();
+        db.0.tagged.store(tagged, Ordering::Relaxed);
+        db.assignment()?;
+        db.managers()?;
+        db.drill()?;
+        db.tasks(Moment::default())?;
+        Ok(db)
+    }
+
+    /// Rewrites all records in the tagged format, in one transaction. Releases below feature level 6 cannot open the
+    /// database afterwards.
+    pub async fn migrate(&self) -> Result<(), DbError> {
+        if self.format() == Format::Tagged {
+            return Ok(());
+        }
+        self.write("migrate the records", migrate).await?;
+        self.0.tagged.store(true, Ordering::Relaxed);
+        Ok(())
+    }
+
+    fn format(&self) -> Format {
+        match self.0.tagged.load(Ordering::Relaxed) {
+            true => Format::Tagged,
+            false => Format::Positional,
+        }
     }
 
     /// Waits until nobody uses the database any more, so that it can be opened again. To be called on the last
@@ -299,47 +234,40 @@ impl Db {
         for task in &mut message.tasks {
             task.registry_auth = None;
         }
-        self.put(ASSIGNMENT, message.encode_to_vec()).await
+        let mut bytes = Vec::with_capacity(message.encoded_len() + 1);
+        bytes.push(VERSION);
+        bytes.append(&mut message.encode_to_vec());
+        self.put(ASSIGNMENT, bytes).await
     }
 
     /// The last assignment.
     pub fn assignment(&self) -> Result<Option<Assignment>, DbError> {
-        let unreadable = |reason: String| DbError::Unreadable {
-            what: "an assignment",
-            reason,
+        let read = |bytes: Vec<u8>| {
+            let (_, body) = Format::split(&bytes)?;
+            let message = v1::Assignment::decode(body).map_err(RecordError::damaged)?;
+            Assignment::try_from(message).map_err(RecordError::damaged)
         };
-        self.get(ASSIGNMENT)?
-            .map(|bytes| {
-                let message = v1::Assignment::decode(bytes.as_slice())
-                    .map_err(|error| unreadable(error.to_string()))?;
-                Assignment::try_from(message).map_err(|error| unreadable(error.to_string()))
-            })
-            .transpose()
+        let assignment = self.get(ASSIGNMENT)?.map(read).transpose();
+        assignment.map_err(unreadable("an assignment"))
     }
 
     /// Keeps where managers are.
     pub async fn keep_managers(&self, managers: &[SocketAddr]) -> Result<(), DbError> {
-        let bytes = postcard::to_stdvec(managers).map_err(|error| DbError::Unreadable {
-            what: "managers",
-            reason: error.to_string(),
-        })?;
-        self.put(MANAGERS, bytes).await
+        let bytes = ManagersRecord::new(managers).to_bytes(self.format());
+        self.put(MANAGERS, bytes.map_err(unreadable("managers"))?)
+            .await
     }
 
     /// Where managers were.
     pub fn managers(&self) -> Result<Vec<SocketAddr>, DbError> {
-        let bytes = self.get(MANAGERS)?;
-        bytes.map_or(Ok(Vec::new()), |bytes| {
-            postcard::from_bytes(&bytes).map_err(|error| DbError::Unreadable {
-                what: "managers",
-                reason: error.to_string(),
-            })
-        })
+        let read = |bytes: Vec<u8>| ManagersRecord::from_bytes(&bytes)?.addresses();
+        let managers = self.get(MANAGERS)?.map_or(Ok(Vec::new()), read);
+        managers.map_err(unreadable("managers"))
     }
 
     /// Remembers that this machine lost the address by which the node joined.
     pub(crate) async fn keep_moved(&self) -> Result<(), DbError> {
-        self.put(MOVED, Vec::new()).await
+        self.put(MOVED, vec![VERSION]).await
     }
 
     /// Whether it ever did.
@@ -349,16 +277,13 @@ impl Db {
 
     /// Keeps the last drill: it is durable when this returns.
     pub(crate) async fn keep_drill(&self, record: &DrillRecord) -> Result<(), DbError> {
-        let bytes = postcard::to_stdvec(record).map_err(|error| DbError::Unreadable {
-            what: "a drill",
-            reason: error.to_string(),
-        })?;
-        self.put(DRILL, bytes).await
+        let bytes = record.to_bytes(self.format());
+        self.put(DRILL, bytes.map_err(unreadable("a drill"))?).await
     }
 
     /// The last drill; none where another release wrote it down in another form: no drill outlives its daemon.
     pub(crate) fn drill(&self) -> Result<Option<DrillRecord>, DbError> {
-        let read = |bytes: Vec<u8>| match postcard::from_bytes(&bytes) {
+        let read = |bytes: Vec<u8>| match DrillRecord::from_bytes(&bytes) {
             Ok(record) => Some(record),
             Err(error) => {
                 tracing::warn!(%error, "what is written down of the last drill cannot be read");
@@ -370,16 +295,8 @@ impl Db {
 
     /// Keeps what no supervisor knows of a task.
     pub async fn keep_task(&self, task: TaskId, local: &Local) -> Result<(), DbError> {
-        let record = postcard::to_stdvec(&(
-            TaskRecord::of(local),
-            HealthRecord::of(local),
-            FilesRecord::of(local),
-        ));
-        let mut bytes = record.map_err(|error| DbError::Unreadable {
-            what: "a task",
-            reason: error.to_string(),
-        })?;
-        bytes.insert(0, VERSION);
+        let bytes = TaskRecord::new(local).to_bytes(self.format());
+        let bytes = bytes.map_err(unreadable("a task"))?;
         self.write("keep a task", move |writing| {
             let mut table = writing.open_table(TASKS)?;
             table.insert(task.bits(), bytes.as_slice())?;
@@ -409,28 +326,18 @@ impl Db {
             }
             Ok(found)
         };
-        let unreadable = |reason: String| DbError::Unreadable {
-            what: "a task",
-            reason,
-        };
         let found = self.0.with(read);
         found
             .map_err(failed("read tasks"))?
             .into_iter()
             .map(|(task, bytes)| {
-                let bytes = versioned(&bytes, "a task")?;
-                let record = postcard::take_from_bytes::<TaskRecord>(bytes);
-                let (record, rest) = record.map_err(|error| unreadable(error.to_string()))?;
-                // A record of before has nothing behind it.
-                let (health, rest) = behind::<HealthRecord>(rest).map_err(unreadable)?;
-                let (files, _) = behind::<FilesRecord>(rest).map_err(unreadable)?;
-                Ok((TaskId::new(task), record.local(health, files, now)))
+                let local = TaskRecord::from_bytes(&bytes).and_then(|it| it.local(now));
+                Ok((TaskId::new(task), local.map_err(unreadable("a task"))?))
             })
             .collect()
     }
 
-    async fn put(&self, key: &'static str, mut bytes: Vec<u8>) -> Result<(), DbError> {
-        bytes.insert(0, VERSION);
+    async fn put(&self, key: &'static str, bytes: Vec<u8>) -> Result<(), DbError> {
         self.write("keep a record", move |writing| {
             let mut table = writing.open_table(SINGLE)?;
             table.insert(key, bytes.as_slice())?;
@@ -444,10 +351,7 @@ impl Db {
             let table = database.begin_read()?.open_table(SINGLE)?;
             Ok(table.get(key)?.map(|value| value.value().to_vec()))
         };
-        let found = self.0.with(read).map_err(failed("read a record"))?;
-        found
-            .map(|bytes| versioned(&bytes, "a record").map(<[u8]>::to_vec))
-            .transpose()
+        self.0.with(read).map_err(failed("read a record"))
     }
 
     async fn write(
@@ -470,25 +374,32 @@ impl Db {
     }
 }
 
-/// What later releases wrote behind a record, and what is behind that; earlier ones wrote nothing.
-fn behind<'a, T: Default + Deserialize<'a>>(rest: &'a [u8]) -> Result<(T, &'a [u8]), String> {
-    if rest.is_empty() {
-        return Ok((T::default(), rest));
+/// A record that cannot be read stays as it is: its reader reports it.
+fn migrate(writing: &redb::WriteTransaction) -> Result<(), redb::Error> {
+    fn tagged<R: Record>(bytes: &[u8]) -> Option<Vec<u8>> {
+        R::from_bytes(bytes).ok()?.to_bytes(Format::Tagged).ok()
     }
-    postcard::take_from_bytes(rest).map_err(|error| error.to_string())
-}
-
-fn versioned<'a>(bytes: &'a [u8], what: &'static str) -> Result<&'a [u8], DbError> {
-    match bytes.split_first() {
-        Some((&VERSION, rest)) => Ok(rest),
-        other => Err(DbError::Unreadable {
-            what,
-            reason: match other {
-                Some((version, _)) => format!("version {version}"),
-                None => "empty".to_owned(),
-            },
-        }),
+    let mut single = writing.open_table(SINGLE)?;
+    let managers = single.get(MANAGERS)?;
+    let managers = managers.and_then(|it| tagged::<ManagersRecord>(it.value()));
+    let drill = single.get(DRILL)?;
+    let drill = drill.and_then(|it| tagged::<DrillRecord>(it.value()));
+    let marker = Some(vec![Format::Tagged as u8]);
+    for (key, bytes) in [(MANAGERS, managers), (DRILL, drill), (MIGRATED, marker)] {
+        if let Some(bytes) = bytes {
+            single.insert(key, bytes.as_slice())?;
+        }
     }
+    let mut tasks = writing.open_table(TASKS)?;
+    let mut rewritten = Vec::new();
+    for entry in tasks.iter()? {
+        let (task, record) = entry?;
+        rewritten.extend(tagged::<TaskRecord>(record.value()).map(|it| (task.value(), it)));
+    }
+    for (task, bytes) in rewritten {
+        tasks.insert(task, bytes.as_slice())?;
+    }
+    Ok(())
 }
 
 #[cfg(test)]

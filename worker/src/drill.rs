@@ -11,7 +11,6 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use serde::{Deserialize, Serialize};
 use skep_netd::{Cut, Kernel};
 use skep_proto::drill::{CutPorts, Failing, Fault, LASTS_AT_MOST, Undone};
 use skep_proto::ids::{DrillId, TaskId};
@@ -56,7 +55,7 @@ pub(crate) fn cutter() -> Cutter {
 }
 
 /// What is kept of the last drill.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct DrillRecord {
     pub(crate) id: u128,
     /// Wall time.
@@ -67,10 +66,13 @@ pub(crate) struct DrillRecord {
     pub(crate) undone: Option<UndoneRecord>,
 }
 
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, prost::Message)]
 pub(crate) struct UndoneRecord {
+    #[prost(uint64, tag = "1")]
     pub(crate) failed_after_ms: u64,
+    #[prost(uint64, tag = "2")]
     pub(crate) undone_after_ms: u64,
+    #[prost(string, tag = "3")]
     pub(crate) error: String,
 }
 

@@ -53,8 +53,9 @@ pub enum IdentityFault {
     },
     /// What the file holds.
     #[error(
-        "this node's identity in {root} cannot be read ({reason}): restore the file, or leave the \
-         cluster and join again"
+        "this node's key and certificate in {root}/identity cannot be read ({reason}): restore the file. If there \
+         is no copy: move membership.json and membership.json.bak out of {root}, start the daemon, run \
+         skep swarm leave --force, and join the cluster again"
     )]
     Unreadable {
         /// Below which data root.

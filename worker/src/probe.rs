@@ -1,7 +1,9 @@
 //! Asks a service again and again while a drill goes on. An answer counts; whatever else happens is a lost request.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::net::SocketAddr;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use futures_util::{Stream, StreamExt};
@@ -12,7 +14,7 @@ use tokio_stream::wrappers::IntervalStream;
 
 /// Requests a second to one place, at most.
 pub const FASTEST: u32 = 200;
-/// Requests of one place that are on their way at most: a place that answers nothing is not asked more and more.
+/// Requests of one place that are on their way at most: further ones count as lost without being sent.
 const ON_THE_WAY: usize = 256;
 /// Bytes of an answer that are read.
 const LARGEST: usize = 1 << 20;
@@ -56,17 +58,40 @@ impl Place {
     ) -> impl Stream<Item = v1::Probed> {
         let mut ticks = tokio::time::interval(Duration::from_secs(1) / rate.clamp(1, FASTEST));
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Skip);
-        let requests = IntervalStream::new(ticks).map(move |_| async move {
-            let begin = Instant::now();
-            let error = match tokio::time::timeout(within, ask(self)).await {
-                Ok(answered) => answered.err().map(|error| error.to_string()),
-                Err(_) => Some(format!("no answer within {within:?}")),
-            };
-            let took_ms = u64::try_from(begin.elapsed().as_millis()).unwrap_or(u64::MAX);
-            v1::Probed { took_ms, error }
-        });
-        requests.buffer_unordered(ON_THE_WAY)
+        let in_flight = Arc::new(Mutex::new(BTreeMap::new()));
+        let requests = IntervalStream::new(ticks)
+            .enumerate()
+            .map(move |(number, _)| {
+                let (in_flight, begin) = (Arc::clone(&in_flight), Instant::now());
+                let admitted = {
+                    let mut all = in_flight.lock().unwrap_or_else(PoisonError::into_inner);
+                    all.len() < ON_THE_WAY && all.insert(number, begin).is_none()
+                };
+                async move {
+                    let error = match admitted {
+                        true => match tokio::time::timeout(within, ask(self)).await {
+                            Ok(answered) => answered.err().map(|error| error.to_string()),
+                            Err(_) => Some(format!("no answer within {within:?}")),
+                        },
+                        false => Some(format!(
+                            "not sent: {ON_THE_WAY} requests are still unanswered"
+                        )),
+                    };
+                    let mut all = in_flight.lock().unwrap_or_else(PoisonError::into_inner);
+                    all.remove(&number);
+                    v1::Probed {
+                        took_ms: millis_since(&begin),
+                        error,
+                        oldest_pending_ms: Some(all.values().next().map_or(0, millis_since)),
+                    }
+                }
+            });
+        requests.buffer_unordered(ON_THE_WAY + 1)
     }
+}
+
+fn millis_since(begin: &Instant) -> u64 {
+    u64::try_from(begin.elapsed().as_millis()).unwrap_or(u64::MAX)
 }
 
 /// Why a request is lost.

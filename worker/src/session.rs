@@ -12,7 +12,6 @@ use skep_netd::Kernel;
 use skep_proto::assignment::Assignment;
 use skep_proto::channel;
 use skep_proto::difference::Difference;
-use skep_proto::ids::NodeId;
 use skep_proto::node::{NodeDescription, Place, Roots};
 use skep_proto::wire::{self, WireError, v1};
 use tokio::sync::{mpsc, watch};
@@ -30,6 +29,7 @@ use crate::exec::Exec;
 use crate::report::Outbox;
 use crate::{reach, resources};
 
+mod managers;
 mod removed;
 mod told;
 
@@ -66,6 +66,8 @@ enum Broken {
     NoWelcome,
     #[error("a drill had cut this node off")]
     Drilled,
+    #[error("this node's host name changed")]
+    Renamed,
     #[error("it says what cannot be understood: {0}")]
     Wire(#[from] WireError),
 }
@@ -231,6 +233,8 @@ impl<E: Exec, K: Kernel> Session<E, K> {
                 return End::None;
             }
         };
+        // Read first: a name that changes while the session opens must count as changed.
+        let hostname = resources::hostname();
         let opened = self.open(channel).await;
         let (welcome, sender, mut stream) = match opened {
             Ok(opened) => opened,
@@ -254,7 +258,10 @@ impl<E: Exec, K: Kernel> Session<E, K> {
         let heartbeat = Duration::from_millis(welcome.heartbeat_ms);
         let heartbeat = heartbeat.clamp(HEARTBEATS.0, HEARTBEATS.1);
         let ended = match self.learn(welcome.managers).await {
-            Ok(()) => self.converse(heartbeat, &sender, &mut stream).await,
+            Ok(()) => {
+                self.converse(heartbeat, &hostname, &sender, &mut stream)
+                    .await
+            }
             Err(error) => Err(error),
         };
         if let Err(error) = ended {
@@ -304,6 +311,7 @@ impl<E: Exec, K: Kernel> Session<E, K> {
     async fn converse(
         &mut self,
         heartbeat: Duration,
+        hostname: &str,
         sender: &Sender,
         stream: &mut Streaming<v1::ManagerMessage>,
     ) -> Result<(), Broken> {
@@ -335,6 +343,10 @@ impl<E: Exec, K: Kernel> Session<E, K> {
                 _ = beat.tick() => {
                     send(sender, v1::worker_message::Message::Beat(v1::Beat {}))?;
                     said = say_roots(sender, (self.worn)(), said)?;
+                    // Managers learn the name when a session opens.
+                    if resources::hostname() != hostname {
+                        return Err(Broken::Renamed);
+                    }
                 }
                 () = told(&mut stopping) => {
                     let stopping = v1::worker_message::Message::Stopping(v1::Stopping {});
@@ -443,31 +455,6 @@ impl<E: Exec, K: Kernel> Session<E, K> {
                     .send_if_modified(|told| told.roots.replace(roots) != Some(roots));
             }
             _ => {}
-        }
-        Ok(())
-    }
-
-    /// Remembers who and where managers are; an empty list is not believed.
-    async fn learn(&mut self, managers: Option<v1::Managers>) -> Result<(), Broken> {
-        let v1::Managers { addresses, nodes } = managers.unwrap_or_default();
-        let nodes = nodes.iter().map(|node| wire::id(node, "nodes"));
-        let nodes: Vec<NodeId> = nodes.collect::<Result<_, _>>()?;
-        if !nodes.is_empty() {
-            self.told.send_modify(|told| told.nodes = nodes);
-        }
-        let addresses: Vec<SocketAddr> = addresses
-            .into_iter()
-            .map(SocketAddr::try_from)
-            .collect::<Result<_, _>>()?;
-        if addresses.is_empty() || addresses == self.managers {
-            return Ok(());
-        }
-        self.managers.clone_from(&addresses);
-        self.told
-            .send_modify(|told| told.managers.clone_from(&addresses));
-        self.peers.set(addresses);
-        if let Err(error) = self.db.keep_managers(&self.managers).await {
-            tracing::warn!(error = %error, "cannot remember the managers");
         }
         Ok(())
     }

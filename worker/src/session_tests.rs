@@ -123,6 +123,7 @@ impl Manager {
             heartbeat_ms: 50,
             down_after_ms: 1000,
             managers: Some(v1::Managers {
+                feature_level: 0,
                 addresses: managers.iter().map(|address| (*address).into()).collect(),
                 ..Default::default()
             }),
@@ -346,6 +347,7 @@ async fn a_leader_that_was_never_heard_of_is_found() {
     let _stop = start(&node, &[follower.address]);
     let (seat, _) = leader.greet(&[follower.address]).await;
     seat.say(Says::Managers(v1::Managers {
+        feature_level: 0,
         addresses: vec![leader.address.into(), follower.address.into()],
         ..Default::default()
     }))
@@ -379,6 +381,7 @@ async fn a_node_is_told_who_decides_and_what_it_is() {
         raft: None,
     };
     seat.say(Says::Managers(v1::Managers {
+        feature_level: 0,
         addresses: vec![manager.address.into()],
         nodes: vec![wire::WireId::to_bytes(one)],
     }))

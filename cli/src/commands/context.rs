@@ -188,7 +188,7 @@ fn rm(args: &RemoveArgs) -> anyhow::Result<ExitCode> {
         match remove(&store, name, args) {
             Ok(()) => output::line(name)?,
             Err(error) => {
-                output::notice(&format!("Error: {error:#}"));
+                output::error(&error);
                 code = ExitCode::FAILURE;
             }
         }

@@ -1,6 +1,7 @@
 //! Turns what was typed into calls of the daemon, and its answers into what is shown.
 
 pub mod client;
+mod cluster;
 pub mod container;
 pub mod context;
 pub mod docker;
@@ -126,7 +127,7 @@ where
     let mut code = ExitCode::SUCCESS;
     for object in objects {
         if let Err(error) = each(object.clone()).await {
-            crate::output::notice(&format!("Error: {error:#}"));
+            crate::output::error(&error);
             code = client::code_of(&error);
         }
     }

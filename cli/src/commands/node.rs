@@ -1,17 +1,19 @@
 //! `skep node`.
 
+use std::collections::BTreeSet;
 use std::process::ExitCode;
 
 use anyhow::Context;
 use skep_proto::ids::NodeId;
 use skep_proto::node::{Node, NodeSpec, Role};
+use skep_proto::spec::MountSource;
 use skep_proto::wire::{self, v1};
 use tonic::Code;
 
 use super::client::{Client, Refusal, persist, request, said};
 use super::rows::NodeRow;
 use super::task::capital;
-use super::{docker, drain, for_each, labels, task};
+use super::{cluster, docker, drain, for_each, labels, task};
 use crate::args::swarm::{NodeCommand, NodePsArgs, NodeRmArgs, NodeUpdateArgs, RoleArg};
 use crate::args::{InspectArgs, ListArgs};
 use crate::output::{self, Column, Shown};
@@ -227,6 +229,7 @@ async fn assign(client: &Client, nodes: &[String], role: Role) -> anyhow::Result
 async fn rm(client: &Client, args: NodeRmArgs) -> anyhow::Result<ExitCode> {
     let force = args.force;
     for_each(&args.nodes, |reference| async move {
+        let sticky = sticky_volumes(client, &reference).await?;
         let message = v1::RemoveNodeRequest {
             request: request(),
             reference: reference.clone(),
@@ -237,7 +240,46 @@ async fn rm(client: &Client, args: NodeRmArgs) -> anyhow::Result<ExitCode> {
             async move { control.remove_node(message).await }
         })
         .await?;
+        for (volume, service) in sticky {
+            output::notice(&format!(
+                "Warning: the sticky volume {volume} of service {service} was only on {reference}. Its data stays on \
+                 that machine; the service's tasks start on another node with an empty volume."
+            ));
+        }
         Ok(output::line(&reference)?)
     })
     .await
+}
+
+/// The sticky volumes that only this node has, each with a service that waits for it.
+async fn sticky_volumes(client: &Client, node: &str) -> anyhow::Result<Vec<(String, String)>> {
+    let node = Node::try_from(
+        get(client, node)
+            .await?
+            .node
+            .context("an answer without a node")?,
+    )?;
+    let mut only_here: BTreeSet<String> = node.description.volumes.into_iter().collect();
+    if only_here.is_empty() {
+        return Ok(Vec::new());
+    }
+    for (other, _) in cluster::nodes(client).await? {
+        if other.id != node.id {
+            only_here.retain(|name| !other.description.volumes.contains(name));
+        }
+    }
+    let mut found = Vec::new();
+    for service in cluster::services(client).await? {
+        for mount in &service.spec.task.container.mounts {
+            if let MountSource::Volume(volume) = &mount.source
+                && let Some(name) = volume
+                    .name
+                    .as_ref()
+                    .filter(|it| volume.sticky && only_here.contains(*it))
+            {
+                found.push((name.clone(), service.spec.name.clone()));
+            }
+        }
+    }
+    Ok(found)
 }

@@ -11,10 +11,15 @@ use skep_proto::ids::{ClusterId, NodeId, RaftId};
 
 /// Version of the file's format.
 const VERSION: u32 = 1;
-const FILE: &str = "membership.json";
+/// The file in the data root.
+pub(super) const FILE: &str = "membership.json";
+/// A second copy, from which a missing or damaged file is rebuilt.
+const COPY: &str = "membership.json.bak";
+/// Records that the node is in no cluster on purpose: it has left, or an init, join or restore has not finished. Only
+/// with this file is the rest of a cluster's state removed.
+const DISCARD: &str = "membership.discard";
 
-/// The cluster this node belongs to. Without the file it belongs to none, and what else lies in the data root is left
-/// over. So it is written before others can reach a node that joins.
+/// The cluster this node belongs to. It is written before others can reach a node that joins.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Membership {
     /// The cluster.
@@ -57,8 +62,42 @@ impl Membership {
     /// # Errors
     /// When the file is there and cannot be understood: it is not thrown away.
     pub fn load(root: &Path) -> anyhow::Result<Option<Self>> {
-        let path = root.join(FILE);
-        let text = match fs::read(&path) {
+        Self::read(&root.join(FILE))
+    }
+
+    /// As [`Self::load`], at the start of a daemon: a missing or damaged file is rebuilt from its copy if the node
+    /// `has_state` of a cluster.
+    pub(super) fn recover(root: &Path, has_state: bool) -> anyhow::Result<Option<Self>> {
+        let (path, copy) = (root.join(FILE), Self::read(&root.join(COPY)).ok().flatten());
+        let found = Self::read(&path);
+        if let Ok(Some(membership)) = &found {
+            remove(root, DISCARD)?;
+            if copy.as_ref() != Some(membership)
+                && let Err(error) = membership.save(root)
+            {
+                tracing::warn!(error = format!("{error:#}"), "cannot update {COPY}");
+            }
+            return found;
+        }
+        let damaged = found.as_ref().is_err_and(|it| it.is::<serde_json::Error>());
+        let usable = has_state && !Self::is_discarded(root) && (found.is_ok() || damaged);
+        let Some(copy) = copy.filter(|_| usable) else {
+            return found;
+        };
+        if damaged {
+            let aside = root.join(format!("{FILE}.damaged"));
+            fs::rename(&path, &aside).with_context(|| format!("move {} aside", path.display()))?;
+        }
+        copy.save(root)?;
+        tracing::warn!(
+            "{} was missing or damaged, and is rebuilt from {COPY}",
+            path.display()
+        );
+        Ok(Some(copy))
+    }
+
+    fn read(path: &Path) -> anyhow::Result<Option<Self>> {
+        let text = match fs::read(path) {
             Ok(text) => text,
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
             Err(error) => return Err(error).with_context(|| format!("read {}", path.display())),
@@ -100,7 +139,11 @@ impl Membership {
             listen: self.listen,
             managers: self.managers.clone(),
         };
-        replace(&root.join(FILE), &serde_json::to_vec_pretty(&record)?)
+        let content = serde_json::to_vec_pretty(&record)?;
+        // The copy first, so that it is never older than the file.
+        replace(&root.join(COPY), &content)?;
+        replace(&root.join(FILE), &content)?;
+        remove(root, DISCARD)
     }
 
     /// The address that tells a manager's machine from a copy of it, if there is one.
@@ -120,19 +163,44 @@ impl Membership {
         Ok(())
     }
 
-    /// Forgets the cluster below `root`; nothing happens where there is none.
+    /// Records that the node is in no cluster, and that the state of one may be removed from `root`.
     ///
     /// # Errors
     /// What the system says, with the path.
     pub fn forget(root: &Path) -> anyhow::Result<()> {
-        let path = root.join(FILE);
-        match fs::remove_file(&path) {
-            Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-                Err(error).with_context(|| format!("remove {}", path.display()))
+        let marker = root.join(DISCARD);
+        // A rename is one step, and works on a full disk.
+        let marked = match fs::rename(root.join(FILE), &marker) {
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
+                File::create(&marker).map(drop)
             }
-            _ => sync_directory(root),
-        }
+            renamed => renamed,
+        };
+        marked.with_context(|| format!("write {}", marker.display()))?;
+        sync_directory(root)
     }
+
+    /// Whether [`Self::forget`] was called, and the state is not removed yet.
+    pub(super) fn is_discarded(root: &Path) -> bool {
+        root.join(DISCARD).exists()
+    }
+
+    /// Records that the state is removed.
+    pub(super) fn discarded(root: &Path) -> anyhow::Result<()> {
+        remove(root, COPY)?;
+        remove(root, DISCARD)
+    }
+}
+
+/// Durable, and so is every earlier removal in `root`.
+fn remove(root: &Path, name: &str) -> anyhow::Result<()> {
+    let path = root.join(name);
+    if !path.exists() {
+        return Ok(());
+    }
+    sync_directory(root)?;
+    fs::remove_file(&path).with_context(|| format!("remove {}", path.display()))?;
+    sync_directory(root)
 }
 
 fn replace(path: &Path, content: &[u8]) -> anyhow::Result<()> {
@@ -177,6 +245,27 @@ mod tests {
         Membership::forget(dir.path()).unwrap();
         Membership::forget(dir.path()).unwrap();
         assert_eq!(Membership::load(dir.path()).unwrap(), None);
+    }
+
+    #[test]
+    fn a_missing_or_damaged_file_is_rebuilt_unless_the_node_has_left() {
+        let dir = tempfile::tempdir().unwrap();
+        let (root, path) = (dir.path(), dir.path().join(FILE));
+        sample().save(root).unwrap();
+        let whole = fs::read(&path).unwrap();
+        for content in [None, Some(&whole[..0]), Some(&whole[..whole.len() / 2])] {
+            match content {
+                Some(content) => fs::write(&path, content).unwrap(),
+                None => fs::remove_file(&path).unwrap(),
+            }
+            assert_eq!(Membership::recover(root, true).unwrap(), Some(sample()));
+            assert_eq!(fs::read(&path).unwrap(), whole);
+        }
+        Membership::forget(root).unwrap();
+        assert_eq!(Membership::recover(root, true).unwrap(), None);
+        assert!(Membership::is_discarded(root));
+        sample().save(root).unwrap();
+        assert!(!Membership::is_discarded(root));
     }
 
     #[test]

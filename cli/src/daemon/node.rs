@@ -11,7 +11,6 @@ use skep_proto::ids::{ClusterId, NodeId, RaftId};
 use skep_proto::image::{BUILT_IN, Image};
 use skep_proto::node::{Availability, Role};
 use skep_proto::unlock::{Lock, UnlockKey};
-use skep_worker::db::Db;
 use skep_worker::exec::image::{Store, registry::Registries};
 use skep_worker::identity::Home;
 use skep_worker::volumes::Volumes;
@@ -31,6 +30,7 @@ mod expired;
 mod gauges;
 mod images;
 mod leave;
+mod leftovers;
 mod local_images;
 mod locked;
 mod lost;
@@ -48,7 +48,9 @@ use locked::{Keys, Locked};
 /// The manager's directory in the data root.
 const MANAGER: &str = "manager";
 /// The cluster is known, and who this node is there is not.
-const GONE: &str = "this node's certificate is gone: restore the data root, or leave the cluster and join it again";
+const GONE: &str = "the file \"identity\" with this node's key and certificate is gone from the data root: restore it. If there is no \
+    copy: move membership.json and membership.json.bak out of the data root, start the daemon, run skep swarm leave --force, \
+    and join the cluster again";
 /// The control group below which containers are.
 const CGROUP: &str = "skep";
 
@@ -151,12 +153,9 @@ impl Node {
             fatal: watch::Sender::new(None),
             config,
         });
-        if let Some(membership) = Membership::load(&node.config.data_root)? {
-            // What a daemon that was killed while it went on alone has left.
-            skep_manager::revival::forget(&node.config.data_root.join(MANAGER))?;
-            node.begin(membership).await?;
-        } else {
-            node.sweep()?;
+        match Membership::recover(&node.config.data_root, node.has_cluster_state())? {
+            Some(membership) => node.begin(membership).await?,
+            None => node.finish_leaving().await?,
         }
         Ok(node)
     }
@@ -165,6 +164,10 @@ impl Node {
     async fn begin(self: &Arc<Self>, membership: Membership) -> anyhow::Result<()> {
         let mut phase = self.phase.lock().await;
         let number = self.may_manage(&membership)?;
+        if number.is_some() {
+            // What a daemon that was killed while it went on alone has left.
+            skep_manager::revival::forget(&self.config.data_root.join(MANAGER))?;
+        }
         let vault = match self.keys(number, &Lock::default())? {
             Keys::Open(vault) => vault,
             Keys::Locked(why) => {
@@ -181,16 +184,6 @@ impl Node {
         let active = self.clone().take_part(membership, &held, vault, listener);
         *phase = Phase::Active(Box::new(active.await?));
         Ok(())
-    }
-
-    /// Removes what an `init` or `join` that was cut short has left.
-    fn sweep(&self) -> anyhow::Result<()> {
-        self.home.forget()?;
-        Db::forget(&self.config.data_root)?;
-        self.forget_rival()?;
-        let manager = self.config.data_root.join(MANAGER);
-        skep_manager::revival::forget(&manager)?;
-        stored::remove(&manager)
     }
 
     /// Starts all that runs in a cluster.
@@ -337,11 +330,11 @@ impl Node {
             return Ok(door);
         }
         match &*self.phase.lock().await {
-            Phase::Inactive => Err(
+            Phase::Inactive => Err(self.orphaned().unwrap_or_else(|| {
                 "this node is in no cluster; make one with: skep swarm init, or join one with: \
                  skep swarm join"
-                    .into(),
-            ),
+                    .into()
+            })),
             Phase::Locked(_) => Err(locked::LOCKED.into()),
             Phase::Active(active) => match door() {
                 Some(door) => Ok(door),
@@ -362,7 +355,7 @@ impl Node {
     ) -> anyhow::Result<Made> {
         let mut phase = self.phase.lock().await;
         self.must_be_inactive(&phase)?;
-        self.sweep()?;
+        self.prepare_for_cluster()?;
         let advertise = address::choose(advertise, listen.port())?;
         let listener = serve::listen(listen).await?;
         let built_in = self.on_store(|store| store.built_in()).await?;
@@ -436,7 +429,7 @@ impl Node {
             }
         }
         self.must_be_inactive(&phase)?;
-        self.sweep()?;
+        self.prepare_for_cluster()?;
         if let Some(asked) = advertise {
             address::choose(Some(asked), listen.port())?;
         }

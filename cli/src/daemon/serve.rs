@@ -23,6 +23,7 @@ use skep_proto::wire::v1::images_server::ImagesServer;
 use skep_proto::wire::v1::local_server::LocalServer;
 use skep_proto::wire::v1::tokens_server::TokensServer;
 use skep_proto::wire::v1::volumes_server::VolumesServer;
+use skep_worker::resources::hostname;
 use tokio::net::{TcpListener, TcpSocket, UnixListener};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
@@ -65,9 +66,6 @@ pub async fn serve(config: Config) -> anyhow::Result<()> {
     let watched = config.metrics;
     let node = Node::open(config).await?;
     let stop = CancellationToken::new();
-    let host = nix::unistd::gethostname();
-    let host: Arc<str> =
-        host.map_or_else(|_| "localhost".into(), |name| name.to_string_lossy().into());
     let routes = Routes::new(LocalServer::new(LocalDoor::new(node.clone())))
         .add_service(ImagesServer::new(ImagesDoor::new(node.clone())))
         .add_service(VolumesServer::new(VolumesDoor::new(node.clone())))
@@ -77,7 +75,7 @@ pub async fn serve(config: Config) -> anyhow::Result<()> {
         .add_service(ContainersDoor(node.streams()))
         .add_service(RelayDoor(node.streams()));
     let visitors = UnixListenerStream::new(listener)
-        .map(move |stream| Ok::<_, std::io::Error>(Visitor::new(stream?, &host)));
+        .map(|stream| Ok::<_, std::io::Error>(Visitor::new(stream?, &hostname().into())));
     let users = Server::builder()
         .add_routes(routes)
         .serve_with_incoming_shutdown(visitors, stop.clone().cancelled_owned());

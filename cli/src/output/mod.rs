@@ -5,6 +5,7 @@ pub mod fields;
 pub mod filter;
 pub mod format;
 pub mod progress;
+mod redact;
 pub mod size;
 pub mod unread;
 
@@ -138,6 +139,11 @@ pub fn ask(question: &str) -> io::Result<()> {
     let mut err = io::stderr().lock();
     err.write_all(question.as_bytes())?;
     err.flush()
+}
+
+/// Prints an error with its causes, without the credentials that it may repeat.
+pub fn error(error: &anyhow::Error) {
+    notice(&format!("Error: {}", redact::redact(&format!("{error:#}"))));
 }
 
 /// Prints those rows of a list that pass its filters, in the form asked for. `id` gives what `--quiet` prints.

@@ -205,6 +205,7 @@ fn reasons(
     if watch.stage() == Stage::Recovered {
         reasons.push("afterwards not everything came back in time; see: skep node ls".to_owned());
     }
+    reasons.extend_from_slice(watch.differences());
     if let Some(most) = budget.max_lost.filter(|most| requests.lost > *most) {
         reasons.push(format!(
             "{} of {} requests were lost, and {most} are allowed",

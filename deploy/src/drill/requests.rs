@@ -27,6 +27,19 @@ pub struct Requests {
     /// Of each door: when its first lost one in a row was begun.
     since: Vec<Option<u64>>,
     spans: Vec<(u64, u32, u32)>,
+    /// Of each door.
+    latest: Vec<Latest>,
+}
+
+/// How far the requests to one place are.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+struct Latest {
+    /// Every request that was sent before this time has ended.
+    settled: u64,
+    /// When the last lost request was sent.
+    lost: Option<u64>,
+    /// No more requests are made.
+    stopped: bool,
 }
 
 /// What became of requests.
@@ -80,6 +93,7 @@ impl Requests {
         let doors: Vec<_> = doors.collect();
         Self {
             since: vec![None; doors.len()],
+            latest: vec![Latest::default(); doors.len()],
             doors,
             spans: Vec::new(),
         }
@@ -111,7 +125,48 @@ impl Requests {
                 }
             }
         }
+        if let Some(latest) = self
+            .latest
+            .get_mut(asked.door)
+            .filter(|_| asked.error.is_some())
+        {
+            latest.lost = latest.lost.max(Some(asked.at));
+        }
         self.span(asked);
+    }
+
+    /// Notes that every request sent to `door` before `time` has ended.
+    pub fn settle(&mut self, door: usize, time: u64) {
+        if let Some(latest) = self.latest.get_mut(door) {
+            latest.settled = latest.settled.max(time);
+        }
+    }
+
+    /// Notes that `door` gets no more requests.
+    pub fn stop(&mut self, door: usize) {
+        if let Some(latest) = self.latest.get_mut(door) {
+            latest.stopped = true;
+        }
+    }
+
+    /// Every request that was sent before this time is answered or counted as lost.
+    pub fn settled(&self) -> u64 {
+        let asked = self.latest.iter().filter(|it| !it.stopped);
+        asked.map(|it| it.settled).min().unwrap_or(u64::MAX)
+    }
+
+    /// The places that have answered at some time, each with the time at which its last lost request was sent.
+    pub(super) fn last_losses(&self) -> impl Iterator<Item = (&str, u64)> {
+        let all = self.doors.iter().zip(&self.latest);
+        let answered = all.filter(|(door, latest)| door.lost < door.sent && !latest.stopped);
+        answered.filter_map(|(door, latest)| Some((door.name.as_str(), latest.lost?)))
+    }
+
+    /// The places that never answered.
+    pub(super) fn silent(&self) -> impl Iterator<Item = &str> {
+        let all = self.doors.iter().zip(&self.latest);
+        let silent = all.filter(|(door, latest)| door.lost == door.sent && !latest.stopped);
+        silent.map(|(door, _)| door.name.as_str())
     }
 
     fn span(&mut self, asked: &Asked) {

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use skep_proto::drill::{DrillKind, Obeyed};
 
+use super::audit::Findings;
 use super::report::{Measured, Moment, ServiceReport};
 
 /// Moments that are kept; later ones are counted only.
@@ -82,6 +83,7 @@ pub struct Watch {
     returned: Option<u64>,
     lowest: BTreeMap<String, (u32, u32)>,
     moments: Vec<(u64, String)>,
+    differences: Vec<String>,
 }
 
 impl Watch {
@@ -101,6 +103,7 @@ impl Watch {
             returned: None,
             lowest: BTreeMap::new(),
             moments: Vec::new(),
+            differences: Vec::new(),
         }
     }
 
@@ -138,6 +141,26 @@ impl Watch {
             u64::try_from(undone.failed_after.as_millis()).unwrap_or(u64::MAX)
         });
         Some(self.accepted?.saturating_add(after))
+    }
+
+    /// When its node was back and nothing that the drill touched was missing.
+    pub fn returned_at(&self) -> Option<u64> {
+        self.returned
+    }
+
+    /// Takes the result of the comparison with the cluster before the fault.
+    pub fn audited(&mut self, findings: Findings) {
+        if let Some(at) = findings.recovered_at.filter(|at| Some(*at) > self.names) {
+            (self.replaced, self.names) = (Some(at), Some(at));
+            self.returned = self.returned.map(|returned| returned.max(at));
+            self.note(at, "the last replacement runs".to_owned());
+        }
+        self.differences = findings.reasons;
+    }
+
+    /// How the cluster differs from before the fault.
+    pub fn differences(&self) -> &[String] {
+        &self.differences
     }
 
     /// Somebody who asks by another way saw this manager lead at this time of the watcher's clock.
@@ -252,7 +275,7 @@ impl Watch {
             names_ms: since(self.names),
             recovered_ms: since(self.recovered()),
             lasted_ms: lasted,
-            returned_ms: since(self.returned),
+            returned_ms: since(self.returned).filter(|_| self.differences.is_empty()),
         }
     }
 

@@ -56,6 +56,7 @@ impl Control {
             lasts: asked.lasts,
             asked_on: asked.asked_on,
             leader: self.me,
+            voters: self.ring.voters(&state),
         };
         let found = self.drilled(&state, &wish).ok_or_else(|| {
             Status::failed_precondition(match wish.target {
@@ -83,6 +84,7 @@ impl Control {
             lasts: drill.lasts,
             asked_on: None,
             leader: drill.node,
+            voters: self.ring.voters(state),
         };
         let gone = || Drilled {
             node: drill.node,

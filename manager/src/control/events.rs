@@ -89,6 +89,12 @@ impl Control {
                     state.applied()
                 )));
             }
+            Some(Moment::Place((revision, _))) if state.lost_in_restore(revision) => {
+                return Err(Status::out_of_range(format!(
+                    "revision {revision} is from before this cluster was restored or forced anew, so events around it \
+                     may be lost; read the current state again, and follow events without --since or from rev:0"
+                )));
+            }
             Some(Moment::Place(place)) => (place, None),
             Some(Moment::Wall(at)) => {
                 // Who is cut off asks for what came after a place, and no longer for a time.

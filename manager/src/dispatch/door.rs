@@ -261,6 +261,7 @@ fn managers(managers: &session::Managers) -> v1::Managers {
     v1::Managers {
         addresses: addresses.map(Into::into).collect(),
         nodes: managers.nodes.iter().map(|node| node.to_bytes()).collect(),
+        feature_level: managers.feature_level,
     }
 }
 

@@ -77,6 +77,8 @@ pub struct Managers {
     pub nodes: Vec<NodeId>,
     /// Where they are, in the same order.
     pub addresses: Vec<SocketAddr>,
+    /// The feature level that all of them know.
+    pub feature_level: u32,
 }
 
 /// What a session has sent.
@@ -125,7 +127,7 @@ async fn converse(
         told.clone(),
     ));
     let known = managers(&dispatch.ring.stale());
-    let mut teller = Teller::new(&session, term, &told, known, &dispatch.views);
+    let mut teller = Teller::new(&session, term, &told, known, &dispatch);
     let mut news = dispatch.news.of(session.node);
     let reason = loop {
         // Before the state is looked at: what comes after it is told by the next news.
@@ -141,6 +143,7 @@ async fn converse(
             // Its worker says nothing new before that is committed.
             _ = &mut committer => break "what it said could not be committed",
             () = tokio::time::sleep(teller.until_late()) => break "it was silent, or acknowledged nothing, for too long",
+            () = tokio::time::sleep(drills::RECHECK), if teller.guard.is_armed() => {}
             // Changes that follow each other go out as one.
             Ok(()) = news.changed() => tokio::time::sleep(PACE).await,
             heard = said.recv() => {
@@ -150,6 +153,7 @@ async fn converse(
                     Said::Beat => {}
                     Said::Drill(id, undone) => {
                         if undone.is_none() { teller.drill = Some(id); }
+                        let undone = undone.map(|it| teller.guard.explain(id, it));
                         tokio::spawn(drills::heard(dispatch.clone(), session.node, id, undone));
                     }
                     Said::Roots(roots) => {
@@ -191,7 +195,11 @@ pub fn managers(state: &State) -> Managers {
     let managers = state.managers();
     let found = managers.filter_map(|node| Some((node.id, node.manager.as_ref()?.address)));
     let (nodes, addresses) = found.unzip();
-    Managers { nodes, addresses }
+    Managers {
+        nodes,
+        addresses,
+        feature_level: state.cluster().map_or(0, |it| it.feature_level),
+    }
 }
 
 /// Silence for so long means down.
@@ -269,6 +277,7 @@ struct Teller<'a> {
     roots: Option<Roots>,
     /// The drill that it knows of.
     drill: Option<DrillId>,
+    guard: drills::Guard,
     /// How often in a row it refused what it was sent, and when it did so last.
     refused: (u32, Instant),
 }
@@ -280,13 +289,14 @@ impl<'a> Teller<'a> {
         term: u64,
         told: &'a mpsc::Sender<Told>,
         managers: Managers,
-        views: &'a Views,
+        dispatch: &'a Dispatch,
     ) -> Self {
         Self {
             session,
             term,
             told,
-            views,
+            views: &dispatch.views,
+            guard: drills::Guard::new(dispatch.clone()),
             sent: None,
             told_news: 0,
             contents: BTreeSet::new(),
@@ -372,7 +382,7 @@ impl<'a> Teller<'a> {
 
     /// Says what the node is to suffer, where it knows of something else.
     async fn tell_drill(&mut self, state: &State, now: ClusterTime) -> Result<(), &'static str> {
-        let fault = drills::fault(state, self.session.node, now);
+        let fault = self.guard.order(state, self.session.node, self.drill, now);
         let id = fault.as_ref().map(|fault| fault.id);
         if self.drill == id {
             return Ok(());

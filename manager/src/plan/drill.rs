@@ -4,19 +4,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use skep_proto::drill::{CutPorts, Drill, DrillKind, FUSE, Fill, LABEL, MINIMUM};
+use skep_proto::drill::{CutPorts, DrillKind, FUSE, Fill};
 use skep_proto::ids::{NetworkId, NodeId, ServiceId, TaskId};
-use skep_proto::level::Feature;
 use skep_proto::node::{Node, NodeState};
 use skep_proto::service::Service;
-use skep_proto::spec::RestartCondition;
 use skep_proto::task::{Task, TaskState};
 use skep_proto::time::ClusterTime;
 
-use super::drain::left_without_place;
 use super::release::waited_for;
 use super::{Seen, standing};
 use crate::state::State;
+
+mod guards;
+
+pub use guards::recheck;
 
 /// So many targets are looked at where nobody named one.
 const LOOKED_AT: usize = 16;
@@ -36,6 +37,17 @@ pub struct Wish {
     pub asked_on: Option<NodeId>,
     /// The node that leads.
     pub leader: NodeId,
+    /// The managers that vote.
+    pub voters: Voters,
+}
+
+/// The Raft group as its leader sees it.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Voters {
+    /// How many managers vote.
+    pub count: usize,
+    /// Those of them that answer.
+    pub reachable: BTreeSet<NodeId>,
 }
 
 /// What fails.
@@ -77,7 +89,7 @@ pub struct Touched {
     pub desired: u32,
     /// Tasks that run.
     pub running: u32,
-    /// Tasks of it that are touched.
+    /// Running tasks of it that are touched.
     pub touched: u32,
 }
 
@@ -245,12 +257,16 @@ impl Look<'_> {
     fn at(&self, node: NodeId, task: Option<TaskId>) -> Drilled {
         let tasks: Vec<&Arc<Task>> = match task {
             Some(id) => self.state.task(id).into_iter().collect(),
-            None => self.state.tasks_on(node).filter(|it| runs(it)).collect(),
+            None => self
+                .state
+                .tasks_on(node)
+                .filter(|it| has_container(it))
+                .collect(),
         };
         let mut touched: BTreeMap<ServiceId, u32> = BTreeMap::new();
         for task in &tasks {
             let count = touched.entry(task.service).or_default();
-            *count = count.saturating_add(1);
+            *count = count.saturating_add(u32::from(runs(task)));
         }
         let names = tasks.iter().map(|task| self.task_name(task)).collect();
         let services = touched.into_iter().filter_map(|(id, touched)| {
@@ -281,155 +297,6 @@ impl Look<'_> {
         drilled
     }
 
-    fn refusals(&self, drilled: &Drilled) -> Vec<String> {
-        let mut found = Vec::new();
-        found.extend(self.state.drill_before(self.now).map(|it| self.before(it)));
-        found.extend(self.against_node(drilled.node));
-        found.extend(self.against_task(drilled.task));
-        if self.wish.kind != DrillKind::Task {
-            found.extend(self.quorum(drilled.node));
-        }
-        for touched in &drilled.services {
-            if let Some(service) = self.state.service(touched.id) {
-                found.extend(self.against_service(service, touched));
-            }
-        }
-        if self.wish.kind.cuts() {
-            let left = left_without_place(self.state, self.seen, self.now, drilled.node);
-            found.extend(left.into_iter().take(3).map(|(task, why)| {
-                format!("{task} would find no other place: {why}; make room for it first")
-            }));
-        }
-        found
-    }
-
-    /// What another drill says against this one.
-    fn before(&self, other: &Drill) -> String {
-        let left = other.begun_at.after(other.lease).since(self.now);
-        let left = left.as_secs().saturating_add(1);
-        let Drill {
-            kind, target, by, ..
-        } = other;
-        match other.end {
-            None => format!(
-                "another drill goes on: {kind} of {target}, begun by {by}; it ends by itself within {left} s, or \
-                 with: skep drill stop"
-            ),
-            Some(_) => format!(
-                "{} has not said yet that the drill {kind} of {target} is over there; it ends by itself within \
-                 {left} s",
-                name(self.state, other.node)
-            ),
-        }
-    }
-
-    fn against_node(&self, node: NodeId) -> Vec<String> {
-        let Some(node) = self.state.node(node) else {
-            return vec!["its node is not of the cluster any more".to_owned()];
-        };
-        let host = &node.description.hostname;
-        let mut found = Vec::new();
-        if !is_up(node) {
-            found.push(format!(
-                "{host} is {}: only a node that is there can fail",
-                node.status.state
-            ));
-        }
-        if !node.description.knows(Feature::Drills) {
-            let release = &node.description.engine;
-            found.push(format!(
-                "{host} runs release {release}, which knows no drills: install this release there first"
-            ));
-        }
-        if never(node.spec.labels.get(LABEL)) {
-            found.push(format!("{host} has the label {LABEL}=never"));
-        }
-        if self.wish.kind != DrillKind::Task && self.wish.asked_on == Some(node.id) {
-            found.push(format!(
-                "you ask through {host} itself, which could not tell you how it goes: ask on another manager, or \
-                 name another node"
-            ));
-        }
-        found
-    }
-
-    fn against_task(&self, task: Option<TaskId>) -> Vec<String> {
-        let Some(task) = task.and_then(|id| self.state.task(id)) else {
-            return Vec::new();
-        };
-        if runs(task) {
-            return Vec::new();
-        }
-        vec![format!(
-            "{} is {}: only a task that runs can fail",
-            self.task_name(task),
-            task.status.state
-        )]
-    }
-
-    /// More than half of all managers must go on.
-    fn quorum(&self, node: NodeId) -> Option<String> {
-        let all = self.state.managers().count();
-        let taken = self.state.managers().any(|manager| manager.id == node);
-        let up = self.state.managers().filter(|manager| is_up(manager));
-        let left = up.filter(|manager| manager.id != node).count();
-        let needed = (all / 2).saturating_add(1);
-        (taken && left < needed).then(|| {
-            format!(
-                "{} is a manager: without it {left} of {all} would be left, and the cluster needs {needed} to decide \
-                 anything",
-                name(self.state, node)
-            )
-        })
-    }
-
-    fn against_service(&self, service: &Service, touched: &Touched) -> Vec<String> {
-        let spec = &service.spec;
-        let name = &spec.name;
-        let mut found = Vec::new();
-        if never(spec.labels.get(LABEL)) {
-            found.push(format!("service \"{name}\" has the label {LABEL}=never"));
-        }
-        if self.wish.kind == DrillKind::RestartDaemon {
-            return found;
-        }
-        if spec.mode.is_job() {
-            found.push(format!(
-                "service \"{name}\" is a job, and its task would begin again: wait for its end"
-            ));
-            return found;
-        }
-        let ends = matches!(self.wish.kind, DrillKind::Task | DrillKind::Node);
-        if ends && spec.task.restart.condition == RestartCondition::None {
-            found.push(format!(
-                "service \"{name}\" restarts none of its tasks (--restart-condition none): what is killed would \
-                 stay away"
-            ));
-        }
-        if !standing(self.state, service).converged {
-            found.push(format!(
-                "service \"{name}\" is not whole: {} of {} tasks run, or it is being updated; wait until it is",
-                touched.running, touched.desired
-            ));
-        }
-        let minimum = spec.labels.get(MINIMUM).map_or("1", String::as_str);
-        let Ok(minimum) = minimum.parse::<u32>() else {
-            found.push(format!(
-                "service \"{name}\" has the label {MINIMUM}={minimum}, which is no number"
-            ));
-            return found;
-        };
-        let left = touched.running.saturating_sub(touched.touched);
-        if left < minimum {
-            found.push(format!(
-                "service \"{name}\" would be left with {left} of {} tasks, and its minimum is {minimum}: scale it, or \
-                 allow it with: skep service update --label-add {MINIMUM}={left} {name}",
-                touched.running
-            ));
-        }
-        found
-    }
-
     fn task_name(&self, task: &Task) -> String {
         let service = self.state.service(task.service);
         let service = service.map_or("?", |it| it.spec.name.as_str());
@@ -450,6 +317,7 @@ fn runs(task: &Task) -> bool {
     task.status.state == TaskState::Running && task.desired == TaskState::Running
 }
 
-fn never(label: Option<&String>) -> bool {
-    label.is_some_and(|value| value == "never")
+/// Whether the task may have a container, which a fault would touch: it is starting, running or stopping.
+fn has_container(task: &Task) -> bool {
+    task.node.is_some() && !task.status.state.ended()
 }

@@ -17,7 +17,7 @@ use super::network::Factory;
 use super::pace::ElectionTimeout;
 use super::seal::random;
 use super::sending::Sending;
-use super::snapshot::SnapshotStore;
+use super::snapshot::{CURRENT, SnapshotStore};
 use super::transport::Transport;
 use super::trim::Trim;
 use super::vault::{Vault, VaultError};
@@ -131,6 +131,14 @@ pub enum OpenError {
         /// What the system said.
         source: io::Error,
     },
+    /// A file of the manager is missing or damaged.
+    #[error("cannot read {}: {source}. {}", path.display(), log::RESTORE)]
+    File {
+        /// Which.
+        path: PathBuf,
+        /// What is wrong with it.
+        source: io::Error,
+    },
     /// The log.
     #[error(transparent)]
     Log(#[from] LogError),
@@ -226,7 +234,11 @@ pub(super) fn find<S: Replicated>(
 ) -> Result<Found<S>, OpenError> {
     let io = |act| config.io(act);
     let lock = log::lock(&*disk)?;
-    let known = read_id(&*disk).map_err(io("read the raft id"))?;
+    let unreadable = |name: &str| {
+        let path = config.dir.join(name);
+        move |source| OpenError::File { path, source }
+    };
+    let known = read_id(&*disk).map_err(unreadable(ID_FILE))?;
     let fresh = known.is_none() && log::is_fresh(&*disk).map_err(io("list files"))?;
     let vault = config
         .keys(disk.clone(), fresh)
@@ -238,9 +250,12 @@ pub(super) fn find<S: Replicated>(
     let snapshots =
         SnapshotStore::open(disk.clone(), vault.log_keys()).map_err(io("open the snapshots"))?;
     let (sender, published) = watch::channel(Published::default());
-    let machine =
-        Machine::open(snapshots.clone(), sender).map_err(io("read the current snapshot"))?;
+    let machine = Machine::open(snapshots.clone(), sender).map_err(unreadable(CURRENT))?;
+    let names = disk.names().map_err(io("list files"))?;
     let log = LogStore::open(disk, lock, vault.log_keys(), config.segment_len)?;
+    if log.is_purged() && !names.iter().any(|name| name == CURRENT) {
+        return Err(unreadable(CURRENT)(io::ErrorKind::NotFound.into()));
+    }
     Ok(Found {
         id,
         log,
@@ -271,7 +286,15 @@ pub(super) fn read_id(disk: &dyn Disk) -> io::Result<Option<u64>> {
     let mut text = vec![0; usize::try_from(file.len()?.min(64)).unwrap_or(64)];
     file.read_at(0, &mut text)?;
     let text = String::from_utf8_lossy(&text);
-    let id = u64::from_str_radix(text.trim(), 16).map_err(io::Error::other)?;
+    // A truncated id would still be a number, and name another manager.
+    let digits = Some(text.trim()).filter(|digits| digits.len() == 16);
+    let id = digits.and_then(|digits| u64::from_str_radix(digits, 16).ok());
+    let id = id.ok_or_else(|| {
+        let why = format!(
+            "manager/{ID_FILE} is damaged: restore it; it holds the raft id as 16 hex digits"
+        );
+        io::Error::new(io::ErrorKind::InvalidData, why)
+    })?;
     Ok(Some(id))
 }
 

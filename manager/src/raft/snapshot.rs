@@ -14,7 +14,7 @@ use super::seal::{Key, Keys, SaltBytes, Sealer, random};
 use super::types::{LogId, SnapshotMeta, StoredMembership};
 
 /// The snapshot in use.
-const CURRENT: &str = "snapshot";
+pub(super) const CURRENT: &str = "snapshot";
 /// How the names of unfinished ones end.
 const BESIDE: &str = ".snap-tmp";
 const MAGIC: &[u8; 8] = b"skepsnap";

@@ -21,6 +21,8 @@ use super::open::read_id;
 use super::seal::{CIPHER_AES_256_GCM, Key, Keys, SaltBytes, Sealer, random};
 
 const KEY_FILE: &str = "key";
+/// While the node's private key is being sealed again: the previous identity key, sealed with the new one.
+const PREVIOUS_FILE: &str = "key.previous";
 /// A key alone, as it always was: what was never locked is still written so.
 const FIRST: &str = "skep-key-1";
 const SECOND: &str = "skep-key-2";
@@ -33,6 +35,7 @@ const LOG_KEYS: usize = 8;
 /// What keys are derived for.
 const FILE_PURPOSE: &[u8] = b"skep manager key file";
 const IDENTITY_PURPOSE: &[u8] = b"skep node key";
+const PREVIOUS_PURPOSE: &[u8] = b"skep previous identity key";
 /// A derived key seals one message.
 const ONLY: u64 = 0;
 
@@ -49,10 +52,13 @@ pub enum VaultError {
     )]
     WrongKey,
     /// The file is there and cannot be understood.
-    #[error("the key file is damaged: put back a copy of it")]
+    #[error(
+        "the key file manager/key is damaged: put back a copy of it. {}",
+        log::RESTORE
+    )]
     Damaged,
     /// Nothing can be read without it.
-    #[error("there is a log but no key file: put back the key file it was made with")]
+    #[error("there is a log but no key file: put back the file manager/key that it was made with")]
     Missing,
     /// The disk.
     #[error("cannot read or write the key file: {0}")]
@@ -115,7 +121,7 @@ impl Vault {
         lock: &Lock,
     ) -> Result<Self, VaultError> {
         let kept = if disk.names()?.iter().any(|name| name == KEY_FILE) {
-            Kept::decode(&read(&*disk)?, lock.key.as_ref())?
+            Kept::decode(&read(&*disk, KEY_FILE)?, lock.key.as_ref())?
         } else if fresh {
             let kept = Kept {
                 log: vec![Key::draw()?],
@@ -156,6 +162,9 @@ impl Vault {
     pub fn beside(&self, directory: &Path) -> Result<Self, VaultError> {
         let disk = RealDisk::open(directory)?;
         let copy = self.kept().clone();
+        if let Ok(previous) = read(&*self.0.disk, PREVIOUS_FILE) {
+            replace(&*disk, PREVIOUS_FILE, &previous)?;
+        }
         replace(&*disk, KEY_FILE, copy.encode()?.as_bytes())?;
         Ok(Self::of(disk, copy))
     }
@@ -227,7 +236,39 @@ impl Vault {
     /// # Errors
     /// When other keys sealed it, or it was altered.
     pub fn open_identity(&self, sealed: &[u8]) -> Result<Zeroizing<Vec<u8>>, VaultError> {
-        unseal(&self.kept().identity, IDENTITY_PURPOSE, &[], sealed).ok_or(VaultError::WrongKey)
+        let current = self.kept().identity.clone();
+        let with_previous = || {
+            let previous = read(&*self.0.disk, PREVIOUS_FILE).ok()?;
+            let previous = key(&unseal(&current, PREVIOUS_PURPOSE, &[], &previous)?).ok()?;
+            unseal(&previous, IDENTITY_PURPOSE, &[], sealed)
+        };
+        let opened = unseal(&current, IDENTITY_PURPOSE, &[], sealed);
+        opened.or_else(with_previous).ok_or(VaultError::WrongKey)
+    }
+
+    /// Has the node's private key sealed as the lock requires, under a new key: somebody may have a copy of the key file
+    /// and the unlock key that opened it. `reseal` opens the stored private key, seals it again and makes that durable.
+    /// After a crash at any step, the stored key still opens.
+    ///
+    /// # Errors
+    /// What the disk or `reseal` says.
+    pub fn rotate_identity_key(&self, reseal: &dyn Fn() -> io::Result<()>) -> io::Result<()> {
+        // First, so that nothing depends on the previous key of an interrupted rotation.
+        reseal()?;
+        let mut kept = self.kept();
+        if kept.lock.key.is_none() {
+            return Ok(());
+        }
+        let mut next = kept.clone();
+        next.identity = Key::draw()?;
+        let previous = seal(&next.identity, PREVIOUS_PURPOSE, &[], kept.identity.bytes())?;
+        replace(&*self.0.disk, PREVIOUS_FILE, &previous)?;
+        replace(&*self.0.disk, KEY_FILE, next.encode()?.as_bytes())?;
+        *kept = next;
+        drop(kept);
+        reseal()?;
+        self.0.disk.remove(PREVIOUS_FILE)?;
+        self.0.disk.sync_names()
     }
 
     /// What log and snapshots are encrypted with.
@@ -324,8 +365,8 @@ fn key(bytes: &[u8]) -> Result<Key, VaultError> {
     Ok(Key::new(bytes))
 }
 
-fn read(disk: &dyn Disk) -> io::Result<Zeroizing<Vec<u8>>> {
-    let file = disk.open(KEY_FILE)?;
+fn read(disk: &dyn Disk, name: &str) -> io::Result<Zeroizing<Vec<u8>>> {
+    let file = disk.open(name)?;
     let len = usize::try_from(file.len()?.min(MOST)).unwrap_or_default();
     let mut text = Zeroizing::new(vec![0; len]);
     file.read_at(0, &mut text)?;

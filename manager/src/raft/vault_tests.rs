@@ -162,6 +162,33 @@ fn a_nodes_own_key_is_sealed_while_the_file_is_and_opens_afterwards() {
 }
 
 #[test]
+fn the_identity_key_is_replaced_and_a_crash_never_loses_the_private_key() {
+    let mut finished = false;
+    for fuse in 0..20 {
+        let (disk, vault) = begun(Some(1));
+        let stolen = open(&disk.crash(0), Some(1)).unwrap();
+        let stored = std::cell::RefCell::new(vault.seal_identity(b"private").unwrap().unwrap());
+        vault.follow(&lock(Some(2), 3)).unwrap();
+        disk.die_after(fuse);
+        let rotated = vault.rotate_identity_key(&|| {
+            let private = vault.open_identity(&stored.borrow())?;
+            stored.replace(vault.seal_identity(&private)?.unwrap());
+            Ok(())
+        });
+        for seed in 0..8 {
+            let after = open(&disk.crash(seed), Some(2)).unwrap();
+            let private = after.open_identity(&stored.borrow()).unwrap();
+            assert_eq!(private.as_slice(), b"private", "fuse {fuse}");
+        }
+        if rotated.is_ok() {
+            finished = true;
+            assert!(stolen.open_identity(&stored.borrow()).is_err());
+        }
+    }
+    assert!(finished);
+}
+
+#[test]
 fn every_altered_byte_is_noticed() {
     let (disk, _) = begun(Some(1));
     let len = disk.read(KEY_FILE).len();

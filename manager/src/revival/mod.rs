@@ -25,6 +25,9 @@ pub use survivor::Survivor;
 /// What follows the name of a directory that is being made beside another.
 const BESIDE: &str = "next";
 
+/// No cluster commits entries faster. The revisions that follow from it stay exact in JSON numbers.
+const ENTRIES_PER_MS: u64 = 100;
+
 /// Why a cluster does not go on.
 #[derive(Debug, thiserror::Error)]
 pub enum RevivalError {
@@ -140,7 +143,9 @@ async fn seed(
     let entry = survivor
         .entry(&state, wall_time())
         .ok_or(RevivalError::NoCluster)?;
-    let applied = applied.saturating_add(1);
+    // Revisions that the cluster reached after this state are never used again, so a cursor at one is recognised.
+    let unused = entry.wall.unix_millis().saturating_mul(ENTRIES_PER_MS);
+    let applied = applied.saturating_add(1).max(unused);
     if let Some(dropped) = state.apply(applied, &entry).dropped.first() {
         return Err(RevivalError::Misfit(dropped.reason.to_string()));
     }

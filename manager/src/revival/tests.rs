@@ -167,7 +167,13 @@ async fn a_new_node_goes_on_from_a_backup_as_the_only_manager() {
     let new = node(NEW, Role::Worker, 9);
     restore(&directory, backup(), survivor(new)).await.unwrap();
     let restored: Published<State> = Consensus::salvage(Config::new(&directory)).await.unwrap();
-    assert_eq!(restored.applied, 41);
+    // Revisions 41 and up happened after the backup, or after an earlier restore of it.
+    for lost in [41, restored.applied - 1] {
+        assert!(restored.state.lost_in_restore(lost), "{lost}");
+    }
+    for kept in [0, restored.applied] {
+        assert!(!restored.state.lost_in_restore(kept), "{kept}");
+    }
     assert!(restored.state.cluster().unwrap().incarnation > 4);
     assert_eq!(
         roles(&restored.state),
@@ -259,7 +265,7 @@ async fn a_manager_is_forced_to_go_on_alone_with_all_it_had() {
         "a daemon that is killed now would take its log for lost"
     );
     let forced: Published<State> = Consensus::salvage(Config::new(&directory)).await.unwrap();
-    assert_eq!(forced.applied, 42);
+    assert!(forced.state.lost_in_restore(42));
     assert!(forced.state.cluster().unwrap().incarnation > 5);
     let managers = forced.state.nodes().filter(|node| node.manager.is_some());
     assert_eq!(managers.map(|node| node.id).collect::<Vec<_>>(), [first.id]);

@@ -2,14 +2,18 @@
 
 use std::sync::Arc;
 
-use skep_proto::drill::Drill;
+use skep_proto::drill::{Drill, DrillKind};
 use skep_proto::ids::{DrillId, NodeId};
+use skep_proto::level::{FIRST, Feature};
+use skep_proto::task::Task;
 use skep_proto::time::ClusterTime;
 
 use super::State;
 
 /// Drills of each kind that are kept; the oldest go first.
 pub const DRILLS_KEPT: usize = 16;
+/// The exit code after SIGKILL.
+const KILLED: i32 = 137;
 
 impl State {
     /// A drill.
@@ -32,6 +36,22 @@ impl State {
         self.drills.values().find(|drill| drill.blocks(now))
     }
 
+    /// Whether a drill killed this task, which `ended` then. Such an end says nothing about the service.
+    pub(super) fn killed_by_drill(&self, task: &Task, ended: Option<ClusterTime>) -> bool {
+        // Managers below that level count it, and all must reach the same state.
+        let level = self.cluster().map_or(FIRST, |it| it.feature_level);
+        let (Some(ended), Some(running)) = (ended, self.times(task.id).running) else {
+            return false;
+        };
+        let kills = |drill: &Arc<Drill>| {
+            let its_node = drill.kind == DrillKind::Node && task.node == Some(drill.node);
+            let during = drill.begun_at <= ended && ended <= drill.begun_at.after(drill.lease);
+            (drill.task == Some(task.id) || its_node) && running <= drill.begun_at && during
+        };
+        let killed = task.status.exit_code == Some(KILLED);
+        level >= Feature::DrillKills.level() && killed && self.drills.values().any(kills)
+    }
+
     /// The one that a node is to suffer at `now`.
     pub fn drill_of(&self, node: NodeId, now: ClusterTime) -> Option<&Arc<Drill>> {
         self.drill_at(now)
@@ -44,7 +64,7 @@ mod tests {
     use std::net::{IpAddr, Ipv4Addr};
     use std::time::Duration;
 
-    use skep_proto::drill::{DrillEnd, DrillKind, FUSE, Obeyed, REPORT_AT_MOST, Undone};
+    use skep_proto::drill::{DrillEnd, FUSE, Obeyed, REPORT_AT_MOST, Undone};
     use skep_proto::node::{
         Availability, Node, NodeDescription, NodeSpec, NodeState, NodeStatus, Role,
     };

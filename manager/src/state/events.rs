@@ -40,6 +40,9 @@ const BESIDE: usize = 48;
 /// Events are kept no longer than this, by cluster time.
 pub const EVENTS_AGE: Duration = Duration::from_secs(24 * 60 * 60);
 
+/// The attribute that marks the event of a restore or of a forced new cluster.
+const NEW_INCARNATION: &str = "incarnation.new";
+
 /// A point in the order of events: revision and position. All events after it come later.
 pub type EventPlace = (u64, u32);
 
@@ -152,6 +155,18 @@ impl State {
     /// The event that happened last.
     pub fn newest_event(&self) -> Option<&Arc<Event>> {
         self.journal.kept.get_max().map(|(_, event)| event)
+    }
+
+    /// Whether `revision` lies between the last event that a restored state had and the restore. A reader that got
+    /// there may have seen events that this cluster does not have.
+    pub fn lost_in_restore(&self, revision: u64) -> bool {
+        let kept = &self.journal.kept;
+        let next = kept.get_next(&(revision, 0)).map(|(_, event)| event);
+        let restores = |event: &Arc<Event>| {
+            event.kind == EventKind::Cluster && event.attributes.get(NEW_INCARNATION).is_some()
+        };
+        revision > self.events_gone()
+            && next.is_some_and(|it| it.revision > revision && restores(it))
     }
 
     /// Revision of the last event that is not kept any more; 0 before the first.
@@ -312,6 +327,7 @@ fn cluster(old: Option<&Cluster>, new: Option<&Cluster>) -> Vec<Note> {
         .collect();
     let update = note(Action::Update)
         .tell("changed", changed.join(", "))
+        .turned("incarnation", old.incarnation, new.incarnation)
         .turned("featurelevel", old.feature_level, new.feature_level)
         .turned("autolock", old.unlock.is_some(), new.unlock.is_some());
     if update.has_news() {

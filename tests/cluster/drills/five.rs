@@ -171,12 +171,7 @@ fn rounds() -> usize {
 #[test]
 fn each_kind_is_measured_as_others_see_it_however_often_it_is_held() {
     let cluster = five(Cluster::alone(SKEP, 3, NODES - 3));
-    for round in 0..rounds() {
-        if round > 0 {
-            // What is killed every minute waits ever longer for its next attempt, until it has a new spec.
-            let anew = "service update --force --update-monitor=1s only";
-            cluster.skep("node-1", &anew.split(' ').collect::<Vec<_>>());
-        }
+    for _ in 0..rounds() {
         a_task(&cluster);
         a_worker_cut_off(&cluster, "link");
         a_worker_cut_off(&cluster, "node");

@@ -7,16 +7,18 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use serde::{Deserialize, Serialize};
+use prost::Message;
 use skep_proto::channel::Credentials;
 
 use super::IdentityFault;
 
 const FILE: &str = "identity";
-/// Of the file; it stands in front.
-const VERSION: u8 = 1;
+/// The first byte of the file up to feature level 5, which is followed by postcard.
+const POSITIONAL: u8 = 1;
 /// The same with a key that is sealed.
-const SEALED: u8 = 2;
+const POSITIONAL_SEALED: u8 = 2;
+/// The first byte from feature level 6 on, which is followed by protobuf.
+const TAGGED: u8 = 3;
 
 /// Seals this node's key, and opens it again.
 pub trait KeySeal: Send + Sync {
@@ -44,11 +46,55 @@ struct Inner {
     renewing: tokio::sync::Mutex<()>,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Message)]
+#[prost(skip_debug)]
 struct Stored {
+    #[prost(bytes = "vec", repeated, tag = "1")]
     chain: Vec<Vec<u8>>,
+    #[prost(bytes = "vec", tag = "2")]
     key: Vec<u8>,
+    #[prost(bool, tag = "3")]
+    sealed: bool,
+    #[prost(bytes = "vec", tag = "4")]
     root: Vec<u8>,
+}
+
+/// Chain, key and root.
+type Positional = (Vec<Vec<u8>>, Vec<u8>, Vec<u8>);
+
+impl Stored {
+    fn from_bytes(bytes: &[u8]) -> Result<Self, String> {
+        let stored = match bytes.split_first() {
+            Some((version @ (&POSITIONAL | &POSITIONAL_SEALED), body)) => {
+                let read = postcard::from_bytes::<Positional>(body);
+                let (chain, key, root) = read.map_err(|error| error.to_string())?;
+                Self {
+                    chain,
+                    key,
+                    sealed: *version == POSITIONAL_SEALED,
+                    root,
+                }
+            }
+            Some((&TAGGED, body)) => Self::decode(body).map_err(|error| error.to_string())?,
+            Some((version, _)) => return Err(format!("it is of version {version}")),
+            None => return Err("it is empty".to_owned()),
+        };
+        // The root comes last, so a file that is cut between two fields lacks it.
+        match stored.root.is_empty() {
+            true => Err("it is truncated".to_owned()),
+            false => Ok(stored),
+        }
+    }
+
+    fn to_bytes(&self, tagged: bool) -> io::Result<Vec<u8>> {
+        let positional = || postcard::to_stdvec(&(&self.chain, &self.key, &self.root));
+        let (version, body) = match (tagged, self.sealed) {
+            (true, _) => (TAGGED, Ok(self.encode_to_vec())),
+            (false, false) => (POSITIONAL, positional()),
+            (false, true) => (POSITIONAL_SEALED, positional()),
+        };
+        Ok([&[version], body.map_err(io::Error::other)?.as_slice()].concat())
+    }
 }
 
 impl Home {
@@ -72,10 +118,27 @@ impl Home {
     /// # Errors
     /// When the file cannot be read.
     pub fn is_sealed(&self) -> Result<bool, IdentityFault> {
-        match fs::read(self.0.root.join(FILE)) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
-            read => Ok(read.map_err(self.failed("read"))?.first() == Some(&SEALED)),
+        Ok(self.stored()?.is_some_and(|stored| stored.sealed))
+    }
+
+    /// The file.
+    pub fn path(&self) -> PathBuf {
+        self.0.root.join(FILE)
+    }
+
+    /// Rewrites the file in the tagged format, which releases below feature level 6 cannot read.
+    ///
+    /// # Errors
+    /// When the file cannot be read or written; then the old one stays.
+    pub fn migrate(&self) -> Result<(), IdentityFault> {
+        let _writing = self.seal();
+        if self.is_tagged() {
+            return Ok(());
         }
+        let Some(stored) = self.stored()? else {
+            return Ok(());
+        };
+        self.replace(&stored, true).map_err(self.failed("migrate"))
     }
 
     /// The credentials, if this node has any.
@@ -130,29 +193,30 @@ impl Home {
         self.0.seal.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn read(&self, seal: Option<&dyn KeySeal>) -> Result<Option<Credentials>, IdentityFault> {
-        let bytes = match fs::read(self.0.root.join(FILE)) {
+    fn is_tagged(&self) -> bool {
+        fs::read(self.path()).is_ok_and(|bytes| bytes.first() == Some(&TAGGED))
+    }
+
+    fn stored(&self) -> Result<Option<Stored>, IdentityFault> {
+        let bytes = match fs::read(self.path()) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             other => other.map_err(self.failed("read"))?,
         };
-        let unreadable = |reason: String| IdentityFault::Unreadable {
-            root: self.0.root.display().to_string(),
-            reason,
+        let stored = Stored::from_bytes(&bytes);
+        stored.map(Some).map_err(|reason| self.unreadable(reason))
+    }
+
+    fn read(&self, seal: Option<&dyn KeySeal>) -> Result<Option<Credentials>, IdentityFault> {
+        let Some(stored) = self.stored()? else {
+            return Ok(None);
         };
-        let (version, rest) = match bytes.split_first() {
-            Some((version @ (&VERSION | &SEALED), rest)) => (*version, rest),
-            Some((version, _)) => return Err(unreadable(format!("it is of version {version}"))),
-            None => return Err(unreadable("it is empty".to_owned())),
-        };
-        let stored: Stored =
-            postcard::from_bytes(rest).map_err(|error| unreadable(error.to_string()))?;
-        let key = match (version, seal) {
-            (VERSION, _) => stored.key,
-            (_, Some(seal)) => seal
+        let key = match (stored.sealed, seal) {
+            (false, _) => stored.key,
+            (true, Some(seal)) => seal
                 .open(&stored.key)
-                .map_err(|error| unreadable(error.to_string()))?,
-            (_, None) => {
-                return Err(unreadable(
+                .map_err(|error| self.unreadable(error.to_string()))?,
+            (true, None) => {
+                return Err(self.unreadable(
                     "its key is sealed, and this node is no manager that could open it".to_owned(),
                 ));
             }
@@ -171,35 +235,76 @@ impl Home {
     ) -> Result<(), IdentityFault> {
         let write = || -> io::Result<()> {
             let sealed = seal.map(|seal| seal.seal(&credentials.key)).transpose()?;
-            let (version, key) = match sealed.flatten() {
-                Some(sealed) => (SEALED, sealed),
-                None => (VERSION, credentials.key.clone()),
-            };
+            let sealed = sealed.flatten();
             let stored = Stored {
                 chain: credentials.chain.clone(),
-                key,
+                sealed: sealed.is_some(),
+                key: sealed.unwrap_or_else(|| credentials.key.clone()),
                 root: credentials.root.clone(),
             };
-            let mut bytes = postcard::to_stdvec(&stored).map_err(io::Error::other)?;
-            bytes.insert(0, version);
-            let root = &self.0.root;
-            let fresh = root.join(format!("{FILE}.new"));
-            let mut file = OpenOptions::new()
-                .write(true)
-                .create(true)
-                .truncate(true)
-                .mode(0o600)
-                .open(&fresh)?;
-            file.write_all(&bytes)?;
-            file.sync_all()?;
-            fs::rename(&fresh, root.join(FILE))?;
-            fs::File::open(root)?.sync_all()
+            self.replace(&stored, self.is_tagged())
         };
         write().map_err(self.failed("keep"))
+    }
+
+    fn replace(&self, stored: &Stored, tagged: bool) -> io::Result<()> {
+        let root = &self.0.root;
+        let fresh = root.join(format!("{FILE}.new"));
+        let mut file = OpenOptions::new()
+            .write(true)
+            .create(true)
+            .truncate(true)
+            .mode(0o600)
+            .open(&fresh)?;
+        file.write_all(&stored.to_bytes(tagged)?)?;
+        file.sync_all()?;
+        fs::rename(&fresh, self.path())?;
+        fs::File::open(root)?.sync_all()
+    }
+
+    fn unreadable(&self, reason: String) -> IdentityFault {
+        let root = self.0.root.display().to_string();
+        IdentityFault::Unreadable { root, reason }
     }
 
     fn failed(&self, act: &'static str) -> impl FnOnce(io::Error) -> IdentityFault + use<> {
         let root = self.0.root.display().to_string();
         move |source| IdentityFault::File { act, root, source }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn credentials() -> Credentials {
+        Credentials {
+            chain: vec![vec![1, 2]],
+            key: vec![3],
+            root: vec![4],
+        }
+    }
+
+    #[test]
+    fn the_file_keeps_the_old_format_until_it_is_migrated() {
+        let directory = tempfile::tempdir().unwrap();
+        let home = Home::new(directory.path());
+        home.store(&credentials()).unwrap();
+        assert_eq!(fs::read(home.path()).unwrap(), [1, 1, 2, 1, 2, 1, 3, 1, 4]);
+        home.migrate().unwrap();
+        let migrated = fs::read(home.path()).unwrap();
+        assert_eq!(migrated[0], TAGGED);
+        let read = home.load().unwrap().unwrap();
+        assert_eq!(
+            (read.chain, read.key, read.root),
+            (vec![vec![1, 2]], vec![3], vec![4])
+        );
+        home.store(&credentials()).unwrap();
+        assert_eq!(fs::read(home.path()).unwrap(), migrated);
+        for length in 0..migrated.len() {
+            fs::write(home.path(), &migrated[..length]).unwrap();
+            let refused = home.load().err().unwrap().to_string();
+            assert!(refused.contains(home.path().to_str().unwrap()), "{refused}");
+        }
     }
 }

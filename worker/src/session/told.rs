@@ -12,6 +12,8 @@ pub struct Told {
     pub managers: Vec<SocketAddr>,
     /// Their nodes; empty until a manager said so.
     pub nodes: Vec<NodeId>,
+    /// The cluster's feature level; 0 until a manager has reported it.
+    pub feature_level: u32,
     /// What this node is in the cluster; `None` until a manager said so.
     pub place: Option<Place>,
     /// What its identity should lead to; `None` until a manager said so.

@@ -22,6 +22,14 @@ const OPENS: Duration = Duration::from_secs(10);
 /// A node that was lost is tried again after this time.
 const AGAIN: Duration = Duration::from_secs(1);
 
+/// What a probe reports.
+pub enum Progress {
+    /// A request has ended, and so have all that were sent to the same place before this time.
+    Ended(Asked, u64),
+    /// The probe with this number makes no more requests.
+    Stopped(usize),
+}
+
 /// One door that is asked.
 struct Asking {
     client: Client,
@@ -30,7 +38,7 @@ struct Asking {
     number: usize,
     pace: Pace,
     clock: Clock,
-    told: mpsc::Sender<Asked>,
+    told: mpsc::Sender<Progress>,
 }
 
 /// Asks all doors until it is dropped. Each request goes to `told` once it has ended.
@@ -42,7 +50,7 @@ pub async fn ask_all(
     doors: &[Door],
     pace: Pace,
     clock: Clock,
-    told: &mpsc::Sender<Asked>,
+    told: &mpsc::Sender<Progress>,
 ) -> anyhow::Result<JoinSet<()>> {
     let mut all = JoinSet::new();
     for (number, door) in doors.iter().cloned().enumerate() {
@@ -88,6 +96,8 @@ impl Asking {
         };
         let why = self.follow(reaches.await).await;
         output::notice(&format!("Warning: {} is not asked: {why}", self.door.name));
+        // Nobody counts any more when the drill is over.
+        drop(self.told.send(Progress::Stopped(self.number)).await);
     }
 
     /// Nobody else sees this way: while its node is not heard, requests count as lost.
@@ -96,7 +106,11 @@ impl Asking {
         loop {
             let why = self.follow(ends).await;
             let error = Some(format!("nobody knows what became of requests: {why}"));
-            self.tell(v1::Probed { took_ms: 0, error }).await;
+            self.tell(v1::Probed {
+                error,
+                ..v1::Probed::default()
+            })
+            .await;
             tokio::time::sleep(AGAIN).await;
             ends = self.open().await;
         }
@@ -146,13 +160,22 @@ impl Asking {
 
     /// A request is told of as it ends, so no other clock is needed to know when it began.
     async fn tell(&self, end: v1::Probed) {
+        let now = self.clock.now();
+        // An older node does not say what is in flight, but nothing is for longer than the timeout.
+        let pending = end
+            .oldest_pending_ms
+            .unwrap_or(super::millis(self.pace.within));
         let asked = Asked {
             door: self.number,
-            at: self.clock.now().saturating_sub(end.took_ms),
+            at: now.saturating_sub(end.took_ms),
             took: end.took_ms,
             error: end.error,
         };
         // Nobody counts any more when the drill is over.
-        drop(self.told.send(asked).await);
+        drop(
+            self.told
+                .send(Progress::Ended(asked, now.saturating_sub(pending)))
+                .await,
+        );
     }
 }

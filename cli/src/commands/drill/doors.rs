@@ -17,8 +17,8 @@ use skep_worker::probe::{How, Place};
 use tonic::Status;
 
 use super::probe::Probe;
-use crate::commands::client::{Client, is_not_found, persist, said};
-use crate::commands::service;
+use crate::commands::client::{Client, is_not_found, said};
+use crate::commands::{cluster, service};
 use crate::output;
 
 /// Nodes that ask one port or one service.
@@ -227,29 +227,14 @@ fn refused(why: String) -> anyhow::Error {
 
 /// Tasks that run and are to go on: not those of jobs.
 async fn running(client: &Client) -> anyhow::Result<Vec<Task>> {
-    let answer = persist(|| {
-        let mut control = client.control.clone();
-        async move { control.list_tasks(v1::ListTasksRequest::default()).await }
-    })
-    .await?;
-    let tasks = answer.tasks.into_iter().filter_map(|entry| entry.task);
-    let mut tasks = tasks.map(Task::try_from).collect::<Result<Vec<_>, _>>()?;
+    let mut tasks = cluster::tasks(client).await?;
     tasks.retain(|it| (it.status.state, it.desired) == (TaskState::Running, TaskState::Running));
-    let listed = persist(|| {
-        let mut control = client.control.clone();
-        async move {
-            control
-                .list_services(v1::ListServicesRequest::default())
-                .await
-        }
-    })
-    .await?;
-    let jobs = listed
-        .services
-        .into_iter()
-        .filter(|it| it.completed.is_some());
-    for job in jobs.filter_map(|it| it.service) {
-        tasks.retain(|task| task.service.to_bytes() != job.id);
+    for job in cluster::services(client)
+        .await?
+        .iter()
+        .filter(|it| it.spec.mode.is_job())
+    {
+        tasks.retain(|task| task.service != job.id);
     }
     Ok(tasks)
 }

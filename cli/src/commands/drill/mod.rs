@@ -4,6 +4,7 @@
 //! killed at any moment.
 
 mod asking;
+mod census;
 mod clock;
 mod doors;
 mod game_day;
@@ -140,7 +141,7 @@ fn code(report: &Report, ending: Ending) -> u8 {
 
 /// Says why a drill was not begun: nothing was changed then, or nobody answers.
 fn told_end(error: &anyhow::Error) -> ExitCode {
-    output::notice(&format!("Error: {error:#}"));
+    output::error(error);
     ExitCode::from(super::watch::end_of(error).code())
 }
 
@@ -230,9 +231,12 @@ async fn plan(client: &Client, args: PlanArgs) -> anyhow::Result<ExitCode> {
         Ok(plan) => plan,
         Err(error) => return Ok(told_end(&error)),
     };
+    let warnings = census::warnings(client, kind, &plan).await?;
     match args.output {
-        ReportForm::Json => output::line(&serde_json::to_string_pretty(&show::planned(&plan))?)?,
-        ReportForm::Text => output::line(&show::plan_text(kind, &plan))?,
+        ReportForm::Json => output::line(&serde_json::to_string_pretty(&show::planned(
+            &plan, &warnings,
+        ))?)?,
+        ReportForm::Text => output::line(&show::plan_text(kind, &plan, &warnings))?,
     }
     Ok(match plan.refusals.is_empty() {
         true => ExitCode::SUCCESS,

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use anyhow::Context;
 use skep_deploy::drill::{
-    Asked, Headline, Picture, Report, Requests, ServicePicture, Stage, Watch,
+    Audit, Census, Findings, Headline, Picture, Report, Requests, ServicePicture, Stage, Watch,
 };
-use skep_proto::drill::{Drill, FUSE};
+use skep_proto::drill::{Drill, FUSE, LEASE_AT_MOST};
 use skep_proto::ids::{DrillId, NodeId};
 use skep_proto::node::{Node, NodeState};
 use skep_proto::wire::{self, WireId, v1};
@@ -15,15 +15,17 @@ use skep_worker::probe::Pace;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
-use super::asking::ask_all;
+use super::asking::{Progress, ask_all};
+use super::census;
 use super::clock::Clock;
 use super::doors::Ground;
-use super::{Wanted, asked, budget, lease, looked_at};
+use super::{Wanted, asked, budget, lease, looked_at, millis};
 use crate::commands::client::{Client, persist, request};
+use crate::commands::cluster;
 use crate::commands::rows::time;
 use crate::output;
 
-/// Services are asked so long before it begins, and so long after all is as before.
+/// Services are asked so long before it begins.
 const CALM: Duration = Duration::from_secs(1);
 /// A node that can be heard accepts a drill within this time.
 const ACCEPTS: Duration = Duration::from_secs(8);
@@ -35,6 +37,8 @@ const OPENS: Duration = Duration::from_secs(3);
 const LOOK: Duration = Duration::from_millis(50);
 /// A call that finds no manager is made again after this time.
 const AGAIN: Duration = Duration::from_millis(50);
+/// The shortest pause between two censuses.
+const CENSUS: Duration = Duration::from_millis(200);
 /// Requests that wait to be counted.
 const WAITING: usize = 4096;
 
@@ -45,7 +49,8 @@ struct Watcher<'a> {
     drill: Drill,
     watch: Watch,
     requests: Requests,
-    asked: mpsc::Receiver<Asked>,
+    asked: mpsc::Receiver<Progress>,
+    audit: Audit,
     names: BTreeMap<NodeId, String>,
     stage: Stage,
 }
@@ -67,14 +72,14 @@ pub enum Ending {
 /// When it is not begun: then nothing was changed.
 pub async fn hold(client: &Client, wanted: Wanted) -> anyhow::Result<(Report, Ending)> {
     let (kind, measure) = (wanted.kind, &wanted.measure);
-    let watched = lease(wanted.lasts, measure.max_recovery);
     let mut message = asked(client, &wanted.asked()).await?;
     let plan = looked_at(client, &message).await?;
     if plan.refusals.is_empty() {
         // What was looked at is what is taken, also where it was chosen.
         message.target = chosen(kind, &plan)?;
     }
-    let nodes = nodes(client).await?;
+    let nodes = cluster::nodes(client).await?;
+    let nodes: Vec<Node> = nodes.into_iter().map(|(node, _)| node).collect();
     let ground = Ground {
         kind,
         plan: &plan,
@@ -96,6 +101,14 @@ pub async fn hold(client: &Client, wanted: Wanted) -> anyhow::Result<(Report, En
     if !asking.is_empty() {
         tokio::time::sleep(CALM).await;
     }
+    let audit = Audit::new(
+        census::before(client, &plan).await?,
+        !measure.probe.is_empty(),
+    );
+    let watched = lease(wanted.lasts, measure.max_recovery);
+    // A lease that is too long without the monitor time stays so, and is refused.
+    let monitored = watched.saturating_add(audit.longest_monitor());
+    message.lease_ms = millis(monitored.min(LEASE_AT_MOST).max(watched));
     let answer = persist(|| {
         let (mut drills, message) = (client.drills.clone(), message.clone());
         async move { drills.begin_drill(message).await }
@@ -110,6 +123,7 @@ pub async fn hold(client: &Client, wanted: Wanted) -> anyhow::Result<(Report, En
         watch: Watch::new(kind, fuse, &leader),
         requests: Requests::new(doors.iter().map(|door| door.name.clone())),
         asked: requests,
+        audit,
         names,
         stage: Stage::Asked,
         drill,
@@ -119,12 +133,11 @@ pub async fn hold(client: &Client, wanted: Wanted) -> anyhow::Result<(Report, En
         "drill {} of {target} is begun: {}",
         kind, watcher.drill.id
     ));
-    let ending = watcher.until_back(watched).await;
-    if ending == Ending::Seen && !asking.is_empty() {
-        watcher.calm().await;
+    let ending = watcher.until_back(watched, measure.max_recovery).await;
+    if ending == Ending::Seen {
+        watcher.drain(within).await;
     }
     drop((asking, told));
-    watcher.count();
     let report = watcher.end(&wanted, ending).await?;
     Ok((report, ending))
 }
@@ -154,26 +167,23 @@ async fn leader(client: &Client) -> anyhow::Result<NodeId> {
     Ok(wire::id(&leader, "leader")?)
 }
 
-async fn nodes(client: &Client) -> anyhow::Result<Vec<Node>> {
-    let answer = persist(|| {
-        let mut control = client.control.clone();
-        async move { control.list_nodes(v1::ListNodesRequest::default()).await }
-    })
-    .await?;
-    let nodes = answer.nodes.into_iter().filter_map(|entry| entry.node);
-    nodes.map(|node| Ok(Node::try_from(node)?)).collect()
-}
-
 impl Watcher<'_> {
     /// Watches until all is as before, or it is clear that it will not be.
-    async fn until_back(&mut self, lease: Duration) -> Ending {
+    async fn until_back(&mut self, lease: Duration, max_recovery: Duration) -> Ending {
         let begin = tokio::time::Instant::now();
-        let (end, accepts) = (begin + lease, begin + ACCEPTS);
+        let (unrecovered, accepts) = (begin + lease, begin + ACCEPTS);
+        let unverified = unrecovered + self.audit.longest_monitor();
         let (sender, mut heard) = mpsc::channel(WAITING);
         let mut hearing = JoinSet::new();
         let client = || self.client.clone();
         hearing.spawn(hear_leaders(client(), self.clock, sender.clone()));
-        hearing.spawn(hear_pictures(client(), self.drill.id, self.clock, sender));
+        hearing.spawn(hear_pictures(
+            client(),
+            self.drill.id,
+            self.clock,
+            sender.clone(),
+        ));
+        let mut censuses = Some(take_censuses(client(), self.clock, sender));
         let interrupted = tokio::signal::ctrl_c();
         tokio::pin!(interrupted);
         loop {
@@ -182,16 +192,33 @@ impl Watcher<'_> {
             if self.watch.never() {
                 return Ending::Refused;
             }
-            if over || self.watch.stage() == Stage::Back {
+            if over {
                 return Ending::Seen;
             }
+            if let Some(findings) = self.findings(max_recovery) {
+                if findings.reasons.is_empty() {
+                    output::notice("all is as before");
+                }
+                self.watch.audited(findings);
+                return Ending::Seen;
+            }
+            // Not earlier: they would slow down the recovery that is measured.
+            if let Some(censuses) = censuses.take_if(|_| self.watch.stage() >= Stage::Recovered) {
+                hearing.spawn(censuses);
+            }
+            let back = self.watch.stage() == Stage::Back;
             tokio::select! {
                 _ = &mut interrupted => return Ending::Interrupted,
-                () = tokio::time::sleep_until(end) => return Ending::Seen,
+                () = tokio::time::sleep_until(unrecovered), if !back => return Ending::Seen,
+                () = tokio::time::sleep_until(unverified), if back => {
+                    self.watch.audited(self.audit.unfinished(&self.requests, self.clock.now()));
+                    return Ending::Seen;
+                }
                 () = tokio::time::sleep_until(accepts), if unheard => return Ending::Seen,
-                Some(asked) = self.asked.recv() => self.requests.take(&asked),
+                Some(progress) = self.asked.recv() => self.count(progress),
                 Some(heard) = heard.recv() => match heard {
                     Heard::Picture(at, picture) => self.see(*picture, at),
+                    Heard::Census(at, census) => self.audit.see(census, at),
                     Heard::Leads(at, leader) => {
                         self.watch.led_by(&name(&self.names, leader), at);
                     }
@@ -200,19 +227,37 @@ impl Watcher<'_> {
         }
     }
 
-    /// Goes on asking for a moment: what is as before stays so.
-    async fn calm(&mut self) {
-        let until = tokio::time::Instant::now() + CALM;
-        while let Ok(Some(asked)) = tokio::time::timeout_at(until, self.asked.recv()).await {
-            self.requests.take(&asked);
+    /// Waits until every request that is in flight now is answered or lost.
+    async fn drain(&mut self, timeout: Duration) {
+        let (now, until) = (
+            self.clock.now(),
+            tokio::time::Instant::now() + timeout + CALM,
+        );
+        while self.requests.settled() < now
+            && let Ok(Some(progress)) = tokio::time::timeout_at(until, self.asked.recv()).await
+        {
+            self.count(progress);
         }
     }
 
-    /// Counts what has ended and was not counted.
-    fn count(&mut self) {
-        while let Ok(asked) = self.asked.try_recv() {
-            self.requests.take(&asked);
+    fn count(&mut self, progress: Progress) {
+        match progress {
+            Progress::Ended(asked, settled) => {
+                self.requests.take(&asked);
+                self.requests.settle(asked.door, settled);
+            }
+            Progress::Stopped(door) => self.requests.stop(door),
         }
+    }
+
+    /// The comparison with the cluster before the fault, once it has a result.
+    fn findings(&self, max_recovery: Duration) -> Option<Findings> {
+        let returned = self
+            .watch
+            .returned_at()
+            .filter(|_| self.watch.stage() == Stage::Back)?;
+        let deadline = self.watch.failed_at()?.saturating_add(millis(max_recovery));
+        self.audit.findings(&self.requests, returned, deadline)
     }
 
     fn see(&mut self, message: v1::DrillPicture, at: u64) {
@@ -228,7 +273,7 @@ impl Watcher<'_> {
                 Stage::Accepted => "its node has accepted it",
                 Stage::Detected => "the failure is seen",
                 Stage::Recovered => "everything runs again, and all nodes know where",
-                Stage::Back => "all is as before",
+                Stage::Back => "the fault is undone; comparing the cluster with its state before",
             };
             output::notice(word);
         }
@@ -283,6 +328,23 @@ enum Heard {
     Picture(u64, Box<v1::DrillPicture>),
     /// This manager leads, as this node knew at this time.
     Leads(u64, NodeId),
+    /// What ran at this time.
+    Census(u64, Census),
+}
+
+/// Lists the whole cluster again and again, for at most a fifth of the time.
+async fn take_censuses(client: Client, clock: Clock, heard: mpsc::Sender<Heard>) {
+    loop {
+        let at = clock.now();
+        // While no leader answers there is no census, and so no verdict of success.
+        if let Ok(census) = census::now(&client).await
+            && heard.send(Heard::Census(at, census)).await.is_err()
+        {
+            return;
+        }
+        let took = Duration::from_millis(clock.now().saturating_sub(at));
+        tokio::time::sleep((took * 4).clamp(CENSUS, OPENS)).await;
+    }
 }
 
 /// Asks for pictures again and again: the manager that makes them may be the one that is cut off.

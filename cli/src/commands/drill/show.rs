@@ -26,6 +26,7 @@ pub struct Planned<'a> {
     asked: Vec<String>,
     steps: &'a [String],
     refusals: &'a [String],
+    warnings: &'a [String],
 }
 
 #[derive(Serialize)]
@@ -47,7 +48,7 @@ fn places(plan: &v1::DrillPlan) -> Vec<String> {
 }
 
 /// A plan for programs.
-pub fn planned(plan: &v1::DrillPlan) -> Planned<'_> {
+pub fn planned<'a>(plan: &'a v1::DrillPlan, warnings: &'a [String]) -> Planned<'a> {
     let services = plan.services.iter().map(|it| PlannedService {
         name: &it.name,
         desired: it.desired,
@@ -62,11 +63,12 @@ pub fn planned(plan: &v1::DrillPlan) -> Planned<'_> {
         asked: places(plan),
         steps: &plan.steps,
         refusals: &plan.refusals,
+        warnings,
     }
 }
 
 /// A plan for people.
-pub fn plan_text(kind: DrillKind, plan: &v1::DrillPlan) -> String {
+pub fn plan_text(kind: DrillKind, plan: &v1::DrillPlan, warnings: &[String]) -> String {
     let mut lines = vec![format!("Drill {kind} of {}", plan.target)];
     let mut part = |title: &str, all: &[String]| {
         if !all.is_empty() {
@@ -87,6 +89,7 @@ pub fn plan_text(kind: DrillKind, plan: &v1::DrillPlan) -> String {
     part("Services it touches:", &services);
     part("Tasks:", &plan.tasks);
     part("Asked meanwhile:", &places(plan));
+    part("Warnings:", warnings);
     part("It would be refused:", &plan.refusals);
     if plan.refusals.is_empty() {
         lines.push(String::new());

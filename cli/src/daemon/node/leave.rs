@@ -47,7 +47,7 @@ impl Node {
     pub async fn leave(self: &Arc<Self>, force: bool) -> anyhow::Result<()> {
         let mut phase = self.phase.lock().await;
         let active = match &*phase {
-            Phase::Inactive => bail!("this node is in no cluster"),
+            Phase::Inactive => return self.leave_inactive(force).await,
             Phase::Locked(_) if force => return self.leave_locked(&mut phase).await,
             Phase::Locked(_) => bail!("{}", locked::LEAVE),
             Phase::Active(active) => active,

@@ -32,7 +32,7 @@ pub const LEAVE: &str = "this manager is locked, so it cannot tell the others th
                          node demote, then skep node rm --force";
 
 /// What is said where nothing opens this node's own key any more.
-const KEYLESS: &str = "this manager's log is gone, and so are the keys that this node's own was sealed with; its containers go on. \
+const KEYLESS: &str = "the file manager/key is gone, which holds the keys that this node's own was sealed with; its containers go on. \
                        Put back its data root, or leave with: skep swarm leave --force, and remove it on another manager \
                        with: skep node demote, then skep node rm --force";
 
@@ -133,13 +133,15 @@ impl Node {
             // Held meanwhile, so that nobody becomes a worker whose key is sealed.
             let phase = self.phase.lock().await;
             let sealed = match &*phase {
-                Phase::Active(active) if active.seals_with(&vault) => self.reseal(Some(&vault)),
+                Phase::Active(active) if active.seals_with(&vault) => {
+                    let reseal = || self.reseal(Some(&vault)).map_err(io::Error::other);
+                    vault.rotate_identity_key(&reseal)
+                }
                 _ => return,
             };
             drop(phase);
             if let Err(error) = sealed {
-                let error = format!("{error:#}");
-                tracing::warn!(error, "this node's key cannot be sealed anew yet");
+                tracing::warn!(%error, "this node's key cannot be sealed anew yet");
                 tokio::time::sleep(AGAIN).await;
             } else if changes.changed().await.is_err() {
                 return;
@@ -222,7 +224,7 @@ impl Node {
 }
 
 /// Reaches others by an identity that is not there yet.
-fn later(identity: &Arc<OnceLock<Identity>>) -> (Dial, Worn) {
+pub(super) fn later(identity: &Arc<OnceLock<Identity>>) -> (Dial, Worn) {
     let (dials, worn) = (identity.clone(), identity.clone());
     let dial: Dial = Arc::new(move |address, role| match dials.get() {
         Some(identity) => dial::by_identity(identity.clone())(address, role),

@@ -17,8 +17,8 @@ use super::{Active, MANAGER, Node, Phase};
 use crate::daemon::membership::Membership;
 
 const LOST: &str = "this manager's log is gone, and with it what it voted for and acknowledged: it takes no part in the cluster's \
-                    decisions until it is made a manager anew. On another manager: skep node demote, then skep node \
-                    promote; where no other one is left: skep swarm leave --force, and restore a backup";
+                    decisions. If manager/id or the manager/*.seg files were moved, put them back and restart the daemon. \
+                    Otherwise, on another manager: skep node demote, then skep node promote; where no other one is left: skep swarm leave --force, and restore a backup";
 /// A file in the data root of a machine that was refused as a copy of another. It is there until the node leaves its
 /// cluster, or until a user says that this machine is the node itself by removing it.
 const ASIDE: &str = "aside";

@@ -31,6 +31,7 @@ impl Node {
                 let state = v1::LocalState::Inactive.into();
                 return v1::StatusAnswer {
                     state,
+                    message: self.orphaned().unwrap_or_default(),
                     engine,
                     hostname,
                     ..Default::default()

@@ -11,6 +11,7 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use skep_manager::Manager;
 use skep_proto::ids::RaftId;
+use skep_proto::level::Feature;
 use skep_proto::node::{Place, Role};
 use skep_worker::identity::{self, Renewed};
 use skep_worker::{Told, dial};
@@ -58,7 +59,7 @@ impl Node {
                 true => self.step_aside().await,
                 false => self.follow(place).await,
             };
-            let again = match followed {
+            let again = match followed.and(self.save_cluster_facts().await) {
                 Ok(()) => None,
                 Err(error) => {
                     let error = format!("{error:#}");
@@ -71,6 +72,27 @@ impl Node {
                 () = tokio::time::sleep(again.unwrap_or_default()), if again.is_some() => {}
             }
         }
+    }
+
+    /// Saves the current managers beside the worker database, which is only a cache, and migrates the identity file once
+    /// the feature level allows it.
+    async fn save_cluster_facts(&self) -> anyhow::Result<()> {
+        let mut phase = self.phase.lock().await;
+        let Phase::Active(active) = &mut *phase else {
+            return Ok(());
+        };
+        let told = active.worker.told().borrow().clone();
+        // Without nodes, the list is only what the worker was started with.
+        if !told.nodes.is_empty() && told.managers != active.membership.managers {
+            let root = &self.config.data_root;
+            active
+                .membership
+                .change(root, |it| it.managers = told.managers)?;
+        }
+        if told.feature_level >= Feature::TaggedRecords.level() {
+            self.home.migrate()?;
+        }
+        Ok(())
     }
 
     async fn follow(self: &Arc<Self>, place: Option<Place>) -> anyhow::Result<()> {
@@ -152,8 +174,12 @@ impl Node {
         renewed: &Renewed,
     ) -> anyhow::Result<()> {
         if active.membership.raft.is_none() {
-            // A log of another number is none of this one.
-            stored::clear(&self.config.data_root.join(MANAGER))?;
+            // A log of another number is none of this one. A demotion removes it, so one that is still here is kept.
+            let directory = self.config.data_root.join(MANAGER);
+            if stored::has_state(&directory) {
+                stored::keep(&directory)?;
+            }
+            stored::clear(&directory)?;
         }
         let vault = self.vault(&renewed.lock)?;
         if active.membership.raft.is_none() {

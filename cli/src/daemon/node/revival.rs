@@ -57,7 +57,7 @@ impl Node {
                 cluster.id
             );
         }
-        self.sweep()?;
+        self.prepare_for_cluster()?;
         let advertise = address::choose(advertise, listen.port())?;
         let listener = serve::listen(listen).await?;
         let raft = RaftId(rand::random());

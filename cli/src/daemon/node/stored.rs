@@ -26,6 +26,17 @@ pub(super) fn keep(directory: &Path) -> anyhow::Result<()> {
     marked.with_context(|| format!("cannot mark {}", directory.display()))
 }
 
+/// Whether `directory` holds more than a key that nothing was written with.
+pub(super) fn has_state(directory: &Path) -> bool {
+    let is_state = |name: &str| name != "lock" && !name.starts_with("key");
+    match fs::read_dir(directory) {
+        Ok(mut entries) => entries.any(|entry| {
+            entry.is_err() || entry.is_ok_and(|it| is_state(&it.file_name().to_string_lossy()))
+        }),
+        Err(error) => error.kind() != io::ErrorKind::NotFound,
+    }
+}
+
 /// Makes room where `directory` is: it is removed, or moved aside where it is to be kept.
 ///
 /// # Errors
@@ -39,8 +50,8 @@ pub(super) fn clear(directory: &Path) -> anyhow::Result<()> {
         .with_context(|| format!("cannot move {} aside", directory.display()))?;
     tracing::warn!(
         kept = %aside.display(),
-        "the cluster was restored, or forced to go on, without this manager; what it had stored is kept until you \
-         remove it"
+        "the cluster goes on without this manager's state, which may hold changes that no other manager has; it is \
+         kept until you remove it"
     );
     Ok(())
 }

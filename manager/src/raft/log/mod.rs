@@ -5,6 +5,7 @@
 //! is full is seen in `has_room` before Raft is asked to write; a disk that fails ends the log.
 
 mod frame;
+mod newest;
 mod pool;
 mod queue;
 mod record;
@@ -39,6 +40,11 @@ const LOCK_FILE: &str = "lock";
 /// Kept free for what is written without asking: votes, membership, purges.
 const RESERVE_PARTS: u64 = 8;
 
+/// The remedy for a missing or damaged file in a manager's directory.
+pub(crate) const RESTORE: &str = "Restore the file and start again. If there is no copy: move the directory \"manager\" out of the \
+    data root, start again, and on another manager run skep node demote, then skep node promote; if no other manager is \
+    left, restore a backup.";
+
 /// A cause that is for reading, not for matching.
 pub type Cause = Box<dyn std::error::Error + Send + Sync>;
 
@@ -69,8 +75,18 @@ pub enum LogError {
         /// Where in it.
         at: u64,
     },
+    /// The segment with the end of the log is gone or cut.
+    #[error(
+        "raft log segment manager/{segment} is missing or truncated; refusing to start with an older state. {RESTORE} \
+         If you restored older segments on purpose, remove manager/{}",
+        newest::FILE
+    )]
+    Lost {
+        /// The segment's file.
+        segment: String,
+    },
     /// Records are intact but do not make a log.
-    #[error("raft log segment {segment}, byte {at}: {source}")]
+    #[error("raft log segment {segment}, byte {at}: {source}. {RESTORE}")]
     Damaged {
         /// The segment's file.
         segment: String,
@@ -185,13 +201,14 @@ impl LogStore {
         }
         let known = keys.borrow().clone();
         let found = recover::recover(&*disk, &known)?;
+        newest::check(&*disk, &found)?;
         let tip = found.replay.tip;
         let memory = Arc::new(Mutex::new(Memory::new(tip, found.replay.entries)));
         let pool = Pool::start(disk.clone(), segment_len, found.free, found.next_name)
             .map_err(LogError::io("start the log's spare maker"))?;
         let (queue, pool) = (Arc::new(Queue::new()), Arc::new(pool));
         let writer = Writer::new(
-            keys,
+            (disk, keys),
             queue.clone(),
             pool.clone(),
             found.live,
@@ -201,7 +218,7 @@ impl LogStore {
         .map_err(LogError::io("begin a run of the raft log"))?;
         let thread = std::thread::Builder::new()
             .name("skep-log".to_owned())
-            .spawn(move || writer.run(disk))
+            .spawn(move || writer.run())
             .map_err(LogError::io("start the log's writer"))?;
         let writer = Mutex::new(Some(thread));
         let lock = Mutex::new(Some(lock));

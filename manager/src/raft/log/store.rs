@@ -147,6 +147,11 @@ impl RaftLogReader<Types> for LogReader {
 }
 
 impl LogStore {
+    /// Whether entries were removed because a snapshot covers them.
+    pub(crate) fn is_purged(&self) -> bool {
+        lock(&self.memory).tip.purged.is_some()
+    }
+
     /// Bytes of all entries in memory.
     pub(crate) fn bytes(&self) -> usize {
         lock(&self.memory).bytes

@@ -11,6 +11,7 @@ use std::time::Duration;
 use std::time::Instant;
 
 use super::frame::{BLOCK, Run, SECTOR, align, encode_frame, frame_len};
+use super::newest;
 use super::pool::{Pool, Segment};
 use super::queue::{Done, Job, Queue};
 use super::record::{RECORD_HEAD, RECORD_MARGIN, Record, Tip};
@@ -51,6 +52,7 @@ struct Active {
 
 /// All the writer owns.
 pub(crate) struct Writer {
+    disk: Arc<dyn Disk>,
     keys: Keys,
     queue: Arc<Queue>,
     pool: Arc<Pool>,
@@ -76,7 +78,7 @@ struct Batch {
 impl Writer {
     /// Goes on where `end` says, or in a segment of its own when there is no place left.
     pub(crate) fn new(
-        keys: Keys,
+        (disk, keys): (Arc<dyn Disk>, Keys),
         queue: Arc<Queue>,
         pool: Arc<Pool>,
         mut live: VecDeque<Live>,
@@ -108,6 +110,7 @@ impl Writer {
         let record_most = record_most(active.segment.len);
         let batch = Batch::default();
         let writer = Self {
+            disk,
             keys,
             queue,
             pool,
@@ -122,8 +125,8 @@ impl Writer {
         Ok(writer)
     }
 
-    /// Writes until the queue is closed and empty. `disk` is held as long as anything is written.
-    pub(crate) fn run(mut self, _disk: Arc<dyn Disk>) {
+    /// Writes until the queue is closed and empty.
+    pub(crate) fn run(mut self) {
         loop {
             let patience = self.batch.lazy.as_ref().map(|_| LAZY);
             let (mut jobs, open) = self.queue.next(patience);
@@ -225,6 +228,12 @@ impl Writer {
         measures().syncs.observe(seconds_since(begin));
         active.at += frame.len() as u64;
         active.count += 1;
+        // A full disk must not stop the log: the previous record stays a valid lower bound.
+        if active.count == 1
+            && let Err(error) = newest::record(&*self.disk, &active.segment, active.order)
+        {
+            tracing::warn!(%error, "cannot record the newest raft log segment");
+        }
         active.max_index = active.max_index.max(self.batch.max_index.take());
         self.flushed = self.staged;
         Ok(())

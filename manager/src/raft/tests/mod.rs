@@ -7,7 +7,6 @@ mod kept;
 mod renewal;
 mod seeds;
 mod snapshots;
-mod speed;
 mod storm;
 mod suite;
 

@@ -251,7 +251,7 @@ impl State {
             times.ended = Some(now);
             let failed = matches!(task.status.state, TaskState::Failed | TaskState::Rejected);
             // What was asked to stop, or was lost with its node, tells nothing about the service there.
-            if failed && times.stopping.is_none() {
+            if failed && times.stopping.is_none() && !self.killed_by_drill(&task, times.ended) {
                 self.note_failure(&task);
             }
         }
@@ -333,6 +333,9 @@ impl State {
         let earlier = self.tasks_in(task.service, task.slot);
         let earlier = earlier.filter(|it| it.id != task.id && it.template == task.template);
         let last = earlier.max_by_key(|it| (it.created, it.id));
+        if last.is_some_and(|it| self.killed_by_drill(it, self.times(it.id).ended)) {
+            return;
+        }
         restarts.failed = last.map_or(0, |last| self.failures_in_row(last));
         restarts.template = task.template;
         restarts.total = restarts.total.saturating_add(1);
@@ -351,7 +354,8 @@ impl State {
         let failed = matches!(task.status.state, TaskState::Failed | TaskState::Rejected);
         let begun = task.start_at.unwrap_or(task.created);
         let ended = self.times(task.id).ended;
-        if !failed || ended.is_none_or(|ended| ended.since(begun) >= STEADY_AFTER) {
+        let steady = ended.is_none_or(|ended| ended.since(begun) >= STEADY_AFTER);
+        if !failed || steady || self.killed_by_drill(task, ended) {
             return 0;
         }
         let before = self.restarts(task.service, task.slot);

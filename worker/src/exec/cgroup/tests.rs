@@ -258,13 +258,12 @@ async fn a_group_in_use_is_not_removed_and_named() {
     group.remove(Duration::from_secs(10)).await.unwrap();
 }
 
-/// The program of version 2 works on the hybrid layout too, so it is tried wherever there is one.
+/// The program of version 2 works on the hybrid layout too.
 #[tokio::test]
 async fn the_device_program_allows_what_the_rules_allow() {
     let real = Real::new("devices");
-    let Some(root) = real.groups.hierarchies.unified.clone() else {
-        return;
-    };
+    let root = real.groups.hierarchies.unified.clone();
+    let root = root.expect("this test needs cgroup v2 or the hybrid layout");
     let path = root.join(&real.parent).join("one");
     std::fs::create_dir(&path).unwrap();
     let all = READ | WRITE | MKNOD;

@@ -124,7 +124,7 @@ async fn held(client: &Client, number: usize, step: &Step) -> Held {
     let (report, ending) = match run::hold(client, step.wanted.clone()).await {
         Ok(held) => held,
         Err(error) => {
-            output::notice(&format!("Error: {error:#}"));
+            output::error(&error);
             return Held {
                 step: StepReport {
                     end: StepEnd::Refused,
@@ -209,13 +209,14 @@ async fn plan(client: &Client, script: &Script, form: ReportForm) -> anyhow::Res
             0 => Duration::ZERO,
             _ => step.pause,
         };
+        let warnings = super::census::warnings(client, kind, &plan).await?;
         match form {
-            ReportForm::Json => values.push(serde_json::to_value(show::planned(&plan))?),
+            ReportForm::Json => values.push(serde_json::to_value(show::planned(&plan, &warnings))?),
             ReportForm::Text => texts.push(format!(
                 "Step {number} of {}, after a pause of {}\n{}",
                 script.steps.len(),
                 humantime::format_duration(pause),
-                show::plan_text(kind, &plan)
+                show::plan_text(kind, &plan, &warnings)
             )),
         }
     }

@@ -116,12 +116,30 @@ async fn missing_segment_refuses_the_start() {
     drop(log);
     let mut names = Disk::names(&disk).unwrap();
     names.sort();
-    assert!(names.len() > 4);
+    assert!(names.len() > 5);
     Disk::remove(&disk, &names[1]).unwrap();
     let refused = open(disk.shared())
         .err()
         .expect("a hole must refuse the start");
     assert!(refused.to_string().contains("missing"), "{refused}");
+}
+
+#[tokio::test]
+async fn a_lost_or_truncated_last_segment_refuses_the_start() {
+    let disk = five_entries().await;
+    let ends = frames(&disk.read(FIRST));
+    let cut = |len: u64| disk.edited(FIRST, |bytes| bytes.truncate(usize::try_from(len).unwrap()));
+    let missing = cut(0);
+    Disk::remove(&missing, FIRST).unwrap();
+    for damaged in [missing, cut(0), cut(ends[2]), cut(ends[2] + 40)] {
+        let refused = open(damaged.shared()).err().expect("a refusal");
+        assert!(
+            matches!(&refused, LogError::Lost { segment } if segment == FIRST),
+            "{refused}"
+        );
+    }
+    let unrecorded = disk.edited("newest-segment", |bytes| bytes.truncate(9));
+    assert_eq!(entries(&mut open_sim(&unrecorded)).await.len(), 5);
 }
 
 #[tokio::test]
@@ -159,7 +177,7 @@ async fn recycled_segments_never_show_what_they_held() {
     log.purge(LogId::new_term_index(40, next - 1))
         .await
         .unwrap();
-    wait_for("few segments", || Disk::names(&disk).unwrap().len() <= 6).await;
+    wait_for("few segments", || Disk::names(&disk).unwrap().len() <= 7).await;
 }
 
 #[tokio::test]

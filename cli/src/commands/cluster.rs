@@ -1,0 +1,53 @@
+//! Reads all objects of a kind from the cluster, for commands that compute something from them.
+
+use skep_proto::node::Node;
+use skep_proto::service::Service;
+use skep_proto::task::Task;
+use skep_proto::wire::v1;
+
+use super::client::{Client, persist};
+
+/// All nodes, each with whether it is a manager that the leader reaches.
+pub(super) async fn nodes(client: &Client) -> anyhow::Result<Vec<(Node, bool)>> {
+    let answer = persist(|| {
+        let mut control = client.control.clone();
+        async move { control.list_nodes(v1::ListNodesRequest::default()).await }
+    })
+    .await?;
+    let nodes = answer
+        .nodes
+        .into_iter()
+        .filter_map(|it| Some((it.node?, it.reachable)));
+    nodes
+        .map(|(node, reachable)| Ok((Node::try_from(node)?, reachable)))
+        .collect()
+}
+
+/// All services.
+pub(super) async fn services(client: &Client) -> anyhow::Result<Vec<Service>> {
+    let answer = persist(|| {
+        let mut control = client.control.clone();
+        async move {
+            control
+                .list_services(v1::ListServicesRequest::default())
+                .await
+        }
+    })
+    .await?;
+    let services = answer
+        .services
+        .into_iter()
+        .filter_map(|entry| entry.service);
+    services.map(|it| Ok(Service::try_from(it)?)).collect()
+}
+
+/// All tasks, with those that have ended.
+pub(super) async fn tasks(client: &Client) -> anyhow::Result<Vec<Task>> {
+    let answer = persist(|| {
+        let mut control = client.control.clone();
+        async move { control.list_tasks(v1::ListTasksRequest::default()).await }
+    })
+    .await?;
+    let tasks = answer.tasks.into_iter().filter_map(|entry| entry.task);
+    tasks.map(|it| Ok(Task::try_from(it)?)).collect()
+}

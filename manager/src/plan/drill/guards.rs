@@ -1,0 +1,251 @@
+//! The reasons to refuse a drill, when it is requested and again just before its fault. Pure.
+
+use std::collections::BTreeSet;
+
+use skep_proto::drill::{Drill, DrillKind, LABEL, MINIMUM};
+use skep_proto::ids::{NodeId, TaskId};
+use skep_proto::level::Feature;
+use skep_proto::service::Service;
+use skep_proto::spec::RestartCondition;
+use skep_proto::task::{Task, TaskState};
+
+use super::{Drilled, Look, Touched, Voters, has_container, is_up, name, runs};
+use crate::plan::drain::left_without_place;
+use crate::plan::restart::tries_again;
+use crate::plan::standing;
+use crate::state::State;
+
+/// Why the fault of a drill that has started must not happen after all.
+///
+/// It looks only at what the fault itself does not change, so a fault that has just happened is no reason.
+pub fn recheck(state: &State, voters: &Voters, drill: &Drill) -> Vec<String> {
+    let mut found = Vec::new();
+    let node = state.node(drill.node);
+    if node.is_some_and(|node| never(node.spec.labels.get(LABEL))) {
+        found.push(format!(
+            "{} has the label {LABEL}=never",
+            name(state, drill.node)
+        ));
+    }
+    let mut services: BTreeSet<_> = drill.services.iter().copied().collect();
+    if drill.task.is_none() {
+        found.extend(quorum(state, voters, drill.node));
+        let there = state.tasks_on(drill.node).filter(|it| has_container(it));
+        services.extend(there.map(|task| task.service));
+    }
+    let spared = |task: &Task| match drill.task {
+        Some(killed) => task.id != killed,
+        None => task.node != Some(drill.node),
+    };
+    for service in services.into_iter().filter_map(|id| state.service(id)) {
+        found.extend(excluded(service));
+        if drill.kind == DrillKind::RestartDaemon {
+            continue;
+        }
+        if !drill.services.contains(&service.id) {
+            let (service, node) = (&service.spec.name, name(state, drill.node));
+            found.push(format!(
+                "service \"{service}\" got a task on {node} after the drill was requested"
+            ));
+            continue;
+        }
+        let up = |task: &Task| task.node.is_some_and(|id| !state.is_down(id));
+        let left = state
+            .tasks_of(service.id)
+            .filter(|it| runs(it) && spared(it) && up(it));
+        let left = u32::try_from(left.count()).unwrap_or(u32::MAX);
+        found.extend(below_minimum(
+            service,
+            left,
+            standing(state, service).desired,
+        ));
+    }
+    found
+}
+
+/// A majority of the voters must be reachable without this node.
+fn quorum(state: &State, voters: &Voters, node: NodeId) -> Option<String> {
+    let manages = state.node(node).is_some_and(|it| it.manager.is_some());
+    let left = voters.reachable.iter().filter(|it| **it != node).count();
+    let (all, needed) = (voters.count, (voters.count / 2).saturating_add(1));
+    (manages && left < needed).then(|| {
+        format!(
+            "{} is a manager: without it {left} of {all} would be left, and the cluster needs {needed} to decide \
+             anything",
+            name(state, node)
+        )
+    })
+}
+
+fn excluded(service: &Service) -> Option<String> {
+    let spec = &service.spec;
+    never(spec.labels.get(LABEL))
+        .then(|| format!("service \"{}\" has the label {LABEL}=never", spec.name))
+}
+
+fn below_minimum(service: &Service, left: u32, of: u32) -> Option<String> {
+    let name = &service.spec.name;
+    let minimum = service.spec.labels.get(MINIMUM).map_or("1", String::as_str);
+    let Ok(minimum) = minimum.parse::<u32>() else {
+        return Some(format!(
+            "service \"{name}\" has the label {MINIMUM}={minimum}, which is no number"
+        ));
+    };
+    (left < minimum).then(|| {
+        format!(
+            "service \"{name}\" would be left with {left} of {of} tasks, and its minimum is {minimum}: scale it, or \
+             allow it with: skep service update --label-add {MINIMUM}={left} {name}"
+        )
+    })
+}
+
+fn never(label: Option<&String>) -> bool {
+    label.is_some_and(|value| value == "never")
+}
+
+impl Look<'_> {
+    pub(super) fn refusals(&self, drilled: &Drilled) -> Vec<String> {
+        let mut found = Vec::new();
+        found.extend(self.state.drill_before(self.now).map(|it| self.before(it)));
+        found.extend(self.against_node(drilled.node));
+        found.extend(self.against_task(drilled.task));
+        if self.wish.kind != DrillKind::Task {
+            found.extend(quorum(self.state, &self.wish.voters, drilled.node));
+        }
+        if matches!(self.wish.kind, DrillKind::Task | DrillKind::Node) {
+            found.extend(self.against_kill(drilled));
+        }
+        for touched in &drilled.services {
+            if let Some(service) = self.state.service(touched.id) {
+                found.extend(self.against_service(service, touched));
+            }
+        }
+        if self.wish.kind.cuts() {
+            let left = left_without_place(self.state, self.seen, self.now, drilled.node);
+            found.extend(left.into_iter().take(3).map(|(task, why)| {
+                format!("{task} would find no other place: {why}; make room for it first")
+            }));
+        }
+        found
+    }
+
+    /// What another drill says against this one.
+    fn before(&self, other: &Drill) -> String {
+        let left = other.begun_at.after(other.lease).since(self.now);
+        let left = left.as_secs().saturating_add(1);
+        let Drill {
+            kind, target, by, ..
+        } = other;
+        match other.end {
+            None => format!(
+                "another drill goes on: {kind} of {target}, begun by {by}; it ends by itself within {left} s, or \
+                 with: skep drill stop"
+            ),
+            Some(_) => format!(
+                "{} has not said yet that the drill {kind} of {target} is over there; it ends by itself within \
+                 {left} s",
+                name(self.state, other.node)
+            ),
+        }
+    }
+
+    fn against_node(&self, node: NodeId) -> Vec<String> {
+        let Some(node) = self.state.node(node) else {
+            return vec!["its node is not of the cluster any more".to_owned()];
+        };
+        let host = &node.description.hostname;
+        let mut found = Vec::new();
+        if !is_up(node) {
+            found.push(format!(
+                "{host} is {}: only a node that is there can fail",
+                node.status.state
+            ));
+        }
+        if !node.description.knows(Feature::Drills) {
+            let release = &node.description.engine;
+            found.push(format!(
+                "{host} runs release {release}, which knows no drills: install this release there first"
+            ));
+        }
+        if never(node.spec.labels.get(LABEL)) {
+            found.push(format!("{host} has the label {LABEL}=never"));
+        }
+        if self.wish.kind != DrillKind::Task && self.wish.asked_on == Some(node.id) {
+            found.push(format!(
+                "you ask through {host} itself, which could not tell you how it goes: ask on another manager, or \
+                 name another node"
+            ));
+        }
+        found
+    }
+
+    fn against_task(&self, task: Option<TaskId>) -> Vec<String> {
+        let Some(task) = task.and_then(|id| self.state.task(id)) else {
+            return Vec::new();
+        };
+        if runs(task) {
+            return Vec::new();
+        }
+        vec![format!(
+            "{} is {}: only a task that runs can fail",
+            self.task_name(task),
+            task.status.state
+        )]
+    }
+
+    fn against_service(&self, service: &Service, touched: &Touched) -> Vec<String> {
+        let spec = &service.spec;
+        let name = &spec.name;
+        let mut found = Vec::from_iter(excluded(service));
+        if self.wish.kind == DrillKind::RestartDaemon {
+            return found;
+        }
+        if spec.mode.is_job() {
+            found.push(format!(
+                "service \"{name}\" is a job, and its task would begin again: wait for its end"
+            ));
+            return found;
+        }
+        let ends = matches!(self.wish.kind, DrillKind::Task | DrillKind::Node);
+        if ends && spec.task.restart.condition == RestartCondition::None {
+            found.push(format!(
+                "service \"{name}\" restarts none of its tasks (--restart-condition none): what is killed would \
+                 stay away"
+            ));
+        }
+        if !standing(self.state, service).converged {
+            found.push(format!(
+                "service \"{name}\" is not whole: {} of {} tasks run, or it is being updated; wait until it is",
+                touched.running, touched.desired
+            ));
+        }
+        let left = touched.running.saturating_sub(touched.touched);
+        found.extend(below_minimum(service, left, touched.running));
+        found
+    }
+
+    /// Tasks that the fault would kill during their stop, or for good.
+    fn against_kill(&self, drilled: &Drilled) -> Vec<String> {
+        let on_node = self.state.tasks_on(drilled.node);
+        let killed =
+            on_node.filter(|it| has_container(it) && drilled.task.is_none_or(|id| id == it.id));
+        let reasons = killed.filter_map(|task| {
+            let service = self.state.service(task.service)?;
+            let restarts = service.spec.task.restart.condition != RestartCondition::None;
+            if task.desired > TaskState::Running && drilled.task.is_none() {
+                return Some(format!(
+                    "{} is stopping and would lose its grace period: wait until it has stopped",
+                    self.task_name(task)
+                ));
+            }
+            let local = drilled.task.is_some() || service.spec.mode.is_global();
+            (local && restarts && runs(task) && !tries_again(self.state, service, task)).then(|| {
+                format!(
+                    "{} has no restart attempts left (--restart-max-attempts) and would not come back",
+                    self.task_name(task)
+                )
+            })
+        });
+        reasons.take(3).collect()
+    }
+}

@@ -1,0 +1,102 @@
+//! Drills that must fail, one of each kind.
+
+use skep_harness::cluster::Cluster;
+
+use super::{asked_on, disks, drill, service, whole};
+use crate::SKEP;
+
+fn words(line: &str) -> Vec<&str> {
+    line.split(' ').collect()
+}
+
+/// Holds a drill that must fail for this reason.
+fn fails(cluster: &Cluster, on: &str, line: &str, reason: &str) {
+    let (code, report) = drill(cluster, || on.to_owned(), &words(line));
+    assert_eq!(
+        (code, &report["verdict"]),
+        (1, &"failed".into()),
+        "{line}: {report:#}"
+    );
+    assert!(
+        report["reasons"].to_string().contains(reason),
+        "{line}: {report:#}"
+    );
+    assert!(
+        report["measured"]["returned_ms"].is_null(),
+        "{line}: {report:#}"
+    );
+}
+
+#[test]
+fn each_kind_fails_when_the_cluster_is_not_as_before() {
+    let cluster = Cluster::up(SKEP, 3, 1);
+    disks::apart(&cluster, "node-4");
+    service(
+        &cluster,
+        "web",
+        &words("--mode global --restart-delay 0s --publish 8080:80"),
+    );
+    let settled = || whole(&cluster, "node-1", 4);
+
+    // The task starts on the worker and is free to move, but its volume is not.
+    let prefer =
+        "--label drill.minimum=0 --mount source=rows,target=/data --constraint node.labels.db==yes";
+    cluster.typed("node-1", "node update --label-add db=yes node-4");
+    service(&cluster, "db", &words(prefer));
+    cluster.typed("node-1", "node update --label-add db=yes node-3");
+    let plan = cluster.tried("node-1", "drill plan node node-4");
+    assert!(
+        plan.out
+            .contains("db.1 may come back with the volume rows empty"),
+        "{plan:?}"
+    );
+    fails(
+        &cluster,
+        "node-1",
+        "node node-4 --for 6s --max-recovery 100s",
+        "came back on node-3 with the volume rows empty",
+    );
+    cluster.typed("node-1", "service rm db");
+
+    // Nothing listens on this port.
+    for line in [
+        "task web",
+        "link node-4 --for 6s",
+        "disk node-4 --for 1s",
+        "leader --for 6s",
+    ] {
+        settled();
+        let line = format!("{line} --max-recovery 100s --probe tcp://:8099");
+        fails(
+            &cluster,
+            &asked_on(&cluster, "node-4"),
+            &line,
+            "never answered",
+        );
+    }
+
+    // A service that the drill does not touch loses its task, and is as its spec says.
+    settled();
+    service(
+        &cluster,
+        "bystander",
+        &words("--constraint node.role==manager"),
+    );
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            cluster.until("the drill runs", || {
+                let drills = cluster
+                    .try_list("node-1", &["drill", "ls"])
+                    .unwrap_or_default();
+                drills.iter().any(|it| it["state"] == "running")
+            });
+            cluster.typed("node-1", "service scale -d bystander=0");
+        });
+        fails(
+            &cluster,
+            "node-1",
+            "restart-daemon node-4 --max-recovery 1s",
+            "service bystander ran 1 task(s) before",
+        );
+    });
+}
