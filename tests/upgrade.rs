@@ -13,8 +13,8 @@ use skep_harness::cluster::{Cluster, node};
 use skep_proto::level::KNOWN;
 
 const SKEP: &str = env!("CARGO_BIN_EXE_skep-tested");
-/// Until releases have tags: the last commit of the feature level before this one.
-const BEFORE: &str = "77bfaac";
+/// The last release.
+const BEFORE: &str = "08d0bc4";
 /// Daemon and command line of a node.
 const INSTALLED: &str = "/run/lab/bin/skep-tested";
 const NODES: usize = 4;
@@ -120,13 +120,6 @@ fn two_releases_run_side_by_side_and_no_container_stops() {
         lead(&cluster, leader);
         works(&cluster);
         assert!(!risen());
-        if leader == "node-2" {
-            let refused = cluster.tried(
-                leader,
-                "service update --constraint-add node.ip==0.0.0.0/0 changes",
-            );
-            assert!(refused.err.contains("need feature level"), "{refused:?}");
-        }
     }
     for on in ["node-3", "node-4"] {
         install(&cluster, on, this);

@@ -17,6 +17,7 @@ pub mod examples;
 pub mod gate;
 pub mod images;
 pub mod in_process;
+pub mod interface;
 pub mod linear;
 pub mod load;
 pub mod packages;

@@ -17,8 +17,9 @@ use skep_proto::wire::v1;
 use skep_proto::wire::v1::control_client::ControlClient;
 use skep_worker::db::Db;
 use skep_worker::identity::Home;
+use skep_worker::step::Moment;
 
-/// A directory for each release; `tests/README.md` says how one is made.
+/// A directory for each release; `docs/contributing.md` says how one is made.
 fn releases() -> Vec<PathBuf> {
     let all = Path::new(env!("CARGO_MANIFEST_DIR")).join("fixtures");
     let entries = fs::read_dir(all).expect("fixtures");
@@ -124,11 +125,25 @@ async fn a_manager_goes_on_with_what_each_release_has_stored() {
     }
 }
 
-#[test]
-fn a_worker_knows_what_each_release_was_assigned() {
+#[tokio::test]
+async fn a_worker_knows_what_each_release_was_assigned() {
     for release in releases() {
         let root = unpacked(&release, "worker");
-        let assignment = Db::open(root.path()).expect("a database").assignment();
+        let db = Db::open(root.path()).expect("a database");
+        assert!(!root.path().join("worker.redb.damaged").exists());
+        let records = |db: &Db| {
+            (
+                db.tasks(Moment::default()).expect("tasks"),
+                db.managers().expect("managers"),
+            )
+        };
+        let before = records(&db);
+        db.migrate().await.expect("a migration");
+        db.close().await;
+        Home::new(root.path()).migrate().expect("a migration");
+        let db = Db::open(root.path()).expect("a migrated database");
+        assert_eq!(records(&db), before);
+        let assignment = db.assignment();
         let assignment = assignment.expect("it is understood").expect("it is there");
         let mut tasks = assignment.tasks.values();
         let web = tasks

@@ -1,0 +1,190 @@
+//! The schema keeps everything that the release has, and gates every new field that managers store.
+
+#![expect(
+    clippy::unwrap_used,
+    reason = "a test ends where it cannot read its files"
+)]
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+
+use protox::prost_reflect::{DescriptorPool, Kind, MessageDescriptor};
+
+/// The feature level of the release whose schema is in `RELEASED`.
+const RELEASED_LEVEL: u32 = 5;
+const RELEASED: &str = "../tests/fixtures/08d0bc4/schema";
+/// Everything in the Raft log, in snapshots and in backups is inside this message.
+const STORED: &str = "skep.v1.Record";
+const GATE: &str = "// Gate: Feature::";
+
+fn here(path: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join(path)
+}
+
+fn compile(directory: &Path) -> DescriptorPool {
+    let files = std::fs::read_dir(directory)
+        .unwrap()
+        .map(|it| it.unwrap().path());
+    let mut compiler = protox::Compiler::new([directory]).unwrap();
+    compiler
+        .include_source_info(true)
+        .open_files(files)
+        .unwrap();
+    compiler.descriptor_pool()
+}
+
+/// A line for each field, enum value and RPC, with all that a client depends on.
+fn interface(pool: &DescriptorPool) -> BTreeSet<String> {
+    let mut lines = BTreeSet::new();
+    for message in pool.all_messages() {
+        lines.extend(message.fields().map(|it| {
+            let kind = match it.kind() {
+                Kind::Message(message) => message.full_name().to_owned(),
+                Kind::Enum(values) => values.full_name().to_owned(),
+                scalar => format!("{scalar:?}"),
+            };
+            format!(
+                "{} = {}: {:?} {kind}",
+                it.full_name(),
+                it.number(),
+                it.cardinality()
+            )
+        }));
+    }
+    for values in pool.all_enums() {
+        lines.extend(
+            values
+                .values()
+                .map(|it| format!("{} = {}", it.full_name(), it.number())),
+        );
+    }
+    for service in pool.services() {
+        lines.extend(service.methods().map(|it| {
+            let streams = (it.is_client_streaming(), it.is_server_streaming());
+            format!(
+                "{}({}) {} {streams:?}",
+                it.full_name(),
+                it.input().full_name(),
+                it.output().full_name()
+            )
+        }));
+    }
+    lines
+}
+
+/// Stored fields and enum values that `old` lacks, each with its file and name. What is inside a new field is
+/// behind that field's gate.
+fn new_stored(old: &DescriptorPool, new: &DescriptorPool) -> BTreeMap<String, (String, Vec<i32>)> {
+    let mut found = BTreeMap::new();
+    let mut open: Vec<MessageDescriptor> = vec![new.get_message_by_name(STORED).unwrap()];
+    let mut seen = BTreeSet::new();
+    while let Some(message) = open.pop() {
+        let Some(before) = old.get_message_by_name(message.full_name()) else {
+            continue;
+        };
+        if !seen.insert(message.full_name().to_owned()) {
+            continue;
+        }
+        for field in message.fields() {
+            match (before.get_field(field.number()), field.kind()) {
+                (None, _) => {
+                    let place = (field.parent_file().name().to_owned(), field.path().to_vec());
+                    found.insert(field.full_name().to_owned(), place);
+                }
+                (_, Kind::Message(inner)) => open.push(inner),
+                (_, Kind::Enum(values)) => {
+                    let before = old.get_enum_by_name(values.full_name()).unwrap();
+                    for value in values
+                        .values()
+                        .filter(|it| before.get_value(it.number()).is_none())
+                    {
+                        let place = (value.parent_file().name().to_owned(), value.path().to_vec());
+                        found.insert(value.full_name().to_owned(), place);
+                    }
+                }
+                _ => {}
+            }
+        }
+    }
+    found
+}
+
+/// The new stored fields of the schema in `directory` whose comment names no feature that is `known`.
+fn ungated(directory: &Path, known: impl Fn(&str) -> bool) -> Vec<String> {
+    let new = compile(directory);
+    let mut found = new_stored(&compile(&here(RELEASED)), &new);
+    found.retain(|_, (file, path)| {
+        let file = new.get_file_by_name(file).unwrap();
+        let source = file
+            .file_descriptor_proto()
+            .source_code_info
+            .as_ref()
+            .unwrap();
+        let location = source.location.iter().find(|it| it.path == *path).unwrap();
+        let comment = location
+            .leading_comments()
+            .split_once(GATE.trim_start_matches('/'));
+        let feature =
+            comment.and_then(|(_, rest)| rest.split(|c: char| !c.is_alphanumeric()).next());
+        !feature.is_some_and(&known)
+    });
+    found.into_keys().collect()
+}
+
+/// Whether `Feature::level` gives this feature a level above the release's.
+fn is_new_feature(name: &str) -> bool {
+    let source = std::fs::read_to_string(here("src/level.rs")).unwrap();
+    let arms = source
+        .split_once("pub fn level(self)")
+        .unwrap()
+        .1
+        .split_once("impl fmt::Display")
+        .unwrap()
+        .0;
+    arms.split_terminator(',')
+        .filter_map(|arm| arm.split_once("=>"))
+        .any(|(features, level)| {
+            let mut features = features.split(|c: char| !c.is_alphanumeric());
+            features.any(|it| it == name) && level.trim().parse::<u32>().unwrap() > RELEASED_LEVEL
+        })
+}
+
+#[test]
+fn every_released_field_and_rpc_still_exists() {
+    let (old, new) = (
+        interface(&compile(&here(RELEASED))),
+        interface(&compile(&here("schema"))),
+    );
+    assert!(old.len() > 1000, "{}", old.len());
+    assert_eq!(old.difference(&new).collect::<Vec<_>>(), [""; 0]);
+}
+
+#[test]
+fn every_new_stored_field_names_its_feature() {
+    assert_eq!(
+        ungated(&here("schema"), is_new_feature),
+        [""; 0],
+        "older managers drop these silently: write them only at a new feature level, and put {GATE}NAME above each"
+    );
+}
+
+#[test]
+fn a_stored_field_without_a_new_feature_is_found() {
+    let copy = tempfile::tempdir().unwrap();
+    for file in std::fs::read_dir(here(RELEASED))
+        .unwrap()
+        .map(Result::unwrap)
+    {
+        let added = "message Meta {\n bool bare = 90;\n // Gate: Feature::Ranges\n bool old = 91;\n \
+                     // Gate: Feature::DrillKills\n bool gated = 92;";
+        let text = std::fs::read_to_string(file.path()).unwrap();
+        let text = text
+            .replace("message Meta {", added)
+            .replace("message Probed {", "message Probed { bool unstored = 90;");
+        std::fs::write(copy.path().join(file.file_name()), text).unwrap();
+    }
+    assert_eq!(
+        ungated(copy.path(), is_new_feature),
+        ["skep.v1.Meta.bare", "skep.v1.Meta.old"]
+    );
+}
