@@ -59,7 +59,7 @@ pub fn shown(time: Duration) -> String {
     }
 }
 
-/// All rows, in the form that the README keeps.
+/// All rows, in the form of a Markdown table.
 pub fn table(lines: &[Line]) -> String {
     let mut text =
         String::from("| figure | measured | floor | ratio | to reach |\n|---|---|---|---|---|\n");

@@ -1,4 +1,4 @@
-//! The README's tours, typed as they stand there.
+//! The commands of the getting-started and recovery pages, typed as they stand there.
 
 use std::path::Path;
 
@@ -20,8 +20,12 @@ const STACK: &str = "services:
 
 /// The lines of the tour that begins so, without what is said of them.
 fn lines(first: &str) -> Vec<&'static str> {
-    let readme = include_str!("../../README.md").lines().map(str::trim);
-    let tour = readme.skip_while(|line| !line.starts_with(first));
+    let pages = [
+        include_str!("../../docs/getting-started.md"),
+        include_str!("../../docs/recovery.md"),
+    ];
+    let all = pages.into_iter().flat_map(str::lines).map(str::trim);
+    let tour = all.skip_while(|line| !line.starts_with(first));
     let lines = tour.take_while(|line| !line.is_empty());
     let typed = lines.map(|line| line.split(" #").next().unwrap_or(line));
     typed.map(str::trim).collect()
@@ -44,7 +48,7 @@ fn here(line: &str, task: &str) -> String {
 }
 
 #[test]
-fn what_the_readme_says_of_registries_works_as_it_is_typed() {
+fn the_tour_with_a_registry_works_as_it_is_typed() {
     let mut registries =
         [(5443, Kind::Private), (5000, Kind::Plain)].map(|(port, kind)| Registry::new(port, kind));
     for (registry, name, tag) in [
@@ -109,4 +113,24 @@ fn the_first_tour_works_as_it_is_typed() {
         let tasks = cluster.running("node-3", "web");
         tasks.iter().filter(|it| it["node"] == "node-3").count() == 3
     });
+}
+
+#[test]
+fn the_recovery_page_works_as_it_is_typed() {
+    let cluster = Cluster::up(SKEP, 2, 0);
+    cluster.typed("node-1", "service create --name web skep/hello");
+    let scratch = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let typed = |first: &str| {
+        let lines = lines(first).into_iter();
+        let lines =
+            lines.map(|line| here(line, "").replace("/var/tmp", scratch.path().to_str().unwrap()));
+        lines
+            .map(|line| cluster.shell("node-1", &line))
+            .collect::<String>()
+    };
+    typed("skep swarm backup ");
+    cluster.lab.kill("node-2").unwrap();
+    assert!(typed("skep swarm init --force-new-cluster").contains("Leader"));
+    cluster.typed("node-1", "swarm leave --force");
+    assert!(typed("skep swarm restore ").contains("skep/hello"));
 }
