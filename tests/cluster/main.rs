@@ -44,6 +44,7 @@ mod rollout_ends;
 mod rollouts;
 mod roots;
 mod secrets;
+mod shared_disk;
 mod silent;
 mod snapshots;
 mod stack_order;

@@ -111,7 +111,7 @@ fn secrets_and_configs_are_where_they_are_needed_and_nowhere_else() {
 fn every_planted_bug_is_caught_by_the_check_of_its_invariant() {
     for (bug, number) in Bug::ALL {
         let lives = match number {
-            15 => live_with_files,
+            15 | 16 => live_with_files,
             _ => live,
         };
         let catches = |seed: u64| match lives(seed, Some(bug)) {

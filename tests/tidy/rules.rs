@@ -74,10 +74,11 @@ const DOORS: [&str; 12] = [
 ];
 
 /// Files that may hold `unsafe`: they speak to the kernel.
-const KERNEL: [&str; 8] = [
+const KERNEL: [&str; 9] = [
     "cli/src/check/kernel.rs",
     "tests/bench/floor.rs",
     "worker/hello/src/",
+    "worker/init/src/kernel.rs",
     "worker/shim/src/kernel/",
     "worker/src/exec/cgroup/kernel.rs",
     "worker/src/exec/image/unpack/confine.rs",

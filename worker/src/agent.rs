@@ -20,7 +20,7 @@ use crate::db::{Db, DbError};
 use crate::exec::{Exec, ExecError, Found, FoundStage};
 use crate::healths::Healths;
 use crate::report::{Outbox, with_causes};
-use crate::step::{Cause, Ending, Local, Stage};
+use crate::step::{Cause, Ending, Local, Mounts, Stage};
 use crate::task::{Clock, Contents, Driver, Order, Tools, Wanted};
 
 /// The first wait after a view could not be programmed whole; it doubles.
@@ -81,6 +81,8 @@ struct State {
     /// Found at the start, and waiting for a first assignment.
     found: BTreeMap<TaskId, Local>,
     running: JoinSet<()>,
+    /// The agent was stopped: a later assignment starts no driver.
+    stopped: bool,
 }
 
 impl<E: Exec, K: Kernel> Agent<E, K> {
@@ -245,13 +247,20 @@ impl<E: Exec, K: Kernel> Agent<E, K> {
             });
             return;
         }
+        if state.stopped {
+            return;
+        }
+        let mut local = state.found.remove(&id).unwrap_or_default();
+        if let Some(order) = &wanted {
+            local.grace = Some(order.task.spec.container.stop_grace);
+        }
         let (sender, receiver) = watch::channel(wanted);
         state.drivers.insert(id, sender);
         let driver = Driver {
             id,
             tools: Arc::clone(&self.tools),
             wanted: receiver,
-            local: state.found.remove(&id).unwrap_or_default(),
+            local,
         };
         let (tools, shared) = (Arc::clone(&self.tools), Arc::clone(&self.state));
         state.running.spawn(async move {
@@ -277,9 +286,13 @@ impl<E: Exec, K: Kernel> Agent<E, K> {
     }
 
     /// Gives up every task and every network. `false` if some task is still there after `patience`.
-    pub(crate) async fn give_up(&self, patience: Duration) -> Result<bool, Refused> {
+    pub(crate) async fn give_up(&self, patience: Duration) -> bool {
         let held = self.held().await.unwrap_or_default();
-        self.end_all(held.incarnation).await?;
+        if let Err(error) = self.end_all(held.incarnation).await {
+            // A full disk must not leave containers running on a node that is in no cluster.
+            tracing::warn!(%error, "cannot save the empty assignment; stopping the tasks anyway");
+            self.spread(&mut *self.state.lock().await, Assignment::default());
+        }
         let gone = async {
             while !self.state.lock().await.drivers.is_empty() {
                 tokio::time::sleep(LOOK).await;
@@ -290,7 +303,7 @@ impl<E: Exec, K: Kernel> Agent<E, K> {
         for failure in &self.tools.netd.withdraw().await.failures {
             tracing::warn!(error = with_causes(failure), "a network is left here");
         }
-        Ok(ended)
+        ended
     }
 
     /// This node's containers.
@@ -308,6 +321,7 @@ impl<E: Exec, K: Kernel> Agent<E, K> {
     /// Ends all drivers where they stand; containers go on.
     pub(crate) async fn stop(&self) {
         let mut state = self.state.lock().await;
+        state.stopped = true;
         state.running.shutdown().await;
     }
 }
@@ -324,13 +338,17 @@ async fn forget<E, K>(
         state.drivers.remove(&id);
         return None;
     };
+    let local = Local {
+        grace: Some(order.task.spec.container.stop_grace),
+        ..Local::default()
+    };
     let (sender, receiver) = watch::channel(Some(order));
     state.drivers.insert(id, sender);
     Some(Driver {
         id,
         tools: Arc::clone(tools),
         wanted: receiver,
-        local: Local::default(),
+        local,
     })
 }
 
@@ -356,10 +374,15 @@ fn merged(known: Local, found: &Found) -> Local {
         lacking: None,
         note: known.note,
         health: known.health,
-        unwell: known.unwell,
+        unwell: known.unwell.or_else(|| found.broken.clone()),
         files: known.files,
         contents: BTreeSet::new(),
         give_again: known.give_again,
+        grace: found.grace,
+        mounts: match found.has_mounts {
+            true => Mounts::Held,
+            false => Mounts::Released,
+        },
     }
 }
 

@@ -2,7 +2,7 @@
 
 use skep_netd::names::Ns;
 use skep_proto::ids::NetworkId;
-use skep_proto::spec::{HealthCheck, HealthTest};
+use skep_proto::spec::{HealthCheck, HealthTest, Mount, MountSource, VolumeUse};
 use skep_proto::view::{EndpointState, EndpointView, NetworkView, NodeView, PortView};
 
 use super::*;
@@ -88,6 +88,66 @@ async fn a_cluster_that_was_restored_is_told_again_what_has_ended() {
     node.reported(TASK, TaskState::Shutdown).await;
 }
 
+#[tokio::test]
+async fn an_unassigned_container_is_killed_after_its_stored_grace_period() {
+    let mut node = Node::new().await;
+    node.exec.set(TASK, Made::Running);
+    node.exec.deaf.store(true, Ordering::SeqCst);
+    node.restart().await;
+    assert!(node.agent().give_up(Duration::from_secs(5)).await);
+    assert_eq!(node.exec.acts(), ["signal", "kill", "remove"]);
+}
+
+#[tokio::test]
+async fn volumes_are_mounted_from_start_to_stop_and_a_busy_one_is_reported() {
+    let with_volume = |desired| {
+        let mut task = changed(|container| {
+            container.mounts = vec![Mount {
+                source: MountSource::Volume(VolumeUse::default()),
+                target: "/rows".to_owned(),
+                read_only: false,
+            }];
+        });
+        task.desired = desired;
+        task
+    };
+    let node = Node::new().await;
+    node.obey(1, vec![with_volume(TaskState::Ready)]).await;
+    node.reported(TASK, TaskState::Ready).await;
+    assert_eq!(node.exec.acts(), ["fetch"]);
+    node.obey(2, vec![with_volume(TaskState::Running)]).await;
+    node.reported(TASK, TaskState::Running).await;
+    node.exec.busy.store(true, Ordering::SeqCst);
+    node.obey(3, vec![with_volume(TaskState::Shutdown)]).await;
+    while node.reported(TASK, TaskState::Running).await.error != "volume rows is busy" {}
+    node.exec.busy.store(false, Ordering::SeqCst);
+    let status = node.reported(TASK, TaskState::Shutdown).await;
+    assert_eq!((status.exit_code, &*status.error), (Some(143), ""));
+}
+
+#[tokio::test]
+async fn a_panic_fails_its_task_and_no_other() {
+    for (act, state) in [
+        ("create", TaskState::Rejected),
+        ("start", TaskState::Rejected),
+        ("check", TaskState::Failed),
+    ] {
+        let node = Node::new().await;
+        *node.exec.panics.lock().unwrap() = Some(act);
+        node.obey(1, vec![task(TaskState::Running)]).await;
+        let status = node.reported(TASK, state).await;
+        assert_eq!(status.error, format!("internal error: planted in {act}"));
+        let left = node.exec.containers.lock().unwrap().get(&TASK).cloned();
+        assert!(matches!(left, None | Some(Made::Ended(_))), "{act}");
+        let other = AssignedTask {
+            id: TaskId::new(8),
+            ..task(TaskState::Running)
+        };
+        node.obey(2, vec![other]).await;
+        node.reported(TaskId::new(8), TaskState::Running).await;
+    }
+}
+
 /// The view of a node that accepts port 80 for a task of another one.
 fn accepting() -> View {
     let (service, subnet) = (ServiceId::new(3), "10.0.0.0/24");
@@ -152,7 +212,7 @@ async fn a_node_without_tasks_that_leaves_accepts_nothing_for_its_cluster_any_mo
         .await
         .unwrap();
     let given_up = node.agent().give_up(Duration::from_secs(10)).await;
-    assert!(given_up.unwrap());
+    assert!(given_up);
     node.agent().stop().await;
     assert!(led().is_empty());
     assert!(node.kernel.namespaces().await.unwrap().is_empty());

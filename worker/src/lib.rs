@@ -5,6 +5,7 @@
 
 mod agent;
 pub mod blobs;
+mod cleanup;
 pub mod db;
 pub mod dial;
 mod drill;
@@ -25,6 +26,7 @@ mod session;
 pub mod step;
 pub mod streams;
 mod task;
+mod tree;
 pub mod volumes;
 mod worker;
 

@@ -5,6 +5,8 @@
 //! it never decides. The same question always gets the same answer, so a daemon that restarts goes on where
 //! it was: it fills [`Local`] from its database and from the supervisors that still run.
 
+mod status;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,11 +14,13 @@ use std::time::Duration;
 use skep_proto::assignment::{AssignedFile, AssignedTask};
 use skep_proto::file::FileId;
 use skep_proto::image::RegistryAuth;
+use skep_proto::spec::{Mount, MountSource, STOP_GRACE};
 use skep_proto::task::{TaskState, TaskStatus};
 use skep_proto::time::WallTime;
 
 use crate::exec::ExecError;
 use crate::health::{Health, Known};
+use status::status;
 
 /// Time of this node's monotonic clock, since an arbitrary beginning.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
@@ -57,6 +61,38 @@ pub struct Local {
     pub contents: BTreeSet<(FileId, u64)>,
     /// Until then what runs is not shown new ones: the last attempt failed.
     pub give_again: Moment,
+    /// Its stop grace period, for when no assignment names it any more; `None` is the default.
+    pub grace: Option<Duration>,
+    /// Whether it holds mounts on this node.
+    pub mounts: Mounts,
+}
+
+/// Whether a task holds volume or bind mounts. It takes them when its container is created.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub enum Mounts {
+    /// It holds none.
+    #[default]
+    Released,
+    /// It may hold some.
+    Held,
+    /// The last attempt to unmount failed.
+    Stuck {
+        /// Why, for the user.
+        reason: String,
+        /// When to try again.
+        again: Moment,
+    },
+}
+
+impl Mounts {
+    /// What a task holds from the creation of its container on.
+    pub fn of(task: &AssignedTask) -> Self {
+        let on_node = |mount: &Mount| !matches!(mount.source, MountSource::Tmpfs { .. });
+        match task.spec.container.mounts.iter().any(on_node) {
+            true => Self::Held,
+            false => Self::Released,
+        }
+    }
 }
 
 /// How far a task's health is known.
@@ -206,6 +242,8 @@ pub enum Action {
     Kill,
     /// End it without having started it; leads to [`Stage::Ended`] with [`Cause::Cancelled`].
     Cancel,
+    /// Unmount the volumes that no other task uses; leads to [`Mounts::Released`] or [`Mounts::Stuck`].
+    Unmount,
     /// Take away what is left of it: container, root, network namespace, log. Leads to [`Stage::Removed`].
     Remove,
     /// Nothing before this moment, unless something changes.
@@ -228,20 +266,14 @@ pub struct Step {
 
 /// What to do next for a task. `task` is `None` when no assignment names it: then nothing of it is to be here.
 pub fn step(task: Option<&AssignedTask>, local: &Local, now: Moment) -> Step {
-    let Some(task) = task else {
-        return Step {
-            action: unwanted(local),
-            status: None,
-        };
-    };
-    let action = if task.desired > TaskState::Running {
-        stop(task, local, now)
-    } else {
-        go(task, local, now)
-    };
+    let action = unmount(local, now).unwrap_or_else(|| match task {
+        None => unwanted(local, now),
+        Some(task) if task.desired > TaskState::Running => stop(task, local, now),
+        Some(task) => go(task, local, now),
+    });
     Step {
         action,
-        status: Some(status(task, local, action)),
+        status: task.map(|task| status(task, local, action)),
     }
 }
 
@@ -253,6 +285,7 @@ fn go(task: &AssignedTask, local: &Local, now: Moment) -> Action {
             _ => Action::FetchImage,
         },
         Stage::Fetched => Action::Attach,
+        Stage::Attached if task.desired < TaskState::Running && uses_node(task) => Action::Rest,
         Stage::Attached => Action::Create,
         Stage::Running { .. } if local.unwell.is_some() => end(task, local, now),
         Stage::Running { .. } if can_give(task, local) && now < local.give_again => {
@@ -263,6 +296,25 @@ fn go(task: &AssignedTask, local: &Local, now: Moment) -> Action {
         Stage::Created if ungiven(task, local).next().is_some() => Action::Rest,
         Stage::Created if task.desired >= TaskState::Running => Action::Start,
         Stage::Created | Stage::Ended(_) | Stage::Removed(_) => Action::Rest,
+    }
+}
+
+/// Whether its container mounts something of the node. Such a container is created only when it is to start: the task
+/// it replaces may still have the disk, and files and devices may change during a restart delay.
+fn uses_node(task: &AssignedTask) -> bool {
+    let privileges = &task.spec.container.privileges;
+    Mounts::of(task) == Mounts::Held || privileges.privileged || !privileges.devices.is_empty()
+}
+
+/// A task that has ended releases its mounts before anything else.
+fn unmount(local: &Local, now: Moment) -> Option<Action> {
+    if !matches!(local.stage, Stage::Ended(_)) {
+        return None;
+    }
+    match local.mounts {
+        Mounts::Released => None,
+        Mounts::Stuck { again, .. } if now < again => Some(Action::Wait(again)),
+        Mounts::Held | Mounts::Stuck { .. } => Some(Action::Unmount),
     }
 }
 
@@ -295,23 +347,6 @@ pub fn signals(task: &AssignedTask, local: &Local) -> BTreeSet<i32> {
         (since > shown).then_some(signal)
     });
     signals.collect()
-}
-
-/// The first secret or config that is waited for, as its user knows it.
-fn waits_for(task: &AssignedTask, local: &Local) -> Option<String> {
-    let missing = |it: &&AssignedFile| !local.contents.contains(&(it.file, it.revision));
-    let file = ungiven(task, local).find(missing)?.file;
-    let container = &task.spec.container;
-    let secrets = container.secrets.iter();
-    let secrets = secrets.map(|used| (FileId::from(used.id), &used.name));
-    let configs = container.configs.iter();
-    let mut all = secrets.chain(configs.map(|used| (FileId::from(used.id), &used.name)));
-    let name = all.find(|(id, _)| *id == file).map(|(_, name)| name);
-    Some(format!(
-        "waiting for a manager to send {} \"{}\"",
-        file.kind(),
-        name.map_or("", String::as_str)
-    ))
 }
 
 /// A task that runs and is to run is looked after, if it has a check.
@@ -372,100 +407,16 @@ fn kill_after(grace_ends: Moment, local: &Local, now: Moment) -> Action {
     }
 }
 
-/// Nobody asks for it: no grace is known, so it is ended at once and taken away.
-fn unwanted(local: &Local) -> Action {
+/// No assignment names it: it is stopped with the signal and grace period stored with its container, then removed.
+fn unwanted(local: &Local, now: Moment) -> Action {
     match local.stage {
-        Stage::Running { .. } if local.killed => Action::Rest,
-        Stage::Running { .. } => Action::Kill,
-        Stage::Fetched | Stage::Attached | Stage::Created | Stage::Ended(_) => Action::Remove,
+        Stage::Running { .. } => match local.stopped {
+            None => Action::SignalStop(None),
+            Some(at) => kill_after(at.after(local.grace.unwrap_or(STOP_GRACE)), local, now),
+        },
+        Stage::Fetched | Stage::Attached | Stage::Created => Action::Cancel,
+        Stage::Ended(_) => Action::Remove,
         Stage::Absent | Stage::Removed(_) => Action::Forget,
-    }
-}
-
-fn status(task: &AssignedTask, local: &Local, next: Action) -> TaskStatus {
-    let of = |state, message: &str| TaskStatus {
-        message: message.into(),
-        ..TaskStatus::of(state, local.since)
-    };
-    match &local.stage {
-        Stage::Absent if next == Action::Cancel => of(TaskState::Accepted, "stopping"),
-        Stage::Absent => TaskStatus {
-            error: (local.lacking.as_ref()).map_or_else(String::new, |it| it.reason.clone()),
-            ..of(TaskState::Preparing, "fetching the image")
-        },
-        Stage::Fetched => of(TaskState::Preparing, "attaching networks"),
-        Stage::Attached => of(TaskState::Preparing, "making the container"),
-        Stage::Created if next == Action::Give => {
-            of(TaskState::Preparing, "giving it its secrets and configs")
-        }
-        Stage::Created
-            if task.desired <= TaskState::Running && waits_for(task, local).is_some() =>
-        {
-            TaskStatus {
-                error: waits_for(task, local).unwrap_or_default(),
-                ..of(TaskState::Preparing, "waiting for its secrets and configs")
-            }
-        }
-        Stage::Created if next == Action::Start => of(TaskState::Starting, "starting"),
-        Stage::Created => of(TaskState::Ready, "waiting to be started"),
-        Stage::Running { pid } => TaskStatus {
-            pid: Some(*pid),
-            ..running(local)
-        },
-        Stage::Ended(ending) | Stage::Removed(ending) => ended(local, ending),
-    }
-}
-
-/// A task with a check is starting until its first success.
-fn running(local: &Local) -> TaskStatus {
-    let state = match local.health.is_well() {
-        true => TaskState::Running,
-        false => TaskState::Starting,
-    };
-    let (message, error) = match (&local.unwell, &local.health) {
-        (Some(reason), _) => ("stopping", reason.clone()),
-        _ if local.stopped.is_some() => ("stopping", String::new()),
-        (None, Checked::By(health)) if !health.is_well() => {
-            let error = match health.last() {
-                "" => String::new(),
-                last => format!("not healthy yet; the last check: {last}"),
-            };
-            ("waiting for its health check", error)
-        }
-        _ => (local.note.as_str(), String::new()),
-    };
-    TaskStatus {
-        message: message.to_owned(),
-        error,
-        ..TaskStatus::of(state, local.since)
-    }
-}
-
-/// A task that was told to end has shut down, whatever its code; one that ended by itself is complete or
-/// has failed.
-fn ended(local: &Local, ending: &Ending) -> TaskStatus {
-    let told = (local.stopped.is_some() || local.killed) && local.unwell.is_none();
-    let (state, exit_code) = match ending.cause {
-        Cause::Exited(code) if told => (TaskState::Shutdown, Some(code)),
-        Cause::Exited(code) if local.unwell.is_some() => (TaskState::Failed, Some(code)),
-        Cause::Exited(0) => (TaskState::Complete, Some(0)),
-        Cause::Exited(code) => (TaskState::Failed, Some(code)),
-        Cause::Cancelled => (TaskState::Shutdown, None),
-        Cause::CouldNotBegin => (TaskState::Rejected, None),
-        Cause::Lost => (TaskState::Failed, None),
-    };
-    let error = match (&*ending.error, ending.cause) {
-        _ if local.unwell.is_some() => local.unwell.clone().unwrap_or_default(),
-        ("", Cause::Exited(code)) if state == TaskState::Failed => {
-            format!("exited with code {code}")
-        }
-        ("", Cause::Lost) => "its supervisor is gone; how it ended is not known".to_owned(),
-        (error, _) => error.to_owned(),
-    };
-    TaskStatus {
-        exit_code,
-        error,
-        ..TaskStatus::of(state, local.since)
     }
 }
 

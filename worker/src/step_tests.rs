@@ -204,9 +204,9 @@ fn a_task_that_never_began_is_cancelled() {
 fn what_nobody_asks_for_is_ended_removed_and_forgotten() {
     let now = Moment::default();
     for (stage, action) in [
-        (Stage::Running { pid: 5 }, Action::Kill),
+        (Stage::Running { pid: 5 }, Action::SignalStop(None)),
         (ended(Cause::Exited(0)), Action::Remove),
-        (Stage::Created, Action::Remove),
+        (Stage::Created, Action::Cancel),
         (Stage::Absent, Action::Forget),
     ] {
         assert_eq!(step(None, &local(stage), now).action, action);

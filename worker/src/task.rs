@@ -23,16 +23,22 @@ use crate::exec::{Exec, ExecError, Exit};
 use crate::health::{Health, Known};
 use crate::healths::Healths;
 use crate::report::{Outbox, with_causes};
-use crate::step::{Action, Cause, Checked, Ending, Lacking, Local, Moment, Stage, step};
+use crate::step::{Action, Cause, Checked, Ending, Lacking, Local, Moment, Mounts, Stage, step};
 
 mod check;
 mod fill;
 mod give;
+mod panic;
 
 use fill::filled;
 
 /// Between two attempts at something that did not work and must.
 const AGAIN: Duration = Duration::from_secs(1);
+
+/// Before the second attempt to unmount: a volume is often busy only for a moment.
+const UNMOUNT_AGAIN: Duration = Duration::from_millis(100);
+/// The longest pause between two attempts to remove a task's files.
+const REMOVE_AGAIN_MAX: Duration = Duration::from_secs(60);
 
 /// From the moment when nobody is led to a task any more to its stop signal, at least: what is on its way arrives.
 const SETTLES: Duration = Duration::from_millis(100);
@@ -113,9 +119,9 @@ impl<E: Exec, K: Kernel> Driver<E, K> {
                 .map(|(key, _)| *key)
                 .collect();
             let next = step(task, &self.local, self.tools.clock.now());
-            if next.action == Action::LearnCheck {
-                // Before anything is said: whether it runs or only starts depends on it.
-                self.act(next.action, wanted.as_deref()).await;
+            if matches!(next.action, Action::LearnCheck | Action::Unmount) {
+                // Before anything is reported: the state depends on the result.
+                self.act_guarded(next.action, wanted.as_deref()).await;
                 continue;
             }
             match next.status {
@@ -126,7 +132,7 @@ impl<E: Exec, K: Kernel> Driver<E, K> {
                 self.tools.healths.forget(self.id);
                 break;
             }
-            self.act(next.action, wanted.as_deref()).await;
+            self.act_guarded(next.action, wanted.as_deref()).await;
         }
         if let Err(error) = self.tools.db.forget_task(self.id).await {
             tracing::warn!(task.id = %self.id, error = %error, "cannot forget a task");
@@ -164,6 +170,7 @@ impl<E: Exec, K: Kernel> Driver<E, K> {
             }
             (Action::Kill, _) => self.kill().await,
             (Action::Cancel, _) => self.cancel().await,
+            (Action::Unmount, _) => self.unmount().await,
             (Action::Remove, _) => self.remove().await,
             (Action::Wait(until), _) => self.rest(Some(until)).await,
             _ => self.rest(None).await,
@@ -258,6 +265,8 @@ impl<E: Exec, K: Kernel> Driver<E, K> {
             Ok(task) => task,
             Err(error) => return self.could_not_begin(&error).await,
         };
+        // Also if the creation fails: it may have mounted some of its volumes.
+        self.local.mounts = Mounts::of(&task);
         match self.tools.exec.create(&task, &netns).await {
             Ok(()) => {
                 self.local.files.clear();
@@ -297,13 +306,35 @@ impl<E: Exec, K: Kernel> Driver<E, K> {
         self.end(Cause::Cancelled, String::new()).await;
     }
 
+    async fn unmount(&mut self) {
+        let Err(error) = self.tools.exec.unmount(self.id).await else {
+            self.local.mounts = Mounts::Released;
+            return;
+        };
+        let reason = with_causes(&error);
+        let (delay, known) = match &self.local.mounts {
+            Mounts::Stuck { reason: before, .. } => (AGAIN, *before == reason),
+            Mounts::Held | Mounts::Released => (UNMOUNT_AGAIN, false),
+        };
+        if !known {
+            tracing::warn!(task.id = %self.id, error = reason, "cannot unmount a task's volume; retrying");
+        }
+        let again = self.tools.clock.now().after(delay);
+        self.local.mounts = Mounts::Stuck { reason, again };
+    }
+
     async fn remove(&mut self) {
-        let removed = self.tools.exec.remove(self.id).await;
-        let detached = self.tools.netd.detach(self.id).await;
-        if removed.is_err() || detached.is_err() {
-            self.warn("cannot remove a task", removed);
-            self.warn("cannot detach a task", detached);
-            return self.pause().await;
+        let mut delay = AGAIN;
+        loop {
+            let removed = self.tools.exec.remove(self.id).await;
+            let detached = self.tools.netd.detach(self.id).await;
+            if removed.is_ok() && detached.is_ok() {
+                break;
+            }
+            self.warn("cannot remove a task; retrying", removed);
+            self.warn("cannot detach a task; retrying", detached);
+            tokio::time::sleep(delay).await;
+            delay = delay.saturating_mul(2).min(REMOVE_AGAIN_MAX);
         }
         let ending = match &self.local.stage {
             Stage::Ended(ending) | Stage::Removed(ending) => ending.clone(),

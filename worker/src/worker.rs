@@ -1,5 +1,7 @@
 //! The worker as whoever starts it sees it: put together here, taken apart here.
 
+mod halt;
+
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -7,13 +9,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use skep_netd::{LinuxKernel, NetError, Netd};
-use skep_proto::ids::{NodeId, RequestId, TaskId};
+use skep_proto::ids::{NodeId, RequestId};
 use skep_proto::image::Image;
 use skep_proto::node::Role;
-use skep_proto::spec::STOP_GRACE;
 use skep_proto::wire::{WireId, v1};
 use tokio::sync::watch;
-use tokio::task::{JoinHandle, JoinSet};
+use tokio::task::JoinHandle;
 
 use crate::agent::{Agent, AgentError};
 use crate::blobs::{BlobServer, Peers};
@@ -27,17 +28,17 @@ use crate::exec::image::registry::Registries;
 use crate::exec::image::{ImageError, Store};
 use crate::exec::runtime::{Runtime, RuntimeError, RuntimePaths};
 use crate::members::Members;
-use crate::report::{Outbox, with_causes};
+use crate::report::Outbox;
 use crate::session::{Session, Told};
 use crate::streams::{Sources, StreamServer};
 use crate::volumes::{VolumeError, Volumes};
 
-/// For the tasks of a node that leaves to end.
+/// For the tasks of a node that leaves to be removed, on top of their stop grace period.
 const LEAVING: Duration = Duration::from_secs(60);
 /// Where containers have small files of their own, below the data root.
 const FILES: &str = "files";
-/// For containers to end with their machine: its service manager gives the daemon a minute for all that it has to do.
-const HALTING: Duration = Duration::from_secs(40);
+/// From one look for volumes that were copied in to the next; it costs one `stat`.
+const ADOPTING: Duration = Duration::from_secs(2);
 /// For the session to say that the daemon stops.
 const FAREWELL: Duration = Duration::from_secs(2);
 
@@ -205,7 +206,7 @@ impl Worker {
             connected: seen,
             told: heard,
             pointing,
-            session: tokio::spawn(session.run()),
+            session: spawn_session(session, config.volumes),
             data_root: config.data_root,
             dial,
             streams,
@@ -298,17 +299,18 @@ impl Worker {
         self.told.clone()
     }
 
-    /// Leaves the cluster: every task ends, and what was remembered of the cluster goes.
+    /// Leaves the cluster: every task is stopped with its signal and grace period, and what was remembered of the cluster goes.
     ///
     /// # Errors
     /// When something cannot be removed.
     pub async fn leave(self) -> Result<(), WorkerError> {
         self.session.abort();
         self.drills.stop().await;
-        match self.agent.give_up(LEAVING).await {
-            Ok(true) => {}
-            Ok(false) => tracing::warn!("some tasks did not end in {LEAVING:?}"),
-            Err(error) => tracing::warn!(%error, "tasks could not be told to end"),
+        let containers = self.containers().all();
+        let longest = containers.iter().map(|it| self.grace_of(it)).max();
+        let timeout = LEAVING.saturating_add(longest.unwrap_or_default());
+        if !self.agent.give_up(timeout).await {
+            tracing::warn!("some tasks did not end in {timeout:?}");
         }
         self.agent.stop().await;
         let Self {
@@ -321,33 +323,6 @@ impl Worker {
         drop((agent, drills));
         db.close().await;
         Ok(Db::forget(&data_root)?)
-    }
-
-    /// Ends all containers, each by its stop signal and within its grace, since the machine stops, and then itself.
-    ///
-    /// Managers are not told to wait for a daemon that is about to come back: within seconds they lead nobody here any more, and
-    /// other nodes take over the tasks. Nor are they told how containers end, since none does so by itself.
-    pub async fn halt(self) {
-        self.session.abort();
-        self.agent.stop().await;
-        let assignment = self.agent.assignment().borrow().clone();
-        let grace = |id: &str| {
-            let task = id.parse::<TaskId>().ok()?;
-            let task = assignment.as_ref()?.tasks.get(&task)?;
-            Some(task.spec.container.stop_grace)
-        };
-        let mut ending = JoinSet::new();
-        for container in self.containers().all() {
-            let within = grace(container.id()).unwrap_or(STOP_GRACE).min(HALTING);
-            ending.spawn(async move {
-                if let Err(error) = container.interrupt(within).await {
-                    let error = with_causes(&error);
-                    tracing::warn!(error, "a container is left to the end of its machine");
-                }
-            });
-        }
-        while ending.join_next().await.is_some() {}
-        self.shutdown().await;
     }
 
     /// Says that the daemon stops in order to start again, and ends. Containers go on; another worker may be
@@ -368,6 +343,33 @@ impl Worker {
         } = self;
         drop((agent, drills));
         db.close().await;
+    }
+}
+
+fn spawn_session(session: Session<Containers, LinuxKernel>, volumes: Volumes) -> JoinHandle<()> {
+    let adopting = report_adopted(volumes, Arc::clone(&session.outbox));
+    tokio::spawn(async move {
+        tokio::select! {
+            () = session.run() => {}
+            () = adopting => {}
+        }
+    })
+}
+
+/// Tells managers of volumes that are copied in or removed by hand. Never returns.
+async fn report_adopted(volumes: Volumes, outbox: Arc<Outbox>) {
+    let mut seen = None;
+    loop {
+        tokio::time::sleep(ADOPTING).await;
+        let volumes = volumes.clone();
+        let changed = tokio::task::spawn_blocking(move || {
+            let modified = volumes.modified().filter(|at| Some(*at) != seen)?;
+            Some((modified, volumes.names().ok()?))
+        });
+        if let Ok(Some((modified, names))) = changed.await {
+            seen = Some(modified);
+            outbox.volumes(names);
+        }
     }
 }
 

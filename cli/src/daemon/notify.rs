@@ -15,6 +15,9 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 use tokio::time::MissedTickBehavior;
 
+/// How much more time is requested at once; as much as the unit's `TimeoutStopSec`.
+const EXTENSION: Duration = Duration::from_secs(60);
+
 /// The service manager, if there is one.
 #[derive(Clone, Debug)]
 pub struct Notifier {
@@ -78,6 +81,15 @@ impl Notifier {
                     tracing::warn!(%error, "no sign of life is sent: the runtime does not turn");
                 }
             }
+        }
+    }
+
+    /// Extends the service manager's stop timeout for as long as it is polled: containers of a machine that shuts down get
+    /// their whole grace period, however long it is.
+    pub async fn extend_stop(self) {
+        loop {
+            tokio::time::sleep(EXTENSION / 4).await;
+            self.send(&format!("EXTEND_TIMEOUT_USEC={}", EXTENSION.as_micros()));
         }
     }
 

@@ -57,6 +57,8 @@ pub enum Bug {
     SecretsEverywhere,
     /// A machine does not replace what was rotated.
     NeverReplaces,
+    /// A machine reports a task as stopped and leaves its volumes mounted.
+    NeverUnmounts,
     /// A machine obeys whoever speaks last, an old leader too.
     ObeysTheOld,
     /// A leader answers users without asking whether it still is one.
@@ -74,7 +76,7 @@ pub enum Bug {
 
 impl Bug {
     /// Every bug, with the number of the invariant whose check must catch it.
-    pub const ALL: [(Self, u8); 26] = [
+    pub const ALL: [(Self, u8); 27] = [
         (Self::StatusFallsBack, 1),
         (Self::TaskMoves, 2),
         (Self::TwoInASlot, 3),
@@ -96,6 +98,7 @@ impl Bug {
         (Self::ForgetsSlots, 14),
         (Self::SecretsEverywhere, 15),
         (Self::NeverReplaces, 15),
+        (Self::NeverUnmounts, 16),
         (Self::ObeysTheOld, 1),
         (Self::AnswersUnasked, 13),
         (Self::SaysItIsWritten, 13),

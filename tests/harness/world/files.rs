@@ -7,7 +7,7 @@ use skep_manager::state::{Change, State};
 use skep_proto::assignment::Assignment;
 use skep_proto::file::{Content, File, FileId, FileRevision, FileSpec, Rotation};
 use skep_proto::ids::{ConfigId, SecretId};
-use skep_proto::spec::{FileUse, TaskSpec};
+use skep_proto::spec::{FileUse, Mount, MountSource, TaskSpec, VolumeUse};
 use skep_proto::time::WallTime;
 
 use super::bug::Bug;
@@ -59,7 +59,7 @@ pub fn at_first() -> impl Iterator<Item = Change> {
     })
 }
 
-/// Gives some services one of them, or both.
+/// Gives some services one of them, or both, and some a volume.
 pub fn give(task: &mut TaskSpec, state: &State, rng: &mut Rng) {
     let container = &mut task.container;
     if rng.in_thousand(300) {
@@ -67,6 +67,13 @@ pub fn give(task: &mut TaskSpec, state: &State, rng: &mut Rng) {
     }
     if rng.in_thousand(200) {
         container.configs = vec![used(state, PAGE, "/page")];
+    }
+    if rng.in_thousand(400) {
+        container.mounts = vec![Mount {
+            source: MountSource::Volume(VolumeUse::default()),
+            target: "/rows".into(),
+            read_only: false,
+        }];
     }
 }
 

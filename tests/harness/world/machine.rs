@@ -9,7 +9,7 @@ use skep_proto::file::FileId;
 use skep_proto::ids::{NetworkId, NodeId, TaskId};
 use skep_proto::task::TaskStatus;
 use skep_worker::health::Known;
-use skep_worker::step::{Action, Cause, Checked, Ending, Local, Moment, Stage, step};
+use skep_worker::step::{Action, Cause, Checked, Ending, Local, Moment, Mounts, Stage, step};
 
 use super::bug::Bug;
 use super::clock::Wall;
@@ -65,6 +65,8 @@ pub struct Connection {
 struct Held {
     local: Local,
     act: Option<(Action, u64)>,
+    /// Its volumes are mounted, whatever its daemon believes.
+    mounted: bool,
 }
 
 /// What a machine says.
@@ -115,6 +117,7 @@ impl Machine {
     pub fn start(&mut self, now: u64) {
         self.alive = true;
         for held in self.held.values_mut() {
+            held.mounted = false;
             match held.local.stage {
                 Stage::Running { .. } => held.local.stage = ended(Cause::Lost),
                 Stage::Created => held.local.stage = Stage::Absent,
@@ -189,6 +192,12 @@ impl Machine {
             .collect()
     }
 
+    /// Tasks that have a volume mounted.
+    pub fn mounted(&self) -> BTreeSet<TaskId> {
+        let held = self.held.iter().filter(|(_, held)| held.mounted);
+        held.map(|(id, _)| *id).collect()
+    }
+
     /// What each container that runs shows of secrets and configs.
     pub fn shown(&self) -> BTreeMap<TaskId, BTreeMap<FileId, u64>> {
         let running = self.running();
@@ -254,6 +263,9 @@ impl Machine {
                 _ => {}
             }
             held.local.contents.clone_from(&self.contents);
+            if self.bug == Some(Bug::NeverUnmounts) {
+                held.local.mounts = Mounts::Released;
+            }
             let next = step(task, &held.local, moment);
             statuses.extend(next.status.map(|status| (id, status)));
             if next.action == Action::Forget {
@@ -307,6 +319,7 @@ fn finish(held: &mut Held, task: Option<&AssignedTask>, luck: &mut Luck<'_>) -> 
         return false;
     }
     held.act = None;
+    mount(held, act, task, luck);
     let stage = match act {
         Action::FetchImage | Action::Create if luck.full => ended(Cause::CouldNotBegin),
         Action::FetchImage if luck.faults && luck.rng.in_thousand(20) => {
@@ -355,10 +368,25 @@ fn finish(held: &mut Held, task: Option<&AssignedTask>, luck: &mut Luck<'_>) -> 
                 error: String::new(),
             }),
         },
+        Action::Unmount => return true,
         Action::Test | Action::Wait(_) | Action::Rest | Action::Forget => return false,
     };
     turn(held, stage, luck);
     true
+}
+
+/// What an act does to a task's volumes. A creation that fails may have mounted them too.
+fn mount(held: &mut Held, act: Action, task: Option<&AssignedTask>, luck: &mut Luck<'_>) {
+    held.local.mounts = match act {
+        Action::Create => task.map(Mounts::of).unwrap_or_default(),
+        Action::Unmount if luck.faults && luck.rng.in_thousand(200) => Mounts::Stuck {
+            reason: "it is busy".to_owned(),
+            again: luck.moment.after(Duration::from_millis(500)),
+        },
+        Action::Unmount => Mounts::Released,
+        _ => return,
+    };
+    held.mounted = held.local.mounts != Mounts::Released;
 }
 
 fn turn(held: &mut Held, stage: Stage, luck: &Luck<'_>) {

@@ -397,6 +397,12 @@ impl World {
         }
         self.note(1, revived);
         for beat in beats {
+            let mounted = self.machines.get(&beat.node).map(Machine::mounted);
+            let mounted = mounted.unwrap_or_default();
+            self.note(
+                16,
+                check::stopped_tasks_hold_no_mount(&beat.statuses, &mounted),
+            );
             let (from, to) = (Place::Machine(beat.node), Place::Manager(beat.to));
             self.post(from, to, Mail::ToLeader(beat));
         }

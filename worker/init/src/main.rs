@@ -3,23 +3,23 @@
 //! It starts the program named by its arguments, passes every signal on to it, reaps whatever is orphaned in the
 //! container, and ends as its program ends. It never does anything else.
 
+mod kernel;
+
 use std::ffi::CString;
 use std::io::{self, Write};
 use std::os::unix::ffi::OsStringExt;
 use std::process::ExitCode;
 
 use nix::errno::Errno;
+use nix::libc;
 use nix::spawn::{PosixSpawnAttr, PosixSpawnFileActions, PosixSpawnFlags, posix_spawnp};
-use nix::sys::signal::{SigSet, Signal, kill};
-use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
+use nix::sys::signal::SigSet;
 use nix::unistd::{Pid, tcsetpgrp};
 
 /// What a shell answers for a program that cannot be found.
 const NOT_FOUND: u8 = 127;
 /// What a shell answers for a program that cannot be run.
 const NOT_RUN: u8 = 126;
-/// A signal's number is added to this in the exit code of a program that it ended.
-const BY_SIGNAL: i32 = 128;
 
 fn main() -> ExitCode {
     match run() {
@@ -60,16 +60,16 @@ fn run() -> Result<u8, (u8, String)> {
     // With a terminal, its keys are to reach the program; without one this does nothing.
     let _ = tcsetpgrp(io::stdin(), child);
     loop {
-        match signals.wait() {
-            Ok(Signal::SIGCHLD) => {
+        match kernel::next_signal(&signals) {
+            Some(libc::SIGCHLD) => {
                 if let Some(code) = reap(child) {
                     return Ok(code);
                 }
             }
             // Of the terminal, about this process being in the background: of no use to the program.
-            Ok(Signal::SIGTTIN | Signal::SIGTTOU) | Err(_) => {}
+            Some(libc::SIGTTIN | libc::SIGTTOU) | None => {}
             // It may have ended meanwhile; then its end is next.
-            Ok(signal) => drop(kill(child, signal)),
+            Some(signal) => kernel::send(child, signal),
         }
     }
 }
@@ -97,17 +97,10 @@ fn begin(program: &CString, words: &[CString], env: &[CString]) -> nix::Result<P
 /// Takes in all that ended; the exit code when the program is among them.
 fn reap(child: Pid) -> Option<u8> {
     let mut end = None;
-    loop {
-        let code = match waitpid(None, Some(WaitPidFlag::WNOHANG)) {
-            Ok(WaitStatus::Exited(pid, code)) if pid == child => Some(code),
-            Ok(WaitStatus::Signaled(pid, signal, _)) if pid == child => {
-                Some(BY_SIGNAL + signal as i32)
-            }
-            Ok(WaitStatus::StillAlive) | Err(Errno::ECHILD) => return end,
-            Ok(_) | Err(_) => None,
-        };
-        end = code
-            .map(|code| u8::try_from(code & 0xff).unwrap_or(u8::MAX))
-            .or(end);
+    while let Some((pid, code)) = kernel::reap_one() {
+        if pid == child {
+            end = Some(u8::try_from(code).unwrap_or(u8::MAX));
+        }
     }
+    end
 }

@@ -3,11 +3,12 @@
 //! It never allocates, never returns and never prints: it follows the plan and, when the kernel
 //! refuses, says so on a pipe and leaves.
 
+use crate::attach::Attacher;
 use crate::kernel::{self, Errno, identity, mount};
 use crate::report::{self, Act, During, Fault};
 use crate::steps;
 use crate::streams::{self, Streams, Whose};
-use skep_shim::plan::{LaunchPlan, Program};
+use skep_shim::plan::{LaunchPlan, Program, Step};
 use std::os::fd::{AsFd, OwnedFd};
 
 const CAP_SYS_ADMIN: u64 = 1 << 21;
@@ -49,8 +50,13 @@ fn become_container(plan: &LaunchPlan, prepared: &Prepared) -> Result<(), Fault>
     let mut tied = steps::copy_tied(&plan.steps)?;
     mount::isolate_mounts().during(Act::IsolateMounts)?;
     let root = steps::mount_root(&plan.root)?;
+    let shared = |step: &Step| matches!(step, Step::Bind { propagation, .. } if *propagation == libc::MS_SHARED);
+    let attacher = Attacher {
+        root: root.as_fd(),
+        shared: plan.steps.iter().any(shared),
+    };
     for (number, step) in (0_u32..).zip(&plan.steps) {
-        steps::follow(root.as_fd(), number, step, &mut tied).map_err(|fault| Fault {
+        steps::follow(attacher, number, step, &mut tied).map_err(|fault| Fault {
             step: Some(number),
             ..fault
         })?;

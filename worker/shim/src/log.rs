@@ -115,12 +115,20 @@ impl Open {
         if length == 0 {
             return;
         }
-        if self.written > 0 && self.written.saturating_add(length) > self.bounds.max_bytes {
-            self.rotate();
+        if self.is_full(length) {
+            // It may have been truncated to free space.
+            self.written = self.file.metadata().map_or(self.written, |it| it.len());
+            if self.is_full(length) {
+                self.rotate();
+            }
         }
         if self.file.write_all(lines).is_ok() {
             self.written = self.written.saturating_add(length);
         }
+    }
+
+    fn is_full(&self, more: u64) -> bool {
+        self.written > 0 && self.written.saturating_add(more) > self.bounds.max_bytes
     }
 
     /// Begins a new file, before the others make way for it. If that fails, the present one goes on under its name: too

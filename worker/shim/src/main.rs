@@ -4,6 +4,7 @@
 //! the daemon that started it, has one thread, and decides nothing: when to start, stop and remove
 //! is the daemon's business. It never restarts a container and never removes what it did not make.
 
+mod attach;
 mod child;
 mod further;
 mod join;

@@ -50,6 +50,8 @@ struct Supervisor {
     failure: Option<Failure>,
     /// True once a daemon was told of the end.
     told: bool,
+    /// True once SIGKILL was sent on request: then the memory limit is not what ended the container.
+    killed: bool,
     chunk: Vec<u8>,
 }
 
@@ -78,6 +80,7 @@ pub fn serve(container: Container, mut first: UnixStream) -> ExitCode {
         starting: false,
         failure: None,
         told: false,
+        killed: false,
         chunk: vec![0; CHUNK],
     };
     supervisor.add(first);
@@ -268,7 +271,7 @@ impl Supervisor {
             self.learn_start();
         }
         let end = wait::reap(self.container.pidfd.as_fd());
-        let oom_kills = self.oom_kills();
+        let oom_kills = if self.killed { 0 } else { self.oom_kills() };
         for stream in [Stream::Output, Stream::Errors] {
             for _ in 0..LAST_READS {
                 if !self.is_readable(stream) || !self.copy(stream) {
@@ -436,7 +439,8 @@ impl Supervisor {
         }
     }
 
-    fn kill(&self, signal: i32) -> kernel::Result<()> {
+    fn kill(&mut self, signal: i32) -> kernel::Result<()> {
+        self.killed |= signal == libc::SIGKILL;
         wait::signal(self.container.pidfd.as_fd(), signal)
     }
 

@@ -3,6 +3,7 @@
 //! Runs between clone and exec, so it never allocates. Every target is resolved below the root's
 //! descriptor, whatever links the image holds.
 
+use crate::attach::Attacher;
 use crate::kernel::mount::{self, MOUNT_ATTR_NODEV, MOUNT_ATTR_NOEXEC};
 use crate::kernel::mount::{MOUNT_ATTR_NOSUID, MOUNT_ATTR_RDONLY};
 use crate::kernel::{self, Errno, identity};
@@ -12,7 +13,8 @@ use std::ffi::{CStr, CString};
 use std::io::Write;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 
-const PATH_LIMIT: usize = 4096;
+/// Bytes of a path, with the zero at its end.
+pub const PATH_LIMIT: usize = 4096;
 /// Layers below one root: an image has 127, and one more of directories that they do not name.
 const MOST_LAYERS: usize = 128;
 /// Layers that are open.
@@ -155,12 +157,8 @@ fn copy_source(step: &Step) -> Result<OwnedFd, Fault> {
 }
 
 /// Follows one step.
-pub fn follow(
-    root: BorrowedFd<'_>,
-    number: u32,
-    step: &Step,
-    tied: &mut Tied,
-) -> Result<(), Fault> {
+pub fn follow(to: Attacher<'_>, number: u32, step: &Step, tied: &mut Tied) -> Result<(), Fault> {
+    let root = to.root;
     match step {
         Step::Mount {
             kind,
@@ -174,7 +172,8 @@ pub fn follow(
                 mount::configure(context.as_fd(), key, value.as_deref()).during(Act::Configure)?;
             }
             let made = mount::finish(context.as_fd(), *attributes).during(Act::NewFileSystem)?;
-            mount::attach(made.as_fd(), at.as_fd()).during(Act::Attach)
+            to.attach(made.as_fd(), at.as_fd(), target)
+                .during(Act::Attach)
         }
         Step::Bind {
             recursive,
@@ -198,7 +197,8 @@ pub fn follow(
                     .during(Act::Change)?;
             }
             let at = mount_point(root, target, *directory)?;
-            mount::attach(copy.as_fd(), at.as_fd()).during(Act::Attach)
+            to.attach(copy.as_fd(), at.as_fd(), target)
+                .during(Act::Attach)
         }
         Step::Node {
             target,
@@ -217,24 +217,26 @@ pub fn follow(
         Step::Symlink { target, text } => in_parent(root, target, |parent, name| {
             mount::make_link(parent, name, text)
         }),
-        Step::Mask(path) => mask(root, path),
-        Step::ReadOnly(path) => read_only(root, path),
+        Step::Mask(path) => mask(to, path),
+        Step::ReadOnly(path) => read_only(to, path),
         Step::Seal(path) => {
             let at = mount::open_in(root, path, libc::O_PATH, 0).during(Act::OpenTarget)?;
             mount::change(at.as_fd(), MOUNT_ATTR_RDONLY, 0, false).during(Act::Change)
         }
-        Step::Sysctl { target, value } => {
-            // A link that a volume has there would lead to a parameter of the node.
-            let file = mount::open_plain(root, target, libc::O_WRONLY).during(Act::OpenTarget)?;
-            kernel::write(file.as_fd(), value.to_bytes()).during(Act::Write)
-        }
+        Step::Sysctl { target, value } => sysctl(root, target, value),
         Step::Hostname(name) => identity::set_hostname(name).during(Act::Name),
         Step::Domainname(name) => identity::set_domainname(name).during(Act::Name),
     }
 }
 
-fn mask(root: BorrowedFd<'_>, path: &CStr) -> Result<(), Fault> {
-    let Some(at) = existing(root, path)? else {
+fn sysctl(root: BorrowedFd<'_>, target: &CStr, value: &CStr) -> Result<(), Fault> {
+    // A link that a volume has there would lead to a parameter of the node.
+    let file = mount::open_plain(root, target, libc::O_WRONLY).during(Act::OpenTarget)?;
+    kernel::write(file.as_fd(), value.to_bytes()).during(Act::Write)
+}
+
+fn mask(to: Attacher<'_>, path: &CStr) -> Result<(), Fault> {
+    let Some(at) = existing(to.root, path)? else {
         return Ok(());
     };
     let cover = if mount::is_directory(at.as_fd()).during(Act::OpenTarget)? {
@@ -245,16 +247,18 @@ fn mask(root: BorrowedFd<'_>, path: &CStr) -> Result<(), Fault> {
         // The host's own node: nothing of the image can stand in for it.
         mount::null_device().during(Act::OpenSource)?
     };
-    mount::attach(cover.as_fd(), at.as_fd()).during(Act::Attach)
+    to.attach(cover.as_fd(), at.as_fd(), path)
+        .during(Act::Attach)
 }
 
-fn read_only(root: BorrowedFd<'_>, path: &CStr) -> Result<(), Fault> {
-    let Some(at) = existing(root, path)? else {
+fn read_only(to: Attacher<'_>, path: &CStr) -> Result<(), Fault> {
+    let Some(at) = existing(to.root, path)? else {
         return Ok(());
     };
     let copy = mount::copy_of(at.as_fd(), true).during(Act::OpenSource)?;
     mount::change(copy.as_fd(), MOUNT_ATTR_RDONLY, 0, true).during(Act::Change)?;
-    mount::attach(copy.as_fd(), at.as_fd()).during(Act::Attach)
+    to.attach(copy.as_fd(), at.as_fd(), path)
+        .during(Act::Attach)
 }
 
 fn existing(root: BorrowedFd<'_>, path: &CStr) -> Result<Option<OwnedFd>, Fault> {
@@ -288,6 +292,7 @@ fn mount_point(root: BorrowedFd<'_>, path: &CStr, directory: bool) -> Result<Own
         return make_directories(root, path);
     }
     let make = || mount::open_in(root, path, libc::O_CREAT | libc::O_RDONLY, 0o644).map(|_| ());
+    let link = || mount::open_in(root, path, libc::O_PATH | libc::O_NOFOLLOW, 0);
     in_parent(root, path, |parent, name| match make() {
         // A link into a directory that is missing: /etc/resolv.conf is one in an image made of a machine with systemd. It gives
         // way as with Docker, but in the container's own layer alone: a volume's belongs to somebody.
@@ -295,9 +300,12 @@ fn mount_point(root: BorrowedFd<'_>, path: &CStr, directory: bool) -> Result<Own
             mount::remove(parent, name)?;
             make()
         }
+        // In a user's mount the link stays, and is itself the mount point.
+        Err(Errno(libc::ENOENT | libc::EROFS)) if link().is_ok() => Ok(()),
         other => other,
     })?;
-    mount::open_in(root, path, libc::O_PATH, 0).during(Act::OpenTarget)
+    let found = mount::open_in(root, path, libc::O_PATH, 0).or_else(|_| link());
+    found.during(Act::OpenTarget)
 }
 
 /// Makes a directory below the root and all that lead to it.
@@ -357,7 +365,8 @@ fn in_parent(
     }
 }
 
-fn terminated<'b>(buffer: &'b mut [u8; PATH_LIMIT], bytes: &[u8]) -> kernel::Result<&'b CStr> {
+/// A path as a C string in `buffer`, which must hold zeros.
+pub fn terminated<'b>(buffer: &'b mut [u8; PATH_LIMIT], bytes: &[u8]) -> kernel::Result<&'b CStr> {
     let too_long = Errno(libc::ENAMETOOLONG);
     if bytes.len() >= PATH_LIMIT {
         return Err(too_long);

@@ -230,6 +230,7 @@ impl TaskRecord {
             unwell: self.unhealthy,
             contents: BTreeSet::new(),
             give_again: now,
+            ..Local::default()
         })
     }
 }

@@ -21,6 +21,7 @@ use oci_spec::runtime::{
 };
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::path::PathBuf;
+use std::time::Duration;
 
 /// What a container should be. [`Default`] is a container of Docker's kind without a program.
 #[derive(Clone, Debug)]
@@ -71,6 +72,10 @@ pub struct ContainerPlan {
     pub labels: BTreeMap<String, String>,
     /// What asks it to end.
     pub stop_signal: i32,
+    /// How long it has to end after that signal.
+    pub stop_grace: Duration,
+    /// Directories of the node that it writes to. A later daemon checks that they were not replaced by copies.
+    pub writes_to: Vec<PathBuf>,
     /// True if its input and output are a terminal of its own, into which nobody types.
     pub tty: bool,
     /// How its output is kept; none to keep nothing.
@@ -148,6 +153,10 @@ pub struct Bundle {
     pub labels: BTreeMap<String, String>,
     /// What asks it to end.
     pub stop_signal: i32,
+    /// How long it has to end after that signal.
+    pub stop_grace: Duration,
+    /// As [`ContainerPlan::writes_to`].
+    pub writes_to: Vec<PathBuf>,
     /// How its output is kept; none to keep nothing.
     pub log: Option<LogBounds>,
 }
@@ -188,6 +197,8 @@ impl Default for ContainerPlan {
             shm_bytes: 64 << 20,
             labels: BTreeMap::new(),
             stop_signal: libc::SIGTERM,
+            stop_grace: skep_proto::spec::STOP_GRACE,
+            writes_to: Vec::new(),
             tty: false,
             log: Some(LogBounds::default()),
         }
@@ -216,6 +227,8 @@ impl ContainerPlan {
             root: self.root.clone(),
             labels: self.labels.clone(),
             stop_signal: self.stop_signal,
+            stop_grace: self.stop_grace,
+            writes_to: self.writes_to.clone(),
             log: self.log,
         }
     }

@@ -4,11 +4,14 @@ mod devices;
 mod files;
 mod mounts;
 mod options;
+mod placeholders;
 mod plan;
 mod queue;
+mod recover;
+mod targets;
 mod volumes;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -26,10 +29,11 @@ use super::image::registry::Registries;
 use super::image::{Source, Store};
 use super::obtain::Origins;
 use super::runtime::{Container, Ended, ExecPlan, RunEnd, Runtime, State};
-use super::{Exec, ExecError, Exit, Found, FoundStage, GivenFile, shown};
+use super::{Exec, ExecError, Exit, Found, GivenFile, shown};
 use crate::health::Check;
 use crate::measures::measures;
 use crate::volumes::Volumes;
+use placeholders::Placeholders;
 use volumes::Acquired;
 
 /// Containers made at once: making one is work for the kernel, more at once only wait for each other.
@@ -47,6 +51,7 @@ pub struct ContainerExec<S> {
     /// Below the data root: `TASK/{hostname,hosts,resolv.conf}`.
     files: PathBuf,
     volumes: Volumes,
+    placeholders: Placeholders,
     containers: Containers,
     /// What users are to know of running tasks.
     notes: Mutex<BTreeMap<TaskId, String>>,
@@ -75,6 +80,7 @@ impl<S: Source + 'static> ContainerExec<S> {
             origins: Origins::new(store.clone(), source, registries, built_in.digest),
             store,
             runtime,
+            placeholders: Placeholders::new(files.clone()),
             files,
             volumes,
             containers: Containers::default(),
@@ -86,6 +92,13 @@ impl<S: Source + 'static> ContainerExec<S> {
     /// The containers, for whoever looks at them.
     pub fn shared(&self) -> Containers {
         self.containers.clone()
+    }
+
+    /// Tasks that use a volume on a block device.
+    pub(crate) async fn on_block_devices(&self) -> BTreeSet<TaskId> {
+        let volumes = self.volumes.clone();
+        let found = tokio::task::spawn_blocking(move || volumes.on_block_devices());
+        found.await.unwrap_or_default()
     }
 
     fn containers(&self) -> MutexGuard<'_, BTreeMap<TaskId, Container>> {
@@ -107,16 +120,22 @@ impl<S: Source + 'static> ContainerExec<S> {
         let held = self.store.image(&image);
         let held = held.ok_or_else(|| ExecError::new("the image is not on this node"))?;
         let (owned, known) = (task.clone(), self.volumes.clone());
+        let (files, placeholders) = (self.files.clone(), self.placeholders.clone());
         let given_up = CancellationToken::new();
         let _waits = given_up.clone().drop_guard();
         let acquired = off_runtime(move || {
             mounts::look(&owned.spec.container.mounts)?;
-            let acquired = volumes::acquire(&known, &owned, &held);
+            let acquired = volumes::acquire(&known, &owned, &held, &files);
+            let acquired = acquired.map(|mut acquired| {
+                placeholders.create(owned.id, &mut acquired.mounts);
+                acquired
+            });
             // Its task was released before it had this: nobody else would do it again.
-            if given_up.is_cancelled()
-                && let Err(error) = known.release(owned.id)
-            {
-                tracing::warn!(task.id = %owned.id, %error, "left over until the next start");
+            if given_up.is_cancelled() {
+                placeholders.remove(owned.id);
+                if let Err(error) = known.release(owned.id) {
+                    tracing::warn!(task.id = %owned.id, %error, "left over until the next start");
+                }
             }
             acquired
         });
@@ -137,28 +156,6 @@ impl<S: Source + 'static> ContainerExec<S> {
         })
     }
 
-    /// Takes away what belongs to no container.
-    async fn sweep(&self) -> Result<(), ExecError> {
-        let known: Vec<TaskId> = self.containers().keys().copied().collect();
-        let (store, volumes) = (self.store.clone(), self.volumes.clone());
-        let orphans = off_runtime(move || {
-            let tasks = store.rootfs_tasks();
-            let mut tasks = tasks.map_err(|error| ExecError::from_chain(&error))?;
-            let users = volumes.users();
-            tasks.extend(users.map_err(|error| ExecError::from_chain(&error))?);
-            Ok(tasks)
-        });
-        for task in orphans.await? {
-            // What cannot go, such as a file that nobody may change, takes room: no reason for a node not to start.
-            if !known.contains(&task)
-                && let Err(error) = self.release(task).await
-            {
-                tracing::warn!(task.id = %task, %error, "left over until the next start");
-            }
-        }
-        Ok(())
-    }
-
     /// A container, up to the point before its program runs.
     async fn make(
         &self,
@@ -175,7 +172,7 @@ impl<S: Source + 'static> ContainerExec<S> {
             let rootfs = store
                 .prepare_rootfs(owned.id, &image)
                 .map_err(|error| ExecError::from_chain(&error))?;
-            plan::plan(&owned, &rootfs, &files, netns, acquired.given)
+            plan::plan(&owned, &rootfs, &files, netns, acquired)
         });
         let plan = plan.await?;
         let begin = Instant::now();
@@ -187,12 +184,13 @@ impl<S: Source + 'static> ContainerExec<S> {
     /// Takes away all that a task without a container has here.
     async fn release(&self, task: TaskId) -> Result<(), ExecError> {
         let (store, files) = (self.store.clone(), self.files.clone());
-        let volumes = self.volumes.clone();
+        let (volumes, placeholders) = (self.volumes.clone(), self.placeholders.clone());
         self.notes().remove(&task);
         off_runtime(move || {
-            let released = store.release(task);
-            released.map_err(|error| ExecError::from_chain(&error))?;
+            placeholders.remove(task);
             let released = volumes.release(task);
+            released.map_err(|error| ExecError::from_chain(&error))?;
+            let released = store.release(task);
             released.map_err(|error| ExecError::from_chain(&error))?;
             files::remove(&files, task)
         })
@@ -299,6 +297,24 @@ impl<S: Source + 'static> Exec for ContainerExec<S> {
         looked.await.unwrap_or_default()
     }
 
+    async fn unmount(&self, task: TaskId) -> Result<(), ExecError> {
+        // One that was cancelled or could not start has been killed, and may not be gone yet.
+        if let Ok(container) = self.container(task)
+            && container.ended().is_none()
+        {
+            let killed = container.group().kill(ENDING).await;
+            killed.map_err(|error| ExecError::from_chain(&error))?;
+            let _ = tokio::time::timeout(ENDING, container.wait()).await;
+        }
+        let (volumes, placeholders) = (self.volumes.clone(), self.placeholders.clone());
+        off_runtime(move || {
+            placeholders.remove(task);
+            let unmounted = volumes.unmount(task);
+            unmounted.map_err(|error| ExecError::from_chain(&error))
+        })
+        .await
+    }
+
     async fn remove(&self, task: TaskId) -> Result<(), ExecError> {
         if let Ok(container) = self.container(task) {
             container.delete().await.map_err(chain)?;
@@ -309,37 +325,7 @@ impl<S: Source + 'static> Exec for ContainerExec<S> {
     }
 
     async fn recover(&self) -> Result<Vec<Found>, ExecError> {
-        let mut found = Vec::new();
-        for container in self.runtime.recover().await.map_err(chain)? {
-            let Ok(task) = container.id().parse::<TaskId>() else {
-                tracing::warn!(
-                    container.id = container.id(),
-                    "a container of nobody is left alone"
-                );
-                continue;
-            };
-            let (stage, since) = match container.state().await.map_err(chain)? {
-                State::Created => (FoundStage::Created, SystemTime::now()),
-                State::Running => {
-                    let pid = container.pid().unwrap_or_default();
-                    // It is no younger for the daemon that starts.
-                    let since = container.started().unwrap_or_else(SystemTime::now);
-                    (FoundStage::Running { pid }, since)
-                }
-                State::Ended(ended) => (FoundStage::Ended(exit(&ended)), ended.at),
-            };
-            self.containers().insert(task, container);
-            if let Some(note) = files::note(&self.files, task) {
-                self.notes().insert(task, note);
-            }
-            found.push(Found {
-                task,
-                since: wall(since),
-                stage,
-            });
-        }
-        self.sweep().await?;
-        Ok(found)
+        self.find_containers().await
     }
 
     fn note(&self, task: TaskId) -> String {
@@ -378,7 +364,10 @@ async fn off_runtime<T: Send + 'static>(
 ) -> Result<T, ExecError> {
     tokio::task::spawn_blocking(work)
         .await
-        .unwrap_or_else(|_| Err(ExecError::new("the daemon is ending")))
+        .unwrap_or_else(|error| match error.is_panic() {
+            true => Err(ExecError::new(format!("internal error: {error}"))),
+            false => Err(ExecError::new("the daemon is ending")),
+        })
 }
 
 fn exit(ended: &Ended) -> Exit {

@@ -16,8 +16,14 @@ use skep_proto::task::TaskState;
 use super::*;
 use crate::agent::tests::{TASK, task};
 use crate::blobs::Peers;
+use crate::exec::FoundStage;
 use crate::exec::runtime::RuntimePaths;
 use skep_proto::image::BUILT_IN;
+
+#[path = "container_mount_tests.rs"]
+mod mounting;
+#[path = "container_recovery_tests.rs"]
+mod recovery;
 
 const SOON: Duration = Duration::from_secs(20);
 
@@ -315,8 +321,14 @@ async fn files_of_no_container_are_swept_as_far_as_they_can_go() {
     let (none, kind) = (None::<&str>, Some("tmpfs"));
     mount(none, &held, kind, MsFlags::empty(), none).unwrap();
     assert!(exec.recover().await.unwrap().is_empty());
+    let mut aside = fs::read_dir(rig.directory.path().join("images/rootfs")).unwrap();
+    let held = aside.next().unwrap().unwrap().path().join("upper/held");
     umount2(&held, MntFlags::MNT_DETACH).unwrap();
-    assert!(exec.recover().await.unwrap().is_empty());
+    let deadline = Instant::now() + SOON;
+    while held.ancestors().nth(2).unwrap().exists() {
+        assert!(Instant::now() < deadline, "the removal was not retried");
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
     rig.is_empty();
 }
 

@@ -107,6 +107,12 @@ pub struct Found {
     pub since: WallTime,
     /// Where it stands.
     pub stage: FoundStage,
+    /// Its stop grace period, if that is stored with it.
+    pub grace: Option<Duration>,
+    /// Whether it may hold volume or bind mounts.
+    pub has_mounts: bool,
+    /// Why it must be stopped although it runs.
+    pub broken: Option<String>,
 }
 
 /// Where a found container stands.
@@ -196,6 +202,12 @@ pub trait Exec: Send + Sync + 'static {
     /// Whether somebody has paused it.
     fn is_paused(&self, _task: TaskId) -> impl Future<Output = bool> + Send {
         std::future::ready(false)
+    }
+
+    /// Releases the mounts of a task that has ended: volumes that no other task uses are unmounted when this succeeds.
+    /// Its files and its claim on its volumes stay until it is removed. May be repeated.
+    fn unmount(&self, _task: TaskId) -> impl Future<Output = Result<(), ExecError>> + Send {
+        std::future::ready(Ok(()))
     }
 
     /// Takes away all that is left of it; what is not there is gone already.

@@ -11,6 +11,7 @@ mod error;
 mod launch;
 mod place;
 mod process;
+mod records;
 mod run;
 mod terminal;
 #[cfg(test)]
@@ -32,6 +33,7 @@ use super::seccomp::{self, Filter};
 use super::shim::{Connection, Launcher, ShimError};
 use container::{lost, read_end};
 use oci_spec::runtime::LinuxSeccomp;
+pub(crate) use place::Anchor;
 pub use place::Mounted;
 use place::{Base, Place, RECORD_VERSION, Record};
 use rustix::process::Pid;
@@ -125,8 +127,8 @@ impl Runtime {
     /// Finds what a former daemon left and reconnects to it, ordered by id.
     ///
     /// # Errors
-    /// [`RuntimeError::Open`] if the state directory cannot be read. A record that cannot be read
-    /// is passed over with a warning.
+    /// [`RuntimeError::Open`] if the state directory cannot be read. A container whose record is
+    /// lost is found all the same.
     pub async fn recover(&self) -> Result<Vec<Container>, RuntimeError> {
         let inner = Arc::clone(&self.0);
         let records = tokio::task::spawn_blocking(move || inner.records()).await;
@@ -245,6 +247,10 @@ impl Inner {
             program: bundle.spec.process().as_ref().map(Base::of),
             logless: bundle.log.is_none(),
             mounts: Mounted::of(bundle.spec.mounts().as_deref().unwrap_or_default()),
+            stop_grace: Some(bundle.stop_grace),
+            anchors: (std::iter::once(&place.lasting).chain(&bundle.writes_to))
+                .filter_map(|path| Anchor::of(path))
+                .collect(),
         };
         let started = place
             .write(&record)
@@ -314,34 +320,6 @@ impl Inner {
         let filter = seccomp::compile(policy)?;
         *last = Some((policy.clone(), filter.clone()));
         Ok(filter)
-    }
-
-    fn records(&self) -> io::Result<Vec<(Record, Place)>> {
-        let mut found = Vec::new();
-        for entry in std::fs::read_dir(&self.paths.state_root)? {
-            let name = entry?.file_name();
-            let Some(id) = name.to_str() else { continue };
-            let place = Place::new(&self.paths.exec_root, &self.paths.state_root, id);
-            match place.read() {
-                Ok(record) => found.push((record, place)),
-                // The daemon ended before it had started a supervisor, or the power before the disk had what the record says:
-                // there is no process.
-                Err(error)
-                    if matches!(
-                        error.kind(),
-                        io::ErrorKind::NotFound | io::ErrorKind::UnexpectedEof
-                    ) =>
-                {
-                    self.cgroups.discard(id);
-                    place.clear()?;
-                }
-                // It may be of a newer release, and running.
-                Err(error) => {
-                    tracing::warn!(container.id = id, %error, "leaving a container alone");
-                }
-            }
-        }
-        Ok(found)
     }
 }
 

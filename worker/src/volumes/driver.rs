@@ -5,19 +5,18 @@
 mod answer;
 
 use std::collections::BTreeMap;
-use std::io;
+use std::fs::{self, File};
 use std::net::{IpAddr, ToSocketAddrs};
-use std::os::fd::AsRawFd;
+use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 use std::time::Duration;
 
 use nix::errno::Errno;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx};
-use rustix::mount::{OpenTreeFlags, open_tree};
 
 use super::error::VolumeError;
-use super::fill;
+use super::redact;
 
 /// Types whose server may be named; the kernel wants its address.
 const NETWORK: [&str; 4] = ["nfs", "nfs4", "cifs", "smb3"];
@@ -46,6 +45,13 @@ impl Wanted {
         (!wanted.kind.is_empty() && !wanted.device.is_empty()).then_some(wanted)
     }
 
+    /// Whether it is a file system on a block device, by the kernel's list of file system types.
+    pub(super) fn is_block_device(&self) -> bool {
+        let types = fs::read_to_string("/proc/filesystems").unwrap_or_default();
+        let on_device = |line: &str| line.strip_prefix('\t') == Some(self.kind.as_str());
+        !split(&self.options).0.contains(MsFlags::MS_BIND) && types.lines().any(on_device)
+    }
+
     /// Mounts it at `at`, unless something is mounted there already, and has it answer.
     pub(super) fn mount(&self, name: &str, at: &Path) -> Result<(), VolumeError> {
         self.mount_within(ANSWER, name, at)
@@ -55,6 +61,7 @@ impl Wanted {
         let (wanted, path) = (self.clone(), at.to_owned());
         let ready = answer::within(time, "mount", at, move || {
             if !is_mount_point(&path) {
+                make_mount_point(&path);
                 wanted.attach(&path)?;
             }
             // One that was mounted for another task may be gone since.
@@ -67,8 +74,8 @@ impl Wanted {
             .map_err(|reason| VolumeError::Mount {
                 name: name.to_owned(),
                 kind: self.kind.clone(),
-                device: self.device.clone(),
-                options: self.options.clone(),
+                device: redact::device(&self.device),
+                options: redact::mount_options(&self.options),
                 reason,
             })
     }
@@ -122,7 +129,10 @@ pub(super) fn unmount(at: &Path) -> Result<(), Errno> {
     match answer::within(GOODBYE, "unmount", at, move || detach(&path)) {
         Ok(detached) => detached,
         // The call that takes the last mount away returns when the server has heard of it.
-        Err(_) if !is_mount_point(at) => Ok(()),
+        Err(reason) if !is_mount_point(at) => {
+            tracing::warn!(path = %at.display(), reason, "a volume is detached, but its unmount hangs");
+            Ok(())
+        }
         Err(_) => Err(Errno::ETIMEDOUT),
     }
 }
@@ -140,24 +150,48 @@ fn detach(at: &Path) -> Result<(), Errno> {
     }
 }
 
-/// Removes a directory, and nothing of what is mounted deeper in it.
+/// Unmounts a block device for good: when this succeeds its writes are on the disk and another node may mount it. A lazy
+/// unmount would not promise that.
 ///
 /// # Errors
-/// Of the kernel; a directory on which something is mounted cannot go.
-pub(super) fn remove(directory: &Path) -> io::Result<()> {
-    let alone = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC;
-    match open_tree(CWD, directory, alone) {
-        Ok(tree) => fill::clear(Path::new(&format!("/proc/self/fd/{}", tree.as_raw_fd())))?,
-        // Who may not mount has mounted nothing.
-        Err(rustix::io::Errno::PERM) => fill::clear(directory)?,
-        Err(errno) => return Err(errno.into()),
+/// For the user. An unmount that hangs goes on, and the next call waits for it.
+pub(super) fn unmount_device(at: &Path) -> Result<(), String> {
+    let path = at.to_owned();
+    let unmounted = answer::within(GOODBYE, "unmount", at, move || {
+        while is_mount_point(&path) {
+            // An unmount writes nothing back while another mount namespace has a copy of the mount.
+            let synced = File::open(&path).and_then(|root| Ok(rustix::fs::syncfs(root)?));
+            if let Err(error) = synced {
+                tracing::warn!(path = %path.display(), %error, "cannot flush a volume");
+            }
+            umount2(&path, MntFlags::UMOUNT_NOFOLLOW)?;
+        }
+        Ok::<_, Errno>(())
+    });
+    match unmounted {
+        Ok(Ok(())) => {}
+        Ok(Err(Errno::EBUSY)) => {
+            return Err("it is busy: a process of the node uses it (see fuser -m), or something is mounted below it".into());
+        }
+        Ok(Err(errno)) => return Err(errno.desc().to_owned()),
+        Err(_) => return Err(format!("its device has not responded for {GOODBYE:?}")),
     }
-    std::fs::remove_dir(directory)
+    // Containers that bind a parent directory, such as `/` for monitoring, have private copies of the mount. The kernel drops
+    // those when the mount point is removed (mount_namespaces(7)).
+    if fs::remove_dir(at).is_ok() {
+        make_mount_point(at);
+    }
+    Ok(())
+}
+
+/// Creates the directory if it is missing. If that fails, so does the mount.
+fn make_mount_point(at: &Path) {
+    let _ = fs::DirBuilder::new().mode(0o755).create(at);
 }
 
 /// By the kernel and not by its table of mounts: that has the real path, where a link may lead to the data root.
 /// It asks no server.
-fn is_mount_point(path: &Path) -> bool {
+pub(super) fn is_mount_point(path: &Path) -> bool {
     let flags = AtFlags::SYMLINK_NOFOLLOW | AtFlags::STATX_DONT_SYNC;
     let about = statx(CWD, path, flags, StatxFlags::empty());
     about.is_ok_and(|about| about.stx_attributes.contains(StatxAttributes::MOUNT_ROOT))
@@ -166,11 +200,24 @@ fn is_mount_point(path: &Path) -> bool {
 /// What of the options is for every mount, and what is for the file system.
 fn split(options: &str) -> (MsFlags, String) {
     let (mut flags, mut rest) = (MsFlags::empty(), Vec::new());
-    for word in options.split(',').filter(|word| !word.is_empty()) {
+    let mut words = options.split(',');
+    while let Some(word) = words.next() {
+        if word.is_empty() {
+            // Cifs writes a comma in a password as two.
+            if rest
+                .last()
+                .is_some_and(|last: &String| last.starts_with("pass"))
+                && let (Some(last), Some(more)) = (rest.last_mut(), words.next())
+            {
+                last.push_str(",,");
+                last.push_str(more);
+            }
+            continue;
+        }
         match flag(word) {
             Some((flag, true)) => flags.insert(flag),
             Some((flag, false)) => flags.remove(flag),
-            None => rest.push(word),
+            None => rest.push(word.to_owned()),
         }
     }
     (flags, rest.join(","))
@@ -223,7 +270,7 @@ fn with_addresses(options: &str) -> Result<String, String> {
 
 #[cfg(test)]
 mod tests {
-    use std::fs::File;
+    use std::os::fd::AsRawFd;
 
     use super::*;
 
@@ -272,6 +319,7 @@ mod tests {
             "addr=1.2.3.4,vers=4",
         );
         check("ro,rw,nosuid", MsFlags::MS_NOSUID, "");
+        check("password=a,,ro,ro", MsFlags::MS_RDONLY, "password=a,,ro");
         check("bind", MsFlags::MS_BIND, "");
         check("size=1m,noexec", MsFlags::MS_NOEXEC, "size=1m");
     }

@@ -54,7 +54,30 @@ pub enum VolumeError {
         /// Why not.
         reason: String,
     },
-    /// A record that a later release wrote, or a damaged one.
+    /// Its block device may still be mounted.
+    #[error("cannot unmount volume {name} at {path}: {reason}")]
+    Unmount {
+        /// Which.
+        name: String,
+        /// Where it is mounted.
+        path: PathBuf,
+        /// Why not.
+        reason: String,
+    },
+    /// A missing or damaged record that cannot be rebuilt: the volume may stand for a share or a disk.
+    #[error(
+        "the record {path} of volume {name} is missing or damaged ({reason}): restore the file, or write a new one \
+         with the volume's original options: skep volume create [--opt ...] {name}"
+    )]
+    Damaged {
+        /// Which.
+        name: String,
+        /// What is wrong with it.
+        reason: String,
+        /// The record.
+        path: PathBuf,
+    },
+    /// A record that a later release wrote.
     #[error("the record of volume {name} cannot be read ({reason}): {path} has its content")]
     Unreadable {
         /// Which.

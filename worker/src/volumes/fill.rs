@@ -7,13 +7,13 @@
 use std::collections::HashMap;
 use std::ffi::{CStr, CString};
 use std::fs::File;
-use std::io;
+use std::io::{self, Read};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{
-    AtFlags, Dir, FileType, Gid, Mode, OFlags, RenameFlags, ResolveFlags, Stat, Timespec,
+    AtFlags, Dir, FileType, Gid, Mode, OFlags, RenameFlags, ResolveFlags, SeekFrom, Stat, Timespec,
     Timestamps, Uid, XattrFlags,
 };
 use rustix::io::Errno;
@@ -46,8 +46,13 @@ pub(super) fn copy(
     let mut copier = Copier {
         root: to.as_fd(),
         links: HashMap::new(),
+        failed: None,
     };
-    copier.directory(&from, &to, Path::new(""), 0)?;
+    let copied = copier.directory(&from, &to, Path::new(""), 0);
+    copied.map_err(|error| {
+        let path = copier.failed.unwrap_or_default();
+        io::Error::new(error.kind(), format!("{}: {error}", path.display()))
+    })?;
     if !is_empty(content)? {
         return Ok(false);
     }
@@ -77,10 +82,7 @@ pub(super) fn settle(content: &Path, number: u64) -> io::Result<()> {
         }
     }
     for left in [whole, half] {
-        match std::fs::remove_dir_all(content.join(left)) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-            _ => {}
-        }
+        crate::tree::remove(&content.join(left))?;
     }
     Ok(())
 }
@@ -132,19 +134,6 @@ pub(super) fn is_empty(directory: &Path) -> io::Result<bool> {
     Ok(true)
 }
 
-/// Takes away all that a directory holds, and follows no link.
-pub(super) fn clear(directory: &Path) -> io::Result<()> {
-    for entry in std::fs::read_dir(directory)? {
-        let entry = entry?;
-        match entry.file_type()?.is_dir() {
-            true if entry.file_name() == "lost+found" => {}
-            true => std::fs::remove_dir_all(entry.path())?,
-            false => std::fs::remove_file(entry.path())?,
-        }
-    }
-    Ok(())
-}
-
 /// Bytes of the files that `image` has at `target`.
 pub(super) fn size(image: BorrowedFd<'_>, target: &str) -> io::Result<u64> {
     let resolve = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS;
@@ -184,6 +173,8 @@ struct Copier<'r> {
     root: BorrowedFd<'r>,
     /// Where a file with several names was put first.
     links: HashMap<(u64, u64), PathBuf>,
+    /// The entry that could not be copied.
+    failed: Option<PathBuf>,
 }
 
 impl Copier<'_> {
@@ -195,7 +186,7 @@ impl Copier<'_> {
         depth: usize,
     ) -> io::Result<()> {
         if depth > DEEPEST {
-            let reason = format!("{}: more than {DEEPEST} directories deep", path.display());
+            let reason = format!("more than {DEEPEST} directories deep; use volume-nocopy");
             return Err(io::Error::other(reason));
         }
         for entry in Dir::read_from(from)? {
@@ -205,8 +196,9 @@ impl Copier<'_> {
             }
             let path = path.join(std::ffi::OsStr::from_bytes(name.to_bytes()));
             let copied = self.entry(from, to, &name, &path, depth);
-            copied.map_err(|error| {
-                io::Error::new(error.kind(), format!("{}: {error}", path.display()))
+            // The path is named once, and not again by each directory above it.
+            copied.inspect_err(|_| {
+                self.failed.get_or_insert(path);
             })?;
         }
         Ok(())
@@ -273,13 +265,30 @@ impl Copier<'_> {
                 .insert((stat.st_dev, stat.st_ino), path.to_owned());
         }
         let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-        let mut source = File::from(rustix::fs::openat(from, name, flags, Mode::empty())?);
+        let source = File::from(rustix::fs::openat(from, name, flags, Mode::empty())?);
         let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::NOFOLLOW;
         let made = rustix::fs::openat(to, name, flags | OFlags::CLOEXEC, Mode::RUSR)?;
-        let mut made = File::from(made);
-        io::copy(&mut source, &mut made)?;
+        let made = File::from(made);
+        copy_sparse(&source, &made, u64::try_from(stat.st_size).unwrap_or(0))?;
         attributes(&OwnedFd::from(source), &OwnedFd::from(made), stat)
     }
+}
+
+/// Copies a file without its holes: a sparse one can be larger than any disk.
+fn copy_sparse(from: &File, mut to: &File, size: u64) -> io::Result<()> {
+    let mut end = 0;
+    while end < size {
+        let start = match rustix::fs::seek(from, SeekFrom::Data(end)) {
+            Err(Errno::NXIO) => return to.set_len(size),
+            other => other?,
+        };
+        end = rustix::fs::seek(from, SeekFrom::Hole(start))?;
+        for file in [from, to] {
+            rustix::fs::seek(file, SeekFrom::Start(start))?;
+        }
+        io::copy(&mut from.take(end.saturating_sub(start)), &mut to)?;
+    }
+    Ok(())
 }
 
 /// Owner first: a change of owner takes set-user-id bits and capabilities away.

@@ -6,14 +6,19 @@
 //! ROOT/NAME/users/TASK    a file for each task that uses it
 //! ```
 //!
-//! Everything is on disk and nothing in memory, so a daemon that ends at any point leaves what the next one
-//! understands: a volume appears and goes by one rename, and a copy into one is finished or taken back. This room
+//! A user keeps the volume from being removed until its task is removed, and keeps it mounted until its task has stopped.
+//! Which users have stopped is in memory, and found again from their containers. All else is on disk, so a daemon that
+//! ends at any point leaves what the next one understands: a volume appears and goes by one rename, and a copy into one is
+//! finished or taken back. This module
 //! never removes content that was not asked to be removed, save that of a nameless volume, which goes with its task.
 
 mod driver;
 mod error;
 mod fill;
+mod mounting;
+mod populate;
 mod record;
+mod redact;
 #[cfg(test)]
 mod tests;
 mod turn;
@@ -21,8 +26,6 @@ mod view;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::io;
-use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -33,7 +36,7 @@ use skep_proto::spec::VolumeUse;
 use skep_proto::time::WallTime;
 use skep_proto::validate;
 
-use crate::room::{self, Amount};
+use crate::cleanup;
 use driver::Wanted;
 use error::Doing;
 pub use error::VolumeError;
@@ -57,6 +60,8 @@ struct Inner {
     root: PathBuf,
     /// One lock for each volume that is being worked on: mounting one may hang as long as its server is away.
     locks: Mutex<BTreeMap<String, Arc<Mutex<()>>>>,
+    /// Users whose container has ended: they need nothing mounted.
+    stopped: Mutex<BTreeSet<String>>,
 }
 
 /// A volume as it is shown.
@@ -128,8 +133,17 @@ impl Volumes {
         let volumes = Self(Arc::new(Inner {
             root: root.to_owned(),
             locks: Mutex::default(),
+            stopped: Mutex::default(),
         }));
         for place in volumes.places()? {
+            // A missing user file must not delete an anonymous volume: its task does that when it is released.
+            if let Ok(Record {
+                task: Some(task), ..
+            }) = place.read()
+            {
+                place.restore_user(&task, &task);
+                continue;
+            }
             // Its last task may have let go of it during a turn that the daemon's end cut off.
             volumes.look_after(&place);
         }
@@ -171,6 +185,10 @@ impl Volumes {
             Err(VolumeError::Unknown(_)) => {
                 self.make(&place, options.clone(), labels, None)?;
             }
+            Err(VolumeError::Damaged { .. }) => {
+                let now = crate::task::wall_now().unix_millis();
+                place.write(&Record::new(options.clone(), labels, now, None))?;
+            }
             Err(error) => return Err(error),
         }
         self.show(&place)
@@ -197,11 +215,19 @@ impl Volumes {
     /// # Errors
     /// [`VolumeError::Files`].
     pub fn names(&self) -> Result<Vec<String>, VolumeError> {
-        let all = self.list()?.into_iter();
-        Ok(all
-            .filter(|volume| !volume.anonymous)
-            .map(|volume| volume.name)
-            .collect())
+        let named = |place: &Place| match place.read() {
+            Ok(record) => !record.is_anonymous(),
+            Err(VolumeError::Unknown(_)) => false,
+            // Its data is here all the same, and a sticky task must not start with an empty volume elsewhere.
+            Err(_) => validate::volume_name("VOLUME", &place.name).is_ok(),
+        };
+        let places = self.places()?.into_iter().filter(named);
+        Ok(places.map(|place| place.name).collect())
+    }
+
+    /// When a volume last appeared or went. Blocks shortly.
+    pub(crate) fn modified(&self) -> Option<std::time::SystemTime> {
+        fs::metadata(&self.0.root).ok()?.modified().ok()
     }
 
     /// One volume. Blocks.
@@ -230,7 +256,9 @@ impl Volumes {
                 users: users.join(", "),
             });
         }
-        self.take_away(&place)
+        let gone = self.set_aside(&place)?;
+        let cleared = record::clear(&gone).doing("remove", &gone);
+        cleared.inspect_err(|_| cleanup::start(vec![gone.clone()], record::clear))
     }
 
     /// Gives a task a volume, which is made, mounted and filled where it has to be. Asked again it gives the same one.
@@ -255,6 +283,9 @@ impl Volumes {
         if !wanted.options.is_empty() && record.options != wanted.options {
             return Err(other(&name, &record));
         }
+        if record.rebuilt {
+            place.write(&record)?;
+        }
         place.use_by(&task, asked.task_name)?;
         if let Some(mounted) = Wanted::of(&record.options) {
             mounted.mount(&name, &place.content())?;
@@ -278,15 +309,15 @@ impl Volumes {
     /// a server of files that does not answer: where somebody waits for one, it is done after him.
     ///
     /// # Errors
-    /// [`VolumeError::Files`]; what could not go is tried again when volumes are opened.
+    /// As [`Self::unmount`]; it can be repeated.
     pub fn release(&self, task: TaskId) -> Result<(), VolumeError> {
+        self.unmount(task)?;
         let task = task.to_string();
-        for place in self.places()? {
-            if place.is_used_by(&task) {
-                place.forget_user(&task)?;
-                self.let_go(&place)?;
-            }
+        for place in self.used_by(&task)? {
+            place.forget_user(&task)?;
+            self.let_go(&place)?;
         }
+        self.stopped().remove(&task);
         Ok(())
     }
 
@@ -314,9 +345,12 @@ impl Volumes {
         let root = &self.0.root;
         let mut found = Vec::new();
         for entry in fs::read_dir(root).doing("list", root)? {
-            let name = entry.doing("list", root)?.file_name();
+            let entry = entry.doing("list", root)?;
+            let name = entry.file_name();
             let name = name.to_string_lossy();
-            if !name.starts_with('.') {
+            // A copy of Docker's directory brings `metadata.db` and `backingFsBlockDev` along.
+            let fits = |kind: fs::FileType| kind.is_dir() || kind.is_symlink();
+            if !name.starts_with('.') && entry.file_type().is_ok_and(fits) {
                 found.push(self.place(&name));
             }
         }
@@ -329,8 +363,8 @@ impl Volumes {
         Ok(Volume {
             name: place.name.clone(),
             path: place.content(),
+            anonymous: record.is_anonymous(),
             options: record.options,
-            anonymous: record.task.is_some() || record.labels.contains_key(ANONYMOUS),
             labels: record.labels,
             created: WallTime::from_unix_millis(record.created_ms),
             users: place.used_by()?.into_values().collect(),
@@ -361,61 +395,25 @@ impl Volumes {
     ) -> Result<Record, VolumeError> {
         let now = crate::task::wall_now().unix_millis();
         let record = Record::new(options, labels, now, task);
-        let fresh = self.place(&format!("{MAKING}{}", place.name));
-        if fresh.root.exists() {
-            // Of an attempt that failed.
-            fresh.clear()?;
-        }
-        fresh.make(&record)?;
-        fs::rename(&fresh.root, &place.root).doing("make the volume", &place.root)?;
+        let fresh = self.place(&format!("{MAKING}{:032x}", rand::random::<u128>()));
+        let made = fresh.make(&record).and_then(|()| {
+            fs::rename(&fresh.root, &place.root).doing("make the volume", &place.root)
+        });
+        made.inspect_err(|_| cleanup::start(vec![fresh.root.clone()], record::clear))?;
         sync_directory(&self.0.root)?;
         Ok(record)
     }
 
-    fn take_away(&self, place: &Place) -> Result<(), VolumeError> {
+    /// Removes a volume by one rename. Returns where its files are now, which are still to be cleared.
+    fn set_aside(&self, place: &Place) -> Result<PathBuf, VolumeError> {
         place.unmount()?;
-        let gone = self.place(&format!("{GOING}{}", place.name));
-        if gone.root.exists() {
-            gone.clear()?;
-        }
-        fs::rename(&place.root, &gone.root).doing("remove the volume", &place.root)?;
+        let gone = self
+            .0
+            .root
+            .join(format!("{GOING}{:032x}", rand::random::<u128>()));
+        fs::rename(&place.root, &gone).doing("remove the volume", &place.root)?;
         sync_directory(&self.0.root)?;
-        gone.clear()
-    }
-
-    /// An empty volume takes what the image has at the target, unless it is told not to.
-    fn fill(
-        &self,
-        place: &Place,
-        record: &mut Record,
-        asked: &Asked<'_>,
-    ) -> Result<bool, VolumeError> {
-        let (wanted, content) = (asked.wanted, place.content());
-        if record.filling {
-            settle(place, record)?;
-        }
-        if wanted.no_copy
-            || wanted.subpath.is_some()
-            || !fill::is_empty(&content).doing("list", &content)?
-        {
-            return Ok(false);
-        }
-        let image = view::open(asked.layers, &self.0.root).doing("show the image in", &content)?;
-        (record.filling, record.copy) = (true, rand::random());
-        place.write(record)?;
-        let copied = fill::copy(image.as_fd(), asked.target, &content, record.copy);
-        let settled = settle(place, record);
-        if let (Err(_), Err(error)) = (&copied, &settled) {
-            tracing::warn!(volume = place.name, %error, "half a copy stays until it is used again");
-        }
-        let filled = match copied {
-            Err(error) if room::is_full(error.kind()) => {
-                return Err(too_full(place, asked, image.as_fd(), error));
-            }
-            other => other.doing("fill", &content)?,
-        };
-        settled?;
-        Ok(filled && !fill::is_empty(&content).doing("list", &content)?)
+        Ok(gone)
     }
 
     fn lock_of(&self, name: &str) -> Arc<Mutex<()>> {
@@ -425,34 +423,11 @@ impl Volumes {
     }
 }
 
-/// Ends the copy that fills a volume, however far it came.
-fn settle(place: &Place, record: &mut Record) -> Result<(), VolumeError> {
-    let content = place.content();
-    fill::settle(&content, record.copy).doing("fill", &content)?;
-    record.filling = false;
-    place.write(record)
-}
-
-fn too_full(
-    place: &Place,
-    asked: &Asked<'_>,
-    image: BorrowedFd<'_>,
-    source: io::Error,
-) -> VolumeError {
-    VolumeError::Full {
-        name: place.name.clone(),
-        place: room::place(&place.content()),
-        target: asked.target.to_owned(),
-        needs: Amount(fill::size(image, asked.target).unwrap_or_default()).to_string(),
-        source,
-    }
-}
-
 fn other(name: &str, held: &Record) -> VolumeError {
     let shown = held
         .options
         .iter()
-        .map(|(key, value)| format!("{key}={value}"));
+        .map(|(key, value)| format!("{key}={}", redact::option(key, value)));
     let shown: Vec<String> = shown.collect();
     VolumeError::Other {
         name: name.to_owned(),

@@ -2,14 +2,16 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
-use std::io::Write;
+use std::io::{self, Write};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
+use std::time::UNIX_EPOCH;
 
 use serde::{Deserialize, Serialize};
 
 use super::error::{Doing, VolumeError};
-use super::{GOING, MAKING, VIEW, driver};
+use super::{ANONYMOUS, GOING, MAKING, VIEW, driver, fill};
+use crate::{cleanup, tree};
 
 /// The shape of a record; a daemon leaves a newer one alone.
 const VERSION: u32 = 1;
@@ -19,6 +21,21 @@ const CONTENT: &str = "_data";
 const RECORD: &str = "volume.json";
 /// A file for each task that uses it, which holds the task's name.
 const USERS: &str = "users";
+
+/// Where Docker keeps the options of a volume that has some.
+const DOCKER_OPTIONS: &str = "opts.json";
+
+/// What Docker's `opts.json` says about mounting.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct DockerOptions {
+    #[serde(rename = "MountType")]
+    kind: String,
+    #[serde(rename = "MountDevice")]
+    device: String,
+    #[serde(rename = "MountOpts")]
+    options: String,
+}
 
 /// A volume's record.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -35,6 +52,9 @@ pub(super) struct Record {
     /// The number of the copy that fills it.
     #[serde(default)]
     pub(super) copy: u64,
+    /// It is derived from the directory, and not on disk yet.
+    #[serde(skip)]
+    pub(super) rebuilt: bool,
 }
 
 impl Record {
@@ -52,7 +72,12 @@ impl Record {
             task,
             filling: false,
             copy: 0,
+            rebuilt: false,
         }
+    }
+
+    pub(super) fn is_anonymous(&self) -> bool {
+        self.task.is_some() || self.labels.contains_key(ANONYMOUS)
     }
 }
 
@@ -98,25 +123,76 @@ impl Place {
         sync_directory(&self.root)
     }
 
+    /// Reads the record. One that is missing or damaged is rebuilt, in memory, where that is safe.
     pub(super) fn read(&self) -> Result<Record, VolumeError> {
         let path = self.root.join(RECORD);
         let bytes = match fs::read(&path) {
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound && !self.root.exists() => {
-                return Err(VolumeError::Unknown(self.name.clone()));
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                return match self.root.exists() {
+                    true => self.rebuild("no such file".to_owned()),
+                    false => Err(VolumeError::Unknown(self.name.clone())),
+                };
             }
             read => read.doing("read", &path)?,
         };
-        let unreadable = |reason: String| VolumeError::Unreadable {
+        #[derive(Deserialize)]
+        struct Versioned {
+            version: u32,
+        }
+        if let Ok(Versioned { version }) = serde_json::from_slice(&bytes)
+            && version > VERSION
+        {
+            return Err(VolumeError::Unreadable {
+                name: self.name.clone(),
+                reason: format!("version {version}"),
+                path: self.content(),
+            });
+        }
+        serde_json::from_slice(&bytes).or_else(|error| self.rebuild(error.to_string()))
+    }
+
+    /// The record of a directory that was copied from Docker, or of a plain volume that has content. It is never anonymous,
+    /// so nothing removes it unasked.
+    ///
+    /// One of ours with an empty or mounted `_data` may stand for a share or a disk. As a plain volume it would give its
+    /// task an empty directory.
+    fn rebuild(&self, reason: String) -> Result<Record, VolumeError> {
+        let damaged = |reason| VolumeError::Damaged {
             name: self.name.clone(),
             reason,
-            path: self.content(),
+            path: self.root.join(RECORD),
         };
-        let record: Record =
-            serde_json::from_slice(&bytes).map_err(|error| unreadable(error.to_string()))?;
-        if record.version > VERSION {
-            return Err(unreadable(format!("version {}", record.version)));
+        let content = self.content();
+        let ours = self.users().exists() || self.root.join(RECORD).exists();
+        let mounted = driver::is_mount_point(&content);
+        let fits = match ours {
+            true => !mounted && fill::is_empty(&content).is_ok_and(|empty| !empty),
+            false => mounted || content.is_dir(),
+        };
+        if !fits {
+            return Err(damaged(reason));
         }
-        Ok(record)
+        let docker: DockerOptions = match fs::read(self.root.join(DOCKER_OPTIONS)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(DockerOptions::default()),
+            read => read.and_then(|bytes| Ok(serde_json::from_slice(&bytes)?)),
+        }
+        .map_err(|error| damaged(format!("{DOCKER_OPTIONS}: {}", error.kind())))?;
+        let options = [
+            ("type", docker.kind),
+            ("device", docker.device),
+            ("o", docker.options),
+        ];
+        let options = options.into_iter().filter(|(_, value)| !value.is_empty());
+        let options = options.map(|(key, value)| (key.to_owned(), value));
+        let modified = fs::metadata(&self.root).and_then(|about| about.modified());
+        let age = modified
+            .ok()
+            .and_then(|at| at.duration_since(UNIX_EPOCH).ok());
+        let created_ms = u64::try_from(age.unwrap_or_default().as_millis()).unwrap_or(0);
+        Ok(Record {
+            rebuilt: true,
+            ..Record::new(options.collect(), BTreeMap::new(), created_ms, None)
+        })
     }
 
     /// Takes away what is mounted where its content is; programs that use it keep it until they end.
@@ -125,17 +201,16 @@ impl Place {
         driver::unmount(&content).doing("unmount", &content)
     }
 
-    /// Removes it from the disk, and never what is mounted there or deeper: that belongs to a server or to the node.
-    pub(super) fn clear(&self) -> Result<(), VolumeError> {
-        self.unmount()?;
-        driver::remove(&self.root).doing("remove", &self.root)
-    }
-
     /// Tasks that use it, with their names.
     pub(super) fn used_by(&self) -> Result<BTreeMap<String, String>, VolumeError> {
         let directory = self.users();
         let mut found = BTreeMap::new();
-        for entry in fs::read_dir(&directory).doing("list", &directory)? {
+        let entries = match fs::read_dir(&directory) {
+            // An adopted volume has none before its first use.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(found),
+            other => other.doing("list", &directory)?,
+        };
+        for entry in entries {
             let path = entry.doing("list", &directory)?.path();
             let task = path.file_name().unwrap_or_default().to_string_lossy();
             let name = fs::read_to_string(&path).unwrap_or_default();
@@ -146,7 +221,21 @@ impl Place {
 
     pub(super) fn use_by(&self, task: &str, name: &str) -> Result<(), VolumeError> {
         let path = self.users().join(task);
-        fs::write(&path, name).doing("write", &path)
+        let written = fs::create_dir(self.users()).or_else(|error| match error.kind() {
+            io::ErrorKind::AlreadyExists => Ok(()),
+            _ => Err(error),
+        });
+        let written = written.and_then(|()| fs::write(&path, name));
+        written.doing("write", &path)
+    }
+
+    /// Writes a user's file again if it is missing.
+    pub(super) fn restore_user(&self, task: &str, name: &str) {
+        if !self.is_used_by(task)
+            && let Err(error) = self.use_by(task, name)
+        {
+            tracing::warn!(volume = self.name, %error, "cannot restore the user of a volume");
+        }
     }
 
     pub(super) fn is_used_by(&self, task: &str) -> bool {
@@ -164,29 +253,29 @@ impl Place {
     }
 }
 
-/// Takes away what was being made or removed when a daemon ended. What cannot go, such as a file that nobody may change
-/// (chattr(1)), takes room and nothing else: no reason for a node not to start.
+/// Takes away what was being made or removed when a daemon ended.
 pub(super) fn sweep(root: &Path) -> Result<(), VolumeError> {
+    let mut leftovers = Vec::new();
     for entry in fs::read_dir(root).doing("list", root)? {
-        let path = entry.doing("list", root)?.path();
-        if let Err(error) = clear_left_over(path) {
-            tracing::warn!(%error, "left over until the next start");
+        let entry = entry.doing("list", root)?;
+        let name = entry.file_name();
+        let name = name.to_string_lossy();
+        if [VIEW, MAKING, GOING].iter().any(|it| name.starts_with(it)) {
+            leftovers.push(entry.path());
         }
     }
+    cleanup::start(leftovers, clear);
     Ok(())
 }
 
-fn clear_left_over(path: PathBuf) -> Result<(), VolumeError> {
-    let name = path.file_name().unwrap_or_default();
-    let name = name.to_string_lossy().into_owned();
-    if name.starts_with(VIEW) {
-        driver::unmount(&path).doing("unmount", &path)?;
-        return fs::remove_dir(&path).doing("remove", &path);
+/// Removes a directory that is no volume any more, and never what is mounted in it: that belongs to a server or the node.
+pub(super) fn clear(path: &Path) -> io::Result<()> {
+    for mounted in [path, &path.join(CONTENT)] {
+        if driver::is_mount_point(mounted) {
+            driver::unmount(mounted)?;
+        }
     }
-    match name.starts_with(MAKING) || name.starts_with(GOING) {
-        true => Place { name, root: path }.clear(),
-        false => Ok(()),
-    }
+    tree::remove(path)
 }
 
 /// The name of a volume without one: the same for the same task and target.

@@ -1,8 +1,12 @@
 //! Volumes on a real disk; those that mount need root.
 
 mod copies;
+mod records;
 mod turns;
+mod unmounting;
 
+use std::io;
+use std::os::fd::AsFd;
 use std::os::unix::fs::{FileTypeExt, MetadataExt, PermissionsExt, symlink};
 
 use super::*;
@@ -344,7 +348,8 @@ fn what_cannot_be_removed_keeps_nobody_from_starting() {
     fs::write(held.join("rows"), "there").unwrap();
     rig.volumes().remove("data1").unwrap_err();
     assert!(rig.volumes().list().unwrap().is_empty());
-    let left = rig.directory.path().join("volumes/.gone-data1");
+    let mut left = fs::read_dir(rig.directory.path().join("volumes")).unwrap();
+    let left = left.next().unwrap().unwrap().path();
     assert!(left.join("_data/held/rows").exists());
     let detach = nix::mount::MntFlags::MNT_DETACH;
     nix::mount::umount2(&left.join("_data/held"), detach).unwrap();

@@ -13,6 +13,7 @@ use skep_worker::Worker;
 use super::{Active, Node, Phase, locked};
 use crate::daemon::halt::Stops;
 use crate::daemon::membership::Membership;
+use crate::daemon::notify::Notifier;
 
 /// A leader that is there takes or refuses a node's session within this.
 const KNOWN: Duration = Duration::from_secs(5);
@@ -35,7 +36,10 @@ async fn is_copy(active: &Active) -> bool {
 async fn end(worker: Worker, stops: Stops) {
     match stops {
         Stops::Daemon => worker.shutdown().await,
-        Stops::Machine => worker.halt().await,
+        Stops::Machine => tokio::select! {
+            () = worker.halt() => {}
+            () = Notifier::from_environment().extend_stop() => {}
+        },
     }
 }
 

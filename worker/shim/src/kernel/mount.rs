@@ -16,6 +16,7 @@ const AT_RECURSIVE: u32 = 0x8000;
 const AT_EMPTY_PATH: u32 = 0x1000;
 const MOVE_MOUNT_F_EMPTY_PATH: u32 = 4;
 const MOVE_MOUNT_T_EMPTY_PATH: u32 = 0x40;
+const MOVE_MOUNT_SET_GROUP: u32 = 0x100;
 
 /// Opened for writing it refuses: the mount is read-only.
 pub const MOUNT_ATTR_RDONLY: u64 = 1;
@@ -67,6 +68,15 @@ fn resolve(
             size_of_val(&how),
         )
     })
+}
+
+/// Opens the directory that holds another.
+pub fn open_parent(directory: BorrowedFd<'_>) -> Result<OwnedFd> {
+    let flags = libc::O_PATH | libc::O_DIRECTORY | libc::O_CLOEXEC;
+    // SAFETY: the name is a C string.
+    owned(i64::from(unsafe {
+        libc::openat(directory.as_raw_fd(), c"..".as_ptr(), flags)
+    }))
 }
 
 /// Makes a directory in `parent`; `name` has no slash.
@@ -228,6 +238,35 @@ pub fn change(fd: BorrowedFd<'_>, set: u64, propagation: u64, recursive: bool) -
 
 /// Attaches a mount that is nowhere yet.
 pub fn attach(mount: BorrowedFd<'_>, at: BorrowedFd<'_>) -> Result<()> {
+    move_mount(mount, at, 0)
+}
+
+/// Gives the private mount `to` the peers and the master of `from`.
+pub fn set_group(from: BorrowedFd<'_>, to: BorrowedFd<'_>) -> Result<()> {
+    move_mount(from, to, MOVE_MOUNT_SET_GROUP)
+}
+
+/// The id of the mount that a descriptor is on, and whether it is that mount's root.
+pub fn mount_of(fd: BorrowedFd<'_>) -> Result<(u64, bool)> {
+    const STATX_MNT_ID: u32 = 0x1000;
+    const STATX_ATTR_MOUNT_ROOT: u64 = 0x2000;
+    // The kernel's struct statx as words: attributes are the second, the mount id the nineteenth.
+    let mut words = [0_u64; 32];
+    // SAFETY: the path is an empty C string, and the buffer has the size of struct statx.
+    done(unsafe {
+        libc::syscall(
+            libc::SYS_statx,
+            fd.as_raw_fd(),
+            c"".as_ptr(),
+            AT_EMPTY_PATH,
+            STATX_MNT_ID,
+            words.as_mut_ptr(),
+        )
+    })?;
+    Ok((words[18], words[1] & STATX_ATTR_MOUNT_ROOT != 0))
+}
+
+fn move_mount(mount: BorrowedFd<'_>, at: BorrowedFd<'_>, flags: u32) -> Result<()> {
     // SAFETY: both paths are empty C strings.
     done(unsafe {
         libc::syscall(
@@ -236,7 +275,7 @@ pub fn attach(mount: BorrowedFd<'_>, at: BorrowedFd<'_>) -> Result<()> {
             c"".as_ptr(),
             at.as_raw_fd(),
             c"".as_ptr(),
-            MOVE_MOUNT_F_EMPTY_PATH | MOVE_MOUNT_T_EMPTY_PATH,
+            MOVE_MOUNT_F_EMPTY_PATH | MOVE_MOUNT_T_EMPTY_PATH | flags,
         )
     })
 }

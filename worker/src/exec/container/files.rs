@@ -3,7 +3,7 @@
 use std::fs;
 use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use skep_proto::assignment::{AssignedAttachment, AssignedTask};
 use skep_proto::ids::TaskId;
@@ -11,9 +11,12 @@ use skep_proto::spec::{ContainerSpec, DnsConfig};
 
 use super::super::ExecError;
 use super::super::bundle::{Attachment, Bind};
+use super::mounts::{Owner, Planned};
 
 /// The init inside a container; /dev is memory, so the image's files stay as they are.
-pub(super) const INIT: &str = "/dev/skep-init";
+const INIT: &str = "/dev/skep-init";
+/// Where it is if the user mounts something at /dev: no mount can cover the root.
+const INIT_OUTSIDE_DEV: &str = "/.skep-init";
 
 /// The program, as the build script made it.
 static PROGRAM: &[u8] = include_bytes!(env!("SKEP_INIT"));
@@ -78,52 +81,48 @@ pub(super) fn note(files: &Path, task: TaskId) -> Option<String> {
 /// Takes a container's own files away.
 pub(super) fn remove(files: &Path, task: TaskId) -> Result<(), ExecError> {
     let directory = files.join(task.to_string());
-    match fs::remove_dir_all(&directory) {
-        Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(ExecError::new(format!(
-            "cannot remove {}: {error}",
-            directory.display()
-        ))),
-        _ => Ok(()),
-    }
+    crate::tree::remove(&directory)
+        .map_err(|error| ExecError::new(format!("cannot remove {}: {error}", directory.display())))
 }
 
-/// What stands in the place of a secret or config until it is given: an empty file that cannot be written.
-pub(super) fn places(files: &Path, task: &AssignedTask) -> Result<Vec<Attachment>, ExecError> {
-    let spec = &task.spec.container;
-    let secrets = spec.secrets.iter().map(|used| &used.target);
-    let targets: Vec<&String> = secrets
-        .chain(spec.configs.iter().map(|used| &used.target))
-        .collect();
-    if targets.is_empty() {
-        return Ok(Vec::new());
-    }
-    let directory = files.join(task.id.to_string());
-    let place = directory.join(PLACE);
-    let made = fs::create_dir_all(&directory).and_then(|()| fs::write(&place, ""));
-    made.map_err(|error| failed(&place, &error))?;
-    let attachments = targets.into_iter().map(|target| {
-        Attachment::Bind(Bind {
-            read_only: true,
-            ..Bind::new(&place, target)
-        })
+/// A container's own `hostname` file.
+pub(super) fn hostname(files: &Path, task: TaskId) -> PathBuf {
+    files.join(task.to_string()).join("hostname")
+}
+
+/// The mounts of the files that [`write`] makes. Until a secret or config is given, an empty file that cannot be written
+/// stands in its place.
+pub(super) fn mounts(files: &Path, task: &AssignedTask) -> Vec<(Attachment, Owner)> {
+    let (spec, directory) = (&task.spec.container, files.join(task.id.to_string()));
+    let names = FILES.iter().map(|name| {
+        let bind = Bind::new(directory.join(name), Path::new("/etc").join(name));
+        (Attachment::Bind(bind), Owner::Names)
     });
-    Ok(attachments.collect())
+    let secrets = spec.secrets.iter().map(|used| &used.target);
+    let targets = secrets.chain(spec.configs.iter().map(|used| &used.target));
+    let places = targets.map(|target| {
+        let bind = Bind {
+            read_only: true,
+            ..Bind::new(directory.join(PLACE), target)
+        };
+        (Attachment::Bind(bind), Owner::Secret)
+    });
+    names.chain(places).collect()
 }
 
-/// The init as a mount.
-pub(super) fn init(files: &Path) -> Attachment {
-    Attachment::Bind(Bind {
+/// The init as a mount that lies in none of the others, and its path in the container.
+pub(super) fn init(files: &Path, others: &[Planned]) -> (Attachment, &'static str) {
+    let covered = others.iter().any(|it| Path::new(INIT).starts_with(&it.at));
+    let target = if covered { INIT_OUTSIDE_DEV } else { INIT };
+    let bind = Bind {
         read_only: true,
-        ..Bind::new(files.join(INIT_FILE), INIT)
-    })
+        ..Bind::new(files.join(INIT_FILE), target)
+    };
+    (Attachment::Bind(bind), target)
 }
 
-/// Writes a container's own files below `files` and gives their mounts.
-pub(super) fn write(
-    files: &Path,
-    task: &AssignedTask,
-    hostname: &str,
-) -> Result<Vec<Attachment>, ExecError> {
+/// Writes a container's own files below `files`.
+pub(super) fn write(files: &Path, task: &AssignedTask, hostname: &str) -> Result<(), ExecError> {
     let spec = &task.spec.container;
     let own = own_addresses(&task.attachments);
     let nodes = fs::read_to_string(NODES).unwrap_or_default();
@@ -134,16 +133,13 @@ pub(super) fn write(
     ];
     let directory = files.join(task.id.to_string());
     fs::create_dir_all(&directory).map_err(|error| failed(&directory, &error))?;
-    FILES
-        .iter()
-        .zip(contents)
-        .map(|(name, content)| {
-            let source = directory.join(name);
-            fs::write(&source, content).map_err(|error| failed(&source, &error))?;
-            let target = Path::new("/etc").join(name);
-            Ok(Attachment::Bind(Bind::new(source, target)))
-        })
-        .collect()
+    let has_places = !spec.secrets.is_empty() || !spec.configs.is_empty();
+    let place = has_places.then(|| (PLACE, String::new()));
+    for (name, content) in FILES.into_iter().zip(contents).chain(place) {
+        let path = directory.join(name);
+        fs::write(&path, content).map_err(|error| failed(&path, &error))?;
+    }
+    Ok(())
 }
 
 /// Where a container's own host name leads. It always leads somewhere: many a program, such as RabbitMQ, does not start

@@ -1,13 +1,14 @@
 //! From the mounts of a service to what is mounted on this node.
 
-use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use skep_proto::spec::{Mount, MountSource, Propagation};
+use skep_proto::spec::{Mount, MountSource, Propagation, VolumeUse};
 
 use super::super::ExecError;
 use super::super::bundle::{Attachment, Bind};
+use super::super::image::Held;
+use super::targets::{self, Target};
 use crate::resources::hostname as node;
 use crate::volumes::Given;
 
@@ -19,31 +20,82 @@ pub(super) fn look(mounts: &[Mount]) -> Result<(), ExecError> {
     })
 }
 
-/// What is mounted, parents before what is below them. `volumes` are those that the task was given, by target; what
-/// no mount names was the image's wish. `places` are for secrets and configs.
-pub(super) fn attachments(
-    mounts: &[Mount],
-    mut volumes: BTreeMap<String, Given>,
-    places: Vec<Attachment>,
-) -> Result<Vec<Attachment>, ExecError> {
-    let mut all = Vec::new();
-    for mount in mounts {
-        let given = volumes.remove(&mount.target);
-        all.push((PathBuf::from(&mount.target), attachment(mount, given)?));
-    }
-    let images = volumes.iter().map(|(target, given)| {
-        let bind = Attachment::Bind(Bind::new(&given.path, target));
-        (PathBuf::from(target), bind)
-    });
-    all.extend(images);
-    let places = places.into_iter().map(|place| (place.target(), place));
-    all.extend(places);
-    all.sort_by_key(|(target, _)| target.components().count());
-    Ok(all.into_iter().map(|(_, attachment)| attachment).collect())
+/// One mount of a container.
+#[derive(Clone, Debug)]
+pub(super) struct Planned {
+    /// Its target with the image's links resolved.
+    pub(super) at: PathBuf,
+    pub(super) attachment: Attachment,
+    pub(super) owner: Owner,
 }
 
-fn attachment(mount: &Mount, given: Option<Given>) -> Result<Attachment, ExecError> {
-    let target = PathBuf::from(&mount.target);
+/// Whose files a mount shows.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Owner {
+    /// A bind mount or a tmpfs.
+    User,
+    /// A volume.
+    Volume,
+    /// skep's `hosts`, `hostname` or `resolv.conf`.
+    Names,
+    /// The place of a secret or config.
+    Secret,
+}
+
+/// The mounts of a service with their resolved targets, then an anonymous volume for each `VOLUME` of the image that none
+/// of them is at.
+pub(super) fn with_targets(
+    mounts: &[Mount],
+    image: &Held,
+) -> Result<Vec<(Mount, Target)>, ExecError> {
+    let declared = image.config.volumes.keys().filter(|it| it.starts_with('/'));
+    let declared = declared.map(|target| Mount {
+        source: MountSource::Volume(VolumeUse::default()),
+        target: target.clone(),
+        read_only: false,
+    });
+    let all: Vec<Mount> = mounts.iter().cloned().chain(declared).collect();
+    let written: Vec<&str> = all.iter().map(|it| it.target.as_str()).collect();
+    let targets = targets::resolve_all(&image.layers, &written)?;
+    let mut found: Vec<(Mount, Target)> = Vec::new();
+    for (index, (mount, target)) in all.into_iter().zip(targets).enumerate() {
+        let same = found.iter().find(|(_, it)| it.resolved == target.resolved);
+        let conflict = match same {
+            Some((other, _)) => format!("the same directory as the mount target {}", other.target),
+            None if target.resolved == Path::new("/") => "the container's root".to_owned(),
+            None => {
+                found.push((mount, target));
+                continue;
+            }
+        };
+        if index < mounts.len() {
+            return Err(ExecError::new(format!(
+                "through a link of the image, the mount target {} is {conflict}: choose another target",
+                mount.target
+            )));
+        }
+    }
+    Ok(found)
+}
+
+/// What is mounted for a mount of the service or the image. `given` is its volume, if it is one.
+pub(super) fn planned(
+    mount: &Mount,
+    target: Target,
+    given: Option<Given>,
+) -> Result<Planned, ExecError> {
+    Ok(Planned {
+        at: target.resolved,
+        owner: given.as_ref().map_or(Owner::User, |_| Owner::Volume),
+        attachment: attachment(mount, target.path, given)?,
+    })
+}
+
+fn attachment(
+    mount: &Mount,
+    target: PathBuf,
+    given: Option<Given>,
+) -> Result<Attachment, ExecError> {
     match &mount.source {
         MountSource::Bind {
             path,

@@ -11,8 +11,8 @@ use super::super::ExecError;
 use super::super::bundle::{ContainerPlan, LogBounds, Network, Resources, RootSource, User};
 use super::super::containers::NAME;
 use super::super::image::{ImageConfig, Rootfs};
-use super::{devices, files, mounts, options};
-use crate::volumes::Given;
+use super::volumes::Acquired;
+use super::{devices, files, options};
 
 /// Bytes of /dev/shm when nobody says otherwise.
 const SHM: u64 = 64 << 20;
@@ -23,7 +23,7 @@ pub(super) fn plan(
     rootfs: &Rootfs,
     files: &Path,
     netns: PathBuf,
-    volumes: BTreeMap<String, Given>,
+    acquired: Acquired,
 ) -> Result<ContainerPlan, ExecError> {
     let (spec, image) = (&task.spec.container, &rootfs.image.config);
     let root = RootSource::Overlay {
@@ -36,13 +36,17 @@ pub(super) fn plan(
     let (user, home) = user(&root, spec, image)?;
     let (limits, reservations) = (task.spec.limits, task.spec.reservations);
     let some = |amount: u64| (amount > 0).then_some(amount);
-    let mut attachments = files::write(files, task, &hostname)?;
-    let places = files::places(files, task)?;
-    attachments.extend(mounts::attachments(&spec.mounts, volumes, places)?);
+    files::write(files, task, &hostname)?;
+    let init = spec.init.then(|| files::init(files, &acquired.mounts));
+    let mut attachments: Vec<_> = acquired
+        .mounts
+        .into_iter()
+        .map(|it| it.attachment)
+        .collect();
     let mut args = arguments(image, spec)?;
-    if spec.init {
-        attachments.push(files::init(files));
-        args.splice(0..0, [files::INIT.to_owned()]);
+    if let Some((attachment, path)) = init {
+        attachments.push(attachment);
+        args.insert(0, path.to_owned());
     }
     let privileges = &spec.privileges;
     Ok(ContainerPlan {
@@ -77,6 +81,8 @@ pub(super) fn plan(
         log: log_bounds(task)?,
         labels: labels(task),
         stop_signal: spec.stop_signal.map_or_else(|| stop_signal(image), Ok)?,
+        stop_grace: spec.stop_grace,
+        writes_to: [vec![rootfs.upper.clone()], acquired.volumes].concat(),
         root,
         id,
     })

@@ -1,69 +1,83 @@
-//! The volumes of a task: those it names, and those that its image wants.
+//! The volumes of a task, those it names and those that its image wants, and from them all of its mounts.
 
-use std::collections::BTreeMap;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use skep_proto::assignment::AssignedTask;
 use skep_proto::spec::{MountSource, VolumeUse};
 
 use super::super::ExecError;
 use super::super::image::Held;
+use super::mounts::{self, Owner, Planned};
+use super::{files, targets};
 use crate::volumes::{Asked, Given, Made, Volumes};
 
-/// What a task got, by target.
+/// What a task got.
 #[derive(Debug, Default)]
 pub(super) struct Acquired {
-    pub(super) given: BTreeMap<String, Given>,
+    /// In the order in which they are mounted.
+    pub(super) mounts: Vec<Planned>,
+    /// The content directories of its volumes.
+    pub(super) volumes: Vec<PathBuf>,
     /// What the user is to know of it; empty when there is nothing.
     pub(super) note: String,
 }
 
-/// Gives a task its volumes. Blocks for as long as a server of files does not answer.
+/// Gives a task its volumes and plans its mounts. `own` is where containers have their own files. Blocks for as long as a
+/// server of files does not answer.
 pub(super) fn acquire(
     volumes: &Volumes,
     task: &AssignedTask,
     image: &Held,
+    own: &Path,
 ) -> Result<Acquired, ExecError> {
     let mut acquired = Acquired::default();
     let mut notes = Vec::new();
     let task_name = task.container_name();
-    for (target, wanted) in wanted(task, image) {
-        let given = volumes
-            .acquire(&Asked {
+    for (mount, target) in mounts::with_targets(&task.spec.container.mounts, image)? {
+        let mut given = None;
+        if let MountSource::Volume(wanted) = &mount.source {
+            let asked = Asked {
                 task: task.id,
                 task_name: &task_name,
-                wanted: &wanted,
-                target: &target,
+                wanted,
+                target: &target.resolved.to_string_lossy(),
                 layers: &image.layers,
-            })
-            .map_err(|error| ExecError::from_chain(&error))?;
-        notes.extend(note(&wanted, &given));
-        acquired.given.insert(target, given);
+            };
+            let volume = volumes.acquire(&asked);
+            let volume = volume.map_err(|error| ExecError::from_chain(&error))?;
+            notes.extend(note(wanted, &volume));
+            acquired.volumes.push(volume.path.clone());
+            given = Some(volume);
+        }
+        acquired
+            .mounts
+            .push(mounts::planned(&mount, target, given)?);
     }
+    let covers: Vec<&Path> = acquired.mounts.iter().map(|it| &*it.at).collect();
+    let own = files::mounts(own, task)
+        .into_iter()
+        .map(|(attachment, owner)| {
+            let target = attachment.target();
+            // Without a user's mount there is nothing to compare it with.
+            let resolved = (!covers.is_empty())
+                .then(|| targets::resolve(&image.layers, &target.to_string_lossy(), &covers));
+            let at = resolved
+                .and_then(Result::ok)
+                .map_or(target, |it| it.resolved);
+            Planned {
+                at,
+                attachment,
+                owner,
+            }
+        });
+    // A user's mount of the very file, such as /etc/hosts, takes its place.
+    let own = own.filter(|it| it.owner != Owner::Names || !covers.contains(&&*it.at));
+    let own: Vec<Planned> = own.collect();
+    acquired.mounts.extend(own);
+    // Parents first. The sort is stable, so skep's own files lie on top.
+    acquired.mounts.sort_by_key(|it| it.at.components().count());
     acquired.note = notes.join("; ");
     Ok(acquired)
-}
-
-/// Each volume with its target. What the image wants and no mount covers is a volume without a name.
-fn wanted(task: &AssignedTask, image: &Held) -> Vec<(String, VolumeUse)> {
-    let mounts = &task.spec.container.mounts;
-    let named = mounts.iter().filter_map(|mount| match &mount.source {
-        MountSource::Volume(wanted) => Some((mount.target.clone(), wanted.clone())),
-        _ => None,
-    });
-    let covered = |path: &&String| {
-        let same = |target: &str| {
-            Path::new(target)
-                .components()
-                .eq(Path::new(*path).components())
-        };
-        !mounts.iter().any(|mount| same(&mount.target))
-    };
-    // Only what is absolute and below the root can be a mount's target.
-    let fits = |path: &&String| path.starts_with('/') && !path.trim_matches('/').is_empty();
-    let images = image.config.volumes.keys().filter(fits).filter(covered);
-    let images = images.map(|path| (path.clone(), VolumeUse::default()));
-    named.chain(images).collect()
 }
 
 /// A volume with a name that is new here: its user may have expected another node's.

@@ -134,7 +134,12 @@ impl Store {
         file.take(MAX_DOCUMENT)
             .read_to_end(&mut bytes)
             .doing("read the blob", &self.blob_path(digest))?;
-        expect("a kept blob", *digest, digest_of(&bytes))?;
+        let whole = u64::try_from(bytes.len()).is_ok_and(|length| length < MAX_DOCUMENT);
+        expect("a kept blob", *digest, digest_of(&bytes)).inspect_err(|_| {
+            if whole {
+                self.discard_corrupt(digest);
+            }
+        })?;
         Ok(bytes)
     }
 

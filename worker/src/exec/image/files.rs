@@ -83,7 +83,7 @@ pub(super) fn write_whole(scratch: &Path, path: &Path, bytes: &[u8]) -> Result<(
 /// Takes a tree away; it need not be there.
 pub(super) fn remove_tree(path: &Path) -> Result<(), ImageError> {
     let removed = match fs::symlink_metadata(path) {
-        Ok(found) if found.is_dir() => change_name(path, fs::remove_dir_all),
+        Ok(found) if found.is_dir() => change_name(path, crate::tree::remove),
         Ok(_) => change_name(path, fs::remove_file),
         Err(error) => Err(error),
     };

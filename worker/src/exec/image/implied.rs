@@ -3,6 +3,7 @@
 //! one more layer on top, of these directories alone.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::OsString;
 use std::fs::{self, DirBuilder, Permissions};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt, chown};
@@ -23,18 +24,6 @@ pub(super) const MARK: &str = "trusted.overlay.skep.implied";
 const OPAQUE: &str = "trusted.overlay.opaque";
 /// The longest value of an extended attribute of a directory.
 const MAX_VALUE: usize = 64 << 10;
-
-/// What a layer says of a directory.
-enum Says {
-    /// Nothing; below it others may.
-    Nothing,
-    /// All that lower layers say is hidden.
-    Hides,
-    /// It is there, and named.
-    Named,
-    /// It is there without having been named.
-    Implied,
-}
 
 impl Store {
     /// The layer to be put on top of these, the topmost first, if they need one. It is made where it is missing.
@@ -73,96 +62,68 @@ fn has(path: &Path, attribute: &str) -> bool {
 }
 
 /// Directories that are to be shown as another layer has them, and those above them: where each of them is shown from.
+///
+/// The layers are walked side by side without recursion, so that each directory is looked at once in each layer.
 fn find(layers: &[PathBuf]) -> io::Result<BTreeMap<PathBuf, PathBuf>> {
-    let mut implied = BTreeSet::new();
-    for layer in layers.iter().filter(|layer| has(layer, MARK)) {
-        walk(layer, Path::new(""), &mut implied)?;
+    let (mut sources, mut differing) = (BTreeMap::new(), Vec::new());
+    let mut pending = vec![(PathBuf::new(), layers.iter().collect::<Vec<_>>())];
+    while let Some((directory, merged)) = pending.pop() {
+        for name in subdirectories(&merged, &directory)? {
+            let path = directory.join(name);
+            let inner = merged_at(&merged, &path)?;
+            let Some(topmost) = inner.first() else {
+                continue;
+            };
+            let named = inner.iter().find(|layer| !has(&layer.join(&path), MARK));
+            if named.is_some_and(|named| named != topmost) {
+                differing.push(path.clone());
+            }
+            sources.insert(path.clone(), *named.unwrap_or(topmost));
+            // Below a directory that only one layer has, nothing can differ.
+            if inner.len() > 1 {
+                pending.push((path, inner));
+            }
+        }
     }
     let mut found = BTreeMap::new();
-    for path in implied {
-        let Some((shown, Says::Implied)) = first(layers, &path)? else {
-            continue;
-        };
-        if shown == source(layers, &path)? {
-            continue;
-        }
-        let above = path.ancestors().filter(|path| !path.as_os_str().is_empty());
-        for path in above {
-            found.insert(path.to_owned(), source(layers, path)?);
+    for path in differing.iter().flat_map(|path| path.ancestors()) {
+        if let Some(layer) = sources.remove(path) {
+            found.insert(path.to_owned(), layer.join(path));
         }
     }
     Ok(found)
 }
 
-/// Paths of marked directories below one, which is itself none: it is the layer's root.
-fn walk(layer: &Path, below: &Path, found: &mut BTreeSet<PathBuf>) -> io::Result<()> {
-    for entry in fs::read_dir(layer.join(below))? {
-        let entry = entry?;
-        if !entry.file_type()?.is_dir() {
-            continue;
-        }
-        let path = below.join(entry.file_name());
-        if has(&entry.path(), MARK) {
-            found.insert(path.clone());
-        }
-        walk(layer, &path, found)?;
-    }
-    Ok(())
-}
-
-/// The topmost layer's directory at `path`, and whether that layer names it.
-fn first(layers: &[PathBuf], path: &Path) -> io::Result<Option<(PathBuf, Says)>> {
-    for layer in layers {
-        match says(layer, path)?.0 {
-            Says::Nothing => {}
-            Says::Hides => return Ok(None),
-            said => return Ok(Some((layer.join(path), said))),
-        }
-    }
-    Ok(None)
-}
-
-/// The directory that says what is true of `path`: of the topmost layer that names it, else the topmost there is.
-fn source(layers: &[PathBuf], path: &Path) -> io::Result<PathBuf> {
-    let mut topmost = None;
-    for layer in layers {
-        let (said, hides) = says(layer, path)?;
-        match said {
-            Says::Nothing => {}
-            Says::Hides => break,
-            Says::Named => return Ok(layer.join(path)),
-            Says::Implied => {
-                topmost.get_or_insert_with(|| layer.join(path));
+/// Names of the directories in `directory` that a layer with implied directories has.
+fn subdirectories(layers: &[&PathBuf], directory: &Path) -> io::Result<BTreeSet<OsString>> {
+    let mut names = BTreeSet::new();
+    for layer in layers.iter().filter(|layer| has(layer, MARK)) {
+        for entry in fs::read_dir(layer.join(directory))? {
+            let entry = entry?;
+            if entry.file_type()?.is_dir() {
+                names.insert(entry.file_name());
             }
         }
-        if hides {
+    }
+    Ok(names)
+}
+
+/// The layers whose directories overlayfs merges at `path`, topmost first. `outer` are those of its parent.
+pub(crate) fn merged_at<'l>(outer: &[&'l PathBuf], path: &Path) -> io::Result<Vec<&'l PathBuf>> {
+    let mut merged = Vec::new();
+    for layer in outer {
+        let at = layer.join(path);
+        match fs::symlink_metadata(&at) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+            // A file or a whiteout hides what lower layers have.
+            Ok(about) if !about.is_dir() => break,
+            other => other.map(|_| merged.push(*layer))?,
+        }
+        if has(&at, OPAQUE) {
             break;
         }
     }
-    topmost.ok_or_else(|| io::ErrorKind::NotFound.into())
-}
-
-/// What a layer says of `path`, and whether it hides what lower layers say.
-fn says(layer: &Path, path: &Path) -> io::Result<(Says, bool)> {
-    let (mut at, mut hides) = (layer.to_owned(), false);
-    for part in path.components() {
-        at.push(part);
-        match fs::symlink_metadata(&at) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                let said = if hides { Says::Hides } else { Says::Nothing };
-                return Ok((said, hides));
-            }
-            Ok(about) if !about.is_dir() => return Ok((Says::Hides, true)),
-            other => other.map(|_| ())?,
-        }
-        hides |= has(&at, OPAQUE);
-    }
-    let said = if has(&at, MARK) {
-        Says::Implied
-    } else {
-        Says::Named
-    };
-    Ok((said, hides))
+    Ok(merged)
 }
 
 /// Makes directories below `root` as others are; parents come before what is in them.

@@ -37,6 +37,10 @@ pub(super) struct Keep {
     built_in: Option<Digest>,
     /// Which task uses which image.
     pub(super) uses: BTreeMap<String, Digest>,
+    /// Images that had lost a part when the store was opened.
+    pub(super) damaged: BTreeSet<Digest>,
+    /// Blobs and layers that may be theirs. They stay as long as there is a damaged image.
+    pub(super) of_damaged: (BTreeSet<String>, BTreeSet<String>),
 }
 
 /// Parts that a fetch needs, as `leases/HEX` holds them.
@@ -234,6 +238,8 @@ impl Store {
             for name in self.names_of(digest) {
                 self.forget_name(&name)?;
             }
+            // A name that outlived the record would bring the image back.
+            files::sync_directory(&self.root().join("names"))?;
             // Gone once this is durable; all after it is tidying up.
             let record = self.record_path(digest);
             remove_file(&record)?;
@@ -345,7 +351,10 @@ impl Store {
 
     /// Names of blobs and layers that something needs.
     fn kept(&self, keep: &Keep) -> (BTreeSet<String>, BTreeSet<String>) {
-        let (mut blobs, mut layers) = (BTreeSet::new(), BTreeSet::new());
+        let (mut blobs, mut layers) = match keep.damaged.is_empty() {
+            true => (BTreeSet::new(), BTreeSet::new()),
+            false => keep.of_damaged.clone(),
+        };
         for held in self.images() {
             blobs.extend(held.documents.iter().map(Digest::hex));
             layers.extend(held.implied.iter().map(Digest::hex));
@@ -376,8 +385,9 @@ impl Store {
         Ok(())
     }
 
-    /// Forgets fetches that were given up, however young: what they had got goes with the next collection.
+    /// Forgets fetches that were given up, however young, and damaged images: their parts go with the next collection.
     pub fn forget_leases(&self) -> Result<(), ImageError> {
+        self.forget_damaged()?;
         let mut keep = self.keep();
         let idle = keep.leases.iter().filter(|(_, lease)| !lease.is_held());
         let idle: Vec<Digest> = idle.map(|(image, _)| *image).collect();

@@ -25,6 +25,7 @@ mod names;
 pub(super) mod patience;
 mod pour;
 mod progress;
+mod recover;
 pub mod registry;
 mod rootfs;
 mod save;
@@ -57,3 +58,4 @@ mod room_tests;
 mod samples;
 #[cfg(test)]
 mod store_tests;
+pub(crate) use implied::merged_at;

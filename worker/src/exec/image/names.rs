@@ -25,7 +25,7 @@ struct Record {
 }
 
 impl Store {
-    fn by_name(&self) -> MutexGuard<'_, BTreeMap<String, Digest>> {
+    pub(super) fn by_name(&self) -> MutexGuard<'_, BTreeMap<String, Digest>> {
         self.inner
             .names
             .lock()
@@ -44,21 +44,20 @@ impl Store {
             .join(digest_of(name.as_bytes()).hex())
     }
 
-    /// Reads the names; one whose image is not here means nothing any more.
-    pub(super) fn find_names(&self) -> Result<(), ImageError> {
+    /// The names on disk, whether or not their images are here.
+    pub(super) fn read_names(&self) -> Result<BTreeMap<String, Digest>, ImageError> {
+        let mut names = BTreeMap::new();
         for path in entries(&self.root().join("names"))? {
             let record = fs::read(&path).ok();
             let record = record.and_then(|bytes| serde_json::from_slice::<Record>(&bytes).ok());
             let record = record.filter(|record| record.version == VERSION);
             let named = record.and_then(|it| Some((it.name, it.digest.parse::<Digest>().ok()?)));
-            match named {
-                Some((name, digest)) if self.image(&digest).is_some() => {
-                    self.by_name().insert(name, digest);
-                }
-                _ => remove_file(&path)?,
+            if named.is_none() {
+                tracing::warn!(path = %path.display(), "cannot read an image's name: restore or remove the file");
             }
+            names.extend(named);
         }
-        Ok(())
+        Ok(names)
     }
 
     /// Gives an image that is here a name, which may have been another's. Blocks.

@@ -12,6 +12,7 @@ use skep_proto::image::Digest;
 use super::error::{Doing, ImageError};
 use super::files;
 use super::store::{Held, Store};
+use crate::{cleanup, tree};
 
 /// Directories of an overlay, not mounted yet: the container's supervisor does that in its own namespace.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -29,6 +30,10 @@ pub struct Rootfs {
 }
 
 const USED: &str = "image";
+/// Begins the name of a root file system that is only waiting to be removed.
+const DISCARDED: &str = ".gone-";
+/// Stands for the image of a container whose `image` file is lost. No image has it, so all layers are kept.
+const UNKNOWN: Digest = Digest([0; 32]);
 
 impl Store {
     /// Makes the directories for a task's root file system, or finds them as they were left. The image
@@ -65,6 +70,33 @@ impl Store {
         Ok(())
     }
 
+    /// As [`Self::release`], but the files are removed in the background.
+    pub(crate) fn discard(&self, task: TaskId) -> Result<(), ImageError> {
+        let gone = self.rootfs_path(&format!("{DISCARDED}{:032x}", rand::random::<u128>()));
+        let path = self.rootfs_path(&task.to_string());
+        if files::change_name(&path, |path| fs::rename(path, &gone)).is_ok() {
+            cleanup::start(vec![gone], tree::remove);
+        }
+        // A full disk may refuse the rename.
+        self.release(task)
+    }
+
+    /// Whether a task's root file system was ever mounted, and so may hold what its container wrote. Overlayfs creates
+    /// this directory.
+    pub(crate) fn was_mounted(&self, task: TaskId) -> bool {
+        let place = self.rootfs_path(&task.to_string());
+        place.join("work/work").exists()
+    }
+
+    pub(super) fn discarded_rootfs(&self) -> Result<Vec<PathBuf>, ImageError> {
+        let mut paths = self.rootfs_paths()?;
+        paths.retain(|path| {
+            let name = path.file_name().unwrap_or_default();
+            name.to_string_lossy().starts_with(DISCARDED)
+        });
+        Ok(paths)
+    }
+
     /// Tasks whose files are here: those that nobody knows any more are to be released.
     pub fn rootfs_tasks(&self) -> Result<Vec<TaskId>, ImageError> {
         Ok(self
@@ -81,8 +113,10 @@ impl Store {
             .iter()
             .filter_map(|path| {
                 let task = path.file_name()?.to_str()?.to_owned();
-                let digest = fs::read_to_string(path.join(USED)).ok()?.parse().ok()?;
-                Some((task, digest))
+                let id = task.parse::<TaskId>().ok()?;
+                let text = fs::read_to_string(path.join(USED)).unwrap_or_default();
+                let unknown = || self.was_mounted(id).then_some(UNKNOWN);
+                Some((task, text.parse().ok().or_else(unknown)?))
             })
             .collect())
     }

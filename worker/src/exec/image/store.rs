@@ -21,6 +21,7 @@ use super::files;
 use super::keep::Keep;
 use super::manifest::{self, Manifest};
 use super::turns::Turns;
+use crate::{cleanup, tree};
 
 /// Images of this node. Clones share it.
 #[derive(Clone, Debug)]
@@ -69,19 +70,19 @@ pub struct Held {
 
 /// What `images/HEX` holds.
 #[derive(Serialize, Deserialize)]
-struct Record {
-    version: u32,
+pub(super) struct Record {
+    pub(super) version: u32,
 }
 
-const RECORD_VERSION: u32 = 1;
+pub(super) const RECORD_VERSION: u32 = 1;
 
 fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Store {
-    /// Opens or makes the store below `root`. What a crash left half done is swept away; an image that lost
-    /// a part is no longer held and will be fetched again.
+    /// Opens or makes the store below `root`. What a crash left half done is swept away. An image that lost a part is not
+    /// held until it is fetched again or the part is restored; its other parts stay.
     pub fn open(root: &Path) -> Result<Self, ImageError> {
         Self::open_with(root, Turns::default())
     }
@@ -117,57 +118,23 @@ impl Store {
             }),
         };
         store.sweep()?;
-        store.find_images()?;
-        store.find_names()?;
-        store.find_leases()?;
         store.set_uses(store.find_uses()?);
+        store.find_images()?;
+        store.find_leases()?;
         // What a removal that was cut short has left.
         store.collect()?;
         Ok(store)
     }
 
     fn sweep(&self) -> Result<(), ImageError> {
-        for left_over in entries(&self.scratch())? {
-            // It takes room and nothing else: no reason for a node not to start.
-            if let Err(error) = files::remove_tree(&left_over) {
-                tracing::warn!(%error, "left over until the next start");
-            }
-        }
-        Ok(())
-    }
-
-    fn find_images(&self) -> Result<(), ImageError> {
-        for path in entries(&self.inner.root.join("images"))? {
-            let name = path
-                .file_name()
-                .and_then(|name| name.to_str())
-                .unwrap_or_default();
-            let Ok(digest) = format!("sha256:{name}").parse::<Digest>() else {
-                continue;
-            };
-            let known = fs::read(&path)
-                .ok()
-                .and_then(|bytes| serde_json::from_slice::<Record>(&bytes).ok())
-                .is_some_and(|record| record.version == RECORD_VERSION);
-            let held = match known {
-                true => self.look(digest),
-                false => Err(malformed("its record", "of another version")),
-            };
-            match held {
-                Ok(held) => {
-                    locked(&self.inner.images).insert(digest, Arc::new(held));
-                }
-                Err(error) => {
-                    tracing::warn!(image.digest = %digest, error = %error, "image lost a part");
-                    files::remove_tree(&path)?;
-                }
-            }
-        }
+        let mut leftovers = entries(&self.scratch())?;
+        leftovers.extend(self.discarded_rootfs()?);
+        cleanup::start(leftovers, tree::remove);
         Ok(())
     }
 
     /// Puts an image together from its parts, all of which must be here.
-    fn look(&self, digest: Digest) -> Result<Held, ImageError> {
+    pub(super) fn look(&self, digest: Digest) -> Result<Held, ImageError> {
         let mut bytes = self.document(&digest)?;
         let mut documents = vec![digest];
         if manifest::is_index(&bytes)? {
@@ -179,6 +146,7 @@ impl Store {
         let manifest = Manifest::read(&bytes)?;
         let config = Document::read(&self.document(&manifest.config.digest)?)?;
         let layers = manifest.with_config(&config)?;
+        self.discard_truncated(&layers);
         for layer in &layers {
             let (_, size) = self.open_blob(&layer.blob.digest)?;
             if size != layer.blob.size || !self.has_layer(&layer.diff_id) {
@@ -221,15 +189,24 @@ impl Store {
     /// Takes an image for whole, once all its parts are here.
     pub(super) fn seal(&self, digest: Digest) -> Result<Arc<Held>, ImageError> {
         // A collection meanwhile would take what only this image will name.
-        let _still = self.keep();
+        let mut keep = self.keep();
         let held = Arc::new(self.look(digest)?);
+        self.write_record(&digest)?;
+        self.hold(Arc::clone(&held));
+        keep.damaged.remove(&digest);
+        Ok(held)
+    }
+
+    pub(super) fn write_record(&self, digest: &Digest) -> Result<(), ImageError> {
         let record = Record {
             version: RECORD_VERSION,
         };
         let bytes = serde_json::to_vec(&record).map_err(|error| malformed("a record", error))?;
-        files::write_whole(&self.scratch(), &self.record_path(&digest), &bytes)?;
-        locked(&self.inner.images).insert(digest, Arc::clone(&held));
-        Ok(held)
+        files::write_whole(&self.scratch(), &self.record_path(digest), &bytes)
+    }
+
+    pub(super) fn hold(&self, image: Arc<Held>) {
+        locked(&self.inner.images).insert(image.digest, image);
     }
 
     /// An image that is here whole.

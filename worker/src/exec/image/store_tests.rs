@@ -85,6 +85,7 @@ fn layers_of_a_running_task_stay_when_its_image_lost_a_part() {
     place.store.collect().unwrap();
     assert!(are_there(), "after a collection");
     place.store.release(task).unwrap();
+    place.store.forget_leases().unwrap();
     place.store.collect().unwrap();
     assert!(place.list("layers").is_empty(), "nobody uses them");
 }
@@ -190,4 +191,40 @@ fn the_built_in_image_has_the_same_digest_everywhere() {
     let held = one.store.image(&first.digest).unwrap();
     assert_eq!(held.config.entrypoint, ["/hello"]);
     assert_eq!(fs::read(held.layers[0].join("hello")).unwrap(), b"program");
+}
+
+#[test]
+fn a_damaged_file_deletes_nothing_and_putting_it_back_restores_the_image() {
+    let mut place = Place::new();
+    let image = load(&place, &two_layers()).digest;
+    place.store.set_name("app:1", image).unwrap();
+    let files = |place: &Place| {
+        let parts = ["blobs/sha256", "images", "names", "layers"];
+        let all = parts.map(|part| {
+            place
+                .list(part)
+                .into_iter()
+                .map(move |name| format!("{part}/{name}"))
+        });
+        all.into_iter().flatten().collect::<Vec<_>>()
+    };
+    let all = files(&place);
+    for file in all.iter().filter(|it| !it.starts_with("layers")) {
+        let path = place.path(file);
+        let bytes = fs::read(&path).unwrap();
+        for left in [None, Some(0), Some(bytes.len() / 2)] {
+            match left {
+                None => fs::remove_file(&path).unwrap(),
+                Some(length) => fs::write(&path, &bytes[..length]).unwrap(),
+            }
+            place = place.reopen();
+            place.store.collect().unwrap();
+            let held = place.store.image(&image).is_some();
+            assert_eq!(held, !file.starts_with("blobs"), "{file} {left:?}");
+            fs::write(&path, &bytes).unwrap();
+            assert_eq!(files(&place), all, "{file} {left:?}");
+            place = place.reopen();
+            assert_eq!(place.store.named("app:1"), Some(image), "{file} {left:?}");
+        }
+    }
 }

@@ -145,7 +145,13 @@ impl Reader {
         };
         let count = file.file.read(&mut self.chunk)?;
         if count == 0 {
-            return Ok(None);
+            if file.file.metadata()?.len() >= file.file.stream_position()? {
+                return Ok(None);
+            }
+            // The file was truncated, and the supervisor appends at its new end.
+            seek(&mut file.file, 0)?;
+            self.unfinished.clear();
+            return Ok(Some(Vec::new()));
         }
         let bytes = self.chunk.get(..count).unwrap_or_default();
         let mut records = Vec::new();

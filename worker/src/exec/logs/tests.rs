@@ -201,3 +201,14 @@ fn a_follower_looks_by_itself_where_nothing_can_be_watched() {
     }
     assert_eq!(reader.read_on().unwrap(), Next::Drained);
 }
+
+#[test]
+fn a_follower_goes_on_after_the_file_was_truncated() {
+    let mut log = Log::new();
+    log.write(5);
+    let mut reader = log.reader(Range::default());
+    assert_eq!(drain(&mut reader).len(), 5);
+    fs::write(log.path(), "").unwrap();
+    log.write(2);
+    assert_eq!(drain(&mut reader), [5, 6]);
+}

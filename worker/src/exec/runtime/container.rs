@@ -100,6 +100,22 @@ impl Container {
         self.record.stop_signal
     }
 
+    /// How long it has to end after its stop signal; none where an earlier release made it.
+    #[must_use]
+    pub fn stop_grace(&self) -> Option<Duration> {
+        self.record.stop_grace
+    }
+
+    /// A directory that it writes to and that was moved or replaced since it was created. Only meaningful while it has not
+    /// ended. Blocks shortly.
+    #[must_use]
+    pub fn moved_directory(&self) -> Option<&Path> {
+        let anchors = &self.record.anchors;
+        let own = anchors.first().filter(|it| !it.is_at(&self.place.lasting));
+        let moved = own.or_else(|| anchors.iter().find(|it| !it.is_at(&it.path)));
+        moved.map(|anchor| anchor.path.as_path())
+    }
+
     /// Its first process in the daemon's PID namespace; none if it had ended when it was found.
     #[must_use]
     pub fn pid(&self) -> Option<i32> {

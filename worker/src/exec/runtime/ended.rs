@@ -13,7 +13,7 @@ pub struct Ended {
     pub code: i32,
     /// The signal that ended it, if one did.
     pub signal: Option<i32>,
-    /// True if the kernel killed a process of it because its memory limit was reached.
+    /// True if the kernel killed its program because its memory limit was reached.
     pub out_of_memory: bool,
     /// When.
     pub at: SystemTime,
@@ -23,7 +23,9 @@ pub struct Ended {
 
 impl Ended {
     pub(super) fn new(exit: &Exit, memory_limit: Option<u64>) -> Self {
-        let out_of_memory = exit.oom_kills > 0 && exit.code != 0;
+        // The count covers the container's whole life, and a program can outlive a child that was killed. A shell or an init
+        // whose child is killed exits with the same code as a killed program.
+        let out_of_memory = exit.oom_kills > 0 && exit.code == 128 + libc::SIGKILL;
         let limit = memory_limit.map_or(String::new(), |bytes| format!(" of {bytes} bytes"));
         let reason = match (&exit.failure, exit.signal, exit.code) {
             (Some(Failure { act, errno: 0, .. }), ..) => Some(act.clone()),
@@ -48,5 +50,31 @@ impl Ended {
 
     pub(super) fn unknown() -> Self {
         Self::new(&lost("the daemon stopped watching the container"), None)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_killed_program_is_blamed_on_memory() {
+        for (code, signal, reason) in [
+            (137, Some(9), "killed: it reached its memory limit"),
+            (137, None, "killed: it reached its memory limit"),
+            (3, None, "exited with code 3"),
+            (143, Some(15), "killed by signal 15"),
+        ] {
+            let exit = Exit {
+                code,
+                signal,
+                oom_kills: 1,
+                at_ms: 0,
+                failure: None,
+            };
+            let ended = Ended::new(&exit, None);
+            assert_eq!(ended.reason.as_deref(), Some(reason));
+            assert_eq!(ended.out_of_memory, code == 137);
+        }
     }
 }

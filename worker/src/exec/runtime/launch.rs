@@ -221,8 +221,12 @@ fn steps(
         let why = format!("more than {MOST_TIED} binds with shared or slave propagation");
         return Err(PlanError::Unsupported(why));
     }
-    for device in linux.devices().iter().flatten() {
-        steps.push(mounts::device(device)?);
+    // As in runc: a directory of the node at /dev has the devices it has, and gets no new nodes.
+    let bound = |step: &Step| matches!(step, Step::Bind { target, .. } if Path::new(&*target.to_string_lossy()) == Path::new("/dev"));
+    if !steps.iter().any(bound) {
+        for device in linux.devices().iter().flatten() {
+            steps.push(mounts::device(device)?);
+        }
     }
     for (name, value) in linux.sysctl().iter().flatten() {
         steps.push(sysctl(linux, name, value)?);

@@ -1,12 +1,15 @@
 //! Where a container's files are, and the record that a later daemon finds.
 
 use crate::exec::cgroup::Group;
+use crate::tree::remove;
 use oci_spec::runtime::{Mount, Process};
+use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 /// The two directories of one container.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -43,6 +46,37 @@ pub struct Record {
     /// What is mounted in it besides what every container has; absent in records of earlier releases.
     #[serde(default)]
     pub mounts: Vec<Mounted>,
+    /// Its stop grace period; absent in records of earlier releases.
+    #[serde(default)]
+    pub stop_grace: Option<Duration>,
+    /// The directories that it and its supervisor write to, its own lasting one first; absent in records of earlier releases.
+    #[serde(default)]
+    pub anchors: Vec<Anchor>,
+}
+
+/// A directory and which inode it was when the container was created.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Anchor {
+    /// On the host.
+    pub path: PathBuf,
+    /// Major and minor device number, and inode number. They hold until the machine restarts.
+    pub identity: (u32, u32, u64),
+}
+
+impl Anchor {
+    /// What is at a path now. No file server is asked.
+    pub fn of(path: &Path) -> Option<Self> {
+        let about = statx(CWD, path, AtFlags::STATX_DONT_SYNC, StatxFlags::INO).ok()?;
+        Some(Self {
+            path: path.to_owned(),
+            identity: (about.stx_dev_major, about.stx_dev_minor, about.stx_ino),
+        })
+    }
+
+    /// Whether `path` is this directory.
+    pub fn is_at(&self, path: &Path) -> bool {
+        Self::of(path).is_some_and(|now| now.identity == self.identity)
+    }
 }
 
 /// Something that is mounted in a container.
@@ -149,7 +183,8 @@ impl Place {
         self.lasting.join("log")
     }
 
-    fn record(&self) -> PathBuf {
+    /// Its record.
+    pub fn record(&self) -> PathBuf {
         self.lasting.join("record")
     }
 
@@ -166,7 +201,10 @@ impl Place {
     /// Writes the record, whole or not at all.
     pub fn write(&self, record: &Record) -> io::Result<()> {
         let unfinished = self.lasting.join("record.new");
-        std::fs::write(&unfinished, serde_json::to_vec(record)?)?;
+        let bytes = serde_json::to_vec(record)?;
+        std::fs::write(&unfinished, &bytes)?;
+        // Only a spare: the container works without it.
+        let _ = std::fs::write(self.volatile.join("record"), &bytes);
         std::fs::rename(unfinished, self.record())
     }
 
@@ -175,16 +213,20 @@ impl Place {
         Ok(serde_json::from_slice(&std::fs::read(self.record())?)?)
     }
 
+    /// Reads the copy of the record that lasts until the machine restarts.
+    pub fn read_spare(&self) -> Option<Record> {
+        serde_json::from_slice(&std::fs::read(self.volatile.join("record")).ok()?).ok()
+    }
+
+    /// Whether a supervisor ever made the container.
+    pub fn was_created(&self) -> bool {
+        let traces = [self.created(), self.ended(), self.log()];
+        traces.iter().any(|path| path.exists())
+    }
+
     /// Removes all of it. That something is gone already is no error.
     pub fn clear(&self) -> io::Result<()> {
         remove(&self.volatile)?;
         remove(&self.lasting)
-    }
-}
-
-fn remove(path: &Path) -> io::Result<()> {
-    match std::fs::remove_dir_all(path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-        _ => Ok(()),
     }
 }

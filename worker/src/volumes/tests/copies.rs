@@ -121,3 +121,26 @@ fn file_systems_that_cannot_move_without_replacing_replace_nothing_either() {
         assert_eq!(fs::read_to_string(to.join(name)).unwrap(), expected);
     }
 }
+
+#[test]
+fn a_huge_sparse_file_keeps_its_holes_and_link_loops_are_copied_as_links() {
+    use std::os::unix::fs::FileExt;
+    let rig = Rig::new();
+    let sparse = fs::File::create(rig.lower().join("sparse")).unwrap();
+    sparse.write_all_at(b"middle", 1 << 30).unwrap();
+    sparse.set_len(1 << 40).unwrap();
+    symlink("loop", rig.lower().join("loop")).unwrap();
+    let wanted = VolumeUse {
+        options: options(&[("type", "tmpfs"), ("device", "tmpfs"), ("o", "size=4m")]),
+        ..named("small")
+    };
+    let content = rig.acquire(TASK, &wanted).unwrap().path;
+    let (copy, mut read) = (fs::File::open(content.join("sparse")).unwrap(), [0; 6]);
+    copy.read_exact_at(&mut read, 1 << 30).unwrap();
+    assert_eq!(
+        (&read, copy.metadata().unwrap().len()),
+        (b"middle", 1 << 40)
+    );
+    assert!(content.join("loop").is_symlink());
+    rig.volumes().release(TASK).unwrap();
+}

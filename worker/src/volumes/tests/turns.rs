@@ -28,6 +28,9 @@ fn what_was_let_go_of_during_a_turn_goes_with_its_end_or_the_next_start() {
     check(&|turns| {
         // As a daemon that is killed.
         std::mem::forget(turns);
-        rig.volumes();
+        // The next one releases the tasks that have no container.
+        let volumes = rig.volumes();
+        assert_eq!(volumes.users().unwrap(), [TASK].into());
+        volumes.release(TASK).unwrap();
     });
 }

@@ -1,0 +1,35 @@
+//! Signals and children by number. The types of `nix` cannot hold a real-time signal.
+#![expect(unsafe_code, reason = "these are the system calls themselves")]
+
+use nix::libc;
+use nix::sys::signal::SigSet;
+use nix::unistd::Pid;
+
+/// A signal's number is added to this in the exit code of a program that it ended.
+const BY_SIGNAL: i32 = 128;
+
+/// Waits for one of these blocked signals.
+pub fn next_signal(signals: &SigSet) -> Option<i32> {
+    let mut number = 0;
+    // SAFETY: both pointers are valid during the call.
+    let failed = unsafe { libc::sigwait(signals.as_ref(), &raw mut number) };
+    (failed == 0).then_some(number)
+}
+
+/// Sends a signal. That the process has ended is no error.
+pub fn send(process: Pid, signal: i32) {
+    // SAFETY: numbers only.
+    unsafe { libc::kill(process.as_raw(), signal) };
+}
+
+/// Reaps one child that has ended, and returns it with its exit code.
+pub fn reap_one() -> Option<(Pid, i32)> {
+    let mut status = 0;
+    // SAFETY: the pointer is valid during the call.
+    let pid = unsafe { libc::waitpid(-1, &raw mut status, libc::WNOHANG) };
+    let code = match libc::WIFSIGNALED(status) {
+        true => BY_SIGNAL + libc::WTERMSIG(status),
+        false => libc::WEXITSTATUS(status),
+    };
+    (pid > 0).then(|| (Pid::from_raw(pid), code))
+}

@@ -1,0 +1,126 @@
+//! The status that is reported for a task. Pure.
+
+use skep_proto::assignment::{AssignedFile, AssignedTask};
+use skep_proto::file::FileId;
+use skep_proto::task::{TaskState, TaskStatus};
+
+use super::{Action, Cause, Checked, Ending, Local, Mounts, Stage, ungiven};
+
+pub(super) fn status(task: &AssignedTask, local: &Local, next: Action) -> TaskStatus {
+    let of = |state, message: &str| TaskStatus {
+        message: message.into(),
+        ..TaskStatus::of(state, local.since)
+    };
+    match &local.stage {
+        Stage::Absent if next == Action::Cancel => of(TaskState::Accepted, "stopping"),
+        Stage::Absent => TaskStatus {
+            error: (local.lacking.as_ref()).map_or_else(String::new, |it| it.reason.clone()),
+            ..of(TaskState::Preparing, "fetching the image")
+        },
+        Stage::Fetched => of(TaskState::Preparing, "attaching networks"),
+        Stage::Attached if next == Action::Rest => of(TaskState::Ready, "waiting to be started"),
+        Stage::Attached => of(TaskState::Preparing, "making the container"),
+        Stage::Created if next == Action::Give => {
+            of(TaskState::Preparing, "giving it its secrets and configs")
+        }
+        Stage::Created
+            if task.desired <= TaskState::Running && waits_for(task, local).is_some() =>
+        {
+            TaskStatus {
+                error: waits_for(task, local).unwrap_or_default(),
+                ..of(TaskState::Preparing, "waiting for its secrets and configs")
+            }
+        }
+        Stage::Created if next == Action::Start => of(TaskState::Starting, "starting"),
+        Stage::Created => of(TaskState::Ready, "waiting to be started"),
+        Stage::Running { pid } => TaskStatus {
+            pid: Some(*pid),
+            ..running(local)
+        },
+        Stage::Ended(_) if local.mounts != Mounts::Released => unmounting(local),
+        Stage::Ended(ending) | Stage::Removed(ending) => ended(local, ending),
+    }
+}
+
+/// A task with a check is starting until its first success.
+fn running(local: &Local) -> TaskStatus {
+    let state = match local.health.is_well() {
+        true => TaskState::Running,
+        false => TaskState::Starting,
+    };
+    let (message, error) = match (&local.unwell, &local.health) {
+        (Some(reason), _) => ("stopping", reason.clone()),
+        _ if local.stopped.is_some() => ("stopping", String::new()),
+        (None, Checked::By(health)) if !health.is_well() => {
+            let error = match health.last() {
+                "" => String::new(),
+                last => format!("not healthy yet; the last check: {last}"),
+            };
+            ("waiting for its health check", error)
+        }
+        _ => (local.note.as_str(), String::new()),
+    };
+    TaskStatus {
+        message: message.to_owned(),
+        error,
+        ..TaskStatus::of(state, local.since)
+    }
+}
+
+/// A task that was told to end has shut down, whatever its code; one that ended by itself is complete or
+/// has failed.
+fn ended(local: &Local, ending: &Ending) -> TaskStatus {
+    let told = (local.stopped.is_some() || local.killed) && local.unwell.is_none();
+    let (state, exit_code) = match ending.cause {
+        Cause::Exited(code) if told => (TaskState::Shutdown, Some(code)),
+        Cause::Exited(code) if local.unwell.is_some() => (TaskState::Failed, Some(code)),
+        Cause::Exited(0) => (TaskState::Complete, Some(0)),
+        Cause::Exited(code) => (TaskState::Failed, Some(code)),
+        Cause::Cancelled => (TaskState::Shutdown, None),
+        Cause::CouldNotBegin => (TaskState::Rejected, None),
+        Cause::Lost => (TaskState::Failed, None),
+    };
+    let error = match (&*ending.error, ending.cause) {
+        _ if local.unwell.is_some() => local.unwell.clone().unwrap_or_default(),
+        ("", Cause::Exited(code)) if state == TaskState::Failed => {
+            format!("exited with code {code}")
+        }
+        ("", Cause::Lost) => "its supervisor is gone; how it ended is not known".to_owned(),
+        (error, _) => error.to_owned(),
+    };
+    TaskStatus {
+        exit_code,
+        error,
+        ..TaskStatus::of(state, local.since)
+    }
+}
+
+/// A task is reported as ended only once its volumes are unmounted: that report lets its replacement mount them.
+fn unmounting(local: &Local) -> TaskStatus {
+    let error = match &local.mounts {
+        Mounts::Stuck { reason, .. } => reason.clone(),
+        Mounts::Released | Mounts::Held => String::new(),
+    };
+    TaskStatus {
+        message: "unmounting its volumes".to_owned(),
+        error,
+        ..running(local)
+    }
+}
+
+/// The first secret or config that is waited for, as its user knows it.
+fn waits_for(task: &AssignedTask, local: &Local) -> Option<String> {
+    let missing = |it: &&AssignedFile| !local.contents.contains(&(it.file, it.revision));
+    let file = ungiven(task, local).find(missing)?.file;
+    let container = &task.spec.container;
+    let secrets = container.secrets.iter();
+    let secrets = secrets.map(|used| (FileId::from(used.id), &used.name));
+    let configs = container.configs.iter();
+    let mut all = secrets.chain(configs.map(|used| (FileId::from(used.id), &used.name)));
+    let name = all.find(|(id, _)| *id == file).map(|(_, name)| name);
+    Some(format!(
+        "waiting for a manager to send {} \"{}\"",
+        file.kind(),
+        name.map_or("", String::as_str)
+    ))
+}

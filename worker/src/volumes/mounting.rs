@@ -1,0 +1,125 @@
+//! Unmounts a volume when its last user stops, and removes an anonymous one when its task is removed.
+
+use std::collections::BTreeSet;
+use std::sync::{MutexGuard, PoisonError, TryLockError};
+
+use skep_proto::ids::TaskId;
+
+use super::driver::{self, Wanted};
+use super::record::{self, Place};
+use super::{VolumeError, Volumes};
+use crate::cleanup;
+
+impl Volumes {
+    /// Notes that a task's container has ended, and unmounts its volumes that no other task needs. It stays their user.
+    /// Blocks for a few seconds for each volume at most.
+    ///
+    /// # Errors
+    /// [`VolumeError::Unmount`] while a block device may still be mounted; the other volumes are unmounted all the same.
+    pub fn unmount(&self, task: TaskId) -> Result<(), VolumeError> {
+        self.mark_stopped(task);
+        let places = self.used_by(&task.to_string())?;
+        let results: Vec<_> = places.iter().map(|place| self.let_go(place)).collect();
+        results.into_iter().collect()
+    }
+
+    /// Notes that a task's container has ended, without unmounting anything.
+    pub fn mark_stopped(&self, task: TaskId) {
+        self.stopped().insert(task.to_string());
+    }
+
+    /// Makes a task a user of a volume that its container mounts, if the file that says so is missing. Blocks shortly.
+    pub fn restore_user(&self, volume: &str, task: TaskId, task_name: &str) {
+        let place = self.place(volume);
+        place.restore_user(&task.to_string(), task_name);
+    }
+
+    /// Tasks that use a volume on a block device. Blocks.
+    pub fn on_block_devices(&self) -> BTreeSet<TaskId> {
+        let places = self.places().unwrap_or_default().into_iter();
+        let users = places
+            .filter(is_exclusive)
+            .flat_map(|place| place.used_by().unwrap_or_default().into_keys());
+        users.filter_map(|task| task.parse().ok()).collect()
+    }
+
+    pub(super) fn stopped(&self) -> MutexGuard<'_, BTreeSet<String>> {
+        let stopped = self.0.stopped.lock();
+        stopped.unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn used_by(&self, task: &str) -> Result<Vec<Place>, VolumeError> {
+        let mut places = self.places()?;
+        places.retain(|place| place.is_used_by(task));
+        Ok(places)
+    }
+
+    /// Whether all its users have stopped.
+    fn is_idle(&self, place: &Place) -> bool {
+        place.used_by().is_ok_and(|users| {
+            let stopped = self.stopped();
+            users.keys().all(|task| stopped.contains(task))
+        })
+    }
+
+    /// Unmounts an idle volume, and removes an anonymous one without a user. If the volume is locked, the holder of the lock
+    /// does it afterwards.
+    pub(super) fn let_go(&self, place: &Place) -> Result<(), VolumeError> {
+        // Again only where somebody came between both looks, who may have gone during this turn.
+        while self.is_idle(place) {
+            let lock = self.lock_of(&place.name);
+            let held = lock.try_lock();
+            if matches!(held, Err(TryLockError::WouldBlock)) {
+                return match is_exclusive(place) {
+                    true => Err(stuck(
+                        place,
+                        "another operation on it has not finished".into(),
+                    )),
+                    false => Ok(()),
+                };
+            }
+            if self.is_idle(place) {
+                return self.let_go_locked(place);
+            }
+        }
+        Ok(())
+    }
+
+    fn let_go_locked(&self, place: &Place) -> Result<(), VolumeError> {
+        let record = place.read().ok();
+        // What a person mounted in a volume without options is not ours to unmount.
+        let plain = (record.as_ref()).is_some_and(|it| Wanted::of(&it.options).is_none());
+        if is_exclusive(place) {
+            driver::unmount_device(&place.content()).map_err(|reason| stuck(place, reason))?;
+        } else if !plain {
+            place.unmount()?;
+        }
+        if record.is_some_and(|it| it.task.is_some()) && place.used_by()?.is_empty() {
+            cleanup::start(vec![self.set_aside(place)?], record::clear);
+        }
+        Ok(())
+    }
+
+    /// The same, where nobody waits for the result.
+    pub(super) fn look_after(&self, place: &Place) {
+        if let Err(error) = self.let_go(place) {
+            tracing::warn!(volume = place.name, %error, "cannot release an unused volume");
+        }
+    }
+}
+
+/// Whether two nodes that mount it at once could corrupt it. That is assumed of a mounted volume with an unreadable record.
+fn is_exclusive(place: &Place) -> bool {
+    match place.read() {
+        Ok(record) => Wanted::of(&record.options).is_some_and(|it| it.is_block_device()),
+        Err(_) => driver::is_mount_point(&place.content()),
+    }
+}
+
+fn stuck(place: &Place, reason: String) -> VolumeError {
+    VolumeError::Unmount {
+        name: place.name.clone(),
+        path: place.content(),
+        reason,
+    }
+}

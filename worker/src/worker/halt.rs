@@ -1,0 +1,66 @@
+//! Stops this node's containers because the machine shuts down.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use skep_proto::ids::TaskId;
+use skep_proto::spec::STOP_GRACE;
+use tokio::task::JoinSet;
+
+use super::Worker;
+use crate::exec::Exec;
+use crate::exec::runtime::Container;
+use crate::report::with_causes;
+
+impl Worker {
+    /// Stops all containers, each with its stop signal and grace period, and then itself.
+    ///
+    /// Managers are not asked to wait for the daemon: once the session ends they route no traffic here, and other nodes take
+    /// over the tasks. Tasks on a block device therefore stop and unmount it first, while the session lasts. No exit is
+    /// reported, since no container ends by itself.
+    pub async fn halt(self) {
+        self.agent.stop().await;
+        let exec = self.agent.exec();
+        let on_disk = exec.on_block_devices().await;
+        let containers = self.containers().all().into_iter();
+        let (first, rest) =
+            containers.partition(|it| task_of(it).is_some_and(|task| on_disk.contains(&task)));
+        self.interrupt(first).await;
+        self.session.abort();
+        self.interrupt(rest).await;
+        self.shutdown().await;
+    }
+
+    async fn interrupt(&self, containers: Vec<Container>) {
+        let mut stopping = JoinSet::new();
+        for container in containers {
+            let (grace, agent) = (self.grace_of(&container), Arc::clone(&self.agent));
+            stopping.spawn(async move {
+                if let Err(error) = container.interrupt(grace).await {
+                    let error = with_causes(&error);
+                    tracing::warn!(error, "a container is left to the end of its machine");
+                } else if let Some(task) = task_of(&container)
+                    && let Err(error) = agent.exec().unmount(task).await
+                {
+                    tracing::warn!(task.id = %task, %error, "a volume stays mounted");
+                }
+            });
+        }
+        while stopping.join_next().await.is_some() {}
+    }
+
+    /// A container's stop grace period. Records of earlier releases lack it; the assignment has it then.
+    pub(super) fn grace_of(&self, container: &Container) -> Duration {
+        let assigned = || {
+            let assignment = self.agent.assignment().borrow().clone()?;
+            let task = assignment.tasks.get(&task_of(container)?)?;
+            Some(task.spec.container.stop_grace)
+        };
+        let grace = container.stop_grace().or_else(assigned);
+        grace.unwrap_or(STOP_GRACE)
+    }
+}
+
+fn task_of(container: &Container) -> Option<TaskId> {
+    container.id().parse().ok()
+}
