@@ -59,7 +59,7 @@ impl Wanted {
 
     fn mount_within(&self, time: Duration, name: &str, at: &Path) -> Result<(), VolumeError> {
         let (wanted, path) = (self.clone(), at.to_owned());
-        let ready = answer::within(time, "mount", at, move || {
+        let mount = move || {
             if !is_mount_point(&path) {
                 make_mount_point(&path);
                 wanted.attach(&path)?;
@@ -68,7 +68,12 @@ impl Wanted {
             let flags = AtFlags::SYMLINK_NOFOLLOW | AtFlags::STATX_FORCE_SYNC;
             let about = statx(CWD, &path, flags, StatxFlags::BASIC_STATS);
             about.map(|_| ()).map_err(|errno| errno.to_string())
-        });
+        };
+        // An unmount that is still under way would take this mount away, and the task would write below it.
+        let ready = match answer::settled(time, "unmount", at) {
+            true => answer::within(time, "mount", at, mount),
+            false => Err(format!("its last unmount has not finished after {time:?}")),
+        };
         ready
             .unwrap_or_else(Err)
             .map_err(|reason| VolumeError::Mount {
@@ -156,6 +161,9 @@ fn detach(at: &Path) -> Result<(), Errno> {
 /// # Errors
 /// For the user. An unmount that hangs goes on, and the next call waits for it.
 pub(super) fn unmount_device(at: &Path) -> Result<(), String> {
+    if !answer::settled(GOODBYE, "mount", at) {
+        return Err("its mount has not finished yet".to_owned());
+    }
     let path = at.to_owned();
     let unmounted = answer::within(GOODBYE, "unmount", at, move || {
         while is_mount_point(&path) {
@@ -305,6 +313,27 @@ mod tests {
         unmount(directory.path()).unwrap();
         assert!(!is_mount_point(directory.path()));
         drop(server);
+    }
+
+    #[test]
+    fn a_mount_waits_for_an_unmount_that_hangs() {
+        let directory = tempfile::tempdir().unwrap();
+        let (at, moment) = (directory.path(), Duration::from_millis(20));
+        let (finish, hanging) = std::sync::mpsc::channel::<()>();
+        answer::within(moment, "unmount", at, move || hanging.recv()).unwrap_err();
+        let wanted = Wanted {
+            kind: "tmpfs".to_owned(),
+            device: "tmpfs".to_owned(),
+            options: String::new(),
+        };
+        let refused = wanted
+            .mount_within(moment, "rows", at)
+            .unwrap_err()
+            .to_string();
+        assert!(refused.contains("unmount has not finished"), "{refused}");
+        drop(finish);
+        wanted.mount("rows", at).unwrap();
+        unmount(at).unwrap();
     }
 
     #[test]

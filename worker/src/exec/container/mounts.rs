@@ -12,6 +12,9 @@ use super::targets::{self, Target};
 use crate::resources::hostname as node;
 use crate::volumes::Given;
 
+/// `VOLUME`s of an image. Each costs a directory and several syncs for every task.
+const MAX_DECLARED: usize = 256;
+
 /// Looks whether what is bound of this node is there. Blocks for as long as a server of files does not answer.
 pub(super) fn look(mounts: &[Mount]) -> Result<(), ExecError> {
     mounts.iter().try_for_each(|mount| match &mount.source {
@@ -48,6 +51,10 @@ pub(super) fn with_targets(
     mounts: &[Mount],
     image: &Held,
 ) -> Result<Vec<(Mount, Target)>, ExecError> {
+    if image.config.volumes.len() > MAX_DECLARED {
+        let reason = format!("the image declares more than {MAX_DECLARED} volumes");
+        return Err(ExecError::new(reason));
+    }
     let declared = image.config.volumes.keys().filter(|it| it.starts_with('/'));
     let declared = declared.map(|target| Mount {
         source: MountSource::Volume(VolumeUse::default()),

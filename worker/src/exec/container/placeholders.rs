@@ -74,7 +74,12 @@ impl Placeholders {
             let outer = users.iter().rfind(|it| own.at.starts_with(&it.at));
             match (own.owner, outer) {
                 (Owner::Names | Owner::Secret, Some(outer)) if outer.at != own.at => {
-                    self.provide(task, &own.at, outer) || own.owner == Owner::Secret
+                    // A link of the image that leads into the mount can be the mount point itself.
+                    let by_link = !own
+                        .attachment
+                        .target()
+                        .starts_with(outer.attachment.target());
+                    self.provide(task, &own.at, outer) || by_link || own.owner == Owner::Secret
                 }
                 _ => true,
             }

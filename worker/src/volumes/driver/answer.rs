@@ -45,6 +45,14 @@ pub(super) fn within<T: Send + 'static>(
     told.recv_timeout(time).map_err(|_| silent())
 }
 
+/// Waits until work of this kind at `place` that was given up has ended. False if it goes on after `time`.
+pub(super) fn settled(time: Duration, kind: &'static str, place: &Path) -> bool {
+    let key = (kind, place.to_owned());
+    let waited = ANSWERED.wait_timeout_while(asked(), time, |asked| asked.contains(&key));
+    let (_asked, timeout) = waited.unwrap_or_else(PoisonError::into_inner);
+    !timeout.timed_out()
+}
+
 fn asked() -> MutexGuard<'static, BTreeSet<Work>> {
     ASKED.lock().unwrap_or_else(PoisonError::into_inner)
 }
