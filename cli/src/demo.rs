@@ -69,7 +69,7 @@ impl Answer {
             found.map(|value| value.trim().to_owned())
         };
         let parts = word("hostname:").zip(word("client:"));
-        let (task, client) = parts.with_context(|| format!("not our image answers: {body}"))?;
+        let (task, client) = parts.with_context(|| format!("unexpected response: {body}"))?;
         Ok(Self { task, client })
     }
 
@@ -92,29 +92,31 @@ pub fn run(keep: bool) -> anyhow::Result<ExitCode> {
     let begin = Instant::now();
     clean()?;
     interrupt::arm(NAME)?;
-    step(1, "Three machines: namespaces, cables, a switch")?;
+    step(1, "Create three nodes on this machine")?;
     let lab = Lab::up(&LabOptions::new(NAME, NODES, 0)?).inspect_err(|_| interrupt::give_way())?;
     if let Err(error) = show(&lab) {
         interrupt::give_way();
         let down = lab.down();
-        let error = error.context("the demo did not come to its end and was taken down");
+        let error = error.context("the demo failed, and its lab was removed");
         return match down {
             Ok(()) => Err(error),
-            Err(down) => Err(error.context(format!("the lab could not be taken down: {down}"))),
+            Err(down) => Err(error.context(format!("cannot remove the lab: {down}"))),
         };
     }
     if keep {
         next_when_kept(&lab)?;
     } else {
         lab.down()?;
-        say("\nThe machines are gone again. What to type next:\n")?;
-        say("    skep demo --keep                 the same, and the cluster stays up")?;
-        say("    skep lab up                      a cluster of three managers of your own")?;
-        say("    skep daemon                      this machine as a node (then: skep swarm init)")?;
+        say("\nThe nodes have been removed. Next steps:\n")?;
+        say("    skep demo --keep                 run it again and keep the cluster")?;
+        say("    skep lab up                      start a test cluster of three managers")?;
+        say(
+            "    skep daemon                      run this machine as a node (then: skep swarm init)",
+        )?;
         say(&format!("\n{}", where_skep_is()))?;
     }
     let seconds = begin.elapsed().as_secs_f64();
-    say(&format!("\nAll of it took {seconds:.1} s."))?;
+    say(&format!("\nThe demo took {seconds:.1} s."))?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -139,14 +141,14 @@ fn clean() -> anyhow::Result<()> {
 }
 
 fn show(lab: &Lab) -> anyhow::Result<()> {
-    step(2, "A cluster: one begins it, two join as managers")?;
+    step(2, "Form a cluster of three managers")?;
     // A reader that went away is met by the next line that is said.
     form(lab, |text| drop(say(&format!("    {text}"))))?;
     typed(lab, &["node", "ls"])?;
 
     step(
         3,
-        "A service of three replicas, on an overlay, with a published port",
+        "Create a service with three replicas, an overlay network and a published port",
     )?;
     typed(lab, &["network", "create", NETWORK])?;
     let (replicas, port) = (REPLICAS.to_string(), format!("{PUBLISHED}:{TARGET}"));
@@ -173,14 +175,17 @@ fn show(lab: &Lab) -> anyhow::Result<()> {
     ))?;
     typed(lab, &["service", "ps", SERVICE])?;
 
-    step(4, "One name inside: each question may go to another task")?;
+    step(
+        4,
+        "Call the service by name: requests are balanced over its tasks",
+    )?;
     inside(lab)?;
     step(
         5,
-        "One port outside: every node answers it, and sees who asked",
+        "Call the published port: every node serves it and preserves the client address",
     )?;
     outside(lab, &addresses(lab)?)?;
-    step(6, "A machine dies")?;
+    step(6, "Kill a node")?;
     lose_a_node(lab)
 }
 
@@ -192,7 +197,7 @@ fn inside(lab: &Lab) -> anyhow::Result<()> {
     let address = eventually(|| lab.in_network_of(&task.node, pid, || ask::resolve(SERVICE))?)
         .with_context(|| format!("ask for the name {SERVICE} in {}", task.name))?;
     say(&format!(
-        "    in {} on {}, the name {SERVICE} means {address}; asked {QUESTIONS} times:",
+        "    in {} on {}, the name {SERVICE} resolves to {address}; {QUESTIONS} requests:",
         task.name, task.node
     ))?;
     let mut seen = BTreeMap::<String, usize>::new();
@@ -209,7 +214,7 @@ fn inside(lab: &Lab) -> anyhow::Result<()> {
 /// Asks the published port of these nodes from the machine that is no node.
 fn outside(lab: &Lab, nodes: &[(String, Ipv4Addr)]) -> anyhow::Result<()> {
     let (tasks, client) = (tasks(lab)?, lab.address(OUTSIDE)?.to_string());
-    say(&format!("    {client} is no node, and asks:"))?;
+    say(&format!("    requests from {client}, outside the cluster:"))?;
     for (name, address) in nodes {
         let url = SocketAddr::from((*address, PUBLISHED));
         let body = eventually(|| lab.in_network(OUTSIDE, || ask::get(url))?)
@@ -220,7 +225,7 @@ fn outside(lab: &Lab, nodes: &[(String, Ipv4Addr)]) -> anyhow::Result<()> {
             bail!("{who} answered {client} at {name}, and saw {saw} as its client");
         }
         say(&format!(
-            "        http://{url} ({name}): {who} answered and saw {saw}"
+            "        http://{url} ({name}): {who} answered and saw the client {saw}"
         ))?;
     }
     Ok(())
@@ -246,7 +251,7 @@ fn lose_a_node(lab: &Lab) -> anyhow::Result<()> {
         if elsewhere == REPLICAS {
             let seconds = began.elapsed().as_secs_f64();
             say(&format!(
-                "    {REPLICAS} of {REPLICAS} run elsewhere {seconds:.1} s after the power went"
+                "    {REPLICAS} of {REPLICAS} run elsewhere {seconds:.1} s after the failure"
             ))?;
             typed(lab, &["node", "ls"])?;
             typed(lab, &["service", "ps", SERVICE])?;
@@ -266,9 +271,9 @@ fn lose_a_node(lab: &Lab) -> anyhow::Result<()> {
 
 fn next_when_kept(lab: &Lab) -> anyhow::Result<()> {
     let address = lab.address(FIRST)?;
-    say("\nThe cluster is up. What to type next:\n")?;
+    say("\nThe cluster is running. Next steps:\n")?;
     say(&format!(
-        "    skep lab start {VICTIM}                              the dead one comes back"
+        "    skep lab start {VICTIM}                              restart the killed node"
     ))?;
     say(&format!(
         "    skep lab exec {FIRST} -- skep service scale {SERVICE}=10"
@@ -277,11 +282,13 @@ fn next_when_kept(lab: &Lab) -> anyhow::Result<()> {
         "    skep lab exec {FIRST} -- skep service ps {SERVICE}"
     ))?;
     say(&format!(
-        "    skep lab exec outside -- curl -s http://{address}:{PUBLISHED}   (if curl is here)"
+        "    skep lab exec outside -- curl -s http://{address}:{PUBLISHED}   (needs curl)"
     ))?;
-    say("    skep lab cut node-2                                a partition; heal ends it")?;
+    say(
+        "    skep lab cut node-2                                partition a node; lab heal undoes it",
+    )?;
     say(&format!(
-        "    skep lab down --name {NAME}                          nothing is left\n\n{}",
+        "    skep lab down --name {NAME}                          remove the cluster\n\n{}",
         where_skep_is()
     ))
 }

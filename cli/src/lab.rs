@@ -24,7 +24,7 @@ const DEFAULT_NAME: &str = "lab";
 /// Make a whole cluster on this machine, break it, and take it away.
 #[derive(Args, Debug)]
 pub struct LabArgs {
-    /// Which lab [default: `lab`, or the only one there is].
+    /// Lab name [default: `lab`, or the only lab].
     #[arg(long, global = true, value_name = "NAME")]
     name: Option<String>,
     /// What to do with it.
@@ -35,60 +35,60 @@ pub struct LabArgs {
 /// What to do with a lab.
 #[derive(Subcommand, Debug)]
 enum LabCommand {
-    /// Make a lab and a cluster in it.
+    /// Create a lab with a cluster in it.
     Up(UpArgs),
-    /// List the labs and their nodes.
+    /// List labs and their nodes.
     Ls(ListArgs),
-    /// Run a command in a node, or in `outside`; `skep` there talks to that node.
+    /// Run a command in a node, or in the client machine `outside`.
     Exec {
         /// node-1 … node-N, or outside.
         node: String,
-        /// The command.
+        /// Command and arguments.
         #[arg(last = true, required = true, value_name = "CMD")]
         command: Vec<String>,
     },
-    /// End a node as a power cut would, or only its daemon.
+    /// Kill a node, as in a power failure, or only its daemon.
     Kill {
-        /// Which node.
+        /// Node name.
         node: String,
-        /// The daemon alone; containers go on.
+        /// Kill only the daemon; containers keep running.
         #[arg(long)]
         daemon: bool,
     },
-    /// Bring back a node that was killed, or its daemon.
+    /// Start a killed node or daemon.
     Start {
-        /// Which node.
+        /// Node name.
         node: String,
     },
-    /// Take a node's cable out of the switch.
+    /// Disconnect a node from the network.
     Cut {
-        /// Which node.
+        /// Node name.
         node: String,
     },
-    /// Put a node's cable back.
+    /// Reconnect a node to the network.
     Heal {
-        /// Which node.
+        /// Node name.
         node: String,
     },
-    /// Print what a node's daemon logged.
+    /// Print a node's daemon log.
     Logs {
-        /// Which node.
+        /// Node name.
         node: String,
     },
-    /// End a lab; nothing of it is left.
+    /// Remove a lab and all its data.
     Down,
 }
 
 /// How large a lab to make.
 #[derive(Args, Debug)]
 struct UpArgs {
-    /// How many managers.
+    /// Number of managers.
     #[arg(long, default_value_t = 3, value_name = "NUMBER")]
     managers: usize,
-    /// How many workers besides.
+    /// Number of workers.
     #[arg(long, default_value_t = 0, value_name = "NUMBER")]
     workers: usize,
-    /// Start the daemons and make no cluster.
+    /// Start the daemons without creating a cluster.
     #[arg(long)]
     bare: bool,
 }

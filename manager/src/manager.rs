@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use futures_util::future::BoxFuture;
 use skep_proto::channel::{self, Credentials, Identity};
 use skep_proto::cluster::Cluster;
 use skep_proto::ids::{NodeId, RaftId};
@@ -143,7 +144,12 @@ impl Manager {
     ///
     /// # Errors
     /// When what is stored cannot be opened; nothing is changed then.
-    pub async fn start(config: Config) -> Result<Self, StartError> {
+    pub fn start(config: Config) -> BoxFuture<'static, Result<Self, StartError>> {
+        // Boxed, so that Raft and the leader are compiled here and not in the caller's crate.
+        Box::pin(Self::open(config))
+    }
+
+    async fn open(config: Config) -> Result<Self, StartError> {
         let mut settings = raft::Config::new(&config.directory);
         settings.election_timeout = config.election_timeout;
         settings.id = Some(config.raft.0);

@@ -14,6 +14,7 @@ mod before_update;
 mod beside_docker;
 mod canaries;
 mod coming_over;
+mod credentials;
 mod drills;
 mod events;
 mod examples;

@@ -156,7 +156,11 @@ fn paths(value: &Value, path: &str, lines: &mut BTreeSet<String>) {
     }
 }
 
-fn scrape() -> std::io::Result<String> {
+/// The metrics of a daemon that serves them on this thread's loopback, port 9323.
+///
+/// # Errors
+/// When it does not answer.
+pub fn scrape() -> std::io::Result<String> {
     let mut stream = TcpStream::connect("127.0.0.1:9323")?;
     stream.write_all(b"GET /metrics HTTP/1.1\r\nHost: skep\r\nConnection: close\r\n\r\n")?;
     let mut text = String::new();

@@ -8,6 +8,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use skep_netd::{LinuxKernel, NetError, Netd};
 use skep_proto::ids::{NodeId, RequestId};
 use skep_proto::image::Image;
@@ -144,7 +145,12 @@ impl Worker {
     ///
     /// # Errors
     /// When something on this machine is not as it must be; then nothing was changed.
-    pub async fn start(config: Config, store: Store) -> Result<Self, WorkerError> {
+    pub fn start(config: Config, store: Store) -> BoxFuture<'static, Result<Self, WorkerError>> {
+        // Boxed, so that the agent and the session are compiled here and not in the caller's crate.
+        Box::pin(Self::open(config, store))
+    }
+
+    async fn open(config: Config, store: Store) -> Result<Self, WorkerError> {
         let (connected, seen) = watch::channel(None);
         let peers = Peers::new(Arc::clone(&config.dial), seen.clone());
         let db = {

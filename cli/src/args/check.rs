@@ -9,14 +9,14 @@ use crate::output::Format;
 /// What to look at, and how to show it.
 #[derive(Args, Debug, Clone)]
 #[command(
-    after_help = "Exit codes: 0 all that is needed is there, 1 something is missing.\n\
-    Probes make what they ask for in namespaces of their own, which end with them; nothing is left."
+    after_help = "Exit codes: 0 if all requirements are met, 1 if one is missing.\n\
+    The checks run in temporary namespaces and change nothing on the machine."
 )]
 pub struct CheckArgs {
-    /// Configuration file of the daemon (TOML); the default is read if it is there.
+    /// Daemon configuration file (TOML) [default: /etc/skep/skep.toml, if it exists].
     #[arg(long, value_name = "FILE")]
     pub config: Option<PathBuf>,
-    /// Where the daemon is to keep what must last [default: as configured, or /var/lib/skep].
+    /// Root directory of persistent state [default: as configured, or /var/lib/skep].
     #[arg(long, value_name = "DIR")]
     pub data_root: Option<PathBuf>,
     /// Port for control traffic between nodes.

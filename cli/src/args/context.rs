@@ -9,34 +9,34 @@ use super::{Format, ListArgs};
 /// Clusters that are reached from outside of their nodes.
 #[derive(Subcommand, Debug)]
 pub enum ContextCommand {
-    /// Keep where a cluster is and what lets this user in.
+    /// Create a context: a remote cluster and its access token.
     Create(CreateArgs),
-    /// List them; the one in use is marked.
+    /// List contexts; the current one is marked.
     #[command(alias = "list")]
     Ls(ListArgs),
-    /// Use one from now on; "default" is the daemon of this machine.
+    /// Set the current context; "default" is the local daemon.
     Use(NameArgs),
-    /// Print the name of the one in use.
+    /// Print the name of the current context.
     Show,
-    /// Show them in full; tokens are never shown.
+    /// Display detailed information on contexts; tokens are never shown.
     Inspect(InspectArgs),
-    /// Remove them, with their tokens.
+    /// Remove contexts and their tokens.
     Rm(RemoveArgs),
 }
 
 /// A context to make.
 #[derive(Args, Debug)]
 pub struct CreateArgs {
-    /// Its name.
+    /// Name.
     #[arg(value_name = "NAME")]
     pub name: String,
-    /// Where managers of the cluster listen; tried in this order. The port is 2377 where none is named.
+    /// Manager addresses, tried in this order. The default port is 2377.
     #[arg(long = "host", value_name = "tcp://HOST[:PORT],…", required = true)]
     pub address: String,
-    /// File with what "skep token create" printed; - is the standard input.
+    /// File with the token from "skep token create"; - is standard input.
     #[arg(long, value_name = "FILE|-")]
     pub token: PathBuf,
-    /// What it is, for people.
+    /// Description of the context.
     #[arg(
         long,
         value_name = "TEXT",
@@ -49,7 +49,7 @@ pub struct CreateArgs {
 /// One context.
 #[derive(Args, Debug)]
 pub struct NameArgs {
-    /// Its name.
+    /// Name.
     #[arg(value_name = "NAME")]
     pub name: String,
 }
@@ -57,7 +57,7 @@ pub struct NameArgs {
 /// Contexts to show.
 #[derive(Args, Debug)]
 pub struct InspectArgs {
-    /// Their names; without any, the one in use.
+    /// Context names [default: the current context].
     #[arg(value_name = "NAME")]
     pub names: Vec<String>,
     /// `json`, `table`, or a template such as `{{.Name}}`.
@@ -68,10 +68,10 @@ pub struct InspectArgs {
 /// Contexts to remove.
 #[derive(Args, Debug)]
 pub struct RemoveArgs {
-    /// Their names.
+    /// Context names.
     #[arg(required = true, value_name = "NAME")]
     pub names: Vec<String>,
-    /// Also the one in use; then the daemon of this machine is.
+    /// Also remove the current context; the local daemon becomes the current one.
     #[arg(long, short)]
     pub force: bool,
 }

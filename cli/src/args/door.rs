@@ -7,17 +7,17 @@ use clap::Args;
 /// Where this node is reached.
 #[derive(Args, Debug, Default)]
 pub struct DoorArgs {
-    /// Address other nodes reach this one at, or the interface that has it; chosen when there is only one to choose
-    /// from, and for a join the one it reaches the manager from.
+    /// Address or interface at which other nodes reach this node [default: the only address, or for a join the one that
+    /// reaches the manager].
     #[arg(long, value_name = "ADDRESS|INTERFACE[:PORT]", value_parser = place)]
     pub advertise_addr: Option<Place>,
-    /// Where this node listens for them [default: at all its addresses].
+    /// Address to listen on for other nodes [default: all addresses].
     #[arg(long, value_name = "ADDRESS|INTERFACE[:PORT]", value_parser = place)]
     pub listen_addr: Option<Place>,
     /// Port for control traffic between nodes [default: 2377].
     #[arg(long, value_name = "PORT")]
     pub control_port: Option<u16>,
-    /// Known only so that the refusal can say why.
+    /// Not supported.
     #[arg(long, value_name = "ADDRESS|INTERFACE", value_parser = place, hide = true)]
     pub data_path_addr: Option<Place>,
 }

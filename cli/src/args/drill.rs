@@ -10,83 +10,81 @@ use super::{InspectArgs, ListArgs, read};
 /// Failures that are made on purpose.
 #[derive(Subcommand, Debug)]
 pub enum DrillCommand {
-    /// Kill all programs of one task, as when it crashes.
+    /// Kill one task, as in a crash.
     ///
-    /// Its restart policy replaces it, with the delay of that policy. Its node and daemon go on.
+    /// Its restart policy replaces it after the restart delay. Its node and daemon keep running.
     Task(TaskArgs),
-    /// Let a node's daemon start again without a farewell, as when it crashes; its containers go on.
+    /// Restart a node's daemon without a clean shutdown; its containers keep running.
     ///
-    /// On a manager its part in Raft ends and begins again too. Requests should not be lost.
+    /// A manager also leaves and rejoins Raft. No request should be lost.
     RestartDaemon(NodeArgs),
-    /// Take a node away for a while: it falls silent and its containers are killed, as when its power is cut.
+    /// Simulate a node failure: cut the node off and kill its containers.
     ///
-    /// The node drops what passes between it and other nodes by the ports of skep (TCP of daemons, UDP of
-    /// overlay networks), then kills its containers. The machine itself stays: what else runs there, logins and
-    /// other ports go on, nothing on its disks is lost, and a connection to a published port of it is taken and
-    /// not answered. When the time is over, or its daemon ends, everything passes again.
+    /// The node drops skep's control and overlay traffic, then kills its containers. The machine stays up: logins and
+    /// other ports keep working, nothing on disk is lost, and published ports accept connections without answering. The
+    /// cut ends when the time is over or the daemon exits.
     Node(CutArgs),
-    /// Cut a node off from all others for a while; its containers go on where nobody reaches them.
+    /// Cut a node off from the other nodes; its containers keep running.
     ///
-    /// The node drops what passes between it and other nodes by the ports of skep (TCP of daemons, UDP of
-    /// overlay networks). Clients from outside still reach what it publishes and runs itself. When the time is
-    /// over, or its daemon ends, everything passes again; what was replaced meanwhile is given up there.
+    /// The node drops skep's control and overlay traffic. External clients still reach the published ports of its own
+    /// tasks. The cut ends when the time is over or the daemon exits; tasks that were replaced meanwhile are then
+    /// stopped.
     Link(CutArgs),
-    /// Fill the file system of a node's data for a while, down to a reserve; its containers and its daemon go on.
+    /// Fill the file system of a node's data root; its containers and daemon keep running.
     ///
-    /// A file without a name takes what is free below the node's data root, and what becomes free meanwhile. Whoever
-    /// writes there is told that the disk is full: the daemon, pulls of images, containers, volumes. When the time is
-    /// over, or its daemon ends, all of it is free again. Refused by the node where the system itself is on the same
-    /// file system, unless that is allowed.
+    /// An unnamed file takes all free space except a reserve, so writes by the daemon, image pulls, containers and
+    /// volumes fail. The space is freed when the time is over or the daemon exits. If the system is on the same file
+    /// system, the node refuses unless --allow-shared is given.
     Disk(DiskArgs),
-    /// Cut the leader off from all other nodes for a while: another manager has to lead.
+    /// Cut the leader off from the other nodes, to force an election.
     Leader(LeaderArgs),
-    /// Hold several drills one after another, as a file says, and tell them as one; stop at the first that is over its
-    /// budget or refused.
+    /// Run the drills in a file and write one report; stop at the first that fails or is refused.
     ///
-    /// The file is TOML: `name`; for all steps `pause`, `wait`, `for`, `max-recovery`, `max-lost`, `probe`, `no-probe`,
-    /// `rate` and `probe-timeout`; then each step as `[[step]]` with `drill = "KIND"`, `target`, and any of the same
-    /// that is another for it (of a disk `reserve` and `allow-shared` besides). A step that would be refused is looked at again for as long as `wait` says (60s).
+    /// The file is TOML. It has a `name`; defaults for `pause`, `wait`, `for`, `max-recovery`, `max-lost`, `probe`,
+    /// `no-probe`, `rate` and `probe-timeout`; and a `[[step]]` for each drill with `drill = "KIND"`, `target` and any
+    /// overrides (for a disk also `reserve` and `allow-shared`). A refused step is retried for the time in `wait`
+    /// (60s).
     GameDay(GameDayArgs),
-    /// Print what a drill would touch and do, and what speaks against it; change nothing.
+    /// Show a drill's target, effects, warnings and refusals, without running it.
     Plan(PlanArgs),
-    /// List the drills that were held, the newest first, with what they cost.
+    /// List past drills, newest first.
     ///
-    /// Of each kind the last 16 are kept. USUALLY is the median of the recoveries of its kind before it; where there
-    /// were three or more, a drill is called slower or faster when it differs by more than 0.2 s and a fifth.
+    /// The last 16 of each kind are kept. USUALLY is the median recovery time of earlier drills of that kind. With
+    /// three or more of those, a drill is marked slower or faster if it differs by more than 0.2 s and 20 %.
     Ls(ListArgs),
-    /// Show drills with their reports.
+    /// Display the reports of drills.
     Inspect(ReportArgs),
-    /// End the drill that goes on. A node that is cut off cannot be told: it comes back when its time is over.
+    /// Stop the running drill. A node that is cut off returns only when its time is over.
     Stop(StopArgs),
 }
 
 /// What a drill may cost, how it is measured, and how it is told.
 #[derive(Args, Debug, Clone)]
 pub struct MeasureArgs {
-    /// Longest time from the failure until everything runs again and all nodes know where; longer fails the drill.
+    /// Fail the drill if tasks and service discovery take longer than this to recover.
     #[arg(long, value_name = "DURATION", value_parser = read::duration, default_value = "30s")]
     pub max_recovery: Duration,
-    /// Requests that may be lost; more fail the drill [default: they are counted and not judged].
+    /// Fail the drill if more requests are lost [default: no limit].
     #[arg(long, value_name = "NUMBER")]
     pub max_lost: Option<u64>,
-    /// Ask here while the drill goes on: http://HOST:PORT/PATH or tcp://HOST:PORT. Without a HOST every node that
-    /// is not cut off; a service as HOST is asked at its virtual address, from tasks on up to three nodes
-    /// [default: TCP connections to every port that the services it touches publish].
+    /// Send requests to http://HOST:PORT/PATH or tcp://HOST:PORT during the drill. An empty HOST means every node that
+    /// is not cut off; a service name means its VIP, from tasks on up to three nodes [default: TCP connections to the
+    /// published ports of the affected services].
     #[arg(long, value_name = "URL", value_parser = crate::commands::drill::probe::read)]
     pub probe: Vec<crate::commands::drill::probe::Probe>,
-    /// Make no requests.
+    /// Send no requests.
     #[arg(long, conflicts_with_all = ["probe", "max_lost"])]
     pub no_probe: bool,
-    /// Requests a second, to each place.
+    /// Requests per second to each address.
     #[arg(long, value_name = "NUMBER", default_value = "20", value_parser = clap::value_parser!(u32).range(1..=200))]
     pub rate: u32,
-    /// A request that is not answered within this time is lost.
+    /// Count a request as lost after this time.
     #[arg(long, value_name = "DURATION", value_parser = read::duration, default_value = "2s")]
     pub probe_timeout: Duration,
-    /// How to print the report.
+    /// Report format.
     #[arg(long, value_enum, value_name = "FORM", default_value = "text")]
     pub output: ReportForm,
-    /// Write the report there too: a page of its own, or JSON where the name ends so.
+    /// Also write the report to an HTML or JSON file.
     #[arg(long, value_name = "FILE.html|FILE.json")]
     pub report: Option<PathBuf>,
 }
@@ -94,16 +92,16 @@ pub struct MeasureArgs {
 /// How to print a report.
 #[derive(ValueEnum, Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReportForm {
-    /// For people.
+    /// Human-readable text.
     Text,
-    /// For programs.
+    /// JSON.
     Json,
 }
 
 /// A task to kill.
 #[derive(Args, Debug)]
 pub struct TaskArgs {
-    /// A service, a task such as web.2, or a task's id [default: a task that can be spared is chosen].
+    /// A service, a task name such as web.2, or a task ID [default: a task that passes the guards].
     pub target: Option<String>,
     /// How it is measured.
     #[command(flatten)]
@@ -113,7 +111,7 @@ pub struct TaskArgs {
 /// A node whose daemon starts again.
 #[derive(Args, Debug)]
 pub struct NodeArgs {
-    /// Its id, the beginning of it, or its host name [default: one that can be spared is chosen].
+    /// Node ID, ID prefix or host name [default: a node that passes the guards].
     pub node: Option<String>,
     /// How it is measured.
     #[command(flatten)]
@@ -122,10 +120,13 @@ pub struct NodeArgs {
 
 /// A node that is cut off.
 #[derive(Args, Debug)]
+#[command(
+    after_help = "Example:\n  skep drill node node-3 --for 15s --max-recovery 10s --probe http://:8080/"
+)]
 pub struct CutArgs {
-    /// Its id, the beginning of it, or its host name [default: one that can be spared is chosen].
+    /// Node ID, ID prefix or host name [default: a node that passes the guards].
     pub node: Option<String>,
-    /// How long; it should be longer than managers take to see that a node is down (3 s by default).
+    /// Duration of the fault; make it longer than the cluster's --down-after (3s by default).
     #[arg(long = "for", value_name = "DURATION", value_parser = read::duration, default_value = "15s")]
     pub lasts: Duration,
     /// How it is measured.
@@ -136,9 +137,9 @@ pub struct CutArgs {
 /// A node whose disk is full.
 #[derive(Args, Debug)]
 pub struct DiskArgs {
-    /// Its id, the beginning of it, or its host name [default: one that can be spared is chosen].
+    /// Node ID, ID prefix or host name [default: a node that passes the guards].
     pub node: Option<String>,
-    /// How long.
+    /// Duration of the fault.
     #[arg(long = "for", value_name = "DURATION", value_parser = read::duration, default_value = "15s")]
     pub lasts: Duration,
     /// How full.
@@ -152,10 +153,10 @@ pub struct DiskArgs {
 /// How full a disk is made.
 #[derive(Args, Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FillArgs {
-    /// So much stays free.
+    /// Space to leave free.
     #[arg(long, value_name = "BYTES", value_parser = read::bytes, default_value = "0")]
     pub reserve: u64,
-    /// Also where the system itself is on that file system; then at least 64m stay free.
+    /// Allow filling a file system that also holds the system; needs a reserve of at least 64m.
     #[arg(long)]
     pub allow_shared: bool,
 }
@@ -163,7 +164,7 @@ pub struct FillArgs {
 /// The leader, cut off.
 #[derive(Args, Debug)]
 pub struct LeaderArgs {
-    /// How long.
+    /// Duration of the fault.
     #[arg(long = "for", value_name = "DURATION", value_parser = read::duration, default_value = "15s")]
     pub lasts: Duration,
     /// How it is measured.
@@ -174,18 +175,18 @@ pub struct LeaderArgs {
 /// A drill to look at.
 #[derive(Args, Debug)]
 pub struct PlanArgs {
-    /// Which kind.
+    /// Kind of drill.
     #[arg(value_enum)]
     pub kind: KindArg,
-    /// As the drill takes it.
+    /// Node, service or task, as for the drill itself.
     pub target: Option<String>,
-    /// How long it would last, where it lasts.
+    /// Duration of the fault, for the kinds that have one.
     #[arg(long = "for", value_name = "DURATION", value_parser = read::duration, default_value = "15s")]
     pub lasts: Duration,
     /// How full a disk would be.
     #[command(flatten)]
     pub fill: FillArgs,
-    /// How to print it.
+    /// Output format.
     #[arg(long, value_enum, value_name = "FORM", default_value = "text")]
     pub output: ReportForm,
 }
@@ -193,18 +194,18 @@ pub struct PlanArgs {
 /// Several drills.
 #[derive(Args, Debug)]
 pub struct GameDayArgs {
-    /// The file.
+    /// Game day file (TOML).
     pub file: PathBuf,
-    /// Print what each step would touch and do now, and what speaks against it; change nothing.
+    /// Show the plan of each step, without running it.
     #[arg(long, conflicts_with_all = ["report", "keep_going"])]
     pub plan: bool,
-    /// Hold the other steps too where one is over its budget or refused.
+    /// Continue after a step fails or is refused.
     #[arg(long)]
     pub keep_going: bool,
-    /// How to print the report.
+    /// Report format.
     #[arg(long, value_enum, value_name = "FORM", default_value = "text")]
     pub output: ReportForm,
-    /// Write the report there too: a page of its own, or JSON where the name ends so.
+    /// Also write the report to an HTML or JSON file.
     #[arg(long, value_name = "FILE.html|FILE.json")]
     pub report: Option<PathBuf>,
 }
@@ -212,11 +213,11 @@ pub struct GameDayArgs {
 /// Kinds of drills.
 #[derive(ValueEnum, Clone, Copy, Debug, PartialEq, Eq)]
 pub enum KindArg {
-    /// Kill all programs of one task.
+    /// Kill one task.
     Task,
-    /// Let a daemon start again.
+    /// Restart a daemon.
     RestartDaemon,
-    /// Take a node away.
+    /// Simulate a node failure.
     Node,
     /// Cut a node off.
     Link,
@@ -232,7 +233,7 @@ pub struct ReportArgs {
     /// How they are shown.
     #[command(flatten)]
     pub inspect: InspectArgs,
-    /// Write the first one's report there too: a page of its own, or JSON where the name ends so.
+    /// Also write the first drill's report to an HTML or JSON file.
     #[arg(long, value_name = "FILE.html|FILE.json")]
     pub report: Option<PathBuf>,
 }
@@ -240,6 +241,6 @@ pub struct ReportArgs {
 /// A drill to end.
 #[derive(Args, Debug)]
 pub struct StopArgs {
-    /// Its id, or the beginning of it [default: the one that goes on].
+    /// Drill ID or ID prefix [default: the running drill].
     pub drill: Option<String>,
 }

@@ -7,18 +7,19 @@ use super::{Format, read};
 
 /// Which events to show.
 #[derive(Args, Debug, Clone)]
+#[command(after_help = "Example:\n  skep events --since 10m --filter type=service")]
 pub struct EventsArgs {
-    /// From then on: a time, how long ago (10m), or rev:N for all after that revision [default: now].
+    /// Show events since a timestamp, a relative time (10m), or after a revision (rev:N) [default: now].
     #[arg(long, value_name = "WHEN", value_parser = moment)]
     pub since: Option<Moment>,
-    /// Up to then, and end; the same forms [default: for ever].
+    /// Stop at this timestamp, relative time or revision [default: never].
     #[arg(long, value_name = "WHEN", value_parser = moment)]
     pub until: Option<Moment>,
-    /// Only what fits: type=service, event=update, service=web, node=, task=, network=, volume=, secret=, config=, image=, label=, scope=,
-    /// by=. One key given twice: either; several keys: all.
+    /// Filter by type, event, service, node, task, network, volume, secret, config, image, label, scope or by, as in
+    /// type=service. Values of one key are alternatives; all keys must match.
     #[arg(long, short, value_name = "KEY=VALUE")]
     pub filter: Vec<String>,
-    /// `json` for a line of JSON each, or a template such as `{{.Type}} {{.Action}} {{.Actor.ID}}`.
+    /// `json` for one object per line, or a template such as `{{.Type}} {{.Action}} {{.Actor.ID}}`.
     #[arg(long, value_name = "FORMAT")]
     pub format: Option<Format>,
 }

@@ -9,32 +9,32 @@ use super::{InspectArgs, ListArgs, RemoveArgs, read};
 /// Files that containers are given.
 #[derive(Subcommand, Debug)]
 pub enum FileCommand {
-    /// Keep the content of a file, or of the standard input (-), in the cluster.
+    /// Create one from a file or standard input (-).
     Create(CreateArgs),
     /// List them.
     #[command(alias = "list")]
     Ls(ListArgs),
-    /// Show them in full; the content of a secret is never shown.
+    /// Display detailed information; the content of a secret is never shown.
     Inspect(InspectArgs),
-    /// Remove those that no service uses.
+    /// Remove them, if no service uses them.
     #[command(alias = "remove")]
     Rm(RemoveArgs),
-    /// Put a new content in the place of the one before.
+    /// Replace the content.
     Rotate(RotateArgs),
 }
 
 /// One to make.
 #[derive(Args, Debug)]
 pub struct CreateArgs {
-    /// Its name.
+    /// Name.
     pub name: String,
-    /// Where its content is; - is the standard input.
+    /// File with the content; - is standard input.
     #[arg(value_name = "FILE|-")]
     pub file: PathBuf,
-    /// Label it.
+    /// Set a label.
     #[arg(long, short, value_name = "NAME=VALUE")]
     pub label: Vec<String>,
-    /// Take the content for a template that is filled for each task, in this language.
+    /// Treat the content as a template in this language, expanded for each task.
     #[arg(long, value_name = "DRIVER", value_parser = ["golang"])]
     pub template_driver: Option<String>,
 }
@@ -42,15 +42,15 @@ pub struct CreateArgs {
 /// One that gets another content.
 #[derive(Args, Debug)]
 pub struct RotateArgs {
-    /// Its id, the beginning of it, or its name.
+    /// ID, ID prefix or name.
     pub name: String,
-    /// Where the new content is; - is the standard input.
+    /// File with the new content; - is standard input.
     #[arg(value_name = "FILE|-")]
     pub file: PathBuf,
-    /// Send this signal to the first process of each container, after its file was replaced.
+    /// Send this signal to each container's main process after its file is replaced.
     #[arg(long, value_name = "SIGNAL", value_parser = read::signal, conflicts_with = "rolling")]
     pub signal: Option<i32>,
-    /// Leave containers that run as they are, and update the services that use it.
+    /// Update the services that use it, instead of replacing the file in running containers.
     #[arg(long)]
     pub rolling: bool,
 }

@@ -9,29 +9,29 @@ use super::{InspectArgs, ListArgs, read};
 /// What containers are made from.
 #[derive(Subcommand, Debug)]
 pub enum ImageCommand {
-    /// Pull an image from its registry to this node.
+    /// Download an image from a registry to this node.
     Pull(PullArgs),
     /// List the images of the cluster and of this node.
     #[command(alias = "list")]
     Ls(LsArgs),
-    /// Show images of this node in full.
+    /// Display detailed information on images of this node.
     Inspect(InspectArgs),
-    /// Show how an image of this node was made.
+    /// Show the history of an image on this node.
     History(HistoryArgs),
-    /// Give an image of this node one more name.
+    /// Add a tag to an image on this node.
     Tag(TagArgs),
     /// Remove images from this node.
     #[command(alias = "remove")]
     Rm(RmArgs),
-    /// Remove the images of this node that nothing uses.
+    /// Remove unused images from this node.
     Prune(PruneArgs),
-    /// Show what the images of this node take on disk.
+    /// Show the disk usage of this node's images.
     Df(DfArgs),
     /// Save images of this node to an archive.
     Save(SaveArgs),
-    /// Load an archive: an OCI layout, or what `docker save` wrote.
+    /// Load images from an OCI layout or a `docker save` archive.
     Load(LoadArgs),
-    /// Make an image of the root file system in a tar archive.
+    /// Create an image from a tar archive of a root file system.
     Import(ImportArgs),
 }
 
@@ -40,7 +40,7 @@ pub enum ImageCommand {
 pub struct PullArgs {
     /// `NAME[:TAG][@DIGEST]`
     pub name: String,
-    /// Only the name.
+    /// Print only the image name.
     #[arg(long, short)]
     pub quiet: bool,
 }
@@ -48,13 +48,13 @@ pub struct PullArgs {
 /// Which images to list, and how.
 #[derive(Args, Debug)]
 pub struct LsArgs {
-    /// Only those of a repository, such as nginx, nginx:1.* or host:5000/team/*.
+    /// Show only this repository, such as nginx, nginx:1.* or host:5000/team/*.
     #[arg(value_name = "REPOSITORY[:TAG]")]
     pub name: Option<String>,
-    /// Docker's word for what is listed anyway.
+    /// Accepted for Docker compatibility; all images are always listed.
     #[arg(long, short, hide = true)]
     pub all: bool,
-    /// Docker's word for what is shown anyway.
+    /// Accepted for Docker compatibility; digests are always shown.
     #[arg(long, hide = true)]
     pub digests: bool,
     /// How to print it.
@@ -77,17 +77,17 @@ pub struct HistoryArgs {
 pub struct TagArgs {
     /// Name or digest of the image.
     pub source: String,
-    /// Its new name.
+    /// New name.
     pub target: String,
 }
 
 /// Images to remove.
 #[derive(Args, Debug)]
 pub struct RmArgs {
-    /// Names, digests, or beginnings of digests.
+    /// Names, digests or digest prefixes.
     #[arg(required = true, value_name = "IMAGE")]
     pub images: Vec<String>,
-    /// All names of an image at once.
+    /// Remove all tags of the image.
     #[arg(long, short)]
     pub force: bool,
 }
@@ -95,13 +95,13 @@ pub struct RmArgs {
 /// Which images to remove.
 #[derive(Args, Debug)]
 pub struct PruneArgs {
-    /// Also images that have a name.
+    /// Also remove tagged images.
     #[arg(long, short)]
     pub all: bool,
-    /// Only images that were made before: until=24h (ago), or until=2026-03-01T12:00:00Z.
+    /// Only images created before a time: until=24h or until=2026-03-01T12:00:00Z.
     #[arg(long, value_name = "until=WHEN", value_parser = read::until)]
     pub filter: Option<u64>,
-    /// Do not ask first.
+    /// Do not prompt for confirmation.
     #[arg(long, short)]
     pub force: bool,
 }
@@ -120,7 +120,7 @@ pub struct SaveArgs {
     /// Names or digests.
     #[arg(required = true, value_name = "IMAGE")]
     pub images: Vec<String>,
-    /// The archive; the standard output by default.
+    /// Write to this file [default: standard output].
     #[arg(long, short, value_name = "FILE")]
     pub output: Option<PathBuf>,
 }
@@ -128,10 +128,10 @@ pub struct SaveArgs {
 /// An archive to load.
 #[derive(Args, Debug)]
 pub struct LoadArgs {
-    /// The archive; the standard input by default.
+    /// Read from this file [default: standard input].
     #[arg(long, short, value_name = "FILE")]
     pub input: Option<PathBuf>,
-    /// Only the names.
+    /// Print only the image names.
     #[arg(long, short)]
     pub quiet: bool,
 }
@@ -139,9 +139,9 @@ pub struct LoadArgs {
 /// A root file system to make an image of.
 #[derive(Args, Debug)]
 pub struct ImportArgs {
-    /// The archive; `-` is the standard input.
+    /// Tar archive; `-` is standard input.
     pub file: PathBuf,
-    /// Name of the image, with its tag.
+    /// Image name and tag.
     pub name: String,
 }
 
@@ -150,10 +150,10 @@ pub struct ImportArgs {
 pub struct LoginArgs {
     /// The registry [default: docker.io].
     pub server: Option<String>,
-    /// Who.
+    /// User name.
     #[arg(long, short, value_name = "NAME")]
     pub username: Option<String>,
-    /// The password; others on this machine can see it, so better use --password-stdin.
+    /// Password; other users of this machine can see it, so prefer --password-stdin.
     #[arg(
         long,
         short,
@@ -161,7 +161,7 @@ pub struct LoginArgs {
         conflicts_with = "password_stdin"
     )]
     pub password: Option<String>,
-    /// Take the password from the standard input.
+    /// Read the password from standard input.
     #[arg(long, requires = "username")]
     pub password_stdin: bool,
 }
@@ -176,33 +176,33 @@ pub struct LogoutArgs {
 /// When a node asks the registry for a service's image.
 #[derive(ValueEnum, Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PullArg {
-    /// When it does not hold the content.
+    /// If the node does not have the image.
     Missing,
     /// For each task.
     Always,
-    /// Never; no registry is asked what a tag means either, so nodes that have pulled it themselves each run what they hold.
+    /// Never. Tags are not resolved either, so each node runs its own image of that name.
     Never,
 }
 
 /// Which of the logins that a service has is meant.
 #[derive(ValueEnum, Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AuthFromArg {
-    /// The newest.
+    /// The current login.
     Spec,
-    /// The one before.
+    /// The previous login.
     PreviousSpec,
 }
 
 /// Where a service's image comes from.
 #[derive(Args, Debug, Clone)]
 pub struct OriginArgs {
-    /// When a node asks the registry for the image [default: missing].
+    /// When a node pulls the image [default: missing].
     #[arg(long, value_enum, value_name = "WHEN")]
     pub pull: Option<PullArg>,
-    /// Give the login for the image's registry to the nodes that run the service.
+    /// Send the registry login to the nodes that run the service.
     #[arg(long)]
     pub with_registry_auth: bool,
-    /// Let each node find out what the image's tag means.
+    /// Do not resolve the tag to a digest; each node resolves it itself.
     #[arg(long)]
     pub no_resolve_image: bool,
 }

@@ -7,7 +7,7 @@ use clap::{Args, Subcommand};
 /// What runs elsewhere, as files that run here.
 #[derive(Subcommand, Debug)]
 pub enum ImportCommand {
-    /// Write what a Docker Swarm runs as a compose file, and tell what cannot be carried.
+    /// Export the services of a Docker Swarm as a Compose file, and list what cannot be carried over.
     Swarm(SwarmArgs),
 }
 
@@ -18,17 +18,17 @@ pub enum ImportCommand {
     the standard error output and stands at the head of the file."
 )]
 pub struct SwarmArgs {
-    /// The socket of Docker on a manager of the Swarm.
+    /// Docker socket of a Swarm manager.
     #[arg(
         long,
         value_name = "SOCKET",
         default_value = "unix:///var/run/docker.sock"
     )]
     pub from: String,
-    /// Only this stack of the Swarm [default: all services].
+    /// Export only this stack [default: all services].
     #[arg(long, value_name = "NAME")]
     pub stack: Option<String>,
-    /// Write to this file [default: the standard output].
+    /// Write to this file [default: standard output].
     #[arg(long, short, value_name = "FILE")]
     pub output: Option<PathBuf>,
 }

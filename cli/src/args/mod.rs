@@ -29,7 +29,7 @@ use clap::{Args, Parser, Subcommand};
 
 pub use crate::output::Format;
 
-/// A clustered container scheduler: services, replicas, overlay networks, one binary.
+/// A Swarm-style container scheduler in one binary.
 #[derive(Parser, Debug)]
 #[command(
     name = "skep",
@@ -39,11 +39,11 @@ pub use crate::output::Format;
     after_help = short::SHORT_FORMS
 )]
 pub struct Cli {
-    /// The daemon to talk to [default: unix:///run/skep/skep.sock], or managers of a cluster, as in
-    /// tcp://M1,M2:2377, with a token in SKEP_TOKEN.
+    /// Daemon socket to connect to [default: unix:///run/skep/skep.sock], or remote managers as tcp://M1,M2:2377 with a
+    /// token in SKEP_TOKEN.
     #[arg(long, short = 'H', env = "SKEP_HOST", value_name = "ADDRESS")]
     pub host: Option<String>,
-    /// The context to use, in place of SKEP_HOST, SKEP_CONTEXT and the one that is in use; see skep context.
+    /// Context to use; overrides SKEP_HOST, SKEP_CONTEXT and the current context.
     #[arg(long, value_name = "NAME")]
     pub context: Option<String>,
     /// What to do.
@@ -57,74 +57,74 @@ pub const DEFAULT_HOST: &str = "unix:///run/skep/skep.sock";
 /// What to do.
 #[derive(Subcommand, Debug)]
 pub enum Command {
-    /// Run the daemon of this node.
+    /// Run the daemon.
     Daemon(DaemonArgs),
-    /// Make, join and leave a cluster.
+    /// Manage the cluster.
     #[command(subcommand)]
     Swarm(swarm::SwarmCommand),
-    /// The machines of the cluster.
+    /// Manage nodes.
     #[command(subcommand)]
     Node(swarm::NodeCommand),
-    /// What the cluster runs.
+    /// Manage services.
     #[command(subcommand)]
     Service(service::ServiceCommand),
-    /// What becomes of services that are being updated.
+    /// Manage rolling updates.
     #[command(subcommand)]
     Rollout(service::RolloutCommand),
-    /// Single runs of a service.
+    /// Inspect tasks.
     #[command(subcommand)]
     Task(service::TaskCommand),
-    /// The containers of this node.
+    /// Manage the containers on this node.
     #[command(subcommand)]
     Container(streams::ContainerCommand),
-    /// What lets users in from outside of the nodes.
+    /// Manage access tokens.
     #[command(subcommand)]
     Token(token::TokenCommand),
-    /// Clusters that are reached from outside of their nodes.
+    /// Manage contexts for remote clusters.
     #[command(subcommand)]
     Context(context::ContextCommand),
-    /// What connects the tasks.
+    /// Manage networks.
     #[command(subcommand)]
     Network(network::NetworkCommand),
-    /// What containers need and nobody else may see.
+    /// Manage secrets.
     #[command(subcommand)]
     Secret(file::FileCommand),
-    /// Files that containers are given.
+    /// Manage configs.
     #[command(subcommand)]
     Config(file::FileCommand),
-    /// What outlives containers, on this node.
+    /// Manage the volumes on this node.
     #[command(subcommand)]
     Volume(volume::VolumeCommand),
-    /// What containers are made from.
+    /// Manage images.
     #[command(subcommand)]
     Image(image::ImageCommand),
-    /// Services that belong together, described by compose files.
+    /// Manage stacks from Compose files.
     #[command(subcommand)]
     Stack(Box<stack::StackCommand>),
-    /// Come over from Docker: what it runs, as files that run here.
+    /// Import from Docker.
     #[command(subcommand)]
     Import(import::ImportCommand),
     /// Log in to a registry.
     Login(image::LoginArgs),
-    /// Log out of a registry.
+    /// Log out from a registry.
     Logout(image::LogoutArgs),
-    /// Show what happens in the cluster, as it happens.
+    /// Stream cluster events.
     Events(events::EventsArgs),
-    /// This node and what it holds.
+    /// Show and clean up this node.
     #[command(subcommand)]
     System(system::SystemCommand),
-    /// Make something fail on purpose, for a bounded time, and measure how the cluster takes it.
+    /// Run failover drills.
     #[command(subcommand)]
     Drill(drill::DrillCommand),
-    /// A whole cluster on this machine, to learn, test and drill.
+    /// Manage a test cluster on this machine.
     Lab(crate::lab::LabArgs),
-    /// Show a whole cluster at work on this machine, in under a minute.
+    /// Run a short demonstration on this machine.
     Demo(DemoArgs),
-    /// See whether this machine has what a node needs, and what mends it where not.
+    /// Check that this machine meets the requirements.
     Check(check::CheckArgs),
-    /// Print what a shell completes commands and options with.
+    /// Print a shell completion script.
     Completion(shell::CompletionArgs),
-    /// Print the manual page, or write the pages of all commands.
+    /// Generate manual pages.
     Man(shell::ManArgs),
     /// One of them by Docker's short form.
     #[command(flatten)]
@@ -134,7 +134,7 @@ pub enum Command {
 /// How to show how a cluster works.
 #[derive(Args, Debug)]
 pub struct DemoArgs {
-    /// Leave the cluster up to play with.
+    /// Leave the cluster running afterwards.
     #[arg(long)]
     pub keep: bool,
 }
@@ -142,42 +142,42 @@ pub struct DemoArgs {
 /// How to run the daemon. What stands here wins over the configuration file.
 #[derive(Args, Debug, Default)]
 pub struct DaemonArgs {
-    /// Configuration file (TOML); the default is read if it is there.
+    /// Configuration file (TOML) [default: /etc/skep/skep.toml, if it exists].
     #[arg(long, value_name = "FILE")]
     pub config: Option<PathBuf>,
-    /// Where it listens for its users [default: unix:///run/skep/skep.sock].
+    /// Socket to listen on for clients [default: unix:///run/skep/skep.sock].
     #[arg(long, short = 'H', value_name = "ADDRESS")]
     pub host: Option<String>,
-    /// Where everything that must last is kept [default: /var/lib/skep].
+    /// Root directory of persistent state [default: /var/lib/skep].
     #[arg(long, value_name = "DIR")]
     pub data_root: Option<PathBuf>,
-    /// Where everything that may go with a reboot is kept [default: /run/skep].
+    /// Root directory of runtime state [default: /run/skep].
     #[arg(long, value_name = "DIR")]
     pub exec_root: Option<PathBuf>,
-    /// Labels of this machine, for constraints on engine.labels.NAME.
+    /// Set an engine label, for constraints on engine.labels.NAME.
     #[arg(long, value_name = "NAME=VALUE")]
     pub label: Vec<String>,
-    /// What this machine has of other things that tasks can reserve.
+    /// Advertise a generic resource that tasks can reserve.
     #[arg(long, value_name = "KIND=AMOUNT")]
     pub node_generic_resource: Vec<String>,
     /// Serve metrics for Prometheus at http://ADDRESS/metrics, such as 127.0.0.1:9323 [default: off].
     #[arg(long, value_name = "ADDRESS")]
     pub metrics_addr: Option<std::net::SocketAddr>,
-    /// How long a manager lets its leader be silent before it stands, from 100ms to 2s, the same on every manager
-    /// [default: 150ms]; at least four times what an answer from the farthest manager takes.
+    /// Raft election timeout, from 100ms to 2s [default: 150ms]. Use the same value on all managers, at least four
+    /// times the longest round trip.
     #[arg(long, value_name = "DURATION", value_parser = read::duration)]
     pub election_timeout: Option<Duration>,
-    /// Least important lines that are logged: error, warn, info, debug or trace [default: info]; more levels for
-    /// single parts may follow, as in info,openraft=debug.
+    /// Log level: error, warn, info, debug or trace [default: info]. Levels per module may follow, as in
+    /// info,openraft=debug.
     #[arg(long, value_name = "LEVEL", env = "SKEP_LOG_LEVEL")]
     pub log_level: Option<String>,
-    /// Log to this file instead of the standard error output.
+    /// Log to this file instead of standard error.
     #[arg(long, value_name = "FILE")]
     pub log_file: Option<PathBuf>,
-    /// A registry, or a range of addresses, that may speak plain http or have a certificate of nobody.
+    /// Allow plain HTTP or an untrusted certificate for this registry or address range.
     #[arg(long, value_name = "HOST[:PORT]|RANGE")]
     pub insecure_registry: Vec<String>,
-    /// Ask this first for images of docker.io, or of the registry that is named.
+    /// Mirror to try first, for docker.io or the named registry.
     #[arg(long, value_name = "[REGISTRY=]URL")]
     pub registry_mirror: Vec<String>,
 }
@@ -185,17 +185,17 @@ pub struct DaemonArgs {
 /// How to print a list.
 #[derive(Args, Debug, Clone)]
 pub struct ListArgs {
-    /// `table`, `json` (a line for each, with the fields of `{{json .}}`), `array` (one, with keys of its own and whole
-    /// values), a template such as `{{.Name}}`, or `table {{.ID}}\t{{.Name}}`.
+    /// `table`, `json` (one object per line), `array` (one JSON array with untruncated values), a template such as
+    /// `{{.Name}}`, or `table {{.ID}}\t{{.Name}}`.
     #[arg(long, value_name = "FORMAT", default_value = "table")]
     pub format: Format,
-    /// Only what fits: name=web, label=tier=front. One key given twice: either; several keys: all.
+    /// Filter, as in name=web or label=tier=front. Values of one key are alternatives; all keys must match.
     #[arg(long, short, value_name = "KEY=VALUE")]
     pub filter: Vec<String>,
-    /// Only the ids.
+    /// Print only IDs.
     #[arg(long, short, conflicts_with = "format")]
     pub quiet: bool,
-    /// Whole ids and messages.
+    /// Do not truncate output.
     #[arg(long)]
     pub no_trunc: bool,
 }
@@ -203,13 +203,13 @@ pub struct ListArgs {
 /// Objects to show in full.
 #[derive(Args, Debug)]
 pub struct InspectArgs {
-    /// Ids, beginnings of ids, or names.
+    /// IDs, ID prefixes or names.
     #[arg(required = true, value_name = "OBJECT")]
     pub objects: Vec<String>,
     /// `json`, `table`, or a template such as `{{.Spec.Name}}`.
     #[arg(long, short, value_name = "FORMAT", default_value = "json")]
     pub format: Format,
-    /// For people, in indented lines.
+    /// Print in a human-readable format.
     #[arg(long, conflicts_with = "format")]
     pub pretty: bool,
 }
@@ -228,7 +228,7 @@ impl InspectArgs {
 /// Objects to remove.
 #[derive(Args, Debug)]
 pub struct RemoveArgs {
-    /// Ids, beginnings of ids, or names.
+    /// IDs, ID prefixes or names.
     #[arg(required = true, value_name = "OBJECT")]
     pub objects: Vec<String>,
 }

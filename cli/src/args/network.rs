@@ -10,24 +10,24 @@ use super::{InspectArgs, ListArgs};
 /// What connects the tasks.
 #[derive(Subcommand, Debug)]
 pub enum NetworkCommand {
-    /// Make an overlay network.
+    /// Create an overlay network.
     Create(CreateArgs),
-    /// List the networks.
+    /// List networks.
     #[command(alias = "list")]
     Ls(ListArgs),
-    /// Show networks in full.
+    /// Display detailed information on networks.
     Inspect(InspectArgs),
-    /// Remove networks that nothing uses.
+    /// Remove unused networks.
     #[command(alias = "remove")]
     Rm(RmArgs),
-    /// Remove all networks that nothing uses.
+    /// Remove all unused networks.
     Prune(PruneArgs),
 }
 
 /// How to remove what is unused.
 #[derive(Args, Debug)]
 pub struct PruneArgs {
-    /// Do not ask first.
+    /// Do not prompt for confirmation.
     #[arg(long, short)]
     pub force: bool,
 }
@@ -35,10 +35,10 @@ pub struct PruneArgs {
 /// Networks to remove.
 #[derive(Args, Debug)]
 pub struct RmArgs {
-    /// Ids, beginnings of ids, or names.
+    /// IDs, ID prefixes or names.
     #[arg(required = true, value_name = "NETWORK")]
     pub networks: Vec<String>,
-    /// One that is not there is no error.
+    /// Do not fail if a network does not exist.
     #[arg(long, short)]
     pub force: bool,
 }
@@ -46,31 +46,30 @@ pub struct RmArgs {
 /// A network to make.
 #[derive(Args, Debug)]
 pub struct CreateArgs {
-    /// Its name.
+    /// Name.
     pub name: String,
-    /// The driver: overlay is the one there is.
+    /// Network driver; only overlay is supported.
     #[arg(long, short, default_value = "overlay", value_parser = ["overlay"])]
     pub driver: String,
-    /// Its range [default: cut from the cluster's pool].
+    /// Subnet in CIDR format [default: from the cluster's address pool].
     #[arg(long, value_name = "SUBNET")]
     pub subnet: Option<Ipv4Net>,
-    /// Address kept for the gateway [default: the first of the range].
+    /// Gateway address [default: the first of the subnet].
     #[arg(long, value_name = "ADDRESS")]
     pub gateway: Option<Ipv4Addr>,
-    /// Docker's mark for networks that single containers may join: it is kept and shown, and changes nothing here,
-    /// where all containers are of services.
+    /// Stored for Docker compatibility; it has no effect, because all containers belong to services.
     #[arg(long)]
     pub attachable: bool,
-    /// Option of the driver: com.docker.network.driver.mtu=BYTES is the largest packet [default: 1450].
+    /// Driver option; com.docker.network.driver.mtu=BYTES sets the MTU [default: 1450].
     #[arg(long, short, value_name = "NAME=VALUE")]
     pub opt: Vec<String>,
     /// What Docker has besides.
     #[command(flatten)]
     pub foreign: ForeignArgs,
-    /// No way out through the host.
+    /// Block external access from the network.
     #[arg(long)]
     pub internal: bool,
-    /// Label it.
+    /// Set a label.
     #[arg(long, value_name = "NAME=VALUE")]
     pub label: Vec<String>,
 }
@@ -78,19 +77,19 @@ pub struct CreateArgs {
 /// Options of Docker's, known only so that the refusal can say why.
 #[derive(Args, Debug, Default)]
 pub struct ForeignArgs {
-    /// Where it is known: in the whole swarm, as all are.
+    /// Network scope; only swarm is supported.
     #[arg(long, hide = true, value_parser = ["swarm"])]
     pub scope: Option<String>,
-    /// Addresses of IPv6.
+    /// Not supported.
     #[arg(long, hide = true)]
     pub ipv6: bool,
-    /// The network of published ports.
+    /// Not supported.
     #[arg(long, hide = true)]
     pub ingress: bool,
-    /// Part of the range that addresses are given from.
+    /// Not supported.
     #[arg(long, hide = true)]
     pub ip_range: Option<String>,
-    /// Addresses that are given to nobody.
+    /// Not supported.
     #[arg(long, hide = true)]
     pub aux_address: Vec<String>,
 }

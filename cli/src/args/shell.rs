@@ -6,10 +6,10 @@ use clap::{Args, ValueEnum};
 
 /// Which shell to complete for.
 #[derive(Args, Debug, Clone, Copy)]
-#[command(after_help = "Now:      source <(skep completion bash)\n\
-    For good: skep completion bash > /usr/share/bash-completion/completions/skep\n\
-    \x20         skep completion zsh > /usr/share/zsh/vendor-completions/_skep\n\
-    \x20         skep completion fish > /usr/share/fish/vendor_completions.d/skep.fish")]
+#[command(after_help = "This shell: source <(skep completion bash)\n\
+    Permanent:  skep completion bash > /usr/share/bash-completion/completions/skep\n\
+    \x20           skep completion zsh > /usr/share/zsh/vendor-completions/_skep\n\
+    \x20           skep completion fish > /usr/share/fish/vendor_completions.d/skep.fish")]
 pub struct CompletionArgs {
     /// The shell.
     #[arg(value_enum)]
@@ -30,7 +30,7 @@ pub enum Shell {
 /// Where manual pages go.
 #[derive(Args, Debug, Clone)]
 pub struct ManArgs {
-    /// Write the pages of all commands into this directory, which is made; without it, that of skep itself is printed.
+    /// Write the pages of all commands to this directory [default: print the page of skep itself].
     #[arg(long, value_name = "DIR")]
     pub dir: Option<PathBuf>,
 }

@@ -8,43 +8,43 @@ use super::streams::{ContainerCommand, ContainerLsArgs, ExecArgs, LogsArgs, Stat
 use super::system::{AboutArgs, SystemCommand};
 
 /// What `skep --help` says of them.
-pub const SHORT_FORMS: &str = "Docker's short forms are understood too: exec, images, info, load, logs, ps, pull, rmi, \
+pub const SHORT_FORMS: &str = "Docker's shortcuts also work: exec, images, info, load, logs, ps, pull, rmi, \
                                save, stats, tag.";
 
 /// A command by its short form.
 #[derive(Subcommand, Debug)]
 pub enum ShortForm {
-    /// As container exec.
+    /// Alias for container exec.
     #[command(hide = true)]
     Exec(ExecArgs),
-    /// As image ls.
+    /// Alias for image ls.
     #[command(hide = true)]
     Images(LsArgs),
-    /// As system info.
+    /// Alias for system info.
     #[command(hide = true)]
     Info(AboutArgs),
-    /// As image load.
+    /// Alias for image load.
     #[command(hide = true)]
     Load(LoadArgs),
-    /// As container logs.
+    /// Alias for container logs.
     #[command(hide = true)]
     Logs(LogsArgs),
-    /// As container ls.
+    /// Alias for container ls.
     #[command(hide = true)]
     Ps(ContainerLsArgs),
-    /// As image pull.
+    /// Alias for image pull.
     #[command(hide = true)]
     Pull(PullArgs),
-    /// As image rm.
+    /// Alias for image rm.
     #[command(hide = true)]
     Rmi(RmArgs),
-    /// As image save.
+    /// Alias for image save.
     #[command(hide = true)]
     Save(SaveArgs),
-    /// As container stats.
+    /// Alias for container stats.
     #[command(hide = true)]
     Stats(StatsArgs),
-    /// As image tag.
+    /// Alias for image tag.
     #[command(hide = true)]
     Tag(TagArgs),
 }

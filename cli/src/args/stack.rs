@@ -11,36 +11,36 @@ use super::{ListArgs, read};
 /// Services that belong together, described by compose files.
 #[derive(Subcommand, Debug)]
 pub enum StackCommand {
-    /// Make a stack, or change it to what its files say, and wait until it runs.
+    /// Create or update a stack and wait until it runs.
     #[command(alias = "up")]
     Deploy(DeployArgs),
-    /// Print what a deploy would change; the exit code is 2 if it would change something.
+    /// Show what a deploy would change; exits with 2 if there are changes.
     Diff(DiffArgs),
-    /// List the stacks.
+    /// List stacks.
     #[command(alias = "list")]
     Ls(ListArgs),
     /// List the tasks of a stack.
     Ps(NamedArgs),
     /// List the services of a stack.
     Services(NamedArgs),
-    /// Remove stacks: their services and networks.
+    /// Remove stacks, with their services, networks, secrets and configs.
     #[command(aliases = ["remove", "down"])]
     Rm(RmArgs),
-    /// Print the compose files as one, merged and in long form.
+    /// Print the merged Compose files in canonical form.
     Config(ConfigArgs),
 }
 
 /// Which files describe a stack.
 #[derive(Args, Debug, Clone)]
 pub struct FileArgs {
-    /// A compose file; a later one goes over an earlier one, `-` is the standard input
-    /// [default: compose.yaml or docker-compose.yml here].
+    /// Compose file; later files override earlier ones, `-` is standard input [default: compose.yaml or
+    /// docker-compose.yml].
     #[arg(long = "compose-file", short = 'c', value_name = "FILE")]
     pub files: Vec<PathBuf>,
-    /// Variables for the files [default: .env beside the first one].
+    /// File with variables for interpolation [default: .env beside the first Compose file].
     #[arg(long = "env-file", value_name = "FILE")]
     pub env_files: Vec<PathBuf>,
-    /// Also the services with this profile; `*` is all.
+    /// Enable a profile; `*` enables all.
     #[arg(long = "profile", value_name = "NAME")]
     pub profiles: Vec<String>,
 }
@@ -51,42 +51,45 @@ pub struct ConfigArgs {
     /// The files.
     #[command(flatten)]
     pub files: FileArgs,
-    /// Print nothing: only check.
+    /// Only validate; print nothing.
     #[arg(long, short)]
     pub quiet: bool,
 }
 
 /// What to make.
 #[derive(Args, Debug)]
+#[command(
+    after_help = "Example:\n  skep stack deploy -c compose.yaml -c production.yaml --prune shop"
+)]
 pub struct DeployArgs {
-    /// Name of the stack; it stands before the names of all that belongs to it.
+    /// Stack name, used as the prefix of its objects' names.
     #[arg(value_name = "STACK")]
     pub stack: String,
     /// The files.
     #[command(flatten)]
     pub files: FileArgs,
-    /// Remove services of the stack that the files no longer name.
+    /// Remove services that are no longer in the files.
     #[arg(long)]
     pub prune: bool,
     /// Where the images come from.
     #[command(flatten)]
     pub origin: OriginArgs,
-    /// Change nothing: print what would change, and end with 2 if something would.
+    /// Show what would change, without changing it; exits with 2 if there are changes.
     #[arg(long)]
     pub plan: bool,
-    /// Do not wait until the services run; what depends on another is waited for nevertheless.
+    /// Do not wait until the services run; depends_on is still waited for.
     #[arg(long, short)]
     pub detach: bool,
-    /// Wait until the services run and stay, as is done by default.
+    /// Wait until the services run; this is the default.
     #[arg(long, conflicts_with = "detach")]
     pub wait: bool,
-    /// Show no progress.
+    /// Suppress progress output.
     #[arg(long, short)]
     pub quiet: bool,
-    /// Longest time to wait; then the exit code is 12 and the cluster goes on by itself [default: no bound].
+    /// Stop waiting after this time and exit with 12; the rollout continues [default: no timeout].
     #[arg(long, value_name = "DURATION", value_parser = read::duration)]
     pub timeout: Option<Duration>,
-    /// How to show progress [default: tty on a terminal, else lines].
+    /// Progress format [default: tty on a terminal, otherwise lines].
     #[arg(long, value_enum, value_name = "FORM", conflicts_with = "plan")]
     pub output: Option<OutputArg>,
 }
@@ -96,19 +99,19 @@ pub struct DeployArgs {
 pub enum ResolveArg {
     /// At each deploy.
     Always,
-    /// When the service is new or its image has another name than before.
+    /// When the service is new or its image name has changed.
     Changed,
-    /// Never: each node finds out for itself.
+    /// Never; each node resolves the tag itself.
     Never,
 }
 
 /// Where the images of a stack come from.
 #[derive(Args, Debug, Clone)]
 pub struct OriginArgs {
-    /// When to ask the registry what the tag of an image means.
+    /// When to resolve image tags to digests.
     #[arg(long, value_enum, value_name = "WHEN", default_value = "always")]
     pub resolve_image: ResolveArg,
-    /// Give the logins for the images' registries to the nodes that run the services.
+    /// Send the registry logins to the nodes that run the services.
     #[arg(long)]
     pub with_registry_auth: bool,
 }
@@ -122,7 +125,7 @@ pub struct DiffArgs {
     /// The files.
     #[command(flatten)]
     pub files: FileArgs,
-    /// Also what `deploy --prune` would remove.
+    /// Include what `deploy --prune` would remove.
     #[arg(long)]
     pub prune: bool,
 }
@@ -144,7 +147,7 @@ pub struct RmArgs {
     /// Names of stacks.
     #[arg(required = true, value_name = "STACK")]
     pub stacks: Vec<String>,
-    /// Do not wait until tasks have ended; networks that are still in use are left.
+    /// Do not wait until the tasks have stopped; networks that are still in use remain.
     #[arg(long, short)]
     pub detach: bool,
 }

@@ -9,38 +9,38 @@ use super::{Format, InspectArgs, ListArgs, read};
 /// Which lines of which logs, and how.
 #[derive(Args, Debug)]
 pub struct LogsArgs {
-    /// Ids, beginnings of ids, or names.
+    /// IDs, ID prefixes or names.
     #[arg(required = true, value_name = "OBJECT")]
     pub objects: Vec<String>,
-    /// Go on with what is written from now on.
+    /// Follow log output.
     #[arg(long, short)]
     pub follow: bool,
-    /// Only so many lines at the end of each log, or all.
+    /// Number of lines to show from the end of each log, or all.
     #[arg(long, short = 'n', default_value = "all", value_name = "LINES", value_parser = read::tail)]
     pub tail: read::Tail,
-    /// Nothing before this: 2026-03-01T12:00:00Z (without a zone, the local one), seconds since 1970, or 42m for "42
-    /// minutes ago".
+    /// Show logs since a timestamp (2026-03-01T12:00:00Z; local time without a zone), Unix time, or a relative time
+    /// (42m).
     #[arg(long, value_name = "TIME", value_parser = read::moment)]
     pub since: Option<u64>,
-    /// Nothing after this.
+    /// Show logs until this time.
     #[arg(long, value_name = "TIME", value_parser = read::moment)]
     pub until: Option<u64>,
-    /// When each line was written.
+    /// Show timestamps.
     #[arg(long, short)]
     pub timestamps: bool,
-    /// Node, service and task of each line.
+    /// Show the node, service and task of each line.
     #[arg(long)]
     pub details: bool,
-    /// No ids in front of lines.
+    /// Do not show task IDs.
     #[arg(long)]
     pub no_task_ids: bool,
-    /// Ids instead of names in front of lines.
+    /// Show IDs instead of names.
     #[arg(long)]
     pub no_resolve: bool,
-    /// Whole ids in front of lines.
+    /// Do not truncate IDs.
     #[arg(long)]
     pub no_trunc: bool,
-    /// Nothing in front of lines.
+    /// Show no prefix.
     #[arg(long)]
     pub raw: bool,
 }
@@ -48,33 +48,33 @@ pub struct LogsArgs {
 /// What to run in a container that runs.
 #[derive(Args, Debug)]
 pub struct ExecArgs {
-    /// Pass the standard input on.
+    /// Keep standard input open.
     #[arg(long, short)]
     pub interactive: bool,
-    /// Give it a terminal.
+    /// Allocate a pseudo-TTY.
     #[arg(long, short)]
     pub tty: bool,
-    /// Let it go on by itself.
+    /// Run the command in the background.
     #[arg(long, short, conflicts_with_all = ["interactive", "tty"])]
     pub detach: bool,
-    /// Set an environment variable; NAME alone takes the value from here.
+    /// Set an environment variable; NAME alone takes the value from your environment.
     #[arg(long, short, value_name = "NAME=VALUE")]
     pub env: Vec<String>,
-    /// Its working directory [default: the container's].
+    /// Working directory [default: the container's].
     #[arg(long, short, value_name = "DIR")]
     pub workdir: Option<String>,
-    /// Who it runs as: NAME|UID[:NAME|GID] [default: the container's].
+    /// User: NAME|UID[:NAME|GID] [default: the container's].
     #[arg(long, short, value_name = "USER")]
     pub user: Option<String>,
-    /// All capabilities.
+    /// Grant all capabilities.
     #[arg(long)]
     pub privileged: bool,
-    /// Keys that let it go on by itself, with a terminal.
+    /// Key sequence for detaching from a TTY.
     #[arg(long, default_value = "ctrl-p,ctrl-q", value_name = "KEYS", value_parser = read::keys)]
     pub detach_keys: read::Keys,
-    /// Id, beginning of an id, or name.
+    /// ID, ID prefix or name.
     pub object: String,
-    /// The program and its arguments.
+    /// Command and arguments.
     #[arg(
         required = true,
         trailing_var_arg = true,
@@ -87,40 +87,40 @@ pub struct ExecArgs {
 /// The containers of this node.
 #[derive(Subcommand, Debug)]
 pub enum ContainerCommand {
-    /// List the containers of this node.
+    /// List the containers on this node.
     #[command(visible_alias = "ps", alias = "list")]
     Ls(ContainerLsArgs),
-    /// Show containers in full.
+    /// Display detailed information on containers.
     Inspect(InspectArgs),
-    /// Show what containers write.
+    /// Show the logs of containers.
     Logs(LogsArgs),
-    /// Run a program in a container.
+    /// Run a command in a container.
     Exec(ExecArgs),
-    /// Show what containers use, again and again.
+    /// Stream the resource usage of containers.
     Stats(StatsArgs),
     /// Show the processes of a container.
     Top {
-        /// Id, beginning of an id, or name.
+        /// ID, ID prefix or name.
         container: String,
     },
-    /// Send a signal to the first process of containers.
+    /// Send a signal to the main process of containers.
     Kill {
         /// The signal.
         #[arg(long, short, default_value = "SIGKILL", value_parser = read::signal)]
         signal: i32,
-        /// Ids, beginnings of ids, or names.
+        /// IDs, ID prefixes or names.
         #[arg(required = true)]
         containers: Vec<String>,
     },
-    /// Freeze all processes of containers.
+    /// Pause all processes in containers.
     Pause {
-        /// Ids, beginnings of ids, or names.
+        /// IDs, ID prefixes or names.
         #[arg(required = true)]
         containers: Vec<String>,
     },
-    /// Let the processes of containers go on.
+    /// Unpause all processes in containers.
     Unpause {
-        /// Ids, beginnings of ids, or names.
+        /// IDs, ID prefixes or names.
         #[arg(required = true)]
         containers: Vec<String>,
     },
@@ -129,7 +129,7 @@ pub enum ContainerCommand {
 /// Which containers to list.
 #[derive(Args, Debug)]
 pub struct ContainerLsArgs {
-    /// Those that do not run too.
+    /// Also show containers that are not running.
     #[arg(long, short)]
     pub all: bool,
     /// How to print it.
@@ -140,15 +140,15 @@ pub struct ContainerLsArgs {
 /// Whose figures to show.
 #[derive(Args, Debug)]
 pub struct StatsArgs {
-    /// Ids, beginnings of ids, or names [default: all that run].
+    /// IDs, ID prefixes or names [default: all running containers].
     pub containers: Vec<String>,
-    /// Only once.
+    /// Print one sample and exit.
     #[arg(long)]
     pub no_stream: bool,
     /// `table`, `json`, a template such as `{{.Name}}: {{.CPUPerc}}`, or `table {{.ID}}\t{{.MemUsage}}`.
     #[arg(long, value_name = "FORMAT", default_value = "table")]
     pub format: Format,
-    /// Whole ids.
+    /// Do not truncate IDs.
     #[arg(long)]
     pub no_trunc: bool,
 }
@@ -156,10 +156,10 @@ pub struct StatsArgs {
 /// How the output of a service's tasks is kept.
 #[derive(Args, Debug, Default)]
 pub struct LogDriverArgs {
-    /// json-file, local or none [default: json-file of at most three files of 10 MiB].
+    /// Log driver: json-file, local or none [default: json-file with three files of 10 MiB].
     #[arg(long, value_name = "DRIVER")]
     pub log_driver: Option<String>,
-    /// Option of the driver: max-size=SIZE or max-file=NUMBER.
+    /// Log driver option: max-size=SIZE or max-file=NUMBER.
     #[arg(long, value_name = "NAME=VALUE")]
     pub log_opt: Vec<String>,
 }

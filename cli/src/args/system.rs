@@ -8,20 +8,20 @@ use super::{Format, ListArgs, read};
 /// This node and what it holds.
 #[derive(Subcommand, Debug)]
 pub enum SystemCommand {
-    /// Show what happens in the cluster, as it happens.
+    /// Stream cluster events.
     Events(EventsArgs),
-    /// Show this node: its place in the cluster, its machine, what its kernel has.
+    /// Display information on this node, its cluster and its kernel.
     Info(AboutArgs),
-    /// Show what this node stores.
+    /// Show this node's disk usage.
     Df(DfArgs),
-    /// Remove what nothing uses on this node.
+    /// Remove unused data from this node.
     Prune(PruneArgs),
 }
 
 /// How to show what is stored.
 #[derive(Args, Debug)]
 pub struct DfArgs {
-    /// What each image, container and volume takes.
+    /// Show each image, container and volume.
     #[arg(long, short)]
     pub verbose: bool,
     /// How to print it.
@@ -32,16 +32,16 @@ pub struct DfArgs {
 /// What to remove.
 #[derive(Args, Debug)]
 pub struct PruneArgs {
-    /// Also images that have a name.
+    /// Also remove tagged images.
     #[arg(long, short)]
     pub all: bool,
-    /// Also anonymous volumes, with their content.
+    /// Also remove anonymous volumes and their data.
     #[arg(long, conflicts_with = "filter")]
     pub volumes: bool,
-    /// Only images that were made before: until=24h (ago), or until=2026-03-01T12:00:00Z.
+    /// Only images created before a time: until=24h or until=2026-03-01T12:00:00Z.
     #[arg(long, value_name = "until=WHEN", value_parser = read::until)]
     pub filter: Option<u64>,
-    /// Do not ask first.
+    /// Do not prompt for confirmation.
     #[arg(long, short)]
     pub force: bool,
 }

@@ -14,45 +14,45 @@ const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 /// What lets users in from outside of the nodes.
 #[derive(Subcommand, Debug)]
 pub enum TokenCommand {
-    /// Make a token and print it, once.
+    /// Create an access token; it is printed only once.
     Create(CreateArgs),
-    /// List them; what proves them is never shown.
+    /// List access tokens.
     Ls(ListArgs),
-    /// Show them in full.
+    /// Display detailed information on access tokens; the secret is never shown.
     Inspect(InspectArgs),
-    /// Revoke them: who has one is refused from then on, also where a command is under way.
+    /// Revoke access tokens; this also ends commands that are running.
     Rm(RemoveArgs),
 }
 
 /// A token to make.
 #[derive(Args, Debug)]
-#[command(after_help = "A CI job that rolls out one service:\n\
+#[command(after_help = "Example, for a CI job that updates one service:\n\
     \x20   skep token create --role deploy --service web --image registry.example.com/web --expires 90d ci > token")]
 pub struct CreateArgs {
-    /// Its name: what is done with it is told by this, as token:NAME@ADDRESS.
+    /// Token name; events show the caller as token:NAME@ADDRESS.
     #[arg(value_name = "NAME")]
     pub name: String,
-    /// What its bearer may do.
+    /// Role of the token.
     #[arg(long, value_enum, default_value_t = RoleWord::Read)]
     pub role: RoleWord,
-    /// With --role deploy: a service that it is for, by name; may be given several times.
+    /// With --role deploy: a service that it may update; repeatable.
     #[arg(long, value_name = "SERVICE")]
     pub service: Vec<String>,
-    /// With --role deploy: images that it may roll out, as REPOSITORY or REPOSITORY:TAG; * stands for any characters but /. May
-    /// be given several times; without it the image stays as it is.
+    /// With --role deploy: allowed images, as REPOSITORY or REPOSITORY:TAG, where * matches anything except /;
+    /// repeatable. Without it, the image cannot be changed.
     #[arg(long, value_name = "PATTERN")]
     pub image: Vec<ImagePattern>,
-    /// With --role deploy: how many replicas it may ask for; without it their number stays as it is.
+    /// With --role deploy: allowed replica counts. Without it, the count cannot be changed.
     #[arg(long, value_name = "MIN..MAX", value_parser = range)]
     pub replicas: Option<ReplicaRange>,
-    /// With --role deploy: it may run jobs before updates, in its images. Their command is free, and they have the service's
-    /// secrets, networks and volumes.
+    /// With --role deploy: allow --before-update jobs, which can run any command with the service's secrets, networks
+    /// and volumes.
     #[arg(long)]
     pub before_update: bool,
-    /// It is refused after this long: 12h, 30d, or never [default: 30d].
+    /// Lifetime, such as 12h, 30d or never [default: 30d].
     #[arg(long, value_name = "DURATION", value_parser = lasts)]
     pub expires: Option<Lasts>,
-    /// Write it to this file, which must not be there, with mode 0600, in place of printing it.
+    /// Write the token to this new file, with mode 0600, instead of printing it.
     #[arg(long, short, value_name = "FILE")]
     pub output: Option<PathBuf>,
 }
@@ -60,11 +60,11 @@ pub struct CreateArgs {
 /// What the bearer of a token may do.
 #[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RoleWord {
-    /// All that can be done from outside.
+    /// Everything that is available remotely.
     Admin,
-    /// See everything but secrets.
+    /// Read everything except secrets.
     Read,
-    /// Roll out new versions of the services that are named, and see how that goes.
+    /// Update the named services and watch their rollouts.
     Deploy,
 }
 

@@ -7,33 +7,33 @@ use super::{InspectArgs, ListArgs};
 /// What outlives containers, on this node.
 #[derive(Subcommand, Debug)]
 pub enum VolumeCommand {
-    /// Make a volume.
+    /// Create a volume.
     Create(CreateArgs),
-    /// List the volumes.
+    /// List volumes.
     #[command(alias = "list")]
     Ls(ListArgs),
-    /// Show volumes in full.
+    /// Display detailed information on volumes.
     Inspect(InspectArgs),
-    /// Remove volumes with their content.
+    /// Remove volumes and their data.
     #[command(alias = "remove")]
     Rm(RmArgs),
-    /// Remove the volumes without a name that nothing uses.
+    /// Remove unused anonymous volumes.
     Prune(PruneArgs),
 }
 
 /// A volume to make.
 #[derive(Args, Debug)]
 pub struct CreateArgs {
-    /// Its name; made up when not given.
+    /// Volume name [default: generated].
     #[arg(value_name = "VOLUME")]
     pub name: Option<String>,
-    /// Who keeps it.
+    /// Volume driver.
     #[arg(long, short, default_value = "local", value_name = "NAME")]
     pub driver: String,
-    /// What the local driver is to mount: type=nfs, device=:/export, o=addr=10.0.0.1,rw.
+    /// Driver option; for the local driver: type=nfs, device=:/export, o=addr=10.0.0.1,rw.
     #[arg(long, short, value_name = "NAME=VALUE")]
     pub opt: Vec<String>,
-    /// Label it.
+    /// Set a label.
     #[arg(long, value_name = "NAME=VALUE")]
     pub label: Vec<String>,
 }
@@ -41,10 +41,10 @@ pub struct CreateArgs {
 /// Volumes to remove.
 #[derive(Args, Debug)]
 pub struct RmArgs {
-    /// Names.
+    /// Volume names.
     #[arg(required = true, value_name = "VOLUME")]
     pub volumes: Vec<String>,
-    /// One that is not there is no error.
+    /// Do not fail if a network does not exist.
     #[arg(long, short)]
     pub force: bool,
 }
@@ -52,13 +52,13 @@ pub struct RmArgs {
 /// What to remove.
 #[derive(Args, Debug)]
 pub struct PruneArgs {
-    /// Also those with a name.
+    /// Also remove named volumes.
     #[arg(long, short)]
     pub all: bool,
-    /// Only those with this label, or without: label=NAME[=VALUE], label!=NAME[=VALUE].
+    /// Filter by label: label=NAME[=VALUE] or label!=NAME[=VALUE].
     #[arg(long, value_name = "KEY=VALUE")]
     pub filter: Vec<String>,
-    /// Do not ask first.
+    /// Do not prompt for confirmation.
     #[arg(long, short)]
     pub force: bool,
 }

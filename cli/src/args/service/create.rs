@@ -14,79 +14,80 @@ use crate::args::streams::LogDriverArgs;
 pub enum ConditionArg {
     /// Never.
     None,
-    /// When it failed.
+    /// After a failure.
     OnFailure,
-    /// However it ended.
+    /// After any exit.
     Any,
 }
 
 /// A service to make.
 #[derive(Args, Debug)]
+#[command(mut_args = super::headings::group, after_help = "Example:\n  \
+    skep service create --name web --replicas 3 --publish 8080:80 nginx:1.27")]
 pub struct CreateArgs {
-    /// The image, and what to run instead of its command. Options of skep stand before it: what follows the image is
-    /// its program's.
+    /// Image, and an optional command with its arguments. Options for skep go before the image.
     // One list, since words behind an image of its own would be read as options where skep has one of that name.
     #[arg(required = true, trailing_var_arg = true, value_names = ["IMAGE", "ARG"])]
     pub program: Vec<String>,
-    /// Name of the service; made up when not given.
+    /// Service name [default: generated].
     #[arg(long)]
     pub name: Option<String>,
     /// How many tasks, and where they go.
     #[command(flatten)]
     pub placement: PlacementArgs,
-    /// Set an environment variable; NAME alone takes the value from here.
+    /// Set an environment variable; NAME alone takes the value from your environment.
     #[arg(long, short, value_name = "NAME=VALUE")]
     pub env: Vec<String>,
-    /// Label the service.
+    /// Set a service label.
     #[arg(long, short, value_name = "NAME=VALUE")]
     pub label: Vec<String>,
-    /// Label its containers.
+    /// Set a container label.
     #[arg(long, value_name = "NAME=VALUE")]
     pub container_label: Vec<String>,
-    /// Host name inside the containers.
+    /// Container host name.
     #[arg(long, value_name = "NAME")]
     pub hostname: Option<String>,
-    /// Publish a port: `PUBLISHED:TARGET`, `TARGET` or `TARGET/udp`, or `published=,target=,protocol=,mode=`. A range is as
-    /// many ports: `8081-8083:80-82`.
+    /// Publish a port or range: `PUBLISHED:TARGET`, `TARGET`, `TARGET/udp`, `8081-8083:80-82`, or
+    /// `published=,target=,protocol=,mode=`.
     #[arg(long, short, value_name = "PORT", value_parser = read::ports)]
     pub publish: Vec<read::Ports>,
     /// Attach to a network: NAME, or name=NAME,alias=ALIAS.
     #[arg(long, value_name = "NETWORK", value_parser = read::network)]
     pub network: Vec<read::NetworkArg>,
-    /// Nodes must meet this, such as node.role==worker or node.labels.disk!=ssd.
+    /// Placement constraint, such as node.role==worker or node.labels.disk!=ssd.
     #[arg(long, value_name = "EXPRESSION")]
     pub constraint: Vec<skep_proto::constraint::Constraint>,
-    /// Most processor time, in cores.
+    /// CPU limit, in cores.
     #[arg(long, value_name = "CORES", value_parser = read::cpus)]
     pub limit_cpu: Option<u64>,
-    /// Most memory, such as 64m; a task over it is killed.
+    /// Memory limit, such as 64m; a task that exceeds it is killed.
     #[arg(long, value_name = "BYTES", value_parser = read::bytes)]
     pub limit_memory: Option<u64>,
-    /// Most processes and threads.
+    /// Limit on processes and threads.
     #[arg(long, value_name = "NUMBER")]
     pub limit_pids: Option<u64>,
-    /// Processor time a node must have free, in cores.
+    /// CPU to reserve, in cores.
     #[arg(long, value_name = "CORES", value_parser = read::cpus)]
     pub reserve_cpu: Option<u64>,
-    /// Memory a node must have free, such as 64m.
+    /// Memory to reserve, such as 64m.
     #[arg(long, value_name = "BYTES", value_parser = read::bytes)]
     pub reserve_memory: Option<u64>,
-    /// After which ends a task is started again.
+    /// When to restart a task.
     #[arg(long, value_enum, default_value = "any")]
     pub restart_condition: ConditionArg,
-    /// From the end of a task to the next attempt.
+    /// Delay between restart attempts.
     #[arg(long, value_name = "DURATION", value_parser = read::duration, default_value = "5s")]
     pub restart_delay: Duration,
-    /// Most attempts [default: no bound].
+    /// Maximum number of restart attempts [default: unlimited].
     #[arg(long, value_name = "NUMBER")]
     pub restart_max_attempts: Option<u32>,
-    /// Time in which attempts are counted; 0s is for ever.
+    /// Window in which restart attempts are counted; 0s is unlimited.
     #[arg(long, value_name = "DURATION", value_parser = read::duration, default_value = "0s")]
     pub restart_window: Duration,
     /// Signal that stops a task [default: the image's, then SIGTERM].
     #[arg(long, value_name = "SIGNAL", value_parser = read::signal)]
     pub stop_signal: Option<i32>,
-    /// From the stop signal to SIGKILL.
+    /// Time to wait after the stop signal before SIGKILL.
     #[arg(long, value_name = "DURATION", value_parser = read::duration, default_value = "10s")]
     pub stop_grace_period: Duration,
     /// Where its image comes from.
@@ -101,10 +102,10 @@ pub struct CreateArgs {
     /// How its tasks are replaced later.
     #[command(flatten)]
     pub rollout: RolloutArgs,
-    /// Why, for the history.
+    /// Reason to record in the rollout history.
     #[arg(long, value_name = "TEXT")]
     pub reason: Option<String>,
-    /// Give its tasks a terminal for their output, into which nobody types.
+    /// Allocate a pseudo-TTY.
     #[arg(long, short)]
     pub tty: bool,
     /// How its output is kept.

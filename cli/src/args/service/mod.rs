@@ -2,6 +2,7 @@
 
 mod container;
 mod create;
+mod headings;
 mod placement;
 mod rollout;
 mod update;
@@ -30,24 +31,24 @@ pub use update_placement::UpdatePlacementArgs;
 /// What the cluster runs.
 #[derive(Subcommand, Debug)]
 pub enum ServiceCommand {
-    /// Make a service and wait until it runs.
+    /// Create a service and wait until it runs.
     Create(Box<CreateArgs>),
-    /// List the services.
+    /// List services.
     #[command(alias = "list")]
     Ls(ListArgs),
     /// List the tasks of services.
     Ps(PsArgs),
-    /// Show what the tasks of services, or single tasks, write.
+    /// Show the logs of services or tasks.
     Logs(LogsArgs),
-    /// Show services in full.
+    /// Display detailed information on services.
     Inspect(InspectArgs),
-    /// Change a service, replace its tasks bit by bit, and wait for the end of it.
+    /// Update a service and wait for the rollout.
     Update(Box<UpdateArgs>),
-    /// Take a service back to the revision before, and wait for the end of it.
+    /// Roll a service back and wait for the rollout.
     Rollback(RollbackArgs),
-    /// Change how many replicas services have, and wait until they run.
+    /// Scale services and wait until they run.
     Scale(ScaleArgs),
-    /// Remove services with all their tasks.
+    /// Remove services and their tasks.
     #[command(alias = "remove")]
     Rm(RemoveArgs),
 }
@@ -55,24 +56,24 @@ pub enum ServiceCommand {
 /// Single runs of a service.
 #[derive(Subcommand, Debug)]
 pub enum TaskCommand {
-    /// List the tasks of the whole cluster.
+    /// List all tasks in the cluster.
     Ls(ListArgs),
-    /// Show tasks in full.
+    /// Display detailed information on tasks.
     Inspect(InspectArgs),
-    /// Show what tasks write.
+    /// Show the logs of tasks.
     Logs(LogsArgs),
-    /// Run a program in the container of a task, wherever it is.
+    /// Run a command in a task's container, on any node.
     Exec(ExecArgs),
-    /// Say why a task does not run: every node, every filter, and the smallest change that would place it.
+    /// Explain why a task is not running, and the smallest change that would schedule it.
     Why(WhyArgs),
 }
 
 /// Which task does not run.
 #[derive(Args, Debug)]
 pub struct WhyArgs {
-    /// Id, beginning of an id, or name, such as web.1.
+    /// Task ID, ID prefix or name, such as web.1.
     pub task: String,
-    /// In which form.
+    /// Output format.
     #[arg(long, value_enum, default_value = "table")]
     pub format: super::Format,
 }
@@ -83,13 +84,13 @@ pub struct WaitArgs {
     /// Do not wait until the service runs.
     #[arg(long, short)]
     pub detach: bool,
-    /// Show no progress.
+    /// Suppress progress output.
     #[arg(long, short)]
     pub quiet: bool,
-    /// Give up waiting after this time, with exit code 12; what was begun goes on [default: wait on].
+    /// Stop waiting after this time and exit with 12; the rollout continues [default: no timeout].
     #[arg(long, value_name = "DURATION", value_parser = read::duration)]
     pub timeout: Option<Duration>,
-    /// How to show progress [default: tty on a terminal, else lines].
+    /// Progress format [default: tty on a terminal, otherwise lines].
     #[arg(long, value_enum, value_name = "FORM")]
     pub output: Option<OutputArg>,
 }
@@ -97,18 +98,18 @@ pub struct WaitArgs {
 /// How to show progress.
 #[derive(ValueEnum, Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OutputArg {
-    /// Bars that are redrawn.
+    /// Progress bars.
     Tty,
-    /// A line for each event, for logs.
+    /// One line per event.
     Lines,
-    /// An object for each event on the standard output, one to a line.
+    /// One JSON object per event, on standard output.
     Json,
 }
 
 /// Whose tasks to list.
 #[derive(Args, Debug)]
 pub struct PsArgs {
-    /// Ids, beginnings of ids, or names.
+    /// IDs, ID prefixes or names.
     #[arg(required = true, value_name = "SERVICE")]
     pub services: Vec<String>,
     /// How to print it.

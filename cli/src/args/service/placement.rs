@@ -11,50 +11,50 @@ use crate::args::read;
 /// How many tasks a service has.
 #[derive(ValueEnum, Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ModeArg {
-    /// So many, anywhere.
+    /// A fixed number of tasks.
     Replicated,
-    /// One on each node that meets the constraints.
+    /// One task on each node that meets the constraints.
     Global,
-    /// So many that end well, then no more.
+    /// Run tasks until the given number have succeeded.
     ReplicatedJob,
-    /// One on each node that meets the constraints, until it ends well.
+    /// Run a task on each node that meets the constraints until it has succeeded.
     GlobalJob,
 }
 
 /// How a service is found on its networks.
 #[derive(ValueEnum, Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EndpointArg {
-    /// By one virtual address.
+    /// One virtual IP address.
     Vip,
-    /// By the addresses of its tasks.
+    /// DNS round robin over the tasks' addresses.
     Dnsrr,
 }
 
 /// How many tasks a service has, and where they go.
 #[derive(Args, Debug, Clone)]
 pub struct PlacementArgs {
-    /// How many tasks: replicated, global, or a job that ends.
+    /// Service mode.
     #[arg(long, value_enum, default_value = "replicated")]
     pub mode: ModeArg,
-    /// How many tasks; of a job, how many are to end well [default: 1].
+    /// Number of tasks; for a job, the number that must succeed [default: 1].
     #[arg(long, value_name = "NUMBER")]
     pub replicas: Option<u32>,
-    /// So many tasks of a replicated job run at the same time [default: all].
+    /// Number of tasks of a replicated job that run at once [default: all].
     #[arg(long, value_name = "NUMBER")]
     pub max_concurrent: Option<u32>,
-    /// Spread the tasks over what nodes say, such as spread=node.labels.zone; several nest.
+    /// Spread tasks over a node attribute, such as spread=node.labels.zone; repeat it to nest.
     #[arg(long, value_name = "spread=KEY", value_parser = read::preference)]
     pub placement_pref: Vec<Key>,
-    /// Most tasks on one node; 0 is no bound.
+    /// Maximum number of tasks per node; 0 is unlimited.
     #[arg(long, value_name = "NUMBER")]
     pub replicas_max_per_node: Option<u32>,
-    /// Reserve other things that nodes have, such as gpu=2.
+    /// Reserve a generic resource, such as gpu=2.
     #[arg(long, value_name = "KIND=AMOUNT", value_parser = read::reserved)]
     pub generic_resource: Vec<(String, u64)>,
-    /// A node that was silent for so long has lost the tasks [default: the cluster's].
+    /// Replace tasks after their node has been silent for this long [default: the cluster's --down-after].
     #[arg(long, value_name = "DURATION", value_parser = read::duration)]
     pub lost_after: Option<Duration>,
-    /// How the service is found on its networks.
+    /// How clients find the service on its networks.
     #[arg(long, value_enum, default_value = "vip")]
     pub endpoint_mode: EndpointArg,
 }

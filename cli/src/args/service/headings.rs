@@ -1,0 +1,78 @@
+//! Groups the flags of `service create` and `service update` under headings in the help.
+
+use clap::Arg;
+
+/// Each heading with the first words of its flags. The first match counts; other flags stay under "Options".
+const HEADINGS: [(&str, &str); 9] = [
+    (
+        "Placement",
+        "mode replicas max-concurrent constraint placement-pref lost-after",
+    ),
+    (
+        "Resources",
+        "limit reserve generic-resource ulimit oom-score-adj shm-size",
+    ),
+    (
+        "Networking",
+        "network publish endpoint-mode hostname host dns",
+    ),
+    (
+        "Storage, secrets and configs",
+        "mount volume secret config read-only",
+    ),
+    (
+        "Security",
+        "user group cap privileged security-opt device sysctl",
+    ),
+    ("Health and restarts", "health no-healthcheck restart stop"),
+    (
+        "Updates and rollbacks",
+        "update rollback canary before-update force reason",
+    ),
+    (
+        "Image",
+        "image pull with-registry-auth registry-auth-from no-resolve-image",
+    ),
+    (
+        "Container",
+        "env entrypoint args workdir init tty container-label log",
+    ),
+];
+
+/// Puts a flag under its heading.
+pub(super) fn group(flag: Arg) -> Arg {
+    let name = flag.get_long().unwrap_or_default();
+    let starts = |word: &str| {
+        name.strip_prefix(word)
+            .is_some_and(|rest| rest.is_empty() || rest.starts_with('-'))
+    };
+    match HEADINGS
+        .iter()
+        .find(|(_, words)| words.split(' ').any(starts))
+    {
+        Some((heading, _)) => flag.help_heading(*heading),
+        None => flag,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::CommandFactory;
+
+    #[test]
+    fn only_general_flags_have_no_heading() {
+        let skep = crate::args::Cli::command();
+        let create = skep
+            .find_subcommand("service")
+            .and_then(|it| it.find_subcommand("create"));
+        let flags = create
+            .unwrap()
+            .get_arguments()
+            .filter(|it| it.get_help_heading().is_none());
+        let names: Vec<&str> = flags.filter_map(clap::Arg::get_long).collect();
+        assert_eq!(
+            names,
+            ["name", "label", "detach", "quiet", "timeout", "output"]
+        );
+    }
+}
