@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use skep_harness::builders;
-use skep_manager::plan::drill::{Target, Wish, drilled};
+use skep_manager::plan::drill::{Target, Voters, Wish, drilled};
 use skep_manager::plan::level::{Below, reached};
 use skep_manager::plan::why::why;
 use skep_manager::state::Change;
@@ -199,6 +199,10 @@ fn a_drill_is_refused_on_a_release_that_would_not_obey_it() {
         lasts: std::time::Duration::from_secs(10),
         asked_on: None,
         leader: NodeId::new(1),
+        voters: Voters {
+            count: 1,
+            reachable: [NodeId::new(1)].into(),
+        },
     };
     let found = drilled(&bench.state, &bench.seen, ClusterTime::ZERO, &wish).unwrap();
     let refusals = found.refusals.join("; ");

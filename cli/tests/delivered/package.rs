@@ -111,6 +111,8 @@ fn all_that_the_package_holds_is_there() {
             let written = ["skep.$bash", "skep.$zsh", "skep.$fish"].contains(&made.as_str());
             assert!(written || made == "man", "{source}");
             assert!(script.contains("\"$made/man\"") && script.contains("\"$made/skep.$shell\""));
+        } else if source.ends_with("/*.md") {
+            assert!(path.with_file_name("install.md").is_file(), "{source}");
         } else {
             assert!(path.is_file(), "{source} is not there");
         }
