@@ -43,6 +43,8 @@ pub enum Feature {
     TaggedRecords,
     /// A task that a drill kills does not count as a failure.
     DrillKills,
+    /// Options of a tmpfs besides its size and mode.
+    TmpfsOptions,
 }
 
 impl Feature {
@@ -57,6 +59,7 @@ impl Feature {
             | Self::RootRotation => 2,
             Self::Templates => 3,
             Self::JobsBefore | Self::PastNetworks => 4,
+            Self::TmpfsOptions => 6,
             Self::Removals | Self::Revisions | Self::WorkersNames | Self::Ranges => 5,
             Self::TaggedRecords | Self::DrillKills => 6,
         }
@@ -73,6 +76,7 @@ impl fmt::Display for Feature {
             Self::Canaries => "canaries",
             Self::RootRotation => "rotations of the root",
             Self::Templates => "templates",
+            Self::TmpfsOptions => "tmpfs options",
             Self::JobsBefore => "jobs before updates",
             Self::PastNetworks => "removals of networks that only tasks of the past were on",
             Self::Removals => "nodes that stay known as removed",

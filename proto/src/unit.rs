@@ -155,7 +155,7 @@ fn scaled(text: &str, factor: u64) -> Option<u64> {
     whole.checked_mul(factor)?.checked_add(part)
 }
 
-/// Reads a signal by name (`SIGTERM`, `TERM`) or number.
+/// Reads a signal by name (`SIGTERM`, `TERM`, `SIGRTMIN+3`, `RTMAX-1`) or number.
 ///
 /// # Errors
 /// Says what is not understood.
@@ -170,9 +170,30 @@ pub fn signal(text: &str) -> Result<i32, String> {
     }
     let upper = text.to_ascii_uppercase();
     let name = upper.strip_prefix("SIG").unwrap_or(&upper);
+    let name = match name {
+        "IOT" => "ABRT",
+        "CLD" => "CHLD",
+        "POLL" => "IO",
+        name => name,
+    };
     let at = SIGNALS.iter().position(|known| *known == name);
-    at.and_then(|at| i32::try_from(at + 1).ok())
-        .ok_or_else(wrong)
+    let standard = at.and_then(|at| i32::try_from(at + 1).ok());
+    standard.or_else(|| real_time(name)).ok_or_else(wrong)
+}
+
+/// A real-time signal, numbered as glibc and Docker do.
+fn real_time(name: &str) -> Option<i32> {
+    const MIN: i32 = 34;
+    const MAX: i32 = 64;
+    let offset = |prefix| name.strip_prefix(prefix)?.parse::<u8>().ok().map(i32::from);
+    let number = match name {
+        "RTMIN" => MIN,
+        "RTMAX" => MAX,
+        _ => {
+            (offset("RTMIN+").map(|it| MIN + it)).or_else(|| offset("RTMAX-").map(|it| MAX - it))?
+        }
+    };
+    (MIN..=MAX).contains(&number).then_some(number)
 }
 
 #[cfg(test)]
@@ -225,6 +246,15 @@ mod tests {
         for (text, number) in [("SIGHUP", 1), ("KILL", 9), ("term", 15), ("SYS", 31)] {
             assert_eq!(signal(text), Ok(number));
         }
+        for (text, number) in [
+            ("SIGRTMIN", 34),
+            ("SIGRTMIN+3", 37),
+            ("rtmax-1", 63),
+            ("IOT", 6),
+        ] {
+            assert_eq!(signal(text), Ok(number));
+        }
+        assert!(signal("RTMIN+31").is_err() && signal("RTMAX+1").is_err());
         assert!(signal("SIGSIG").is_err() && signal("0").is_err());
     }
 }

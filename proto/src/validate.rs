@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 pub use container::{CAPABILITIES, ULIMITS, capability, is_own_sysctl};
 pub use file::{content, file};
-pub use mount::{volume_driver, volume_name};
+pub use mount::{add_tmpfs_option, volume_driver, volume_name};
 pub use token::token;
 
 use crate::expand::{self, Filling};

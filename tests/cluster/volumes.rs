@@ -75,6 +75,14 @@ fn what_a_task_left_in_a_named_volume_is_there_for_the_next_and_the_volume_is_ke
         cluster.attempt("node-1", &["volume", "rm", "rows"]).code == 0
     });
     assert_eq!(cluster.list("node-1", &["volume", "ls"]).len(), 0);
+
+    // A directory copied in from Docker becomes a volume, and managers hear of it.
+    let copied = path.replace("/rows/", "/copied/");
+    cluster.shell("node-1", &format!("mkdir -p {copied}"));
+    cluster.until("it is adopted", || {
+        let events = "events --since rev:0 --until 0s -f volume=copied";
+        cluster.typed("node-1", events).contains("volume create")
+    });
 }
 
 /// What people see says it: the plain table, and events of the task and of the volume.
@@ -206,7 +214,7 @@ fn what_is_read_only_takes_no_write_and_a_tmpfs_no_more_than_its_size() {
         "--mount=type=volume,source=rows,target=/rows,ro",
         "--mount=type=bind,source=/tmp,target=/shown,ro",
         "--mount=type=bind,source=/tmp,target=/lent",
-        "--mount=type=tmpfs,target=/scratch,tmpfs-size=1m",
+        "--mount=type=tmpfs,target=/scratch,tmpfs-size=1m,tmpfs-opt=uid=7",
     ];
     create(&cluster, "app", &options, &[]);
     let root = format!("/proc/{}/root", runs(&cluster, "app")["pid"]);
@@ -220,5 +228,7 @@ fn what_is_read_only_takes_no_write_and_a_tmpfs_no_more_than_its_size() {
     assert_eq!(write("/lent", "1").code, 0);
     assert_eq!(cluster.run("node-1", &["rm", "/tmp/written"]).code, 0);
     assert_eq!(write("/scratch", "512K").code, 0);
+    let owner = cluster.shell("node-1", &format!("stat -c %u {root}/scratch"));
+    assert_eq!(owner, "7\n");
     assert!(write("/scratch", "2M").err.contains("No space"));
 }

@@ -87,6 +87,10 @@ fn tmpfs(draft: &mut Draft<'_>, mount: &mut Taken) -> Vec<(&'static str, Node)> 
     if let Some(mode) = options.positive("Mode") {
         said.push(("mode", draft.plain(format!("{mode:04o}"))));
     }
+    let further = options.joined("Options", "=");
+    if !further.is_empty() {
+        said.push(("options", draft.texts(further)));
+    }
     draft.lose_rest("TmpfsOptions.", options);
     match said.is_empty() {
         true => Vec::new(),

@@ -82,6 +82,15 @@ impl Taken {
         self.object(key).unwrap_or_default()
     }
 
+    /// A list of lists of texts, each joined by `separator`; absent is empty.
+    pub fn joined(&mut self, key: &str, separator: &str) -> Vec<String> {
+        let lists = self.take(key, |value| {
+            serde_json::from_value::<Vec<Vec<String>>>(value.clone()).ok()
+        });
+        let lists = lists.into_iter().flatten();
+        lists.map(|list| list.join(separator)).collect()
+    }
+
     /// A list of objects; absent is empty.
     pub fn items(&mut self, key: &str) -> Vec<Self> {
         let items = self.take(key, |value| Some(value.as_array()?.clone()));

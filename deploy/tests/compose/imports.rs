@@ -233,7 +233,7 @@ fn one_refused_value_leaves_the_others_where_they_are() {
     let limits =
         json!([{"Name": "nofile", "Soft": 1, "Hard": 2}, {"Name": "wrong", "Soft": 1, "Hard": 2}]);
     let mounts = json!([{"Type": "npipe", "Source": "x", "Target": "y"}, {"Type": "tmpfs", "Target": "/tmp",
-        "TmpfsOptions": {"Mode": 1023}}, {"Type": "volume", "Source": "kept", "Target": "/x"}]);
+        "TmpfsOptions": {"Mode": 1023, "Options": [["exec"], ["uid", "7"]]}}, {"Type": "volume", "Source": "kept", "Target": "/x"}]);
     let container = json!({"Image": "a", "Ulimits": limits, "Mounts": mounts, "Env": ["A", "B=$C", "N={{.Node.ID}}"],
         "FromTheFuture": {"Deep": [0, {"Word": "x\ny: z"}]}});
     let imported = with(container).import(None).unwrap();
@@ -242,6 +242,7 @@ fn one_refused_value_leaves_the_others_where_they_are() {
     assert_eq!(found.ulimits.len(), 1);
     assert_eq!(found.env, ["B=$C", "N={{.Node.ID}}"]);
     let tmpfs = MountSource::Tmpfs {
+        options: vec!["exec".into(), "uid=7".into()],
         size: None,
         mode: 0o1777,
     };

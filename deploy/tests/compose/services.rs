@@ -219,7 +219,7 @@ fn ports_in_both_forms() {
 
 #[test]
 fn volumes_in_both_forms() {
-    let text = "services:\n  web:\n    image: nginx\n    volumes:\n      - /anonymous\n      - kept:/kept:ro,nocopy\n      - ./here:/here\n      - /etc/x:/x:rslave\n      - {type: bind, source: ../up, target: /up, read_only: true, bind: {propagation: shared, recursive: disabled}}\n      - {type: volume, source: own, target: /own, volume: {subpath: in, labels: {l: m}}}\n      - {type: tmpfs, target: /mem, tmpfs: {size: 16m, mode: 0700}}\n    tmpfs: /run:size=1m,mode=755\nvolumes:\n  kept: {labels: {k: v}, driver_opts: {type: nfs}}\n  own: {external: true}\n";
+    let text = "services:\n  web:\n    image: nginx\n    volumes:\n      - /anonymous\n      - kept:/kept:ro,nocopy\n      - ./here:/here\n      - /etc/x:/x:rslave\n      - {type: bind, source: ../up, target: /up, read_only: true, bind: {propagation: shared, recursive: disabled}}\n      - {type: volume, source: own, target: /own, volume: {subpath: in, labels: {l: m}}}\n      - {type: tmpfs, target: /mem, tmpfs: {size: 16m, mode: 0700}}\n    tmpfs: /run:size=1m,mode=755,nosuid,exec,uid=7\nvolumes:\n  kept: {labels: {k: v}, driver_opts: {type: nfs}}\n  own: {external: true}\n";
     let wanted = Desk::new(text).wanted().unwrap();
     let mounts = &wanted.services[0].spec.task.container.mounts;
     let at = |target: &str| mounts.iter().find(|mount| mount.target == target).unwrap();
@@ -275,20 +275,13 @@ fn volumes_in_both_forms() {
         1,
         "what is not ours gets no label of ours"
     );
-    assert_eq!(
-        at("/mem").source,
-        MountSource::Tmpfs {
-            size: Some(16 << 20),
-            mode: 0o700
-        }
-    );
-    assert_eq!(
-        at("/run").source,
-        MountSource::Tmpfs {
-            size: Some(1 << 20),
-            mode: 0o755
-        }
-    );
+    let tmpfs = |size, mode, options: &[&str]| MountSource::Tmpfs {
+        size: Some(size),
+        mode,
+        options: options.iter().map(|it| (*it).to_owned()).collect(),
+    };
+    assert_eq!(at("/mem").source, tmpfs(16 << 20, 0o700, &[]));
+    assert_eq!(at("/run").source, tmpfs(1 << 20, 0o755, &["exec", "uid=7"]));
 }
 
 #[test]

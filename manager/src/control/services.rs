@@ -148,6 +148,15 @@ pub(super) fn fitting(
         reached(state, Feature::Templates).map_err(|below| refuse::below(&below))?;
         files::filled(state, spec)?;
     }
+    if spec
+        .task
+        .container
+        .mounts
+        .iter()
+        .any(|it| it.has_tmpfs_options())
+    {
+        reached(state, Feature::TmpfsOptions).map_err(|below| refuse::below(&below))?;
+    }
     let new = |it: &&Constraint| old.is_none_or(|old| !old.task.constraints.contains(it));
     if spec.task.constraints.iter().filter(new).any(names_range) {
         reached(state, Feature::Ranges).map_err(|below| refuse::below(&below))?;

@@ -33,7 +33,16 @@ pub enum MountSource {
         size: Option<u64>,
         /// Permission bits of its root; the default is 1777.
         mode: u32,
+        /// Options of mount(8) that differ from the default `nosuid,nodev,noexec,relatime`, such as `exec` or `uid=1000`.
+        options: Vec<String>,
     },
+}
+
+impl Mount {
+    /// Whether it needs [`crate::level::Feature::TmpfsOptions`].
+    pub fn has_tmpfs_options(&self) -> bool {
+        matches!(&self.source, MountSource::Tmpfs { options, .. } if !options.is_empty())
+    }
 }
 
 /// The use of a volume.

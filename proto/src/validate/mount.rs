@@ -11,6 +11,64 @@ const LONGEST_VOLUME: usize = 255;
 /// What the `local` driver understands, as mount(8) names them.
 const LOCAL_OPTIONS: [&str; 3] = ["type", "device", "o"];
 
+/// Flags of a tmpfs that exclude each other: the words for the default, and the others.
+const TMPFS_FLAGS: [(&[&str], &[&str]); 9] = [
+    (&["noexec"], &["exec"]),
+    (&["nosuid"], &["suid"]),
+    (&["nodev"], &["dev"]),
+    (
+        &["relatime", "norelatime", "atime", "nostrictatime"],
+        &["noatime", "strictatime"],
+    ),
+    (&["diratime"], &["nodiratime"]),
+    (&["async"], &["sync"]),
+    (&["defaults"], &[]),
+    (&[], &["dirsync"]),
+    (&[], &["noswap"]),
+];
+
+/// Adds an option of a tmpfs to those before it. It replaces its opposite, and a default is left out.
+///
+/// # Errors
+/// Says what is accepted.
+pub fn add_tmpfs_option(options: &mut Vec<String>, word: &str) -> Result<(), String> {
+    let is = |words: &[&str], word: &str| words.contains(&word);
+    let mut groups = TMPFS_FLAGS.iter();
+    if let Some((_, others)) = groups.find(|(usual, others)| is(usual, word) || is(others, word)) {
+        options.retain(|it| !is(others, it));
+        options.extend(is(others, word).then(|| word.to_owned()));
+        return Ok(());
+    }
+    let number =
+        |text: &str| text.bytes().all(|it| it.is_ascii_digit()) && text.parse::<u32>().is_ok();
+    let (key, value) = word.split_once('=').unwrap_or((word, ""));
+    let valid = match key {
+        "uid" | "gid" => number(value),
+        "nr_inodes" | "nr_blocks" => number(
+            value
+                .strip_suffix(['k', 'm', 'g', 'K', 'M', 'G'])
+                .unwrap_or(value),
+        ),
+        "size" => value.strip_suffix('%').is_some_and(number),
+        "mpol" | "huge" => {
+            let fits = |it: char| it.is_ascii_alphanumeric() || "_-:=".contains(it);
+            (1..=64).contains(&value.len()) && value.chars().all(fits)
+        }
+        _ => {
+            return Err(format!(
+                "unknown option \"{word}\" of a tmpfs; expected a flag such as exec, suid, dev or noatime, or uid, gid, \
+                 nr_inodes, nr_blocks, mpol or huge with a value"
+            ));
+        }
+    };
+    if !valid {
+        return Err(format!("the tmpfs option \"{word}\" has an invalid value"));
+    }
+    options.retain(|it| it.split('=').next() != Some(key));
+    options.push(word.to_owned());
+    Ok(())
+}
+
 pub(super) fn check(mounts: &[Mount]) -> Result<(), Invalid> {
     let mut targets = BTreeSet::new();
     for mount in mounts {
@@ -31,7 +89,11 @@ pub(super) fn check(mounts: &[Mount]) -> Result<(), Invalid> {
                 let reason = format!("tmpfs-mode {mode:o} has more than permission bits");
                 return Err(invalid("--mount", reason));
             }
-            MountSource::Tmpfs { .. } => {}
+            MountSource::Tmpfs { options, .. } => {
+                let mut known = options.iter();
+                let checked = known.try_for_each(|it| add_tmpfs_option(&mut Vec::new(), it));
+                checked.map_err(|reason| invalid("--mount", reason))?;
+            }
         }
     }
     Ok(())

@@ -81,3 +81,27 @@ fn volumes_have_names_and_options_that_are_known() {
     });
     assert_eq!(check(&[good]), Ok(()));
 }
+
+#[test]
+fn later_tmpfs_options_replace_earlier_ones_and_defaults_are_left_out() {
+    let read = |text: &str| {
+        let mut options = Vec::new();
+        let mut words = text.split(',');
+        let added = words.try_for_each(|word| add_tmpfs_option(&mut options, word));
+        added.ok().map(|()| options.join(","))
+    };
+    for (text, expected) in [
+        ("nosuid,nodev,noexec,defaults", Some("")),
+        ("noexec,exec,suid,nosuid", Some("exec")),
+        ("noatime,strictatime,uid=1,uid=2", Some("strictatime,uid=2")),
+        (
+            "size=50%,nr_inodes=4k,mpol=bind:0-1",
+            Some("size=50%,nr_inodes=4k,mpol=bind:0-1"),
+        ),
+        ("uid=root", None),
+        ("bind", None),
+        ("", None),
+    ] {
+        assert_eq!(read(text).as_deref(), expected, "{text}");
+    }
+}

@@ -107,6 +107,7 @@ impl Draw {
             _ => MountSource::Tmpfs {
                 size: self.option(|draw| draw.0.random()),
                 mode: self.0.random(),
+                options: self.list(Self::text),
             },
         };
         Mount {

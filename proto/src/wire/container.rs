@@ -270,9 +270,14 @@ impl From<&Mount> for v1::Mount {
                     recursive: *recursive,
                 }),
                 MountSource::Volume(volume) => Source::Volume(volume.into()),
-                MountSource::Tmpfs { size, mode } => Source::Tmpfs(v1::TmpfsMount {
+                MountSource::Tmpfs {
+                    size,
+                    mode,
+                    options,
+                } => Source::Tmpfs(v1::TmpfsMount {
                     size: *size,
                     mode: *mode,
+                    options: options.clone(),
                 }),
             }),
             target: mount.target.clone(),
@@ -293,7 +298,15 @@ impl TryFrom<v1::Mount> for Mount {
                 recursive: bind.recursive,
             },
             Source::Volume(volume) => MountSource::Volume(volume.into()),
-            Source::Tmpfs(v1::TmpfsMount { size, mode }) => MountSource::Tmpfs { size, mode },
+            Source::Tmpfs(v1::TmpfsMount {
+                size,
+                mode,
+                options,
+            }) => MountSource::Tmpfs {
+                size,
+                mode,
+                options,
+            },
         };
         Ok(Self {
             source,

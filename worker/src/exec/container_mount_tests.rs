@@ -182,6 +182,35 @@ async fn a_mount_below_a_shared_bind_stays_in_the_container_and_propagation_goes
 }
 
 #[tokio::test]
+async fn a_tmpfs_takes_its_options() {
+    let rig = Rig::new("tmpfs");
+    let exec = rig.exec();
+    let options = [
+        "exec",
+        "nodiratime",
+        "sync",
+        "uid=7",
+        "nr_inodes=50",
+        "size=1%",
+    ];
+    let mount = Mount {
+        source: MountSource::Tmpfs {
+            size: None,
+            mode: 0o700,
+            options: options.map(str::to_owned).into(),
+        },
+        ..volume(None, "/run")
+    };
+    let root = run(&rig, &exec, &with(vec![mount])).await;
+    let table = fs::read_to_string(root.with_file_name("mounts")).unwrap();
+    exec.remove(TASK).await.unwrap();
+    let line = table.lines().find(|it| it.contains(" /run ")).unwrap();
+    for word in ["nosuid", "nodiratime", "sync", "uid=7", "nr_inodes=50"] {
+        assert!(line.contains(word) && !line.contains("noexec"), "{line}");
+    }
+}
+
+#[tokio::test]
 async fn the_init_passes_on_a_real_time_signal_and_reports_death_by_it() {
     let rig = Rig::new("real-time");
     let exec = rig.exec();

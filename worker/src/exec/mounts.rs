@@ -36,6 +36,7 @@ const NODEV: u64 = 4;
 const NOEXEC: u64 = 8;
 const NOATIME: u64 = 0x10;
 const STRICTATIME: u64 = 0x20;
+const NODIRATIME: u64 = 0x80;
 
 /// Our own word of an option list: what of a bind's source is bound, relative to it.
 pub const BELOW: &str = "x-skep.below=";
@@ -187,6 +188,7 @@ fn parse(words: &[String]) -> Options {
             "nodev" => set(&mut parsed.attributes, NODEV),
             "noexec" => set(&mut parsed.attributes, NOEXEC),
             "noatime" => set(&mut parsed.attributes, NOATIME),
+            "nodiratime" => set(&mut parsed.attributes, NODIRATIME),
             "strictatime" => set(&mut parsed.attributes, STRICTATIME),
             "rw" => parsed.attributes &= !RDONLY,
             "suid" => parsed.attributes &= !NOSUID,

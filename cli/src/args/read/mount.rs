@@ -1,10 +1,12 @@
 //! Reads mounts as Docker's users write them: `--mount` and `-v`.
 
 use skep_proto::spec::{Mount, MountSource, Propagation, VolumeUse};
+use skep_proto::validate::add_tmpfs_option;
 
 /// What `--mount` understands, for whoever wrote something else.
 const KEYS: &str = "type, source, target, readonly, bind-propagation, bind-recursive, volume-subpath, \
-                    volume-nocopy, volume-driver, volume-opt, volume-label, tmpfs-size, tmpfs-mode, sticky";
+                    volume-nocopy, volume-driver, volume-opt, volume-label, tmpfs-size, tmpfs-mode, \
+                    tmpfs-opt, sticky";
 
 /// Bits of a tmpfs' root by default.
 pub const TMPFS_MODE: u32 = 0o1777;
@@ -21,6 +23,7 @@ struct Draft {
     volume: VolumeUse,
     tmpfs_size: Option<u64>,
     tmpfs_mode: Option<u32>,
+    tmpfs_options: Vec<String>,
     /// First option that is for one type only, and which.
     only_for: Vec<(String, &'static str)>,
 }
@@ -72,6 +75,7 @@ impl Draft {
             "volume-opt" => insert(key, &text()?, &mut self.volume.options)?,
             "volume-label" => insert(key, &text()?, &mut self.volume.labels)?,
             "tmpfs-size" => self.tmpfs_size = Some(crate::args::read::bytes(&text()?)?),
+            "tmpfs-opt" => add_tmpfs_option(&mut self.tmpfs_options, &text()?)?,
             "tmpfs-mode" => {
                 let text = text()?;
                 let mode = u32::from_str_radix(&text, 8);
@@ -126,6 +130,7 @@ impl Draft {
             "tmpfs" => MountSource::Tmpfs {
                 size: self.tmpfs_size,
                 mode: self.tmpfs_mode.unwrap_or(TMPFS_MODE),
+                options: self.tmpfs_options,
             },
             other => {
                 return Err(format!(

@@ -42,10 +42,11 @@ fn mounts_of_each_type_are_read() {
         true,
     );
     check(
-        mount("type=tmpfs,target=/t,tmpfs-size=1m,tmpfs-mode=700"),
+        mount("type=tmpfs,target=/t,tmpfs-size=1m,tmpfs-mode=700,tmpfs-opt=exec,tmpfs-opt=uid=7"),
         MountSource::Tmpfs {
             size: Some(1 << 20),
             mode: 0o700,
+            options: vec!["exec".into(), "uid=7".into()],
         },
         "/t",
         false,

@@ -137,8 +137,18 @@ fn mount(mount: &Mount) -> Value {
                 "DriverConfig": { "Name": volume.driver, "Options": volume.options },
             });
         }
-        MountSource::Tmpfs { size, mode } => {
+        MountSource::Tmpfs {
+            size,
+            mode,
+            options,
+        } => {
             shown["TmpfsOptions"] = json!({ "SizeBytes": size.unwrap_or_default(), "Mode": mode });
+            if !options.is_empty() {
+                let pairs = options
+                    .iter()
+                    .map(|it| it.splitn(2, '=').collect::<Vec<_>>());
+                shown["TmpfsOptions"]["Options"] = pairs.collect();
+            }
         }
     }
     shown

@@ -78,10 +78,15 @@ pub fn mount(mount: &Mount) -> String {
             fields.extend((!recursive).then(|| "bind-recursive=disabled".to_owned()));
         }
         MountSource::Volume(used) => volume(used, &mut fields),
-        MountSource::Tmpfs { size, mode } => {
+        MountSource::Tmpfs {
+            size,
+            mode,
+            options,
+        } => {
             fields.push("type=tmpfs".to_owned());
             fields.extend(size.map(|size| format!("tmpfs-size={}", bytes_text(size))));
             fields.extend((*mode != TMPFS_MODE).then(|| format!("tmpfs-mode={mode:o}")));
+            fields.extend(options.iter().map(|it| format!("tmpfs-opt={it}")));
         }
     }
     fields.push(format!("target={target}"));

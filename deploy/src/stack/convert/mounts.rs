@@ -1,6 +1,7 @@
 //! The file systems of a container. Pure.
 
 use skep_proto::spec::{Mount, MountSource, Propagation, VolumeUse};
+use skep_proto::validate::add_tmpfs_option;
 
 use super::Names;
 use super::fields::Fields;
@@ -60,7 +61,15 @@ fn mount(item: &Fields<'_>, names: &Names<'_>) -> Result<Mount, Trouble> {
             let options = item.below("tmpfs")?;
             let size = options.as_ref().map(|options| options.bytes("size"));
             let mode = options.as_ref().map(|options| options.mode("mode"));
+            let mut further = Vec::new();
+            if let Some(options) = &options {
+                for (word, _) in options.texts("options")? {
+                    add_tmpfs_option(&mut further, word)
+                        .map_err(|reason| options.wrong_at("options", reason))?;
+                }
+            }
             MountSource::Tmpfs {
+                options: further,
                 size: size.transpose()?.flatten().filter(|bytes| *bytes > 0),
                 mode: mode.transpose()?.flatten().unwrap_or(TMPFS_MODE),
             }
@@ -128,24 +137,27 @@ fn tmpfs(text: &str) -> Result<Mount, String> {
         return Err(format!("\"{text}\": \"{target}\" must begin with /"));
     }
     let (mut size, mut mode, mut read_only) = (None, TMPFS_MODE, false);
+    let mut further = Vec::new();
     for option in options.split(',').filter(|option| !option.is_empty()) {
         match option.split_once('=').unwrap_or((option, "")) {
-            ("size", value) => size = Some(skep_proto::unit::bytes(value)?),
+            ("size", value) if !value.ends_with('%') => {
+                size = Some(skep_proto::unit::bytes(value)?)
+            }
             ("mode", value) => {
                 mode = u32::from_str_radix(value, 8)
                     .map_err(|_| format!("\"{value}\" is not a file mode such as 1777"))?;
             }
             ("ro", "") => read_only = true,
-            ("rw" | "noexec" | "nosuid" | "nodev", "") => {}
-            _ => {
-                return Err(format!(
-                    "unknown option \"{option}\"; there are size, mode and ro"
-                ));
-            }
+            ("rw", "") => read_only = false,
+            _ => add_tmpfs_option(&mut further, option)?,
         }
     }
     Ok(Mount {
-        source: MountSource::Tmpfs { size, mode },
+        source: MountSource::Tmpfs {
+            size,
+            mode,
+            options: further,
+        },
         target: target.to_owned(),
         read_only,
     })

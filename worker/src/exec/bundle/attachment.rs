@@ -20,6 +20,8 @@ pub enum Attachment {
         bytes: Option<u64>,
         /// Permission bits; 0o1777 if not given.
         mode: Option<u32>,
+        /// Further options of mount(8), which override the defaults.
+        options: Vec<String>,
         /// True if the container may not write to it.
         read_only: bool,
     },
@@ -152,12 +154,14 @@ pub(super) fn attachment(one: &Attachment) -> Mount {
             target,
             bytes,
             mode,
+            options: further,
             read_only,
         } => {
             let mut options = vec![word("nosuid"), word("nodev"), word("noexec")];
             options.push(access(*read_only));
             options.extend(bytes.map(|bytes| format!("size={bytes}")));
             options.push(format!("mode={:o}", mode.unwrap_or(0o1777)));
+            options.extend(further.iter().cloned());
             mount("tmpfs", "tmpfs".into(), target.clone(), options)
         }
     }

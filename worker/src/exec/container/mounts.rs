@@ -117,10 +117,15 @@ fn attachment(
                 ..Bind::new(path, target)
             }))
         }
-        MountSource::Tmpfs { size, mode } => Ok(Attachment::Tmpfs {
+        MountSource::Tmpfs {
+            size,
+            mode,
+            options,
+        } => Ok(Attachment::Tmpfs {
             target,
             bytes: *size,
             mode: Some(*mode),
+            options: options.clone(),
             read_only: mount.read_only,
         }),
         MountSource::Volume(wanted) => {

@@ -182,32 +182,9 @@ fn environment(
 fn stop_signal(image: &ImageConfig) -> Result<i32, ExecError> {
     match image.stop_signal.as_str() {
         "" => Ok(libc::SIGTERM),
-        name => signal_number(name)
-            .ok_or_else(|| ExecError::new(format!("the image's stop signal {name} is unknown"))),
+        name => skep_proto::unit::signal(name)
+            .map_err(|_| ExecError::new(format!("the image's stop signal {name} is unknown"))),
     }
-}
-
-/// Numbers and names, with and without SIG.
-fn signal_number(name: &str) -> Option<i32> {
-    if let Ok(number) = name.parse::<i32>() {
-        return (1..=64).contains(&number).then_some(number);
-    }
-    let upper = name.to_ascii_uppercase();
-    let full = if upper.starts_with("SIG") {
-        upper
-    } else {
-        format!("SIG{upper}")
-    };
-    if let Some(offset) = full.strip_prefix("SIGRTMIN+") {
-        return offset
-            .parse::<i32>()
-            .ok()
-            .map(|offset| 34 + offset)
-            .filter(|number| *number <= 64);
-    }
-    full.parse::<nix::sys::signal::Signal>()
-        .ok()
-        .map(|signal| signal as i32)
 }
 
 #[cfg(test)]

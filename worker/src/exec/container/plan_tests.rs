@@ -68,6 +68,10 @@ fn stop_signals_have_names_and_numbers() {
         ("99", None),
         ("SIGNOTHING", None),
     ] {
-        assert_eq!(signal_number(name), number, "{name}");
+        let image = ImageConfig {
+            stop_signal: name.to_owned(),
+            ..image()
+        };
+        assert_eq!(stop_signal(&image).ok(), number, "{name}");
     }
 }

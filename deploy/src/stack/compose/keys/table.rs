@@ -228,7 +228,7 @@ const MOUNT_VOLUME: Shape = Shape {
 };
 
 const MOUNT_TMPFS: Shape = Shape {
-    applies: &[("size", Value), ("mode", Value)],
+    applies: &[("size", Value), ("mode", Value), ("options", Value)],
     ignored: &[],
 };
 

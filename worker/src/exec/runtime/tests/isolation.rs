@@ -133,6 +133,7 @@ async fn mounts_are_there_and_bounded() {
             target: "/tmp/deep/er".into(),
             bytes: Some(1 << 20),
             mode: None,
+            options: Vec::new(),
             read_only: false,
         },
     ];
@@ -169,6 +170,7 @@ async fn links_of_the_image_do_not_lead_out() {
         target: "/trap/in".into(),
         bytes: None,
         mode: None,
+        options: Vec::new(),
         read_only: false,
     }];
     let made = rig.runtime.create(&plan.bundle()).await;
