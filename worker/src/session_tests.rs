@@ -5,6 +5,7 @@ use std::sync::Mutex;
 
 use futures_util::future::FutureExt;
 use skep_netd::FakeKernel;
+use skep_proto::ids::NodeId;
 use skep_proto::node::Role;
 use skep_proto::task::TaskState;
 use tokio::net::TcpListener;

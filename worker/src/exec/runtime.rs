@@ -135,10 +135,11 @@ impl Runtime {
         let records = records.unwrap_or_else(|error| Err(io::Error::other(error)));
         let act = || format!("read {}", self.0.paths.state_root.display());
         let records = records.map_err(|source| RuntimeError::Open { act: act(), source })?;
-        let mut found = Vec::with_capacity(records.len());
-        for (record, place) in records {
-            found.push(reconnect(record, place).await);
-        }
+        // Side by side: one whose supervisor cannot be reached takes up to its grace period.
+        let found = records
+            .into_iter()
+            .map(|(record, place)| reconnect(record, place));
+        let mut found = futures_util::future::join_all(found).await;
         found.sort_by(|one, other| one.id().cmp(other.id()));
         Ok(found)
     }
@@ -353,6 +354,9 @@ async fn reconnect(record: Record, place: Place) -> Container {
         return past(&exit);
     }
     let exit = lost("the container's supervisor is gone; it was killed or the machine restarted");
+    // It still runs if only the socket is gone, as after the exec root was removed or changed.
+    let grace = record.stop_grace.unwrap_or(skep_proto::spec::STOP_GRACE);
+    record.group.request_stop(record.stop_signal, grace).await;
     if let Err(error) = record.group.kill(CREATION).await {
         tracing::warn!(container.id = %record.id, %error, "cannot end an orphaned container");
     }

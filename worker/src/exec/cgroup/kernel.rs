@@ -86,3 +86,9 @@ pub fn attach(group: BorrowedFd<'_>, program: BorrowedFd<'_>) -> io::Result<()> 
     };
     bpf(BPF_PROG_ATTACH, &attach).map(|_| ())
 }
+
+/// Sends a signal by number, which may be a real-time one. That the process has ended is no error.
+pub(super) fn send_signal(pid: i32, signal: i32) {
+    // SAFETY: numbers only.
+    unsafe { libc::kill(pid, signal) };
+}

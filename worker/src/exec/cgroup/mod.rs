@@ -9,6 +9,7 @@ mod devices;
 mod kernel;
 mod limits;
 mod nested;
+mod stop;
 #[cfg(test)]
 mod tests;
 mod usage;

@@ -181,6 +181,22 @@ async fn an_orphan_of_a_dead_daemon_is_reported_too() {
 }
 
 #[tokio::test]
+async fn a_container_whose_socket_is_gone_gets_its_stop_signal() {
+    let rig = Rig::new("no-socket");
+    let script = "trap 'echo closed; exit 0' TERM; echo open; while :; do sleep 0.05; done";
+    let bundle = rig.plan("no-socket", script).bundle();
+    let container = rig.runtime.create(&bundle).await.unwrap();
+    container.start().await.unwrap();
+    until("it runs", || output(&container).stdout == "open\n").await;
+    std::fs::remove_dir_all(rig.paths.exec_root.join("no-socket")).unwrap();
+    let found = rig.runtime.recover().await.unwrap();
+    assert!(found[0].ended().is_some());
+    assert_eq!(container.wait().await.code, 0);
+    assert_eq!(output(&container).stdout, "open\nclosed\n");
+    container.delete().await.unwrap();
+}
+
+#[tokio::test]
 async fn what_a_daemon_had_only_begun_is_removed() {
     let rig = Rig::new("begun");
     for root in [&rig.paths.exec_root, &rig.paths.state_root] {
