@@ -43,12 +43,12 @@ fn services(cluster: &Cluster) -> usize {
 #[test]
 fn a_full_disk_refuses_in_words_keeps_what_was_and_goes_on_once_there_is_room() {
     let cluster = Cluster::up(SKEP, 1, 0);
+    apart(&cluster, "node-1", "160m");
+    cluster.until("it is back", || cluster.ready() == 1);
     cluster.skep(
         "node-1",
         &["service", "create", "--name", "web", "skep/hello"],
     );
-    apart(&cluster, "node-1", "160m");
-    cluster.until("it is back", || services(&cluster) == 1);
     // What is left of it is taken.
     shell(
         &cluster,

@@ -266,6 +266,7 @@ fn postgres_keeps_its_rows_over_a_move_and_the_death_of_its_node() {
     assert_eq!(sql(&cluster, "select max(id) from kept"), "1002");
     cluster.skep("node-1", &["service", "rm", "db"]);
     on_storage_that_nodes_share(&cluster, storage.path());
+    crate::shared_disk::survives_drains_and_a_leave(&cluster);
 }
 
 /// Two nodes have the sticky volume: PostgreSQL goes from one to the other, and its rows are there.
@@ -301,4 +302,11 @@ fn on_storage_that_nodes_share(cluster: &Cluster, storage: &Path) {
         tasks.len() == 1 && tasks[0]["node"] == first.as_str()
     });
     assert_eq!(sql(cluster, "select count(*) from kept"), "1001");
+    cluster.start(&second);
+    cluster.until("all nodes are ready", || cluster.ready() == 3);
+    cluster.typed("node-1", "service rm db");
+    cluster.until("its containers are gone", || {
+        let is_empty = |node: &&String| cluster.typed(node, "container ls -aq").is_empty();
+        [&first, &second].iter().all(is_empty)
+    });
 }

@@ -109,8 +109,6 @@ fn a_full_disk_takes_no_image_leaves_nothing_and_has_it_once_there_is_room() {
     let mut registry = Registry::new(5000, Kind::Plain);
     image(LARGE).put(&registry.store(), "app", "1");
     registry.start(&cluster);
-    create(&cluster, "before", "skep/hello");
-    cluster.until("it runs", || runs(&cluster, "before"));
     cluster.lab.kill_daemon("node-2").unwrap();
     // Room for the layer as it comes, or unpacked, and not for both.
     let own = format!(
@@ -120,6 +118,8 @@ fn a_full_disk_takes_no_image_leaves_nothing_and_has_it_once_there_is_room() {
     shell(&cluster, "node-2", &own);
     cluster.start("node-2");
     cluster.until("it is back", || cluster.ready() == 2);
+    create(&cluster, "before", "skep/hello");
+    cluster.until("it runs", || runs(&cluster, "before"));
     let used = || {
         let used = shell(
             &cluster,

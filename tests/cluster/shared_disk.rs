@@ -7,9 +7,7 @@ use std::path::Path;
 use std::process::Command;
 
 use skep_harness::cluster::Cluster;
-use skep_harness::{packages, programs};
-
-use crate::SKEP;
+use skep_harness::packages;
 
 const MOVES: usize = 10;
 const WORKERS: [&str; 2] = ["node-2", "node-3"];
@@ -55,17 +53,12 @@ fn deploy(cluster: &Cluster, devices: &Devices, out: &Path) {
     for (worker, device) in WORKERS.iter().zip(&devices.0) {
         cluster.typed(
             worker,
-            &format!("volume create -o type=ext4 -o device={device} rows"),
+            &format!("volume create -o type=ext4 -o device={device} disk"),
         );
     }
-    let archive = programs::postgres();
-    cluster.skep(
-        "node-1",
-        &["image", "load", "-i", archive.to_str().unwrap()],
-    );
     cluster.typed("node-1", "node update --availability drain node-3");
     let create = format!(
-        "service create -d --name db --constraint node.role==worker --stop-grace-period 60s --mount source=rows,target=/rows \
+        "service create -d --name on-disk --constraint node.role==worker --stop-grace-period 60s --mount source=disk,target=/rows \
          --mount type=bind,source={},target=/out postgres:15 sh -c",
         out.display()
     );
@@ -73,8 +66,8 @@ fn deploy(cluster: &Cluster, devices: &Devices, out: &Path) {
     cluster.skep("node-1", &create);
 }
 
-#[test]
-fn postgres_on_a_shared_disk_survives_drains_and_a_leave() {
+/// Drains PostgreSQL back and forth between the two workers, and then lets its node leave. The cluster has the image.
+pub(crate) fn survives_drains_and_a_leave(cluster: &Cluster) {
     // Machines of a lab have a /tmp of their own, and see this.
     let place = tempfile::tempdir_in(packages::cache()).unwrap();
     let (disk, out) = (place.path().join("disk"), place.path().join("out"));
@@ -82,8 +75,7 @@ fn postgres_on_a_shared_disk_survives_drains_and_a_leave() {
     fs::set_permissions(&out, fs::Permissions::from_mode(0o777)).unwrap();
     let make = "truncate -s 256M $0; mkfs.ext4 -q $0; losetup -f --show $0; losetup -f --show $0";
     let devices = Devices(shell(make, &disk).lines().map(str::to_owned).collect());
-    let cluster = Cluster::up(SKEP, 1, 2);
-    deploy(&cluster, &devices, &out);
+    deploy(cluster, &devices, &out);
 
     let commits_after = |starts: usize| {
         cluster.until("it starts", || lines(&out.join("starts")).len() >= starts);
@@ -92,7 +84,7 @@ fn postgres_on_a_shared_disk_survives_drains_and_a_leave() {
             lines(&out.join("committed")).len() > before + 10
         });
     };
-    let mounts = |node| cluster.shell(node, "grep -c /volumes/rows/ /proc/mounts || true");
+    let mounts = |node| cluster.shell(node, "grep -c /volumes/disk/ /proc/mounts || true");
     commits_after(1);
     for round in 0..=MOVES {
         let (from, to) = (WORKERS[round % 2], WORKERS[1 - round % 2]);
@@ -133,7 +125,7 @@ fn postgres_on_a_shared_disk_survives_drains_and_a_leave() {
         lines(&out.join("starts")),
         ["Database cluster state: shut down"; MOVES + 2]
     );
-    cluster.typed("node-1", "service rm db");
+    cluster.typed("node-1", "service rm on-disk");
     cluster.until("the disk is unmounted", || mounts("node-3") == "0\n");
     cluster.until("the task is gone", || {
         cluster.typed("node-3", "container ls -aq").is_empty()

@@ -20,7 +20,7 @@ fn room(cluster: &Cluster, on: &str) -> bool {
     done
 }
 
-/// Gives a node's data a file system of its own.
+/// Gives a node's data a file system of its own. Containers that run there would be replaced.
 pub(super) fn apart(cluster: &Cluster, on: &str) {
     cluster.lab.kill_daemon(on).unwrap();
     let moved = format!(
@@ -34,6 +34,8 @@ pub(super) fn apart(cluster: &Cluster, on: &str) {
 #[test]
 fn a_full_disk_has_room_again_when_its_time_is_over_or_the_daemon_dies() {
     let cluster = Cluster::up(SKEP, 1, 2);
+    apart(&cluster, "node-3");
+    cluster.until("it is back", || cluster.ready() == 3);
     web(&cluster, "3");
     // A node of a lab shares its disk with the machine: that is the system's own.
     let shared = [
@@ -56,8 +58,6 @@ fn a_full_disk_has_room_again_when_its_time_is_over_or_the_daemon_dies() {
     );
     assert!(room(&cluster, "node-2"));
 
-    apart(&cluster, "node-3");
-    whole(&cluster, "node-1", 3);
     assert!(room(&cluster, "node-3"));
     let full = || !room(&cluster, "node-3");
     let begin = |lasts| {

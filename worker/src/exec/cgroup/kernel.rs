@@ -1,4 +1,4 @@
-//! The bpf(2) system call: load a device program, attach it to a group.
+//! The bpf(2) system call: load a device program, attach it to a group. And kill(2), for any signal.
 #![expect(
     unsafe_code,
     reason = "no crate offers bpf(2) for device programs without a C library"

@@ -230,20 +230,6 @@ impl Cgroups {
         Ok(group)
     }
 
-    /// Removes the groups of a container of which nothing else is known, if no process is in them.
-    pub fn discard(&self, id: &str) {
-        self.existing(id).discard();
-    }
-
-    /// All groups that a container may have.
-    pub(crate) fn existing(&self, id: &str) -> Group {
-        let every = Limits {
-            cpus: Some(String::new()),
-            ..Limits::default()
-        };
-        self.group(id, &every)
-    }
-
     fn group(&self, id: &str, limits: &Limits) -> Group {
         let place = |root: &Path| root.join(&self.parent).join(id);
         let wanted =

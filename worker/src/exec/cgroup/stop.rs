@@ -1,11 +1,27 @@
-//! Stops a container through its control groups, when its supervisor cannot be reached.
+//! Finds and stops a container through its control groups, when its record or its supervisor is lost.
 
 use std::time::Duration;
 
-use super::{Group, kernel};
+use super::{Cgroups, Group, Limits, kernel};
 
 /// From one look whether it has ended to the next.
 const POLL: Duration = Duration::from_millis(50);
+
+impl Cgroups {
+    /// Removes the groups of a container of which nothing else is known, if no process is in them.
+    pub fn discard(&self, id: &str) {
+        self.existing(id).discard();
+    }
+
+    /// All groups that a container may have.
+    pub(crate) fn existing(&self, id: &str) -> Group {
+        let every = Limits {
+            cpus: Some(String::new()),
+            ..Limits::default()
+        };
+        self.group(id, &every)
+    }
+}
 
 impl Group {
     /// Sends a signal to the container's first process, and waits until all its processes have ended or `grace` is over.
