@@ -147,9 +147,8 @@ async fn a_worker_knows_what_each_release_was_assigned() {
         let assignment = assignment.expect("it is understood").expect("it is there");
         let mut tasks = assignment.tasks.values();
         let web = tasks
-            .find(|task| task.service_name == "web")
-            .expect("a task");
-        assert_eq!(web.spec.container.env, ["A=1"]);
+            .find(|task| task.service_name == "web" && task.spec.container.env == ["A=1"])
+            .expect("a task of the updated service");
         assert_eq!(web.attachments.len(), 2, "front and ingress");
         assert!(
             Home::new(root.path())

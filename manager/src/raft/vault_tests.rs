@@ -166,7 +166,7 @@ fn the_identity_key_is_replaced_and_a_crash_never_loses_the_private_key() {
     let mut finished = false;
     for fuse in 0..20 {
         let (disk, vault) = begun(Some(1));
-        let stolen = open(&disk.crash(0), Some(1)).unwrap();
+        let stolen = open(&disk.edited(KEY_FILE, |_| {}), Some(1)).unwrap();
         let stored = std::cell::RefCell::new(vault.seal_identity(b"private").unwrap().unwrap());
         vault.follow(&lock(Some(2), 3)).unwrap();
         disk.die_after(fuse);

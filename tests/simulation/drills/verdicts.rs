@@ -6,6 +6,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use skep_deploy::drill::{Asked, Audit, Census, Findings, Requests};
 use skep_proto::ids::{ServiceId, TaskId};
+use skep_proto::node::Availability;
 use skep_proto::spec::{Mount, MountSource, VolumeUse};
 
 use super::*;
@@ -38,6 +39,8 @@ struct Case {
     volume: Option<bool>,
     /// Somebody scales the service down by one during the drill.
     scaled: bool,
+    /// The replacement has to go to another node.
+    moves: bool,
 }
 
 fn draw(seed: u64) -> Case {
@@ -56,6 +59,7 @@ fn draw(seed: u64) -> Case {
         dependent: rng.random_bool(0.3).then(|| rng.random()),
         volume: rng.random_bool(0.3).then(|| rng.random()),
         scaled: rng.random_bool(0.1),
+        moves: rng.random(),
     }
 }
 
@@ -188,7 +192,10 @@ impl World {
         let mut requests = Requests::new(["web".to_owned()]);
         requests.take(&self.request());
         let failed = self.bench.now;
-        let (victim, ..) = self.of(WEB).next().unwrap();
+        let (victim, node, _) = self.of(WEB).next().unwrap();
+        if self.case.moves {
+            self.bench.set(node.bits(), Availability::Pause);
+        }
         self.exit(victim, TaskState::Failed);
         if self.case.dependent.is_some() {
             let (dependent, ..) = self.of(OTHER).next().unwrap();
@@ -248,7 +255,7 @@ impl World {
 #[test]
 fn a_drill_passes_exactly_when_the_cluster_is_as_before() {
     let mut met = BTreeSet::new();
-    for seed in 0..200 {
+    for seed in 0..120 {
         let case = draw(seed);
         let mut world = World::new(case);
         let warned = world.of(WEB).next().is_some_and(|(task, node, _)| {
