@@ -48,7 +48,7 @@ jobs:
           case $code in
             0) echo "::notice::$SERVICE runs $IMAGE" ;;
             10) echo "::error::rolled back: $IMAGE failed, the version before runs" ;;
-            11) echo "::error::paused: skep rollout resume $SERVICE, or skep rollout undo $SERVICE" ;;
+            11) echo "::error::failed or paused: skep rollout resume $SERVICE, or skep rollout undo $SERVICE" ;;
             12) echo "::error::not in time; it goes on: skep rollout status $SERVICE" ;;
             13) echo "::error::no node can take its tasks" ;;
             14) echo "::error::superseded by a later rollout" ;;

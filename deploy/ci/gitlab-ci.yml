@@ -7,8 +7,10 @@ rollout:
   timeout: 15m
   rules:
     - if: $CI_COMMIT_BRANCH == $CI_DEFAULT_BRANCH
-  # A second job waits for the first. Where two get through at once all the same, one ends with 14.
+  # One job at a time, but in no fixed order: the first step of the script keeps an older pipeline from deploying last.
   resource_group: web
+  # With an environment, GitLab's "Prevent outdated deployment jobs" applies as well.
+  environment: production
   variables:
     SERVICE: web
     IMAGE: $CI_REGISTRY_IMAGE:$CI_COMMIT_SHORT_SHA
@@ -17,11 +19,19 @@ rollout:
     # Where you keep the package that deploy/package/build made.
     SKEP_PACKAGE: https://packages.example.com/skep_amd64.deb
   before_script:
-    - apt-get -q update && apt-get -q install -y --no-install-recommends ca-certificates curl
+    - apt-get -q update && apt-get -q install -y --no-install-recommends ca-certificates curl git
     - curl -fsSL -o skep.deb "$SKEP_PACKAGE"
     # Taken out, not installed: no daemon is to run here.
     - dpkg-deb -x skep.deb skep && export PATH="$PWD/skep/usr/bin:$PATH"
   script:
+    - |
+      if [ -n "$CI_COMMIT_BRANCH" ]; then
+        newest=$(git ls-remote --exit-code "$CI_REPOSITORY_URL" "refs/heads/$CI_COMMIT_BRANCH")
+        case $newest in
+          "$CI_COMMIT_SHA"*) ;;
+          *) echo "superseded: $CI_COMMIT_BRANCH has a newer commit, whose pipeline deploys"; exit 14 ;;
+        esac
+      fi
     # 0: nothing would change, 2: something. Else it is refused, or nobody answers.
     - skep service update --plan --image "$IMAGE" "$SERVICE" || { code=$?; [ $code -eq 2 ] || exit $code; }
     - |
@@ -31,7 +41,7 @@ rollout:
       case $code in
         0) echo "$SERVICE runs $IMAGE" ;;
         10) echo "rolled back: $IMAGE failed, the version before runs" ;;
-        11) echo "paused: skep rollout resume $SERVICE, or skep rollout undo $SERVICE" ;;
+        11) echo "failed or paused: skep rollout resume $SERVICE, or skep rollout undo $SERVICE" ;;
         12) echo "not in time; it goes on: skep rollout status $SERVICE" ;;
         13) echo "no node can take its tasks" ;;
         14) echo "superseded by a later rollout" ;;

@@ -20,7 +20,7 @@ skep service update --image "$image" --timeout "${3:-5m}" --output lines \
 case $code in
     0) echo "$service runs $image" ;;
     10) echo "rolled back: $image failed, the version before runs" ;;
-    11) echo "paused: skep rollout resume $service, or skep rollout undo $service" ;;
+    11) echo "failed or paused: skep rollout resume $service, or skep rollout undo $service" ;;
     12) echo "not in time; it goes on: skep rollout status $service" ;;
     13) echo "no node can take its tasks" ;;
     14) echo "superseded by a later rollout" ;;

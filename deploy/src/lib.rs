@@ -4,6 +4,7 @@
 //! drills as they are measured and told, and the lab: a whole cluster on one machine.
 //! It prints nothing and calls no cluster; the command line does.
 
+mod compat;
 pub mod drill;
 pub mod import;
 pub mod lab;

@@ -1,12 +1,12 @@
-//! Rollouts: what pictures of services say of what was asked for, until it is there or will not be. Pure.
+//! Rollouts as a client sees them: exit codes for outcomes, and outcomes where a manager is too old to send them. Pure.
 //!
-//! Whoever waits (the command line) gives this room each picture with the time since the wait began, and comes back at
-//! the time that it names. It asks nobody and looks at no clock.
+//! The outcome itself is decided by [`skep_proto::rollout::outcome`].
 
 mod end;
-mod standing;
-mod verdict;
+mod fallback;
 
-pub use end::{End, worst};
-pub use standing::{Picture, Standing, Until, finds_place_within};
-pub use verdict::{Goal, held, verdict};
+#[doc(hidden)]
+pub use crate::compat::{Goal, verdict};
+pub use end::{End, held, worst};
+pub use fallback::{Fallback, Picture, finds_place_within};
+pub use skep_proto::rollout::Until;

@@ -1,6 +1,6 @@
 //! Objects for tests, as they are when they are new. A test writes over what it is about.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -54,6 +54,7 @@ pub fn service(id: ServiceId, spec: ServiceSpec) -> Service {
         logins: Logins::default(),
         history: Vec::new(),
         update: None,
+        moving: BTreeSet::new(),
     }
 }
 

@@ -177,6 +177,8 @@ pub struct FileRevision {
     pub size: u64,
     /// How it takes over from the one before.
     pub rotation: Rotation,
+    /// A stack deploy made it: a rollback may return to the content before. Any other rotation revokes that.
+    pub keeps_previous: bool,
 }
 
 /// How a new content takes the place of the one before.
@@ -208,6 +210,13 @@ impl File {
         let in_place = later.take_while(|it| matches!(it.rotation, Rotation::InPlace { .. }));
         let found = in_place.last().map_or(pinned, |it| it.number);
         if kept(found) { found } else { newest }
+    }
+
+    /// Whether a rollback may return to the content of `revision`: it is recent, and nothing since has revoked it.
+    pub fn restorable(&self, revision: u64) -> bool {
+        let recent = self.revisions.iter().rev().take(FILE_REVISIONS_TOLD - 1);
+        let mut unrevoked = recent.take_while(|it| it.keeps_previous);
+        unrevoked.any(|it| it.number.checked_sub(1) == Some(revision))
     }
 
     /// The last revision up to `revision` that came with a signal, and that signal.

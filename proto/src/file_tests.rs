@@ -12,6 +12,7 @@ fn file(rotations: &[Rotation]) -> File {
         by: String::new(),
         size: 1,
         rotation: *rotation,
+        keeps_previous: false,
     });
     File {
         id: FileId::new(FileKind::Secret, 1),

@@ -39,6 +39,10 @@ pub enum Feature {
     WorkersNames,
     /// Ranges of addresses in constraints.
     Ranges,
+    /// Revisions marked as abandoned, and contents of secrets and configs that are kept for rollbacks.
+    RollbackTargets,
+    /// Running tasks that take another slot or other constraints, or are moved after a scale-down.
+    KeptTasks,
     /// Nodes store their records with field tags.
     TaggedRecords,
     /// A task that a drill kills does not count as a failure.
@@ -61,7 +65,7 @@ impl Feature {
             Self::JobsBefore | Self::PastNetworks => 4,
             Self::TmpfsOptions => 6,
             Self::Removals | Self::Revisions | Self::WorkersNames | Self::Ranges => 5,
-            Self::TaggedRecords | Self::DrillKills => 6,
+            Self::TaggedRecords | Self::DrillKills | Self::RollbackTargets | Self::KeptTasks => 6,
         }
     }
 }
@@ -83,6 +87,8 @@ impl fmt::Display for Feature {
             Self::Ranges => "ranges of addresses in constraints",
             Self::TaggedRecords => "node records with field tags",
             Self::DrillKills => "drill kills that do not count as failures",
+            Self::RollbackTargets => "rollbacks to the last version that ran",
+            Self::KeptTasks => "tasks that are kept through a scale-down or a new constraint",
             Self::Revisions => "revisions written alone",
             Self::WorkersNames => "names of images with the worker that gave them",
         })

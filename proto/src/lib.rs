@@ -25,6 +25,7 @@ pub mod network;
 pub mod node;
 pub mod port;
 pub mod resources;
+pub mod rollout;
 pub mod service;
 pub mod spec;
 pub mod task;

@@ -5,7 +5,7 @@ use std::fmt;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
-use crate::ids::{NetworkId, ServiceId};
+use crate::ids::{NetworkId, ServiceId, TaskId};
 use crate::login::Logins;
 use crate::spec::{Protocol, PublishMode, ServiceSpec, TaskSpec, UpdateConfig};
 use crate::task::Slot;
@@ -48,6 +48,8 @@ pub struct Service {
     pub history: Vec<Revision>,
     /// The replacement of its tasks that was begun last, with all that is needed to go on with it.
     pub update: Option<Update>,
+    /// Tasks that stop once a replacement runs on another node, to keep the service spread after a scale-down.
+    pub moving: BTreeSet<TaskId>,
 }
 
 impl Service {
@@ -76,6 +78,59 @@ impl Service {
     pub fn updating(&self) -> Option<&Update> {
         self.update.as_ref().filter(|update| update.state.goes_on())
     }
+
+    /// The update, if it takes back one that failed or a canary that was aborted.
+    pub fn undoing(&self) -> Option<&Update> {
+        let update = self.update.as_ref().filter(|it| it.state.rolls_back())?;
+        let automatic = self.kept(update.to).is_some_and(|it| it.by == BY_ITSELF);
+        (automatic || update.canary.is_some()).then_some(update)
+    }
+
+    /// Whether a rollback skips `revision`. Managers below feature level 6 mark none, so what an automatic rollback
+    /// took back counts too.
+    pub fn is_abandoned(&self, revision: &Revision) -> bool {
+        let next = self.kept(revision.number.saturating_add(1));
+        let undone = |update: &Update| (update.from..update.to).contains(&revision.number);
+        revision.abandoned
+            || next.is_some_and(|next| next.by == BY_ITSELF)
+            || self.undoing().is_some_and(undone)
+    }
+
+    /// The newest revision that ran before the tasks in force were asked for.
+    pub fn last_working(&self) -> Option<&Revision> {
+        let newest_first = self.history.iter().rev();
+        let mut earlier = newest_first.skip_while(|it| it.spec.same_tasks(&self.spec));
+        earlier.find(|it| !self.is_abandoned(it))
+    }
+
+    /// The revision that a rollback returns to unless it names one. `None` if there is none, or if the service has
+    /// returned to the last version that ran already.
+    pub fn rollback_target(&self) -> Option<&Revision> {
+        let forward = self.unfinished().filter(|it| !it.state.rolls_back());
+        if let Some(base) = forward.and_then(|update| self.kept(update.from)) {
+            return Some(base);
+        }
+        let mut earlier = self.history.iter().rev();
+        let previous = earlier.find(|it| it.number < self.revision && it.spec != self.spec)?;
+        if !self.is_abandoned(previous) {
+            return Some(previous);
+        }
+        let working = earlier.find(|it| !self.is_abandoned(it))?;
+        (!working.spec.same_tasks(&self.spec)).then_some(working)
+    }
+
+    /// The revisions that trimming the history has to keep: the one in force, those of an unfinished update, and those
+    /// that a rollback returns to.
+    pub fn needed_revisions(&self) -> BTreeSet<u64> {
+        let update = self.unfinished().into_iter();
+        let targets = [self.rollback_target(), self.last_working()];
+        let targets = targets.into_iter().flatten().map(|it| it.number);
+        update
+            .flat_map(|update| [update.from, update.to])
+            .chain(targets)
+            .chain([self.revision])
+            .collect()
+    }
 }
 
 /// What was asked for, by whom, when and why.
@@ -91,6 +146,8 @@ pub struct Revision {
     pub by: String,
     /// Why, in the user's words.
     pub why: String,
+    /// It was replaced before its tasks had run successfully, so a rollback skips it.
+    pub abandoned: bool,
 }
 
 /// How far the tasks of a service have got from one task spec to the next.

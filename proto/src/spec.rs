@@ -60,6 +60,11 @@ impl ServiceSpec {
             lost_after: None,
         }
     }
+
+    /// Whether going from this spec to `other` replaces no task.
+    pub fn same_tasks(&self, other: &Self) -> bool {
+        self.task == other.task && self.ports == other.ports
+    }
 }
 
 /// How a service is found on its networks.
@@ -170,6 +175,15 @@ impl std::fmt::Display for Platform {
 }
 
 impl TaskSpec {
+    /// Whether `other` has other constraints and is the same in everything else.
+    pub fn differs_only_in_constraints(&self, other: &Self) -> bool {
+        let aligned = || Self {
+            constraints: other.constraints.clone(),
+            ..self.clone()
+        };
+        self.constraints != other.constraints && aligned() == *other
+    }
+
     /// The defaults.
     pub fn new(container: ContainerSpec) -> Self {
         Self {

@@ -65,6 +65,7 @@ async fn watchers(cluster: &Cluster, leader: &str) -> anyhow::Result<JoinSet<()>
     for _ in 0..WATCHERS {
         let mut user = user(cluster, leader).await?;
         let message = v1::WatchServiceRequest {
+            rollout: None,
             reference: SERVICE.into(),
         };
         let mut pictures = user.watch_service(message).await?.into_inner();

@@ -32,6 +32,7 @@ mod logs;
 mod membership;
 mod modes;
 mod one_node;
+mod outcomes;
 mod outsider;
 mod overlay;
 mod programs;

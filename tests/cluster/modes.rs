@@ -272,19 +272,23 @@ fn a_drain_is_not_done_while_what_had_to_stop_first_runs_nowhere() {
         &cluster,
         &[
             "--mount=type=volume,src=files,dst=/files",
-            "--restart-condition=none",
+            "--restart-max-attempts=1",
         ],
     );
     let late = cluster.tried("node-1", "node drain --wait --timeout 4s node-2");
     assert_eq!(late.code, 124, "{late:?}");
-    let pid = || {
-        let tasks = cluster.list("node-1", &["service", "ps", "web"]);
-        tasks.iter().find(|it| it["node"] == "node-1")?["pid"].as_u64()
-    };
-    cluster.until("the next one has started", || {
-        pid().is_some_and(|pid| pid > 1)
-    });
-    cluster.shell("node-1", &format!("kill -9 {}", pid().unwrap()));
+    let mut killed = None;
+    for _ in 0..2 {
+        let pid = || {
+            let tasks = cluster.list("node-1", &["service", "ps", "web"]);
+            let there = tasks.iter().filter(|it| it["node"] == "node-1");
+            let mut pids = there.filter_map(|it| it["pid"].as_u64());
+            pids.find(|pid| *pid > 1 && Some(*pid) != killed)
+        };
+        cluster.until("the next one has started", || pid().is_some());
+        killed = pid();
+        cluster.shell("node-1", &format!("kill -9 {}", killed.unwrap()));
+    }
     let failed = cluster.tried("node-1", "node drain --wait node-2");
     assert!(
         failed.code == 1 && failed.err.contains("not tried again"),

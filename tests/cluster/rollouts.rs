@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::os::unix::fs::symlink;
 use std::path::Path;
 
-use skep_harness::cluster::{Cluster, node};
+use skep_harness::cluster::{Cluster, Ended, node};
 use skep_harness::load::{Load, Stop};
 use skep_harness::programs;
 
@@ -72,11 +72,17 @@ fn good_bad_and_competing_rollouts_under_load_end_with_their_codes_and_lose_no_r
         // Whatever fails here, the load ends with it.
         let stop = Stop(&load);
         still("page 1\n");
-        job.ends(&update("2"), 0, "");
+        let by_script = |image: &str, code, says: &str| {
+            let ended = script(&cluster, &job, image);
+            assert!(ended.code == code && ended.out.contains(says), "{ended:?}");
+        };
+        by_script("r.example/web:2", 0, "web runs r.example/web:2");
         still("page 2\n");
         let (first, third) = (counted("page 1\n"), counted("page 3\n"));
+        by_script("r.example/other:1", 15, "refused, nothing was changed");
+        by_script("r.example/web:exits", 10, "rolled back");
+        still("page 2\n");
         for (tag, code, says) in [
-            ("exits", 10, "rolled back"),
             ("sick", 10, "rolled back"),
             ("wrong", 10, "rolled back"),
             ("none", 15, "r.example/web:none"),
@@ -90,7 +96,8 @@ fn good_bad_and_competing_rollouts_under_load_end_with_their_codes_and_lose_no_r
         // Two at once: the second takes over, and the first is told by whom.
         let begun = scope.spawn(|| job.skep(&update("1")));
         cluster.until("the first is under way", || counted("page 1\n") > first);
-        other.ends(&update("3"), 0, "");
+        let ended = script(&cluster, &other, "r.example/web:3");
+        assert_eq!(ended.code, 0, "{ended:?}");
         let ended = begun.join().unwrap();
         assert_eq!(ended.code, 14, "{}{}", ended.out, ended.err);
         assert!(ended.err.contains("superseded"), "{}", ended.err);
@@ -108,37 +115,20 @@ fn good_bad_and_competing_rollouts_under_load_end_with_their_codes_and_lose_no_r
     assert_eq!(pages, ["page 1\n", "page 2\n", "page 3\n"]);
 }
 
-#[test]
-fn the_script_for_any_ci_rolls_out_and_is_refused_as_its_command() {
-    let cluster = Cluster::up(SKEP, 1, 0);
-    for image in ["r.example/web:1", "r.example/web:2"] {
-        cluster.skep("node-1", &["image", "tag", "skep/hello:latest", image]);
-    }
-    let create = ["service", "create", "-q", "--name", "web"];
-    let rest = ["--update-monitor=1s", "r.example/web:1"];
-    cluster.skep("node-1", &[&create[..], &rest].concat());
-    let token = ["--role", "deploy", "--service", "web"];
-    let image = ["--image", "r.example/web", "ci"];
-    let job = Outsider::new(&cluster, &[1], &[&token[..], &image].concat());
-
+/// Runs `deploy/ci/rollout.sh` for the service from outside the cluster.
+fn script(cluster: &Cluster, job: &Outsider<'_>, image: &str) -> Ended {
     // Beside the script there is the command, by the name that it has elsewhere.
     let home = job.home.path();
     let script = home.join("rollout.sh");
-    let delivered = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/ci/rollout.sh");
-    std::fs::copy(delivered, &script).unwrap();
-    let command = Path::new("/run/lab/bin").join(Path::new(SKEP).file_name().unwrap());
-    symlink(command, home.join("skep")).unwrap();
+    if !script.exists() {
+        let delivered = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/ci/rollout.sh");
+        std::fs::copy(delivered, &script).unwrap();
+        let command = Path::new("/run/lab/bin").join(Path::new(SKEP).file_name().unwrap());
+        symlink(command, home.join("skep")).unwrap();
+    }
     let path = format!("PATH={}:/usr/bin:/bin", home.display());
     let host = format!("SKEP_HOST={}", job.host);
     let token = format!("SKEP_TOKEN={}", job.token);
     let environment = ["env", "-i", &path, &host, &token, script.to_str().unwrap()];
-    for (image, code, says) in [
-        ("r.example/web:2", 0, "web runs r.example/web:2\n"),
-        ("r.example/other:1", 15, "refused, nothing was changed\n"),
-    ] {
-        let ended = cluster.run("outside", &[&environment[..], &["web", image]].concat());
-        assert_eq!((ended.code, &*ended.out), (code, says), "{}", ended.err);
-    }
-    let service = &cluster.list("node-1", &["service", "ls"])[0];
-    assert_eq!(service["image"], "r.example/web:2");
+    cluster.run("outside", &[&environment[..], &["web", image]].concat())
 }

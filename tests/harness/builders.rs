@@ -1,6 +1,6 @@
 //! Small objects with sensible parts, for tests that care about one of them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
@@ -114,6 +114,7 @@ pub fn service(id: u128, spec: ServiceSpec) -> Service {
         logins: skep_proto::login::Logins::default(),
         history: Vec::new(),
         update: None,
+        moving: BTreeSet::new(),
     }
 }
 

@@ -25,7 +25,7 @@ struct Kept {
 }
 
 const KEPT: [Kept; 1] = [Kept {
-    seed: 9,
+    seed: 3,
     flaw: Bug::LostComeLast,
     broke: 9,
     story: "Managers died and were cut off while a node was down; in the pass in which its tasks were lost, another \

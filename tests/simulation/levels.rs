@@ -73,6 +73,7 @@ fn put_secret(bench: &mut Bench) {
         by: String::new(),
         size: 3,
         rotation: Rotation::InPlace { signal: None },
+        keeps_previous: false,
     };
     bench.put(Change::PutFile {
         file: Arc::new(File {

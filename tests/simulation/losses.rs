@@ -100,9 +100,9 @@ fn a_silent_node_that_is_drained_gives_up_even_what_has_no_other_place() {
 }
 
 #[test]
-fn tasks_of_a_removed_node_are_replaced_whatever_the_restart_policy() {
+fn tasks_of_a_removed_node_are_replaced_though_they_did_not_fail() {
     let mut bench = running(2, 1, |it| {
-        it.task.restart.condition = RestartCondition::None
+        it.task.restart.condition = RestartCondition::OnFailure
     });
     bench.remove_node(1);
     bench.settle();

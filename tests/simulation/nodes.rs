@@ -75,10 +75,13 @@ fn a_surge_whose_replacement_fails_keeps_the_old_task_and_tries_again() {
 #[test]
 fn a_surge_whose_replacement_cannot_begin_waits_before_the_next_attempt() {
     // The policy says when there is one after a task that ran, and the old one does.
-    for condition in [RestartCondition::Any, RestartCondition::None] {
+    for (condition, attempts) in [
+        (RestartCondition::Any, None),
+        (RestartCondition::OnFailure, Some(0)),
+    ] {
         let mut bench = two();
         let mut task = builders::task_spec();
-        task.restart.condition = condition;
+        (task.restart.condition, task.restart.max_attempts) = (condition, attempts);
         bench.create(1, task);
         bench.settle();
         bench.run();

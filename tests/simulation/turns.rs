@@ -192,15 +192,23 @@ fn a_task_fails_an_update_by_its_own_end() {
 }
 
 #[test]
-fn a_task_that_runs_has_no_deadline_and_is_watched_for_so_long() {
-    for (now, state) in [(4999, UpdateState::Paused), (5000, UpdateState::Updating)] {
+fn a_task_that_runs_has_no_deadline_and_is_watched_for_the_monitor_time_or_the_delay() {
+    for (delay, now, pauses) in [
+        (Duration::ZERO, 4999, true),
+        (Duration::ZERO, 5000, false),
+        (HOUR, 3_599_999, true),
+        (HOUR, 3_600_000, false),
+    ] {
         let (mut bench, _) = begun(|it| {
-            (it.update.delay, it.update.progress_deadline) = (HOUR, Some(Duration::from_secs(1)))
+            (it.update.delay, it.update.progress_deadline) = (delay, Some(Duration::from_secs(1)))
         });
+        let first = bench.wanted().remove(0);
         bench.run();
-        bench.at(now);
-        bench.fail_new();
-        assert_eq!(bench.update().state, state);
+        bench.obey_all();
+        bench.now = now;
+        bench.reports(&first, TaskState::Failed, Some(3));
+        bench.settle();
+        assert_eq!(bench.update().state == UpdateState::Paused, pauses);
     }
 }
 

@@ -3,6 +3,7 @@
 pub mod container;
 pub mod file;
 pub mod mount;
+pub mod remove;
 
 #[path = "read_streams.rs"]
 mod streams;

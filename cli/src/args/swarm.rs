@@ -295,7 +295,7 @@ pub struct NodeUpdateArgs {
     #[arg(long, value_name = "NAME=VALUE")]
     pub label_add: Vec<String>,
     /// Take a label away.
-    #[arg(long, value_name = "NAME")]
+    #[arg(long, value_name = "NAME", value_parser = read::remove::name)]
     pub label_rm: Vec<String>,
 }
 

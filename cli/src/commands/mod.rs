@@ -10,6 +10,7 @@ pub mod drill;
 pub mod events;
 pub mod exec;
 pub mod file;
+mod follow;
 pub mod image;
 pub mod import;
 pub mod logs;

@@ -3,7 +3,8 @@
 use std::process::ExitCode;
 
 use serde::Serialize;
-use skep_deploy::rollout::{End, Goal, Until};
+use skep_deploy::rollout::End;
+use skep_proto::rollout::{Request, RequestKind};
 use skep_proto::service::Service;
 use skep_proto::wire::v1;
 
@@ -23,14 +24,11 @@ use crate::output::{self, Column};
 pub async fn run(client: &Client, command: RolloutCommand) -> anyhow::Result<ExitCode> {
     match command {
         RolloutCommand::Status(args) => {
-            watch::rollout(
-                client,
-                &args.service,
-                args.revision.map_or(Goal::Settled, Goal::Revision),
-                Until::There,
-                args.wait,
-            )
-            .await
+            let request = Request {
+                revision: args.revision,
+                ..Request::NEWEST
+            };
+            watch::rollout(client, &args.service, request, args.wait).await
         }
         RolloutCommand::Pause(args) => pause(client, args).await,
         RolloutCommand::Resume(args) => resume(client, args).await,
@@ -62,7 +60,7 @@ async fn resume(client: &Client, args: RolloutResumeArgs) -> anyhow::Result<Exit
             output::line(&service)?;
             Ok(ExitCode::SUCCESS)
         }
-        Ok(_) => watch::rollout(client, &service, Goal::Settled, Until::There, wait).await,
+        Ok(_) => watch::rollout(client, &service, Request::NEWEST, wait).await,
         Err(error) => watch::tell(&service, &watch::end_of(&error), wait),
     }
 }
@@ -80,8 +78,8 @@ async fn decide(
             Ok(ExitCode::SUCCESS)
         }
         Ok(answer) => {
-            let goal = Goal::Revision(answer.revision);
-            watch::rollout(client, &service, goal, Until::There, wait).await
+            let request = Request::new(answer.revision, RequestKind::Change);
+            watch::rollout(client, &service, request, wait).await
         }
         Err(error) => watch::tell(&service, &watch::end_of(&error), wait),
     }
@@ -113,7 +111,7 @@ async fn turn(
 struct RevisionRow {
     /// Its number.
     revision: String,
-    /// `current`, or where the update that leads there stands.
+    /// `current`, `abandoned`, or where the update that leads there stands.
     state: String,
     /// When, RFC 3339.
     at: String,
@@ -167,6 +165,7 @@ fn rows(service: &Service, names: &NetworkNames) -> Vec<RevisionRow> {
         let state = match update {
             Some(update) => update.state.to_string(),
             None if revision.number == service.revision => "current".to_owned(),
+            None if service.is_abandoned(revision) => "abandoned".to_owned(),
             None => String::new(),
         };
         let changes = before.map(|before| differences(before, &revision.spec, names));

@@ -288,6 +288,29 @@ fn the_gitlab_job_ends_as_skep_does() {
 }
 
 #[test]
+fn an_older_gitlab_pipeline_does_not_deploy() {
+    let (_, file) = job("gitlab-ci.yml");
+    let lines = file.at("rollout").at("script").list();
+    let script: Vec<&str> = lines.iter().map(|line| line.text()).collect();
+    let (runner, script) = (Runner::new(), script.join("\n"));
+    let variables = [("CI_COMMIT_BRANCH", "main"), ("CI_COMMIT_SHA", "aaaa")];
+    let variables = variables.map(|(name, value)| (name.to_owned(), value.to_owned()));
+    for (git, code, calls) in [
+        ("echo 'aaaa refs/heads/main'", 0, 2),
+        ("echo 'bbbb refs/heads/main'", 14, 0),
+        ("exit 128", 128, 0),
+    ] {
+        runner.program("git", git);
+        let out = runner.run(&["sh", "-e", "-c", &script], &variables, 0);
+        assert_eq!(
+            (out.status.code(), runner.calls().len()),
+            (Some(code), calls),
+            "{git}"
+        );
+    }
+}
+
+#[test]
 fn the_script_ends_as_skep_does() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/ci/rollout.sh");
     let script = path.to_str().unwrap();

@@ -2,6 +2,9 @@
 
 use std::fmt;
 
+use skep_proto::rollout::{Outcome, OutcomeState, Request, Tasks, outcome};
+use skep_proto::service::{Service, UpdateState};
+
 /// How it ended.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum End {
@@ -17,7 +20,7 @@ pub enum End {
     RolledBack(String),
     /// Somebody has to decide.
     Paused(String),
-    /// It goes on failing by itself, or a job failed that others wait for.
+    /// Tasks failed and are not restarted, or keep failing.
     Stuck(String),
     /// It is still going on.
     TimedOut(String),
@@ -32,6 +35,24 @@ pub enum End {
 }
 
 impl End {
+    /// The end that an outcome is, once it is final.
+    pub fn of_outcome(outcome: &Outcome) -> Option<Self> {
+        let why = outcome.reason.clone();
+        Some(match outcome.state {
+            OutcomeState::InProgress | OutcomeState::Verifying | OutcomeState::Stalled => {
+                return None;
+            }
+            OutcomeState::Succeeded => Self::Converged,
+            OutcomeState::Canary => Self::Canary(why),
+            OutcomeState::Failed => Self::Stuck(why),
+            OutcomeState::RolledBack => Self::RolledBack(why),
+            OutcomeState::Paused => Self::Paused(why),
+            OutcomeState::Unschedulable => Self::Unschedulable(why),
+            OutcomeState::Superseded => Self::Superseded(why),
+            OutcomeState::UnknownRevision => Self::Refused(why),
+        })
+    }
+
     /// The exit code.
     pub fn code(&self) -> u8 {
         match self {
@@ -106,6 +127,14 @@ impl fmt::Display for End {
 }
 
 impl std::error::Error for End {}
+
+/// The end of a service whose canary holds, which does not depend on its tasks.
+pub fn held(service: &Service) -> Option<End> {
+    service
+        .unfinished()
+        .filter(|it| it.state == UpdateState::Canary)?;
+    End::of_outcome(&outcome(Request::NEWEST, service, &Tasks::default()))
+}
 
 /// The worst of several ends: the one with the greatest code, the first of those. A canary is more to be told of
 /// than what converged.

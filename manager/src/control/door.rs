@@ -83,10 +83,11 @@ impl v1::control_server::Control for Control {
         let image = wish(message.registry_auth, from, message.no_resolve_image);
         let author = author(message.by, message.why);
         let request = request_id(&message.request)?;
+        let warnings = super::warnings::of_new(&spec);
         let id = self.create(request, spec, image, author).await?;
         Ok(Response::new(v1::CreateServiceAnswer {
             id: id.to_bytes(),
-            warnings: Vec::new(),
+            warnings,
         }))
     }
 
@@ -197,9 +198,7 @@ impl v1::control_server::Control for Control {
         &self,
         request: Request<v1::WatchServiceRequest>,
     ) -> Answered<watch::Pictures> {
-        let state = self.read().await?;
-        let found = resolve::service(&state, &request.into_inner().reference)?;
-        Ok(Response::new(self.pictures(found.id)))
+        Ok(Response::new(self.pictures(request.into_inner()).await?))
     }
 
     async fn list_tasks(

@@ -20,7 +20,7 @@ use tonic::{Code, Status};
 use super::rollout::Run;
 use super::{Control, before, refuse, resolve};
 use crate::by;
-use crate::plan::{Author, revised};
+use crate::plan::{Author, level, revised};
 use crate::ring::wall_time;
 use crate::state::{Answer, Change, Entry, State, uses};
 
@@ -188,7 +188,7 @@ impl Control {
         let mut rolled = 0;
         for service in behind(&self.ring.stale(), id, changing) {
             for tried in 1..=TRIES {
-                let state = self.read().await?;
+                let state = self.read().await?.at(self.ring.now());
                 let old = state.service(service).filter(|it| it.removed.is_none());
                 let Some(new) = old.and_then(|old| repinned(&state, old, id)) else {
                     break;
@@ -224,8 +224,12 @@ fn renewed(state: &State, old: &File, asked: &Rotate, same: bool) -> Change {
     }
     if !same {
         let number = old.newest().saturating_add(1);
-        file.revisions
-            .push(revision(number, &asked.content, asked.rotation));
+        // Only a stack deploy sends labels with a content.
+        let deploys = asked.rotation == Rotation::Rolling && asked.labels.is_some();
+        file.revisions.push(FileRevision {
+            keeps_previous: deploys && level::reached(state, Feature::RollbackTargets).is_ok(),
+            ..revision(number, &asked.content, asked.rotation)
+        });
         while file.revisions.len() > FILE_REVISIONS_TOLD {
             let oldest = file.revisions.first().map_or(0, |it| it.number);
             if state.content(old.id, oldest).is_some() {
@@ -247,6 +251,7 @@ fn revision(number: u64, content: &Content, rotation: Rotation) -> FileRevision 
         by: by::asked(),
         size: u64::try_from(content.bytes().len()).unwrap_or(u64::MAX),
         rotation,
+        keeps_previous: false,
     }
 }
 

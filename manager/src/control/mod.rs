@@ -26,6 +26,7 @@ mod services;
 mod settings;
 mod show;
 mod tokens;
+mod warnings;
 mod watch;
 
 use std::future::Future;

@@ -17,7 +17,7 @@ use tonic::{Code, Status};
 use super::before::{self, JobWish, Made};
 use super::images::{ImageWish, KeptLogin};
 use super::services::{answered, fitting};
-use super::{Control, TRIES, files, resolve};
+use super::{Control, TRIES, files, resolve, warnings};
 use crate::plan::level::reached;
 use crate::plan::{
     Author, CanaryError, aborted, comes_first, forgiven, nowhere, paused, promoted, resumed,
@@ -95,6 +95,8 @@ pub(super) struct Changed {
     pub(super) revision: u64,
     /// The service was as asked for.
     pub(super) unchanged: bool,
+    /// What the user should know about it.
+    pub(super) warnings: Vec<String>,
 }
 
 impl Changed {
@@ -103,6 +105,7 @@ impl Changed {
             service,
             revision,
             unchanged: false,
+            warnings: Vec::new(),
         }
     }
 }
@@ -191,7 +194,7 @@ impl Control {
         Ok((how.job.is_none() && !registry).then_some(state))
     }
 
-    /// Gives a service the spec of an earlier revision, by default the one before.
+    /// Gives a service the spec of an earlier revision, by default the last one that ran.
     pub(super) async fn roll_back(&self, asked: Asked, to: Option<u64>) -> Result<Changed, Status> {
         self.change(asked, Makes::Revision, None, |state, old, author| {
             let new = rolled_back(state, old, to, author)
@@ -253,6 +256,7 @@ impl Control {
                 Some(state) => state,
                 None => self.read().await?,
             };
+            let state = state.at(self.ring.now());
             let mut known = answered(&state, asked.request)?;
             let found = match known {
                 Some(id) => state.service(id).cloned(),
@@ -276,8 +280,13 @@ impl Control {
                 });
             };
             let revision = made.service.revision;
+            let warnings = warnings::of_change(&state, &old, &made.service);
+            let changed = |service| Changed {
+                warnings,
+                ..Changed::of(service, revision)
+            };
             if asked.run == Run::Try {
-                return Ok(Changed::of(Arc::new(made.service), revision));
+                return Ok(changed(Arc::new(made.service)));
             }
             let paused = old.unfinished().is_some_and(|it| it.state.paused());
             let resumes = makes == Makes::Nothing && paused && made.service.updating().is_some();
@@ -293,7 +302,7 @@ impl Control {
             }
             let service = known.and_then(|id| self.ring.stale().service(id).cloned());
             let service = service.ok_or_else(|| Status::unavailable("it changed; repeat"))?;
-            return Ok(Changed::of(service, revision));
+            return Ok(changed(service));
         }
         Err(Status::aborted(format!(
             "service \"{}\" changes too fast just now; repeat",

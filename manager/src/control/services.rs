@@ -1,6 +1,6 @@
 //! Commands about services.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use skep_proto::constraint::{Constraint, Key};
@@ -109,6 +109,7 @@ pub(super) fn made(
         logins,
         history: vec![first_revision(&spec, author)],
         update: None,
+        moving: BTreeSet::new(),
         spec,
     }
 }

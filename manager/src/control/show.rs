@@ -46,7 +46,7 @@ pub(super) fn changed(changed: &Changed) -> v1::UpdateServiceAnswer {
     v1::UpdateServiceAnswer {
         id: service.id.to_bytes(),
         version: service.version,
-        warnings: Vec::new(),
+        warnings: changed.warnings.clone(),
         revision: changed.revision,
         unchanged: changed.unchanged,
         spec: Some(v1::ServiceSpec::from(&*service.spec)),
@@ -154,6 +154,7 @@ pub(super) fn progress(state: &State, live: &Live, it: &Service) -> v1::ServiceP
         converged: standing.converged,
         problems,
         completed: standing.completed,
+        outcome: None,
     }
 }
 

@@ -5,12 +5,14 @@ use std::time::Duration;
 
 use futures_util::Stream;
 use skep_proto::ids::ServiceId;
-use skep_proto::wire::v1;
+use skep_proto::rollout::Request;
+use skep_proto::wire::{self, v1};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
-use super::{Control, show};
+use super::{Control, refuse, resolve, show};
+use crate::plan::outcome;
 
 /// Pictures that a slow watcher may be behind; what comes between is left out, never queued.
 const BEHIND: usize = 1;
@@ -23,12 +25,18 @@ pub(super) type Pictures = Pin<Box<dyn Stream<Item = Result<v1::ServiceProgress,
 impl Control {
     /// Pictures of the service, each different from the one before. It ends when the watcher goes, when the
     /// service is gone, or when this manager stops leading.
-    pub(super) fn pictures(&self, service: ServiceId) -> Pictures {
+    pub(super) async fn pictures(
+        &self,
+        asked: v1::WatchServiceRequest,
+    ) -> Result<Pictures, Status> {
+        let request = wire::optional(asked.rollout, "rollout");
+        let request: Option<Request> = request.map_err(|error| refuse::malformed(&error))?;
+        let service = resolve::service(&self.read().await?, &asked.reference)?.id;
         let (sender, receiver) = mpsc::channel(BEHIND);
         let control = self.clone();
         tokio::spawn(async move {
             let ended = tokio::select! {
-                ended = control.send_pictures(service, &sender) => ended,
+                ended = control.send_pictures(service, request, &sender) => ended,
                 () = control.live.ended() => Some(super::forward::no_leader()),
                 () = sender.closed() => None,
             };
@@ -37,12 +45,13 @@ impl Control {
                 drop(sender.send(Err(status)).await);
             }
         });
-        Box::pin(ReceiverStream::new(receiver))
+        Ok(Box::pin(ReceiverStream::new(receiver)))
     }
 
     async fn send_pictures(
         &self,
         service: ServiceId,
+        request: Option<Request>,
         sender: &mpsc::Sender<Result<v1::ServiceProgress, Status>>,
     ) -> Option<Status> {
         let mut changes = self.ring.watch();
@@ -52,13 +61,25 @@ impl Control {
             let Some(it) = state.service(service).filter(|it| it.removed.is_none()) else {
                 return Some(Status::not_found("the service was removed meanwhile"));
             };
-            let picture = show::progress(&state, &self.live, it);
+            let judged = request.map(|request| outcome(&state, it, request, self.ring.now()));
+            let (judged, wake_at) = judged.unzip();
+            let picture = v1::ServiceProgress {
+                outcome: judged.map(Into::into),
+                ..show::progress(&state, &self.live, it)
+            };
             if last.as_ref() != Some(&picture) {
                 sender.send(Ok(picture.clone())).await.ok()?;
                 last = Some(picture);
             }
             tokio::time::sleep(PACE).await;
-            changes.changed().await.ok()?;
+            match wake_at.flatten().map(|at| at.since(self.ring.now())) {
+                Some(left) => {
+                    if let Ok(changed) = tokio::time::timeout(left, changes.changed()).await {
+                        changed.ok()?;
+                    }
+                }
+                None => changes.changed().await.ok()?,
+            }
         }
     }
 }

@@ -35,6 +35,7 @@ fn service(id: ServiceId, history: &[ServiceSpec]) -> Change {
         at: WallTime::default(),
         by: String::new(),
         why: String::new(),
+        abandoned: false,
     });
     let spec = Arc::new(history.last().expect("a spec").clone());
     let revision = u64::try_from(history.len()).expect("few");
@@ -45,6 +46,7 @@ fn service(id: ServiceId, history: &[ServiceSpec]) -> Change {
         version: 0,
         created: WallTime::default(),
         updated: WallTime::default(),
+        moving: [].into(),
         revision,
         template: revision,
         templates: BTreeMap::from([(revision, Arc::new(spec.task.clone()))]),
@@ -418,7 +420,10 @@ fn services_and_tasks_of_others_are_not_even_there() {
     }
     let watch = |reference: &str| {
         let reference = reference.to_owned();
-        bearer.watch_service(v1::WatchServiceRequest { reference })
+        bearer.watch_service(v1::WatchServiceRequest {
+            reference,
+            rollout: None,
+        })
     };
     assert_eq!(watch("web").expect("its own").reference, WEB.to_string());
     assert!(watch(&WEB.to_string()).is_ok());

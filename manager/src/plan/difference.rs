@@ -185,6 +185,13 @@ fn of_task(draft: &Draft<'_>, id: TaskId) -> Vec<Change> {
         };
         changes.push(Change::PutTask(Arc::new(task)));
     } else {
+        if (old.slot, old.template) != (new.slot, new.template) {
+            changes.push(Change::PutTask(Arc::new(Task {
+                slot: new.slot,
+                template: new.template,
+                ..Task::clone(old)
+            })));
+        }
         if old.desired != new.desired {
             let (task, desired) = (id, new.desired);
             let replaced = draft.replaced.get(&id);

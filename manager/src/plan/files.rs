@@ -1,4 +1,4 @@
-//! Lets old contents of secrets and configs go once no task has them and none will. Pure.
+//! Lets old contents of secrets and configs go once no task has them and no rollback may return to them. Pure.
 
 use super::draft::Draft;
 use crate::state::Change;
@@ -8,8 +8,13 @@ pub(super) fn let_go(draft: &mut Draft<'_>) {
         .state
         .superseded()
         .filter(|(file, revision)| {
+            let restorable = draft
+                .state
+                .file(*file)
+                .is_some_and(|it| it.restorable(*revision));
             // What a pass ends is committed first: a task that is told to end now still has its content.
-            !draft.base.content_used(*file, *revision)
+            !restorable
+                && !draft.base.content_used(*file, *revision)
                 && !draft.state.content_used(*file, *revision)
         })
         .collect();

@@ -206,8 +206,15 @@ fn lacks_volume(state: &State, service: &Service, spec: &TaskSpec, node: &Node) 
 }
 
 /// What was lost with its node and came back runs until it has been told to end: beside it, a new one would write to the
-/// same volumes, where there are any.
+/// same volumes, where there are any. Nor does a task that is moved come back to its node.
 pub(super) fn former(state: &State, task: &Task, node: NodeId) -> Option<Unfit> {
+    let service = state.service(task.service);
+    if let Some(service) = service.filter(|it| !it.moving.is_empty()) {
+        let mut slot = state.tasks_in(task.service, task.slot);
+        if slot.any(|it| it.node == Some(node) && service.moving.contains(&it.id)) {
+            return Some(Unfit::Former);
+        }
+    }
     if !writes(state, task) {
         return None;
     }

@@ -44,8 +44,7 @@ pub(super) fn advance(draft: &mut Draft<'_>, service: &Service) {
         if active >= max_concurrent || draft.full() {
             return;
         }
-        if !held.contains(&slot) {
-            orchestrate::run_anew(draft, service, slot);
+        if !held.contains(&slot) && orchestrate::run_anew(draft, service, slot) {
             active = active.saturating_add(1);
         }
     }

@@ -8,6 +8,7 @@
 
 mod address;
 mod allocate;
+mod attempt;
 mod difference;
 mod draft;
 pub mod drain;
@@ -19,11 +20,13 @@ mod job;
 pub mod level;
 mod nodes;
 mod orchestrate;
+mod outcome;
 mod pool;
 mod reap;
 mod release;
 mod restart;
 pub mod rotation;
+mod scale_down;
 mod schedule;
 mod seen;
 mod spread;
@@ -42,6 +45,7 @@ use draft::Draft;
 
 pub use filter::{nowhere, templated};
 pub use ids::Ids;
+pub use outcome::outcome;
 pub use pool::{NetworkError, new_network};
 pub use seen::{Seen, SeenNode, Session};
 pub use standing::{Standing, standing};
@@ -113,11 +117,13 @@ pub fn plan_within(
     level::raise(&mut draft);
     rotation::end(&mut draft);
     nodes::turn_and_evict(&mut draft);
+    scale_down::prepare(&mut draft);
     orchestrate::fill_slots(&mut draft);
     update::go_on(&mut draft);
     restart::make_new_attempts(&mut draft);
     allocate::give_numbers(&mut draft);
     schedule::place(&mut draft);
+    scale_down::end_moves(&mut draft);
     release::let_go(&mut draft);
     reap::clear_away(&mut draft);
     files::let_go(&mut draft);

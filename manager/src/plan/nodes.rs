@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use skep_proto::ids::{NodeId, TaskId};
 use skep_proto::node::{Availability, Node, NodeState, NodeStatus};
@@ -11,8 +12,12 @@ use skep_proto::time::ClusterTime;
 
 use super::draft::Draft;
 use super::seen::Session;
-use super::{filter, orchestrate, storm};
+use super::{attempt, filter, orchestrate, storm};
 use crate::state::Change;
+
+/// A task that is never restarted stays wanted for this long on a node that is down. Nothing takes its place, so giving it
+/// up earlier would only stop its work when the node returns from a short cut.
+const RUN_ONCE_GRACE: Duration = Duration::from_secs(20);
 
 pub(super) fn turn_and_evict(draft: &mut Draft<'_>) {
     turn(draft);
@@ -93,7 +98,11 @@ fn live_on(draft: &Draft<'_>, id: NodeId) -> Vec<Arc<Task>> {
 /// for its replacement, unless both would write to the same files.
 fn drain(draft: &mut Draft<'_>, node: &Node) {
     for task in live_on(draft, node.id) {
-        let waits = draft.state.gives_way(&task) && !filter::writes(&draft.state, &task);
+        let state = &draft.state;
+        let waits = node.spec.availability == Availability::Surge
+            && state.gives_way(&task)
+            && !filter::writes(state, &task)
+            && !attempt::runs_once(state, &task);
         if task.desired <= TaskState::Running && !waits {
             orchestrate::end(draft, task.id);
         }
@@ -121,6 +130,11 @@ fn lose(draft: &mut Draft<'_>, node: &Node, turn: Option<ClusterTime>, help: Opt
         let service = draft.state.service(task.service);
         let patience = service.and_then(|service| service.spec.lost_after);
         let more = patience.unwrap_or(period).saturating_sub(period);
+        let begun = task.desired == TaskState::Running && task.status.state >= TaskState::Accepted;
+        let more = match begun && attempt::runs_once(&draft.state, &task) {
+            true => more.max(RUN_ONCE_GRACE),
+            false => more,
+        };
         let lost = node.status.since.after(more).max(helped);
         let at = turn.map_or(lost, |turn| lost.max(turn));
         if at > draft.now && !drains {

@@ -10,7 +10,7 @@ use skep_proto::task::{Slot, Task, TaskState, TaskStatus};
 use skep_proto::time::ClusterTime;
 
 use super::draft::{Draft, Slots};
-use super::{LARGEST_PASS, filter, job, update};
+use super::{LARGEST_PASS, attempt, filter, job, update};
 use crate::state::{Change, State};
 
 pub(super) fn fill_slots(draft: &mut Draft<'_>) {
@@ -171,6 +171,11 @@ fn catch_up(draft: &mut Draft<'_>, service: &Service, slot: Slot) {
     if tasks.is_empty() || !tasks.iter().all(stale) {
         return;
     }
+    if let [only] = tasks.as_slice()
+        && update::adopt(draft, service, only)
+    {
+        return;
+    }
     for task in &tasks {
         end(draft, task.id);
     }
@@ -228,7 +233,26 @@ pub(super) fn make(
 
 /// A new task. It is held until the one before it in its slot is over where two at once could spoil something: what a
 /// job does, or files; and where an update that stops first is at this slot.
-pub(super) fn run_anew(draft: &mut Draft<'_>, service: &Service, slot: Slot) {
+///
+/// A slot whose task was interrupted and is never restarted stays empty until the service has another spec; says whether
+/// there is a new task.
+pub(super) fn run_anew(draft: &mut Draft<'_>, service: &Service, slot: Slot) -> bool {
+    if let Some(last) = attempt::interrupted(&draft.state, service, slot) {
+        let waits = service
+            .unfinished()
+            .is_some_and(|it| it.state.paused() || it.holds_back());
+        if waits || last.template == service.template {
+            return false;
+        }
+        put_from(
+            draft,
+            service,
+            service.template,
+            slot,
+            (TaskState::Ready, None),
+        );
+        return true;
+    }
     let job = service.spec.mode.is_job();
     let stops_first =
         |it: &Update| it.config.order == UpdateOrder::StopFirst && it.replacing.contains(&slot);
@@ -247,11 +271,23 @@ pub(super) fn run_anew(draft: &mut Draft<'_>, service: &Service, slot: Slot) {
     } else {
         make(draft, service, slot, None);
     }
+    true
 }
 
 fn put_new(
     draft: &mut Draft<'_>,
     service: &Service,
+    slot: Slot,
+    start: (TaskState, Option<ClusterTime>),
+) {
+    let template = update::template_for(&draft.state, service, slot);
+    put_from(draft, service, template, slot, start);
+}
+
+fn put_from(
+    draft: &mut Draft<'_>,
+    service: &Service,
+    template: u64,
     slot: Slot,
     (desired, start_at): (TaskState, Option<ClusterTime>),
 ) {
@@ -259,7 +295,7 @@ fn put_new(
         id: draft.ids.task(),
         version: 0,
         service: service.id,
-        template: update::template_for(&draft.state, service, slot),
+        template,
         slot,
         node: None,
         desired,

@@ -3,14 +3,14 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use skep_proto::ids::ServiceId;
+use skep_proto::ids::{ServiceId, TaskId};
 use skep_proto::service::Service;
 use skep_proto::task::{Slot, Task, TaskState};
 
 use super::draft::{Draft, With};
 use super::release::Acknowledged;
-use super::update;
-use crate::state::Change;
+use super::{attempt, update};
+use crate::state::{Change, State};
 
 /// Ended tasks kept for each slot when there is no cluster object to say how many.
 const HISTORY: u32 = 5;
@@ -54,9 +54,33 @@ fn clear_slot(draft: &mut Draft<'_>, service: ServiceId, slot: Slot) {
         .map_or(HISTORY, |cluster| cluster.spec.task_history);
     let kept = usize::try_from(kept).unwrap_or(usize::MAX);
     history.sort_by_key(|task| (std::cmp::Reverse(task.created), task.id));
-    for task in history.into_iter().skip(kept) {
-        delete(draft, task);
+    if history.len() <= kept {
+        return;
     }
+    let needed = still_needed(&draft.state, service, slot);
+    for task in history.into_iter().skip(kept) {
+        if Some(task.id) != needed {
+            delete(draft, task);
+        }
+    }
+}
+
+/// The ended task that is kept however short the task history is: it holds its slot empty, or shows how the last run went.
+/// Deleting it along with making its restart would also empty the slot for a moment, which resets the restart counters.
+fn still_needed(state: &State, service: ServiceId, slot: Slot) -> Option<TaskId> {
+    let service = state.service(service)?;
+    let tasks = state.tasks_in(service.id, slot);
+    let mut wanted = tasks.filter(|it| it.desired <= TaskState::Running);
+    let last_run = wanted.find_map(|next| {
+        let last = attempt::previous(state, next)?;
+        let needed = next.status.state < TaskState::Running
+            || service.unfinished().is_some()
+            || last.status.state == TaskState::Complete;
+        needed.then_some(last)
+    });
+    last_run
+        .or_else(|| attempt::interrupted(state, service, slot))
+        .map(|it| it.id)
 }
 
 /// Whether its end is committed: what ends in this pass is cleared away in the next.

@@ -8,7 +8,7 @@ use skep_proto::spec::Mode;
 use skep_proto::task::{Slot, Task, TaskState};
 
 use super::orchestrate::{self, Claim, claim};
-use super::restart;
+use super::{attempt, restart};
 use crate::state::State;
 
 /// Where a service stands.
@@ -95,11 +95,13 @@ fn job(state: &State, service: &Service, standing: &mut Standing) {
         let own = |task: &&Arc<Task>| {
             task.template == service.template && task.desired <= TaskState::Running
         };
-        match state.tasks_in(service.id, slot).find(own) {
+        let interrupted = attempt::interrupted(state, service, slot);
+        let interrupted = interrupted.filter(|task| task.template == service.template);
+        match state.tasks_in(service.id, slot).find(own).or(interrupted) {
             Some(task) if task.status.state == TaskState::Complete => {
                 completed = completed.saturating_add(1);
             }
-            Some(task) if !restart::still_counts(state, service, task) => {
+            Some(task) if interrupted.is_some() || !restart::still_counts(state, service, task) => {
                 standing.given_up.push(task.clone());
             }
             _ => left = left.saturating_add(1),

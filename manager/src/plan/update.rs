@@ -5,11 +5,13 @@
 //! the old one has ended; one that starts first runs beside the old one. A task lost with its node is no
 //! failure of the update, and its slot gets what it had.
 
+mod adopt;
 mod before;
 mod canary;
 mod failure;
 mod held;
 mod revise;
+mod served;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,11 +24,13 @@ use skep_proto::time::ClusterTime;
 
 use super::draft::Draft;
 use super::orchestrate::{Claim, claim};
-use super::{filter, restart};
+use super::{attempt, filter, restart};
 use crate::state::{Change, Entry, State};
 
+pub(super) use adopt::adopt;
 pub use before::{BeforeError, job_before, run_again, stuck, waits_again, waits_for};
 pub use canary::{CanaryError, aborted, comes_first, promoted};
+pub(super) use failure::{has_unnoticed_failure, too_many};
 pub(super) use held::{given_up, leads_to, template_before, template_for};
 pub use revise::{
     Author, RollbackError, earlier, first_revision, forgiven, paused, resumed, revised, rolled_back,
@@ -94,6 +98,10 @@ fn advance(draft: &mut Draft<'_>, service: &Service) -> Turned {
         return turned;
     }
     let slots = standing(&draft.state, service);
+    if update.canary_of().is_none() && adopt_all(draft, service, &slots) {
+        // A report of the worker may overtake that change, so the update goes on once it is committed.
+        return Turned::No;
+    }
     forget_slots_that_went(&mut update, &slots);
     let found = failure::note(draft, service, &slots, &mut update);
     if failure::too_many(&update)
@@ -107,7 +115,7 @@ fn advance(draft: &mut Draft<'_>, service: &Service) -> Turned {
     let nowhere = slots.is_empty() && has_tasks(&draft.state, service);
     if !chosen.is_empty() {
         canary::begins(&mut update);
-    } else if !nowhere && finished(draft, &slots, &update) {
+    } else if !nowhere && finished(draft, service, &slots, &update) {
         match update.canary_of() {
             Some(_) => canary::hold(&draft.state, service, &mut update),
             None => complete(draft, &mut update),
@@ -130,6 +138,20 @@ fn advance(draft: &mut Draft<'_>, service: &Service) -> Turned {
         make_room(draft, service, &slots, &update);
     }
     Turned::No
+}
+
+/// Keeps the tasks that need no new container; says whether there were any.
+fn adopt_all(draft: &mut Draft<'_>, service: &Service, slots: &[Standing]) -> bool {
+    let mut any = false;
+    for standing in slots.iter().filter(|it| it.current.is_none()) {
+        if let [only] = standing.old.as_slice() {
+            if any && draft.full() {
+                break;
+            }
+            any |= adopt(draft, service, only);
+        }
+    }
+    any
 }
 
 /// Slots the service is to have, ascending, with their tasks that are to run. One on a node that is paused,
@@ -178,18 +200,16 @@ fn release(draft: &mut Draft<'_>, service: &Service, slots: &[Standing], update:
         if !update.replacing.contains(&standing.slot) {
             continue;
         }
-        let running = standing.current.as_ref().and_then(|task| {
-            let runs = task.status.state == TaskState::Running;
-            draft.state.times(task.id).running.filter(|_| runs)
+        let (state, current) = (&draft.state, standing.current.as_ref());
+        let over = update.failed.contains(&standing.slot)
+            || current.is_some_and(|task| attempt::has_done_its_work(state, service, task));
+        let over = over.then(|| failure::first_end(state, service, standing.slot));
+        let running = current.and_then(|task| state.times(task.id).running);
+        let ended = current.and_then(|task| {
+            let stays = task.status.state.ended() && !restart::tries_again(state, service, task);
+            state.times(task.id).ended.filter(|_| stays)
         });
-        let ended = standing.current.as_ref().and_then(|task| {
-            let stays =
-                task.status.state.ended() && !restart::tries_again(&draft.state, service, task);
-            draft.state.times(task.id).ended.filter(|_| stays)
-        });
-        let failed = update.failed.contains(&standing.slot);
-        let failed = failed.then(|| failure::last_end(&draft.state, service, standing.slot));
-        let Some(at) = running.or(ended).or(failed) else {
+        let Some(at) = over.or(ended).or(running) else {
             continue;
         };
         let until = at.after(delay);
@@ -201,13 +221,22 @@ fn release(draft: &mut Draft<'_>, service: &Service, slots: &[Standing], update:
     }
 }
 
+fn parallelism(update: &Update) -> usize {
+    match update.config.parallelism {
+        0 => usize::MAX,
+        some => usize::try_from(some).unwrap_or(usize::MAX),
+    }
+}
+
+/// Whether the parallelism and the canary let the update begin with one more slot.
+pub(super) fn takes_another_slot(state: &State, service: &Service, update: &Update) -> bool {
+    update.replacing.len() < parallelism(update) && canary::room(state, service, update) > 0
+}
+
 /// Slots whose task is replaced now, of those that are not yet of the new spec at most `room`. Where nothing is
 /// lost it does not count for the parallelism.
 fn choose<'a>(slots: &'a [Standing], update: &mut Update, mut room: usize) -> Vec<&'a Standing> {
-    let most = match update.config.parallelism {
-        0 => usize::MAX,
-        some => usize::try_from(some).unwrap_or(usize::MAX),
-    };
+    let most = parallelism(update);
     let mut chosen = Vec::new();
     for standing in slots.iter().filter(|it| it.current.is_none()) {
         if update.replacing.contains(&standing.slot) {
@@ -292,7 +321,7 @@ fn fits_without(draft: &Draft<'_>, service: &Service, new: &Task, old: &Task) ->
 }
 
 /// Whether every task is of the new spec, of a canary as many as come first, and was watched for long enough.
-fn finished(draft: &mut Draft<'_>, slots: &[Standing], update: &Update) -> bool {
+fn finished(draft: &mut Draft<'_>, service: &Service, slots: &[Standing], update: &Update) -> bool {
     let all = update.canary_of().is_none();
     let lacks = all && slots.iter().any(|it| it.current.is_none());
     if !update.replacing.is_empty() || lacks {
@@ -303,7 +332,13 @@ fn finished(draft: &mut Draft<'_>, slots: &[Standing], update: &Update) -> bool 
         let Some(task) = &standing.current else {
             continue;
         };
-        let done = task.status.state.ended() || update.failed.contains(&standing.slot);
+        // A restart is not watched again when the attempt before it has passed.
+        let passed = attempt::previous(&draft.state, task).is_some_and(|before| {
+            let lived = attempt::lifetime(&draft.state, before);
+            lived.is_some_and(|lived| lived >= failure::watched_for(update))
+                || attempt::succeeded(&draft.state, service, before)
+        });
+        let done = passed || task.status.state.ended() || update.failed.contains(&standing.slot);
         match draft.state.times(task.id).running {
             _ if done => {}
             Some(at) => until = until.max(at.after(update.config.monitor)),

@@ -93,15 +93,14 @@ fn task_spec() -> TaskSpec {
 }
 
 fn service() -> Arc<Service> {
+    let mut spec = ServiceSpec::new("web", task_spec());
+    spec.mode = Mode::Replicated { replicas: 3 };
     Arc::new(Service {
         id: SERVICE,
         version: 4,
         created: WallTime::default(),
         updated: WallTime::default(),
-        spec: Arc::new(ServiceSpec {
-            mode: Mode::Replicated { replicas: 3 },
-            ..ServiceSpec::new("web", task_spec())
-        }),
+        spec: Arc::new(spec),
         revision: 2,
         template: 1,
         templates: [(1, Arc::new(task_spec()))].into(),
@@ -119,8 +118,10 @@ fn service() -> Arc<Service> {
             at: WallTime::from_unix_millis(9),
             by: "ann@desk".into(),
             why: "a new page".into(),
+            abandoned: false,
         }],
         update: Some(update()),
+        moving: [].into(),
     })
 }
 
@@ -205,6 +206,7 @@ fn file() -> Arc<File> {
         by: "anna@host".into(),
         size: 3,
         rotation,
+        keeps_previous: false,
     };
     Arc::new(File {
         id: FILE,

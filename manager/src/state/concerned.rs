@@ -195,7 +195,7 @@ fn told(timed: &Timed) -> impl PartialEq {
     let ended = task.status.state.ended();
     (
         task.node,
-        task.template,
+        (task.template, task.slot),
         task.desired,
         ended,
         timed.times().drained,

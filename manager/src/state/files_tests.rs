@@ -31,6 +31,7 @@ fn file(state: &State, rotation: Rotation, text: &str) -> Change {
         by: String::new(),
         size: u64::try_from(text.len()).unwrap(),
         rotation,
+        keeps_previous: false,
     };
     let fresh = || File {
         id: FILE,
@@ -76,6 +77,7 @@ fn service(version: u64, templates: &[(u64, u64)]) -> Change {
         version,
         created: WallTime::default(),
         updated: WallTime::default(),
+        moving: [].into(),
         spec: Arc::new(ServiceSpec::new("web", spec(*pinned))),
         revision: *newest,
         template: *newest,

@@ -49,19 +49,25 @@ impl State {
         self.nodes.get(&id)
     }
 
-    /// Whether a task runs on a node that surges: it is ended once its replacement runs, not before. Tasks of
-    /// jobs and those that belong to their node have no replacement to wait for.
+    /// The same state at a later time, for decisions that depend on how long tasks have run.
+    #[must_use]
+    pub fn at(mut self, now: ClusterTime) -> Self {
+        self.meta.time = self.meta.time.max(now);
+        self
+    }
+
+    /// Whether a task runs on a node that surges, or is being moved: it is ended once its replacement runs, not before.
+    /// Tasks of jobs and those that belong to their node have no replacement to wait for.
     pub fn gives_way(&self, task: &Task) -> bool {
         let surges = |id| {
             let node = self.nodes.get(&id);
             node.is_some_and(|node| node.spec.availability == Availability::Surge)
         };
         task.status.state == TaskState::Running
-            && task.node.is_some_and(surges)
-            && self
-                .services
-                .get(&task.service)
-                .is_some_and(|service| matches!(service.spec.mode, Mode::Replicated { .. }))
+            && self.services.get(&task.service).is_some_and(|service| {
+                matches!(service.spec.mode, Mode::Replicated { .. })
+                    && (service.moving.contains(&task.id) || task.node.is_some_and(surges))
+            })
     }
 
     /// All nodes, ascending by id.
@@ -280,7 +286,13 @@ impl State {
     pub fn giving_way(&self, service: ServiceId) -> impl Iterator<Item = Slot> + '_ {
         let there = self.index.surging.iter().flat_map(|id| self.tasks_on(*id));
         let gives = move |task: &&Arc<Task>| task.service == service && self.gives_way(task);
-        there.filter(gives).map(|task| task.slot)
+        let moving = self
+            .services
+            .get(&service)
+            .into_iter()
+            .flat_map(|it| &it.moving);
+        let moving = moving.filter_map(|id| self.task(*id));
+        there.chain(moving).filter(gives).map(|task| task.slot)
     }
 
     /// Slots of a service from `first` on that have a task, ascending.

@@ -194,6 +194,7 @@ fn a_revision_written_alone_joins_those_that_stay() {
         at: WallTime::default(),
         by: String::new(),
         why: why.to_owned(),
+        abandoned: false,
     };
     let mut first = service(WEB, "web", None);
     first.history = vec![revision(1, "first"), revision(2, "second")];

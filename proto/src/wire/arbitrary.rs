@@ -159,6 +159,7 @@ impl Draw {
             logins: Logins::default(),
             history: self.list(Self::revision),
             update: self.option(Self::update),
+            moving: self.list(Self::id).into_iter().collect(),
         }
     }
 
@@ -169,6 +170,7 @@ impl Draw {
             at: self.wall(),
             by: self.text(),
             why: self.text(),
+            abandoned: self.0.random(),
         }
     }
 
@@ -411,6 +413,7 @@ impl Draw {
                 template: self.0.random(),
             },
             revisions: self.list(|draw| FileRevision {
+                keeps_previous: draw.0.random(),
                 number: draw.0.random(),
                 at: draw.wall(),
                 by: draw.text(),

@@ -6,6 +6,7 @@ use crate::drill::DrillKind;
 use crate::event::{Action, EventKind};
 use crate::file::FileKind;
 use crate::node::{Availability, NodeState, Role};
+use crate::rollout::{OutcomeState, RequestKind, Until};
 use crate::service::UpdateState;
 use crate::spec::{
     EndpointMode, FailureAction, Propagation, Protocol, PublishMode, PullPolicy, RestartCondition,
@@ -42,6 +43,23 @@ macro_rules! enumeration {
 enumeration!(
     TaskState, TaskState, New, Pending, Assigned, Accepted, Preparing, Ready, Starting, Running,
     Complete, Shutdown, Failed, Rejected, Orphaned, Remove
+);
+enumeration!(RolloutKind, RequestKind, Change, Repeat, Scale);
+enumeration!(RolloutUntil, Until, Started, There, Stays, Completed);
+enumeration!(
+    RolloutState,
+    OutcomeState,
+    InProgress,
+    Verifying,
+    Stalled,
+    Succeeded,
+    Canary,
+    Failed,
+    RolledBack,
+    Paused,
+    Unschedulable,
+    Superseded,
+    UnknownRevision
 );
 enumeration!(Role, Role, Worker, Manager);
 enumeration!(Availability, Availability, Active, Pause, Drain, Surge);

@@ -91,6 +91,7 @@ impl From<&FileRevision> for v1::FileRevision {
             by: revision.by.clone(),
             size: revision.size,
             rotation: Some(revision.rotation.into()),
+            keeps_previous: revision.keeps_previous,
         }
     }
 }
@@ -105,6 +106,7 @@ impl TryFrom<v1::FileRevision> for FileRevision {
             by: from.by,
             size: from.size,
             rotation: message(from.rotation, "rotation")?,
+            keeps_previous: from.keeps_previous,
         })
     }
 }

@@ -16,6 +16,7 @@ mod file;
 mod network;
 mod node;
 mod registry;
+mod rollout;
 mod secret;
 mod service;
 mod spec;

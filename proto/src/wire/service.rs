@@ -40,6 +40,7 @@ impl From<&Service> for v1::Service {
             logins: Vec::new(),
             history: service.history.iter().map(Into::into).collect(),
             update: service.update.as_ref().map(Into::into),
+            moving: service.moving.iter().map(|id| id.to_bytes()).collect(),
         }
     }
 }
@@ -85,6 +86,11 @@ impl TryFrom<v1::Service> for Service {
             logins,
             history: list(from.history, "history")?,
             update: optional(from.update, "update")?,
+            moving: from
+                .moving
+                .iter()
+                .map(|task| id(task, "moving"))
+                .collect::<Result<_, _>>()?,
         })
     }
 }
@@ -97,6 +103,7 @@ impl From<&Revision> for v1::Revision {
             at_ms: revision.at.unix_millis(),
             by: revision.by.clone(),
             why: revision.why.clone(),
+            abandoned: revision.abandoned,
         }
     }
 }
@@ -111,6 +118,7 @@ impl TryFrom<v1::Revision> for Revision {
             at: WallTime::from_unix_millis(from.at_ms),
             by: from.by,
             why: from.why,
+            abandoned: from.abandoned,
         })
     }
 }

@@ -51,7 +51,9 @@ pub fn every_service_reaches_its_replicas(state: &State) -> Check {
                 let newest = !job || task.template == service.template;
                 task.desired <= TaskState::Running && newest
             };
-            if !tasks.any(|task| wanted(&task) && reached_its_place(state, task)) {
+            if !tasks.any(|task| wanted(&task) && reached_its_place(state, task))
+                && !is_spent(state, service, slot)
+            {
                 let (name, update) = (&service.spec.name, &service.update);
                 let there: Vec<_> = state.tasks_in(service.id, slot).filter(wanted).collect();
                 return Err(format!(
@@ -61,6 +63,19 @@ pub fn every_service_reaches_its_replicas(state: &State) -> Check {
         }
     }
     Ok(())
+}
+
+/// Whether a slot stays empty because its task, which is never restarted, was stopped on a node.
+pub(super) fn is_spent(state: &State, service: &Service, slot: Slot) -> bool {
+    let once = |task: &Arc<Task>| {
+        let spec = service.templates.get(&task.template);
+        let newest = task.template == service.template || service.unfinished().is_some();
+        newest
+            && task.node.is_some()
+            && spec.is_some_and(|spec| spec.restart.condition == RestartCondition::None)
+    };
+    let tasks = || state.tasks_in(service.id, slot);
+    tasks().all(|task| task.desired > TaskState::Running) && tasks().any(once)
 }
 
 /// 12, of updates: after faults end, every update is at its end, paused or held as a canary, if capacity allows.
@@ -106,6 +121,7 @@ fn slots(state: &State, service: &Service) -> Vec<Slot> {
                 let tasks = state.tasks_in(service.id, **slot);
                 let mut own = tasks.filter(|task| task.template == service.template);
                 own.any(|task| task.desired <= TaskState::Running && task.status.state.ended())
+                    || is_spent(state, service, **slot)
             };
             let ended = all.iter().filter(ended).count();
             let most = usize::try_from(max_concurrent).unwrap_or(usize::MAX);

@@ -11,6 +11,7 @@ use skep_proto::spec::UpdateOrder;
 use skep_proto::task::{Slot, Task, TaskState};
 
 use super::Check;
+use super::ends::is_spent;
 
 /// 3. At most one task per slot is desired Running on a node that is up, save start-first updates and drains
 ///    that surge; a second can physically run only on a node that is down, and ends on its return.
@@ -26,7 +27,10 @@ pub fn one_task_per_slot_is_to_run(before: &State, after: &State) -> Check {
         let changed = |id| after.marks().any(|(mark, _)| mark == Mark::Node(id));
         // One that ended while it gave way is told so by the next plan.
         let drains = node.is_some_and(|node| node.spec.availability.drains());
-        let gave_way = drains && task.status.state.ended();
+        let moved = after
+            .service(task.service)
+            .is_some_and(|it| it.moving.contains(&task.id));
+        let gave_way = (drains || moved) && task.status.state.ended();
         let leaves = after.gives_way(task) || gave_way || task.node.is_some_and(changed);
         if task.desired > TaskState::Running || down || leaves {
             continue;
@@ -142,7 +146,7 @@ fn given_up_until_it_runs(state: &State, service: &Service, old: &Update, new: &
             task.template == service.template && ran
         };
         let running = state.tasks_in(service.id, *slot).any(|task| ran(&task));
-        if wanted && !running && !new.failed.contains(slot) {
+        if wanted && !running && !new.failed.contains(slot) && !is_spent(state, service, *slot) {
             let name = &service.spec.name;
             return Err(format!("{name}.{slot} was given up and forgotten: {new:?}"));
         }
@@ -178,5 +182,7 @@ fn runs(task: &Task) -> bool {
 fn may_end(state: &State, update: &Update, task: &Task) -> bool {
     let ended = task.status.state.ended();
     let mut others = state.tasks_in(task.service, task.slot);
-    ended || update.replacing.contains(&task.slot) || others.any(|other| runs(other))
+    let done =
+        |other: &Task| other.status.state == TaskState::Complete && other.created >= task.created;
+    ended || update.replacing.contains(&task.slot) || others.any(|other| runs(other) || done(other))
 }

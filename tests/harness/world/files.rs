@@ -30,6 +30,7 @@ fn revision(number: u64, rotation: Rotation) -> FileRevision {
         by: String::new(),
         size: 8,
         rotation,
+        keeps_previous: false,
     }
 }
 

@@ -20,7 +20,7 @@ pub struct RolloutArgs {
     /// What follows when too many new tasks fail [default: pause].
     #[arg(long, value_enum, value_name = "ACTION")]
     pub update_failure_action: Option<UpdateActionArg>,
-    /// A new task that ends within this time has failed [default: 5s].
+    /// A new task that crashes within this time, or within the delay, has failed [default: 5s].
     #[arg(long, value_name = "DURATION", value_parser = read::duration)]
     pub update_monitor: Option<Duration>,
     /// Part of the new tasks that may fail, from 0 to 1 [default: 0].
@@ -158,10 +158,10 @@ impl OrderArg {
 /// Exit codes of commands that roll something out, as `--help` says them.
 pub const EXIT_CODES: &str = "\
 Exit codes:
-   0  converged, or nothing to do (which is said), or a canary that holds
+   0  what was asked for runs or has succeeded, or a canary holds
    2  with --plan: something would change
   10  rolled back
-  11  paused, or tasks of a canary that holds have failed
+  11  failed, or paused
   12  not in time (--timeout)
   13  tasks cannot be scheduled
   14  superseded by a later revision
@@ -175,7 +175,7 @@ Exit codes:
 pub struct RollbackArgs {
     /// Id, beginning of an id, or name.
     pub service: String,
-    /// The revision to go back to [default: the one before].
+    /// The revision to go back to [default: the last one that ran].
     #[arg(long, value_name = "REVISION")]
     pub to: Option<u64>,
     /// Why, for the history.

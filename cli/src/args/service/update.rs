@@ -2,9 +2,8 @@
 
 use std::time::Duration;
 
-use clap::{ArgAction, Args};
+use clap::{Arg, ArgAction, Args};
 use skep_proto::constraint::Constraint;
-use skep_proto::spec::Protocol;
 
 use super::{
     ConditionArg, EXIT_CODES, RolloutArgs, UpdateContainerArgs, UpdatePlacementArgs, WaitArgs,
@@ -13,9 +12,21 @@ use crate::args::image::{AuthFromArg, OriginArgs};
 use crate::args::read;
 use crate::args::streams::LogDriverArgs;
 
+/// The arguments that a rollback takes. It would drop any other.
+const WITH_ROLLBACK: [&str; 8] = [
+    "service", "rollback", "reason", "plan", "detach", "quiet", "timeout", "output",
+];
+
+fn not_with_rollback(arg: Arg) -> Arg {
+    match WITH_ROLLBACK.contains(&arg.get_id().as_str()) {
+        true => arg,
+        false => arg.conflicts_with("rollback"),
+    }
+}
+
 /// A service to change.
 #[derive(Args, Debug)]
-#[command(after_help = EXIT_CODES)]
+#[command(after_help = EXIT_CODES, mut_args = not_with_rollback)]
 pub struct UpdateArgs {
     /// Id, beginning of an id, or name.
     pub service: String,
@@ -46,19 +57,19 @@ pub struct UpdateArgs {
     #[arg(long, value_name = "NAME=VALUE")]
     pub env_add: Vec<String>,
     /// Remove an environment variable.
-    #[arg(long, value_name = "NAME")]
+    #[arg(long, value_name = "NAME", value_parser = read::remove::name)]
     pub env_rm: Vec<String>,
     /// Label the service.
     #[arg(long, value_name = "NAME=VALUE")]
     pub label_add: Vec<String>,
     /// Remove a label of the service.
-    #[arg(long, value_name = "NAME")]
+    #[arg(long, value_name = "NAME", value_parser = read::remove::name)]
     pub label_rm: Vec<String>,
     /// Label its containers.
     #[arg(long, value_name = "NAME=VALUE")]
     pub container_label_add: Vec<String>,
     /// Remove a label of its containers.
-    #[arg(long, value_name = "NAME")]
+    #[arg(long, value_name = "NAME", value_parser = read::remove::name)]
     pub container_label_rm: Vec<String>,
     /// Host name inside the containers; "" is made up.
     #[arg(long, value_name = "NAME")]
@@ -66,14 +77,14 @@ pub struct UpdateArgs {
     /// Publish a port, as --publish of create.
     #[arg(long, value_name = "PORT", value_parser = read::ports)]
     pub publish_add: Vec<read::Ports>,
-    /// Publish a port of the containers no longer: TARGET or TARGET/udp.
-    #[arg(long, value_name = "TARGET", value_parser = read::target_port)]
-    pub publish_rm: Vec<(u16, Protocol)>,
+    /// Remove a published port: TARGET[/udp] for all ports of that target, or as --publish-add.
+    #[arg(long, value_name = "PORT", value_parser = read::remove::ports)]
+    pub publish_rm: Vec<read::remove::Ports>,
     /// Attach to a network: NAME, or name=NAME,alias=ALIAS.
     #[arg(long, value_name = "NETWORK", value_parser = read::network)]
     pub network_add: Vec<read::NetworkArg>,
     /// Detach from a network.
-    #[arg(long, value_name = "NETWORK")]
+    #[arg(long, value_name = "NETWORK", value_parser = read::remove::network)]
     pub network_rm: Vec<String>,
     /// Nodes must meet this besides.
     #[arg(long, value_name = "EXPRESSION")]
@@ -134,8 +145,8 @@ pub struct UpdateArgs {
     /// service's variables, secrets, networks and mounts. It is a service of its own, SERVICE.before.
     #[arg(long, num_args = 2, value_names = ["IMAGE", "COMMAND"], action = ArgAction::Set, allow_hyphen_values = true)]
     pub before_update: Option<Vec<String>>,
-    /// Go back to the revision before; as service rollback.
-    #[arg(long, conflicts_with_all = ["canary", "before_update"])]
+    /// Go back to the last version that ran, as service rollback; not with options that change the service.
+    #[arg(long)]
     pub rollback: bool,
     /// Why, for the history.
     #[arg(long, value_name = "TEXT")]

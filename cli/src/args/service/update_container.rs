@@ -63,13 +63,13 @@ pub struct UpdateContainerArgs {
     #[arg(long, value_name = "LIMIT", value_parser = read::container::ulimit)]
     pub ulimit_add: Vec<Ulimit>,
     /// Remove a limit of single processes.
-    #[arg(long, value_name = "NAME")]
+    #[arg(long, value_name = "NAME", value_parser = read::remove::name)]
     pub ulimit_rm: Vec<String>,
     /// Set a kernel parameter of the container's own namespaces.
     #[arg(long, value_name = "NAME=VALUE", value_parser = read::container::sysctl)]
     pub sysctl_add: Vec<(String, String)>,
     /// Set a kernel parameter no longer.
-    #[arg(long, value_name = "NAME")]
+    #[arg(long, value_name = "NAME", value_parser = read::remove::name)]
     pub sysctl_rm: Vec<String>,
     /// Add a capability; one that was dropped is dropped no longer.
     #[arg(long, value_name = "CAPABILITY", value_parser = read::container::capability)]
@@ -87,7 +87,7 @@ pub struct UpdateContainerArgs {
     #[arg(long, value_name = "DEVICE", value_parser = read::container::device)]
     pub device_add: Vec<Device>,
     /// Remove the device that shows at this path inside.
-    #[arg(long, value_name = "PATH")]
+    #[arg(long, value_name = "PATH", value_parser = read::remove::device)]
     pub device_rm: Vec<String>,
     /// Whom the kernel ends first when memory is short: -1000 to 1000.
     #[arg(long, value_name = "NUMBER", allow_negative_numbers = true)]
@@ -99,19 +99,19 @@ pub struct UpdateContainerArgs {
     #[arg(long, value_name = "MOUNT", value_parser = read::mount::mount)]
     pub mount_add: Vec<Mount>,
     /// Remove what is mounted there.
-    #[arg(long, value_name = "TARGET")]
+    #[arg(long, value_name = "TARGET", value_parser = read::remove::mount)]
     pub mount_rm: Vec<String>,
     /// Give it a secret, as --secret of create; what showed at its target goes.
     #[arg(long, value_name = "SECRET", value_parser = read::file::wish)]
     pub secret_add: Vec<read::file::Wish>,
     /// Give it this secret no longer.
-    #[arg(long, value_name = "NAME")]
+    #[arg(long, value_name = "NAME", value_parser = read::remove::stored)]
     pub secret_rm: Vec<String>,
     /// Give it a config, as --config of create; what showed at its target goes.
     #[arg(long, value_name = "CONFIG", value_parser = read::file::wish)]
     pub config_add: Vec<read::file::Wish>,
     /// Give it this config no longer.
-    #[arg(long, value_name = "NAME")]
+    #[arg(long, value_name = "NAME", value_parser = read::remove::stored)]
     pub config_rm: Vec<String>,
     /// A line for /bin/sh inside that says by exit code 0 that the container is well.
     #[arg(long, value_name = "COMMAND")]

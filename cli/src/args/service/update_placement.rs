@@ -30,7 +30,7 @@ pub struct UpdatePlacementArgs {
     #[arg(long, value_name = "KIND=AMOUNT", value_parser = read::reserved)]
     pub generic_resource_add: Vec<(String, u64)>,
     /// Reserve things of this kind no longer.
-    #[arg(long, value_name = "KIND")]
+    #[arg(long, value_name = "KIND", value_parser = read::remove::name)]
     pub generic_resource_rm: Vec<String>,
     /// A node that was silent for so long has lost the tasks; 0s is the cluster's.
     #[arg(long, value_name = "DURATION", value_parser = read::duration)]

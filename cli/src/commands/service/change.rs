@@ -54,8 +54,8 @@ fn change_labels(
 }
 
 fn change_ports(ports: &mut Vec<PortSpec>, args: &UpdateArgs) {
-    for removed in &args.publish_rm {
-        ports.retain(|port| (port.target, port.protocol) != *removed);
+    for removed in args.publish_rm.iter().flatten() {
+        removed.remove_from(ports);
     }
     for added in args.publish_add.iter().flatten() {
         // One that is published already is published anew, as in Docker.

@@ -169,3 +169,27 @@ fn what_does_not_go_with_the_mode_is_refused() {
     };
     assert_eq!(new.mode, wanted);
 }
+
+#[test]
+fn publish_rm_removes_only_the_ports_that_it_names() {
+    let mut old = spec();
+    for text in ["published=8081,target=80,mode=host", "80", "8082:80/udp"] {
+        old.ports.extend(crate::args::read::ports(text).unwrap());
+    }
+    for (text, left) in [
+        ("80", &[8082][..]),
+        ("8080:80", &[8081, 0, 8082]),
+        ("30000:80", &[8080, 8081, 8082]),
+        ("target=80,mode=host", &[8080, 0, 8082]),
+        ("published=8081,target=80", &[8080, 0, 8082]),
+        ("8081-8082:79-80/udp", &[8080, 8081, 0]),
+    ] {
+        let new = changed(&old, &typed(&["--publish-rm", text]), Networks::default()).unwrap();
+        let ports: Vec<u16> = new
+            .ports
+            .iter()
+            .map(|it| it.published.unwrap_or(0))
+            .collect();
+        assert_eq!(ports, left, "{text}");
+    }
+}

@@ -4,6 +4,7 @@ use std::process::ExitCode;
 
 use skep_proto::ids::ServiceId;
 use skep_proto::resources::{Limits, Resources};
+use skep_proto::rollout::{Request, RequestKind};
 use skep_proto::spec::{
     ContainerSpec, NetworkUse, RestartCondition, RestartPolicy, ServiceSpec, TaskSpec, UpdateConfig,
 };
@@ -40,7 +41,7 @@ pub(super) async fn run(client: &Client, args: CreateArgs) -> anyhow::Result<Exi
     }
     let id = wire::id::<ServiceId>(&answer.id, "id")?.to_string();
     output::line(&id)?;
-    finish(client, &id, wait).await
+    finish(client, &id, Request::new(1, RequestKind::Change), wait).await
 }
 
 /// The spec that was typed, with its networks looked up.

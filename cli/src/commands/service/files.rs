@@ -5,7 +5,7 @@ use skep_proto::file::{FileId, FileKind};
 use skep_proto::ids::{ConfigId, SecretId};
 use skep_proto::spec::{ContainerSpec, FileUse};
 
-use crate::args::read::file::Wish;
+use crate::args::read::file::{Wish, wish};
 use crate::args::service::UpdateContainerArgs;
 use crate::commands::client::Client;
 use crate::commands::file;
@@ -64,14 +64,33 @@ pub(super) fn used<I>(kind: FileKind, id: I, wish: &Wish) -> FileUse<I> {
 
 /// Takes away and adds what was typed; a new one takes the place of what shows where it is to show.
 pub fn change(spec: &mut ContainerSpec, args: &UpdateContainerArgs, added: Files) {
-    exchange(&mut spec.secrets, &args.secret_rm, added.secrets);
-    exchange(&mut spec.configs, &args.config_rm, added.configs);
+    exchange(
+        FileKind::Secret,
+        &mut spec.secrets,
+        &args.secret_rm,
+        added.secrets,
+    );
+    exchange(
+        FileKind::Config,
+        &mut spec.configs,
+        &args.config_rm,
+        added.configs,
+    );
 }
 
-fn exchange<I: ToString>(held: &mut Vec<FileUse<I>>, removed: &[String], added: Vec<FileUse<I>>) {
+fn exchange<I: ToString>(
+    kind: FileKind,
+    held: &mut Vec<FileUse<I>>,
+    removed: &[String],
+    added: Vec<FileUse<I>>,
+) {
+    let removed: Vec<Wish> = removed.iter().filter_map(|it| wish(it).ok()).collect();
     held.retain(|used| {
         let anew = added.iter().any(|it| it.target == used.target);
-        let named = |it: &String| *it == used.name || *it == used.id.to_string();
+        let named = |it: &Wish| {
+            (it.source == used.name || it.source == used.id.to_string())
+                && (it.target.is_none() || self::used(kind, (), it).target == used.target)
+        };
         !anew && !removed.iter().any(named)
     });
     held.extend(added);

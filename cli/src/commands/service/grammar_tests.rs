@@ -322,3 +322,61 @@ fn another_mode_is_typed_only_to_be_refused() {
     let other = updated(&base, &words("--mode=global"));
     assert_ne!(base.mode, other.mode);
 }
+
+#[test]
+fn each_rm_option_takes_what_its_add_option_takes() {
+    let plain = created(&[]);
+    let mut checked = 0;
+    for add in SAME
+        .split_whitespace()
+        .filter(|it| option_of(it).ends_with("-add"))
+    {
+        let remove = add.replacen("-add=", "-rm=", 1);
+        if options("update")
+            .iter()
+            .any(|(it, _)| it == option_of(&remove))
+        {
+            let with = updated(&plain, &[add.to_owned()]);
+            assert_ne!(with, plain, "{add}");
+            assert_eq!(
+                updated(&with, std::slice::from_ref(&remove)),
+                plain,
+                "{remove}"
+            );
+            checked += 1;
+        }
+    }
+    assert!(checked >= 19, "only {checked} options were checked");
+}
+
+#[test]
+fn a_rollback_refuses_options_that_it_would_drop() {
+    let parse =
+        |word: &str| Cli::try_parse_from(["skep", "service", "update", "web", "--rollback", word]);
+    let changes = SAME.lines().filter_map(|line| line.split(" => ").nth(1));
+    let changes: Vec<String> = changes.map(|it| command(it).unwrap().0.remove(0)).collect();
+    let changes = changes.iter().map(String::as_str);
+    for word in changes.chain([
+        "--image=web:2",
+        "--force",
+        "--with-registry-auth",
+        "--canary=1",
+    ]) {
+        let error = parse(word).expect_err(word);
+        assert_eq!(
+            error.kind(),
+            clap::error::ErrorKind::ArgumentConflict,
+            "{word}"
+        );
+    }
+    for word in [
+        "-d",
+        "-q",
+        "--plan",
+        "--reason=why",
+        "--timeout=1s",
+        "--output=json",
+    ] {
+        parse(word).unwrap();
+    }
+}

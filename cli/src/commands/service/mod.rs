@@ -18,6 +18,7 @@ use std::cell::RefCell;
 use std::process::ExitCode;
 
 use skep_proto::ids::ServiceId;
+use skep_proto::rollout::{Request, RequestKind};
 use skep_proto::service::Service;
 use skep_proto::spec::ServiceSpec;
 use skep_proto::wire::{self, v1};
@@ -53,11 +54,16 @@ pub async fn run(client: &Client, command: ServiceCommand) -> anyhow::Result<Exi
 }
 
 /// Waits until the service is as asked for, unless told not to.
-async fn finish(client: &Client, service: &str, wait: WaitArgs) -> anyhow::Result<ExitCode> {
+async fn finish(
+    client: &Client,
+    service: &str,
+    request: Request,
+    wait: WaitArgs,
+) -> anyhow::Result<ExitCode> {
     if wait.detach {
         return Ok(ExitCode::SUCCESS);
     }
-    watch::until_converged(client, service, wait).await
+    watch::until_converged(client, service, request, wait).await
 }
 
 pub(super) const COLUMNS: &[Column<ServiceRow>] = &[
@@ -164,16 +170,17 @@ async fn scale(client: &Client, args: ScaleArgs) -> anyhow::Result<ExitCode> {
             by: me(),
             ..Default::default()
         };
-        persist(|| {
+        let answer = persist(|| {
             let (mut control, message) = (client.control.clone(), message.clone());
             async move { control.update_service(message).await }
         })
         .await?;
         output::line(&format!("{} scaled to {replicas}", service.spec.name))?;
-        scaled.push(service.id.to_string());
+        scaled.push((service.id, answer.revision));
     }
-    for service in scaled {
-        let code = finish(client, &service, args.wait).await?;
+    for (service, revision) in scaled {
+        let request = Request::new(revision, RequestKind::Scale);
+        let code = finish(client, &service.to_string(), request, args.wait).await?;
         if code != ExitCode::SUCCESS {
             return Ok(code);
         }

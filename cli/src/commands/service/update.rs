@@ -3,10 +3,11 @@
 use std::process::ExitCode;
 
 use anyhow::{Context, anyhow, bail};
-use skep_deploy::rollout::{End, Goal, Until, held};
+use skep_deploy::rollout::{End, held};
 use skep_proto::level::Feature;
+use skep_proto::rollout::{Request, RequestKind};
 use skep_proto::service::Service;
-use skep_proto::spec::{NetworkUse, ServiceSpec};
+use skep_proto::spec::{ContainerSpec, NetworkUse, ServiceSpec, TaskSpec};
 use skep_proto::wire::v1;
 
 use super::change::{Networks, changed};
@@ -66,6 +67,7 @@ async fn update(client: &Client, args: UpdateArgs) -> anyhow::Result<ExitCode> {
     let added = files::find(client, &container.secret_add, &container.config_add).await?;
     let mut new = changed(&old.spec, &args, networks)?;
     files::change(&mut new.task.container, container, added);
+    let scales = only_scales(&old.spec, &new, &args);
     // Also without --image, as in Docker: what runs gets the login that it lacked.
     let registry_auth = login::for_image(&new.task.container.image.name, &args.origin)?;
     let message = v1::UpdateServiceRequest {
@@ -92,7 +94,34 @@ async fn update(client: &Client, args: UpdateArgs) -> anyhow::Result<ExitCode> {
     if args.plan {
         return plan(client, &old, answer).await;
     }
-    follow(client, &old, &answer, args.wait).await
+    let kind = if scales {
+        RequestKind::Scale
+    } else {
+        RequestKind::Change
+    };
+    follow(client, &old, &answer, kind, args.wait).await
+}
+
+/// Whether the command asks for no more than replicas and labels. One that names an option of the tasks asks for that
+/// version to run, also where the service has it already.
+fn only_scales(old: &ServiceSpec, new: &ServiceSpec, args: &UpdateArgs) -> bool {
+    let blank = ServiceSpec {
+        mode: old.mode,
+        ..ServiceSpec::new(&old.name, TaskSpec::new(ContainerSpec::new("")))
+    };
+    let same_otherwise = |old: &ServiceSpec, new: &ServiceSpec| {
+        let (mode, labels) = (old.mode, old.labels.clone());
+        *old == ServiceSpec {
+            mode,
+            labels,
+            ..new.clone()
+        }
+    };
+    let typed = changed(&blank, args, Networks::default());
+    (args.replicas.is_some() || old != new)
+        && args.before_update.is_none()
+        && same_otherwise(old, new)
+        && typed.is_ok_and(|typed| same_otherwise(&blank, &typed))
 }
 
 /// The job of `--before-update IMAGE COMMAND`.
@@ -136,7 +165,7 @@ async fn back(client: &Client, args: RollbackArgs) -> anyhow::Result<ExitCode> {
     if args.plan {
         return plan(client, &old, answer).await;
     }
-    follow(client, &old, &answer, args.wait).await
+    follow(client, &old, &answer, RequestKind::Change, args.wait).await
 }
 
 /// Says what would differ, and nothing else.
@@ -145,6 +174,7 @@ async fn plan(
     old: &Service,
     answer: v1::UpdateServiceAnswer,
 ) -> anyhow::Result<ExitCode> {
+    warn(&answer);
     let new = ServiceSpec::try_from(answer.spec.context("an answer without a spec")?)?;
     let names = NetworkNames::of(client, [&*old.spec, &new]).await?;
     let mut lines = differences(&old.spec, &new, &names);
@@ -166,17 +196,24 @@ async fn follow(
     client: &Client,
     old: &Service,
     answer: &v1::UpdateServiceAnswer,
+    kind: RequestKind,
     wait: WaitArgs,
 ) -> anyhow::Result<ExitCode> {
     let name = &old.spec.name;
-    for warning in &answer.warnings {
-        output::notice(&format!("Warning: {warning}"));
+    warn(answer);
+    if answer.unchanged && wait.detach {
+        return watch::tell(name, &held(old).unwrap_or(End::NothingToDo), wait);
     }
-    // A command that was killed may have asked for the same: its rollout has not ended well yet.
-    let goes_on = held(old).is_none() && old.unfinished().is_some() && !wait.detach;
-    if answer.unchanged && !goes_on {
-        let end = held(old).unwrap_or(End::NothingToDo);
-        return watch::tell(name, &end, wait);
+    // The same may have been asked for before, and may have failed or still be going on.
+    let scales_an_update = kind == RequestKind::Scale && old.unfinished().is_some();
+    let kind = if answer.unchanged && !scales_an_update {
+        RequestKind::Repeat
+    } else {
+        kind
+    };
+    let (id, request) = (old.id.to_string(), Request::new(answer.revision, kind));
+    if answer.unchanged && (old.unfinished().is_none() || held(old).is_some()) {
+        return watch::rollout(client, &id, request, wait).await;
     }
     if wait.output.is_none() {
         output::line(name)?;
@@ -190,17 +227,12 @@ async fn follow(
             answer.revision
         ));
     }
-    let goal = Goal::Revision(answer.revision);
-    let until = until(&old.spec, answer);
-    watch::rollout(client, &old.id.to_string(), goal, until, wait).await
+    watch::rollout(client, &id, request, wait).await
 }
 
-/// No manager watches the tasks that a mere change of their number makes.
-fn until(old: &ServiceSpec, answer: &v1::UpdateServiceAnswer) -> Until {
-    let new = answer.spec.clone().map(ServiceSpec::try_from);
-    match new {
-        Some(Ok(new)) if new.mode != old.mode && new.task == old.task => Until::Stays,
-        _ => Until::There,
+fn warn(answer: &v1::UpdateServiceAnswer) {
+    for warning in &answer.warnings {
+        output::notice(&format!("Warning: {warning}"));
     }
 }
 
@@ -243,27 +275,34 @@ pub fn me() -> String {
 
 #[cfg(test)]
 mod tests {
-    use skep_proto::spec::{ContainerSpec, Mode, TaskSpec};
+    use clap::Parser;
 
     use super::*;
+    use crate::args::service::ServiceCommand;
+    use crate::args::{Cli, Command};
 
     #[test]
-    fn only_another_number_of_tasks_is_watched_by_no_manager() {
-        let spec = |image: &str, replicas| ServiceSpec {
-            mode: Mode::Replicated { replicas },
-            ..ServiceSpec::new("web", TaskSpec::new(ContainerSpec::new(image)))
-        };
-        for (image, replicas, expected) in [
-            ("web:1", 3, Until::Stays),
-            ("web:2", 3, Until::There),
-            ("web:1", 1, Until::There),
+    fn naming_an_option_of_the_tasks_asks_for_that_version() {
+        let mut old = ServiceSpec::new("web", TaskSpec::new(ContainerSpec::new("web:2")));
+        old.task.container.env = vec!["V=2".into()];
+        for (words, expected) in [
+            ("--replicas 3", true),
+            ("--replicas 1", true),
+            ("--label-add a=b", true),
+            ("--replicas 3 --image web:2", false),
+            ("--replicas 3 --env-add V=2", false),
+            ("--replicas 3 --env-rm V", false),
+            ("--update-parallelism 2", false),
+            ("--quiet", false),
         ] {
-            let answer = v1::UpdateServiceAnswer {
-                spec: Some(v1::ServiceSpec::from(&spec(image, replicas))),
-                ..Default::default()
+            let line = format!("skep service update web {words}");
+            let Command::Service(ServiceCommand::Update(args)) =
+                Cli::parse_from(line.split(' ')).command
+            else {
+                panic!("{line} is no update");
             };
-            let until = until(&spec("web:1", 1), &answer);
-            assert_eq!(until, expected, "{image} {replicas}");
+            let new = changed(&old, &args, Networks::default()).unwrap();
+            assert_eq!(only_scales(&old, &new, &args), expected, "{words}");
         }
     }
 }

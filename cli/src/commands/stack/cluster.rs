@@ -308,20 +308,6 @@ pub async fn remove_network(client: &Client, id: NetworkId) -> anyhow::Result<()
     Ok(())
 }
 
-/// Tasks of a service, those that have ended too.
-pub async fn tasks(client: &Client, service: ServiceId) -> anyhow::Result<Vec<v1::TaskEntry>> {
-    let message = v1::ListTasksRequest {
-        services: vec![service.to_string()],
-        ..Default::default()
-    };
-    let answer = ask(|| {
-        let (mut control, message) = (client.control.clone(), message.clone());
-        async move { control.list_tasks(message).await }
-    })
-    .await?;
-    Ok(answer.tasks)
-}
-
 fn warn(warnings: &[String]) {
     for warning in warnings {
         output::notice(&format!("Warning: {warning}"));

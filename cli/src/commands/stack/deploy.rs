@@ -255,16 +255,22 @@ async fn attempt(to: &Said, args: &DeployArgs, board: &Board) -> anyhow::Result<
         later.retain(|name, it| known.get(name).is_none_or(|was| was.revision < it.revision));
         changed.extend(later);
     }
-    // What an earlier deploy began and did not see the end of.
-    known.retain(|name, it| is_unsettled(&plan, it) && !changed.contains_key(name));
-    changed.extend(known);
-    if !touched && changed.is_empty() {
+    let touched = touched || !changed.is_empty();
+    if args.detach {
+        let goes_on = touched || known.values().any(|it| is_unsettled(&plan, it));
+        return Ok(if goes_on {
+            End::Begun
+        } else {
+            End::NothingToDo
+        });
+    }
+    // The request is the whole stack: what an earlier deploy asked for may have failed, or still be going on.
+    known.extend(changed);
+    let ends = waiting.all(known.into_values().collect()).await;
+    if !touched && ends.iter().all(|end| *end == End::NothingToDo) {
         return Ok(End::NothingToDo);
     }
-    if args.detach {
-        return Ok(End::Begun);
-    }
-    Ok(worst(waiting.all(changed.into_values().collect()).await))
+    Ok(worst(ends))
 }
 
 /// Removes the services that the files have no more, where that is asked for, and makes networks.

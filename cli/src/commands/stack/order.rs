@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use skep_deploy::rollout::End;
 use skep_deploy::stack::{FileStep, Plan, ServicePresent, Step};
+use skep_proto::rollout::RequestKind;
 use skep_proto::wire::v1;
 
 use super::cluster::{self, Run};
@@ -78,6 +79,7 @@ impl Ordered<'_> {
                 let now = service::read(client, &watched.id.to_string()).await?;
                 watched.revision = watched.revision.max(now.asked_for_last());
             }
+            watched.kind = RequestKind::Change;
             changed.insert(name.clone(), watched);
         }
         Ok(changed)
@@ -131,7 +133,12 @@ impl Ordered<'_> {
             }
         };
         let (id, revision) = made.map_err(wrong)?;
-        Ok(Watched { name, id, revision })
+        Ok(Watched {
+            name,
+            id,
+            revision,
+            kind: RequestKind::Change,
+        })
     }
 }
 
@@ -145,6 +152,7 @@ pub fn under_way(plan: &Plan) -> BTreeMap<String, Watched> {
         name: there.spec.name.clone(),
         id: there.id,
         revision: there.revision,
+        kind: RequestKind::Repeat,
     });
     watched.map(|it| (it.name.clone(), it)).collect()
 }

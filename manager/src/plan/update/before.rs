@@ -15,6 +15,7 @@ use super::Turned;
 use super::failure;
 use super::held::keep_before;
 use super::revise::{Author, resumed, revised};
+use crate::plan::attempt;
 use crate::plan::draft::Draft;
 use crate::plan::standing::standing;
 use crate::state::State;
@@ -169,7 +170,7 @@ fn look(state: &State, job: ServiceId) -> Job {
         Job::Failed(format!(
             "job {0} {1}; see what it said with: skep service logs {0}",
             job.spec.name,
-            failure::end_of(&task.status)
+            attempt::end_of(task)
         ))
     })
 }

@@ -1,16 +1,19 @@
 //! Which new tasks failed, and what follows when too many did. Pure.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use skep_proto::service::{BY_ITSELF, Service, Update, UpdateState};
-use skep_proto::spec::{FailureAction, RestartCondition};
-use skep_proto::task::{Slot, Task, TaskState, TaskStatus};
+use skep_proto::spec::FailureAction;
+use skep_proto::task::{Slot, Task, TaskState};
 use skep_proto::time::ClusterTime;
 
 use super::revise::{self, Author};
 use super::{Standing, Turned};
+use crate::plan::attempt;
 use crate::plan::draft::Draft;
-use crate::state::{Change, State, Times};
+use crate::plan::orchestrate::{Claim, claim};
+use crate::state::{Change, State};
 
 /// Adds slots whose new task failed; gives the reason of the last of them.
 pub(super) fn note(
@@ -46,8 +49,8 @@ fn failed(
     update: &Update,
 ) -> Option<String> {
     let times = draft.state.times(task.id);
-    if ended_by_itself(service, task) && watched(times, update) {
-        return Some(end_of(&task.status));
+    if ended_while_watched(&draft.state, service, task, update) {
+        return Some(attempt::end_of(task));
     }
     let deadline = update.config.progress_deadline?;
     if times.running.is_some() || task.status.state.ended() {
@@ -67,51 +70,57 @@ fn failed(
     })
 }
 
-/// How a task ended, for a person.
-pub(super) fn end_of(status: &TaskStatus) -> String {
-    match (&*status.error, status.exit_code) {
-        ("", Some(code)) => format!("ended with exit code {code}"),
-        ("", None) => format!("is {}", status.state),
-        (error, Some(code)) if !error.contains(&code.to_string()) => {
-            format!("{}: {error} (exit code {code})", status.state)
-        }
-        (error, _) => format!("{}: {error}", status.state),
-    }
+/// How long a new task is watched. The update waits out the delay for it, so a crash within the delay counts too, as in
+/// Swarm.
+pub(super) fn watched_for(update: &Update) -> Duration {
+    update.config.monitor.max(update.config.delay)
 }
 
-/// It broke, could not begin, or ended though it is to run for ever. One that failed without an exit code was
-/// lost with its machine.
-fn ended_by_itself(service: &Service, task: &Task) -> bool {
-    match task.status.state {
+/// Whether a task could not start, or crashed or exited against its policy while it was watched. One that failed without
+/// an exit code was lost with its machine.
+fn ended_while_watched(state: &State, service: &Service, task: &Task, update: &Update) -> bool {
+    let by_itself = match task.status.state {
         TaskState::Rejected => true,
         TaskState::Failed => task.status.exit_code.is_some(),
-        TaskState::Complete => service
-            .templates
-            .get(&task.template)
-            .is_some_and(|spec| spec.restart.condition == RestartCondition::Any),
+        TaskState::Complete => !attempt::succeeded(state, service, task),
         _ => false,
-    }
-}
-
-/// Whether it ended before it ran, or while it was watched.
-fn watched(times: Times, update: &Update) -> bool {
-    let Some((running, ended)) = times.running.zip(times.ended) else {
-        return true;
     };
-    ended.since(running) < update.config.monitor
+    by_itself && attempt::lifetime(state, task).is_none_or(|lived| lived < watched_for(update))
 }
 
-/// When a new task ended last in this slot.
-pub(super) fn last_end(state: &State, service: &Service, slot: Slot) -> ClusterTime {
+/// Whether the next plan will find a failure that the update does not list yet.
+pub(in crate::plan) fn has_unnoticed_failure(
+    state: &State,
+    service: &Service,
+    update: &Update,
+) -> bool {
+    state.tasks_of(service.id).any(|task| {
+        task.template == service.template
+            && task.desired <= TaskState::Running
+            && !update.failed.contains(&task.slot)
+            && claim(state, service, task.slot) == Claim::Fill
+            && ended_while_watched(state, service, task, update)
+    })
+}
+
+/// When the first new task in this slot ended. Counted from a later one, a delay would never pass for a task that keeps
+/// restarting; so it counts as passed once the task history has dropped the first.
+pub(super) fn first_end(state: &State, service: &Service, slot: Slot) -> ClusterTime {
     let tasks = state.tasks_in(service.id, slot);
-    let new = tasks.filter(|task| task.template == service.template);
-    new.filter_map(|task| state.times(task.id).ended)
-        .max()
-        .unwrap_or(ClusterTime::ZERO)
+    let (new, old): (Vec<_>, Vec<_>) = tasks.partition(|it| it.template == service.template);
+    let restarts = new.first().and_then(|task| attempt::restarts(state, task));
+    let complete =
+        restarts.is_none_or(|it| usize::try_from(it.total).is_ok_and(|it| it < new.len()));
+    let since = old.iter().map(|task| task.created).max();
+    let attempts = new
+        .iter()
+        .filter(|task| complete && Some(task.created) >= since);
+    let ends = attempts.filter_map(|task| state.times(task.id).ended);
+    ends.min().unwrap_or(ClusterTime::ZERO)
 }
 
 /// Whether more failed than may.
-pub(super) fn too_many(update: &Update) -> bool {
+pub(in crate::plan) fn too_many(update: &Update) -> bool {
     // Of a canary all that may come first are at stake, and no more.
     let of = update
         .canary_of()

@@ -11,6 +11,7 @@ use skep_proto::spec::UpdateOrder;
 use skep_proto::task::{Slot, Task, TaskState};
 
 use super::canary;
+use crate::plan::attempt;
 use crate::plan::draft::{Draft, With};
 use crate::state::{Change, State};
 
@@ -24,8 +25,12 @@ pub(super) fn one_stays(draft: &mut Draft<'_>) {
         if service.spec.mode.is_job() {
             continue;
         }
+        let done = draft
+            .state
+            .tasks_in(id, slot)
+            .any(|it| is_done(&draft.state, &service, it));
         for task in superfluous(&draft.state, &service, slot) {
-            if task.status.state == TaskState::Running {
+            if task.status.state == TaskState::Running && !done {
                 draft.replace(task.id, leads_to(&service));
             } else {
                 draft.change(Change::SetDesired {
@@ -40,6 +45,12 @@ pub(super) fn one_stays(draft: &mut Draft<'_>) {
 /// The revision that the last update of a service leads to; 0 if there was none.
 pub(in crate::plan) fn leads_to(service: &Service) -> u64 {
     service.update.as_ref().map_or(0, |update| update.to)
+}
+
+/// Whether a new task has succeeded. It may do so before it is seen running.
+fn is_done(state: &State, service: &Service, task: &Task) -> bool {
+    let new = task.template == service.template && task.desired <= TaskState::Running;
+    new && attempt::succeeded(state, service, task)
 }
 
 fn superfluous(state: &State, service: &Service, slot: Slot) -> Vec<Arc<Task>> {
@@ -57,7 +68,9 @@ fn superfluous(state: &State, service: &Service, slot: Slot) -> Vec<Arc<Task>> {
     let of_template = |task: &&&Arc<Task>| task.template == service.template;
     let current = all.iter().find(of_template).copied();
     let old = all.iter().find(|task| !of_template(task)).copied();
-    let runs = current.is_some_and(|task| task.status.state == TaskState::Running);
+    let runs = current.is_some_and(|task| {
+        task.status.state == TaskState::Running || is_done(state, service, task)
+    });
     let old = old.filter(|task| !(runs || current.is_some() && task.status.state.ended()));
     let stays = [current, old].into_iter().flatten();
     let stays: Vec<TaskId> = stays.map(|task| task.id).collect();

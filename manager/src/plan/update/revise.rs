@@ -5,13 +5,15 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use skep_proto::level::Feature;
 use skep_proto::service::{REVISIONS_KEPT, Revision, Service, Update, UpdateState};
-use skep_proto::spec::{EndpointMode, Mode, ServiceSpec};
+use skep_proto::spec::{EndpointMode, ServiceSpec};
 use skep_proto::task::{Slot, Task, TaskState};
 use skep_proto::time::{ClusterTime, WallTime};
 
 use super::before;
-use crate::plan::{LARGEST_ENTRY, LARGEST_PASS};
+use super::served::served;
+use crate::plan::{LARGEST_ENTRY, LARGEST_PASS, level};
 use crate::record::encode_entry;
 use crate::state::{Change, Entry, Misfit, State};
 
@@ -43,6 +45,17 @@ pub enum RollbackError {
         /// The revision in force.
         current: u64,
     },
+    /// The revision before did not run, and no other version that did is left to go to.
+    #[error(
+        "revision {failed} of service \"{service}\" failed or never ran, so a rollback does not return to it; choose a \
+         revision from: skep rollout history {service}, then: skep rollout undo --to REVISION {service}"
+    )]
+    Abandoned {
+        /// Name of the service.
+        service: String,
+        /// The revision before the one in force.
+        failed: u64,
+    },
     /// The revision is not kept.
     #[error(
         "revision {wanted} of service \"{service}\" is not kept (there are {kept}); see them with: skep \
@@ -66,6 +79,7 @@ pub fn first_revision(spec: &Arc<ServiceSpec>, author: Author) -> Revision {
         at: author.at,
         by: author.by,
         why: author.why,
+        abandoned: false,
     }
 }
 
@@ -74,7 +88,7 @@ pub fn revised(state: &State, old: &Service, spec: ServiceSpec, author: Author) 
     follow(state, old, spec, author, Way::Forth)
 }
 
-/// `old` as it was at an earlier revision, by default the one before.
+/// `old` as it was at an earlier revision, by default the last one that ran.
 ///
 /// # Errors
 /// When that is not kept.
@@ -88,7 +102,7 @@ pub fn rolled_back(
     Ok(follow(state, old, spec, author, Way::Back))
 }
 
-/// The revision that a rollback takes up: `to`, or the one before.
+/// The revision that a rollback takes up: `to`, or the last one that ran.
 ///
 /// # Errors
 /// When that is not kept.
@@ -104,17 +118,19 @@ pub fn earlier(service: &Service, to: Option<u64>) -> Result<&Revision, Rollback
             }
         });
     }
-    let unfinished = service.unfinished();
-    let base = unfinished.and_then(|update| service.kept(update.from));
-    let before = || {
+    service.rollback_target().ok_or_else(|| {
         let mut before = service.history.iter().rev();
-        before.find(|it| it.number < service.revision && it.spec != service.spec)
-    };
-    base.or_else(before)
-        .ok_or_else(|| RollbackError::NoneBefore {
-            service: name(),
-            current: service.revision,
-        })
+        match before.find(|it| it.number < service.revision && it.spec != service.spec) {
+            Some(failed) => RollbackError::Abandoned {
+                service: name(),
+                failed: failed.number,
+            },
+            None => RollbackError::NoneBefore {
+                service: name(),
+                current: service.revision,
+            },
+        }
+    })
 }
 
 /// The way back that an update takes by itself: what it changed is undone, what was changed since (the number
@@ -141,7 +157,7 @@ pub(super) fn undone(
         rollback: merged(&now.rollback, &to.rollback, &from.rollback),
         lost_after: merged(&now.lost_after, &to.lost_after, &from.lost_after),
     };
-    if spec.task == now.task && spec.ports == now.ports {
+    if spec.same_tasks(now) {
         return None;
     }
     let mut new = follow(state, old, spec, author, Way::Back);
@@ -177,10 +193,24 @@ fn follow(state: &State, old: &Service, spec: ServiceSpec, author: Author, way: 
         // Taken away by an upgrade alone, it would fail who is connected by it, or has looked the name up for good.
         new.vips.clear();
     }
-    if spec.task != old.spec.task || spec.ports != old.spec.ports {
+    if !spec.same_tasks(&old.spec) {
+        let served = served(state, old);
+        if !served && level::reached(state, Feature::RollbackTargets).is_ok() {
+            let history = new.history.iter_mut().rev();
+            for revision in history.take_while(|it| it.spec.same_tasks(&old.spec)) {
+                revision.abandoned = true;
+            }
+        }
+        let from = match way {
+            Way::Forth if !served => fallback(old),
+            _ => old.revision,
+        };
         take_template(&mut new, old);
-        let job = matches!(spec.mode, Mode::ReplicatedJob { .. } | Mode::GlobalJob);
-        new.update = (!job).then(|| begin(state, old, &new, author.at, way));
+        let job = spec.mode.is_job();
+        new.update = (!job).then(|| Update {
+            from,
+            ..begin(state, old, &new, author.at, way)
+        });
     } else if let Some(update) = new.update.as_mut().filter(|it| !it.state.finished()) {
         if !update.state.rolls_back() {
             update.config = spec.update.clone();
@@ -190,6 +220,16 @@ fn follow(state: &State, old: &Service, spec: ServiceSpec, author: Author, way: 
     }
     remember(&mut new, old, author);
     new
+}
+
+/// The revision that the next update falls back to when the one in force has not run.
+fn fallback(service: &Service) -> u64 {
+    let forward = service.unfinished().filter(|it| !it.state.rolls_back());
+    let working = || service.last_working().map(|it| it.number);
+    forward
+        .map(|it| it.from)
+        .or_else(working)
+        .unwrap_or(service.revision)
 }
 
 /// A task spec of which there still are tasks is taken up again, so that those can stay.
@@ -209,7 +249,6 @@ fn take_template(new: &mut Service, old: &Service) {
 
 fn begin(state: &State, old: &Service, new: &Service, at: WallTime, way: Way) -> Update {
     let unfinished = old.unfinished();
-    let stands_on = unfinished.filter(|update| !update.state.rolls_back() && way == Way::Forth);
     let (update_state, config, message) = match way {
         Way::Forth => (
             UpdateState::Updating,
@@ -224,7 +263,7 @@ fn begin(state: &State, old: &Service, new: &Service, at: WallTime, way: Way) ->
     };
     Update {
         state: update_state,
-        from: stands_on.map_or(old.revision, |update| update.from),
+        from: old.revision,
         to: new.revision,
         started: at,
         ended: None,
@@ -256,6 +295,7 @@ fn remember(new: &mut Service, old: &Service, author: Author) {
             at: old.updated,
             by: String::new(),
             why: String::new(),
+            abandoned: false,
         });
     }
     new.history.push(Revision {
@@ -264,18 +304,16 @@ fn remember(new: &mut Service, old: &Service, author: Author) {
         at: author.at,
         by: author.by,
         why: author.why,
+        abandoned: false,
     });
     while new.history.len() > REVISIONS_KEPT && forget_oldest(new) {}
 }
 
-/// Lets the oldest revision go, save the one in force and those of an update that is not at its end; `false` where
-/// there is no other.
+/// Drops the oldest revision that is not needed; `false` where there is none.
 fn forget_oldest(service: &mut Service) -> bool {
-    let update = service.unfinished();
-    let update = update.map_or([0; 2], |update| [update.from, update.to]);
-    let needed = |number| number == service.revision || update.contains(&number);
+    let needed = service.needed_revisions();
     let mut history = service.history.iter();
-    let oldest = history.position(|it| !needed(it.number));
+    let oldest = history.position(|it| !needed.contains(&it.number));
     oldest.map(|at| service.history.remove(at)).is_some()
 }
 

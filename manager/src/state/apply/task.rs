@@ -1,12 +1,13 @@
 //! Writes tasks and guards the ladder. Pure.
 
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use skep_proto::ids::{NodeId, TaskId};
 use skep_proto::node::{Availability, NodeState};
 use skep_proto::spec::{TaskSpec, UpdateOrder};
-use skep_proto::task::{Task, TaskState, TaskStatus};
+use skep_proto::task::{Slot, Task, TaskState, TaskStatus};
 
 use super::check_version;
 use crate::state::{
@@ -28,7 +29,7 @@ impl State {
             });
         };
         match old.as_deref() {
-            Some(old) => check_climb(old, task)?,
+            Some(old) => check_climb(self.as_kept(old, task)?.as_ref(), task)?,
             None => self.check_slot(task)?,
         }
         for at in &task.attachments {
@@ -45,6 +46,31 @@ impl State {
         }
         self.replace_task(old.as_ref(), Task::clone(task));
         Ok(())
+    }
+
+    /// `old` with the slot and task spec of `new`, where it may take them without a new container: a lower slot when its
+    /// own is scaled away, and the task spec in force when only the constraints differ.
+    fn as_kept<'a>(&self, old: &'a Task, new: &Task) -> Result<Cow<'a, Task>, Misfit> {
+        let mut kept = Cow::Borrowed(old);
+        let differs = (old.slot, old.template) != (new.slot, new.template);
+        let Some(service) = self.services.get(&old.service).filter(|_| differs) else {
+            return Ok(kept);
+        };
+        let last = service.spec.mode.replicas().map(Slot::Replica);
+        if last.is_some_and(|last| new.slot <= last && last < old.slot) {
+            self.check_slot(new)?;
+            kept.to_mut().slot = new.slot;
+        }
+        let specs = service
+            .templates
+            .get(&old.template)
+            .zip(service.templates.get(&new.template));
+        if new.template == service.template
+            && specs.is_some_and(|(old, new)| old.differs_only_in_constraints(new))
+        {
+            kept.to_mut().template = new.template;
+        }
+        Ok(kept)
     }
 
     /// A slot has one task that is to run. Beside it may be one that gives way once the other runs, and an
@@ -268,6 +294,15 @@ impl State {
         self.mark(Mark::Slot(task.service, task.slot));
         let task = Arc::new(task);
         self.touch_endpoints(old, Some(&task));
+        if let Some(old) = old.filter(|old| old.slot != task.slot) {
+            // The indexes by slot and the task's DNS name follow.
+            self.index_task(old.id, None);
+            self.mark(Mark::Slot(old.service, old.slot));
+            self.restarts.remove(&(old.service, old.slot));
+            for at in &old.attachments {
+                self.touch(at.network);
+            }
+        }
         self.index_task(task.id, Some((task, times)));
     }
 

@@ -1,0 +1,246 @@
+//! Follows a service until the outcome of a request is final. Every command that waits for a rollout uses this.
+
+use std::time::{Duration, Instant};
+
+use anyhow::Context;
+use skep_deploy::rollout::{End, Fallback, Picture};
+use skep_proto::rollout::{Outcome, OutcomeState, Request, RequestKind};
+use skep_proto::service::Service;
+use skep_proto::spec::Mode;
+use skep_proto::task::{Task, TaskState};
+use skep_proto::wire::v1;
+use tonic::Code;
+
+use super::client::{Client, is_not_found, persist, said};
+use crate::output::progress::SlotProgress;
+
+/// How often the outcome is worked out again for a manager that sends none.
+const FALLBACK_INTERVAL: Duration = Duration::from_millis(200);
+/// The steps of a progress bar, from a new task to a running one.
+const STEPS: u64 = 8;
+
+/// A service at one moment.
+pub struct Snapshot {
+    /// The service.
+    pub service: Service,
+    /// The progress of each slot's new task.
+    pub slots: Vec<SlotProgress>,
+    /// Tasks that run.
+    pub running: u32,
+    /// Tasks that are to run.
+    pub desired: u32,
+    /// What keeps the service from being reached.
+    pub problems: Vec<String>,
+    /// The outcome so far.
+    pub outcome: Outcome,
+    completed: Option<u32>,
+}
+
+impl Snapshot {
+    /// How many tasks run, or of a job have succeeded, and how many should.
+    pub fn counts(&self) -> (u32, u32) {
+        match (self.completed, self.service.spec.mode) {
+            (None, _) => (self.running, self.desired),
+            (Some(done), Mode::ReplicatedJob { total, .. }) => (done, total),
+            (Some(done), _) => (done, done.saturating_add(self.desired)),
+        }
+    }
+
+    /// Why the first task that does not run does not, in parentheses; empty if all run.
+    pub fn waiting(&self) -> String {
+        let slot = self.slots.iter().find(|slot| slot.rung < STEPS);
+        slot.map_or_else(String::new, |it| format!(" ({}: {})", it.slot, it.message))
+    }
+
+    fn at_timeout(&self) -> End {
+        if self.outcome.state == OutcomeState::Stalled {
+            return End::Unschedulable(self.outcome.reason.clone());
+        }
+        let (done, wanted) = self.counts();
+        let verb = if self.completed.is_some() {
+            "are done"
+        } else {
+            "run"
+        };
+        let update = self.service.unfinished();
+        let update = update.map_or_else(String::new, |it| format!(": {}", it.message));
+        End::TimedOut(format!(
+            "{done} of {wanted} tasks {verb}{update}{}",
+            self.waiting()
+        ))
+    }
+}
+
+/// Passes each snapshot of `service` to `show` until the outcome of `request` is final or `deadline` has passed. A lost
+/// connection to the leader is taken up again. A repeated request that is decided at once shows nothing.
+///
+/// # Errors
+/// When there is no such service, no manager answers, or `show` fails.
+pub async fn follow(
+    client: &Client,
+    service: &str,
+    request: Request,
+    deadline: Option<Instant>,
+    show: &mut dyn FnMut(&Snapshot) -> anyhow::Result<()>,
+) -> anyhow::Result<End> {
+    let message = v1::WatchServiceRequest {
+        reference: service.to_owned(),
+        rollout: Some(request.into()),
+    };
+    let removed = || End::Superseded("the service was removed".to_owned());
+    let (mut fallback, mut began) = (Fallback::new(request), None);
+    let mut last: Option<(v1::ServiceProgress, Snapshot)> = None;
+    loop {
+        let stream = persist(|| {
+            let (mut control, message) = (client.control.clone(), message.clone());
+            async move { control.watch_service(message).await }
+        });
+        let mut stream = match stream.await {
+            Err(error) if last.is_some() && is_not_found(&error) => return Ok(removed()),
+            stream => stream?,
+        };
+        loop {
+            let left = deadline.map(|it| it.saturating_duration_since(Instant::now()));
+            let older = last.as_ref().is_some_and(|(it, _)| it.outcome.is_none());
+            let wait = left
+                .into_iter()
+                .chain(older.then_some(FALLBACK_INTERVAL))
+                .min();
+            let next = tokio::time::timeout(wait.unwrap_or(Duration::MAX), stream.message()).await;
+            let first = last.is_none();
+            let (progress, fresh) = match next {
+                Ok(Ok(Some(progress))) => (progress, true),
+                // The leader changed, or the manager went away: ask again.
+                Ok(Ok(None)) => break,
+                Ok(Err(status)) if broken(&status) => break,
+                Ok(Err(status))
+                    if status.code() == Code::NotFound && request.revision.is_some() =>
+                {
+                    return Ok(removed());
+                }
+                Ok(Err(status)) => return Err(said(&status)),
+                Err(_) => match last.take() {
+                    Some((progress, _)) => (progress, false),
+                    None => return Ok(End::TimedOut("nothing is known of it yet".to_owned())),
+                },
+            };
+            let now = began.map_or(Duration::ZERO, |it: Instant| it.elapsed());
+            began.get_or_insert_with(Instant::now);
+            let snapshot = read(&progress, &mut fallback, now)?;
+            let end = End::of_outcome(&snapshot.outcome);
+            let decided = first && end.is_some() && request.kind == RequestKind::Repeat;
+            if fresh && !decided {
+                show(&snapshot)?;
+            }
+            match end {
+                Some(End::Converged) if decided => return Ok(End::NothingToDo),
+                Some(End::Stuck(why)) if progress.outcome.is_none() => {
+                    return Ok(End::Stuck(with_last_error(client, service, why).await));
+                }
+                Some(end) => return Ok(end),
+                None if deadline.is_some_and(|it| Instant::now() >= it) => {
+                    return Ok(snapshot.at_timeout());
+                }
+                None => last = Some((progress, snapshot)),
+            }
+        }
+    }
+}
+
+/// Adds the error of the task that failed last: the snapshots of an older manager show only tasks that are to run.
+async fn with_last_error(client: &Client, service: &str, why: String) -> String {
+    let message = v1::ListTasksRequest {
+        services: vec![service.to_owned()],
+        ..Default::default()
+    };
+    let answer = persist(|| {
+        let (mut control, message) = (client.control.clone(), message.clone());
+        async move { control.list_tasks(message).await }
+    });
+    let Ok(answer) = answer.await else { return why };
+    let tasks = answer.tasks.into_iter().filter_map(|entry| entry.task);
+    let tasks = tasks.filter_map(|task| Task::try_from(task).ok());
+    let failed = tasks.filter(|task| task.status.state.ended() && !task.status.error.is_empty());
+    match failed.max_by_key(|task| task.version) {
+        Some(task) if !why.contains(&task.status.error) => {
+            format!("{why}; the last: {}", task.status.error)
+        }
+        _ => why,
+    }
+}
+
+fn read(
+    progress: &v1::ServiceProgress,
+    fallback: &mut Fallback,
+    now: Duration,
+) -> anyhow::Result<Snapshot> {
+    let service = progress.service.clone();
+    let service = Service::try_from(service.context("an answer without a service")?)?;
+    let (mut tasks, mut slots) = (Vec::new(), Vec::new());
+    for entry in &progress.tasks {
+        let task = Task::try_from(entry.task.clone().context("an answer without a task")?)?;
+        // That of another service is the job which runs before the update.
+        let before = task.service != service.id;
+        if before || task.template == service.template {
+            let mut shown = slot(&task, progress.desired);
+            if before {
+                "before".clone_into(&mut shown.slot);
+            }
+            slots.push((task.slot, shown));
+        }
+        tasks.push(task);
+    }
+    slots.sort_by_key(|(slot, _)| *slot);
+    let picture = Picture {
+        service: &service,
+        tasks: &tasks,
+        running: progress.running,
+        desired: progress.desired,
+        converged: progress.converged,
+    };
+    let outcome = match progress.outcome.clone() {
+        Some(outcome) => Outcome::try_from(outcome)?,
+        None => fallback.outcome(picture, now),
+    };
+    Ok(Snapshot {
+        service,
+        slots: slots.into_iter().map(|(_, shown)| shown).collect(),
+        running: progress.running,
+        desired: progress.desired,
+        problems: progress.problems.clone(),
+        outcome,
+        completed: progress.completed,
+    })
+}
+
+/// A stream that ended because of who carried it.
+fn broken(status: &tonic::Status) -> bool {
+    matches!(
+        status.code(),
+        Code::Unavailable | Code::Unknown | Code::Cancelled | Code::Internal
+    )
+}
+
+fn slot(task: &Task, desired: u32) -> SlotProgress {
+    let status = &task.status;
+    let reason = if status.error.is_empty() {
+        &status.message
+    } else {
+        &status.error
+    };
+    let message = match status.state {
+        TaskState::Running => "running".to_owned(),
+        state if reason.is_empty() => state.to_string(),
+        state => format!("{state}: {reason}"),
+    };
+    let rung = match status.state {
+        TaskState::Running | TaskState::Complete => STEPS,
+        ended if ended.ended() => 0,
+        state => u64::from(state as u8),
+    };
+    SlotProgress {
+        slot: format!("{}/{desired}", task.slot),
+        rung,
+        message,
+    }
+}

@@ -1,0 +1,126 @@
+//! What the attempts in a slot did: which succeeded, which has proved itself, and which is never repeated. Pure.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use skep_proto::service::{Service, Update};
+use skep_proto::spec::{RestartCondition, RestartPolicy};
+use skep_proto::task::{Slot, Task, TaskState};
+use skep_proto::time::ClusterTime;
+
+use crate::state::{Restarts, STEADY_AFTER, State};
+
+/// A task outlives a point in time when it runs for at least this much longer: reports of starts and ends lag a little.
+const LEAST_MARGIN: Duration = Duration::from_secs(1);
+
+/// How long a new task has to stay up.
+pub(super) fn monitor(service: &Service) -> Duration {
+    let current = |update: &&Update| !update.state.finished() || update.to == service.revision;
+    let update = service.update.as_ref().filter(current);
+    update.map_or(service.spec.update.monitor, |it| it.config.monitor)
+}
+
+/// How long a task ran; `None` unless it was seen running and has ended.
+pub(super) fn lifetime(state: &State, task: &Task) -> Option<Duration> {
+    let times = state.times(task.id);
+    Some(times.ended?.since(times.running?))
+}
+
+/// Whether a task exited with 0 as its restart policy allows. With the condition `any`, a restart delay above the default
+/// marks periodic work. Without one the task is a server, and has to outlive the monitor time first.
+pub(super) fn succeeded(state: &State, service: &Service, task: &Task) -> bool {
+    let allows = |policy: &RestartPolicy| {
+        service.spec.mode.is_job()
+            || policy.condition != RestartCondition::Any
+            || policy.delay > RestartPolicy::default().delay
+            || lifetime(state, task).unwrap_or_default()
+                >= monitor(service).saturating_add(LEAST_MARGIN)
+    };
+    let spec = service.templates.get(&task.template);
+    task.status.state == TaskState::Complete && spec.is_some_and(|spec| allows(&spec.restart))
+}
+
+/// The attempt that `task` is a restart of, while the task history has it.
+pub(super) fn previous<'a>(state: &'a State, task: &Task) -> Option<&'a Arc<Task>> {
+    task.start_at?;
+    let others = state.tasks_in(task.service, task.slot);
+    let ended = others.filter(|it| it.id != task.id && it.status.state.ended());
+    let ended = ended.filter(|it| it.template == task.template && it.created <= task.created);
+    ended.max_by_key(|it| (it.created, state.times(it.id).ended))
+}
+
+/// Whether a task succeeded, or is the next run after one that did.
+pub(super) fn has_done_its_work(state: &State, service: &Service, task: &Task) -> bool {
+    match task.status.state.ended() {
+        true => succeeded(state, service, task),
+        false => previous(state, task).is_some_and(|it| succeeded(state, service, it)),
+    }
+}
+
+/// From when a running task counts as stable. After an early crash it also has to get past that point, or a program that
+/// always crashes just after the monitor time would pass with each attempt.
+pub(super) fn stable_at(state: &State, service: &Service, task: &Task) -> Option<ClusterTime> {
+    let runs = task.status.state == TaskState::Running;
+    let since = state.times(task.id).running.filter(|_| runs)?;
+    let crashed_after = previous(state, task).and_then(|it| lifetime(state, it));
+    Some(since.after(match crashed_after {
+        Some(lived) if lived < STEADY_AFTER => {
+            lived.saturating_add(monitor(service).max(LEAST_MARGIN))
+        }
+        _ => monitor(service),
+    }))
+}
+
+/// The restarts in the slot of `task` with its task spec.
+pub(super) fn restarts<'a>(state: &'a State, task: &Task) -> Option<&'a Arc<Restarts>> {
+    let restarts = state.restarts(task.service, task.slot);
+    restarts.filter(|it| it.template == task.template)
+}
+
+/// Whether a task has the restart condition `none`.
+pub(super) fn runs_once(state: &State, task: &Task) -> bool {
+    let spec = state.template(task.service, task.template);
+    spec.is_some_and(|spec| spec.restart.condition == RestartCondition::None)
+}
+
+/// The task that keeps its slot empty: it has the restart condition `none`, had started, and was stopped because of its
+/// node. A second start could repeat its work.
+pub(super) fn interrupted<'a>(
+    state: &'a State,
+    service: &Service,
+    slot: Slot,
+) -> Option<&'a Arc<Task>> {
+    let tasks = || state.tasks_in(service.id, slot);
+    if tasks().any(|it| it.desired <= TaskState::Running) {
+        return None;
+    }
+    let last = tasks().max_by_key(|it| (state.times(it.id).stopping, it.created, it.id))?;
+    let times = state.times(last.id);
+    // Resuming an update retries what had failed by itself: the user asks for that.
+    let retried = matches!(last.status.state, TaskState::Failed | TaskState::Rejected)
+        && times.ended <= times.stopping;
+    let started = match last.status.state {
+        TaskState::Starting | TaskState::Complete => true,
+        // A node that is cut off goes on with what it has accepted.
+        TaskState::Accepted | TaskState::Preparing | TaskState::Orphaned if times.lost => true,
+        _ => times.running.is_some() || last.status.exit_code.is_some(),
+    };
+    let stopped = last.desired == TaskState::Shutdown;
+    (stopped && started && !retried && runs_once(state, last)).then_some(last)
+}
+
+/// How a task ended, to follow its name in a sentence.
+pub(super) fn end_of(task: &Task) -> String {
+    let status = &task.status;
+    match (&*status.error, status.exit_code) {
+        _ if !status.state.ended() || status.state == TaskState::Shutdown => {
+            "was stopped because its node is down, drained or no longer suitable".to_owned()
+        }
+        ("", Some(code)) => format!("ended with exit code {code}"),
+        ("", None) => format!("is {}", status.state),
+        (error, Some(code)) if !error.contains(&code.to_string()) => {
+            format!("{}: {error} (exit code {code})", status.state)
+        }
+        (error, _) => format!("{}: {error}", status.state),
+    }
+}

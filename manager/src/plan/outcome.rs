@@ -1,0 +1,333 @@
+//! The outcome of a rollout request: classifies each slot, then lets [`skep_proto::rollout::outcome`] decide. Pure.
+
+mod capacity;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use skep_proto::rollout::{self, Outcome, Request, RequestKind, SlotState, Tasks};
+use skep_proto::service::{Service, Update};
+use skep_proto::spec::Mode;
+use skep_proto::task::{Slot, Task, TaskState};
+use skep_proto::time::ClusterTime;
+
+use super::orchestrate::{self, Claim, claim};
+use super::{attempt, filter, restart, update};
+use crate::state::State;
+
+/// A task without a node gets this long for one to join, return or be labelled.
+const PLACEMENT_GRACE: Duration = Duration::from_secs(10);
+/// A slot whose task failed this often in a row does not start. With the default delay it has had half a minute to find
+/// what it needs, and the delays double from here on.
+const FAILED_ATTEMPTS: u32 = 5;
+/// The same for a slot that has already failed an update with too many failures.
+const FAILED_ATTEMPTS_AFTER_UPDATE: u32 = 2;
+/// A restart after a failure that is further away than this is not waited for.
+const LONGEST_RESTART_WAIT: Duration = Duration::from_secs(60);
+/// Time that one attempt may take to start, when recent restarts are counted.
+const START_ALLOWANCE: Duration = Duration::from_secs(30);
+
+/// The outcome of `request` at `now`, and when time alone may change it.
+pub fn outcome(
+    state: &State,
+    service: &Service,
+    request: Request,
+    now: ClusterTime,
+) -> (Outcome, Option<ClusterTime>) {
+    let mut survey = Survey {
+        state,
+        any_version: request.kind == RequestKind::Scale,
+        now: now.max(state.time()),
+        wake_at: None,
+        frees_up: BTreeMap::new(),
+    };
+    let tasks = survey.tasks(service);
+    (rollout::outcome(request, service, &tasks), survey.wake_at)
+}
+
+struct Survey<'a> {
+    state: &'a State,
+    /// Tasks of older specs count too.
+    any_version: bool,
+    now: ClusterTime,
+    wake_at: Option<ClusterTime>,
+    /// Whether a place frees up, by task spec: the same for all replicas.
+    frees_up: BTreeMap<u64, bool>,
+}
+
+fn lacks_node(slot: &SlotState) -> bool {
+    matches!(slot, SlotState::Unplaced(_) | SlotState::Unschedulable(_))
+}
+
+impl Survey<'_> {
+    fn tasks(&mut self, service: &Service) -> Tasks {
+        let state = self.state;
+        let update = service.updating().filter(|_| !self.any_version);
+        if let Some(job) = update.and_then(Update::waits_for) {
+            let job = state.service(job).map(|job| self.slots(job));
+            let slots: Vec<SlotState> = job.into_iter().flat_map(BTreeMap::into_values).collect();
+            let blocked = slots.iter().any(lacks_node);
+            return Tasks {
+                slots: if blocked {
+                    slots
+                } else {
+                    vec![SlotState::Queued]
+                },
+                stopping: false,
+                update_advances: !blocked,
+            };
+        }
+        let slots = self.slots(service);
+        let update_advances = update.is_some_and(|it| advances(state, service, it, &slots));
+        let stops = |task: &Arc<Task>| {
+            let unwanted = task.desired > TaskState::Running
+                || claim(state, service, task.slot) == Claim::Empty;
+            unwanted && !task.status.state.ended() && task.node.is_some_and(|id| !state.is_down(id))
+        };
+        let mut slots: Vec<SlotState> = slots.into_values().collect();
+        if slots.is_empty() {
+            slots.extend(no_node_takes_part(state, service).map(SlotState::Unschedulable));
+        }
+        Tasks {
+            slots,
+            stopping: !service.moving.is_empty() || state.tasks_of(service.id).any(stops),
+            update_advances,
+        }
+    }
+
+    fn slots(&mut self, service: &Service) -> BTreeMap<Slot, SlotState> {
+        let state = self.state;
+        let all = orchestrate::all_slots(state, service).into_iter();
+        let wanted = all.filter(|slot| claim(state, service, *slot) == Claim::Fill);
+        wanted
+            .map(|slot| (slot, self.slot(service, slot)))
+            .collect()
+    }
+
+    fn slot(&mut self, service: &Service, slot: Slot) -> SlotState {
+        let (state, job) = (self.state, service.spec.mode.is_job());
+        let any_version = self.any_version && !job;
+        let counts = |task: &&Arc<Task>| any_version || task.template == service.template;
+        let wanted = || {
+            let tasks = state.tasks_in(service.id, slot);
+            tasks.filter(|task| task.desired <= TaskState::Running)
+        };
+        let best = wanted().filter(counts);
+        let best = best.max_by_key(|it| (it.status.state == TaskState::Running, it.created));
+        if let Some(task) = best {
+            return self.task(service, task);
+        }
+        if let Some(task) = attempt::interrupted(state, service, slot).filter(counts) {
+            return match attempt::succeeded(state, service, task) {
+                true => SlotState::Done,
+                false => given_up(service, task),
+            };
+        }
+        let failed = |update: &Update| update.failed.contains(&slot);
+        match (wanted().next(), &service.update) {
+            _ if job => SlotState::Queued,
+            (Some(_), Some(update)) if !update.state.finished() => SlotState::Queued,
+            (Some(_), Some(update)) if failed(update) => {
+                SlotState::Failed(left_behind(state, service, slot))
+            }
+            _ => SlotState::Preparing,
+        }
+    }
+
+    fn task(&mut self, service: &Service, task: &Task) -> SlotState {
+        let (state, status) = (self.state, &task.status);
+        if attempt::has_done_its_work(state, service, task) {
+            return SlotState::Done;
+        }
+        if status.state.ended() {
+            return match restart::tries_again(state, service, task) {
+                true => SlotState::Preparing,
+                false => given_up(service, task),
+            };
+        }
+        if task.node.is_some_and(|id| state.is_down(id)) {
+            return SlotState::Preparing;
+        }
+        if let Some(at) = attempt::stable_at(state, service, task) {
+            return match self.reached(at) {
+                true => SlotState::Running,
+                false => SlotState::Verifying,
+            };
+        }
+        if task.node.is_none() && !status.error.is_empty() {
+            return self.without_node(service, task);
+        }
+        match self
+            .keeps_failing(service, task)
+            .or_else(|| self.too_slow(service, task))
+        {
+            Some(why) => SlotState::Failed(why),
+            None if status.state == TaskState::Starting => SlotState::Starting,
+            None => SlotState::Preparing,
+        }
+    }
+
+    fn without_node(&mut self, service: &Service, task: &Task) -> SlotState {
+        let frees_up = || capacity::frees_up(self.state, service, task);
+        let frees_up = match (task.slot, task.status.state) {
+            (Slot::Replica(_), TaskState::Pending) => {
+                *self.frees_up.entry(task.template).or_insert_with(frees_up)
+            }
+            _ => frees_up(),
+        };
+        if frees_up {
+            return SlotState::Preparing;
+        }
+        let why = format!("{}: {}", name(service, task.slot), task.status.error);
+        // The progress deadline will fail the update, and its failure action decides the outcome.
+        let update = service.updating().filter(|_| !self.any_version);
+        let expires = update.is_some_and(|update| {
+            update.config.progress_deadline.is_some() && !update.failed.contains(&task.slot)
+        });
+        match !expires && self.reached(task.created.after(PLACEMENT_GRACE)) {
+            true => SlotState::Unschedulable(why),
+            false => SlotState::Unplaced(why),
+        }
+    }
+
+    /// Why the restart that `task` is will not be waited for.
+    fn keeps_failing(&self, service: &Service, task: &Task) -> Option<String> {
+        let start_at = task
+            .start_at
+            .filter(|_| task.status.state < TaskState::Starting)?;
+        let restarts = attempt::restarts(self.state, task)?;
+        let delay = service.templates.get(&task.template)?.restart.delay;
+        let cycle = attempt::monitor(service).saturating_add(delay);
+        let window = cycle
+            .saturating_add(START_ALLOWANCE)
+            .saturating_mul(FAILED_ATTEMPTS);
+        let recent = restarts
+            .times
+            .iter()
+            .filter(|at| self.now.since(**at) < window);
+        let failed = match service.spec.mode.is_job() {
+            true => restarts.total,
+            false => u64::try_from(recent.count()).unwrap_or(u64::MAX),
+        };
+        let failed = failed.max(u64::from(restarts.failed));
+        let limit = match failed_update(service, task.slot) {
+            Some(update) if update::too_many(update) => FAILED_ATTEMPTS_AFTER_UPDATE,
+            _ => FAILED_ATTEMPTS,
+        };
+        let (name, wait) = (name(service, task.slot), start_at.since(self.now));
+        let last = attempt::previous(self.state, task);
+        let last = last.map_or_else(|| "failed".to_owned(), |it| attempt::end_of(it));
+        if failed >= u64::from(limit) {
+            return Some(format!(
+                "the tasks of {name} end again and again, {failed} so far; the last {last}"
+            ));
+        }
+        let seconds = wait.as_secs();
+        (wait > LONGEST_RESTART_WAIT)
+            .then(|| format!("task {name} {last}; the next attempt is in {seconds}s"))
+    }
+
+    /// An update that continued past its progress deadline leaves such a task behind.
+    fn too_slow(&mut self, service: &Service, task: &Task) -> Option<String> {
+        let deadline = failed_update(service, task.slot)?
+            .config
+            .progress_deadline?;
+        let late = self.reached(task.start_at.unwrap_or(task.created).after(deadline));
+        let (name, state) = (name(service, task.slot), task.status.state);
+        late.then(|| format!("task {name} does not run after {deadline:?}: it is {state}"))
+    }
+
+    fn reached(&mut self, at: ClusterTime) -> bool {
+        if at > self.now {
+            self.wake_at = Some(self.wake_at.map_or(at, |known| known.min(at)));
+        }
+        at <= self.now
+    }
+}
+
+fn name(service: &Service, slot: Slot) -> String {
+    format!("{}.{slot}", service.spec.name)
+}
+
+/// The finished update in which the new task of `slot` failed.
+fn failed_update(service: &Service, slot: Slot) -> Option<&Update> {
+    let update = service.update.as_ref();
+    update.filter(|it| it.state.finished() && it.failed.contains(&slot))
+}
+
+fn given_up(service: &Service, task: &Task) -> SlotState {
+    let what = match service.spec.mode.is_job() {
+        true => "the job failed",
+        false => "not tried again",
+    };
+    let (name, end) = (name(service, task.slot), attempt::end_of(task));
+    SlotState::Failed(format!("{what}: task {name} {end}"))
+}
+
+fn left_behind(state: &State, service: &Service, slot: Slot) -> String {
+    let tasks = state.tasks_in(service.id, slot);
+    let new = tasks.filter(|it| it.template == service.template && it.status.state.ended());
+    let end = new
+        .max_by_key(|it| it.created)
+        .map(|it| attempt::end_of(it));
+    format!(
+        "{} still runs the previous version: its new task {}",
+        name(service, slot),
+        end.as_deref().unwrap_or("failed")
+    )
+}
+
+/// Whether the update has a step left that needs no task which lacks a node.
+fn advances(
+    state: &State,
+    service: &Service,
+    update: &Update,
+    slots: &BTreeMap<Slot, SlotState>,
+) -> bool {
+    let mut replacing = update.replacing.iter();
+    let queued = slots.values().any(|it| *it == SlotState::Queued);
+    replacing.any(|slot| !slots.get(slot).is_some_and(lacks_node))
+        || queued && update::takes_another_slot(state, service, update)
+        || update::has_unnoticed_failure(state, service, update)
+}
+
+/// Why a global service without slots is not where it should be. One that no node is meant for asks for no task, but a
+/// job has to run somewhere.
+fn no_node_takes_part(state: &State, service: &Service) -> Option<String> {
+    let spec = &service.spec.task;
+    let suits = || {
+        state
+            .nodes()
+            .any(|node| filter::unsuitable(spec, node).is_none())
+    };
+    let expected = match service.spec.mode {
+        Mode::Global => suits(),
+        Mode::GlobalJob => true,
+        Mode::Replicated { .. } | Mode::ReplicatedJob { .. } => false,
+    };
+    let job = service.spec.mode.is_job();
+    let serves = |task: &Arc<Task>| {
+        let up = task.node.is_some_and(|id| !state.is_down(id));
+        let runs = !job && up && task.status.state == TaskState::Running;
+        task.template == service.template
+            && task.desired <= TaskState::Running
+            && (runs || attempt::succeeded(state, service, task))
+    };
+    let waits = service.updating().is_some() || !state.tasks_of(service.id).any(serves);
+    if !(expected && waits) {
+        return None;
+    }
+    let mut turned_away = BTreeMap::new();
+    for unfit in state
+        .nodes()
+        .filter_map(|node| filter::unfit(state, service, spec, node))
+    {
+        filter::count(&mut turned_away, unfit);
+    }
+    Some(format!(
+        "{}: {}",
+        service.spec.name,
+        filter::explain(&turned_away)
+    ))
+}

@@ -1,0 +1,243 @@
+//! Chooses what stays when a replicated service is scaled down. Pure.
+//!
+//! Slots stay 1 to n, so the highest ones go. A running task among them takes over a slot in which nothing runs. Where
+//! the remaining tasks would crowd on some nodes, they are moved start-first.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
+use std::sync::Arc;
+
+use skep_proto::constraint::Key;
+use skep_proto::ids::{NodeId, ServiceId, TaskId};
+use skep_proto::level::Feature;
+use skep_proto::node::{Availability, Node, NodeState};
+use skep_proto::service::Service;
+use skep_proto::spec::{Mount, MountSource, RestartCondition, TaskSpec};
+use skep_proto::task::{Slot, Task, TaskState};
+
+use super::draft::Draft;
+use super::{attempt, filter, level, orchestrate};
+use crate::state::{Change, State};
+
+/// Runs before the surplus slots are emptied.
+pub(super) fn prepare(draft: &mut Draft<'_>) {
+    for id in draft.services().into_keys() {
+        let Some(service) = draft.state.service(id).cloned() else {
+            continue;
+        };
+        let replicas = service.spec.mode.replicas();
+        let Some(replicas) = replicas.filter(|_| service.removed.is_none()) else {
+            continue;
+        };
+        if service.unfinished().is_some() {
+            // The update replaces and places these tasks anyway.
+            end_moves_of(draft, id);
+        }
+        let surplus = running_above(&draft.state, &service, replicas);
+        if surplus.is_empty() || level::reached(&draft.state, Feature::KeptTasks).is_err() {
+            continue;
+        }
+        keep_running(draft, &service, replicas, &surplus);
+        let moving = to_move(&draft.state, &service, replicas);
+        if !moving.is_subset(&service.moving) {
+            let mut new = Service::clone(&service);
+            new.moving.extend(moving);
+            draft.change(Change::PutService(Arc::new(new)));
+        }
+    }
+}
+
+fn runs(state: &State, service: &Service, task: &Task) -> bool {
+    (task.status.state, task.desired) == (TaskState::Running, TaskState::Running)
+        && task.template == service.template
+        && task.node.is_some_and(|id| !state.is_down(id))
+}
+
+/// The running tasks of slots that go, one for each slot.
+fn running_above(state: &State, service: &Service, replicas: u32) -> Vec<Arc<Task>> {
+    let first = Slot::Replica(replicas.saturating_add(1));
+    let mut slots: Vec<Slot> = state.slots_from(service.id, first).collect();
+    slots.dedup();
+    let running = slots.into_iter().filter_map(|slot| {
+        let mut tasks = state.tasks_in(service.id, slot);
+        tasks.find(|it| runs(state, service, it) && !state.gives_way(it))
+    });
+    running.cloned().collect()
+}
+
+/// Whether tasks may have data on their node that another node lacks.
+fn has_local_data(spec: &TaskSpec) -> bool {
+    spec.container
+        .mounts
+        .iter()
+        .any(|mount: &Mount| match mount.source {
+            MountSource::Volume(_) => true,
+            MountSource::Bind { .. } => !mount.read_only,
+            MountSource::Tmpfs { .. } => false,
+        })
+}
+
+/// Gives slots in which nothing runs to surplus tasks. A container that was filled from templates may depend on its
+/// slot's number, so it keeps that.
+fn keep_running(draft: &mut Draft<'_>, service: &Service, replicas: u32, surplus: &[Arc<Task>]) {
+    let state = &draft.state;
+    let holds_back = service.unfinished().is_some_and(|it| it.holds_back());
+    if holds_back || filter::templated(state, &service.spec.task) {
+        return;
+    }
+    let local = has_local_data(&service.spec.task);
+    let stays = |task: &&Arc<Task>| {
+        task.status.state == TaskState::Running
+            || attempt::has_done_its_work(state, service, task)
+            || local && task.node.is_some()
+    };
+    let vacant = (1..=replicas).map(Slot::Replica).filter_map(|slot| {
+        let tasks = state.tasks_in(service.id, slot);
+        let wanted: Vec<_> = tasks
+            .filter(|it| it.desired <= TaskState::Running)
+            .collect();
+        let placed = wanted.iter().any(|it| it.node.is_some());
+        (!wanted.iter().any(stays)).then_some((placed, slot))
+    });
+    let vacant: BTreeSet<(bool, Slot)> = vacant.collect();
+    for ((_, slot), task) in vacant.into_iter().zip(surplus) {
+        if draft.full() {
+            return;
+        }
+        orchestrate::empty(draft, service.id, slot);
+        let kept = Task {
+            slot,
+            ..Task::clone(task)
+        };
+        draft.change(Change::PutTask(Arc::new(kept)));
+    }
+}
+
+/// The tasks that a node runs now.
+struct Host<'a> {
+    node: &'a Node,
+    /// Those in slots that stay, ascending by slot.
+    kept: Vec<TaskId>,
+    /// How many it runs in all: so many fit there.
+    running: usize,
+}
+
+/// The fewest tasks that have to move for an even spread over the nodes that run the service now.
+fn to_move(state: &State, service: &Service, replicas: u32) -> BTreeSet<TaskId> {
+    let spec = &service.spec.task;
+    let mut moving = BTreeSet::new();
+    let once = spec.restart.condition == RestartCondition::None;
+    if once || has_local_data(spec) || service.unfinished().is_some() {
+        return moving;
+    }
+    let mut hosts: BTreeMap<NodeId, Host<'_>> = BTreeMap::new();
+    for task in state.tasks_of(service.id) {
+        let node = task.node.and_then(|id| state.node(id));
+        let Some(node) = node.filter(|_| runs(state, service, task) && !state.gives_way(task))
+        else {
+            continue;
+        };
+        let host = hosts.entry(node.id).or_insert_with(|| Host {
+            node,
+            kept: Vec::new(),
+            running: 0,
+        });
+        let stays = task.slot <= Slot::Replica(replicas);
+        let takes_tasks =
+            node.status.state == NodeState::Up && node.spec.availability == Availability::Active;
+        if stays {
+            host.kept.push(task.id);
+        }
+        if stays || takes_tasks {
+            host.running = host.running.saturating_add(1);
+        }
+    }
+    let hosts: Vec<&Host<'_>> = hosts.values().collect();
+    share_out(&hosts, kept(&hosts), &spec.spread, &mut moving);
+    moving
+}
+
+fn kept(hosts: &[&Host<'_>]) -> usize {
+    hosts.iter().map(|it| it.kept.len()).sum()
+}
+
+/// Divides `count` tasks evenly by the first spread preference, or by node after the last one. What a node keeps above
+/// its share moves.
+fn share_out(hosts: &[&Host<'_>], count: usize, keys: &[Key], moving: &mut BTreeSet<TaskId>) {
+    if let [only] = hosts {
+        moving.extend(only.kept.iter().skip(count));
+        return;
+    }
+    let mut groups: BTreeMap<String, Vec<&Host<'_>>> = BTreeMap::new();
+    for host in hosts {
+        let value = match keys.first() {
+            Some(key) => key.of(host.node).unwrap_or_default().into_owned(),
+            None => host.node.id.to_string(),
+        };
+        groups.entry(value).or_default().push(host);
+    }
+    let groups: Vec<Vec<&Host<'_>>> = groups.into_values().collect();
+    let mut places = BinaryHeap::new();
+    for (at, group) in groups.iter().enumerate() {
+        let (kept, running) = (
+            kept(group),
+            group.iter().map(|it| it.running).sum::<usize>(),
+        );
+        // Among equals, a place that needs no move comes first.
+        places.extend((0..running).map(|nth| Reverse((nth, nth >= kept, at))));
+    }
+    let mut shares: BTreeMap<usize, usize> = BTreeMap::new();
+    for Reverse((nth, _, at)) in std::iter::from_fn(|| places.pop()).take(count) {
+        shares.insert(at, nth.saturating_add(1));
+    }
+    for (at, group) in groups.iter().enumerate() {
+        let share = shares.get(&at).copied().unwrap_or_default();
+        share_out(group, share, keys.get(1..).unwrap_or_default(), moving);
+    }
+}
+
+/// Runs after scheduling: forgets moves that are done, and calls off those whose replacement failed or has no node.
+pub(super) fn end_moves(draft: &mut Draft<'_>) {
+    for id in draft.services().into_keys() {
+        end_moves_of(draft, id);
+    }
+}
+
+fn end_moves_of(draft: &mut Draft<'_>, id: ServiceId) {
+    let service = draft.state.service(id).filter(|it| !it.moving.is_empty());
+    let Some(service) = service.cloned() else {
+        return;
+    };
+    let state = &draft.state;
+    let frees_a_place = state.tasks_of(id).any(|it| {
+        it.desired == TaskState::Remove && !it.status.state.ended() && !state.times(it.id).lost
+    });
+    let hopeless = |new: &Arc<Task>| {
+        let unplaced = new.node.is_none() && !new.status.error.is_empty();
+        new.start_at.is_some() || new.status.state.ended() || unplaced && !frees_a_place
+    };
+    let (mut moving, mut called_off) = (BTreeSet::new(), Vec::new());
+    for old in service.moving.iter().filter_map(|id| state.task(*id)) {
+        if (old.status.state, old.desired) != (TaskState::Running, TaskState::Running) {
+            continue;
+        }
+        let others = state.tasks_in(id, old.slot);
+        let new: Vec<_> = others
+            .filter(|it| it.id != old.id && it.desired <= TaskState::Running)
+            .collect();
+        if service.unfinished().is_some() || new.iter().copied().any(hopeless) {
+            called_off.extend(new.iter().map(|it| it.id));
+        } else {
+            moving.insert(old.id);
+        }
+    }
+    for task in called_off {
+        orchestrate::end(draft, task);
+    }
+    if moving != service.moving {
+        draft.change(Change::PutService(Arc::new(Service {
+            moving,
+            ..Service::clone(&service)
+        })));
+    }
+}

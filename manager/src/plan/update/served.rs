@@ -1,0 +1,86 @@
+//! Whether the version in force has run successfully, which makes it the target of the next rollback. Pure.
+
+use std::sync::Arc;
+
+use skep_proto::service::{Service, Update};
+use skep_proto::task::{Task, TaskState};
+
+use super::failure;
+use crate::plan::attempt;
+use crate::plan::orchestrate::{Claim, claim};
+use crate::plan::standing::standing;
+use crate::state::{STEADY_AFTER, State};
+
+/// Whether the task spec in force has run successfully, at the time of `state`.
+pub(super) fn served(state: &State, service: &Service) -> bool {
+    if service.spec.mode.is_job() {
+        let standing = standing(state, service);
+        return standing.converged && standing.given_up.is_empty();
+    }
+    match &service.update {
+        Some(update) if update.state.rolls_back() && update.failed.is_empty() => true,
+        Some(update) if !update.state.finished() || failure::too_many(update) => {
+            took_over(state, service, update)
+        }
+        _ => !never_worked(state, service),
+    }
+}
+
+fn wanted<'a>(state: &'a State, service: &'a Service) -> impl Iterator<Item = &'a Arc<Task>> {
+    let tasks = state.tasks_of(service.id);
+    tasks.filter(|it| {
+        it.desired <= TaskState::Running && claim(state, service, it.slot) == Claim::Fill
+    })
+}
+
+fn proven(state: &State, service: &Service, task: &Task) -> bool {
+    attempt::has_done_its_work(state, service, task)
+        || attempt::stable_at(state, service, task).is_some_and(|at| at <= state.time())
+}
+
+/// Whether an update that did not complete has replaced every running task by one that works. A replica without a node
+/// says nothing about the version.
+fn took_over(state: &State, service: &Service, update: &Update) -> bool {
+    let mut works = false;
+    for task in wanted(state, service).filter(|it| it.node.is_some()) {
+        if task.template != service.template {
+            if task.status.state == TaskState::Running {
+                return false;
+            }
+        } else if proven(state, service, task) {
+            works = true;
+        } else if update.failed.contains(&task.slot) {
+            return false;
+        }
+    }
+    works
+}
+
+/// Whether the tasks have done nothing but fail. A version that worked and fails now, perhaps for lack of its database,
+/// is still the last one that ran.
+fn never_worked(state: &State, service: &Service) -> bool {
+    let fails = |task: &Arc<Task>| {
+        let unplaced = task.node.is_none() && !task.status.error.is_empty();
+        task.start_at.is_some() || task.status.state.ended() || unplaced && service.update.is_none()
+    };
+    let worked = |task: &Arc<Task>| {
+        let times = state.times(task.id);
+        let ran = times
+            .running
+            .map(|at| times.ended.unwrap_or(state.time()).since(at));
+        let stopped =
+            times.stopping.is_some() && times.ended.is_none_or(|it| Some(it) > times.stopping);
+        let restarts = attempt::restarts(state, task);
+        // The task history is short; the counters remember a run that was not an early failure.
+        let earlier = restarts.is_some_and(|it| it.failed > 0 && it.total > u64::from(it.failed));
+        earlier
+            || proven(state, service, task)
+            || ran.is_some_and(|ran| {
+                ran >= STEADY_AFTER || stopped && ran >= attempt::monitor(service)
+            })
+    };
+    let mut own = state
+        .tasks_of(service.id)
+        .filter(|it| it.template == service.template);
+    wanted(state, service).any(fails) && !own.any(worked)
+}

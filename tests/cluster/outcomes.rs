@@ -1,0 +1,97 @@
+//! Exit codes and rollbacks on real daemons, for what the simulation leaves out: the commands themselves and stored contents.
+
+use skep_harness::cluster::{Cluster, Ended};
+
+use crate::secrets::{cluster, filed};
+use crate::stacks::Folder;
+
+const STACK: &str = "services:
+  web:
+    image: box:1
+    command: [sh, -c, exec sleep 100000]
+    stop_signal: KILL
+    configs: [page]
+    deploy: {update_config: {monitor: 1s}, rollback_config: {monitor: 1s}}
+configs: {page: {content: first}}
+";
+const FAILING_JOB: &str = "services:
+  job:
+    image: box:1
+    command: [sh, -c, exit 3]
+    deploy: {mode: replicated-job, restart_policy: {condition: none}}
+";
+
+#[track_caller]
+fn expect(ended: &Ended, code: i32, says: &str) {
+    assert!(ended.code == code && ended.err.contains(says), "{ended:?}");
+}
+
+fn failures_are_reported_again_and_to_nobody_else(cluster: &Cluster) {
+    let tried = |line: &str| cluster.tried("node-1", line);
+    let script = "test -z \"$FAIL\"";
+    let create =
+        "service create --name job --mode replicated-job --restart-condition none box:1 sh -c";
+    let create: Vec<&str> = create.split(' ').chain([script]).collect();
+    cluster.skep("node-1", &create);
+    for _ in 0..2 {
+        expect(
+            &tried("service update --env-add FAIL=1 job"),
+            11,
+            "the job failed",
+        );
+    }
+    expect(&tried("service rollback job"), 0, "");
+
+    let create = "service create --name web --update-monitor 0s --rollback-monitor 1s skep/hello";
+    expect(&tried(create), 0, "goes unnoticed");
+    let bad = "service update --entrypoint /missing --update-failure-action rollback web";
+    expect(&tried(bad), 10, "rolled back");
+    expect(&tried("service rollback web"), 15, "rollout undo --to");
+    expect(&tried("service scale web=2"), 0, "");
+}
+
+fn a_rollback_restores_contents_unless_they_were_revoked(cluster: &Cluster) {
+    let page = || {
+        let task = cluster.running("node-1", "shop_web").remove(0);
+        cluster.skep(
+            "node-1",
+            &["task", "exec", task["id"].as_str().unwrap(), "cat", "/page"],
+        )
+    };
+    let folder = Folder::new(STACK);
+    let deploy = |content: &str| {
+        folder.write(&STACK.replace("first", content));
+        expect(&folder.stack(cluster, &["deploy"]), 0, "");
+    };
+    deploy("first");
+    deploy("second");
+    let back = cluster.tried("node-1", "service rollback shop_web");
+    assert!(back.code == 0 && !back.err.contains("Warning"), "{back:?}");
+    assert_eq!(page(), "first");
+
+    let rotated = filed(
+        cluster,
+        &["config", "rotate", "--rolling", "shop_page"],
+        "third",
+    );
+    expect(&rotated, 0, "");
+    expect(&cluster.tried("node-1", "rollout status shop_web"), 0, "");
+    expect(
+        &cluster.tried("node-1", "service rollback shop_web"),
+        0,
+        "keeps its new content",
+    );
+    assert_eq!(page(), "third");
+
+    folder.write(FAILING_JOB);
+    for _ in 0..2 {
+        expect(&folder.stack(cluster, &["deploy"]), 11, "the job failed");
+    }
+}
+
+#[test]
+fn commands_report_true_outcomes_and_roll_back_to_what_ran() {
+    let cluster = cluster(1, 0);
+    failures_are_reported_again_and_to_nobody_else(&cluster);
+    a_rollback_restores_contents_unless_they_were_revoked(&cluster);
+}
