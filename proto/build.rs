@@ -55,6 +55,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .boxed(".skep.v1.Change.change.put_node")
         .boxed(".skep.v1.Change.change.put_service")
         .boxed(".skep.v1.Change.change.revised")
+        .boxed(".skep.v1.Change.change.patch_service")
         .boxed(".skep.v1.Change.change.put_drill")
         .skip_debug([
             ".skep.v1.Authority",

@@ -11,8 +11,9 @@ use tokio_util::sync::CancellationToken;
 use crate::leader::Live;
 use crate::measures::{measures, seconds_since};
 use crate::plan::{Ids, Plan, Scope, plan_within};
+use crate::raft::ProposeError;
 use crate::ring::{Ring, wall_time};
-use crate::state::{Entry, State};
+use crate::state::{Change, Entry, State};
 
 /// Longest sleep: a safety net, every reason to look again wakes by itself.
 const LONGEST: Duration = Duration::from_secs(60);
@@ -90,6 +91,7 @@ fn name_late(state: &State, pass: &Plan) {
 
 /// Proposes a plan. One that is not committed (`false`) is made anew from what is there then.
 async fn commit(ring: &Ring, entry: Entry) -> bool {
+    let changes = entry.changes.clone();
     match ring.propose(entry).await {
         Ok(outcome) => {
             for dropped in outcome.dropped {
@@ -98,9 +100,37 @@ async fn commit(ring: &Ring, entry: Entry) -> bool {
             true
         }
         Err(error) => {
-            tracing::debug!(%error, "a plan was not committed");
+            match error {
+                ProposeError::TooLarge(_) => commit_in_parts(ring, &changes).await,
+                ProposeError::Encode(_) => tracing::warn!(%error, "cannot commit a plan"),
+                // The Raft store reports these itself, and they concern no single service.
+                _ => tracing::debug!(%error, "a plan was not committed"),
+            }
             tokio::time::sleep(AGAIN).await;
             false
+        }
+    }
+}
+
+/// Commits a plan that is too large for an entry, in order, without the changes that are too large alone. The planner
+/// avoids such plans; if it misses one, the other services are still scheduled.
+async fn commit_in_parts(ring: &Ring, changes: &[Change]) {
+    let mut parts = vec![changes];
+    while let Some(part) = parts.pop() {
+        let entry = Entry {
+            changes: part.to_vec(),
+            ..Entry::default()
+        };
+        match ring.propose(entry).await {
+            Ok(_) => {}
+            Err(ProposeError::TooLarge(_)) if part.len() > 1 => {
+                let (first, second) = part.split_at(part.len() / 2);
+                parts.extend([second, first]);
+            }
+            Err(error @ ProposeError::TooLarge(_)) => {
+                tracing::warn!(%error, "cannot commit a planned change; continuing without it");
+            }
+            Err(_) => return,
         }
     }
 }

@@ -125,12 +125,20 @@ impl Ring {
         let entry = Entry {
             time: self.now(),
             wall: wall_time(),
+            changes: self.compacted(entry.changes),
             ..entry
         };
         let begin = Instant::now();
         let proposed = self.consensus.propose(&entry).await?;
         measures().proposals.observe(seconds_since(begin));
         Ok(proposed.outcome)
+    }
+
+    /// The applied state is at least as new as the one that the changes were made from. If a service has changed
+    /// since, its patch is refused as stale.
+    fn compacted(&self, changes: Vec<Change>) -> Vec<Change> {
+        let state = self.stale();
+        changes.into_iter().map(|it| state.compacted(it)).collect()
     }
 }
 

@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 use crate::assignment::AssignedTask;
 use crate::file::{Content, FileId, FileKind};
 use crate::ids::{NodeId, ServiceId, TaskId};
+use crate::limits::HOSTNAME_WORK;
 use crate::near::near;
 use crate::spec::{ContainerSpec, FileUse, Mount, MountSource, ServiceSpec, TaskSpec};
 use crate::task::Slot;
@@ -196,7 +197,7 @@ impl Filling {
             }
         }
         if let Some(hostname) = &mut filled.hostname {
-            *hostname = self.field(("--hostname", "", hostname), &mut left)?;
+            *hostname = self.field(("--hostname", "", hostname), &mut { HOSTNAME_WORK.max })?;
         }
         let mut mounts = filled.mounts.iter_mut();
         mounts.try_for_each(|mount| self.mount(mount, &mut left))?;

@@ -134,6 +134,12 @@ pub fn familiar(name: &str) -> String {
     let short = DEFAULTS
         .iter()
         .find_map(|prefix| without_digest.strip_prefix(prefix))
+        // Without the prefix, `docker.io/example.com/app` would name another registry.
+        .filter(|rest| {
+            !rest
+                .split_once('/')
+                .is_some_and(|(first, _)| is_host(first))
+        })
         .unwrap_or(without_digest);
     let last = short.rsplit('/').next().unwrap_or(short);
     if last.contains(':') {
@@ -153,6 +159,7 @@ mod tests {
             ("nginx", "nginx:latest"),
             ("docker.io/library/nginx:1.25", "nginx:1.25"),
             ("docker.io/me/app", "me/app:latest"),
+            ("docker.io/r.io/app", "docker.io/r.io/app:latest"),
             ("host:5000/app", "host:5000/app:latest"),
             ("app:1@sha256:00", "app:1"),
         ] {

@@ -43,6 +43,8 @@ pub enum Feature {
     RollbackTargets,
     /// Running tasks that take another slot or other constraints, or are moved after a scale-down.
     KeptTasks,
+    /// A changed service is written as a patch of the stored one.
+    ServicePatches,
     /// Nodes store their records with field tags.
     TaggedRecords,
     /// A task that a drill kills does not count as a failure.
@@ -61,6 +63,7 @@ impl Feature {
             | Self::Autolock
             | Self::Canaries
             | Self::RootRotation => 2,
+            Self::ServicePatches => 6,
             Self::Templates => 3,
             Self::JobsBefore | Self::PastNetworks => 4,
             Self::TmpfsOptions => 6,
@@ -90,6 +93,7 @@ impl fmt::Display for Feature {
             Self::RollbackTargets => "rollbacks to the last version that ran",
             Self::KeptTasks => "tasks that are kept through a scale-down or a new constraint",
             Self::Revisions => "revisions written alone",
+            Self::ServicePatches => "service patches",
             Self::WorkersNames => "names of images with the worker that gave them",
         })
     }

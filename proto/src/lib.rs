@@ -18,6 +18,7 @@ pub mod file;
 pub mod ids;
 pub mod image;
 pub mod level;
+pub mod limits;
 pub mod log;
 pub mod login;
 pub mod near;

@@ -1,7 +1,12 @@
 //! Published ports as users write them: `[ADDRESS:][PUBLISHED:]TARGET[/PROTOCOL]`, with ranges. Pure.
 
+use std::ops::RangeInclusive;
+
 /// What stands for every address of a machine.
 const EVERYWHERE: [&str; 4] = ["", "0.0.0.0", "::", "*"];
+
+/// Longer than an IPv6 address with two ranges and a protocol.
+const MAX_LENGTH: usize = 128;
 
 /// One of the ports that were written.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -21,6 +26,10 @@ pub struct Written {
 /// # Errors
 /// What is wrong with it, to be said behind the text: `is no port: …`.
 pub fn ports(text: &str) -> Result<Vec<Written>, String> {
+    // Each port of a range gets a copy of the address and the protocol.
+    if text.len() > MAX_LENGTH {
+        return Err(format!("is no port: it is longer than {MAX_LENGTH} bytes"));
+    }
     let (ports, protocol) = text.split_once('/').unwrap_or((text, "tcp"));
     let (outside, target) = match ports.rsplit_once(':') {
         Some((outside, target)) => (Some(outside), target),
@@ -38,7 +47,7 @@ pub fn ports(text: &str) -> Result<Vec<Written>, String> {
             .to_owned()
     });
     let targets = range(target)?;
-    let published = published
+    let mut published = published
         .filter(|published| !published.is_empty())
         .map(range)
         .transpose()?;
@@ -52,12 +61,10 @@ pub fn ports(text: &str) -> Result<Vec<Written>, String> {
         ));
     }
     let mut out = Vec::new();
-    for (number, target) in targets.into_iter().enumerate() {
+    for target in targets {
         out.push(Written {
             address: address.clone(),
-            published: published
-                .as_ref()
-                .and_then(|ports| ports.get(number).copied()),
+            published: published.as_mut().and_then(Iterator::next),
             target,
             protocol: protocol.to_owned(),
         });
@@ -65,12 +72,19 @@ pub fn ports(text: &str) -> Result<Vec<Written>, String> {
     Ok(out)
 }
 
+/// How many ports [`ports`] makes of a text, at most.
+pub fn count(text: &str) -> usize {
+    let ports = text.split('/').next().unwrap_or(text);
+    let target = ports.rsplit(':').next().unwrap_or(ports);
+    range(target).map_or(0, |range| range.len())
+}
+
 /// Whether a port at this address is open on every address of its machine, as all ports of services are.
 pub fn is_everywhere(address: &str) -> bool {
     EVERYWHERE.contains(&address)
 }
 
-fn range(text: &str) -> Result<Vec<u16>, String> {
+fn range(text: &str) -> Result<RangeInclusive<u16>, String> {
     let port = |text: &str| {
         text.parse::<u16>()
             .ok()
@@ -87,5 +101,5 @@ fn range(text: &str) -> Result<Vec<u16>, String> {
     if last < first {
         return Err(format!("is a range that ends before it begins: \"{text}\""));
     }
-    Ok((first..=last).collect())
+    Ok(first..=last)
 }

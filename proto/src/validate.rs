@@ -2,17 +2,22 @@
 
 mod container;
 mod file;
+mod image;
 mod mount;
+mod sizes;
 mod token;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 pub use container::{CAPABILITIES, ULIMITS, capability, is_own_sysctl};
-pub use file::{content, file};
+pub use file::{content, file, file_labels};
+pub use image::{image, image_path, image_tag};
 pub use mount::{add_tmpfs_option, volume_driver, volume_name};
+pub use sizes::{labels, service_sizes};
 pub use token::token;
 
 use crate::expand::{self, Filling};
+use crate::limits;
 use crate::log::LogKeeping;
 use crate::network::{MTU_OPTION, NetworkSpec, not_offered};
 use crate::spec::{
@@ -57,6 +62,10 @@ pub fn name(field: &'static str, name: &str) -> Result<(), Invalid> {
 }
 
 fn named(field: &'static str, name: &str, longest: usize) -> Result<(), Invalid> {
+    if name.len() > limits::REFERENCE.max {
+        let reason = format!("must have 1 to {longest} characters, it has {}", name.len());
+        return Err(invalid(field, reason));
+    }
     if name.is_empty() || name.len() > longest {
         return Err(invalid(
             field,
@@ -95,13 +104,20 @@ pub fn service(spec: &ServiceSpec) -> Result<(), Invalid> {
 /// Names the first field that is wrong.
 pub fn changed_service(spec: &ServiceSpec, old: Option<&ServiceSpec>) -> Result<(), Invalid> {
     name("--name", &spec.name)?;
+    service_sizes(spec, old)?;
+    references(&spec.task, old.map(|old| &old.task))?;
     expand::written(&spec.task.container, old.map(|old| &old.task.container))?;
     mode(spec)?;
     LogKeeping::of(spec.task.log.as_ref()).map_err(|reason| invalid("--log-driver", reason))?;
     if expand::has_templates(&spec.task.container) {
         mount::sticky_is_named(&spec.task.container.mounts)?;
         let container = Filling::sample(spec).container(&spec.task.container)?;
-        task(&spec.task, &container)?;
+        let mut filled = spec.clone();
+        filled.task.container = container;
+        if old.is_none_or(|old| old.task.container != spec.task.container) {
+            service_sizes(&filled, old)?;
+        }
+        task(&spec.task, &filled.task.container)?;
     } else {
         task(&spec.task, &spec.task.container)?;
     }
@@ -119,6 +135,26 @@ pub fn changed_service(spec: &ServiceSpec, old: Option<&ServiceSpec>) -> Result<
             ),
         )),
         _ => Ok(()),
+    }
+}
+
+/// Checks the image and the network aliases, unless the stored spec has them already.
+fn references(spec: &TaskSpec, old: Option<&TaskSpec>) -> Result<(), Invalid> {
+    let name = &spec.container.image.name;
+    if !name.is_empty() && old.is_none_or(|old| old.container.image.name != *name) {
+        image("IMAGE", name)?;
+    }
+    if old.is_some_and(|old| old.networks == spec.networks) {
+        return Ok(());
+    }
+    let odd = |c: char| c.is_control() || c.is_whitespace();
+    let mut aliases = spec.networks.iter().flat_map(|used| &used.aliases);
+    match aliases.find(|alias| alias.contains(odd)) {
+        Some(alias) => Err(invalid(
+            "--network",
+            format!("alias {alias:?} holds a space or a control character"),
+        )),
+        None => Ok(()),
     }
 }
 
@@ -308,6 +344,7 @@ fn ports(ports: &[PortSpec]) -> Result<(), Invalid> {
 /// Names the first field that is wrong.
 pub fn network(spec: &NetworkSpec) -> Result<(), Invalid> {
     name("NETWORK", &spec.name)?;
+    labels("--label", &spec.labels, None)?;
     if let Some(reason) = not_offered(&spec.name) {
         return Err(invalid("NETWORK", format!("\"{}\": {reason}", spec.name)));
     }

@@ -97,30 +97,6 @@ async fn what_was_made_from_an_older_revision_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_service_never_grows_beyond_what_can_be_written_of_it() {
-    let alone = Alone::found().await;
-    let _worker = alone.worker("one").await;
-    let mut user = web(&alone, 1).await;
-    let mut refused = None;
-    for letter in 'a'..='l' {
-        let old = read(&mut user).await;
-        let long = letter.to_string().repeat(100_000);
-        let message = change(&old, |spec| drop(spec.labels.insert("long".into(), long)));
-        refused = user.update_service(message).await.err();
-        if refused.is_some() {
-            break;
-        }
-    }
-    let refused = refused.expect("its revisions do not fit in an entry");
-    assert_eq!(refused.code(), Code::InvalidArgument, "{refused}");
-    let removal = v1::RemoveServiceRequest {
-        request: request(),
-        reference: "web".into(),
-    };
-    user.remove_service(removal).await.expect("it goes");
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn an_update_is_paused_resumed_and_taken_back() {
     let alone = Alone::found().await;
     let _worker = alone.worker("one").await;

@@ -107,7 +107,11 @@ fn a_pass_is_cut_after_so_many_objects_and_finishes_those() {
 #[test]
 fn long_reasons_and_large_services_take_several_entries() {
     let long = "x".repeat(100_000);
-    let mut bench = running(1, 12, only_on(&format!("node.hostname=={long}")));
+    let mut bench = running(
+        1,
+        600,
+        only_on(&format!("node.hostname=={}", &long[..4000])),
+    );
     bench.join(builders::up_node(2));
     assert_eq!(bench.pass().looked, None);
     bench.settle();

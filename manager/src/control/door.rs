@@ -6,17 +6,17 @@ use std::time::Duration;
 
 use skep_proto::ids::RequestId;
 use skep_proto::image::{Image, RegistryAuth};
+use skep_proto::limits::{FILTERS, REASON};
 use skep_proto::network::NetworkSpec;
 use skep_proto::node::{NodeSpec, Role};
 use skep_proto::spec::ServiceSpec;
-use skep_proto::task::TaskState;
 use skep_proto::wire::{self, WireError, WireId, v1};
 use tonic::{Request, Response, Status};
 
 use super::images::{ImageWish, KeptLogin, ResolvedBy};
 use super::rollout::{Asked, Gently, Run, Turn};
 use super::settings::Settings;
-use super::{Control, again, events, refuse, resolve, show, watch};
+use super::{Control, again, events, limits, refuse, resolve, show, tasks, watch};
 use crate::by;
 use crate::plan::Author;
 use crate::ring::wall_time;
@@ -35,9 +35,15 @@ where
 }
 
 /// How the user wants the image of a service found.
-fn wish(auth: Option<v1::RegistryAuth>, from: v1::RegistryAuthFrom, no_resolve: bool) -> ImageWish {
-    ImageWish {
-        auth: auth.map(RegistryAuth::from),
+fn wish(
+    auth: Option<v1::RegistryAuth>,
+    from: v1::RegistryAuthFrom,
+    no_resolve: bool,
+) -> Result<ImageWish, Status> {
+    let auth = auth.map(RegistryAuth::from);
+    limits::login(auth.as_ref())?;
+    Ok(ImageWish {
+        auth,
         kept: match from {
             v1::RegistryAuthFrom::PreviousSpec => KeptLogin::Before,
             v1::RegistryAuthFrom::Spec | v1::RegistryAuthFrom::Unspecified => KeptLogin::Now,
@@ -46,7 +52,7 @@ fn wish(auth: Option<v1::RegistryAuth>, from: v1::RegistryAuthFrom, no_resolve: 
             true => ResolvedBy::Nodes,
             false => ResolvedBy::Manager,
         },
-    }
+    })
 }
 
 fn stale(read: Option<v1::Read>) -> bool {
@@ -54,9 +60,11 @@ fn stale(read: Option<v1::Read>) -> bool {
 }
 
 /// Who asks now.
-fn author(by: String, why: String) -> Author {
+fn author(by: String, why: String) -> Result<Author, Status> {
+    limits::check(REASON, "--reason", why.len())?;
+    limits::check(REASON, "by", by.len())?;
     let (at, by) = (wall_time(), by::author(by));
-    Author { by, why, at }
+    Ok(Author { by, why, at })
 }
 
 fn run(only_try: bool) -> Run {
@@ -79,9 +87,10 @@ impl v1::control_server::Control for Control {
     ) -> Answered<v1::CreateServiceAnswer> {
         let message = request.into_inner();
         let spec: ServiceSpec = spec(message.spec)?;
+        limits::images(&spec, None)?;
         let from = v1::RegistryAuthFrom::Spec;
-        let image = wish(message.registry_auth, from, message.no_resolve_image);
-        let author = author(message.by, message.why);
+        let image = wish(message.registry_auth, from, message.no_resolve_image)?;
+        let author = author(message.by, message.why)?;
         let request = request_id(&message.request)?;
         let warnings = super::warnings::of_new(&spec);
         let id = self.create(request, spec, image, author).await?;
@@ -98,13 +107,14 @@ impl v1::control_server::Control for Control {
         let message = request.into_inner();
         let from = message.registry_auth_from();
         let spec: ServiceSpec = spec(message.spec)?;
-        let image = wish(message.registry_auth, from, message.no_resolve_image);
+        let image = wish(message.registry_auth, from, message.no_resolve_image)?;
+        limits::images(&spec, message.before.as_ref())?;
         let how = Gently::of(message.canary, message.before, message.newest_files);
         let asked = Asked {
             request: request_id(&message.request)?,
             reference: message.reference,
             revision: message.revision,
-            author: author(message.by, message.why),
+            author: author(message.by, message.why)?,
             run: run(message.only_try),
         };
         let changed = self.update(asked, spec, image, how).await?;
@@ -120,7 +130,7 @@ impl v1::control_server::Control for Control {
             request: request_id(&message.request)?,
             reference: message.reference,
             revision: message.revision,
-            author: author(message.by, message.why),
+            author: author(message.by, message.why)?,
             run: run(message.only_try),
         };
         let changed = self.roll_back(asked, message.to).await?;
@@ -143,7 +153,7 @@ impl v1::control_server::Control for Control {
             request: request_id(&message.request)?,
             reference: message.reference,
             revision: message.revision,
-            author: author(message.by, message.why),
+            author: author(message.by, message.why)?,
             run: Run::Change,
         };
         let changed = self.turn(asked, turn).await?;
@@ -165,6 +175,8 @@ impl v1::control_server::Control for Control {
         request: Request<v1::ListServicesRequest>,
     ) -> Answered<v1::ListServicesAnswer> {
         let message = request.into_inner();
+        limits::check(FILTERS, "labels", message.labels.len())?;
+        limits::filters("references", &message.references)?;
         let state = self.read_as(stale(message.read)).await?;
         let passes = |it: &&Arc<skep_proto::service::Service>| {
             let id = it.id.to_string();
@@ -207,26 +219,7 @@ impl v1::control_server::Control for Control {
     ) -> Answered<v1::ListTasksAnswer> {
         let message = request.into_inner();
         let state = self.read_as(stale(message.read)).await?;
-        let mut services = BTreeSet::new();
-        for reference in &message.services {
-            services.insert(resolve::service(&state, reference)?.id);
-        }
-        let mut nodes = BTreeSet::new();
-        for reference in &message.nodes {
-            nodes.insert(resolve::node(&state, reference)?.id);
-        }
-        let passes = |it: &&Arc<skep_proto::task::Task>| {
-            (services.is_empty() || services.contains(&it.service))
-                && (nodes.is_empty() || it.node.is_some_and(|node| nodes.contains(&node)))
-                && !(message.only_live
-                    && (it.status.state.ended() || it.desired > TaskState::Running))
-        };
-        let tasks = state
-            .tasks()
-            .filter(passes)
-            .map(|it| show::task(&state, it))
-            .collect();
-        Ok(Response::new(v1::ListTasksAnswer { tasks }))
+        Ok(Response::new(tasks::list(&state, &message)?))
     }
 
     async fn get_task(&self, request: Request<v1::GetRequest>) -> Answered<v1::TaskEntry> {
@@ -248,6 +241,7 @@ impl v1::control_server::Control for Control {
         request: Request<v1::ListNodesRequest>,
     ) -> Answered<v1::ListNodesAnswer> {
         let message = request.into_inner();
+        limits::filters("references", &message.references)?;
         let state = self.read_as(stale(message.read)).await?;
         let passes = |it: &&Arc<skep_proto::node::Node>| {
             let id = it.id.to_string();
@@ -334,6 +328,7 @@ impl v1::control_server::Control for Control {
         request: Request<v1::ListNetworksRequest>,
     ) -> Answered<v1::ListNetworksAnswer> {
         let message = request.into_inner();
+        limits::filters("references", &message.references)?;
         let state = self.read_as(stale(message.read)).await?;
         let passes = |it: &&Arc<skep_proto::network::Network>| {
             let id = it.id.to_string();

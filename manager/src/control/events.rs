@@ -74,6 +74,8 @@ fn moment(message: Option<v1::Moment>) -> Option<Moment> {
 impl Control {
     /// Events as the request wants them.
     pub(super) async fn tell(&self, request: v1::EventsRequest) -> Result<Told, Status> {
+        super::limits::filters("--filter", request.filters.iter().map(|it| &it.key))?;
+        super::limits::filters("--filter", request.filters.iter().map(|it| &it.value))?;
         let pairs = request.filters.into_iter().map(|it| (it.key, it.value));
         let filter = EventFilter::read(pairs).map_err(Status::invalid_argument)?;
         // All that was acknowledged before is known here from now on.

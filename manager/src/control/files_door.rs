@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 
 use skep_proto::file::{Content, File, FileKind, FileSpec, Rotation};
+use skep_proto::limits::FILTERS;
 use skep_proto::wire::{self, v1};
 use tonic::Status;
 
 use super::files::{Rotate, users};
 use super::rollout::Run;
-use super::{Control, refuse, resolve};
+use super::{Control, limits, refuse, resolve};
 use crate::state::{State, uses};
 
 impl Control {
@@ -82,6 +83,7 @@ impl Control {
         message: v1::RotateFileRequest,
     ) -> Result<v1::RotateFileAnswer, Status> {
         let rotation: Rotation = known(wire::message(message.rotation, "rotation"))?;
+        limits::check(FILTERS, "changing", message.changing.len())?;
         let changing = message.changing.iter();
         let changing = changing.map(|id| wire::id(id, "changing"));
         let asked = Rotate {

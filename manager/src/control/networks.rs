@@ -82,6 +82,7 @@ impl Control {
 
     /// Makes an image known by name in the whole cluster.
     pub(super) async fn put_img(&self, request: RequestId, image: Image) -> Result<(), Status> {
+        validate::image("IMAGE", &image.name).map_err(|error| refuse::invalid(&error))?;
         let image = Image {
             named_by: None,
             ..image

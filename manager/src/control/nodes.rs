@@ -6,9 +6,10 @@ use std::sync::Arc;
 use skep_proto::cluster::{Cluster, JoinSecrets};
 use skep_proto::ids::{NodeId, RequestId};
 use skep_proto::node::{ManagerStatus, Node, NodeSpec, NodeState, Role};
+use skep_proto::validate;
 use tonic::Status;
 
-use super::{Control, resolve};
+use super::{Control, refuse, resolve};
 use crate::plan::level;
 use crate::raft::Voting;
 use crate::state::{Answer, Change, State};
@@ -30,6 +31,8 @@ impl Control {
         if old.spec == spec {
             return Ok(old.id);
         }
+        validate::labels("--label-add", &spec.labels, Some(&old.spec.labels))
+            .map_err(|error| refuse::invalid(&error))?;
         if (old.spec.role, spec.role) == (Role::Manager, Role::Worker) {
             return self.demote(request, old.id, version, spec).await;
         }

@@ -4,6 +4,7 @@ use std::fmt::Display;
 use std::sync::Arc;
 
 use skep_proto::file::{File, FileKind};
+use skep_proto::limits::REFERENCE;
 use skep_proto::near::near;
 use skep_proto::network::{Network, not_offered};
 use skep_proto::node::Node;
@@ -12,6 +13,7 @@ use skep_proto::task::{Task, TaskState};
 use skep_proto::token::StoredToken;
 use tonic::{Code, Status};
 
+use super::limits;
 use crate::state::State;
 
 /// The service that `reference` means; one that is being removed is not found.
@@ -155,6 +157,7 @@ fn one<'a, T: 'a, I: Display>(
     id: fn(&T) -> I,
     list: &str,
 ) -> Result<Arc<T>, Status> {
+    limits::check(REFERENCE, "reference", reference.len())?;
     let begins =
         |object: &&Arc<T>| !reference.is_empty() && id(object).to_string().starts_with(reference);
     let mut found = all.filter(begins);

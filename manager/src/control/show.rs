@@ -63,7 +63,7 @@ pub(super) fn task(state: &State, task: &Task) -> v1::TaskEntry {
 }
 
 /// A task as pictures show it: many follow each other in a second, and the same spec would be in each for every task.
-fn watched(state: &State, task: &Task) -> v1::TaskEntry {
+pub(super) fn watched(state: &State, task: &Task) -> v1::TaskEntry {
     let node = task.node.and_then(|id| state.node(id));
     let mut shown = v1::Task::from(task);
     let silent = node.filter(|node| node.status.state == NodeState::Down);

@@ -298,18 +298,19 @@ fn ports(state: &State, here: &[&Arc<Task>]) -> Vec<PortView> {
             found.insert((protocol, published, service));
         }
     }
-    let views = found.into_iter().flat_map(|(protocol, published, id)| {
-        let bindings = state.service(id).map(|service| service.ports.as_slice());
-        let bindings = bindings.unwrap_or_default().iter();
-        bindings
-            .filter(move |port| (port.protocol, port.published) == (protocol, published))
-            .map(move |port| PortView {
-                service: id,
-                protocol,
-                published,
-                target: port.target,
-                mode: port.mode,
-            })
-    });
-    views.collect()
+    let services: BTreeSet<_> = found.iter().map(|(_, _, id)| *id).collect();
+    let services = services.into_iter().filter_map(|id| state.service(id));
+    let bindings = services.flat_map(|it| it.ports.iter().map(|port| (it.id, port)));
+    let mut views: Vec<PortView> = bindings
+        .filter(|(id, port)| found.contains(&(port.protocol, port.published, *id)))
+        .map(|(service, port)| PortView {
+            service,
+            protocol: port.protocol,
+            published: port.published,
+            target: port.target,
+            mode: port.mode,
+        })
+        .collect();
+    views.sort_by_key(|view| (view.protocol, view.published, view.service));
+    views
 }

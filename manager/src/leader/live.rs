@@ -58,7 +58,7 @@ struct NodeLive {
     networks: BTreeMap<NetworkId, u64>,
     images: Arc<BTreeSet<Digest>>,
     /// Published ports that another program on the node holds.
-    taken_ports: Vec<(Protocol, u16)>,
+    taken_ports: BTreeSet<(Protocol, u16)>,
     /// Machines that ask to be this node while another one has its session.
     claims: BTreeMap<IpAddr, Claim>,
 }
@@ -310,7 +310,7 @@ impl Live {
     /// Another program on the node holds these published ports.
     pub fn taken_ports(&self, session: &Session, ports: Vec<(Protocol, u16)>) {
         self.in_session(session, |entry| {
-            entry.taken_ports = ports;
+            entry.taken_ports = ports.into_iter().collect();
             true
         });
     }
@@ -426,7 +426,7 @@ impl NodeLive {
             deadline,
             networks: BTreeMap::new(),
             images: Arc::default(),
-            taken_ports: Vec::new(),
+            taken_ports: BTreeSet::new(),
             claims: BTreeMap::new(),
         }
     }

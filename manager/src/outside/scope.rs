@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use http_body_util::{BodyExt, Full, Limited};
 use prost::Message;
+use skep_proto::limits::{IMAGE, REFERENCE, REQUEST};
 use skep_proto::service::Service;
 use skep_proto::spec::ServiceSpec;
 use skep_proto::token::DeployBounds;
@@ -18,12 +19,12 @@ use tonic::codegen::Bytes;
 use tonic::codegen::http::Request;
 
 use super::bounds::{Asked, Beyond, job_keeps_to, keeps_to, own_digest};
-use crate::control::resolve;
+use crate::control::{limits, resolve};
 use crate::plan::earlier;
 use crate::state::{Answer, State};
 
 /// Most bytes of a message, as the doors behind this one take them.
-const LARGEST: usize = 4 << 20;
+const LARGEST: usize = REQUEST.max;
 /// For a message of that length on a slow line.
 const WHOLE_WITHIN: Duration = Duration::from_secs(30);
 /// Before each message: whether it is compressed, and how long it is.
@@ -81,6 +82,7 @@ impl Bearer<'_> {
 
     /// The service that is meant, if the token is for it. Of others it is not even said whether they are there.
     fn service(&self, reference: &str) -> Result<Arc<Service>, Status> {
+        limits::check(REFERENCE, "reference", reference.len())?;
         let foreign = || {
             let services = &self.bounds.services;
             let names: Vec<String> = services.iter().map(|it| format!("\"{it}\"")).collect();
@@ -106,6 +108,7 @@ impl Bearer<'_> {
         &self,
         mut message: v1::GetNetworkRequest,
     ) -> Result<v1::GetNetworkRequest, Status> {
+        limits::check(REFERENCE, "reference", message.reference.len())?;
         let found = resolve::network(self.state, &message.reference).ok();
         let names = self.bounds.services.iter();
         let mut ours = names.filter_map(|name| self.state.service_named(name));
@@ -149,6 +152,7 @@ impl Bearer<'_> {
         if message.services.is_empty() {
             return Err(self.refused("may list the tasks of its services alone; name them"));
         }
+        limits::filters("services", &message.services)?;
         for reference in &mut message.services {
             *reference = self.service(reference)?.id.to_string();
         }
@@ -156,6 +160,7 @@ impl Bearer<'_> {
     }
 
     fn get_task(&self, mut message: v1::GetRequest) -> Result<v1::GetRequest, Status> {
+        limits::check(REFERENCE, "reference", message.reference.len())?;
         let found = resolve::task(self.state, &message.reference).ok();
         let of_ours = |service: &&Arc<Service>| self.bounds.services.contains(&service.spec.name);
         let ours = found.filter(|task| self.state.service(task.service).filter(of_ours).is_some());
@@ -184,6 +189,8 @@ impl Bearer<'_> {
         message.newest_files = false;
         let spec = message.spec.clone();
         let new: ServiceSpec = wire::message(spec, "spec").map_err(malformed)?;
+        let job = message.before.as_ref().map_or(0, |job| job.image.len());
+        limits::check(IMAGE, "IMAGE", new.task.container.image.name.len().max(job))?;
         keeps_to(self.bounds, &old.spec, &new).map_err(|it| self.beyond(&it))?;
         let kept = old.logins.of(&new.task.container.image.name);
         let auth = message.registry_auth.clone().map(Into::into);

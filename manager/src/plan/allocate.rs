@@ -9,16 +9,14 @@ use std::sync::Arc;
 use skep_proto::ids::{NetworkId, NodeId, ServiceId};
 use skep_proto::network::NetworkSpec;
 use skep_proto::node::Node;
-use skep_proto::service::{PortBinding, Service};
-use skep_proto::spec::{EndpointMode, PortSpec, PublishMode};
+use skep_proto::service::Service;
+use skep_proto::spec::{EndpointMode, PublishMode};
 use skep_proto::task::{Attachment, Task, TaskState, TaskStatus};
 
 use super::draft::Draft;
-use super::{address, pool};
-use crate::state::Change;
+use super::{address, pool, ports};
+use crate::state::{Change, Misfit};
 
-/// Ports that a manager chooses from, as in Docker.
-const CHOSEN_PORTS: std::ops::RangeInclusive<u16> = 30_000..=32_767;
 /// Name of the network of published ports.
 const INGRESS: &str = "ingress";
 
@@ -30,10 +28,13 @@ pub(super) fn give_numbers(draft: &mut Draft<'_>) {
     // What others give back marks nobody who lacks it.
     let mut services: BTreeSet<ServiceId> = draft.services().into_keys().collect();
     services.extend(draft.state.lacking());
+    let mut blocked = BTreeMap::new();
     for id in services {
-        give_to_service(draft, id, &mut used_up);
+        if let Err(reason) = give_to_service(draft, id, &mut used_up) {
+            blocked.insert(id, reason);
+        }
     }
-    give_to_tasks(draft, &mut used_up);
+    give_to_tasks(draft, &blocked, &mut used_up);
 }
 
 fn make_ingress(draft: &mut Draft<'_>) {
@@ -87,13 +88,20 @@ fn free_number(draft: &Draft<'_>) -> Option<u16> {
     (begin..=u16::MAX).chain(1..begin).find(free)
 }
 
-fn give_to_service(draft: &mut Draft<'_>, id: ServiceId, used_up: &mut BTreeSet<NetworkId>) {
-    let Some(old) = draft.state.service(id).cloned() else {
-        return;
+/// Fails with the reason why the service's new tasks have to wait.
+fn give_to_service(
+    draft: &mut Draft<'_>,
+    id: ServiceId,
+    used_up: &mut BTreeSet<NetworkId>,
+) -> Result<(), String> {
+    let Some(old) = draft
+        .state
+        .service(id)
+        .filter(|it| it.removed.is_none())
+        .cloned()
+    else {
+        return Ok(());
     };
-    if old.removed.is_some() {
-        return;
-    }
     let mut service = Service::clone(&old);
     // By dnsrr a name leads to the tasks. An address from before goes with the service's next revision, not here.
     let has_one = old.spec.endpoint == EndpointMode::Vip;
@@ -115,55 +123,29 @@ fn give_to_service(draft: &mut Draft<'_>, id: ServiceId, used_up: &mut BTreeSet<
             }
         }
     }
-    service.ports = bind_ports(draft, &old);
-    if service.vips != old.vips || service.ports != old.ports {
-        draft.change(Change::PutService(Arc::new(service)));
+    service.ports = ports::bind(&draft.state, &old);
+    if service.vips == old.vips && service.ports == old.ports {
+        return Ok(());
+    }
+    match draft.attempt(Change::PutService(Arc::new(service))) {
+        Ok(()) => Ok(()),
+        Err(Misfit::TooLong { most, .. }) => Err(format!(
+            "cannot save the ports and VIPs of the service: it would be larger than {most} bytes; make it smaller, \
+             or upgrade all managers"
+        )),
+        Err(_) => {
+            draft.incomplete = true;
+            Ok(())
+        }
     }
 }
 
-/// A binding for each port of the spec, while there are some to choose from; one that was chosen before stays.
-fn bind_ports(draft: &Draft<'_>, service: &Service) -> Vec<PortBinding> {
-    let mut bound: Vec<PortBinding> = Vec::new();
-    for port in &service.spec.ports {
-        let taken = |number: u16, bound: &[PortBinding]| {
-            let same = |one: &PortBinding| (one.protocol, one.published) == (port.protocol, number);
-            bound.iter().any(same)
-        };
-        let before = service.ports.iter().find(|given| {
-            let same = (given.protocol, given.target, given.mode)
-                == (port.protocol, port.target, port.mode);
-            same && CHOSEN_PORTS.contains(&given.published) && !taken(given.published, &bound)
-        });
-        let chosen = port.published.or(before.map(|given| given.published));
-        let chosen = chosen.or_else(|| {
-            CHOSEN_PORTS.into_iter().find(|number| {
-                !taken(*number, &bound) && free_port(draft, service.id, port, *number)
-            })
-        });
-        bound.extend(chosen.map(|published| PortBinding {
-            protocol: port.protocol,
-            target: port.target,
-            published,
-            mode: port.mode,
-        }));
-    }
-    bound
-}
-
-fn free_port(draft: &Draft<'_>, service: ServiceId, port: &PortSpec, number: u16) -> bool {
-    let named = draft.state.service(service).is_some_and(|service| {
-        let same =
-            |other: &PortSpec| (other.protocol, other.published) == (port.protocol, Some(number));
-        service.spec.ports.iter().any(same)
-    });
-    !named
-        && draft
-            .state
-            .port_holders(port.protocol, number)
-            .all(|(id, _)| id == service)
-}
-
-fn give_to_tasks(draft: &mut Draft<'_>, used_up: &mut BTreeSet<NetworkId>) {
+fn give_to_tasks(
+    draft: &mut Draft<'_>,
+    blocked: &BTreeMap<ServiceId, String>,
+    used_up: &mut BTreeSet<NetworkId>,
+) {
+    let mut networks_by_spec = BTreeMap::new();
     let new = draft
         .state
         .pending()
@@ -173,10 +155,15 @@ fn give_to_tasks(draft: &mut Draft<'_>, used_up: &mut BTreeSet<NetworkId>) {
         if draft.full_for(task.id) {
             continue;
         }
-        let Some(networks) = networks_of(draft, &task) else {
+        if let Some(reason) = blocked.get(&task.service) {
+            hold(draft, &task, reason);
+            continue;
+        }
+        let networks = networks_by_spec.entry((task.service, task.template));
+        let Some(networks) = networks.or_insert_with(|| networks_of(draft, &task)) else {
             continue;
         };
-        match addresses(draft, &networks, used_up) {
+        match addresses(draft, networks, used_up) {
             Ok(attachments) => {
                 let status = TaskStatus::of(TaskState::Pending, draft.wall);
                 let task = Task {
@@ -189,17 +176,25 @@ fn give_to_tasks(draft: &mut Draft<'_>, used_up: &mut BTreeSet<NetworkId>) {
             Err(network) => {
                 let found = draft.state.network(network);
                 let name = found.map_or_else(|| network.to_string(), |it| it.spec.name.clone());
-                let error = format!("no free address on network \"{name}\"");
-                if task.status.error != error {
-                    let mut status = TaskStatus::of(TaskState::New, draft.wall);
-                    status.error = error;
-                    draft.change(Change::Observed {
-                        task: task.id,
-                        status,
-                    });
-                }
+                hold(
+                    draft,
+                    &task,
+                    &format!("no free address on network \"{name}\""),
+                );
             }
         }
+    }
+}
+
+/// Leaves a task new, with the reason as its error.
+fn hold(draft: &mut Draft<'_>, task: &Task, reason: &str) {
+    if task.status.error != reason {
+        let mut status = TaskStatus::of(TaskState::New, draft.wall);
+        reason.clone_into(&mut status.error);
+        draft.change(Change::Observed {
+            task: task.id,
+            status,
+        });
     }
 }
 

@@ -7,7 +7,8 @@ use skep_proto::ids::{NetworkId, NodeId, ServiceId, TaskId};
 use skep_proto::task::{Slot, TaskState};
 use skep_proto::time::{ClusterTime, WallTime};
 
-use super::{Ids, LARGEST_PASS, Scope, Seen};
+use super::{Ids, LARGEST_PASS, MAX_CHANGES_SIZE, Scope, Seen};
+use crate::record::change_size;
 use crate::state::{Change, Mark, Misfit, State};
 
 /// A state that is edited through `apply`, and what was touched.
@@ -77,8 +78,10 @@ impl<'a> Draft<'a> {
 
     /// Applies a change to the draft. What does not fit is left out: the next pass sees why.
     pub(super) fn change(&mut self, change: Change) {
-        if self.attempt(change).is_err() {
-            self.incomplete = true;
+        match self.attempt(change) {
+            // Looking again does not make it smaller.
+            Ok(()) | Err(Misfit::TooLong { .. }) => {}
+            Err(_) => self.incomplete = true,
         }
     }
 
@@ -87,12 +90,28 @@ impl<'a> Draft<'a> {
         let Some(key) = key_of(&change) else {
             return Ok(());
         };
+        if let Key::Service(id) = key {
+            self.check_size(id, &change)?;
+        }
         let index = self.base.applied().saturating_add(1);
         self.state.try_change(index, self.now, &change)?;
         if self.known.insert(key) {
             self.touched.push(key);
         }
         Ok(())
+    }
+
+    /// A change that fits no entry would keep the whole plan, and so every other service, from being committed.
+    fn check_size(&self, id: ServiceId, change: &Change) -> Result<(), Misfit> {
+        let bytes = change_size(&self.base.compacted(change.clone()));
+        match self.base.service(id) {
+            Some(service) if bytes > MAX_CHANGES_SIZE => Err(Misfit::TooLong {
+                object: format!("service \"{}\"", service.spec.name),
+                bytes,
+                most: MAX_CHANGES_SIZE,
+            }),
+            _ => Ok(()),
+        }
     }
 
     /// An update to `revision` gives a task's slot to another.
@@ -262,6 +281,7 @@ fn key_of(change: &Change) -> Option<Key> {
         Change::Turned { node, .. } => Key::Node(*node),
         Change::GaveIngress { node, .. } => Key::Gateway(*node),
         Change::PutService(service) | Change::Revised { service, .. } => Key::Service(service.id),
+        Change::PatchService(patch) => Key::Service(patch.service.id),
         Change::DeleteService { service, .. } | Change::Progressed { service, .. } => {
             Key::Service(*service)
         }

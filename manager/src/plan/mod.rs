@@ -22,6 +22,7 @@ mod nodes;
 mod orchestrate;
 mod outcome;
 mod pool;
+mod ports;
 mod reap;
 mod release;
 mod restart;
@@ -56,7 +57,9 @@ pub use update::{
 };
 
 /// An entry is at most so large, in bytes; a pass cuts there and goes again.
-pub const LARGEST_ENTRY: usize = 1 << 20;
+pub const LARGEST_ENTRY: usize = skep_proto::limits::CHANGE.max;
+/// Bytes of the changes of one entry; the rest is for its header.
+const MAX_CHANGES_SIZE: usize = LARGEST_ENTRY - 256;
 /// A pass changes at most so many objects and goes again.
 pub const LARGEST_PASS: usize = 4096;
 

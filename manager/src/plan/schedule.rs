@@ -255,6 +255,11 @@ fn say_why(draft: &mut Draft<'_>, task: &Task, reason: &str) {
     }
     let mut status = TaskStatus::of(TaskState::Pending, draft.wall);
     status.error = reason.to_owned();
+    // It quotes constraints, and every pending task holds a copy.
+    let status = status.shortened();
+    if task.status.error == status.error {
+        return;
+    }
     draft.change(Change::Observed {
         task: task.id,
         status,

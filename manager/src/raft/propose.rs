@@ -13,7 +13,7 @@ use super::transport::Target;
 use super::types::{Command, Types};
 
 /// Bytes of the largest entry.
-pub const ENTRY_MOST: usize = 1 << 20;
+pub const ENTRY_MOST: usize = skep_proto::limits::CHANGE.max;
 /// How long a proposal may take: longer than the loss of a leader and the election of the next.
 const BOUND: Duration = Duration::from_secs(5);
 /// How long a fresh leader may need until a quorum has acknowledged it once.

@@ -10,6 +10,7 @@ use skep_proto::wire::{
     with_auth,
 };
 
+use super::patch;
 use crate::state::{Answer, Change, Entry};
 
 pub(super) fn write(entry: &Entry) -> v1::Entry {
@@ -90,7 +91,7 @@ fn versioned<T: WireId>(id: T, version: u64) -> v1::VersionedId {
     }
 }
 
-fn write_change(change: &Change) -> Wire {
+pub(super) fn write_change(change: &Change) -> Wire {
     match change {
         Change::PutCluster(cluster) => Wire::PutCluster(Box::new(cluster.as_ref().into())),
         Change::PutNode(node) => Wire::PutNode(Box::new(node.as_ref().into())),
@@ -108,6 +109,7 @@ fn write_change(change: &Change) -> Wire {
             service: Some(with_auth(service)),
             kept: kept.clone(),
         })),
+        Change::PatchService(it) => Wire::PatchService(Box::new(patch::write(it))),
         Change::Progressed {
             service,
             version,
@@ -194,6 +196,7 @@ fn read_change(from: v1::Change) -> Result<Change, WireError> {
         },
         Wire::PutService(service) => Change::PutService(Arc::new(whole(*service, "put_service")?)),
         Wire::Revised(it) => revised(*it)?,
+        Wire::PatchService(it) => Change::PatchService(Arc::new(patch::read(*it)?)),
         Wire::Progressed(it) => progressed(it)?,
         Wire::DeleteService(it) => Change::DeleteService {
             service: id::<ServiceId>(&it.id, "delete_service.id")?,

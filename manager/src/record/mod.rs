@@ -5,13 +5,14 @@
 
 mod entry;
 mod object;
+mod patch;
 #[cfg(test)]
 mod tests;
 
 use prost::Message;
 use skep_proto::wire::{WireError, v1};
 
-use crate::state::{Entry, Object};
+use crate::state::{Change, Entry, Object};
 
 /// Version of the encoding that this release writes.
 pub const VERSION: u32 = 1;
@@ -43,6 +44,13 @@ pub enum RecordError {
 /// The bytes of an entry.
 pub fn encode_entry(entry: &Entry) -> Vec<u8> {
     encode(v1::record::Content::Entry(entry::write(entry)))
+}
+
+/// The bytes that a change adds to an entry.
+pub fn change_size(change: &Change) -> usize {
+    let change = Some(entry::write_change(change));
+    let length = v1::Change { change }.encoded_len();
+    1 + prost::length_delimiter_len(length) + length
 }
 
 /// The entry in `bytes`.

@@ -17,6 +17,8 @@ use skep_proto::task::{Task, TaskState, TaskStatus};
 use skep_proto::time::{ClusterTime, WallTime};
 use skep_proto::token::StoredToken;
 
+use super::ServicePatch;
+
 /// One fact. A `Put…` carries the object whole; its `version` field names the version it was made from
 /// (0: it is new), and `apply` writes the entry's index there.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -55,6 +57,8 @@ pub enum Change {
         /// The numbers of those, ascending.
         kept: Vec<u64>,
     },
+    /// A service, without the revisions and templates that are stored already.
+    PatchService(Arc<ServicePatch>),
     /// An update of a service got further, or stopped.
     Progressed {
         /// Whose.

@@ -191,6 +191,7 @@ impl State {
             Change::PutNode(it) => node(&it.id),
             Change::DeleteNode { node: id, .. } | Change::Turned { node: id, .. } => node(id),
             Change::PutService(it) | Change::Revised { service: it, .. } => service(&it.id),
+            Change::PatchService(patch) => service(&patch.service.id),
             Change::DeleteService { service: id, .. } | Change::Progressed { service: id, .. } => {
                 service(id)
             }

@@ -17,6 +17,7 @@ mod files;
 mod files_tests;
 mod index;
 mod object;
+mod patch;
 mod read;
 mod removals;
 #[cfg(test)]
@@ -48,6 +49,7 @@ pub use endpoint::endpoint_at_home;
 pub use events::{EVENTS_AGE, EVENTS_BYTES, EVENTS_KEPT, EventPlace};
 pub use files::uses;
 pub use object::{Meta, Object};
+pub use patch::ServicePatch;
 pub use removals::REMOVALS_KEPT;
 
 /// So many names of images a worker may give: every manager keeps them in memory.

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use skep_proto::limits::{ARGUMENT, ARGUMENTS, TEXT};
 use skep_proto::task::TaskState;
 use skep_proto::wire::v1;
 use tokio::sync::mpsc;
@@ -9,7 +10,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
 use super::{Answers, Relay, tasks};
-use crate::control::resolve;
+use crate::control::{limits, resolve};
 
 /// Messages that wait for a slow reader, each way.
 const AHEAD: usize = 4;
@@ -28,6 +29,14 @@ impl Relay {
         else {
             return Err(Status::invalid_argument("the first message is no start"));
         };
+        for (field, words) in [("COMMAND", &start.args), ("--env", &start.env)] {
+            limits::check(ARGUMENTS, field, words.len())?;
+            let longest = words.iter().map(String::len).max();
+            limits::check(ARGUMENT, field, longest.unwrap_or(0))?;
+        }
+        for (field, text) in [("--workdir", &start.workdir), ("--user", &start.user)] {
+            limits::check(TEXT, field, text.as_ref().map_or(0, String::len))?;
+        }
         let state = self.state().await;
         let task = resolve::task(&state, &start.reference)?;
         let name = tasks::name(&state, &task);

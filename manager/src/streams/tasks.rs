@@ -9,7 +9,7 @@ use skep_proto::service::Service;
 use skep_proto::task::{Slot, Task, TaskState};
 use tonic::Status;
 
-use crate::control::resolve;
+use crate::control::{limits, resolve};
 use crate::state::State;
 
 /// What references mean.
@@ -26,6 +26,7 @@ pub struct Meant {
 /// # Errors
 /// Names the reference that means nothing.
 pub fn meant(state: &State, references: &[String], only_tasks: bool) -> Result<Meant, Status> {
+    limits::filters("references", references)?;
     let mut meant = Meant::default();
     for reference in references {
         let service = resolve::service(state, reference);

@@ -7,7 +7,7 @@ use super::lex::{Kind, Token};
 use super::{Dialect, Fault};
 
 /// Blocks and parentheses may be nested so deep: far more than anybody writes, and the stack holds it.
-const DEEPEST: usize = 64;
+const DEEPEST: usize = crate::limits::TEMPLATE_DEPTH.max;
 
 /// A part of a template.
 #[derive(Clone, Debug, PartialEq)]

@@ -235,6 +235,7 @@ impl Runner<'_> {
                 self.variables.push((name.clone(), value));
                 continue;
             }
+            self.pay(at, self.variables.len())?;
             let found = self.variables.iter_mut().rev().find(|(has, _)| has == name);
             match found {
                 Some((_, place)) => *place = value,
@@ -363,6 +364,8 @@ impl Runner<'_> {
                 value.clone()
             }
             Base::Variable(name) => {
+                // The search is linear in the number of variables.
+                self.pay(at, self.variables.len())?;
                 let found = self.variables.iter().rev().find(|(has, _)| has == name);
                 let Some((_, value)) = found else {
                     return Err(Fault::new(at, format!("${name} has not been set")));

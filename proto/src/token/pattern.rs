@@ -3,12 +3,12 @@
 use std::fmt;
 use std::str::FromStr;
 
-use crate::image::familiar;
-
-/// Longest pattern, in bytes.
-const LONGEST: usize = 255;
+use crate::image::{DEFAULT_REGISTRY, familiar, split_registry};
+use crate::limits::IMAGE_PATTERN;
 
 /// A repository, and perhaps a tag; `*` in either stands for any characters but `/`.
+///
+/// The registry is found as in an image's name, so `*/web` is on Docker Hub and `*.example.com/web` is not.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct ImagePattern {
     repository: String,
@@ -38,7 +38,10 @@ impl ImagePattern {
             .tag
             .as_ref()
             .is_none_or(|pattern| glob(pattern, tag.unwrap_or_default()));
-        tagged && glob(&self.repository, repository)
+        let (registries, paths) = split_registry(&self.repository);
+        let (registry, path) = split_registry(repository);
+        let same_kind = (registries == DEFAULT_REGISTRY) == (registry == DEFAULT_REGISTRY);
+        tagged && same_kind && glob(registries, registry) && glob(paths, path)
     }
 
     /// Whether it says which tags: a digest alone, which has none, is then no way round it.
@@ -93,10 +96,10 @@ impl FromStr for ImagePattern {
 
     fn from_str(text: &str) -> Result<Self, PatternError> {
         let wrong = |reason| PatternError {
-            text: text.to_owned(),
+            text: text.chars().take(IMAGE_PATTERN.max).collect(),
             reason,
         };
-        if text.is_empty() || text.len() > LONGEST {
+        if text.is_empty() || text.len() > IMAGE_PATTERN.max {
             return Err(wrong("it must have 1 to 255 characters"));
         }
         if text.contains('@') {
@@ -183,6 +186,28 @@ mod tests {
         assert!(!fits("r.io/t*/web", "r.io/t/x/web:1"));
         assert!(fits("r.io/a*b*c", "r.io/aXbYbZc"));
         assert!(!fits("r.io/a*b*c", "r.io/aXbYbZ"));
+    }
+
+    #[test]
+    fn a_pattern_matches_within_its_registry() {
+        for (pattern, name, expected) in [
+            ("docker.io/*/web", "team/web:1", true),
+            ("docker.io/*/web", "index.docker.io/team/web:1", true),
+            ("docker.io/*/web", "localhost:5000/web:1", false),
+            ("docker.io/*/web", "localhost/web", false),
+            ("docker.io/*/web", "Host/web", false),
+            ("*/*", "r.io/web", false),
+            ("team*/web", "team.example.com/web", false),
+            ("docker.io/*.io/web", "r.io/web", false),
+            ("docker.io/r.io/web", "r.io/web", false),
+            ("r.io/web", "docker.io/r.io/web", false),
+            ("*.example.com/web", "eu.example.com/web", true),
+            ("*.io/web", "web", false),
+        ] {
+            assert_eq!(fits(pattern, name), expected, "{pattern} {name}");
+            let stored = pattern.parse::<ImagePattern>().unwrap().to_string();
+            assert_eq!(fits(&stored, name), expected, "{stored} {name}");
+        }
     }
 
     #[test]

@@ -3,19 +3,30 @@
 use std::collections::BTreeMap;
 
 use super::container::absolute;
+use super::sizes::labels_within;
 use super::{Invalid, invalid, named};
 use crate::file::{FileKind, FileSpec};
+use crate::limits::{FILE_LABELS_SIZE, FILE_NAME};
 use crate::spec::{ContainerSpec, FileUse};
-
-/// Longest name of a secret or config, as in Docker.
-const LONGEST: usize = 64;
 
 /// Checks what a user says of a secret or config.
 ///
 /// # Errors
 /// Says which rule it breaks.
 pub fn file(spec: &FileSpec) -> Result<(), Invalid> {
-    named("NAME", &spec.name, LONGEST)
+    named("NAME", &spec.name, FILE_NAME.max)?;
+    file_labels(&spec.labels, None)
+}
+
+/// Checks the labels of a secret or config that are new or replace `old`.
+///
+/// # Errors
+/// Names the limit that they are past.
+pub fn file_labels(
+    labels: &BTreeMap<String, String>,
+    old: Option<&BTreeMap<String, String>>,
+) -> Result<(), Invalid> {
+    labels_within(FILE_LABELS_SIZE, "--label", labels, old)
 }
 
 /// Checks how much is in a secret or config.

@@ -105,6 +105,10 @@ impl State {
             Change::GaveIngress { node, address } => self.give_ingress(*node, *address),
             Change::PutService(service) => self.put_service(Service::clone(service)),
             Change::Revised { service, kept } => self.revise(service, kept),
+            Change::PatchService(patch) => {
+                let old = self.services.get(&patch.service.id);
+                self.put_service(patch.applied_to(old.map(|old| &**old)))
+            }
             Change::Progressed {
                 service,
                 version,
@@ -214,6 +218,7 @@ impl State {
             Change::PutService(service) | Change::Revised { service, .. } => {
                 Some(Mark::Service(service.id))
             }
+            Change::PatchService(patch) => Some(Mark::Service(patch.service.id)),
             Change::DeleteService { service, .. } | Change::Progressed { service, .. } => {
                 Some(Mark::Service(*service))
             }

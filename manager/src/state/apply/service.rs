@@ -100,6 +100,9 @@ impl State {
                 name: new.spec.name.clone(),
             });
         }
+        if old.is_some_and(|old| old.ports == new.ports && old.spec.ports == new.spec.ports) {
+            return Ok(());
+        }
         self.check_ports(new)
     }
 

@@ -29,6 +29,9 @@ impl State {
         if was != Some(is) {
             actions.extend(told(is));
         }
+        if is_blocked(new) && old.is_none_or(|old| old.status.error != new.status.error) {
+            actions.push(Action::Update);
+        }
         if actions.is_empty() {
             return Vec::new();
         }
@@ -61,6 +64,11 @@ impl State {
     }
 }
 
+/// Whether a task cannot get as far as the scheduler, for a reason that its error gives.
+fn is_blocked(task: &Task) -> bool {
+    task.status.state == TaskState::New && !task.status.error.is_empty()
+}
+
 fn note(described: Note, action: Action, task: &Task) -> Note {
     let (note, status) = (
         Note {
@@ -78,6 +86,7 @@ fn note(described: Note, action: Action, task: &Task) -> Note {
         // What its user is to know while it runs, such as that its volume is a new and empty one.
         return match action {
             Action::Running => note.tell("note", &status.message),
+            Action::Update => note.tell("reason", reason),
             _ => note,
         };
     }

@@ -2,11 +2,7 @@
 
 use skep_proto::image::{DEFAULT_HOST, Digest, split_registry};
 pub use skep_proto::image::{DEFAULT_REGISTRY, normal_registry as normal};
-
-/// The most characters of a repository's path.
-const MAX_REPOSITORY: usize = 255;
-/// The most characters of a tag.
-const MAX_TAG: usize = 128;
+use skep_proto::validate::{image_path, image_tag};
 
 /// An image's name taken apart.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -56,8 +52,8 @@ impl Reference {
             Some((path, tag)) if !tag.contains('/') => (path, tag),
             _ => (rest, "latest"),
         };
-        check_path(path).map_err(wrong)?;
-        check_tag(tag).map_err(wrong)?;
+        image_path(path).map_err(wrong)?;
+        image_tag(tag).map_err(wrong)?;
         let repository = match (registry, path.contains('/')) {
             (DEFAULT_REGISTRY, false) => format!("library/{path}"),
             _ => path.to_owned(),
@@ -91,45 +87,6 @@ pub(super) fn host_of(registry: &str) -> &str {
         DEFAULT_REGISTRY => DEFAULT_HOST,
         other => other,
     }
-}
-
-fn check_path(path: &str) -> Result<(), String> {
-    if path.is_empty() {
-        return Err("it has no path".to_owned());
-    }
-    if path.len() > MAX_REPOSITORY {
-        return Err(format!(
-            "its path has more than {MAX_REPOSITORY} characters"
-        ));
-    }
-    for part in path.split('/') {
-        let edge =
-            |it: Option<char>| it.is_some_and(|it| it.is_ascii_lowercase() || it.is_ascii_digit());
-        if !edge(part.chars().next()) || !edge(part.chars().last()) {
-            return Err(format!(
-                "\"{part}\" does not begin and end with a small letter or a digit"
-            ));
-        }
-        let fits = |it: char| edge(Some(it)) || matches!(it, '.' | '_' | '-');
-        if let Some(other) = part.chars().find(|it| !fits(*it)) {
-            return Err(format!("\"{other}\" is not allowed in \"{part}\""));
-        }
-    }
-    Ok(())
-}
-
-fn check_tag(tag: &str) -> Result<(), String> {
-    let fits = |it: char| it.is_ascii_alphanumeric() || matches!(it, '.' | '_' | '-');
-    if tag.is_empty()
-        || tag.len() > MAX_TAG
-        || tag.starts_with(['.', '-'])
-        || !tag.chars().all(fits)
-    {
-        return Err(format!(
-            "\"{tag}\" is not a tag: up to {MAX_TAG} letters, digits, dots, dashes and underscores"
-        ));
-    }
-    Ok(())
 }
 
 #[cfg(test)]

@@ -1,0 +1,38 @@
+//! Checks the fields of requests against the limits, before anything is looked up or repeated in an error.
+
+use skep_proto::image::RegistryAuth;
+use skep_proto::limits::{self, Limit};
+use skep_proto::spec::ServiceSpec;
+use skep_proto::validate;
+use skep_proto::wire::v1;
+use tonic::Status;
+
+use super::refuse;
+
+/// Checks one measure of a field.
+pub(crate) fn check(limit: Limit, field: &'static str, value: usize) -> Result<(), Status> {
+    limit.check(field, value).map_err(|it| refuse::invalid(&it))
+}
+
+/// Checks a list of references or filters.
+pub(crate) fn filters<'a>(
+    field: &'static str,
+    texts: impl IntoIterator<Item = &'a String, IntoIter: ExactSizeIterator>,
+) -> Result<(), Status> {
+    let mut texts = texts.into_iter();
+    check(limits::FILTERS, field, texts.len())?;
+    texts.try_for_each(|text| check(limits::REFERENCE, field, text.len()))
+}
+
+pub(super) fn login(auth: Option<&RegistryAuth>) -> Result<(), Status> {
+    let size = |it: &RegistryAuth| it.username.len() + it.password.len() + it.identity_token.len();
+    check(limits::LOGIN, "--with-registry-auth", auth.map_or(0, size))
+}
+
+/// Checks what an update passes to a registry. The rest is checked with the spec, once its image is resolved.
+pub(super) fn images(spec: &ServiceSpec, job: Option<&v1::JobBefore>) -> Result<(), Status> {
+    check(limits::NAME, "--name", spec.name.len())?;
+    check(limits::IMAGE, "IMAGE", spec.task.container.image.name.len())?;
+    let job = job.map(|job| validate::image("--before-update", &job.image));
+    job.unwrap_or(Ok(())).map_err(|it| refuse::invalid(&it))
+}

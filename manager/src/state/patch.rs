@@ -1,0 +1,76 @@
+//! Writes a service as a patch of the stored one, so that the size of a change does not depend on its history. Pure.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use skep_proto::level::Feature;
+use skep_proto::service::Service;
+
+use super::{Change, State};
+
+/// A service without the revisions and templates that are stored already.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ServicePatch {
+    /// The service, with only its new revisions and templates.
+    pub service: Service,
+    /// Numbers of the stored revisions that it keeps.
+    pub kept_revisions: Vec<u64>,
+    /// Numbers of the stored templates that it keeps.
+    pub kept_templates: Vec<u64>,
+}
+
+impl ServicePatch {
+    fn between(old: Option<&Service>, new: &Service) -> Self {
+        let (mut kept_revisions, mut kept_templates) = (Vec::new(), Vec::new());
+        let mut service = new.clone();
+        service.history.retain(|revision| {
+            let stored = old.and_then(|old| old.kept(revision.number)) == Some(revision);
+            kept_revisions.extend(stored.then_some(revision.number));
+            !stored
+        });
+        service.templates.retain(|number, spec| {
+            let stored = old.and_then(|old| old.templates.get(number)) == Some(spec);
+            kept_templates.extend(stored.then_some(*number));
+            !stored
+        });
+        Self {
+            service,
+            kept_revisions,
+            kept_templates,
+        }
+    }
+
+    /// The whole service, with what the patch keeps of `old`.
+    pub(super) fn applied_to(&self, old: Option<&Service>) -> Service {
+        let mut new = self.service.clone();
+        let Some(old) = old else { return new };
+        let revisions = self.kept_revisions.iter().filter_map(|it| old.kept(*it));
+        new.history.extend(revisions.cloned());
+        new.history.sort_by_key(|revision| revision.number);
+        let kept = self.kept_templates.iter();
+        let kept = kept.filter_map(|number| Some((*number, old.templates.get(number)?.clone())));
+        new.templates.append(&mut kept.collect::<BTreeMap<_, _>>());
+        if new.spec == old.spec {
+            // Share it with the revision that holds it.
+            new.spec = old.spec.clone();
+        }
+        new
+    }
+}
+
+impl State {
+    /// The smallest change that all managers can read and that has the effect of `change` on this state.
+    ///
+    /// A patch names the version of the service that it was made from, as the whole service does, so it applies to
+    /// that version or not at all.
+    pub fn compacted(&self, change: Change) -> Change {
+        let level = self.cluster().map_or(0, |it| it.feature_level);
+        match change {
+            Change::PutService(new) if level >= Feature::ServicePatches.level() => {
+                let old = self.service(new.id).map(|old| &**old);
+                Change::PatchService(Arc::new(ServicePatch::between(old, &new)))
+            }
+            change => change,
+        }
+    }
+}
