@@ -4,6 +4,7 @@
 
 #![expect(missing_docs, reason = "the names of the parts say it")]
 
+use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
 use std::os::fd::OwnedFd;
 use std::path::PathBuf;
@@ -15,6 +16,7 @@ use skep_proto::ids::{NetworkId, TaskId};
 use skep_proto::spec::Protocol;
 use skep_proto::view::NetworkView;
 
+use crate::descriptors;
 use crate::error::NetError;
 use crate::kernel::{Kernel, KernelError};
 use crate::names::{self, Mac, Ns, WAY_OUT, network_ns, task_ns};
@@ -37,6 +39,15 @@ pub struct HostPort {
     pub target: u16,
 }
 
+/// Refuses a task that would use the daemon's reserve of file descriptors.
+fn check_descriptors(task: TaskId) -> Result<(), NetError> {
+    let limit = descriptors::limit();
+    match descriptors::has_spare(limit) {
+        true => Ok(()),
+        false => Err(NetError::TaskLimit { task, limit }),
+    }
+}
+
 impl<K: Kernel> Netd<K> {
     /// Makes the network namespace of a task, with its loopback up, and gives the path it is pinned at. It may be made
     /// long before the task is attached.
@@ -44,6 +55,7 @@ impl<K: Kernel> Netd<K> {
     /// # Errors
     /// If the kernel refuses.
     pub async fn prepare_netns(&self, task: TaskId) -> Result<PathBuf, NetError> {
+        check_descriptors(task)?;
         let ns = task_ns(&task.to_string());
         let made = self.kernel.make_namespace(&ns).await;
         made.map_err(|source| NetError::Prepare { task, source })?;
@@ -141,6 +153,7 @@ impl<K: Kernel> Netd<K> {
         servers: &[IpAddr],
     ) -> Result<Record, NetError> {
         let mut inner = self.inner.lock().await;
+        check_descriptors(task)?;
         // A newer view may have come while this waited for its turn.
         let current = self.view.borrow().clone().unwrap_or(awaited);
         let networks = networks_of(attachments, &current)?;
@@ -194,15 +207,14 @@ impl<K: Kernel> Netd<K> {
         if ports.is_empty() {
             return Ok(());
         }
-        let taken = self
-            .published
-            .open(&publish::wanted(&current.view, &inner.tasks))
-            .await;
-        let own = taken.into_iter().find(|(door, _)| {
-            ports.iter().any(|port| {
-                port.published == door.port && (port.protocol == Protocol::Udp) == door.udp
-            })
-        });
+        let wanted = publish::wanted(&current.view, &inner.tasks);
+        let failures = self.published.open(&wanted).await.failures;
+        let own = ports.iter();
+        let own: BTreeSet<_> = own
+            .map(|it| (it.protocol == Protocol::Udp, it.published))
+            .collect();
+        let mut failures = failures.into_iter();
+        let own = failures.find(|(door, _)| own.contains(&(door.udp, door.port)));
         own.map_or(Ok(()), |(_, error)| Err(error))
     }
 

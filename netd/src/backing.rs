@@ -108,13 +108,16 @@ pub fn of_networks(view: &View, scope: &[NetworkId]) -> Backing {
 pub fn of_ports(view: &View, is_led: impl Fn(&PortView) -> bool) -> Backing {
     let mut backing = Backing::default();
     for network in view.networks.iter().filter(|network| network.ingress) {
-        for port in view
-            .ports
-            .iter()
-            .filter(|port| port.mode == PublishMode::Ingress && is_led(port))
-            .filter(|port| has_run(network, port.service))
-        {
-            let tasks = live(network, port.service).map(|one| (one.address, port.target));
+        // Looked up once for each service, which may have thousands of ports.
+        let mut by_service: BTreeMap<ServiceId, Option<Vec<Ipv4Addr>>> = BTreeMap::new();
+        let ports = view.ports.iter();
+        for port in ports.filter(|port| port.mode == PublishMode::Ingress && is_led(port)) {
+            let tasks = by_service.entry(port.service).or_insert_with(|| {
+                let tasks = live(network, port.service).map(|one| one.address);
+                has_run(network, port.service).then(|| tasks.collect())
+            });
+            let Some(tasks) = tasks else { continue };
+            let tasks = tasks.iter().map(|address| (*address, port.target));
             backing
                 .balanced
                 .add_port(port.protocol, port.published, tasks);

@@ -74,6 +74,22 @@ pub enum NetError {
         source: KernelError,
     },
 
+    #[error(
+        "cannot publish {count} ports from {port}/{protocol}: the daemon's limit of {limit} open files allows {allowed} on this node; raise it (LimitNOFILE, ulimit -n) or publish fewer"
+    )]
+    PortLimit {
+        port: u16,
+        protocol: &'static str,
+        count: usize,
+        allowed: usize,
+        limit: usize,
+    },
+
+    #[error(
+        "cannot start task {task}: the daemon is near its limit of {limit} open files; raise it (LimitNOFILE, ulimit -n) or run fewer tasks on this node"
+    )]
+    TaskLimit { task: TaskId, limit: usize },
+
     #[error("cannot {act} {}", path.display())]
     Record {
         act: &'static str,

@@ -6,6 +6,7 @@
 
 mod attach;
 mod backing;
+pub mod descriptors;
 mod detach;
 mod dns;
 mod error;

@@ -19,6 +19,7 @@ use tokio::sync::{Mutex, watch};
 use tokio::task::JoinSet;
 
 use crate::backing::{self, Backing};
+use crate::descriptors::{self, Grant, Group};
 use crate::error::NetError;
 use crate::kernel::{Kernel, KernelError};
 use crate::names::Ns;
@@ -47,6 +48,10 @@ impl Door {
             port: port.published,
         }
     }
+
+    fn protocol(self) -> &'static str {
+        if self.udp { "udp" } else { "tcp" }
+    }
 }
 
 /// Who answers behind it.
@@ -61,6 +66,7 @@ pub(crate) enum Behind {
 /// A port of this node that is held.
 struct Held {
     behind: Behind,
+    grant: Grant,
     /// The device by which its sockets hear. For what comes by another one the kernel finds no socket, and answers as
     /// where nothing is bound; no other program can have the port all the same.
     hears: Option<NonZeroU32>,
@@ -86,6 +92,58 @@ impl Held {
     }
 }
 
+/// The wanted ports that are not open.
+#[derive(Default)]
+pub(crate) struct Closed {
+    /// One error for each port that is taken, and one for the first port of each group that is refused.
+    pub(crate) failures: Vec<(Door, NetError)>,
+    /// Ports for which the daemon has no file descriptors.
+    pub(crate) refused: BTreeSet<Door>,
+}
+
+/// How many sockets each port gets. The ports of a service, or of a task, are granted or refused together.
+fn grants(
+    wanted: &BTreeMap<Door, Behind>,
+    open: &BTreeMap<Door, Held>,
+    closed: &mut Closed,
+) -> BTreeMap<Door, Grant> {
+    let mut groups: BTreeMap<_, Vec<Door>> = BTreeMap::new();
+    for (door, behind) in wanted {
+        let owner = match behind {
+            Behind::Service(service, _) => (Some(*service), None),
+            Behind::Task(address) => (None, Some(address.ip())),
+        };
+        groups.entry(owner).or_default().push(*door);
+    }
+    let limit = descriptors::limit();
+    let allowed = descriptors::for_ports(limit);
+    let group = |doors: &Vec<Door>| Group {
+        ports: doors.len(),
+        open: doors.iter().any(|door| open.contains_key(door)),
+    };
+    let sizes: Vec<Group> = groups.values().map(group).collect();
+    let mut grants = BTreeMap::new();
+    for (doors, grant) in groups
+        .into_values()
+        .zip(descriptors::share(&sizes, allowed))
+    {
+        if grant != Grant::Refused {
+            grants.extend(doors.into_iter().map(|door| (door, grant)));
+        } else if let Some(first) = doors.first() {
+            let error = NetError::PortLimit {
+                port: first.port,
+                protocol: first.protocol(),
+                count: doors.len(),
+                allowed,
+                limit,
+            };
+            closed.failures.push((*first, error));
+            closed.refused.extend(doors);
+        }
+    }
+    grants
+}
+
 /// The ports of this node that are open.
 pub(crate) struct Published<K> {
     kernel: Arc<K>,
@@ -103,38 +161,39 @@ impl<K: Kernel> Published<K> {
     }
 
     /// Opens and closes ports until exactly those of `wanted` are open; says which are not to be had.
-    pub(crate) async fn open(&self, wanted: &BTreeMap<Door, Behind>) -> Vec<(Door, NetError)> {
+    pub(crate) async fn open(&self, wanted: &BTreeMap<Door, Behind>) -> Closed {
+        let mut not_open = Closed::default();
         let mut open = self.open.lock().await;
+        let grants = grants(wanted, &open, &mut not_open);
         let all = std::mem::take(&mut *open).into_iter();
-        let (kept, closed): (BTreeMap<_, _>, BTreeMap<_, _>) =
-            all.partition(|(door, held)| wanted.get(door) == Some(&held.behind));
+        let (kept, closed): (BTreeMap<_, _>, BTreeMap<_, _>) = all.partition(|(door, held)| {
+            wanted.get(door) == Some(&held.behind) && grants.get(door) == Some(&held.grant)
+        });
         *open = kept;
         for held in closed.into_values() {
             // One that leads elsewhere from now on is bound again at once.
             held.close().await;
         }
-        let mut failures = Vec::new();
         for (door, behind) in wanted {
-            if open.contains_key(door) {
+            let Some(grant) = grants.get(door).filter(|_| !open.contains_key(door)) else {
                 continue;
-            }
-            match self.bind(*door, *behind).await {
+            };
+            match self.bind(*door, *behind, *grant).await {
                 Ok(held) => {
                     open.insert(*door, held);
                 }
                 Err(source) => {
-                    let protocol = if door.udp { "udp" } else { "tcp" };
                     let error = NetError::PortTaken {
                         port: door.port,
-                        protocol,
+                        protocol: door.protocol(),
                         source,
                     };
-                    failures.push((*door, error));
+                    not_open.failures.push((*door, error));
                 }
             }
         }
         self.tune(&mut open);
-        failures
+        not_open
     }
 
     /// Serves the loopback addresses on ports where tasks answer, and refuses whoever asks on others. To be called when
@@ -187,15 +246,19 @@ impl<K: Kernel> Published<K> {
     }
 
     /// A port whose sockets hear nobody yet.
-    async fn bind(&self, door: Door, behind: Behind) -> Result<Held, KernelError> {
+    async fn bind(&self, door: Door, behind: Behind, grant: Grant) -> Result<Held, KernelError> {
         let mut held = Held {
             behind,
+            grant,
             hears: NOWHERE,
             sockets: Vec::new(),
             relays: JoinSet::new(),
         };
         self.listen(&mut held, door, Ipv4Addr::UNSPECIFIED.into())
             .await?;
+        if grant != Grant::Both {
+            return Ok(held);
+        }
         // A node without IPv6 has no ::1 to serve; another program there clashes as well.
         match self
             .listen(&mut held, door, Ipv6Addr::LOCALHOST.into())

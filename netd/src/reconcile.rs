@@ -21,7 +21,7 @@ use crate::kernel::{Kernel, KernelError};
 use crate::measures::measures;
 use crate::names::{GATEWAY_PORT, Ns, VXLAN, network_ns, network_of_ns};
 use crate::plan::{self, NetworkGoal};
-use crate::publish::Door;
+use crate::publish::{Closed, Door};
 use crate::record::{self, Record};
 use crate::rules::{self, NodeRules, Programmed};
 use crate::step::{LinkKind, Step, Tunnel};
@@ -108,7 +108,7 @@ pub(crate) struct Inner {
     revisions: BTreeMap<NetworkId, u64>,
     /// The node's gateway on ingress stands.
     pub(crate) gateway: Option<(NodeView, NetworkId)>,
-    /// Published ports on which another program of this node answers: they are left to it.
+    /// Published ports on which another program of this node answers, or that were refused: no rule leads them to tasks.
     pub(crate) of_others: BTreeSet<Door>,
     /// What the node's own table holds.
     pub(crate) node: Option<(NodeRules, (Programmed, Backing))>,
@@ -230,11 +230,15 @@ impl<K: Kernel> Netd<K> {
         }
         self.remove_unused(&mut inner, &view, &mut acks).await;
         let wanted = crate::publish::wanted(&view, &inner.tasks);
-        let taken = self.published.open(&wanted).await;
+        let Closed {
+            failures: taken,
+            mut refused,
+        } = self.published.open(&wanted).await;
         inner.of_others = match &own {
             Some(own) => self.published.of_others(&taken, own.address).await,
             None => BTreeSet::new(),
         };
+        inner.of_others.append(&mut refused);
         if let Err(error) = self.program_node(&mut inner, &view).await {
             failed.extend(
                 view.networks

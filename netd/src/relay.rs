@@ -12,6 +12,7 @@ use tokio::sync::Semaphore;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::timeout;
 
+use crate::descriptors;
 use crate::kernel::Kernel;
 use crate::names::Ns;
 
@@ -43,10 +44,16 @@ impl<K> Clone for Relay<K> {
 /// Connections through one port at once: a proxy on the node brings here whatever a site's visitors have open. Each takes two
 /// of the files that the daemon may have open, and leaves half of them to all else.
 fn most_connections() -> usize {
-    use nix::sys::resource::{Resource, getrlimit};
-    let files = getrlimit(Resource::RLIMIT_NOFILE).map_or(0, |(soft, _)| soft);
-    let most = usize::try_from(files / 4).unwrap_or(MOST_CONNECTIONS);
-    most.clamp(CONNECTIONS, MOST_CONNECTIONS)
+    (descriptors::limit() / 4).clamp(CONNECTIONS, MOST_CONNECTIONS)
+}
+
+/// The limit of each port does not bound the sum over many ports, so a new client is also refused when it would use the
+/// daemon's reserve.
+fn check_descriptors() -> io::Result<()> {
+    match descriptors::has_spare(descriptors::limit()) {
+        true => Ok(()),
+        false => Err(io::Error::from_raw_os_error(libc::EMFILE)),
+    }
 }
 
 /// Serves a TCP port until it is dropped.
@@ -98,10 +105,14 @@ fn forget_most_silent(sessions: &mut HashMap<SocketAddr, Session>) {
 pub(crate) async fn relay_udp<K: Kernel>(socket: Arc<UdpSocket>, relay: Relay<K>) {
     let mut sessions: HashMap<SocketAddr, Session> = HashMap::new();
     let mut under_way: JoinSet<SocketAddr> = JoinSet::new();
-    let mut buffer = vec![0; DATAGRAM];
     loop {
+        if socket.readable().await.is_err() {
+            return;
+        }
+        // Allocated for each datagram: most ports of a large range never get one.
+        let mut buffer = Vec::with_capacity(DATAGRAM);
         // An error here is an echo of an answer that nobody took.
-        let Ok((length, client)) = socket.recv_from(&mut buffer).await else {
+        let Ok((length, client)) = socket.try_recv_buf_from(&mut buffer) else {
             continue;
         };
         while let Some(ended) = under_way.try_join_next() {
@@ -153,6 +164,7 @@ impl<K: Kernel> Relay<K> {
     }
 
     async fn carry(&self, mut near: TcpStream) -> io::Result<()> {
+        check_descriptors()?;
         let far = self
             .kernel
             .connect(&Ns::Host, self.target()?, PATIENCE)
@@ -166,6 +178,7 @@ impl<K: Kernel> Relay<K> {
     }
 
     async fn session(&self) -> io::Result<UdpSocket> {
+        check_descriptors()?;
         let target = self.target()?;
         let any = SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0));
         let socket = self

@@ -408,7 +408,9 @@ fn host_ports(view: &View, service: skep_proto::ids::ServiceId) -> Vec<HostPort>
 
 /// The published port that cannot be opened, if that is what failed.
 fn taken_port(failure: &NetError) -> Option<(Protocol, u16)> {
-    let NetError::PortTaken { port, protocol, .. } = failure else {
+    let (NetError::PortTaken { port, protocol, .. } | NetError::PortLimit { port, protocol, .. }) =
+        failure
+    else {
         return None;
     };
     let protocol = if *protocol == "udp" {

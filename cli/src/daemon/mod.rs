@@ -40,6 +40,9 @@ const THREADS: usize = 2;
 pub fn run(config: Config) -> anyhow::Result<ExitCode> {
     open_to_containers();
     logging::start(&config)?;
+    if let Err(error) = skep_netd::descriptors::raise_limit() {
+        tracing::warn!(%error, "cannot raise the limit of open files");
+    }
     skep_proto::channel::install_provider();
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(THREADS)

@@ -1,5 +1,6 @@
 //! Connection tracking: forgets the connections netd names, and no others.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -37,8 +38,18 @@ const CLOSED: std::ops::RangeInclusive<u8> = 6..=8;
 /// kernel may keep the new one at the old one's place, and then even their ids are equal: the wrong one would go.
 pub(super) fn forget(socket: &Socket, which: &[Forget]) -> io::Result<usize> {
     let mut gone = 0usize;
+    // A range of ports names thousands, of which only one can match a connection.
+    let (mut by_port, mut others) = (BTreeMap::new(), Vec::new());
+    for one in which {
+        match one {
+            Forget::Unled { port } => drop(by_port.insert(*port, one)),
+            _ => others.push(one),
+        }
+    }
     for attributes in open(socket)? {
-        let named = which.iter().any(|one| matches(one, &attributes));
+        let of_port = destination_port(&attributes).and_then(|port| by_port.get(&port));
+        let mut candidates = others.iter().chain(of_port);
+        let named = candidates.any(|one| matches(one, &attributes));
         if named && delete(socket, attributes)? {
             gone = gone.saturating_add(1);
         }
@@ -117,6 +128,21 @@ fn matches(which: &Forget, attributes: &[ConntrackAttribute]) -> bool {
         Forget::Astray { range, kept } => from
             .is_some_and(|task| to != Some(task) && range.contains(&task) && !kept.contains(&task)),
     }
+}
+
+fn destination_port(attributes: &[ConntrackAttribute]) -> Option<u16> {
+    let sent = attributes.iter().find_map(|attribute| match attribute {
+        ConntrackAttribute::CtaTupleOrig(tuple) => Some(tuple),
+        _ => None,
+    })?;
+    let parts = sent.iter().find_map(|part| match part {
+        Tuple::Proto(parts) => Some(parts),
+        _ => None,
+    })?;
+    parts.iter().find_map(|part| match part {
+        ProtoTuple::DestinationPort(port) => Some(*port),
+        _ => None,
+    })
 }
 
 fn is_datagram_to(tuple: &[Tuple], port: u16) -> bool {

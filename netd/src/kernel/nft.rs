@@ -18,8 +18,10 @@ use netlink_packet_netfilter::nftables::{
 use netlink_packet_netfilter::none::ControlMessage;
 use netlink_packet_netfilter::{NetfilterHeader, NetfilterMessage, NetfilterProtoFamily};
 use netlink_sys::Socket;
+use nix::sys::socket::{setsockopt, sockopt};
 
 use super::nft_expr::encode;
+use super::socket::NETFILTER_BUFFER;
 use crate::nft::{Base, Datum, Edit, Family, Hook, Key, Kind, Policy, Table, Value};
 
 type Message = NetlinkMessage<NetfilterMessage>;
@@ -128,6 +130,10 @@ pub(super) fn send(socket: &Socket, messages: &mut [Message]) -> io::Result<u32>
         }
         let aligned = bytes.len().next_multiple_of(4);
         bytes.resize(aligned, 0);
+    }
+    if bytes.len() > NETFILTER_BUFFER {
+        // A transaction is one datagram, and the kernel takes none that is larger than the buffer.
+        setsockopt(socket, sockopt::SndBufForce, &bytes.len())?;
     }
     let sent = socket.send(&bytes, 0)?;
     if sent == bytes.len() {

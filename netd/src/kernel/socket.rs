@@ -21,7 +21,7 @@ use super::netns;
 /// How often a dump is repeated before its caller is told.
 const DUMP_TRIES: usize = 16;
 /// Room for one batch of rules and for its answers.
-const NETFILTER_BUFFER: usize = 8 * 1024 * 1024;
+pub(super) const NETFILTER_BUFFER: usize = 8 * 1024 * 1024;
 
 /// Opens a route socket inside a namespace and serves it until the handle is dropped.
 pub(super) async fn open_route(ns: Arc<OwnedFd>) -> io::Result<rtnetlink::Handle> {

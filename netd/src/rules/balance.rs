@@ -72,8 +72,14 @@ impl Balanced {
     }
 
     fn elements(&self) -> BTreeMap<(&'static str, Vec<u8>), Datum> {
+        self.changed_elements(&Self::default())
+    }
+
+    /// The elements of the destinations that have other targets in `other`, or are not there.
+    fn changed_elements(&self, other: &Self) -> BTreeMap<(&'static str, Vec<u8>), Datum> {
         let mut all = BTreeMap::new();
-        for (key, targets) in &self.targets {
+        let destinations = self.targets.iter();
+        for (key, targets) in destinations.filter(|it| other.targets.get(it.0) != Some(it.1)) {
             all.insert((TAKEN, key.clone()), Datum::Drop);
             let count = u32::try_from(targets.len()).unwrap_or(u32::MAX);
             if count > 0 {
@@ -138,7 +144,10 @@ impl Programmed {
     /// The edits from what is there to `next`, and what is there then.
     #[must_use]
     pub fn change(&self, next: Balanced, key: Balance) -> (Vec<Edit>, Self) {
-        let (old, new) = (self.balanced.elements(), next.elements());
+        let (old, new) = (
+            self.balanced.changed_elements(&next),
+            next.changed_elements(&self.balanced),
+        );
         let mut edits = Vec::new();
         for ((map, key), value) in &old {
             if new.get(&(*map, key.clone())) != Some(value) {

@@ -61,7 +61,15 @@ pub(super) fn rlimits(limits: &[Ulimit]) -> Result<Vec<PosixRlimit>, ExecError> 
             .build();
         built.map_err(|error| ExecError::from_chain(&error))
     };
-    limits.iter().map(one).collect()
+    // The daemon has raised its own limit; a container gets the one that the daemon was started with.
+    let inherited = skep_netd::descriptors::inherited_limit();
+    let inherited = inherited.filter(|_| limits.iter().all(|limit| limit.name != "nofile"));
+    let inherited = inherited.map(|(soft, hard)| Ulimit {
+        name: "nofile".to_owned(),
+        soft: i64::try_from(soft).unwrap_or(-1),
+        hard: i64::try_from(hard).unwrap_or(-1),
+    });
+    limits.iter().chain(&inherited).map(one).collect()
 }
 
 fn rlimit(name: &str) -> Option<PosixRlimitType> {
