@@ -14,6 +14,8 @@ mod examples;
 mod imports;
 #[path = "compose/interpolation.rs"]
 mod interpolation;
+#[path = "compose/limits.rs"]
+mod limits;
 #[path = "compose/merging.rs"]
 mod merging;
 #[path = "compose/plans.rs"]

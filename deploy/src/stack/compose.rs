@@ -4,6 +4,7 @@
 //! `merge` with the other files → `project` (profiles, variables of services, references, order) → `write`.
 //! Every value keeps its place all the way, so that whatever is wrong is named by file, line and column.
 
+mod budget;
 mod canonical;
 mod extend;
 mod interpolate;

@@ -4,6 +4,8 @@ mod lists;
 mod ports;
 mod volumes;
 
+pub use ports::charge_ports;
+
 use std::path::{Component, Path, PathBuf};
 
 use super::keys::join;

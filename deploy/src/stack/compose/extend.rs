@@ -3,6 +3,9 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use skep_proto::limits::YAML_DEPTH;
+
+use super::budget::Extent;
 use super::canonical::directory_of;
 use super::load::Loader;
 use super::merge;
@@ -54,6 +57,12 @@ fn resolved(
             format!("there is no service \"{name}\" to extend{near}"),
         ));
     };
+    if seen.len() > YAML_DEPTH.max {
+        return Err(Trouble::new(&entry.at, YAML_DEPTH.exceeded()));
+    }
+    loader
+        .budget
+        .charge(&entry.at, Extent::of(&entry.node).bytes)?;
     let mut node = entry.node.clone();
     let Value::Map(map) = &mut node.value else {
         return Ok(node);

@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use skep_proto::limits::VARIABLE_DEPTH;
+
+use super::budget::Budget;
 use super::tree::{Node, Value};
 use crate::stack::place::{Place, Trouble};
-
-/// How deep `${A:-${B:-…}}` may go.
-const DEEPEST: usize = 32;
 
 /// Names of variables that had no value and no default.
 #[derive(Default, Debug)]
@@ -20,21 +20,22 @@ pub fn interpolate(
     node: &mut Node,
     known: &BTreeMap<String, String>,
     missing: &mut Missing,
+    budget: &Budget,
 ) -> Result<(), Trouble> {
     match &mut node.value {
         Value::Null => Ok(()),
         Value::Text { text, .. } => {
             if text.contains('$') {
-                *text = substitute(text, known, missing, &node.at)?;
+                *text = substitute(text, known, missing, budget, &node.at)?;
             }
             Ok(())
         }
         Value::List(list) => list
             .iter_mut()
-            .try_for_each(|node| interpolate(node, known, missing)),
+            .try_for_each(|node| interpolate(node, known, missing, budget)),
         Value::Map(map) => map
             .values_mut()
-            .try_for_each(|entry| interpolate(&mut entry.node, known, missing)),
+            .try_for_each(|entry| interpolate(&mut entry.node, known, missing, budget)),
     }
 }
 
@@ -46,6 +47,7 @@ pub fn substitute(
     text: &str,
     known: &BTreeMap<String, String>,
     missing: &mut Missing,
+    budget: &Budget,
     at: &Place,
 ) -> Result<String, Trouble> {
     let mut scan = Scan {
@@ -53,6 +55,7 @@ pub fn substitute(
         whole: text,
         known,
         missing,
+        budget,
         at,
     };
     let value = scan.until_end(0)?;
@@ -64,6 +67,7 @@ struct Scan<'a> {
     whole: &'a str,
     known: &'a BTreeMap<String, String>,
     missing: &'a mut Missing,
+    budget: &'a Budget,
     at: &'a Place,
 }
 
@@ -109,8 +113,10 @@ impl Scan<'_> {
 
     /// Up to the end, or to the brace that closes what is `depth` deep.
     fn until_end(&mut self, depth: usize) -> Result<String, Trouble> {
-        if depth > DEEPEST {
-            return Err(self.wrong("variables are nested too deeply"));
+        if depth > VARIABLE_DEPTH.max {
+            return Err(self.wrong(format!(
+                "variables are nested too deeply: the limit is {VARIABLE_DEPTH}"
+            )));
         }
         let mut out = String::new();
         loop {
@@ -144,14 +150,20 @@ impl Scan<'_> {
         let name = self
             .name()
             .ok_or_else(|| self.wrong("no variable's name stands behind \"$\""))?;
-        Ok(self.value_of(&name))
+        self.value_of(&name)
     }
 
-    fn value_of(&mut self, name: &str) -> String {
-        self.known.get(name).cloned().unwrap_or_else(|| {
+    fn copy_of(&self, name: &str) -> Result<Option<String>, Trouble> {
+        let value = self.known.get(name);
+        self.budget.charge(self.at, value.map_or(0, String::len))?;
+        Ok(value.cloned())
+    }
+
+    fn value_of(&mut self, name: &str) -> Result<String, Trouble> {
+        Ok(self.copy_of(name)?.unwrap_or_else(|| {
             self.missing.0.insert(name.to_owned());
             String::new()
-        })
+        }))
     }
 
     fn braces(&mut self, depth: usize) -> Result<String, Trouble> {
@@ -159,7 +171,7 @@ impl Scan<'_> {
             .name()
             .ok_or_else(|| self.wrong("no variable's name stands behind \"${\""))?;
         if self.rest.starts_with('}') {
-            return Ok(self.value_of(&name));
+            return self.value_of(&name);
         }
         let counts_empty = self.skip(":").is_some();
         let operator = match self.take() {
@@ -173,7 +185,7 @@ impl Scan<'_> {
                 )));
             }
         };
-        let value = self.known.get(&name).cloned();
+        let value = self.copy_of(&name)?;
         let value = value.filter(|value| !(counts_empty && value.is_empty()));
         // What is not needed may name variables that have no value.
         let needed = matches!(

@@ -1,17 +1,19 @@
 //! Reads a project: its files with what they include and extend, merged, with its variables put in. Pure.
 
+use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 
+use skep_proto::limits::{INCLUDE_DEPTH, STACK_READS};
+
+use super::budget::Budget;
 use super::canonical::{self, Base};
 use super::interpolate::{Missing, interpolate};
 use super::tree::{Map, Node, Value};
 use super::{extend, keys, merge, parse, project, variables};
 use crate::stack::place::{Place, Trouble};
 
-/// Files that include each other may be nested so deeply.
-const DEEPEST: usize = 16;
 /// What is looked for where no file is named, the first that is there.
 const NAMES: [&str; 4] = [
     "compose.yaml",
@@ -77,6 +79,21 @@ impl Project {
     /// # Errors
     /// The first thing that is wrong, with its place.
     pub fn load(request: &Request, around: &Surroundings<'_>) -> Result<Self, Trouble> {
+        let reads = Cell::new(0);
+        let read = |path: &Path| {
+            if reads.replace(reads.get() + 1) >= STACK_READS.max {
+                return Err(io::Error::new(
+                    io::ErrorKind::FileTooLarge,
+                    STACK_READS.exceeded(),
+                ));
+            }
+            (around.read)(path)
+        };
+        let around = &Surroundings {
+            read: &read,
+            variables: around.variables.clone(),
+            directory: around.directory.clone(),
+        };
         let files = named_or_found(request, around)?;
         let first = files.first().cloned().unwrap_or_default();
         let directory = canonical::directory_of(&around.directory.join(&first));
@@ -86,13 +103,14 @@ impl Project {
             ignored: Vec::new(),
             lost: Vec::new(),
             depth: 0,
+            budget: Budget::default(),
         };
         let env_files = request.env_files.iter();
         let env_files: Vec<PathBuf> = env_files.map(|file| around.directory.join(file)).collect();
         let names = loader.variables(&directory, &env_files, &around.variables)?;
         let root = loader.files(&files, &directory, &names)?;
         let mut warnings = loader.warnings();
-        let root = project::finish(root, request, around, &names, &mut warnings)?;
+        let root = project::finish(root, request, around, &names, &mut warnings, &loader.budget)?;
         let variables = Variables(names);
         Ok(Self {
             root,
@@ -106,9 +124,13 @@ fn named_or_found(request: &Request, around: &Surroundings<'_>) -> Result<Vec<Pa
     if !request.files.is_empty() {
         return Ok(request.files.clone());
     }
+    // One that is too large is not passed over for the next.
     let found = NAMES
         .iter()
-        .find(|name| (around.read)(&around.directory.join(name)).is_ok());
+        .find(|name| match (around.read)(&around.directory.join(name)) {
+            Ok(_) => true,
+            Err(error) => error.kind() == io::ErrorKind::FileTooLarge,
+        });
     found.map(|name| vec![PathBuf::from(name)]).ok_or_else(|| {
         let place = Place::whole(&around.directory.to_string_lossy());
         let names = NAMES.join(", ");
@@ -127,6 +149,7 @@ pub(super) struct Loader<'a> {
     /// What files of variables lose.
     lost: Vec<String>,
     depth: usize,
+    pub(super) budget: Budget,
 }
 
 impl Loader<'_> {
@@ -170,9 +193,12 @@ impl Loader<'_> {
                 Err(error) => return Err(unreadable(&Place::whole(&shown), &shown, &error)),
             };
             let text = utf8(&bytes, &shown)?;
-            let read = variables::parse_variables(&shown, &text, known, &mut self.lost)?;
+            let read = variables::parse_within(&self.budget, &shown, &text, known, &mut self.lost)?;
             found.extend(read);
         }
+        let copied = known.iter().map(|(name, value)| name.len() + value.len());
+        self.budget
+            .charge(&Place::whole(&directory.to_string_lossy()), copied.sum())?;
         found.extend(known.clone());
         Ok(found)
     }
@@ -212,7 +238,8 @@ impl Loader<'_> {
         let shown = shown.to_string_lossy();
         let bytes = (self.around.read)(path)
             .map_err(|error| unreadable(&Place::whole(&shown), &shown, &error))?;
-        let mut documents = parse::parse(&shown, &utf8(&bytes, &shown)?)?;
+        self.budget.charge(&Place::whole(&shown), bytes.len())?;
+        let mut documents = parse::parse(&shown, &utf8(&bytes, &shown)?, &self.budget)?;
         documents.retain(|document| !document.is_null());
         if documents.is_empty() {
             return Err(Trouble::new(
@@ -226,7 +253,8 @@ impl Loader<'_> {
         };
         for document in &mut documents {
             self.ignored.extend(keys::check(document)?);
-            interpolate(document, names, &mut self.missing)?;
+            interpolate(document, names, &mut self.missing, &self.budget)?;
+            canonical::charge_ports(document, &self.budget)?;
             canonical::file(document, &base)?;
         }
         Ok(documents)
@@ -251,10 +279,12 @@ impl Loader<'_> {
             _ => return Err(entry.node.unlike("include", "a list of files")),
         };
         self.depth += 1;
-        if self.depth > DEEPEST {
+        if self.depth > INCLUDE_DEPTH.max {
             return Err(Trouble::new(
                 &entry.at,
-                format!("include: files are nested more than {DEEPEST} deep; is there a cycle?"),
+                format!(
+                    "include: files are nested more than {INCLUDE_DEPTH} deep; is there a cycle?"
+                ),
             ));
         }
         for item in items {

@@ -4,18 +4,17 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use granit_parser::{Event, Options, Parser, ScalarStyle, Span, StrInput, Tag};
+use skep_proto::limits::{YAML_DEPTH, YAML_VALUES};
 
+use super::budget::{Budget, Extent, VALUE};
 use super::tree::{Entry, Map, Mark, Node, Value};
 use crate::stack::place::{Place, Trouble};
-
-/// Values of one file, those of anchors counted at each use: a few lines of aliases of aliases can mean billions.
-const MOST_VALUES: usize = 200_000;
 
 /// Reads the documents of a file.
 ///
 /// # Errors
 /// Where YAML's rules are broken, a key stands twice, or aliases grow without bound.
-pub fn parse(file: &str, text: &str) -> Result<Vec<Node>, Trouble> {
+pub fn parse(file: &str, text: &str, budget: &Budget) -> Result<Vec<Node>, Trouble> {
     let mut options = Options::default();
     options.set_emit_comments(false);
     let mut reader = Reader {
@@ -23,6 +22,8 @@ pub fn parse(file: &str, text: &str) -> Result<Vec<Node>, Trouble> {
         file: file.into(),
         anchors: BTreeMap::new(),
         values: 0,
+        depth: 0,
+        budget,
     };
     let mut documents = Vec::new();
     while let Some((event, span)) = reader.next()? {
@@ -39,7 +40,11 @@ struct Reader<'a> {
     events: Parser<'a, StrInput<'a>>,
     file: Arc<str>,
     anchors: BTreeMap<usize, Node>,
+    /// Values so far, those of anchors counted at each use.
     values: usize,
+    /// Lists and maps around the next value.
+    depth: usize,
+    budget: &'a Budget,
 }
 
 impl<'a> Reader<'a> {
@@ -72,7 +77,8 @@ impl<'a> Reader<'a> {
     /// The node that begins with `event`.
     fn node(&mut self, event: Event<'a>, span: &Span) -> Result<Node, Trouble> {
         let at = self.place(span);
-        self.count(&at, 1)?;
+        self.count(&at, 1, 1)?;
+        self.depth += 1;
         let (value, anchor, tag) = match event {
             Event::Scalar(text, style, anchor, tag) => {
                 let texts = tag
@@ -80,6 +86,7 @@ impl<'a> Reader<'a> {
                     .is_some_and(|tag| core_name(tag) == Some("str"));
                 let quoted = style != ScalarStyle::Plain || texts;
                 let null = !quoted && matches!(&*text, "" | "~" | "null" | "Null" | "NULL");
+                self.budget.charge(&at, VALUE + text.len())?;
                 let text = text.into_owned();
                 let value = if null {
                     Value::Null
@@ -91,27 +98,42 @@ impl<'a> Reader<'a> {
             Event::SequenceStart(_, anchor, tag) => (self.list(&at)?, anchor, tag),
             Event::MappingStart(_, anchor, tag) => (self.map(&at)?, anchor, tag),
             Event::Alias(anchor) => {
-                let Some(node) = self.anchors.get(&anchor).cloned() else {
-                    return Err(Trouble::new(&at, "this alias stands within its own anchor"));
-                };
-                self.count(&at, size(&node))?;
-                return Ok(node);
+                self.depth -= 1;
+                return self.alias(anchor, &at);
             }
             _ => return Err(Trouble::new(&at, "expected a value")),
         };
+        self.depth -= 1;
         let mark = tag.map_or(Ok(Mark::Merge), |tag| mark(&tag, &at))?;
         let node = Node { at, value, mark };
         if anchor > 0 {
+            self.budget.charge(&node.at, Extent::of(&node).bytes)?;
             self.anchors.insert(anchor, node.clone());
         }
         Ok(node)
     }
 
-    fn count(&mut self, at: &Place, values: usize) -> Result<(), Trouble> {
+    fn alias(&mut self, anchor: usize, at: &Place) -> Result<Node, Trouble> {
+        let Some(node) = self.anchors.get(&anchor) else {
+            return Err(Trouble::new(at, "this alias stands within its own anchor"));
+        };
+        let extent = Extent::of(node);
+        self.budget.charge(at, extent.bytes)?;
+        let node = node.clone();
+        self.count(at, extent.values, extent.depth)?;
+        Ok(node)
+    }
+
+    /// Counts values that are nested `depth` levels below this place.
+    fn count(&mut self, at: &Place, values: usize, depth: usize) -> Result<(), Trouble> {
         self.values = self.values.saturating_add(values);
-        if self.values > MOST_VALUES {
-            let text = format!("aliases make more than {MOST_VALUES} values of this file");
+        if self.values > YAML_VALUES.max {
+            let text =
+                format!("entries and aliases make more than {YAML_VALUES} values of this file");
             return Err(Trouble::new(at, text));
+        }
+        if self.depth + depth > YAML_DEPTH.max {
+            return Err(Trouble::new(at, YAML_DEPTH.exceeded()));
         }
         Ok(())
     }
@@ -176,14 +198,6 @@ fn merge_below(map: &mut Map, below: Node) -> Result<(), Trouble> {
         }),
         Value::Null => Ok(()),
         Value::Text { .. } => Err(below.unlike("<<", "a map or a list of maps")),
-    }
-}
-
-fn size(node: &Node) -> usize {
-    match &node.value {
-        Value::Null | Value::Text { .. } => 1,
-        Value::List(list) => 1 + list.iter().map(size).sum::<usize>(),
-        Value::Map(map) => 1 + map.values().map(|entry| size(&entry.node)).sum::<usize>(),
     }
 }
 

@@ -1,8 +1,10 @@
 //! The last steps of reading: profiles, the variables of services, and whether all that is named is there. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io::ErrorKind;
 use std::path::Path;
 
+use super::budget::Budget;
 use super::load::{Request, Surroundings, unreadable, utf8};
 use super::order::order;
 use super::tree::{Entry, Map, Node, Value};
@@ -22,9 +24,10 @@ pub fn finish(
     around: &Surroundings<'_>,
     names: &BTreeMap<String, String>,
     warnings: &mut Vec<String>,
+    budget: &Budget,
 ) -> Result<Node, Trouble> {
     version(&root)?;
-    resolve_bare(&mut root, names);
+    resolve_bare(&mut root, names, budget)?;
     merge::settle(&mut root);
     let at = root.at.clone();
     let Value::Map(map) = &mut root.value else {
@@ -46,7 +49,7 @@ pub fn finish(
         let at = entry.at.clone();
         service_name(name, &at)?;
         if let Value::Map(service) = &mut entry.node.value {
-            environment(service, name, around, names, warnings)?;
+            environment(service, name, around, names, warnings, budget)?;
             add_default_network(service, &at);
         }
     }
@@ -104,13 +107,17 @@ fn select(services: &mut Map, request: &Request, names: &BTreeMap<String, String
 }
 
 /// A variable or label without a value: a variable takes it from the environment, or goes.
-fn resolve_bare(root: &mut Node, names: &BTreeMap<String, String>) {
+fn resolve_bare(
+    root: &mut Node,
+    names: &BTreeMap<String, String>,
+    budget: &Budget,
+) -> Result<(), Trouble> {
     let Value::Map(map) = &mut root.value else {
-        return;
+        return Ok(());
     };
     let Some(Value::Map(services)) = map.get_mut("services").map(|entry| &mut entry.node.value)
     else {
-        return;
+        return Ok(());
     };
     for entry in services.values_mut() {
         let Value::Map(service) = &mut entry.node.value else {
@@ -122,11 +129,13 @@ fn resolve_bare(root: &mut Node, names: &BTreeMap<String, String>) {
         {
             for (name, entry) in environment.iter_mut() {
                 if let (Value::Null, Some(value)) = (&entry.node.value, names.get(name)) {
+                    budget.charge(&entry.at, value.len())?;
                     entry.node = Node::text(&entry.node.at, value.clone());
                 }
             }
         }
     }
+    Ok(())
 }
 
 /// Puts what the files of variables say below what the service says.
@@ -136,6 +145,7 @@ fn environment(
     around: &Surroundings<'_>,
     names: &BTreeMap<String, String>,
     warnings: &mut Vec<String>,
+    budget: &Budget,
 ) -> Result<(), Trouble> {
     let Some(files) = service.remove("env_file") else {
         return Ok(());
@@ -143,7 +153,7 @@ fn environment(
     let path = format!("services.{name}.env_file");
     let mut found = Map::new();
     for item in files.node.as_list().unwrap_or_default() {
-        for (name, value) in file_of(item, &path, around, names, warnings)? {
+        for (name, value) in file_of(item, &path, around, names, warnings, budget)? {
             found.insert(name, Entry::new(Node::text(&item.at, value)));
         }
     }
@@ -162,12 +172,17 @@ fn file_of(
     around: &Surroundings<'_>,
     names: &BTreeMap<String, String>,
     warnings: &mut Vec<String>,
+    budget: &Budget,
 ) -> Result<Vec<(String, String)>, Trouble> {
     let text = |key| item.get(key).and_then(Node::as_text);
     let file = text("path").unwrap_or_default();
     let bytes = match (around.read)(Path::new(file)) {
         Ok(bytes) => bytes,
-        Err(_) if text("required") == Some("false") => return Ok(Vec::new()),
+        Err(error)
+            if text("required") == Some("false") && error.kind() != ErrorKind::FileTooLarge =>
+        {
+            return Ok(Vec::new());
+        }
         Err(error) => {
             let trouble = unreadable(&item.at, file, &error);
             return Err(Trouble::new(&item.at, format!("{path}: {}", trouble.text)));
@@ -175,8 +190,8 @@ fn file_of(
     };
     let content = utf8(&bytes, file)?;
     match text("format") {
-        None => variables::parse_variables(file, &content, names, warnings),
-        Some("raw") => variables::parse_raw(file, &content),
+        None => variables::parse_within(budget, file, &content, names, warnings),
+        Some("raw") => variables::parse_raw(budget, file, &content),
         Some(other) => Err(Trouble::new(
             &item.at,
             format!("{path}: unknown format \"{other}\"; there is raw"),

@@ -3,11 +3,15 @@
 //! A line is `NAME=VALUE`, with an optional `export` before it. A value in single quotes stands as it is; in
 //! double quotes it may have escapes; in double quotes or none it may name variables. `#` begins a comment.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use super::budget::{Budget, VALUE};
 use super::interpolate::{Missing, substitute};
 use crate::stack::place::{Place, Trouble};
+
+/// Further warnings about variables that are not set would not be read.
+const MAX_WARNINGS: usize = 100;
 
 /// Reads variables from `text`. A name without a value takes it from `known`, and is left out where there is none. What a
 /// value loses since it names a variable that nobody has set is told in `warnings`: a password may hold a dollar sign.
@@ -20,6 +24,21 @@ pub fn parse_variables(
     known: &BTreeMap<String, String>,
     warnings: &mut Vec<String>,
 ) -> Result<Vec<(String, String)>, Trouble> {
+    parse_within(&Budget::default(), file, text, known, warnings)
+}
+
+/// As [`parse_variables`], charged to the budget of a project.
+pub fn parse_within(
+    budget: &Budget,
+    file: &str,
+    text: &str,
+    known: &BTreeMap<String, String>,
+    warnings: &mut Vec<String>,
+) -> Result<Vec<(String, String)>, Trouble> {
+    let copied = known.iter().map(|(name, value)| name.len() + value.len());
+    budget.charge(&Place::whole(file), text.len() + copied.sum::<usize>())?;
+    // Several services may have the same file.
+    let mut warned: BTreeSet<String> = warnings.iter().cloned().collect();
     let file: Arc<str> = file.into();
     let mut found: Vec<(String, String)> = Vec::new();
     let mut names = known.clone();
@@ -47,12 +66,17 @@ pub fn parse_variables(
             Some(rest) => {
                 let mut missing = Missing::default();
                 let more = || lines.next().map(|(_, line)| line.to_owned());
-                let value = value(rest, more, &names, &at, &mut missing)?;
-                warn(&at, &missing, warnings);
+                let value = value(rest, more, &names, &at, &mut missing, budget)?;
+                for text in missing.0.iter().map(|name| warning(&at, name)) {
+                    if warned.len() < MAX_WARNINGS && warned.insert(text.clone()) {
+                        warnings.push(text);
+                    }
+                }
                 Some(value)
             }
         };
         if let Some(value) = value {
+            budget.charge(&at, VALUE + value.len())?;
             names
                 .entry(name.to_owned())
                 .or_insert_with(|| value.clone());
@@ -62,24 +86,26 @@ pub fn parse_variables(
     Ok(found)
 }
 
-fn warn(at: &Place, missing: &Missing, warnings: &mut Vec<String>) {
-    for name in &missing.0 {
-        let text = format!(
-            "{at}: variable {name} is not set; an empty text stands for ${name}; if it is no variable, put the value \
-             in single quotes"
-        );
-        // Several services may have the same file.
-        if !warnings.contains(&text) {
-            warnings.push(text);
-        }
-    }
+fn warning(at: &Place, name: &str) -> String {
+    format!(
+        "{at}: variable {name} is not set; an empty text stands for ${name}; if it is no variable, put the value \
+         in single quotes"
+    )
 }
 
 /// Reads lines that stand as they are: `NAME=VALUE`, nothing is quoted and nothing replaced.
 ///
 /// # Errors
 /// Names file, line and what is wrong there.
-pub fn parse_raw(file: &str, text: &str) -> Result<Vec<(String, String)>, Trouble> {
+pub fn parse_raw(
+    budget: &Budget,
+    file: &str,
+    text: &str,
+) -> Result<Vec<(String, String)>, Trouble> {
+    budget.charge(
+        &Place::whole(file),
+        text.len() + VALUE * text.lines().count(),
+    )?;
     let mut found = Vec::new();
     for (number, line) in text.lines().enumerate() {
         if line.trim().is_empty() || line.trim_start().starts_with('#') {
@@ -123,15 +149,17 @@ fn value(
     known: &BTreeMap<String, String>,
     at: &Place,
     missing: &mut Missing,
+    budget: &Budget,
 ) -> Result<String, Trouble> {
     let trimmed = rest.trim_start();
     let Some(quote @ ('"' | '\'')) = trimmed.chars().next() else {
-        return substitute(plain(rest), known, missing, at);
+        return substitute(plain(rest), known, missing, budget, at);
     };
     let mut text = trimmed.get(1..).unwrap_or_default().to_owned();
+    let mut line_start = 0;
     let end = loop {
-        if let Some(end) = closing(&text, quote) {
-            break end;
+        if let Some(end) = closing(text.get(line_start..).unwrap_or_default(), quote) {
+            break line_start + end;
         }
         let Some(next) = more() else {
             return Err(Trouble::new(
@@ -140,6 +168,7 @@ fn value(
             ));
         };
         text.push('\n');
+        line_start = text.len();
         text.push_str(&next);
     };
     let behind = text.get(end + 1..).unwrap_or_default().trim();
@@ -153,7 +182,7 @@ fn value(
     if quote == '\'' {
         return Ok(inner.to_owned());
     }
-    substitute(&unescape(inner), known, missing, at)
+    substitute(&unescape(inner), known, missing, budget, at)
 }
 
 /// A value without quotes ends at ` #` or the line's end.

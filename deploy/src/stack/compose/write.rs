@@ -9,6 +9,9 @@ const SECTIONS: [&str; 6] = [
     "name", "services", "networks", "volumes", "secrets", "configs",
 ];
 
+/// YAML reads a longer key only behind `?`.
+const MAX_IMPLICIT_KEY: usize = 1000;
+
 impl Project {
     /// The project as one file.
     pub fn canonical(&self) -> String {
@@ -28,7 +31,12 @@ impl Project {
 
 fn pair(key: &str, node: &Node, depth: usize, out: &mut String) {
     out.push_str(&"  ".repeat(depth));
-    out.push_str(&scalar(key, Style::Key));
+    let key = scalar(key, Style::Key);
+    if key.len() > MAX_IMPLICIT_KEY {
+        out.push_str(&format!("? {key}\n{}", "  ".repeat(depth)));
+    } else {
+        out.push_str(&key);
+    }
     out.push(':');
     behind(node, depth, out);
 }
@@ -115,7 +123,12 @@ fn scalar(text: &str, style: Style) -> String {
             '\n' => out.push_str("\\n"),
             '\r' => out.push_str("\\r"),
             '\t' => out.push_str("\\t"),
-            c if c.is_control() || matches!(c, '\u{85}' | '\u{2028}' | '\u{2029}' | '\u{feff}') => {
+            c if c.is_control()
+                || matches!(
+                    c,
+                    '\u{2028}' | '\u{2029}' | '\u{feff}' | '\u{fffe}' | '\u{ffff}'
+                ) =>
+            {
                 out.push_str(&format!("\\U{:08x}", u32::from(c)));
             }
             c => out.push(c),
@@ -145,6 +158,10 @@ fn looks_typed(text: &str) -> bool {
     ];
     let number =
         |c: char| c.is_ascii_hexdigit() || matches!(c, '.' | ':' | '-' | '+' | '_' | 'x' | 'o');
-    words.contains(&text.to_ascii_lowercase().as_str())
+    let text = text.to_ascii_lowercase();
+    // Every timestamp begins with its year.
+    let year = text.split_once('-').map(|(year, _)| year);
+    words.contains(&text.as_str())
+        || year.is_some_and(|year| year.len() == 4 && year.bytes().all(|it| it.is_ascii_digit()))
         || (text.starts_with(|c: char| c.is_ascii_digit() || c == '.') && text.chars().all(number))
 }

@@ -2,8 +2,28 @@
 
 use skep_proto::port::{self, Written};
 
+use crate::stack::compose::budget::{Budget, VALUE};
 use crate::stack::compose::tree::{Map, Node, Value};
 use crate::stack::place::Trouble;
+
+/// Values and keys in the long form of a port.
+const LONG_FORM: usize = 10;
+
+/// Charges what the ranges of a file's ports expand to, before they are expanded.
+pub fn charge_ports(file: &Node, budget: &Budget) -> Result<(), Trouble> {
+    let services = file.get("services").and_then(Node::as_map);
+    let services = services.into_iter().flat_map(Map::values);
+    let lists = services.filter_map(|it| it.node.get("ports")?.as_list());
+    for item in lists.flatten() {
+        let text = item.as_text().unwrap_or_default();
+        let count = port::count(text);
+        budget.charge(
+            &item.at,
+            count.saturating_mul(LONG_FORM * VALUE + text.len()),
+        )?;
+    }
+    Ok(())
+}
 
 /// A list of ports, each of them one map with one target.
 pub fn all(node: Node, path: &str) -> Result<Node, Trouble> {
