@@ -8,6 +8,7 @@ pub mod check;
 pub mod commands;
 pub mod daemon;
 pub mod demo;
+pub mod input;
 pub mod lab;
 pub mod login;
 pub mod output;

@@ -27,6 +27,7 @@ mod histories;
 mod image_commands;
 mod images;
 mod impostors;
+mod limits;
 mod logins;
 mod logs;
 mod membership;

@@ -43,11 +43,7 @@ pub(super) async fn services(client: &Client) -> anyhow::Result<Vec<Service>> {
 
 /// All tasks, with those that have ended.
 pub(super) async fn tasks(client: &Client) -> anyhow::Result<Vec<Task>> {
-    let answer = persist(|| {
-        let mut control = client.control.clone();
-        async move { control.list_tasks(v1::ListTasksRequest::default()).await }
-    })
-    .await?;
+    let answer = persist(|| super::task::fetch(client, v1::ListTasksRequest::default())).await?;
     let tasks = answer.tasks.into_iter().filter_map(|entry| entry.task);
     tasks.map(|it| Ok(Task::try_from(it)?)).collect()
 }

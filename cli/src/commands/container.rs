@@ -153,7 +153,7 @@ const COLUMNS: &[Column<Row>] = &[
     }),
     ("CREATED", |row, _| ago(&row.created)),
     ("STATUS", |row, _| row.status.clone()),
-    ("PORTS", |row, _| row.ports.join(", ")),
+    ("PORTS", |row, _| output::ports::joined(&row.ports)),
     ("NAMES", |row, _| row.name.clone()),
 ];
 

@@ -1,6 +1,6 @@
 //! `skep context`. Needs no cluster: it is about files of this user.
 
-use std::io::{self, Read};
+use std::io;
 use std::path::Path;
 use std::process::ExitCode;
 
@@ -9,15 +9,14 @@ use data_encoding::HEXLOWER;
 use serde::Serialize;
 use serde_json::{Value, json};
 use skep_proto::channel::AccessToken;
+use skep_proto::limits::INPUT_LINE;
 
 use crate::args::DEFAULT_HOST;
 use crate::args::ListArgs;
 use crate::args::context::{ContextCommand, CreateArgs, InspectArgs, RemoveArgs};
+use crate::input;
 use crate::output::{self, Column, Shown};
 use crate::reach::{DEFAULT, Kept, Said, Store, addresses};
-
-/// Most bytes of a file with a token.
-const LARGEST: u64 = 4096;
 
 /// Does what `skep context …` says.
 ///
@@ -72,15 +71,12 @@ fn create(args: CreateArgs) -> anyhow::Result<()> {
 }
 
 fn token(path: &Path) -> anyhow::Result<AccessToken> {
-    let mut text = String::new();
-    if path == Path::new("-") {
-        let read = io::stdin().lock().take(LARGEST).read_to_string(&mut text);
-        read.context("cannot read the standard input")?;
+    let text = if path == Path::new("-") {
+        input::text(io::stdin().lock(), INPUT_LINE).context("cannot read the standard input")?
     } else {
-        let file = std::fs::File::open(path);
-        let read = file.and_then(|file| file.take(LARGEST).read_to_string(&mut text));
-        read.with_context(|| format!("cannot read {}", path.display()))?;
-    }
+        let read = input::text_file(path, INPUT_LINE);
+        read.with_context(|| format!("cannot read {}", path.display()))?
+    };
     Ok(text.parse()?)
 }
 

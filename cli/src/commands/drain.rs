@@ -12,7 +12,7 @@ use skep_proto::wire::{self, v1};
 use tonic::{Code, Response};
 
 use super::client::{Client, persist, request};
-use super::node;
+use super::{node, task};
 use crate::args::swarm::DrainArgs;
 use crate::output;
 
@@ -137,9 +137,9 @@ async fn tasks(
         ..Default::default()
     };
     let answer = persist(|| {
-        let (mut control, message) = (client.control.clone(), message.clone());
+        let message = message.clone();
         async move {
-            match control.list_tasks(message).await {
+            match task::fetch(client, message).await {
                 Err(status) if status.code() == Code::NotFound => {
                     Ok(Response::new(v1::ListTasksAnswer::default()))
                 }

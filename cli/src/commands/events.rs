@@ -97,7 +97,7 @@ fn show(answer: v1::EventsAnswer, format: Option<&Format>) -> anyhow::Result<Opt
 
 fn shown(event: &Event, format: Option<&Format>) -> anyhow::Result<String> {
     match format {
-        None | Some(Format::Table) => Ok(line(event)),
+        None | Some(Format::Table) => Ok(output::escape::inline(&line(event)).into_owned()),
         Some(Format::Json) => Ok(json(event).to_string()),
         Some(Format::Template(template)) if template.text().trim() == WHOLE => {
             Ok(json(event).to_string())

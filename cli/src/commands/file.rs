@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fs::File as Opened;
-use std::io::{self, Read};
+use std::io;
 use std::path::Path;
 use std::process::ExitCode;
 
@@ -12,8 +12,8 @@ use serde::Serialize;
 use serde_json::{Value, json};
 use skep_proto::file::{File, FileId, FileKind, FileSpec, Rotation};
 use skep_proto::level::Feature;
-use skep_proto::validate;
 use skep_proto::wire::v1;
+use skep_proto::{limits, validate};
 use zeroize::Zeroizing;
 
 use super::client::{Client, cluster_knows, persist, request};
@@ -22,6 +22,7 @@ use super::rows::{ago, time};
 use super::{for_each, labels};
 use crate::args::file::{CreateArgs, FileCommand, RotateArgs};
 use crate::args::{InspectArgs, ListArgs, RemoveArgs};
+use crate::input;
 use crate::output::{self, Column, Shown};
 
 /// Does what `skep secret …` or `skep config …` says.
@@ -153,25 +154,22 @@ const FIELDS: &[Column<FileRow>] = &[
 /// Names the file, what is wrong with it and how much there could be.
 fn content(kind: FileKind, name: &str, path: &Path) -> anyhow::Result<Vec<u8>> {
     let mut bytes = Zeroizing::new(Vec::new());
-    let most = u64::try_from(kind.most()).unwrap_or(u64::MAX);
+    let limit = match kind {
+        FileKind::Secret => limits::SECRET,
+        FileKind::Config => limits::CONFIG,
+    };
     if path == Path::new("-") {
-        let read = io::stdin().lock().take(most + 1).read_to_end(&mut bytes);
-        read.context("cannot read the standard input")?;
-        anyhow::ensure!(
-            bytes.len() <= kind.most(),
-            "{kind} \"{name}\" would have more bytes than the {most} ({} KiB) it can have",
-            most / 1024
-        );
+        let read = input::read_into(io::stdin().lock(), limit, &mut bytes);
+        read.with_context(|| format!("{kind} \"{name}\": cannot read the standard input"))?;
     } else {
         let cannot = || format!("cannot read {}", path.display());
         let file = Opened::open(path).with_context(cannot)?;
         let size = file.metadata().with_context(cannot)?.len();
-        if size > most {
-            let size = usize::try_from(size).unwrap_or(usize::MAX);
+        let size = usize::try_from(size).unwrap_or(usize::MAX);
+        if size > limit.max {
             validate::content(kind, name, size)?;
         }
-        let read = file.take(most + 1).read_to_end(&mut bytes);
-        read.with_context(cannot)?;
+        input::read_into(file, limit, &mut bytes).with_context(cannot)?;
     }
     validate::content(kind, name, bytes.len())?;
     Ok(std::mem::take(&mut *bytes))

@@ -1,8 +1,11 @@
 //! `skep task`, and the lists of tasks that other commands show.
 
+use std::collections::BTreeMap;
 use std::process::ExitCode;
 
+use skep_proto::limits::TASK_PAGE;
 use skep_proto::wire::v1;
+use tonic::{Response, Status};
 
 use super::client::{Client, persist};
 use super::rows::{TaskRow, ago};
@@ -36,7 +39,7 @@ const COLUMNS: &[Column<TaskRow>] = &[
         format!("{} {}{canary}", capital(&row.state), ago(&row.since))
     }),
     ("ERROR", |row, width| width.reason(note(row))),
-    ("PORTS", |row, _| row.ports.join(", ")),
+    ("PORTS", |row, _| output::ports::joined(&row.ports)),
 ];
 
 /// To a program an error is an error alone.
@@ -59,6 +62,51 @@ pub fn capital(word: &str) -> String {
     })
 }
 
+/// Reads all pages of a task list. The specs are in `specs`, except from an older manager, which sends one page with a
+/// spec in each task.
+///
+/// # Errors
+/// The status of the first call that fails.
+pub async fn fetch(
+    client: &Client,
+    mut request: v1::ListTasksRequest,
+) -> Result<Response<v1::ListTasksAnswer>, Status> {
+    request.page_size = u32::try_from(TASK_PAGE.max).unwrap_or(u32::MAX);
+    let (mut control, mut tasks, mut specs) = (client.control.clone(), Vec::new(), BTreeMap::new());
+    loop {
+        let page = control.list_tasks(request.clone()).await?.into_inner();
+        tasks.extend(page.tasks);
+        let listed = page.specs.into_iter();
+        specs.extend(listed.map(|it| ((it.service.clone(), it.template), it)));
+        request.page_token = page.next_page_token;
+        if request.page_token.is_empty() {
+            return Ok(Response::new(v1::ListTasksAnswer {
+                tasks,
+                specs: specs.into_values().collect(),
+                next_page_token: Vec::new(),
+            }));
+        }
+    }
+}
+
+fn rows(list: v1::ListTasksAnswer) -> anyhow::Result<Vec<TaskRow>> {
+    let images = list.specs.into_iter().filter_map(|it| {
+        let image = it.spec?.container?.image?;
+        Some(((it.service, it.template), image.name))
+    });
+    let images: BTreeMap<_, _> = images.collect();
+    let rows = list.tasks.into_iter().map(|entry| {
+        let task = entry.task.as_ref();
+        let image = task.and_then(|it| images.get(&(it.service.clone(), it.template)));
+        let mut row = TaskRow::read(entry)?;
+        if let Some(image) = image {
+            row.image.clone_from(image);
+        }
+        Ok(row)
+    });
+    rows.collect()
+}
+
 /// Prints the tasks that `filter` lets through, newest attempt of a slot first.
 ///
 /// # Errors
@@ -68,21 +116,12 @@ pub async fn list(
     filter: v1::ListTasksRequest,
     args: &ListArgs,
 ) -> anyhow::Result<ExitCode> {
-    let answer = persist(|| {
-        let (mut control, filter) = (client.control.clone(), filter.clone());
-        async move { control.list_tasks(filter).await }
-    })
-    .await?;
-    let mut rows = answer
-        .tasks
-        .into_iter()
-        .map(TaskRow::read)
-        .collect::<anyhow::Result<Vec<_>>>()?;
-    let key = |row: &TaskRow| {
+    let mut rows = rows(persist(|| fetch(client, filter.clone())).await?)?;
+    rows.sort_by_cached_key(|row| {
         let number: u32 = row.slot.parse().unwrap_or(u32::MAX);
-        (row.service.clone(), number, row.slot.clone())
-    };
-    rows.sort_by(|a, b| key(a).cmp(&key(b)).then(b.since.cmp(&a.since)));
+        let newest_first = std::cmp::Reverse(row.since.clone());
+        (row.service.clone(), number, row.slot.clone(), newest_first)
+    });
     let shown = Shown {
         columns: COLUMNS,
         fields: FIELDS,

@@ -9,9 +9,11 @@ use anyhow::{Context, bail};
 use serde::Deserialize;
 
 use skep_manager::ElectionTimeout;
+use skep_proto::limits::INPUT_FILE;
 use skep_worker::exec::image::registry::{DEFAULT_REGISTRY, RegistrySettings, normal};
 
 use crate::args::{DaemonArgs, read};
+use crate::input;
 
 /// Read when no other file is named and it is there.
 pub const DEFAULT_FILE: &str = "/etc/skep/skep.toml";
@@ -198,7 +200,7 @@ fn generic(file: &[String], line: &[String]) -> anyhow::Result<BTreeMap<String, 
 
 fn read_file(named: Option<&Path>) -> anyhow::Result<File> {
     let path = named.unwrap_or(Path::new(DEFAULT_FILE));
-    let text = match std::fs::read_to_string(path) {
+    let text = match input::text_file(path, INPUT_FILE) {
         Ok(text) => text,
         Err(error) if named.is_none() && error.kind() == std::io::ErrorKind::NotFound => {
             return Ok(File::default());

@@ -1,10 +1,11 @@
 //! `skep login` and `skep logout`.
 
-use std::io::{BufRead, IsTerminal, Read};
+use std::io::IsTerminal;
 use std::process::ExitCode;
 
 use anyhow::{Context, bail};
 use skep_proto::image::RegistryAuth;
+use skep_proto::limits::INPUT_LINE;
 use skep_proto::wire::v1;
 use tonic::{Code, Status};
 
@@ -12,11 +13,9 @@ use super::file::Logins;
 use super::registry;
 use crate::args::image::{LoginArgs, LogoutArgs};
 use crate::commands::client::{Client, said};
+use crate::input;
 use crate::output;
 use crate::terminal::Silent;
-
-/// The most that is read as a password.
-const MAX_PASSWORD: u64 = 64 << 10;
 
 /// Shows a registry who we are, and keeps what it takes.
 ///
@@ -119,21 +118,13 @@ fn asked(args: &LoginArgs) -> anyhow::Result<RegistryAuth> {
 }
 
 fn from_stdin() -> anyhow::Result<String> {
-    let mut text = String::new();
-    let read = std::io::stdin()
-        .lock()
-        .take(MAX_PASSWORD)
-        .read_to_string(&mut text);
-    read.context("cannot read the password from the standard input")?;
+    let read = input::text(std::io::stdin().lock(), INPUT_LINE);
+    let text = read.context("cannot read the password from the standard input")?;
     Ok(text.trim_end_matches(['\r', '\n']).to_owned())
 }
 
 fn prompt(words: &str) -> anyhow::Result<String> {
     output::ask(words)?;
-    let mut line = String::new();
-    std::io::stdin()
-        .lock()
-        .read_line(&mut line)
-        .context("cannot read the standard input")?;
+    let line = input::line().context("cannot read the standard input")?;
     Ok(line.trim_end_matches(['\r', '\n']).to_owned())
 }

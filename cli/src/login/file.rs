@@ -9,8 +9,10 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, bail};
 use serde_json::{Map, Value, json};
 use skep_proto::image::RegistryAuth;
+use skep_proto::limits::INPUT_FILE;
 
 use super::program::Program;
+use crate::input;
 
 /// Under which docker.io is kept.
 const DOCKER_IO: &str = "https://index.docker.io/v1/";
@@ -32,7 +34,7 @@ impl Logins {
     }
 
     pub(super) fn read(path: &Path) -> anyhow::Result<Self> {
-        let file = match fs::read(path) {
+        let file = match input::file(path, INPUT_FILE) {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => Map::new(),
             Err(error) => {
                 return Err(error).with_context(|| format!("cannot read {}", path.display()));

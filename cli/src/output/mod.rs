@@ -1,9 +1,11 @@
 //! How things are shown: tables for people, JSON and templates for programs. Decides nothing.
 
 pub mod aligned;
+pub mod escape;
 pub mod fields;
 pub mod filter;
 pub mod format;
+pub mod ports;
 pub mod progress;
 mod redact;
 pub mod size;
@@ -102,11 +104,16 @@ impl Width {
     }
 }
 
-/// Writes `text` and a line's end to the standard output. A reader that has gone away is no error.
+/// Writes `text` and a line's end to the standard output, with control characters escaped. A reader that has gone
+/// away is no error.
 ///
 /// # Errors
 /// What the system says when it cannot write.
 pub fn line(text: &str) -> io::Result<()> {
+    raw_line(&escape::lines(text))
+}
+
+fn raw_line(text: &str) -> io::Result<()> {
     let mut out = io::stdout().lock();
     match out
         .write_all(text.as_bytes())
@@ -128,7 +135,7 @@ pub fn clear() -> io::Result<()> {
 /// Writes `text` and a line's end to the standard error output.
 pub fn notice(text: &str) {
     // Nobody is left to be told where even this cannot be written.
-    drop(writeln!(io::stderr().lock(), "{text}"));
+    drop(writeln!(io::stderr().lock(), "{}", escape::lines(text)));
 }
 
 /// Asks at the terminal: no line ends behind the question.
@@ -137,7 +144,7 @@ pub fn notice(text: &str) {
 /// What the system says when it cannot write.
 pub fn ask(question: &str) -> io::Result<()> {
     let mut err = io::stderr().lock();
-    err.write_all(question.as_bytes())?;
+    err.write_all(escape::lines(question).as_bytes())?;
     err.flush()
 }
 
@@ -225,7 +232,8 @@ fn lines_of<T: Serialize + 'static>(
     width: Width,
 ) -> anyhow::Result<Vec<String>> {
     let fields = rows.iter().map(|row| fields::of(*row, shown, width));
-    let fields = fields.collect::<Result<Vec<_>, _>>()?;
+    let mut fields = fields.collect::<Result<Vec<_>, _>>()?;
+    fields.iter_mut().for_each(escape_cells);
     let headings = match fields.first() {
         Some(first) => run(template, &fields::headings(first, shown))?,
         // Which keys a row has of its own is not known without one.
@@ -235,6 +243,16 @@ fn lines_of<T: Serialize + 'static>(
     };
     let rows = fields.iter().map(|fields| run(template, fields));
     std::iter::once(Ok(headings)).chain(rows).collect()
+}
+
+/// Tabs and line ends divide the table, so only the template may add them.
+fn escape_cells(value: &mut Value) {
+    match value {
+        Value::String(text) => *text = escape::inline(text).into_owned(),
+        Value::Array(items) => items.iter_mut().for_each(escape_cells),
+        Value::Object(fields) => fields.values_mut().for_each(escape_cells),
+        _ => {}
+    }
 }
 
 /// `rows` as a table without lines, as Docker shows it.
@@ -248,7 +266,8 @@ pub fn table<'a, T: 'a>(
     table.set_content_arrangement(ContentArrangement::Disabled);
     table.set_header(columns.iter().map(|(heading, _)| *heading));
     for row in rows {
-        table.add_row(columns.iter().map(|(_, cell)| cell(row, width)));
+        let cells = columns.iter().map(|(_, cell)| cell(row, width));
+        table.add_row(cells.map(|cell| escape::inline(&cell).into_owned()));
     }
     let last = columns.len().saturating_sub(1);
     for (number, column) in table.column_iter_mut().enumerate() {
@@ -296,7 +315,12 @@ pub fn inspected<T: Serialize>(
         }
         Format::Template(template) => {
             for (object, docker) in objects.iter().zip(docker) {
-                line(&run(&template, &fields::with(docker, object)?)?)?;
+                let text = run(&template, &fields::with(docker, object)?)?;
+                // A program that asks for a value, such as the content of a config, needs it unchanged.
+                match io::stdout().is_terminal() {
+                    true => line(&text)?,
+                    false => raw_line(&text)?,
+                }
             }
         }
         Format::TableOf(_) => bail!("--format: \"table TEMPLATE\" is for lists"),
@@ -308,7 +332,13 @@ pub fn inspected<T: Serialize>(
 fn outline(value: &Value, depth: usize, text: &mut String) {
     let Value::Object(fields) = value else { return };
     for (key, value) in fields {
-        let indent = "  ".repeat(depth);
+        let (indent, key) = ("  ".repeat(depth), escape::inline(key));
+        // Further lines of a value are indented, so that they cannot pass for keys.
+        let plain = |value| {
+            plain(value)
+                .trim_end_matches('\n')
+                .replace('\n', &format!("\n{indent}    "))
+        };
         match value {
             Value::Null => {}
             Value::String(text) if text.is_empty() => {}

@@ -145,7 +145,7 @@ pub fn show_slots(
     }
     for (bar, slot) in bars.iter().zip(shown) {
         bar.set_prefix(slot.slot.clone());
-        bar.set_message(slot.message.clone());
+        bar.set_message(super::escape::inline(&slot.message).into_owned());
         bar.set_position(slot.rung);
     }
 }

@@ -8,9 +8,11 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, bail, ensure};
 use serde::{Deserialize, Serialize};
 use skep_proto::channel::AccessToken;
+use skep_proto::limits::{INPUT_FILE, INPUT_LINE};
 use skep_proto::validate;
 
 use super::DEFAULT;
+use crate::input;
 use crate::output;
 
 /// Which context is in use.
@@ -74,7 +76,7 @@ impl Store {
     /// When the file cannot be read.
     pub fn current(&self) -> anyhow::Result<String> {
         let path = self.0.join(CURRENT);
-        match fs::read_to_string(&path) {
+        match input::text_file(&path, INPUT_FILE) {
             Ok(name) if name.trim().is_empty() => Ok(DEFAULT.to_owned()),
             Ok(name) => Ok(name.trim().to_owned()),
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(DEFAULT.to_owned()),
@@ -121,7 +123,7 @@ impl Store {
         checked(name)?;
         let directory = self.directory(name);
         let path = directory.join("context.json");
-        let bytes = match fs::read(&path) {
+        let bytes = match input::file(&path, INPUT_FILE) {
             Err(error) if error.kind() == ErrorKind::NotFound => bail!(
                 "there is no context \"{name}\"; see what there is with: skep context ls, or make it with: skep \
                  context create"
@@ -198,7 +200,7 @@ fn token(path: &Path) -> anyhow::Result<AccessToken> {
             path.display()
         ));
     }
-    let text = fs::read_to_string(path).with_context(cannot)?;
+    let text = input::text_file(path, INPUT_LINE).with_context(cannot)?;
     text.parse()
         .with_context(|| format!("the token in {}", path.display()))
 }

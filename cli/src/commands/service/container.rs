@@ -1,10 +1,12 @@
 //! From what was typed about a service's containers to their spec.
 
 use anyhow::Context;
+use skep_proto::limits::INPUT_FILE;
 use skep_proto::spec::{ContainerSpec, DnsConfig, HealthCheck, HealthTest, Privileges};
 
 use crate::args::read::container::{Security, env_file};
 use crate::args::service::{ContainerArgs, HealthArgs};
+use crate::input;
 
 /// Puts what was typed into `spec`, which has its own environment already.
 ///
@@ -14,7 +16,7 @@ pub(super) fn fill(args: ContainerArgs, spec: &mut ContainerSpec) -> anyhow::Res
     let mut env = Vec::new();
     for path in &args.env_file {
         let shown = path.display();
-        let text = std::fs::read_to_string(path);
+        let text = input::text_file(path, INPUT_FILE);
         let text = text.with_context(|| format!("--env-file: cannot read {shown}"))?;
         let entries = env_file(&text).map_err(|reason| anyhow::anyhow!("{shown}: {reason}"))?;
         env.extend(entries.into_iter().filter_map(with_value));

@@ -118,7 +118,7 @@ impl Board {
                 });
                 bar.set_length(u64::from(desired));
                 bar.set_position(u64::from(running));
-                bar.set_message(message.to_owned());
+                bar.set_message(output::escape::inline(message).into_owned());
             }
         }
     }

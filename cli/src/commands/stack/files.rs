@@ -1,16 +1,14 @@
 //! Reads compose files from this machine.
 
-use std::io::{self, Read};
+use std::io;
 use std::path::Path;
 
 use anyhow::Context;
 use skep_deploy::stack::{Project, Request, Surroundings, Wanted, convert};
+use skep_proto::limits::STACK_FILE;
 
 use crate::args::stack::FileArgs;
-use crate::output;
-
-/// Bytes of one file that are read at most.
-const MOST_BYTES: u64 = 16 * 1024 * 1024;
+use crate::{input, output};
 
 fn surroundings() -> anyhow::Result<Surroundings<'static>> {
     // What is not UTF-8 cannot stand in a compose file.
@@ -24,17 +22,10 @@ fn surroundings() -> anyhow::Result<Surroundings<'static>> {
 }
 
 fn read_file(path: &Path) -> io::Result<Vec<u8>> {
-    let mut bytes = Vec::new();
     if path.file_name().is_some_and(|name| name == "-") {
-        io::stdin()
-            .lock()
-            .take(MOST_BYTES)
-            .read_to_end(&mut bytes)?;
-        return Ok(bytes);
+        return input::read(io::stdin().lock(), STACK_FILE);
     }
-    let file = std::fs::File::open(path)?;
-    file.take(MOST_BYTES).read_to_end(&mut bytes)?;
-    Ok(bytes)
+    input::file(path, STACK_FILE)
 }
 
 /// The project that the files describe; warnings are shown.

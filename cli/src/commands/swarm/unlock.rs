@@ -1,6 +1,6 @@
 //! `skep swarm unlock`, `skep swarm unlock-key` and what is said where managers begin to be locked.
 
-use std::io::{self, BufRead, IsTerminal, Read};
+use std::io::{self, IsTerminal};
 use std::process::ExitCode;
 
 use anyhow::{Context, bail};
@@ -9,11 +9,9 @@ use skep_proto::wire::v1;
 
 use crate::args::swarm::UnlockKeyArgs;
 use crate::commands::client::{Client, persist, request, said};
+use crate::input;
 use crate::output;
 use crate::terminal::Silent;
-
-/// No key is as long as this.
-const MOST: u64 = 4096;
 
 /// Unlocks this node's manager with the key that is typed or piped in.
 pub async fn unlock(client: &Client) -> anyhow::Result<ExitCode> {
@@ -41,12 +39,11 @@ fn read() -> anyhow::Result<UnlockKey> {
     } else {
         None
     };
-    let mut line = String::new();
-    let read = io::stdin().lock().take(MOST).read_line(&mut line);
+    let read = input::line();
     if silent.is_some() {
         output::notice("");
     }
-    read.context("cannot read the unlock key from the standard input")?;
+    let line = read.context("cannot read the unlock key from the standard input")?;
     Ok(line.parse()?)
 }
 

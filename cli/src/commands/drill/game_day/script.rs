@@ -7,18 +7,18 @@ use anyhow::{Context, bail};
 use clap::ValueEnum;
 use serde::Deserialize;
 use skep_proto::drill::{DrillKind, Fill, LASTS_AT_MOST};
+use skep_proto::limits::INPUT_FILE;
 
 use super::super::probe::{self, Probe};
 use super::super::{Wanted, kind_of};
 use crate::args::drill::{KindArg, MeasureArgs, ReportForm};
 use crate::args::read;
+use crate::input;
 
 /// Steps of a game day at most.
 const STEPS: usize = 64;
 /// A pause is no longer than this.
 const PAUSE_AT_MOST: Duration = Duration::from_secs(24 * 60 * 60);
-/// Bytes of a file that are read.
-const LARGEST: u64 = 1 << 20;
 /// Where nothing else is written: the same as of a single drill.
 const LASTS: Duration = Duration::from_secs(15);
 const PAUSE: Duration = Duration::from_secs(10);
@@ -148,11 +148,7 @@ impl TryFrom<String> for Kind {
 /// What is wrong with it, where, and what is expected.
 pub fn load(file: &Path) -> anyhow::Result<Script> {
     let named = || format!("the game day {}", file.display());
-    let length = std::fs::metadata(file).with_context(named)?.len();
-    if length > LARGEST {
-        bail!("{} has {length} bytes: that is no game day", named());
-    }
-    let text = std::fs::read_to_string(file).with_context(named)?;
+    let text = input::text_file(file, INPUT_FILE).with_context(named)?;
     parse(&text).with_context(|| format!("{} is wrong", named()))
 }
 
