@@ -14,6 +14,7 @@ pub mod cluster;
 pub mod docker;
 pub mod ended;
 pub mod examples;
+pub mod fuzz;
 pub mod gate;
 pub mod images;
 pub mod in_process;

@@ -30,6 +30,7 @@ mod levels;
 mod losses;
 mod modes;
 mod nodes;
+mod parsers;
 mod passes;
 mod placement;
 mod plans;

@@ -53,7 +53,9 @@ fn moment(text: &str) -> Option<SystemTime> {
     let (whole, fraction) = text.split_once('.').unwrap_or((text, ""));
     let (date, time) = whole.split_once('T')?;
     let three = |text: &str, by: char| -> Option<[i64; 3]> {
-        let mut parts = text.split(by).map(|part| part.parse().ok());
+        let mut parts = text
+            .split(by)
+            .map(|part| part.parse::<u16>().ok().map(i64::from));
         let all = [parts.next()??, parts.next()??, parts.next()??];
         parts.next().is_none().then_some(all)
     };

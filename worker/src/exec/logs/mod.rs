@@ -16,7 +16,7 @@ use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 
 use files::{Numbered, after, snapshot, tail_of};
-pub use line::{Record, Stream};
+pub use line::{Record, Stream, parse as parse_line};
 use wake::Wake;
 
 /// Bytes read at a time.
