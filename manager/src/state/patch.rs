@@ -22,14 +22,16 @@ pub struct ServicePatch {
 impl ServicePatch {
     fn between(old: Option<&Service>, new: &Service) -> Self {
         let (mut kept_revisions, mut kept_templates) = (Vec::new(), Vec::new());
+        // A patch of an outdated version is refused. It must not be too large first, or nobody would retry it.
+        let stale = old.map_or(new.version != 0, |old| old.version > new.version);
         let mut service = new.clone();
         service.history.retain(|revision| {
-            let stored = old.and_then(|old| old.kept(revision.number)) == Some(revision);
+            let stored = stale || old.and_then(|old| old.kept(revision.number)) == Some(revision);
             kept_revisions.extend(stored.then_some(revision.number));
             !stored
         });
         service.templates.retain(|number, spec| {
-            let stored = old.and_then(|old| old.templates.get(number)) == Some(spec);
+            let stored = stale || old.and_then(|old| old.templates.get(number)) == Some(spec);
             kept_templates.extend(stored.then_some(*number));
             !stored
         });
