@@ -77,7 +77,7 @@ fn mount(mount: &Mount) -> usize {
             let named = [&it.name, &it.subpath, &it.driver];
             texts(named.into_iter().flatten()) + map(&it.options) + map(&it.labels)
         }
-        MountSource::Tmpfs { .. } => 0,
+        MountSource::Tmpfs { options, .. } => texts(options),
     };
     ENTRY + mount.target.len() + source
 }

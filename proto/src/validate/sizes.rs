@@ -215,7 +215,7 @@ impl Sizes {
                 self.map("--mount volume-opt", &it.options);
                 self.labels("--mount volume-label", LABELS_SIZE, &it.labels);
             }
-            MountSource::Tmpfs { .. } => {}
+            MountSource::Tmpfs { options, .. } => self.list("--mount tmpfs-options", options),
         }
     }
 
