@@ -7,6 +7,7 @@
 
 mod images;
 mod levels;
+mod limits;
 mod releases;
 mod reports;
 mod roles;

@@ -27,6 +27,7 @@ mod failures;
 mod guards;
 mod kept;
 mod levels;
+mod limits;
 mod losses;
 mod modes;
 mod nodes;

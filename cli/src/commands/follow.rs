@@ -153,10 +153,7 @@ async fn with_last_error(client: &Client, service: &str, why: String) -> String 
         services: vec![service.to_owned()],
         ..Default::default()
     };
-    let answer = persist(|| {
-        let (mut control, message) = (client.control.clone(), message.clone());
-        async move { control.list_tasks(message).await }
-    });
+    let answer = persist(|| super::task::fetch(client, message.clone()));
     let Ok(answer) = answer.await else { return why };
     let tasks = answer.tasks.into_iter().filter_map(|entry| entry.task);
     let tasks = tasks.filter_map(|task| Task::try_from(task).ok());

@@ -132,6 +132,10 @@ impl Control {
                 None => resolve::file(&state, asked.kind, &asked.reference)?,
             };
             fits(asked.kind, &file.spec.name, &asked.content)?;
+            if let Some(labels) = &asked.labels {
+                validate::file_labels(labels, Some(&file.spec.labels))
+                    .map_err(|error| refuse::invalid(&error))?;
+            }
             if file.spec.template {
                 readable(asked.kind, &file.spec.name, &asked.content)?;
             }

@@ -1,13 +1,15 @@
 //! Checks the fields of requests against the limits, before anything is looked up or repeated in an error.
 
 use skep_proto::image::RegistryAuth;
-use skep_proto::limits::{self, Limit};
+use skep_proto::limits::{self, Limit, task_size};
+use skep_proto::service::Service;
 use skep_proto::spec::ServiceSpec;
 use skep_proto::validate;
 use skep_proto::wire::v1;
 use tonic::Status;
 
 use super::refuse;
+use crate::state::State;
 
 /// Checks one measure of a field.
 pub(crate) fn check(limit: Limit, field: &'static str, value: usize) -> Result<(), Status> {
@@ -35,4 +37,21 @@ pub(super) fn images(spec: &ServiceSpec, job: Option<&v1::JobBefore>) -> Result<
     check(limits::IMAGE, "IMAGE", spec.task.container.image.name.len())?;
     let job = job.map(|job| validate::image("--before-update", &job.image));
     job.unwrap_or(Ok(())).map_err(|it| refuse::invalid(&it))
+}
+
+/// Checks that a service can hold one more task spec. Each stays until the last task that runs it has ended.
+pub(super) fn specs_in_use(state: &State, spec: &ServiceSpec) -> Result<(), Status> {
+    let changed = |it: &&Service| it.spec.task != spec.task;
+    let stored = state.service_named(&spec.name).map(|it| &**it);
+    let Some(stored) = stored.filter(changed) else {
+        return Ok(());
+    };
+    let specs = stored.templates.values().map(|it| &**it);
+    let bytes = specs.chain([&spec.task]).map(task_size).sum();
+    limits::SPECS_IN_USE.check("tasks", bytes).map_err(|error| {
+        Status::failed_precondition(format!(
+            "service \"{}\": {error}; let the running update finish, or roll it back",
+            spec.name
+        ))
+    })
 }

@@ -323,6 +323,10 @@ fn written(state: &State, old: &Service, made: Made) -> Vec<Change> {
         changes: job.iter().cloned().chain([put]).collect(),
         ..Entry::default()
     };
+    if reached(state, Feature::ServicePatches).is_ok() {
+        // It is proposed as a patch.
+        return whole.changes;
+    }
     let is_large = State::encode_entry(&whole).is_ok_and(|it| it.len() > ENTRY_MOST / 2);
     if is_large || reached(state, Feature::Revisions).is_err() {
         return whole.changes;

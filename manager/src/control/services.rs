@@ -14,7 +14,7 @@ use skep_proto::wire::{WireId, v1};
 use tonic::Status;
 
 use super::images::ImageWish;
-use super::{Control, before, files, refuse, resolve};
+use super::{Control, before, files, limits, refuse, resolve};
 use crate::plan::drill::cut_ports;
 use crate::plan::level::reached;
 use crate::plan::{Author, first_revision, templated};
@@ -33,6 +33,8 @@ impl Control {
         if let Some(id) = answered(&state, request)? {
             return Ok(id);
         }
+        // The next step repeats names in its errors.
+        validate::service_sizes(&spec, None).map_err(|error| refuse::invalid(&error))?;
         files::pin(&state, &mut spec, None)?;
         checked(&state, &spec)?;
         self.resolve_image(&state, &mut spec, &image).await?;
@@ -145,6 +147,7 @@ pub(super) fn fitting(
 ) -> Result<(), Status> {
     validate::changed_service(spec, old)
         .map_err(|error| Status::invalid_argument(format!("service {:?}: {error}", spec.name)))?;
+    limits::specs_in_use(state, spec)?;
     if templated(state, &spec.task) {
         reached(state, Feature::Templates).map_err(|below| refuse::below(&below))?;
         files::filled(state, spec)?;

@@ -20,6 +20,9 @@ use crate::leader::Live;
 use crate::plan::{Standing, standing, why};
 use crate::state::State;
 
+/// A range of taken ports is reported by its first ones.
+const MAX_PROBLEMS: usize = 100;
+
 /// A service with its counts.
 pub(super) fn service(state: &State, service: &Service) -> v1::ServiceEntry {
     let standing = standing(state, service);
@@ -177,7 +180,15 @@ fn given_up(it: &Service, standing: &Standing) -> Option<String> {
 /// What keeps a service from being reached: published ports that other programs hold.
 fn problems(state: &State, live: &Live, it: &Service) -> Vec<String> {
     let mut problems = Vec::new();
+    // A node reports the first port of a range for which it lacks file descriptors.
+    let or_limit = match it.ports.len() {
+        0 | 1 => "",
+        _ => "; if the node's log says so, raise its limit of open files instead",
+    };
     for binding in &it.ports {
+        if problems.len() >= MAX_PROBLEMS {
+            break;
+        }
         let protocol = match binding.protocol {
             Protocol::Tcp => "tcp",
             Protocol::Udp => "udp",
@@ -189,7 +200,7 @@ fn problems(state: &State, live: &Live, it: &Service) -> Vec<String> {
             );
             problems.push(format!(
                 "port {}/{protocol} is taken by another program on {name}: stop that program, or publish \
-                 another port",
+                 another port{or_limit}",
                 binding.published
             ));
         }

@@ -5,14 +5,15 @@
 
 use std::sync::Arc;
 
-use skep_proto::cluster::{Authority, Cluster, Rotation};
+use skep_proto::cluster::Cluster;
 use skep_proto::ids::{NodeId, ServiceId, TaskId};
 use skep_proto::node::Node;
 use skep_proto::service::Service;
 use skep_proto::task::{Task, TaskState};
 
 use super::draft::{Draft, Key};
-use super::{LARGEST_ENTRY, Plan};
+use super::{MAX_CHANGES_SIZE, Plan};
+use crate::record::change_size;
 use crate::state::{Change, State};
 
 /// What the draft differs in, at most one entry of it.
@@ -30,7 +31,7 @@ pub(super) fn finish(draft: Draft<'_>) -> Plan {
         let changes = differ(&draft, *key);
         let more: usize = changes.iter().map(weight).fold(0, usize::saturating_add);
         size = size.saturating_add(more);
-        if size > LARGEST_ENTRY && !plan.changes.is_empty() {
+        if size > MAX_CHANGES_SIZE && !plan.changes.is_empty() {
             plan.wake_at = Some(draft.now);
             incomplete = true;
             break;
@@ -133,7 +134,8 @@ fn of_service(base: &State, state: &State, id: ServiceId) -> Vec<Change> {
                 version: old.version,
                 ..Service::clone(new)
             };
-            put_or_progress(old, new)
+            let changes = put_or_progress(old, new).into_iter();
+            changes.map(|change| base.compacted(change)).collect()
         }
         (None, _) => Vec::new(),
     }
@@ -219,8 +221,7 @@ fn of_task(draft: &Draft<'_>, id: TaskId) -> Vec<Change> {
     changes
 }
 
-/// At least as many bytes as the change takes in an entry. The written form of a spec is longer than its
-/// encoding.
+/// At least as many bytes as the change takes in an entry. Changes of tasks are many, and are estimated.
 fn weight(change: &Change) -> usize {
     match change {
         Change::PutTask(task) => {
@@ -230,27 +231,20 @@ fn weight(change: &Change) -> usize {
                 .message
                 .len()
                 .saturating_add(task.status.error.len());
-            addresses.saturating_add(words).saturating_add(256)
+            addresses.saturating_add(words).saturating_add(224)
         }
         Change::Observed { status, .. } => status
             .message
             .len()
             .saturating_add(status.error.len())
             .saturating_add(96),
-        Change::PutCluster(cluster) => {
-            let hidden = |it: &Authority| it.certificate.len().saturating_add(it.key.len());
-            let next = match &cluster.rotation {
-                Some(Rotation::Begun { next, .. }) => hidden(next),
-                Some(Rotation::Over { .. }) | None => 0,
-            };
-            let hidden = hidden(&cluster.authority).saturating_add(next);
-            format!("{change:?}").len().saturating_add(hidden)
-        }
-        Change::PutNode(_)
+        Change::PutCluster(_)
+        | Change::PutNode(_)
         | Change::PutService(_)
         | Change::Revised { .. }
+        | Change::PatchService(_)
         | Change::Progressed { .. }
-        | Change::PutNetwork(_) => format!("{change:?}").len(),
+        | Change::PutNetwork(_) => change_size(change),
         _ => 96,
     }
 }

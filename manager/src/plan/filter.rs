@@ -3,7 +3,7 @@
 //! Some filters look at the machine only and hold for as long as the node is as it is; the others look at
 //! what runs there and are asked again after each placement.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use skep_proto::expand::has_templates;
@@ -248,21 +248,17 @@ fn ports_in_use(state: &State, service: &Service, node: &Node) -> impl Iterator<
         .iter()
         .filter(|port| port.mode == PublishMode::Host)
         .collect();
-    let here: Vec<_> = if ports.is_empty() {
-        Vec::new()
-    } else {
+    let mut open = BTreeSet::new();
+    if !ports.is_empty() {
         let here = state.tasks_on(node.id);
         let here = here.filter(|task| !task.status.state.ended());
-        here.filter_map(|task| state.service(task.service))
-            .collect()
-    };
-    let open = move |port: &PortBinding| {
-        let same = |other: &PortBinding| {
-            (other.protocol, other.published) == (port.protocol, port.published)
-        };
-        here.iter().any(|service| service.ports.iter().any(same))
-    };
-    let in_use = ports.into_iter().filter(move |port| open(port));
+        let here: BTreeSet<_> = here.map(|task| task.service).collect();
+        let here = here.into_iter().filter_map(|id| state.service(id));
+        let held = here.flat_map(|service| &service.ports);
+        open.extend(held.map(|port| (port.protocol, port.published)));
+    }
+    let in_use = ports.into_iter();
+    let in_use = in_use.filter(move |port| open.contains(&(port.protocol, port.published)));
     in_use.map(|port| port.published)
 }
 

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use skep_proto::ids::{ServiceId, TaskId};
+use skep_proto::limits::{TASK_HISTORY, task_size};
 use skep_proto::service::Service;
 use skep_proto::task::{Slot, Task, TaskState};
 
@@ -26,6 +27,7 @@ pub(super) fn clear_away(draft: &mut Draft<'_>) {
     }
     services.extend(draft.services().into_keys());
     for service in services {
+        trim_history(draft, service);
         drop_templates(draft, service);
     }
     finish_removed(draft);
@@ -96,6 +98,34 @@ fn delete(draft: &mut Draft<'_>, task: &Task) {
         task: task.id,
         version: task.version,
     });
+}
+
+/// Ended tasks keep their specs in the service. Those of the oldest specs go early when the specs are large.
+fn trim_history(draft: &mut Draft<'_>, id: ServiceId) {
+    let Some(service) = draft.state.service(id).filter(|it| it.templates.len() > 1) else {
+        return;
+    };
+    let mut bytes = 0usize;
+    let mut newest_first = service.templates.iter().rev();
+    let Some((&too_old, _)) = newest_first.find(|(_, spec)| {
+        bytes = bytes.saturating_add(task_size(spec));
+        bytes > TASK_HISTORY.max
+    }) else {
+        return;
+    };
+    let old = draft.state.tasks_of(id).filter(|task| {
+        task.template <= too_old
+            && task.template != service.template
+            && task.desired > TaskState::Running
+            && task.attachments.is_empty()
+            && ended_before(draft, task)
+    });
+    for task in old.cloned().collect::<Vec<_>>() {
+        if draft.full_for(task.id) {
+            return;
+        }
+        delete(draft, &task);
+    }
 }
 
 /// Task specs that no task names go, save the one in force, and virtual addresses on networks that none names.

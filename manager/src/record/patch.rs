@@ -23,6 +23,7 @@ pub(super) fn write(patch: &ServicePatch) -> v1::ServicePatch {
     v1::ServicePatch {
         service: Some(service),
         kept_revisions: patch.kept_revisions.clone(),
+        abandoned_revisions: patch.abandoned_revisions.clone(),
         kept_templates: patch.kept_templates.clone(),
         templates_from_spec,
     }
@@ -48,6 +49,7 @@ pub(super) fn read(mut from: v1::ServicePatch) -> Result<ServicePatch, WireError
     Ok(ServicePatch {
         service,
         kept_revisions: from.kept_revisions,
+        abandoned_revisions: from.abandoned_revisions,
         kept_templates: from.kept_templates,
     })
 }

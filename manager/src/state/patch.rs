@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use skep_proto::level::Feature;
-use skep_proto::service::Service;
+use skep_proto::service::{Revision, Service};
 
 use super::{Change, State};
 
@@ -15,6 +15,8 @@ pub struct ServicePatch {
     pub service: Service,
     /// Numbers of the stored revisions that it keeps.
     pub kept_revisions: Vec<u64>,
+    /// Those of them that it marks as abandoned.
+    pub abandoned_revisions: Vec<u64>,
     /// Numbers of the stored templates that it keeps.
     pub kept_templates: Vec<u64>,
 }
@@ -25,8 +27,16 @@ impl ServicePatch {
         // A patch of an outdated version is refused. It must not be too large first, or nobody would retry it.
         let stale = old.map_or(new.version != 0, |old| old.version > new.version);
         let mut service = new.clone();
+        let mut abandoned_revisions = Vec::new();
         service.history.retain(|revision| {
-            let stored = stale || old.and_then(|old| old.kept(revision.number)) == Some(revision);
+            let before = old.and_then(|old| old.kept(revision.number));
+            let marked = before.filter(|it| !it.abandoned).map(|it| Revision {
+                abandoned: true,
+                ..it.clone()
+            });
+            let marked = marked.as_ref() == Some(revision);
+            let stored = stale || marked || before == Some(revision);
+            abandoned_revisions.extend(marked.then_some(revision.number));
             kept_revisions.extend(stored.then_some(revision.number));
             !stored
         });
@@ -38,6 +48,7 @@ impl ServicePatch {
         Self {
             service,
             kept_revisions,
+            abandoned_revisions,
             kept_templates,
         }
     }
@@ -47,7 +58,10 @@ impl ServicePatch {
         let mut new = self.service.clone();
         let Some(old) = old else { return new };
         let revisions = self.kept_revisions.iter().filter_map(|it| old.kept(*it));
-        new.history.extend(revisions.cloned());
+        new.history.extend(revisions.map(|it| Revision {
+            abandoned: it.abandoned || self.abandoned_revisions.contains(&it.number),
+            ..it.clone()
+        }));
         new.history.sort_by_key(|revision| revision.number);
         let kept = self.kept_templates.iter();
         let kept = kept.filter_map(|number| Some((*number, old.templates.get(number)?.clone())));

@@ -82,7 +82,7 @@ pub(super) const COLUMNS: &[Column<ServiceRow>] = &[
         }
     }),
     ("IMAGE", |row, _| row.image.clone()),
-    ("PORTS", |row, _| row.ports.join(", ")),
+    ("PORTS", |row, _| output::ports::joined(&row.ports)),
 ];
 
 async fn ls(client: &Client, args: ListArgs) -> anyhow::Result<ExitCode> {

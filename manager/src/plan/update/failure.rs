@@ -203,7 +203,7 @@ fn roll_back(
             format!("update rolled back due to failure or early termination: {reason}");
     }
     // Others may have taken since what the version before had, such as a port.
-    let back = revise::shortened(new);
+    let back = revise::shortened(draft.base, new);
     let back = back.and_then(|new| draft.attempt(Change::PutService(Arc::new(new))));
     back.map_err(|misfit| format!("it cannot go back: {misfit}"))
 }

@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use skep_proto::level::Feature;
+use skep_proto::limits::{HISTORY, spec_size};
 use skep_proto::service::{REVISIONS_KEPT, Revision, Service, Update, UpdateState};
 use skep_proto::spec::{EndpointMode, ServiceSpec};
 use skep_proto::task::{Slot, Task, TaskState};
@@ -306,7 +307,12 @@ fn remember(new: &mut Service, old: &Service, author: Author) {
         why: author.why,
         abandoned: false,
     });
-    while new.history.len() > REVISIONS_KEPT && forget_oldest(new) {}
+    while is_too_long(&new.history) && forget_oldest(new) {}
+}
+
+fn is_too_long(history: &[Revision]) -> bool {
+    let bytes: usize = history.iter().map(|it| spec_size(&it.spec)).sum();
+    history.len() > REVISIONS_KEPT || bytes > HISTORY.max
 }
 
 /// Drops the oldest revision that is not needed; `false` where there is none.
@@ -322,9 +328,9 @@ fn forget_oldest(service: &mut Service) -> bool {
 ///
 /// # Errors
 /// When it is too long without them.
-pub(super) fn shortened(mut service: Service) -> Result<Service, Misfit> {
+pub(super) fn shortened(state: &State, mut service: Service) -> Result<Service, Misfit> {
     loop {
-        let put = Change::PutService(Arc::new(service.clone()));
+        let put = state.compacted(Change::PutService(Arc::new(service.clone())));
         let entry = Entry {
             changes: vec![put],
             ..Entry::default()
