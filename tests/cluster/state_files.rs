@@ -104,15 +104,21 @@ fn no_missing_or_damaged_file_costs_the_cluster() {
         assert_eq!(container(), before, "{case}");
         stop(&cluster);
     }
+    only_a_leave_removes_state_without_a_membership(
+        &cluster,
+        &format!("/proc/{}", before.unwrap()),
+    );
+}
 
-    // With no record of a membership at all, only an explicit leave removes the state.
+fn only_a_leave_removes_state_without_a_membership(cluster: &Cluster, process: &str) {
+    let root = data_root(cluster, "node-1");
     let membership = fs::read(root.join("membership.json")).unwrap();
     let forget = || {
-        stop(&cluster);
+        stop(cluster);
         for name in ["membership.json", "membership.json.bak"] {
             fs::remove_file(root.join(name)).unwrap();
         }
-        start(&cluster);
+        start(cluster);
     };
     forget();
     for command in ["swarm init", "swarm leave", "service ls"] {
@@ -122,16 +128,15 @@ fn no_missing_or_damaged_file_costs_the_cluster() {
             "{refused:?}"
         );
     }
-    stop(&cluster);
+    stop(cluster);
     fs::write(root.join("membership.json"), membership).unwrap();
-    start(&cluster);
-    cluster.until("the cluster is back", || has_secret(&cluster));
+    start(cluster);
+    cluster.until("the cluster is back", || has_secret(cluster));
     forget();
     cluster.typed("node-1", "swarm leave --force");
     assert!(!root.join("manager").exists());
-    let process = format!("/proc/{}", before.unwrap());
     assert_ne!(
-        cluster.run("node-1", &["test", "-e", &process]).code,
+        cluster.run("node-1", &["test", "-e", process]).code,
         0,
         "its task was stopped"
     );

@@ -13,56 +13,53 @@ use super::{InspectArgs, ListArgs, read};
 /// Make, join and leave a cluster.
 #[derive(Subcommand, Debug)]
 pub enum SwarmCommand {
-    /// Make a cluster with this node as its first manager.
+    /// Create a cluster with this node as its first manager.
     Init(InitArgs),
     /// Join a cluster.
     ///
-    /// A node that was off for so long that its certificate ran out comes back so as well, as the node that it is:
-    /// with its containers, its volumes and its id, by a token of its role. So does one that reaches none of its
-    /// managers any more, since the cluster was restored, or forced to go on, at another address.
+    /// This also reconnects a node whose certificate has expired, or whose cluster was restored at another address. It
+    /// keeps its ID, containers and volumes. Use a token for its current role.
     Join(JoinArgs),
-    /// Print the command that another machine joins with.
+    /// Print the command for joining the cluster.
     JoinToken(JoinTokenArgs),
-    /// Print the certificate, in PEM, that all certificates of the cluster lead to, or put another in its place.
-    /// Asked of a manager.
+    /// Print or rotate the root CA certificate. Run it on a manager.
     ///
-    /// With --rotate each node gets a certificate of a new root while everything runs on, then trusts that root alone,
-    /// and join tokens are new ones from then on. Nodes that are off are waited for: let them come back, or remove
-    /// them. A backup of before is of no use to nodes then: make a new one.
+    /// With --rotate, every node gets a certificate from a new root without downtime, and the join tokens change. The
+    /// rotation waits for nodes that are offline: start or remove them. Make a new backup afterwards.
     Ca(CaArgs),
     /// Leave the cluster.
     Leave(LeaveArgs),
-    /// Let this manager, which is locked since its daemon started, take part again.
+    /// Unlock this manager after a restart.
     ///
-    /// The unlock key is asked for on a terminal, and read from the standard input elsewhere.
+    /// The unlock key is prompted for on a terminal, and otherwise read from standard input.
     Unlock,
-    /// Print the key that unlocks managers.
+    /// Print or rotate the unlock key.
     UnlockKey(UnlockKeyArgs),
-    /// Change settings of the whole cluster.
+    /// Update cluster settings.
     Update(ClusterArgs),
-    /// Write the cluster's state, with its keys, to a file, while it runs. Asked of a manager.
+    /// Write a backup of the cluster state and keys. Run it on a manager.
     Backup(BackupArgs),
-    /// Go on with the cluster of a backup, with this node as its only manager. The node must be in no cluster.
+    /// Restore a backup, with this node as the only manager. The node must not be in a cluster.
     ///
-    /// Nodes that know this one's address as a manager's come back by themselves, with their containers; on others,
-    /// type: skep swarm join. Tasks that were made since the backup are replaced. Managers of before come back as
-    /// workers, and keep what they had stored aside; make them managers again with: skep node promote.
+    /// Nodes that know this address as a manager's reconnect and keep their containers; on the others, run skep swarm
+    /// join. Tasks created after the backup are replaced. Former managers return as workers and keep their old state
+    /// aside; promote them with skep node promote.
     Restore(RestoreArgs),
 }
 
 /// What is to be done about the root.
 #[derive(Args, Debug)]
 pub struct CaArgs {
-    /// Put another root in the place of the present one.
+    /// Replace the root CA.
     #[arg(long)]
     pub rotate: bool,
-    /// Certificates of nodes last so long from then on.
+    /// Lifetime of new node certificates.
     #[arg(long, value_name = "DURATION", value_parser = read::duration, requires = "rotate")]
     pub cert_expiry: Option<Duration>,
-    /// Do not wait until all nodes have followed; they do so without that.
+    /// Do not wait for the rotation to finish.
     #[arg(long, short, requires = "rotate")]
     pub detach: bool,
-    /// Do not say how far the nodes have come.
+    /// Suppress progress output.
     #[arg(long, short, requires = "rotate")]
     pub quiet: bool,
 }
@@ -70,8 +67,8 @@ pub struct CaArgs {
 /// Where a backup goes.
 #[derive(Args, Debug)]
 pub struct BackupArgs {
-    /// File to write, which must not be there; `-` is the standard output. Who has it can be any node of the
-    /// cluster: it is made with mode 0600 and belongs where secrets are kept.
+    /// File to create, with mode 0600; `-` is standard output. It gives full access to the cluster, so store it as a
+    /// secret.
     #[arg(long, short, value_name = "FILE")]
     pub output: PathBuf,
 }
@@ -79,7 +76,7 @@ pub struct BackupArgs {
 /// What to go on from.
 #[derive(Args, Debug)]
 pub struct RestoreArgs {
-    /// What `skep swarm backup` wrote.
+    /// File written by `skep swarm backup`.
     #[arg(value_name = "FILE")]
     pub file: PathBuf,
     /// Where it is reached.
@@ -89,9 +86,10 @@ pub struct RestoreArgs {
 
 /// How to make a cluster.
 #[derive(Args, Debug)]
+#[command(after_help = "Example:\n  skep swarm init --advertise-addr 192.0.2.10")]
 pub struct InitArgs {
-    /// Go on with this manager's cluster after its majority was lost for good, with this one as the only manager.
-    /// Containers, services and settings stay; a manager of before that comes back becomes a worker.
+    /// Recover from a lost quorum, with this node as the only manager. Containers, services and settings stay; other
+    /// managers return as workers.
     #[arg(
         long,
         conflicts_with_all = [
@@ -106,26 +104,25 @@ pub struct InitArgs {
     /// UDP port of the overlay networks.
     #[arg(long, value_name = "PORT", default_value_t = 4789)]
     pub data_path_port: u16,
-    /// Whether this node gets tasks.
+    /// Availability of this node.
     #[arg(long, value_enum, default_value = "active")]
     pub availability: AvailabilityArg,
-    /// Ended tasks kept for each slot [default: 5].
+    /// Finished tasks to keep for each slot [default: 5].
     #[arg(long, value_name = "NUMBER")]
     pub task_history_limit: Option<u32>,
-    /// Certificates of nodes last so long [default: 2160h].
+    /// Lifetime of node certificates [default: 2160h].
     #[arg(long, value_name = "DURATION", value_parser = read::duration)]
     pub cert_expiry: Option<Duration>,
-    /// A node lets hear of itself so often [default: 500ms]; it is down after a silence of three times that, and of 3s
-    /// at least.
+    /// Heartbeat period [default: 500ms]. A node is down after three periods of silence, and at least 3s.
     #[arg(long, visible_alias = "dispatcher-heartbeat", value_name = "DURATION", value_parser = read::duration)]
     pub heartbeat_period: Option<Duration>,
-    /// Range that subnets of new networks are cut from.
+    /// Address pool for the subnets of new networks.
     #[arg(long, value_name = "SUBNET", default_value = "10.0.0.0/8")]
     pub default_addr_pool: Ipv4Net,
-    /// Prefix length of the subnets that are cut from it.
+    /// Prefix length of those subnets.
     #[arg(long, value_name = "LENGTH", default_value_t = 24)]
     pub default_addr_pool_mask_length: u8,
-    /// Lock managers when their daemons start: what they keep on their disks is sealed with a key that is printed.
+    /// Encrypt the managers' keys with an unlock key, which is printed and needed after each restart.
     #[arg(long)]
     pub autolock: bool,
 }
@@ -133,19 +130,19 @@ pub struct InitArgs {
 /// How to join a cluster.
 #[derive(Args, Debug)]
 pub struct JoinArgs {
-    /// What `skep swarm join-token` printed.
+    /// Join token, from `skep swarm join-token`.
     #[arg(long, value_name = "TOKEN")]
     pub token: String,
-    /// A manager of the cluster, as HOST or HOST:PORT.
+    /// Address of a manager: HOST or HOST:PORT.
     #[arg(value_name = "HOST:PORT", required = true)]
     pub remotes: Vec<String>,
     /// Where it is reached.
     #[command(flatten)]
     pub door: DoorArgs,
-    /// Whether this node gets tasks.
+    /// Availability of this node.
     #[arg(long, value_enum, default_value = "active")]
     pub availability: AvailabilityArg,
-    /// Labels of this node in the cluster, as NAME=VALUE.
+    /// Set a node label.
     #[arg(long, value_name = "NAME=VALUE")]
     pub label: Vec<String>,
 }
@@ -155,20 +152,20 @@ pub struct JoinArgs {
 pub enum RoleArg {
     /// Runs tasks.
     Worker,
-    /// Runs tasks and takes part in decisions.
+    /// Runs tasks and takes part in Raft.
     Manager,
 }
 
 /// Which token to print.
 #[derive(Args, Debug)]
 pub struct JoinTokenArgs {
-    /// What the machine is to be.
+    /// Role of the joining node.
     #[arg(value_enum)]
     pub role: RoleArg,
-    /// Only the token.
+    /// Print only the token.
     #[arg(long, short)]
     pub quiet: bool,
-    /// Make a new one first; the old one is worth nothing then.
+    /// Replace the token; the old one stops working.
     #[arg(long)]
     pub rotate: bool,
 }
@@ -177,23 +174,22 @@ pub struct JoinTokenArgs {
 #[derive(Args, Debug)]
 #[group(required = true, multiple = true)]
 pub struct ClusterArgs {
-    /// A node lets hear of itself so often.
+    /// Heartbeat period.
     #[arg(long, visible_alias = "dispatcher-heartbeat", value_name = "DURATION", value_parser = read::duration)]
     pub heartbeat_period: Option<Duration>,
-    /// A node that was silent for so long is down, and its tasks are replaced.
+    /// Silence after which a node is down and its tasks are replaced.
     #[arg(long, value_name = "DURATION", value_parser = read::duration)]
     pub down_after: Option<Duration>,
-    /// A node that was down for so long has its tasks given up: their addresses are used again.
+    /// Time after which the tasks of a down node are orphaned and their addresses reused.
     #[arg(long, value_name = "DURATION", value_parser = read::duration)]
     pub orphan_after: Option<Duration>,
-    /// Ended tasks kept for each slot.
+    /// Finished tasks to keep for each slot.
     #[arg(long, value_name = "NUMBER")]
     pub task_history_limit: Option<u32>,
-    /// Certificates of nodes last so long, from their next renewal on.
+    /// Lifetime of node certificates, from their next renewal.
     #[arg(long, value_name = "DURATION", value_parser = read::duration)]
     pub cert_expiry: Option<Duration>,
-    /// Whether managers are locked when their daemons start. The key is printed where that begins; where it ends, the
-    /// key is worth nothing, and the next time there is another one.
+    /// Enable or disable autolock. Enabling it prints a new unlock key.
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub autolock: Option<bool>,
 }
@@ -201,10 +197,10 @@ pub struct ClusterArgs {
 /// Which key to print.
 #[derive(Args, Debug)]
 pub struct UnlockKeyArgs {
-    /// Only the key.
+    /// Print only the key.
     #[arg(long, short)]
     pub quiet: bool,
-    /// Make a new one first. Managers that are off while that happens need the old one when they start.
+    /// Replace the key. Managers that are offline need the old key once more.
     #[arg(long)]
     pub rotate: bool,
 }
@@ -212,7 +208,7 @@ pub struct UnlockKeyArgs {
 /// How to leave.
 #[derive(Args, Debug)]
 pub struct LeaveArgs {
-    /// Leave also where the cluster would lose its quorum, or its last manager.
+    /// Leave even if the cluster loses its quorum or its last manager.
     #[arg(long, short)]
     pub force: bool,
 }
@@ -220,22 +216,23 @@ pub struct LeaveArgs {
 /// The machines of the cluster.
 #[derive(Subcommand, Debug)]
 pub enum NodeCommand {
-    /// List the nodes.
+    /// List nodes.
     #[command(alias = "list")]
     Ls(ListArgs),
-    /// Show nodes in full; `self` is this one.
+    /// Display detailed information on nodes; `self` is this node.
     Inspect(InspectArgs),
-    /// List the tasks on nodes; this one by default.
+    /// List the tasks on nodes [default: this node].
     Ps(NodePsArgs),
-    /// Change a node's role, labels or availability.
+    /// Update a node's role, labels or availability.
     Update(NodeUpdateArgs),
-    /// Make workers managers: they take part in decisions.
+    /// Promote workers to managers.
     Promote(RoleArgs),
-    /// Make managers workers: their containers run on.
+    /// Demote managers to workers; their containers keep running.
     Demote(RoleArgs),
-    /// Let a node's tasks go elsewhere, each once its replacement runs; what writes to volumes or binds ends first.
+    /// Move a node's tasks elsewhere, starting each replacement first; tasks that write to volumes or bind mounts stop
+    /// first.
     Drain(DrainArgs),
-    /// Remove nodes that left or are down.
+    /// Remove nodes that have left or are down.
     #[command(alias = "remove")]
     Rm(NodeRmArgs),
 }
@@ -243,7 +240,7 @@ pub enum NodeCommand {
 /// Whose tasks to list.
 #[derive(Args, Debug)]
 pub struct NodePsArgs {
-    /// Ids, beginnings of ids, host names, or `self`.
+    /// IDs, ID prefixes, host names or `self`.
     #[arg(default_value = "self", value_name = "NODE")]
     pub nodes: Vec<String>,
     /// How to print it.
@@ -254,11 +251,11 @@ pub struct NodePsArgs {
 /// Whether a node gets tasks.
 #[derive(ValueEnum, Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AvailabilityArg {
-    /// It gets new tasks.
+    /// Accepts new tasks.
     Active,
-    /// It keeps what it has and gets no new task.
+    /// Keeps its tasks and accepts no new ones.
     Pause,
-    /// Its tasks go elsewhere.
+    /// Its tasks move to other nodes.
     Drain,
 }
 
@@ -275,7 +272,7 @@ impl From<AvailabilityArg> for Availability {
 /// Whose role to change.
 #[derive(Args, Debug)]
 pub struct RoleArgs {
-    /// Ids, beginnings of ids, host names, or `self`.
+    /// IDs, ID prefixes, host names or `self`.
     #[arg(required = true, value_name = "NODE")]
     pub nodes: Vec<String>,
 }
@@ -283,18 +280,18 @@ pub struct RoleArgs {
 /// What to change of a node.
 #[derive(Args, Debug)]
 pub struct NodeUpdateArgs {
-    /// Id, beginning of an id, host name, or `self`.
+    /// ID, ID prefix, host name or `self`.
     pub node: String,
-    /// Whether it gets tasks.
+    /// Availability of the node.
     #[arg(long, value_enum)]
     pub availability: Option<AvailabilityArg>,
-    /// What it is to be.
+    /// Role of the node.
     #[arg(long, value_enum)]
     pub role: Option<RoleArg>,
-    /// Set a label.
+    /// Add or update a node label.
     #[arg(long, value_name = "NAME=VALUE")]
     pub label_add: Vec<String>,
-    /// Take a label away.
+    /// Remove a node label.
     #[arg(long, value_name = "NAME", value_parser = read::remove::name)]
     pub label_rm: Vec<String>,
 }
@@ -305,15 +302,15 @@ pub struct NodeUpdateArgs {
 /// refused or called off or a task failed elsewhere for good, and with 124 when time ran out; the drain goes on then.
 #[derive(Args, Debug)]
 pub struct DrainArgs {
-    /// Id, beginning of an id, host name, or `self`.
+    /// ID, ID prefix, host name or `self`.
     pub node: String,
-    /// Wait until nothing runs there any more and, without --force, until all of it runs elsewhere.
+    /// Wait until the node runs no tasks and, without --force, until their replacements run.
     #[arg(long)]
     pub wait: bool,
-    /// Wait no longer than this; 0s is for ever.
+    /// Stop waiting after this time; 0s is no timeout.
     #[arg(long, value_name = "DURATION", value_parser = read::duration, default_value = "0s", requires = "wait")]
     pub timeout: Duration,
-    /// Also where tasks would be left without a place, and end all at once.
+    /// Stop all tasks at once, even those that no other node can take.
     #[arg(long, short)]
     pub force: bool,
 }
@@ -321,10 +318,10 @@ pub struct DrainArgs {
 /// Which nodes to remove.
 #[derive(Args, Debug)]
 pub struct NodeRmArgs {
-    /// Ids, beginnings of ids, or host names.
+    /// IDs, ID prefixes or host names.
     #[arg(required = true, value_name = "NODE")]
     pub nodes: Vec<String>,
-    /// Also where the node is up: its tasks end there, and it is refused from then on.
+    /// Remove a node that is up; its tasks stop and it can no longer connect.
     #[arg(long, short)]
     pub force: bool,
 }

@@ -11,46 +11,46 @@ use crate::args::read;
 /// How tasks are replaced by those of a new spec, and on the way back.
 #[derive(Args, Debug, Clone, Default, PartialEq, Eq)]
 pub struct RolloutArgs {
-    /// Tasks that are replaced at the same time; 0 is all [default: 1].
+    /// Number of tasks updated at once; 0 is all [default: 1].
     #[arg(long, value_name = "NUMBER")]
     pub update_parallelism: Option<u32>,
-    /// From one replacement to the next [default: 0s].
+    /// Delay between updates [default: 0s].
     #[arg(long, value_name = "DURATION", value_parser = read::duration)]
     pub update_delay: Option<Duration>,
-    /// What follows when too many new tasks fail [default: pause].
+    /// Action when the update fails [default: pause].
     #[arg(long, value_enum, value_name = "ACTION")]
     pub update_failure_action: Option<UpdateActionArg>,
     /// A new task that crashes within this time, or within the delay, has failed [default: 5s].
     #[arg(long, value_name = "DURATION", value_parser = read::duration)]
     pub update_monitor: Option<Duration>,
-    /// Part of the new tasks that may fail, from 0 to 1 [default: 0].
+    /// Fraction of new tasks that may fail, from 0 to 1 [default: 0].
     #[arg(long, value_name = "RATIO", value_parser = read::share)]
     pub update_max_failure_ratio: Option<u32>,
-    /// Which comes first when a task is replaced [default: stop-first].
+    /// Update order [default: stop-first].
     #[arg(long, value_enum, value_name = "ORDER")]
     pub update_order: Option<OrderArg>,
-    /// A new task that does not run after this time has failed; 0s is never [default: 0s].
+    /// Fail a new task that is not running after this time; 0s is never [default: 0s].
     #[arg(long, value_name = "DURATION", value_parser = read::duration)]
     pub update_progress_deadline: Option<Duration>,
-    /// As --update-parallelism, on the way back.
+    /// Like --update-parallelism, for a rollback.
     #[arg(long, value_name = "NUMBER")]
     pub rollback_parallelism: Option<u32>,
-    /// As --update-delay, on the way back.
+    /// Like --update-delay, for a rollback.
     #[arg(long, value_name = "DURATION", value_parser = read::duration)]
     pub rollback_delay: Option<Duration>,
-    /// What follows when too many tasks fail on the way back [default: pause].
+    /// Action when the rollback fails [default: pause].
     #[arg(long, value_enum, value_name = "ACTION")]
     pub rollback_failure_action: Option<RollbackActionArg>,
-    /// As --update-monitor, on the way back.
+    /// Like --update-monitor, for a rollback.
     #[arg(long, value_name = "DURATION", value_parser = read::duration)]
     pub rollback_monitor: Option<Duration>,
-    /// As --update-max-failure-ratio, on the way back.
+    /// Like --update-max-failure-ratio, for a rollback.
     #[arg(long, value_name = "RATIO", value_parser = read::share)]
     pub rollback_max_failure_ratio: Option<u32>,
-    /// As --update-order, on the way back.
+    /// Like --update-order, for a rollback.
     #[arg(long, value_enum, value_name = "ORDER")]
     pub rollback_order: Option<OrderArg>,
-    /// As --update-progress-deadline, on the way back.
+    /// Like --update-progress-deadline, for a rollback.
     #[arg(long, value_name = "DURATION", value_parser = read::duration)]
     pub rollback_progress_deadline: Option<Duration>,
 }
@@ -101,11 +101,11 @@ fn none_if_zero(deadline: Duration) -> Option<Duration> {
 /// What follows when an update fails.
 #[derive(ValueEnum, Clone, Copy, Debug, PartialEq, Eq)]
 pub enum UpdateActionArg {
-    /// Nothing more is replaced until somebody decides.
+    /// Stop replacing tasks until the rollout is resumed or undone.
     Pause,
-    /// It goes on.
+    /// Keep replacing tasks.
     Continue,
-    /// Back to the spec before.
+    /// Roll back.
     Rollback,
 }
 
@@ -122,9 +122,9 @@ impl UpdateActionArg {
 /// What follows when a rollback fails.
 #[derive(ValueEnum, Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RollbackActionArg {
-    /// Nothing more is replaced until somebody decides.
+    /// Stop replacing tasks until the rollout is resumed or undone.
     Pause,
-    /// It goes on.
+    /// Keep replacing tasks.
     Continue,
 }
 
@@ -140,9 +140,9 @@ impl RollbackActionArg {
 /// Which comes first when a task is replaced.
 #[derive(ValueEnum, Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OrderArg {
-    /// The old one ends, then the new one starts.
+    /// Stop the old task, then start the new one.
     StopFirst,
-    /// The new one runs, then the old one ends.
+    /// Start the new task, then stop the old one.
     StartFirst,
 }
 
@@ -162,26 +162,26 @@ Exit codes:
    2  with --plan: something would change
   10  rolled back
   11  failed, or paused
-  12  not in time (--timeout)
+  12  timed out (--timeout)
   13  tasks cannot be scheduled
   14  superseded by a later revision
   15  refused
   16  no quorum, or no connection
- 125  the command line is not understood";
+ 125  invalid command line";
 
 /// A service to take back to an earlier revision.
 #[derive(Args, Debug)]
 #[command(after_help = EXIT_CODES)]
 pub struct RollbackArgs {
-    /// Id, beginning of an id, or name.
+    /// Service ID, ID prefix or name.
     pub service: String,
-    /// The revision to go back to [default: the last one that ran].
+    /// Revision to roll back to [default: the last one that ran].
     #[arg(long, value_name = "REVISION")]
     pub to: Option<u64>,
-    /// Why, for the history.
+    /// Reason to record in the rollout history.
     #[arg(long, value_name = "TEXT")]
     pub reason: Option<String>,
-    /// Say what would change, and change nothing.
+    /// Show what would change, without changing it.
     #[arg(long)]
     pub plan: bool,
     /// How to wait.
@@ -192,19 +192,19 @@ pub struct RollbackArgs {
 /// What becomes of services that are being updated.
 #[derive(Subcommand, Debug)]
 pub enum RolloutCommand {
-    /// Wait for the end of what is going on, and say how it ended.
+    /// Wait for the current rollout and report its result.
     Status(RolloutWaitArgs),
-    /// Stop an update where it is.
+    /// Pause an update.
     Pause(RolloutTurnArgs),
-    /// Let a paused update go on.
+    /// Resume a paused update.
     Resume(RolloutResumeArgs),
-    /// Let a canary that holds go on with the rest.
+    /// Continue a canary update with the remaining tasks.
     Promote(RolloutResumeArgs),
-    /// Take a canary back; ends with 10 once what was before runs again.
+    /// Roll a canary back; exits with 10 once the previous version runs.
     Abort(RolloutResumeArgs),
-    /// Take a service back to an earlier revision.
+    /// Roll a service back to an earlier revision.
     Undo(RollbackArgs),
-    /// Show the revisions that are kept: who, when, why.
+    /// Show the revision history.
     History(RolloutHistoryArgs),
 }
 
@@ -212,10 +212,9 @@ pub enum RolloutCommand {
 #[derive(Args, Debug)]
 #[command(after_help = EXIT_CODES)]
 pub struct RolloutWaitArgs {
-    /// Id, beginning of an id, or name.
+    /// Service ID, ID prefix or name.
     pub service: String,
-    /// End as the command would that made this revision: with 14 where a later one took its place [default: the
-    /// newest, whoever asks for it].
+    /// Report the result of this revision; exits with 14 if a later one superseded it [default: the newest].
     #[arg(long, value_name = "REVISION", value_parser = clap::value_parser!(u64).range(1..))]
     pub revision: Option<u64>,
     /// How to wait.
@@ -227,9 +226,9 @@ pub struct RolloutWaitArgs {
 #[derive(Args, Debug)]
 #[command(after_help = EXIT_CODES)]
 pub struct RolloutTurnArgs {
-    /// Id, beginning of an id, or name.
+    /// Service ID, ID prefix or name.
     pub service: String,
-    /// Why, for those who see it paused.
+    /// Reason to show while it is paused.
     #[arg(long, value_name = "TEXT")]
     pub reason: Option<String>,
 }
@@ -238,9 +237,9 @@ pub struct RolloutTurnArgs {
 #[derive(Args, Debug)]
 #[command(after_help = EXIT_CODES)]
 pub struct RolloutResumeArgs {
-    /// Id, beginning of an id, or name.
+    /// Service ID, ID prefix or name.
     pub service: String,
-    /// Why, for the history.
+    /// Reason to record in the rollout history.
     #[arg(long, value_name = "TEXT")]
     pub reason: Option<String>,
     /// How to wait.
@@ -251,7 +250,7 @@ pub struct RolloutResumeArgs {
 /// A service whose revisions to show.
 #[derive(Args, Debug)]
 pub struct RolloutHistoryArgs {
-    /// Id, beginning of an id, or name.
+    /// Service ID, ID prefix or name.
     pub service: String,
     /// Show what this revision changed.
     #[arg(long, value_name = "REVISION", conflicts_with = "quiet")]

@@ -27,16 +27,17 @@ fn not_with_rollback(arg: Arg) -> Arg {
 /// A service to change.
 #[derive(Args, Debug)]
 #[command(after_help = EXIT_CODES, mut_args = not_with_rollback)]
+#[command(mut_args = super::headings::group)]
 pub struct UpdateArgs {
-    /// Id, beginning of an id, or name.
+    /// Service ID, ID prefix or name.
     pub service: String,
-    /// The image.
+    /// Image.
     #[arg(long, value_name = "IMAGE")]
     pub image: Option<String>,
     /// Where the image comes from.
     #[command(flatten)]
     pub origin: OriginArgs,
-    /// Without --with-registry-auth: the login that the service has, or the one that it had before [default: spec].
+    /// Login to use without --with-registry-auth: the current or the previous one [default: spec].
     #[arg(
         long,
         value_enum,
@@ -44,37 +45,37 @@ pub struct UpdateArgs {
         conflicts_with = "with_registry_auth"
     )]
     pub registry_auth_from: Option<AuthFromArg>,
-    /// What to run instead of the image's command, as one text; "" is the image's.
+    /// Command and arguments, as one string; "" restores the image's.
     #[arg(long, value_name = "COMMAND", allow_hyphen_values = true, value_parser = read::container::command)]
     pub args: Option<read::container::Words>,
-    /// How many tasks.
+    /// Number of tasks.
     #[arg(long, value_name = "NUMBER")]
     pub replicas: Option<u32>,
-    /// Make new tasks though nothing has changed.
+    /// Replace the tasks even if nothing has changed.
     #[arg(long)]
     pub force: bool,
-    /// Set an environment variable; NAME alone takes the value from here.
+    /// Add or update an environment variable; NAME alone takes the value from your environment.
     #[arg(long, value_name = "NAME=VALUE")]
     pub env_add: Vec<String>,
     /// Remove an environment variable.
     #[arg(long, value_name = "NAME", value_parser = read::remove::name)]
     pub env_rm: Vec<String>,
-    /// Label the service.
+    /// Add or update a service label.
     #[arg(long, value_name = "NAME=VALUE")]
     pub label_add: Vec<String>,
-    /// Remove a label of the service.
+    /// Remove a service label.
     #[arg(long, value_name = "NAME", value_parser = read::remove::name)]
     pub label_rm: Vec<String>,
-    /// Label its containers.
+    /// Add or update a container label.
     #[arg(long, value_name = "NAME=VALUE")]
     pub container_label_add: Vec<String>,
-    /// Remove a label of its containers.
+    /// Remove a container label.
     #[arg(long, value_name = "NAME", value_parser = read::remove::name)]
     pub container_label_rm: Vec<String>,
-    /// Host name inside the containers; "" is made up.
+    /// Container host name; "" restores the default.
     #[arg(long, value_name = "NAME")]
     pub hostname: Option<String>,
-    /// Publish a port, as --publish of create.
+    /// Add or update a published port; same forms as --publish.
     #[arg(long, value_name = "PORT", value_parser = read::ports)]
     pub publish_add: Vec<read::Ports>,
     /// Remove a published port: TARGET[/udp] for all ports of that target, or as --publish-add.
@@ -86,43 +87,43 @@ pub struct UpdateArgs {
     /// Detach from a network.
     #[arg(long, value_name = "NETWORK", value_parser = read::remove::network)]
     pub network_rm: Vec<String>,
-    /// Nodes must meet this besides.
+    /// Add a placement constraint.
     #[arg(long, value_name = "EXPRESSION")]
     pub constraint_add: Vec<Constraint>,
-    /// Nodes need not meet this any more.
+    /// Remove a placement constraint.
     #[arg(long, value_name = "EXPRESSION")]
     pub constraint_rm: Vec<Constraint>,
-    /// Most processor time, in cores; 0 is no limit.
+    /// CPU limit, in cores; 0 is unlimited.
     #[arg(long, value_name = "CORES", value_parser = read::cpus)]
     pub limit_cpu: Option<u64>,
-    /// Most memory, such as 64m; 0 is no limit.
+    /// Memory limit, such as 64m; 0 is unlimited.
     #[arg(long, value_name = "BYTES", value_parser = read::bytes)]
     pub limit_memory: Option<u64>,
-    /// Most processes and threads; 0 is no limit.
+    /// Limit on processes and threads; 0 is unlimited.
     #[arg(long, value_name = "NUMBER")]
     pub limit_pids: Option<u64>,
-    /// Processor time a node must have free, in cores.
+    /// CPU to reserve, in cores.
     #[arg(long, value_name = "CORES", value_parser = read::cpus)]
     pub reserve_cpu: Option<u64>,
-    /// Memory a node must have free, such as 64m.
+    /// Memory to reserve, such as 64m.
     #[arg(long, value_name = "BYTES", value_parser = read::bytes)]
     pub reserve_memory: Option<u64>,
-    /// After which ends a task is started again.
+    /// When to restart a task.
     #[arg(long, value_enum)]
     pub restart_condition: Option<ConditionArg>,
-    /// From the end of a task to the next attempt.
+    /// Delay between restart attempts.
     #[arg(long, value_name = "DURATION", value_parser = read::duration)]
     pub restart_delay: Option<Duration>,
-    /// Most attempts; 0 is no bound.
+    /// Maximum number of restart attempts; 0 is unlimited.
     #[arg(long, value_name = "NUMBER")]
     pub restart_max_attempts: Option<u32>,
-    /// Time in which attempts are counted; 0s is for ever.
+    /// Window in which restart attempts are counted; 0s is unlimited.
     #[arg(long, value_name = "DURATION", value_parser = read::duration)]
     pub restart_window: Option<Duration>,
-    /// Signal that stops a task; "" is the image's.
+    /// Signal that stops a task; "" restores the image's.
     #[arg(long, value_name = "SIGNAL", value_parser = read::container::stop_signal)]
     pub stop_signal: Option<read::container::StopSignal>,
-    /// From the stop signal to SIGKILL.
+    /// Time to wait after the stop signal before SIGKILL.
     #[arg(long, value_name = "DURATION", value_parser = read::duration)]
     pub stop_grace_period: Option<Duration>,
     /// What its containers are.
@@ -137,21 +138,20 @@ pub struct UpdateArgs {
     /// How tasks are replaced.
     #[command(flatten)]
     pub rollout: RolloutArgs,
-    /// Replace so many tasks (of a global service: on so many nodes), watch them for --update-monitor, then hold
-    /// until rollout promote or rollout abort.
+    /// Replace only this many tasks, monitor them, then wait for rollout promote or rollout abort.
     #[arg(long, value_name = "NUMBER")]
     pub canary: Option<u32>,
-    /// Before any task is replaced, run a job that must end well: COMMAND (one text; "" is the image's) in IMAGE, with the
-    /// service's variables, secrets, networks and mounts. It is a service of its own, SERVICE.before.
+    /// First run COMMAND (one string; "" is the image's) in IMAGE as the job SERVICE.before, with the service's
+    /// environment, secrets, networks and mounts. Tasks are replaced only if it succeeds.
     #[arg(long, num_args = 2, value_names = ["IMAGE", "COMMAND"], action = ArgAction::Set, allow_hyphen_values = true)]
     pub before_update: Option<Vec<String>>,
     /// Go back to the last version that ran, as service rollback; not with options that change the service.
     #[arg(long)]
     pub rollback: bool,
-    /// Why, for the history.
+    /// Reason to record in the rollout history.
     #[arg(long, value_name = "TEXT")]
     pub reason: Option<String>,
-    /// Say what would change, and change nothing.
+    /// Show what would change, without changing it.
     #[arg(long)]
     pub plan: bool,
     /// How to wait.

@@ -11,40 +11,40 @@ use crate::args::read;
 /// What changes about a service's containers.
 #[derive(Args, Debug, Default)]
 pub struct UpdateContainerArgs {
-    /// What to run instead of the image's entrypoint; "" is the image's.
+    /// Override the image's entrypoint; "" restores it.
     #[arg(long, value_name = "COMMAND", value_parser = read::container::command)]
     pub entrypoint: Option<read::container::Words>,
-    /// Who it runs as: USER, UID, USER:GROUP or UID:GID; "" is the image's.
+    /// User: USER, UID, USER:GROUP or UID:GID; "" restores the image's.
     #[arg(long, short, value_name = "USER")]
     pub user: Option<String>,
-    /// Working directory; "" is the image's.
+    /// Working directory; "" restores the image's.
     #[arg(long, short, value_name = "DIR")]
     pub workdir: Option<String>,
-    /// Add a group of that user.
+    /// Add a supplementary group.
     #[arg(long, value_name = "GROUP")]
     pub group_add: Vec<String>,
-    /// Remove a group of that user.
+    /// Remove a supplementary group.
     #[arg(long, value_name = "GROUP")]
     pub group_rm: Vec<String>,
-    /// Make the container's root file system read-only, or not.
+    /// Make the container's root file system read-only.
     #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true", require_equals = true)]
     pub read_only: Option<bool>,
-    /// Give its tasks a terminal for their output, or not.
+    /// Allocate a pseudo-TTY.
     #[arg(long, short, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true", require_equals = true)]
     pub tty: Option<bool>,
-    /// Run a small init as first process, or not.
+    /// Run an init process.
     #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true", require_equals = true)]
     pub init: Option<bool>,
     /// Add a line to /etc/hosts.
     #[arg(long, value_name = "NAME:ADDRESS", value_parser = read::container::host)]
     pub host_add: Vec<(String, IpAddr)>,
-    /// Remove a line of /etc/hosts; NAME alone removes all of that name.
+    /// Remove a line from /etc/hosts; NAME alone removes all lines with that name.
     #[arg(long, value_name = "NAME[:ADDRESS]", value_parser = read::container::host_gone)]
     pub host_rm: Vec<(String, Option<IpAddr>)>,
-    /// Ask this server too for names that the cluster does not know.
+    /// Add a DNS server.
     #[arg(long, value_name = "ADDRESS")]
     pub dns_add: Vec<IpAddr>,
-    /// Ask this server no longer.
+    /// Remove a DNS server.
     #[arg(long, value_name = "ADDRESS")]
     pub dns_rm: Vec<IpAddr>,
     /// Add a search domain.
@@ -59,79 +59,79 @@ pub struct UpdateContainerArgs {
     /// Remove a resolver option.
     #[arg(long, value_name = "OPTION")]
     pub dns_option_rm: Vec<String>,
-    /// Limit single processes: NAME=SOFT or NAME=SOFT:HARD.
+    /// Add or update a ulimit: NAME=SOFT or NAME=SOFT:HARD.
     #[arg(long, value_name = "LIMIT", value_parser = read::container::ulimit)]
     pub ulimit_add: Vec<Ulimit>,
-    /// Remove a limit of single processes.
+    /// Remove a ulimit.
     #[arg(long, value_name = "NAME", value_parser = read::remove::name)]
     pub ulimit_rm: Vec<String>,
-    /// Set a kernel parameter of the container's own namespaces.
+    /// Add or update a sysctl.
     #[arg(long, value_name = "NAME=VALUE", value_parser = read::container::sysctl)]
     pub sysctl_add: Vec<(String, String)>,
-    /// Set a kernel parameter no longer.
+    /// Remove a sysctl.
     #[arg(long, value_name = "NAME", value_parser = read::remove::name)]
     pub sysctl_rm: Vec<String>,
-    /// Add a capability; one that was dropped is dropped no longer.
+    /// Add a capability, or undo a --cap-drop.
     #[arg(long, value_name = "CAPABILITY", value_parser = read::container::capability)]
     pub cap_add: Vec<String>,
-    /// Take a capability away; one that was added is added no longer.
+    /// Drop a capability, or undo a --cap-add.
     #[arg(long, value_name = "CAPABILITY", value_parser = read::container::capability)]
     pub cap_drop: Vec<String>,
-    /// Give all capabilities and devices, or not.
+    /// Grant all capabilities and devices.
     #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true", require_equals = true)]
     pub privileged: Option<bool>,
-    /// no-new-privileges[=false], seccomp=unconfined, or seccomp=builtin, which is Docker's list.
+    /// no-new-privileges[=false], seccomp=unconfined, or seccomp=builtin (Docker's profile).
     #[arg(long, value_name = "OPTION", value_parser = read::container::security)]
     pub security_opt: Vec<read::container::Security>,
-    /// Give a device of the node, as --device of create; what showed at its path inside goes.
+    /// Add or replace a host device; same forms as --device.
     #[arg(long, value_name = "DEVICE", value_parser = read::container::device)]
     pub device_add: Vec<Device>,
-    /// Remove the device that shows at this path inside.
+    /// Remove the device at this container path.
     #[arg(long, value_name = "PATH", value_parser = read::remove::device)]
     pub device_rm: Vec<String>,
-    /// Whom the kernel ends first when memory is short: -1000 to 1000.
+    /// Adjust the OOM score, from -1000 to 1000.
     #[arg(long, value_name = "NUMBER", allow_negative_numbers = true)]
     pub oom_score_adj: Option<i32>,
     /// Size of /dev/shm; 0 is 64m.
     #[arg(long, value_name = "BYTES", value_parser = read::bytes)]
     pub shm_size: Option<u64>,
-    /// Mount something, as --mount of create; what was mounted there goes.
+    /// Add or replace a mount; same forms as --mount.
     #[arg(long, value_name = "MOUNT", value_parser = read::mount::mount)]
     pub mount_add: Vec<Mount>,
-    /// Remove what is mounted there.
+    /// Remove the mount at this target.
     #[arg(long, value_name = "TARGET", value_parser = read::remove::mount)]
     pub mount_rm: Vec<String>,
-    /// Give it a secret, as --secret of create; what showed at its target goes.
+    /// Add or replace a secret; same forms as --secret.
     #[arg(long, value_name = "SECRET", value_parser = read::file::wish)]
     pub secret_add: Vec<read::file::Wish>,
-    /// Give it this secret no longer.
+    /// Remove a secret.
     #[arg(long, value_name = "NAME", value_parser = read::remove::stored)]
     pub secret_rm: Vec<String>,
-    /// Give it a config, as --config of create; what showed at its target goes.
+    /// Add or replace a config; same forms as --config.
     #[arg(long, value_name = "CONFIG", value_parser = read::file::wish)]
     pub config_add: Vec<read::file::Wish>,
-    /// Give it this config no longer.
+    /// Remove a config.
     #[arg(long, value_name = "NAME", value_parser = read::remove::stored)]
     pub config_rm: Vec<String>,
-    /// A line for /bin/sh inside that says by exit code 0 that the container is well.
+    /// Shell command that exits with 0 if the container is healthy.
     #[arg(long, value_name = "COMMAND")]
     pub health_cmd: Option<String>,
-    /// From one check to the next; 0s is the image's.
+    /// Time between checks; 0s restores the image's.
     #[arg(long, value_name = "DURATION", value_parser = read::duration)]
     pub health_interval: Option<Duration>,
-    /// A check that takes longer has failed; 0s is the image's.
+    /// Maximum time for one check; 0s restores the image's.
     #[arg(long, value_name = "DURATION", value_parser = read::duration)]
     pub health_timeout: Option<Duration>,
-    /// So many failures in a row and a task is replaced; 0 is the image's.
+    /// Consecutive failures after which the task is replaced; 0 restores the image's.
     #[arg(long, value_name = "NUMBER")]
     pub health_retries: Option<u32>,
-    /// Failures do not count for so long after the start; 0s is the image's.
+    /// Time after the start in which failures do not count; 0s restores the image's.
     #[arg(long, value_name = "DURATION", value_parser = read::duration)]
     pub health_start_period: Option<Duration>,
-    /// From check to check within the start period; 0s is the image's.
+    /// Time between checks during the start period; 0s restores the image's.
     #[arg(long, value_name = "DURATION", value_parser = read::duration)]
     pub health_start_interval: Option<Duration>,
-    /// Do not check, whatever the image says; any --health option turns checks on again.
+    /// Disable the health check; any --health option enables it again.
     #[arg(
         long,
         conflicts_with_all = [

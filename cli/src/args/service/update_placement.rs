@@ -11,31 +11,31 @@ use crate::args::read;
 /// What changes about where a service's tasks go.
 #[derive(Args, Debug, Default)]
 pub struct UpdatePlacementArgs {
-    /// Known only so that the refusal can say why.
+    /// Not supported: a service's mode cannot change.
     #[arg(long, value_enum, hide = true)]
     pub mode: Option<ModeArg>,
-    /// So many tasks of a replicated job run at the same time; 0 is all.
+    /// Number of tasks of a replicated job that run at once; 0 is all.
     #[arg(long, value_name = "NUMBER")]
     pub max_concurrent: Option<u32>,
-    /// Spread the tasks over what nodes say besides, such as spread=node.labels.zone.
+    /// Add a placement preference, such as spread=node.labels.zone.
     #[arg(long, value_name = "spread=KEY", value_parser = read::preference)]
     pub placement_pref_add: Vec<Key>,
-    /// Spread the tasks over this no longer.
+    /// Remove a placement preference.
     #[arg(long, value_name = "spread=KEY", value_parser = read::preference)]
     pub placement_pref_rm: Vec<Key>,
-    /// Most tasks on one node; 0 is no bound.
+    /// Maximum number of tasks per node; 0 is unlimited.
     #[arg(long, value_name = "NUMBER")]
     pub replicas_max_per_node: Option<u32>,
-    /// Reserve other things that nodes have, such as gpu=2.
+    /// Reserve a generic resource, such as gpu=2.
     #[arg(long, value_name = "KIND=AMOUNT", value_parser = read::reserved)]
     pub generic_resource_add: Vec<(String, u64)>,
-    /// Reserve things of this kind no longer.
+    /// Remove a generic resource.
     #[arg(long, value_name = "KIND", value_parser = read::remove::name)]
     pub generic_resource_rm: Vec<String>,
-    /// A node that was silent for so long has lost the tasks; 0s is the cluster's.
+    /// Replace tasks after their node has been silent for this long; 0s is the cluster's --down-after.
     #[arg(long, value_name = "DURATION", value_parser = read::duration)]
     pub lost_after: Option<Duration>,
-    /// How the service is found on its networks.
+    /// How clients find the service on its networks.
     #[arg(long, value_enum)]
     pub endpoint_mode: Option<EndpointArg>,
 }
