@@ -43,7 +43,7 @@ pub fn run() -> ExitCode {
     }
     let cli = match args::switch::read(std::env::args_os().collect()) {
         Ok(cli) => cli,
-        Err(error) => return unread(&error),
+        Err(error) => return unread(&args::without_mount_options(error)),
     };
     match obey(cli) {
         Ok(code) => code,

@@ -8,7 +8,6 @@ use crate::SKEP;
 
 /// A node's, in a lab.
 const KEY_FILE: &str = "/run/lab/store/data/manager/key";
-const IDENTITY: &str = "/run/lab/store/data/identity";
 
 /// The key that `on` shows.
 fn key(cluster: &Cluster, on: &str) -> String {
@@ -47,9 +46,11 @@ fn has_one_log_key(file: &str) -> bool {
     sealed.map(str::len) == Some(2 * (32 + 2 * 32 + 16))
 }
 
-fn identity_version(cluster: &Cluster, node: &str) -> String {
-    let first = cluster.run(node, &["od", "-An", "-tu1", "-N1", IDENTITY]);
-    first.out.trim().to_owned()
+fn identity_is_sealed(cluster: &Cluster, node: &str) -> bool {
+    let data_root = cluster.lab.log_path(node).unwrap().with_file_name("data");
+    skep_worker::identity::Home::new(&data_root)
+        .is_sealed()
+        .unwrap()
 }
 
 fn containers(cluster: &Cluster, on: &str) -> Vec<(String, String)> {
@@ -91,7 +92,7 @@ fn a_locked_manager_waits_for_its_key_and_catches_up() {
     assert!(said.contains(&key), "{said}");
     for node in ["node-1", "node-2", "node-3"] {
         cluster.until("its keys are sealed", || {
-            is_sealed(&cluster, node) && identity_version(&cluster, node) == "2"
+            is_sealed(&cluster, node) && identity_is_sealed(&cluster, node)
         });
     }
     let web = [
@@ -195,7 +196,7 @@ fn a_locked_manager_whose_log_is_gone_starts_and_can_leave() {
     cluster.skep("node-1", &["swarm", "update", "--autolock"]);
     let key = key(&cluster, "node-1");
     cluster.until("its keys are sealed", || {
-        is_sealed(&cluster, "node-3") && identity_version(&cluster, "node-3") == "2"
+        is_sealed(&cluster, "node-3") && identity_is_sealed(&cluster, "node-3")
     });
     let lose = |what: &str| {
         cluster.lab.kill_daemon("node-3").unwrap();
@@ -237,12 +238,12 @@ fn keys_change_on_all_managers_and_one_that_was_off_needs_the_old_one() {
     cluster.join("node-2", "manager");
     // It is locked from the start.
     assert!(is_sealed(&cluster, "node-2"));
-    assert_eq!(identity_version(&cluster, "node-2"), "2");
+    assert!(identity_is_sealed(&cluster, "node-2"));
     cluster.join("node-3", "worker");
-    assert_eq!(identity_version(&cluster, "node-3"), "1");
+    assert!(!identity_is_sealed(&cluster, "node-3"));
     cluster.skep("node-1", &["node", "promote", "node-3"]);
     cluster.until("a worker that became a manager is locked", || {
-        is_sealed(&cluster, "node-3") && identity_version(&cluster, "node-3") == "2"
+        is_sealed(&cluster, "node-3") && identity_is_sealed(&cluster, "node-3")
     });
     cluster.until("all are ready", || cluster.ready() == 3);
 
@@ -284,7 +285,7 @@ fn keys_change_on_all_managers_and_one_that_was_off_needs_the_old_one() {
     cluster.skep("node-1", &["swarm", "update", "--autolock=false"]);
     for node in ["node-1", "node-2", "node-3"] {
         cluster.until("its keys are open", || {
-            !is_sealed(&cluster, node) && identity_version(&cluster, node) == "1"
+            !is_sealed(&cluster, node) && !identity_is_sealed(&cluster, node)
         });
     }
     cluster.lab.kill_daemon("node-2").unwrap();

@@ -17,6 +17,8 @@ const FAILING: &str = r#"
     SKEP_TOKEN=SKEPT-1-MARK skep -H tcp://127.0.0.1:1 node ls
     SKEP_TOKEN=MARK skep -H tcp://me:MARK@127.0.0.1:1 node ls
     skep context create prod --host tcp://127.0.0.1:1 --token SKEPT-1-MARK
+    skep service create --mount dst=/m,volume-opt=o=username=x,password=MARK skep/hello
+    skep service create --mount volume-opt=o=password=MARK skep/hello
     echo SKEPKEY-1-MARK | skep swarm unlock
     echo 'MARK {{ MARK' | skep secret create --template-driver golang broken -"#;
 

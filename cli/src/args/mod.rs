@@ -232,3 +232,16 @@ pub struct RemoveArgs {
     #[arg(required = true, value_name = "OBJECT")]
     pub objects: Vec<String>,
 }
+
+/// Removes a refused mount from a usage error if it has volume options, which may hold a password.
+pub(crate) fn without_mount_options(mut error: clap::Error) -> clap::Error {
+    use clap::error::{ContextKind, ContextValue};
+    let value = error.get(ContextKind::InvalidValue);
+    if value.is_some_and(|value| value.to_string().contains("volume-opt")) {
+        error.insert(
+            ContextKind::InvalidValue,
+            ContextValue::String("***".into()),
+        );
+    }
+    error
+}

@@ -58,7 +58,9 @@ pub enum VaultError {
     )]
     Damaged,
     /// Nothing can be read without it.
-    #[error("there is a log but no key file: put back the file manager/key that it was made with")]
+    #[error(
+        "there is a log but no key file: put back the key file manager/key that it was made with"
+    )]
     Missing,
     /// The disk.
     #[error("cannot read or write the key file: {0}")]

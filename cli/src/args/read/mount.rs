@@ -41,7 +41,7 @@ pub fn mount(text: &str) -> Result<Mount, String> {
         };
         draft.take(&key.to_ascii_lowercase(), value)?;
     }
-    draft.finish(text)
+    draft.finish()
 }
 
 impl Draft {
@@ -101,7 +101,7 @@ impl Draft {
         }
     }
 
-    fn finish(self, text: &str) -> Result<Mount, String> {
+    fn finish(self) -> Result<Mount, String> {
         let kind = self.kind.as_deref().unwrap_or("volume");
         let odd = self.only_for.iter().find(|(_, only)| *only != kind);
         if let Some((key, only)) = odd {
@@ -109,14 +109,12 @@ impl Draft {
                 "{key} goes with type={only} only, not with type={kind}"
             ));
         }
-        let target = self
-            .target
-            .ok_or_else(|| format!("\"{text}\" names no target=PATH"))?;
+        let target = self.target.ok_or("the mount names no target=PATH")?;
         let source = match kind {
             "bind" => MountSource::Bind {
                 path: self
                     .source
-                    .ok_or_else(|| format!("\"{text}\" names no source=PATH on the node"))?,
+                    .ok_or("the mount names no source=PATH on the node")?,
                 propagation: self.propagation.unwrap_or_default(),
                 recursive: self.recursive.unwrap_or(true),
             },
@@ -199,7 +197,7 @@ pub(super) fn fields(text: &str) -> Result<Vec<String>, String> {
         }
     }
     if quoted {
-        return Err(format!("`{text}` ends within a quote"));
+        return Err("the mount ends within a quote".to_owned());
     }
     fields.push(field);
     Ok(fields)
@@ -253,7 +251,7 @@ pub fn short(text: &str) -> Result<Mount, String> {
             }
         }
     }
-    draft.finish(text)
+    draft.finish()
 }
 
 #[cfg(test)]

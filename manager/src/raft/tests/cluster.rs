@@ -465,7 +465,7 @@ async fn a_log_that_went_back_costs_no_leader() {
     let dir = world.kill(other).await;
     for file in std::fs::read_dir(dir.path().join("raft")).unwrap() {
         let path = file.unwrap().path();
-        if path.extension().is_some_and(|it| it == "seg") {
+        if path.extension().is_some_and(|it| it == "seg") || path.ends_with("newest-segment") {
             std::fs::remove_file(path).unwrap();
         }
     }
