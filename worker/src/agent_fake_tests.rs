@@ -17,7 +17,7 @@ pub(crate) struct FakeExec {
     changed: watch::Sender<()>,
     /// Fetching goes on for ever.
     pub(super) no_image: AtomicBool,
-    /// No further program can be run.
+    /// No exec process can be started.
     pub(super) paused: AtomicBool,
     /// Kills work, and nobody is told.
     pub(super) silent: AtomicBool,

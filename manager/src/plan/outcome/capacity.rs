@@ -13,7 +13,7 @@ use crate::plan::filter::{self, Unfit};
 use crate::plan::orchestrate::{Claim, claim};
 use crate::state::{Change, Entry, State};
 
-/// Whether a node takes `task` now, or will once the tasks that are on their way out have ended.
+/// Whether a node takes `task` now, or will once the tasks that are stopping have ended.
 pub(super) fn frees_up(state: &State, service: &Service, task: &Task) -> bool {
     let Some(spec) = service.templates.get(&task.template) else {
         return false;
