@@ -1,9 +1,12 @@
 //! Names of earlier releases, forwarded to what replaces them.
 
-use skep_proto::rollout::{Request, SlotState, Tasks, outcome};
-use skep_proto::service::Service;
+use std::time::Duration;
 
-use crate::rollout::End;
+use skep_proto::rollout::{OutcomeState, Request, SlotState, Tasks, Until, outcome};
+use skep_proto::service::Service;
+use skep_proto::task::Task;
+
+use crate::rollout::{End, Fallback, Picture};
 
 /// Replaced by [`Request::revision`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -14,16 +17,114 @@ pub enum Goal {
     Revision(u64),
 }
 
+impl Goal {
+    fn request(self) -> Request {
+        let revision = match self {
+            Self::Settled => None,
+            Self::Revision(number) => Some(number),
+        };
+        Request {
+            revision,
+            ..Request::NEWEST
+        }
+    }
+}
+
+/// Replaced by [`Fallback`].
+#[derive(Clone, Debug)]
+pub struct Standing {
+    fallback: Fallback,
+    /// The newest snapshot: service, tasks, running, desired and converged.
+    last: Option<(Service, Vec<Task>, u32, u32, bool)>,
+    seen_at: Duration,
+    state: OutcomeState,
+    line: String,
+    waits_for_nodes: bool,
+}
+
+impl Standing {
+    /// Replaced by [`Fallback::new`].
+    pub fn new(goal: Goal, until: Until) -> Self {
+        Self {
+            fallback: Fallback::new(Request {
+                until,
+                ..goal.request()
+            }),
+            last: None,
+            seen_at: Duration::ZERO,
+            state: OutcomeState::InProgress,
+            line: "no status received yet".to_owned(),
+            waits_for_nodes: false,
+        }
+    }
+
+    /// Tasks without a node do not end the wait.
+    #[must_use]
+    pub fn patient(mut self) -> Self {
+        self.waits_for_nodes = true;
+        self
+    }
+
+    /// Whether all tasks run and are being monitored.
+    pub fn verifies(&self) -> bool {
+        self.state == OutcomeState::Verifying
+    }
+
+    /// The newest progress line.
+    pub fn line(&self) -> &str {
+        &self.line
+    }
+
+    /// Replaced by [`Fallback::outcome`].
+    pub fn see(&mut self, snapshot: Picture<'_>, now: Duration) -> Option<End> {
+        let (running, desired) = (snapshot.running, snapshot.desired);
+        let outcome = self.fallback.outcome(snapshot, now);
+        self.line = format!("{running} out of {desired} tasks");
+        if !outcome.reason.is_empty() {
+            self.line = format!("{}: {}", self.line, outcome.reason);
+        }
+        (self.state, self.seen_at) = (outcome.state, now);
+        let (service, tasks) = (snapshot.service.clone(), snapshot.tasks.to_vec());
+        self.last = Some((service, tasks, running, desired, snapshot.converged));
+        let waits = self.waits_for_nodes && outcome.state == OutcomeState::Unschedulable;
+        End::of_outcome(&outcome).filter(|_| !waits)
+    }
+
+    /// The result at `now` if no newer snapshot comes.
+    pub fn at(&self, now: Duration) -> Option<End> {
+        let (service, tasks, running, desired, converged) = self.last.as_ref()?;
+        let snapshot = Picture {
+            service,
+            tasks,
+            running: *running,
+            desired: *desired,
+            converged: *converged,
+        };
+        self.clone().see(snapshot, now)
+    }
+
+    /// The result when the caller's timeout expires.
+    pub fn out_of_time(&self) -> End {
+        match self.state {
+            OutcomeState::Stalled | OutcomeState::Unschedulable => {
+                End::Unschedulable(self.line.clone())
+            }
+            _ => End::TimedOut(self.line.clone()),
+        }
+    }
+
+    /// The first whole second within a day at which time alone decides the result.
+    pub fn wake(&self) -> Option<Duration> {
+        let after = |seconds: u64| self.seen_at.saturating_add(Duration::from_secs(seconds));
+        let seconds: Vec<u64> = (0..=24 * 60 * 60).collect();
+        let open = seconds.partition_point(|it| self.at(after(*it)).is_none());
+        seconds.get(open).copied().map(after)
+    }
+}
+
 /// Replaced by [`outcome`].
 pub fn verdict(goal: Goal, service: &Service, converged: bool) -> Option<End> {
-    let revision = match goal {
-        Goal::Settled => None,
-        Goal::Revision(number) => Some(number),
-    };
-    let request = Request {
-        revision,
-        ..Request::NEWEST
-    };
+    let request = goal.request();
     let slots = vec![if converged {
         SlotState::Done
     } else {

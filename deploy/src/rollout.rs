@@ -6,7 +6,7 @@ mod end;
 mod fallback;
 
 #[doc(hidden)]
-pub use crate::compat::{Goal, verdict};
+pub use crate::compat::{Goal, Standing, verdict};
 pub use end::{End, held, worst};
 pub use fallback::{Fallback, Picture, finds_place_within};
 pub use skep_proto::rollout::Until;

@@ -59,6 +59,7 @@ fn node((role, number): (Role, Option<RaftId>)) -> Change {
             state: NodeState::Up,
             since: ClusterTime::ZERO,
             message: String::new(),
+            paced: false,
         },
         number: 0,
         manager: number.map(|raft| ManagerStatus {

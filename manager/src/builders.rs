@@ -31,6 +31,7 @@ pub fn node(id: NodeId) -> Node {
             state: NodeState::Up,
             since: ClusterTime::ZERO,
             message: String::new(),
+            paced: false,
         },
         number: 0,
         manager: None,

@@ -101,7 +101,10 @@ async fn commit(ring: &Ring, entry: Entry) -> bool {
         }
         Err(error) => {
             match error {
-                ProposeError::TooLarge(_) => commit_in_parts(ring, &changes).await,
+                ProposeError::TooLarge(_) => {
+                    let propose = |entry| async { ring.propose(entry).await.map(drop) };
+                    commit_in_parts(&changes, propose).await;
+                }
                 ProposeError::Encode(_) => tracing::warn!(%error, "cannot commit a plan"),
                 // The Raft store reports these itself, and they concern no single service.
                 _ => tracing::debug!(%error, "a plan was not committed"),
@@ -114,15 +117,18 @@ async fn commit(ring: &Ring, entry: Entry) -> bool {
 
 /// Commits a plan that is too large for an entry, in order, without the changes that are too large alone. The planner
 /// avoids such plans; if it misses one, the other services are still scheduled.
-async fn commit_in_parts(ring: &Ring, changes: &[Change]) {
+async fn commit_in_parts<F>(changes: &[Change], mut propose: impl FnMut(Entry) -> F)
+where
+    F: Future<Output = Result<(), ProposeError>>,
+{
     let mut parts = vec![changes];
     while let Some(part) = parts.pop() {
         let entry = Entry {
             changes: part.to_vec(),
             ..Entry::default()
         };
-        match ring.propose(entry).await {
-            Ok(_) => {}
+        match propose(entry).await {
+            Ok(()) => {}
             Err(ProposeError::TooLarge(_)) if part.len() > 1 => {
                 let (first, second) = part.split_at(part.len() / 2);
                 parts.extend([second, first]);
@@ -141,5 +147,31 @@ fn forget_removed(state: &State, live: &Live) {
         if state.node(node).is_none() {
             live.forget(node);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use skep_proto::ids::TaskId;
+    use skep_proto::task::TaskState;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn an_oversized_plan_is_committed_in_order_without_its_oversized_change() {
+        let change = |number| Change::SetDesired {
+            task: TaskId::new(number),
+            desired: TaskState::Shutdown,
+        };
+        let mut changes: Vec<Change> = (1..=11).map(change).collect();
+        let mut committed = Vec::new();
+        commit_in_parts(&changes, |entry| {
+            let fits = entry.changes.len() <= 3 && !entry.changes.contains(&change(5));
+            committed.extend(entry.changes.into_iter().filter(|_| fits));
+            std::future::ready(fits.then_some(()).ok_or(ProposeError::TooLarge(usize::MAX)))
+        })
+        .await;
+        changes.remove(4);
+        assert_eq!(committed, changes);
     }
 }

@@ -88,6 +88,7 @@ fn node() -> Node {
             state: NodeState::Up,
             since: ClusterTime::ZERO,
             message: String::new(),
+            paced: false,
         },
         number: 1,
         manager: None,

@@ -94,6 +94,33 @@ pub fn has_templates(container: &ContainerSpec) -> bool {
     texts(container).any(|(_, _, text)| template(text).is_some())
 }
 
+/// Whether a template in a container's spec may print the task's slot.
+pub fn may_use_slot(container: &ContainerSpec) -> bool {
+    texts(container).any(|(_, _, text)| template(text).is_some() && may_name_slot(text))
+}
+
+/// Whether a template may print the slot, which `.Task.Slot` and `.Task.Name` hold. It does not if each of its actions is
+/// one plain field other than those, or reads a secret, a config or a variable.
+pub fn may_name_slot(text: &str) -> bool {
+    text.split("{{").skip(1).any(|rest| {
+        let action = rest.split("}}").next().unwrap_or_default();
+        let action = action.trim_matches(|it: char| it == '-' || it.is_whitespace());
+        let plain = |it: &str| it.chars().all(|c| c.is_alphanumeric() || "._-".contains(c));
+        let calls = [
+            "secret \"",
+            "config \"",
+            "env \"",
+            "index .Service.Labels \"",
+        ];
+        let argument = calls
+            .iter()
+            .find_map(|it| action.strip_prefix(it)?.strip_suffix('"'));
+        let fields = [".Service.", ".Node.", ".Task.ID"];
+        let field = fields.iter().any(|it| action.starts_with(it));
+        !(argument.is_some_and(plain) || field && plain(action))
+    })
+}
+
 /// Checks what a user writes: all that looks like a template has to be one, save what was there before.
 ///
 /// # Errors
@@ -108,6 +135,11 @@ pub fn written(container: &ContainerSpec, before: Option<&ContainerSpec>) -> Res
 }
 
 fn wrong(option: &'static str, of: &str, error: &TemplateError) -> Invalid {
+    // Volume options hold the passwords of network shares.
+    let error = match option == "--mount" && !["source", "target"].contains(&of) {
+        true => error.clone().redacted(),
+        false => error.clone(),
+    };
     Invalid {
         field: option,
         reason: match of {
@@ -270,6 +302,17 @@ impl Filling {
             return Err(at_the_begin(message));
         }
         Ok(Content::new(text.into_bytes()))
+    }
+}
+
+impl TemplateError {
+    /// The error as it may be shown for a file of this kind.
+    #[must_use]
+    pub fn of_file(self, kind: FileKind) -> Self {
+        match kind {
+            FileKind::Secret => self.redacted(),
+            FileKind::Config => self,
+        }
     }
 }
 

@@ -51,6 +51,8 @@ pub enum Feature {
     DrillKills,
     /// Options of a tmpfs besides its size and mode.
     TmpfsOptions,
+    /// A node's status has a field for a mass node loss.
+    PacedNodes,
 }
 
 impl Feature {
@@ -66,7 +68,7 @@ impl Feature {
             Self::ServicePatches => 6,
             Self::Templates => 3,
             Self::JobsBefore | Self::PastNetworks => 4,
-            Self::TmpfsOptions => 6,
+            Self::TmpfsOptions | Self::PacedNodes => 6,
             Self::Removals | Self::Revisions | Self::WorkersNames | Self::Ranges => 5,
             Self::TaggedRecords | Self::DrillKills | Self::RollbackTargets | Self::KeptTasks => 6,
         }
@@ -83,6 +85,7 @@ impl fmt::Display for Feature {
             Self::Canaries => "canaries",
             Self::RootRotation => "rotations of the root",
             Self::Templates => "templates",
+            Self::PacedNodes => "node statuses that record a mass node loss",
             Self::TmpfsOptions => "tmpfs options",
             Self::JobsBefore => "jobs before updates",
             Self::PastNetworks => "removals of networks that only tasks of the past were on",

@@ -33,6 +33,8 @@ pub enum Unit {
     Bytes,
     /// Items, or levels of nesting.
     Count,
+    /// Seconds.
+    Seconds,
 }
 
 impl Limit {
@@ -59,6 +61,7 @@ impl fmt::Display for Limit {
         let max = self.max;
         match self.unit {
             Unit::Count => write!(f, "{max}"),
+            Unit::Seconds => write!(f, "{max} seconds"),
             Unit::Bytes if max.is_multiple_of(MIB) => write!(f, "{max} bytes ({} MiB)", max / MIB),
             Unit::Bytes if max.is_multiple_of(KIB) => write!(f, "{max} bytes ({} KiB)", max / KIB),
             Unit::Bytes => write!(f, "{max} bytes"),
@@ -115,6 +118,8 @@ limits! {
     TEMPLATE_WORK = template::WORK, Bytes, "work of the templates of a task or file";
     /// Managers fill it for every task's DNS record.
     HOSTNAME_WORK = MIB, Bytes, "work of a host name template";
+    /// The longest that Docker can express: 292 years.
+    DURATION = 9_223_372_036, Seconds, "length of a duration";
     TEMPLATE_DEPTH = 64, Count, "nesting depth of a template";
 
     /// Four specs of the largest size.
@@ -135,6 +140,10 @@ limits! {
     IMAGE_PATTERN = 255, Bytes, "length of an image pattern";
     DRILL_REPORT = drill::REPORT_AT_MOST, Bytes, "size of a drill report";
 
+    /// With the node's labels, its description fits one change to the cluster.
+    NODE_VOLUMES = 512 * KIB, Bytes, "size of the volume names of a node";
+    NODE_ROUTES = 10_000, Count, "number of routes that a node reports";
+
     /// The default of gRPC servers.
     REQUEST = 4 * MIB, Bytes, "size of a request";
     /// One entry of the Raft log.
@@ -143,6 +152,7 @@ limits! {
     REFERENCE = KIB, Bytes, "length of a name or ID in a request";
     /// `stack ps` names every service of a stack.
     FILTERS = 2_000, Count, "number of references or filters in a request";
+    SERVICE_PAGE = 1_000, Count, "number of services in a page of a service list";
     TASK_PAGE = 10_000, Count, "number of tasks in a page of a task list";
     /// The largest response that the command line accepts.
     TASK_LIST = 256 * MIB, Bytes, "size of a task list without pages";

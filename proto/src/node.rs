@@ -170,6 +170,12 @@ impl NodeDescription {
     }
 }
 
+/// The stored form of [`NodeStatus::paced`] below [`Feature::PacedNodes`]: the end of the message. It must not change.
+pub const PACED_SUFFIX: &str = concat!(
+    "more than half of the workers fell silent at once: ",
+    "their tasks are replaced one node at a time, as it is more likely the managers' network",
+);
+
 /// Whether a node is there.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct NodeStatus {
@@ -179,6 +185,8 @@ pub struct NodeStatus {
     pub since: ClusterTime,
     /// Why, for a person.
     pub message: String,
+    /// It went down in a mass node loss, and its tasks wait for their turn to be replaced.
+    pub paced: bool,
 }
 
 /// Whether a node is there. Only turns are proposed, never a heartbeat.

@@ -13,7 +13,7 @@ pub use container::{CAPABILITIES, ULIMITS, capability, is_own_sysctl};
 pub use file::{content, file, file_labels};
 pub use image::{image, image_path, image_tag};
 pub use mount::{add_tmpfs_option, volume_driver, volume_name};
-pub use sizes::{labels, service_sizes};
+pub use sizes::{duration, labels, node_description, node_volumes, service_sizes, volume_sizes};
 pub use token::token;
 
 use crate::expand::{self, Filling};

@@ -71,6 +71,7 @@ pub fn node(number: u8) -> Node {
             state: NodeState::Unknown,
             since: ClusterTime::ZERO,
             message: String::new(),
+            paced: false,
         },
         number: 0,
         manager: None,

@@ -248,6 +248,7 @@ fn first_node(id: NodeId, address: SocketAddr) -> Node {
             state: NodeState::Unknown,
             since: ClusterTime::ZERO,
             message: String::new(),
+            paced: false,
         },
         number: 0,
         manager: None,

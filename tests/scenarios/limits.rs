@@ -50,7 +50,10 @@ fn on(network: NetworkId, aliases: Vec<String>) -> NetworkUse {
     NetworkUse { network, aliases }
 }
 
-const CASES: [(&str, Limit, Build); 17] = [
+const CASES: [(&str, Limit, Build); 18] = [
+    ("--restart-window", limits::DURATION, |spec, size, _| {
+        spec.task.restart.window = Duration::from_secs(size as u64)
+    }),
     ("the service", limits::SPEC, |spec, size, _| {
         spec.task.container.env = vec![text(100_000), text(100_000), text(100_000), text(0)];
         spec.task.container.env[3] = text(size - spec_size(spec));
@@ -311,4 +314,30 @@ async fn pages_hold_every_task_once_and_each_spec_once() {
         .await
         .unwrap();
     assert!(whole.into_inner().tasks.iter().all(|it| it.spec.is_some()));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn pages_of_large_services_fit_the_default_message_limit() {
+    let alone = Alone::found().await;
+    let mut user = alone.user();
+    for name in numbered(12) {
+        let mut spec = service(&name, 0);
+        spec.task.container.env = vec![text(120_000); 3];
+        user.create_service(creation(&spec)).await.unwrap();
+    }
+    let mut list = v1::ListServicesRequest {
+        page_size: 1000,
+        ..Default::default()
+    };
+    let mut ids = Vec::new();
+    loop {
+        let page = user.list_services(list.clone()).await.unwrap().into_inner();
+        assert!(page.services.len() < 12);
+        ids.extend(page.services.into_iter().map(|it| it.service.unwrap().id));
+        list.page_token = page.next_page_token;
+        if list.page_token.is_empty() {
+            break;
+        }
+    }
+    assert!(ids.len() == 12 && ids.is_sorted_by(|a, b| a < b));
 }

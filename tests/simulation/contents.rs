@@ -5,6 +5,8 @@ use skep_manager::dispatch::assign::assign;
 use skep_manager::state::Change;
 use skep_proto::file::{Content, File, FileId, Rotation};
 use skep_proto::ids::{NodeId, SecretId};
+use skep_proto::spec::FailureAction;
+use skep_proto::task::TaskState;
 
 use crate::bench::{Bench, edited, plain, running};
 
@@ -91,4 +93,30 @@ fn a_task_is_told_its_surroundings_where_a_file_is_a_template() {
     assert!(!told(&bench));
     bench.put(put(&bench, None, |it| it.spec.template = true));
     assert!(told(&bench));
+}
+
+#[test]
+fn an_automatic_rollback_warns_of_revoked_content() {
+    for revokes in [false, true] {
+        let mut bench = using();
+        bench.change(|it| {
+            it.update.failure_action = FailureAction::Rollback;
+            it.task.container.secrets[0].revision = Some(1);
+        });
+        bench.obey_all();
+        bench.at(60_000);
+        if revokes {
+            bench.put(files::rotated(&bench.state, FILE, Rotation::Rolling).unwrap());
+        }
+        bench.change(|it| {
+            it.task.force += 1;
+            it.task.container.secrets[0].revision = Some(if revokes { 2 } else { 1 });
+        });
+        bench.obey_all();
+        bench.reports(&bench.only(), TaskState::Failed, Some(1));
+        bench.settle();
+        let why = bench.service().history.last().unwrap().why.clone();
+        assert!(why.contains("failed"), "{why}");
+        assert_eq!(why.contains("keeps its new content"), revokes, "{why}");
+    }
 }

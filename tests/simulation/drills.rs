@@ -190,6 +190,7 @@ fn a_majority_of_managers_has_to_be_left() {
             state: NodeState::Down,
             since: ClusterTime::ZERO,
             message: String::new(),
+            paced: false,
         },
     });
     bench.session(3, skep_manager::plan::Session::Silent);

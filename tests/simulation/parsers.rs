@@ -17,6 +17,11 @@ use crate::bench::{WEB, running};
 /// Inputs for each parser. `SKEP_PARSER_SEEDS` sets another number.
 const SEEDS: u64 = 1500;
 
+/// Peak heap use for one input. The largest are ranges of all 65,535 ports.
+const MAX_MEMORY: u64 = 64 << 20;
+/// Bytes allocated for one input in all: a measure of time that does not depend on the machine's load.
+const MAX_WORK: u64 = 512 << 20;
+
 /// What parsers tend to get wrong.
 const PIECES: [&str; 30] = [
     "\0",
@@ -80,8 +85,16 @@ fn feed(property: fn(&[u8]), samples: &[impl AsRef<[u8]>]) {
     let seeds = std::env::var("SKEP_PARSER_SEEDS").map_or(SEEDS, |it| it.parse().unwrap());
     for seed in 0..seeds {
         let bytes = mutated(&mut StdRng::seed_from_u64(seed), &samples);
-        let held = std::panic::catch_unwind(|| property(&bytes)).is_ok();
-        assert!(held, "seed {seed}: b\"{}\"", bytes.escape_ascii());
+        let mut held = false;
+        let used = allocation_counter::measure(|| {
+            held = std::panic::catch_unwind(|| property(&bytes)).is_ok();
+        });
+        let bounded = used.bytes_max <= MAX_MEMORY && used.bytes_total <= MAX_WORK;
+        assert!(
+            held && bounded,
+            "seed {seed}: {used:?}: b\"{}\"",
+            bytes.escape_ascii()
+        );
     }
 }
 

@@ -11,7 +11,7 @@ use skep_proto::node::Availability;
 use skep_proto::rollout::{OutcomeState, Request};
 use skep_proto::service::UpdateState;
 use skep_proto::spec::{
-    Mode, Mount, MountSource, Propagation, PublishMode, RestartCondition, ServiceSpec,
+    Mode, Mount, MountSource, Propagation, PublishMode, RestartCondition, ServiceSpec, UpdateOrder,
 };
 use skep_proto::task::{Slot, Task, TaskState};
 use skep_proto::time::ClusterTime;
@@ -240,4 +240,54 @@ fn a_place_that_another_service_is_giving_up_is_waited_for() {
     bench.remove(OTHER);
     bench.settle();
     assert_eq!(result(&bench), OutcomeState::InProgress);
+}
+
+#[test]
+fn a_scale_down_renumbers_a_task_unless_a_template_may_print_its_slot() {
+    for (text, kept) in [
+        ("{{.Node.Hostname}}-{{ .Task.ID }}", true),
+        ("{{index .Service.Labels \"a.b\"}}", true),
+        ("{{.Task.Slot}}", false),
+        ("{{.Service.Name}}{{.Task.Name}}", false),
+        ("{{with .Task}}{{.Slot}}{{end}}", false),
+        ("{{printf \"%v\" .}}", false),
+    ] {
+        let mut bench = running(2, 2, |it| {
+            it.task.max_per_node = Some(1);
+            it.task.container.env = vec![format!("A={text}")];
+        });
+        let second = bench.wanted()[1].id;
+        bench.set(bench.wanted()[0].node.unwrap().bits(), Availability::Drain);
+        bench.obey_all();
+        bench.scale(1);
+        bench.settle();
+        assert_eq!(bench.only().id == second, kept, "{text}");
+    }
+}
+
+#[test]
+fn a_task_without_restarts_that_is_lost_in_a_start_first_update_fails_its_slot() {
+    let faults: [fn(&mut Bench); 2] = [
+        |it| it.session(2, Session::Silent),
+        |it| it.set(2, Availability::Drain),
+    ];
+    for fault in faults {
+        let mut bench = running(1, 1, |it| {
+            it.task.restart.condition = RestartCondition::None;
+            it.update.order = UpdateOrder::StartFirst;
+        });
+        bench.edit_cluster(|it| it.spec.task_history = 0);
+        let old = bench.only().id;
+        bench.join(builders::up_node(2));
+        bench.new_version();
+        let new = replacement(&bench);
+        assert_eq!(new.node.map(|it| it.bits()), Some(2));
+        bench.see(&new, TaskState::Starting);
+        fault(&mut bench);
+        bench.settle();
+        bench.at(60_000);
+        bench.settle();
+        assert_eq!(ids(&bench), [old]);
+        assert_eq!(result(&bench), OutcomeState::Paused);
+    }
 }

@@ -10,6 +10,7 @@ use serde::Deserialize;
 
 use skep_manager::ElectionTimeout;
 use skep_proto::limits::INPUT_FILE;
+use skep_proto::node::NodeDescription;
 use skep_worker::exec::image::registry::{DEFAULT_REGISTRY, RegistrySettings, normal};
 
 use crate::args::{DaemonArgs, read};
@@ -95,6 +96,12 @@ pub fn read(args: DaemonArgs, host: Option<&str>) -> anyhow::Result<Config> {
         labels.insert(name, value);
     }
     let generic = generic(&file.node_generic_resources, &args.node_generic_resource)?;
+    let description = NodeDescription {
+        labels: labels.clone(),
+        generic: generic.clone(),
+        ..NodeDescription::default()
+    };
+    skep_proto::validate::node_description(&description, None)?;
     let exec_root = absolute(
         "--exec-root",
         args.exec_root

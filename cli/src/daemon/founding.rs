@@ -143,6 +143,7 @@ pub fn first_node(id: NodeId, created: WallTime, advertise: SocketAddr) -> Node 
         state: NodeState::Unknown,
         since: ClusterTime::ZERO,
         message: String::new(),
+        paced: false,
     };
     Node {
         id,

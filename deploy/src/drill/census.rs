@@ -7,7 +7,7 @@ use skep_proto::drill::{ALLOW_EMPTY_VOLUMES, DrillKind};
 use skep_proto::ids::{NodeId, ServiceId, TaskId};
 use skep_proto::node::{Node, NodeState};
 use skep_proto::service::Service;
-use skep_proto::spec::{MountSource, ServiceSpec, VolumeUse};
+use skep_proto::spec::{Mount, MountSource, ServiceSpec, VolumeUse};
 use skep_proto::task::{Slot, Task, TaskState};
 use skep_proto::time::WallTime;
 
@@ -114,6 +114,24 @@ impl Census {
             }
         }
         self
+    }
+
+    /// Adds the paths at which the containers of `service` have an anonymous volume that its spec does not name: the
+    /// `VOLUME` paths of its image.
+    pub fn add_anonymous_volumes(&mut self, service: ServiceId, targets: Vec<String>) {
+        let Some(service) = self.services.get_mut(&service) else {
+            return;
+        };
+        let mounts = &mut Arc::make_mut(&mut service.spec).task.container.mounts;
+        for target in targets {
+            if mounts.iter().all(|it| it.target != target) {
+                mounts.push(Mount {
+                    source: MountSource::Volume(VolumeUse::default()),
+                    target,
+                    read_only: false,
+                });
+            }
+        }
     }
 
     /// What this census has and `now` lacks.

@@ -191,6 +191,7 @@ fn new_node(id: NodeId, role: Role, message: &v1::JoinRequest, at: SocketAddr) -
             state: NodeState::Unknown,
             since: Default::default(),
             message: String::new(),
+            paced: false,
         },
         number: 0,
         manager: (role == Role::Manager).then_some(ManagerStatus { raft, address: at }),

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use skep_proto::ids::RequestId;
 use skep_proto::image::{Image, RegistryAuth};
-use skep_proto::limits::{FILTERS, REASON};
+use skep_proto::limits::REASON;
 use skep_proto::network::NetworkSpec;
 use skep_proto::node::{NodeSpec, Role};
 use skep_proto::spec::ServiceSpec;
@@ -175,28 +175,8 @@ impl v1::control_server::Control for Control {
         request: Request<v1::ListServicesRequest>,
     ) -> Answered<v1::ListServicesAnswer> {
         let message = request.into_inner();
-        limits::check(FILTERS, "labels", message.labels.len())?;
-        limits::filters("references", &message.references)?;
         let state = self.read_as(stale(message.read)).await?;
-        let passes = |it: &&Arc<skep_proto::service::Service>| {
-            let id = it.id.to_string();
-            let named = |text: &String| it.spec.name.starts_with(text) || id.starts_with(text);
-            let labelled = |(name, value): (&String, &String)| {
-                it.spec
-                    .labels
-                    .get(name)
-                    .is_some_and(|has| value.is_empty() || has == value)
-            };
-            it.removed.is_none()
-                && (message.references.is_empty() || message.references.iter().any(named))
-                && message.labels.iter().all(labelled)
-        };
-        let services = state
-            .services()
-            .filter(passes)
-            .map(|it| show::without_history(show::service(&state, it)))
-            .collect();
-        Ok(Response::new(v1::ListServicesAnswer { services }))
+        Ok(Response::new(super::service_list::list(&state, &message)?))
     }
 
     async fn get_service(&self, request: Request<v1::GetRequest>) -> Answered<v1::ServiceEntry> {

@@ -268,6 +268,7 @@ fn readable(kind: FileKind, name: &str, content: &Content) -> Result<(), Status>
 }
 
 fn wrong_template(kind: FileKind, name: &str, error: &TemplateError) -> Status {
+    let error = error.clone().of_file(kind);
     Status::invalid_argument(format!("{kind} \"{name}\": {error}"))
 }
 

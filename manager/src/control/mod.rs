@@ -23,6 +23,7 @@ pub(crate) mod resolve;
 mod roles;
 mod rollout;
 mod root;
+mod service_list;
 mod services;
 mod settings;
 mod show;

@@ -156,6 +156,14 @@ pub(super) fn checked(spec: &ClusterSpec) -> Result<(), Status> {
             spec.heartbeat
         )));
     }
+    for (field, duration) in [
+        ("--down-after", spec.down_after),
+        ("--orphan-after", spec.orphan_after),
+        ("--cert-expiry", spec.certificate_expiry),
+    ] {
+        skep_proto::validate::duration(field, duration)
+            .map_err(|it| super::refuse::invalid(&it))?;
+    }
     let missed = spec.heartbeat.saturating_mul(MISSED);
     if spec.down_after < missed {
         return Err(Status::invalid_argument(format!(

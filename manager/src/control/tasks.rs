@@ -14,7 +14,7 @@ use super::{limits, refuse, resolve, show};
 use crate::state::State;
 
 /// A page ends at this size. With its last task and spec it still fits the default message limit of gRPC clients.
-const PAGE_BYTES: usize = REQUEST.max / 2;
+pub(super) const PAGE_BYTES: usize = REQUEST.max / 2;
 
 /// The tasks that `request` selects: one page, or all of them for a client that asks for no pages.
 pub(super) fn list(

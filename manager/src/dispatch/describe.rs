@@ -36,6 +36,11 @@ pub async fn describe(
 
 /// Commits which volumes a node has.
 pub async fn keep_volumes(dispatch: &Dispatch, node: NodeId, volumes: &[String]) -> bool {
+    // Nodes create no volumes past the limit, but an operator can copy some in. The node's task reports must go on.
+    if let Err(error) = skep_proto::validate::node_volumes(volumes) {
+        tracing::warn!(node.id = %node, %error, "keeping the previous volume list of a node");
+        return true;
+    }
     let said = |known: &NodeDescription| NodeDescription {
         volumes: volumes.to_vec(),
         ..known.clone()

@@ -53,9 +53,11 @@ impl v1::dispatch_server::Dispatch for Dispatch {
             .read()
             .await
             .map_err(|error| Status::unavailable(error.to_string()))?;
-        state.node(node).ok_or_else(removed)?;
+        let known = state.node(node).ok_or_else(removed)?;
         let mut messages = request.into_inner();
         let (description, images, moved) = hello(&mut messages).await?;
+        skep_proto::validate::node_description(&description, Some(&known.description))
+            .map_err(|error| Status::invalid_argument(error.to_string()))?;
         if let Some(from) = from {
             self.must_be_alone(node, from).await?;
         }

@@ -31,6 +31,7 @@ fn node(number: u8, state: NodeState) -> Change {
             state,
             since: Default::default(),
             message: String::new(),
+            paced: false,
         },
         number: 0,
         manager: None,

@@ -72,6 +72,7 @@ pub const CALLS: &[(&str, May)] = &[
     ("/skep.v1.Streams/Logs", May::Read),
     ("/skep.v1.Streams/Exec", May::Admin),
     ("/skep.v1.Streams/Probe", May::Admin),
+    ("/skep.v1.Streams/AnonymousVolumes", May::Admin),
 ];
 
 /// Who may make this call; `None`: nobody from outside.

@@ -99,14 +99,37 @@ pub(super) fn interrupted<'a>(
     // Resuming an update retries what had failed by itself: the user asks for that.
     let retried = matches!(last.status.state, TaskState::Failed | TaskState::Rejected)
         && times.ended <= times.stopping;
-    let started = match last.status.state {
+    (!retried && is_spent(state, last)).then_some(last)
+}
+
+/// As [`interrupted`], for the new task of an unfinished start-first update: the old task of its slot is still wanted.
+pub(super) fn interrupted_beside<'a>(
+    state: &'a State,
+    service: &Service,
+    slot: Slot,
+) -> Option<&'a Arc<Task>> {
+    // Tasks of a spec that was taken up again may have been stopped by an earlier update.
+    service
+        .unfinished()
+        .filter(|it| it.to == service.template)?;
+    let tasks = state.tasks_in(service.id, slot);
+    let new = tasks.filter(|it| it.template == service.template);
+    let last = new.max_by_key(|it| (it.desired <= TaskState::Running, it.created, it.id))?;
+    let node = last.node.and_then(|id| state.node(id));
+    let by_node = state.times(last.id).lost || node.is_none_or(|it| it.spec.availability.drains());
+    (by_node && is_spent(state, last)).then_some(last)
+}
+
+/// Whether a task with the restart condition `none` was stopped after it had started.
+fn is_spent(state: &State, task: &Task) -> bool {
+    let times = state.times(task.id);
+    let started = match task.status.state {
         TaskState::Starting | TaskState::Complete => true,
         // A node that is cut off goes on with what it has accepted.
         TaskState::Accepted | TaskState::Preparing | TaskState::Orphaned if times.lost => true,
-        _ => times.running.is_some() || last.status.exit_code.is_some(),
+        _ => times.running.is_some() || task.status.exit_code.is_some(),
     };
-    let stopped = last.desired == TaskState::Shutdown;
-    (stopped && started && !retried && runs_once(state, last)).then_some(last)
+    task.desired == TaskState::Shutdown && started && runs_once(state, task)
 }
 
 /// How a task ended, to follow its name in a sentence.

@@ -52,8 +52,8 @@ pub use seen::{Seen, SeenNode, Session};
 pub use standing::{Standing, standing};
 pub use update::{
     Author, BeforeError, CanaryError, RollbackError, aborted, comes_first, earlier, first_revision,
-    forgiven, job_before, paused, promoted, resumed, revised, rolled_back, run_again, stuck,
-    waits_again, waits_for,
+    forgiven, job_before, paused, promoted, resumed, revised, revoked, rolled_back, run_again,
+    stuck, waits_again, waits_for,
 };
 
 /// An entry is at most so large, in bytes; a pass cuts there and goes again.

@@ -81,6 +81,7 @@ fn turned(draft: &Draft<'_>) -> Vec<(NodeId, NodeStatus)> {
                 state,
                 since: draft.now,
                 message,
+                paced: false,
             };
             found.push((*id, status));
         }
@@ -144,9 +145,10 @@ fn lose(draft: &mut Draft<'_>, node: &Node, turn: Option<ClusterTime>, help: Opt
             orchestrate::end(draft, task.id);
         }
     }
-    if waits && !node.status.message.ends_with(storm::REASON) {
+    if waits && !node.status.paced {
         let status = NodeStatus {
-            message: format!("{}; {}", node.status.message, storm::REASON),
+            message: format!("{}; {}", node.status.message, storm::reason(&draft.state)),
+            paced: true,
             ..node.status.clone()
         };
         draft.change(Change::Turned {

@@ -267,7 +267,8 @@ fn given_up(service: &Service, task: &Task) -> SlotState {
 
 fn left_behind(state: &State, service: &Service, slot: Slot) -> String {
     let tasks = state.tasks_in(service.id, slot);
-    let new = tasks.filter(|it| it.template == service.template && it.status.state.ended());
+    let over = |it: &Task| it.status.state.ended() || it.desired > TaskState::Running;
+    let new = tasks.filter(|it| it.template == service.template && over(it));
     let end = new
         .max_by_key(|it| it.created)
         .map(|it| attempt::end_of(it));

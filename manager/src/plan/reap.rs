@@ -82,6 +82,7 @@ fn still_needed(state: &State, service: ServiceId, slot: Slot) -> Option<TaskId>
     });
     last_run
         .or_else(|| attempt::interrupted(state, service, slot))
+        .or_else(|| attempt::interrupted_beside(state, service, slot))
         .map(|it| it.id)
 }
 

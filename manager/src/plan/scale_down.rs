@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use std::sync::Arc;
 
 use skep_proto::constraint::Key;
+use skep_proto::expand;
 use skep_proto::ids::{NodeId, ServiceId, TaskId};
 use skep_proto::level::Feature;
 use skep_proto::node::{Availability, Node, NodeState};
@@ -16,7 +17,7 @@ use skep_proto::spec::{Mount, MountSource, RestartCondition, TaskSpec};
 use skep_proto::task::{Slot, Task, TaskState};
 
 use super::draft::Draft;
-use super::{attempt, filter, level, orchestrate};
+use super::{attempt, level, orchestrate};
 use crate::state::{Change, State};
 
 /// Runs before the surplus slots are emptied.
@@ -77,12 +78,22 @@ fn has_local_data(spec: &TaskSpec) -> bool {
         })
 }
 
-/// Gives slots in which nothing runs to surplus tasks. A container that was filled from templates may depend on its
-/// slot's number, so it keeps that.
+/// Whether a template may have put the slot's number into the container.
+fn depends_on_slot(state: &State, spec: &TaskSpec) -> bool {
+    let given = state.given(spec);
+    let mut templates = given.iter().filter(|it| it.template);
+    expand::may_use_slot(&spec.container)
+        || templates.any(|it| {
+            let content = state.content(it.file, it.revision);
+            content.is_none_or(|it| expand::may_name_slot(&String::from_utf8_lossy(it.bytes())))
+        })
+}
+
+/// Gives slots in which nothing runs to surplus tasks. A container that holds its slot's number keeps that slot.
 fn keep_running(draft: &mut Draft<'_>, service: &Service, replicas: u32, surplus: &[Arc<Task>]) {
     let state = &draft.state;
     let holds_back = service.unfinished().is_some_and(|it| it.holds_back());
-    if holds_back || filter::templated(state, &service.spec.task) {
+    if holds_back || depends_on_slot(state, &service.spec.task) {
         return;
     }
     let local = has_local_data(&service.spec.task);

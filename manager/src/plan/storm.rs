@@ -6,17 +6,26 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use skep_proto::ids::NodeId;
-use skep_proto::node::{Node, NodeState, Role};
+use skep_proto::level::Feature;
+use skep_proto::node::{Node, NodeState, PACED_SUFFIX, Role};
 use skep_proto::time::ClusterTime;
 
+use super::level;
 use crate::state::State;
 
 /// Silence after which a node is down, for a state that has no cluster object.
 const DOWN_AFTER: Duration = Duration::from_secs(3);
 
-/// What a node that waits its turn says of itself.
-pub(super) const REASON: &str = "more than half of the workers fell silent at once: their tasks are \
-                                 replaced one node at a time, as it is more likely the managers' network";
+/// The explanation in the status of a node whose tasks wait for their turn.
+pub(super) fn reason(state: &State) -> &'static str {
+    match level::reached(state, Feature::PacedNodes) {
+        Ok(()) => {
+            "more than half of the workers stopped responding at once, which suggests a network fault: their tasks \
+             are replaced one node at a time"
+        }
+        Err(_) => PACED_SUFFIX,
+    }
+}
 
 /// How long a node must be silent to be down: also the time within which falling silent is "at once", and
 /// from one node's turn to the next.
@@ -49,9 +58,7 @@ pub(super) fn turns(state: &State) -> BTreeMap<NodeId, ClusterTime> {
         let at_once = later.partition_point(|node| node.status.since.since(begin) <= period);
         let (within, after) = later.split_at(at_once);
         // It stays a storm when some are back: that is when the others are about to be.
-        let was = within
-            .iter()
-            .any(|node| node.status.message.ends_with(REASON));
+        let was = within.iter().any(|node| node.status.paced);
         if !was && workers(within) <= working.saturating_add(workers(after)) {
             later = others;
             continue;

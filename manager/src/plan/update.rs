@@ -11,6 +11,7 @@ mod canary;
 mod failure;
 mod held;
 mod revise;
+mod revoked;
 mod served;
 
 use std::collections::BTreeMap;
@@ -35,6 +36,7 @@ pub(super) use held::{given_up, leads_to, template_before, template_for};
 pub use revise::{
     Author, RollbackError, earlier, first_revision, forgiven, paused, resumed, revised, rolled_back,
 };
+pub use revoked::revoked;
 
 /// The tasks of a slot that are to run.
 struct Standing {
@@ -172,6 +174,9 @@ fn standing(state: &State, service: &Service) -> Vec<Standing> {
         } else {
             standing.old.push(task.clone());
         }
+    }
+    for it in slots.values_mut().filter(|it| it.current.is_none()) {
+        it.current = attempt::interrupted_beside(state, service, it.slot).cloned();
     }
     slots.into_values().collect()
 }

@@ -64,6 +64,7 @@ fn node_status() -> NodeStatus {
         state: NodeState::Down,
         since: time(9),
         message: "silent".into(),
+        paced: false,
     }
 }
 

@@ -46,6 +46,7 @@ fn node(id: NodeId, role: Role, last: u8) -> Arc<Node> {
             state: NodeState::Up,
             since: ClusterTime::ZERO,
             message: String::new(),
+            paced: false,
         },
         number: u16::from(last),
         manager,

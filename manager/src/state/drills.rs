@@ -91,6 +91,7 @@ mod tests {
                 state: NodeState::Up,
                 since: ClusterTime::ZERO,
                 message: String::new(),
+                paced: false,
             },
             number: 0,
             manager: None,

@@ -8,6 +8,7 @@ mod logs;
 mod merge;
 mod source;
 mod tasks;
+mod volumes;
 
 use std::time::Duration;
 
@@ -105,6 +106,14 @@ impl v1::streams_server::Streams for Relay {
         Ok(Response::new(
             reached.client.probe(message).await?.into_inner(),
         ))
+    }
+
+    async fn anonymous_volumes(
+        &self,
+        request: Request<v1::AnonymousVolumesRequest>,
+    ) -> Result<Response<v1::AnonymousVolumesAnswer>, Status> {
+        let targets = self.anonymous_targets(&request.get_ref().service).await?;
+        Ok(Response::new(v1::AnonymousVolumesAnswer { targets }))
     }
 
     async fn logs(

@@ -58,6 +58,18 @@ pub struct TemplateError {
     pub message: String,
 }
 
+impl TemplateError {
+    /// The position alone, for a template that may hold a credential: the message can quote a part of it.
+    #[must_use]
+    pub fn redacted(self) -> Self {
+        let message = "invalid template (details are hidden because they may quote a credential)";
+        Self {
+            message: message.to_owned(),
+            ..self
+        }
+    }
+}
+
 impl fmt::Display for TemplateError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(

@@ -4,13 +4,16 @@
 //! the limit does not grow.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use super::Invalid;
 use crate::constraint::{Constraint, Key};
 use crate::limits::{
-    ALIAS, ARGUMENT, ARGUMENTS, CONSTRAINTS, DYNAMIC_PORTS, ENTRIES, IMAGE, LABEL_KEY, LABELS,
-    LABELS_SIZE, Limit, NAME, NETWORKS, PORT_BACKENDS, PORTS, SPEC, TEXT, spec_size,
+    ALIAS, ARGUMENT, ARGUMENTS, CONSTRAINTS, DURATION, DYNAMIC_PORTS, ENTRIES, IMAGE, LABEL_KEY,
+    LABELS, LABELS_SIZE, Limit, NAME, NETWORKS, NODE_ROUTES, NODE_VOLUMES, PORT_BACKENDS, PORTS,
+    SPEC, TEXT, spec_size,
 };
+use crate::node::NodeDescription;
 use crate::spec::{
     ContainerSpec, FileUse, HealthTest, Mode, Mount, MountSource, PublishMode, ServiceSpec,
     TaskSpec,
@@ -32,6 +35,57 @@ pub fn service_sizes(spec: &ServiceSpec, old: Option<&ServiceSpec>) -> Result<()
 /// Names the limit that they are past.
 pub fn labels(field: &'static str, labels: &Map, old: Option<&Map>) -> Result<(), Invalid> {
     labels_within(LABELS_SIZE, field, labels, old)
+}
+
+/// Checks what a node reports of itself, which is new or replaces `old`.
+///
+/// # Errors
+/// Names the first field that is past its limit.
+pub fn node_description(
+    new: &NodeDescription,
+    old: Option<&NodeDescription>,
+) -> Result<(), Invalid> {
+    let of = |it: &NodeDescription| {
+        let mut sizes = Sizes::default();
+        sizes.texts("node", [&it.hostname, &it.os, &it.arch, &it.engine]);
+        sizes.labels("--label", LABELS_SIZE, &it.labels);
+        sizes.add("routes", NODE_ROUTES, it.routes.len());
+        sizes.add("--node-generic-resource", ENTRIES, it.generic.len());
+        sizes.texts("--node-generic-resource", it.generic.keys());
+        sizes
+    };
+    of(new).check(old.map(of).as_ref())
+}
+
+/// Checks the names of all named volumes of a node.
+///
+/// # Errors
+/// Names the limit.
+pub fn node_volumes<'a>(names: impl IntoIterator<Item = &'a String>) -> Result<(), Invalid> {
+    NODE_VOLUMES.check("volumes", names.into_iter().map(|it| it.len() + 8).sum())
+}
+
+/// Checks the options and labels of a volume that is created by hand.
+///
+/// # Errors
+/// Names the first field that is past its limit.
+pub fn volume_sizes(options: &Map, labels: &Map) -> Result<(), Invalid> {
+    let mut sizes = Sizes::default();
+    sizes.map("--opt", options);
+    sizes.labels("--label", LABELS_SIZE, labels);
+    sizes.check(None)
+}
+
+/// Checks a duration.
+///
+/// # Errors
+/// Names the field and the limit.
+pub fn duration(field: &'static str, value: Duration) -> Result<(), Invalid> {
+    DURATION.check(field, seconds(value))
+}
+
+fn seconds(duration: Duration) -> usize {
+    usize::try_from(duration.as_secs()).unwrap_or(usize::MAX)
 }
 
 pub(super) fn labels_within(
@@ -58,6 +112,7 @@ impl Sizes {
         sizes.add("--name", NAME, spec.name.len());
         sizes.labels("--label", LABELS_SIZE, &spec.labels);
         sizes.ports(spec);
+        sizes.durations(spec);
         sizes.task(&spec.task);
         sizes.container(&spec.task.container);
         let whole = "the service (--env, --label, --publish and all other options)";
@@ -115,6 +170,29 @@ impl Sizes {
         }
         let bytes = labels.iter().map(|(key, value)| key.len() + value.len());
         self.add(field, size, bytes.sum());
+    }
+
+    fn durations(&mut self, spec: &ServiceSpec) {
+        let (update, rollback, restart) = (&spec.update, &spec.rollback, &spec.task.restart);
+        let health = spec.task.container.health.clone().unwrap_or_default();
+        for (field, duration) in [
+            ("--update-delay", Some(update.delay)),
+            ("--update-monitor", Some(update.monitor)),
+            ("--update-progress-deadline", update.progress_deadline),
+            ("--rollback-delay", Some(rollback.delay)),
+            ("--rollback-monitor", Some(rollback.monitor)),
+            ("--rollback-progress-deadline", rollback.progress_deadline),
+            ("--restart-delay", Some(restart.delay)),
+            ("--restart-window", Some(restart.window)),
+            ("--stop-grace-period", Some(spec.task.container.stop_grace)),
+            ("--lost-after", spec.lost_after),
+            ("--health-interval", health.interval),
+            ("--health-timeout", health.timeout),
+            ("--health-start-period", health.start_period),
+            ("--health-start-interval", health.start_interval),
+        ] {
+            self.add(field, DURATION, seconds(duration.unwrap_or_default()));
+        }
     }
 
     fn ports(&mut self, spec: &ServiceSpec) {
@@ -237,6 +315,24 @@ fn label_of(key: &Key) -> Option<&String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn what_a_node_reports_is_limited() {
+        let with = |labels: usize| NodeDescription {
+            labels: (0..labels)
+                .map(|it| (it.to_string(), String::new()))
+                .collect(),
+            ..NodeDescription::default()
+        };
+        let over = with(LABELS.max + 1);
+        assert_eq!(node_description(&with(LABELS.max), None), Ok(()));
+        assert_eq!(node_description(&over, None).unwrap_err().field, "--label");
+        assert_eq!(node_description(&over, Some(&over)), Ok(()));
+        assert!(volume_sizes(&Map::new(), &over.labels).is_err());
+        let names = vec!["x".repeat(120); NODE_VOLUMES.max / 128 + 1];
+        assert_eq!(node_volumes(&names[1..]), Ok(()));
+        assert!(node_volumes(&names).is_err());
+    }
 
     #[test]
     fn a_stored_spec_above_a_limit_can_change_but_not_grow() {

@@ -272,6 +272,7 @@ impl Draw {
                 state: self.pick(&[NodeState::Unknown, NodeState::Up, NodeState::Down]),
                 since: self.time(),
                 message: self.text(),
+                paced: false,
             },
             number: self.0.random(),
             manager: self.option(|draw| ManagerStatus {

@@ -7,7 +7,9 @@ use super::field::{
 };
 use super::{WireError, WireId, v1};
 use crate::ids::RaftId;
-use crate::node::{ManagerStatus, Node, NodeDescription, NodeSpec, NodeStatus, Place, Roots};
+use crate::node::{
+    ManagerStatus, Node, NodeDescription, NodeSpec, NodeStatus, PACED_SUFFIX, Place, Roots,
+};
 use crate::time::{ClusterTime, WallTime};
 
 impl From<&Node> for v1::Node {
@@ -155,6 +157,8 @@ impl From<&NodeStatus> for v1::NodeStatus {
             state: v1::NodeState::from(status.state).into(),
             since_ms: status.since.millis(),
             message: status.message.clone(),
+            // Not written where the message says it: an older manager would drop the field.
+            paced: status.paced && !status.message.ends_with(PACED_SUFFIX),
         }
     }
 }
@@ -166,6 +170,7 @@ impl TryFrom<v1::NodeStatus> for NodeStatus {
         Ok(Self {
             state: enumeration::<v1::NodeState, _>(from.state, "state")?,
             since: ClusterTime::from_millis(from.since_ms),
+            paced: from.paced || from.message.ends_with(PACED_SUFFIX),
             message: from.message,
         })
     }

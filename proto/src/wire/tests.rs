@@ -127,3 +127,22 @@ fn a_cluster_at_a_later_level_is_not_read() {
 fn the_change_of_a_task_takes_little_more_memory_than_the_task() {
     assert!(size_of::<v1::Change>() <= 2 * size_of::<v1::Task>());
 }
+
+#[test]
+fn a_mass_node_loss_is_read_from_the_field_or_from_the_message_of_an_older_release() {
+    use crate::node::{NodeStatus, PACED_SUFFIX};
+    for (message, field, paced) in [
+        ("", false, false),
+        ("", true, true),
+        (PACED_SUFFIX, false, true),
+    ] {
+        let stored = v1::NodeStatus {
+            state: v1::NodeState::Down.into(),
+            since_ms: 1,
+            message: format!("no heartbeat; {message}"),
+            paced: field,
+        };
+        let read = NodeStatus::try_from(stored.clone()).unwrap();
+        assert_eq!((read.paced, v1::NodeStatus::from(&read)), (paced, stored));
+    }
+}

@@ -1,9 +1,12 @@
 //! Drills that must fail, one of each kind.
 
+use serde_json::json;
 use skep_harness::cluster::Cluster;
+use skep_harness::images::OciImage;
 
 use super::{asked_on, disks, drill, service, whole};
 use crate::SKEP;
+use crate::archive::{PROGRAM, shell_root};
 
 fn words(line: &str) -> Vec<&str> {
     line.split(' ').collect()
@@ -25,6 +28,23 @@ fn fails(cluster: &Cluster, on: &str, line: &str, reason: &str) {
         report["measured"]["returned_ms"].is_null(),
         "{line}: {report:#}"
     );
+}
+
+/// The image declares a volume, so every new task starts with an empty one.
+fn an_image_volume_comes_back_empty(cluster: &Cluster) {
+    let config = json!({"Cmd": [PROGRAM, "100000"], "Volumes": {"/rows": {}}});
+    let archive = tempfile::NamedTempFile::new_in("/var/tmp").unwrap();
+    let image = OciImage::new(vec![shell_root("db")], config);
+    std::fs::write(&archive, image.archive("db:1")).unwrap();
+    let load = format!("image load -i {}", archive.path().display());
+    cluster.typed("node-1", &load);
+    let create =
+        "service create --name db --label drill.minimum=0 --update-monitor 1s --restart-delay 0s";
+    cluster.typed("node-1", &format!("{create} --stop-grace-period 0s db:1"));
+    whole(cluster, "node-1", 4);
+    let reason = "with the anonymous volume at /rows empty";
+    fails(cluster, "node-1", "task db --max-recovery 100s", reason);
+    cluster.typed("node-1", "service rm db");
 }
 
 #[test]
@@ -58,9 +78,10 @@ fn each_kind_fails_when_the_cluster_is_not_as_before() {
     );
     cluster.typed("node-1", "service rm db");
 
+    an_image_volume_comes_back_empty(&cluster);
+
     // Nothing listens on this port.
     for line in [
-        "task web",
         "link node-4 --for 6s",
         "disk node-4 --for 1s",
         "leader --for 6s",

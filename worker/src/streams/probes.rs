@@ -10,6 +10,8 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use nix::sched::{CloneFlags, setns};
+use skep_proto::limits::TEXT;
+use skep_proto::validate;
 use skep_proto::wire::{self, v1};
 use tokio::sync::{Semaphore, mpsc};
 use tonic::Status;
@@ -97,6 +99,14 @@ fn read(message: v1::ProbeRequest) -> Result<(Place, Pace), Status> {
             "rate: it must be from 1 to {FASTEST}"
         )));
     }
+    let within = Duration::from_millis(message.within_ms);
+    TEXT.check(
+        "http_path",
+        message.http_path.as_ref().map_or(0, String::len),
+    )
+    .and_then(|()| TEXT.check("http_host", message.http_host.len()))
+    .and_then(|()| validate::duration("within_ms", within))
+    .map_err(|error| Status::invalid_argument(error.to_string()))?;
     let address = wire::message(message.address, "address");
     let place = Place {
         address: address.map_err(|error| Status::invalid_argument(error.to_string()))?,
@@ -105,7 +115,7 @@ fn read(message: v1::ProbeRequest) -> Result<(Place, Pace), Status> {
     };
     let pace = Pace {
         rate: message.rate,
-        within: Duration::from_millis(message.within_ms),
+        within,
     };
     Ok((place, pace))
 }

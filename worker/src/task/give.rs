@@ -107,6 +107,7 @@ fn made(
     filling
         .file(template, container, &content)
         .map_err(|error| {
+            let error = error.of_file(file.kind());
             let secrets = container
                 .secrets
                 .iter()

@@ -176,6 +176,7 @@ impl Volumes {
             )
         });
         validate::volume_name("VOLUME", &name)?;
+        validate::volume_sizes(options, &labels)?;
         validate::volume_driver("--opt", None, options)?;
         let (lock, place) = (self.lock_of(&name), self.place(&name));
         let _turn = Turn::begin(self, &lock, &place);
@@ -183,6 +184,9 @@ impl Volumes {
             Ok(held) if held.options == *options => {}
             Ok(held) => return Err(other(&name, &held)),
             Err(VolumeError::Unknown(_)) => {
+                if !labels.contains_key(ANONYMOUS) {
+                    self.check_capacity(&name)?;
+                }
                 self.make(&place, options.clone(), labels, None)?;
             }
             Err(VolumeError::Damaged { .. }) => {
@@ -223,6 +227,16 @@ impl Volumes {
         };
         let places = self.places()?.into_iter().filter(named);
         Ok(places.map(|place| place.name).collect())
+    }
+
+    /// Checks that managers can store one more volume name of this node.
+    fn check_capacity(&self, name: &String) -> Result<(), VolumeError> {
+        // Directory names are cheap to list, and nearly always within the limit with the anonymous ones included.
+        let all = self.places()?;
+        if validate::node_volumes(all.iter().map(|it| &it.name).chain([name])).is_err() {
+            validate::node_volumes(self.names()?.iter().chain([name]))?;
+        }
+        Ok(())
     }
 
     /// When a volume last appeared or went. Blocks shortly.
@@ -277,7 +291,13 @@ impl Volumes {
         let _turn = Turn::begin(self, &lock, &place);
         let (mut record, new) = match place.read() {
             Ok(record) => (record, false),
-            Err(VolumeError::Unknown(_)) => (self.make_for(&place, asked, &task)?, true),
+            Err(VolumeError::Unknown(_)) => {
+                wanted
+                    .name
+                    .iter()
+                    .try_for_each(|it| self.check_capacity(it))?;
+                (self.make_for(&place, asked, &task)?, true)
+            }
             Err(error) => return Err(error),
         };
         if !wanted.options.is_empty() && record.options != wanted.options {

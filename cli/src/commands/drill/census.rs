@@ -2,12 +2,15 @@
 
 use std::collections::BTreeSet;
 
+use anyhow::Context;
 use skep_deploy::drill::Census;
 use skep_proto::drill::DrillKind;
+use skep_proto::ids::ServiceId;
 use skep_proto::task::Task;
 use skep_proto::wire::{self, v1};
+use tonic::{Code, Response};
 
-use crate::commands::client::Client;
+use crate::commands::client::{Client, persist};
 use crate::commands::cluster;
 
 /// The cluster now.
@@ -17,7 +20,8 @@ pub async fn now(client: &Client) -> anyhow::Result<Census> {
 
 /// What has to run again after the drill of this plan.
 pub async fn before(client: &Client, plan: &v1::DrillPlan) -> anyhow::Result<Census> {
-    let (census, tasks) = with_tasks(client).await?;
+    let (mut census, tasks) = with_tasks(client).await?;
+    add_image_volumes(client, &mut census, plan).await?;
     let touched = plan.services.iter().map(|it| wire::id(&it.id, "service"));
     let touched: BTreeSet<_> = touched.collect::<Result<_, _>>()?;
     Ok(census.without_unsteady(&tasks, &touched, skep_manager::wall_time()))
@@ -30,9 +34,40 @@ pub async fn warnings(
     plan: &v1::DrillPlan,
 ) -> anyhow::Result<Vec<String>> {
     let task = plan.task.as_ref().map(|task| wire::id(task, "task"));
-    Ok(now(client)
-        .await?
-        .at_risk(kind, wire::id(&plan.node, "node")?, task.transpose()?))
+    let mut census = now(client).await?;
+    let unknown = add_image_volumes(client, &mut census, plan).await.err();
+    let mut warnings = census.at_risk(kind, wire::id(&plan.node, "node")?, task.transpose()?);
+    warnings.extend(unknown.map(|error| format!("{error:#}")));
+    Ok(warnings)
+}
+
+/// Adds the volumes that images declare, for the services that the drill touches.
+async fn add_image_volumes(
+    client: &Client,
+    census: &mut Census,
+    plan: &v1::DrillPlan,
+) -> anyhow::Result<()> {
+    for service in &plan.services {
+        let id: ServiceId = wire::id(&service.id, "service")?;
+        let response = persist(|| {
+            let (mut streams, service) = (client.streams.clone(), id.to_string());
+            async move {
+                let request = v1::AnonymousVolumesRequest { service };
+                match streams.anonymous_volumes(request).await {
+                    // A manager of an older release.
+                    Err(it) if it.code() == Code::Unimplemented => {
+                        Ok(Response::new(<_>::default()))
+                    }
+                    response => response,
+                }
+            }
+        });
+        let response = response.await;
+        let name = &service.name;
+        let response = response.with_context(|| format!("cannot list the volumes of {name}"))?;
+        census.add_anonymous_volumes(id, response.targets);
+    }
+    Ok(())
 }
 
 async fn with_tasks(client: &Client) -> anyhow::Result<(Census, Vec<Task>)> {

@@ -86,15 +86,8 @@ pub(super) const COLUMNS: &[Column<ServiceRow>] = &[
 ];
 
 async fn ls(client: &Client, args: ListArgs) -> anyhow::Result<ExitCode> {
-    let answer = persist(|| {
-        let mut control = client.control.clone();
-        async move {
-            control
-                .list_services(v1::ListServicesRequest::default())
-                .await
-        }
-    })
-    .await?;
+    let pages = || super::cluster::service_pages(client, v1::ListServicesRequest::default());
+    let answer = persist(pages).await?;
     let mut rows = answer
         .services
         .into_iter()

@@ -104,11 +104,7 @@ pub async fn services(
         labels,
         ..Default::default()
     };
-    let answer = ask(|| {
-        let (mut control, message) = (client.control.clone(), message.clone());
-        async move { control.list_services(message).await }
-    })
-    .await?;
+    let answer = ask(|| crate::commands::cluster::service_pages(client, message.clone())).await?;
     Ok(answer.services)
 }
 

@@ -9,7 +9,7 @@ use skep_proto::task::{Slot, Task, TaskState};
 use skep_proto::time::ClusterTime;
 
 use super::revise::{self, Author};
-use super::{Standing, Turned};
+use super::{Standing, Turned, revoked};
 use crate::plan::attempt;
 use crate::plan::draft::Draft;
 use crate::plan::orchestrate::{Claim, claim};
@@ -49,7 +49,9 @@ fn failed(
     update: &Update,
 ) -> Option<String> {
     let times = draft.state.times(task.id);
-    if ended_while_watched(&draft.state, service, task, update) {
+    // The only stopped task that stands for its slot is one that is never started again.
+    let interrupted = task.desired > TaskState::Running;
+    if interrupted || ended_while_watched(&draft.state, service, task, update) {
         return Some(attempt::end_of(task));
     }
     let deadline = update.config.progress_deadline?;
@@ -198,6 +200,12 @@ fn roll_back(
     let Some(mut new) = revise::undone(&draft.state, &old, update, author) else {
         return Err("there is no other version to go back to".to_owned());
     };
+    // The reason of the revision is what `service update` and `rollout history` print.
+    let warnings = revoked(&draft.state, &old, &new.spec);
+    if let Some(revision) = new.history.last_mut() {
+        let warnings = warnings.iter().map(|it| format!("; warning: {it}"));
+        revision.why.extend(warnings);
+    }
     if let Some(update) = &mut new.update {
         update.message =
             format!("update rolled back due to failure or early termination: {reason}");

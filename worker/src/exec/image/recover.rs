@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use skep_proto::image::Digest;
@@ -13,6 +13,9 @@ use super::error::{ImageError, malformed};
 use super::keep::remove_file;
 use super::manifest::LayerPart;
 use super::store::{RECORD_VERSION, Record, Store, entries};
+
+/// Larger blobs are layers. Registries refuse manifests above this size.
+const MAX_MANIFEST: u64 = 4 << 20;
 
 impl Store {
     /// Takes up every image that a record, a name or a container refers to, and the names.
@@ -35,6 +38,7 @@ impl Store {
                 damaged.insert(digest);
             }
         }
+        self.find_unrecorded()?;
         let whole = |(_, digest): &(String, Digest)| !damaged.contains(digest);
         *self.by_name() = names.into_iter().filter(whole).collect();
         if !damaged.is_empty() {
@@ -42,6 +46,31 @@ impl Store {
             let parts = (self.names_in("blobs/sha256")?, self.names_in("layers")?);
             let mut keep = self.keep();
             (keep.damaged, keep.of_damaged) = (damaged, parts);
+        }
+        Ok(())
+    }
+
+    /// Takes up the complete images that nothing refers to: only their record is lost.
+    fn find_unrecorded(&self) -> Result<(), ImageError> {
+        let mut used: BTreeSet<Digest> = BTreeSet::new();
+        for image in self.images() {
+            used.extend(
+                image
+                    .documents
+                    .iter()
+                    .chain(image.parts.iter().map(|it| &it.0)),
+            );
+        }
+        let blobs = entries(&self.root().join("blobs/sha256"))?;
+        let small = |path: &&PathBuf| path.metadata().is_ok_and(|it| it.len() < MAX_MANIFEST);
+        let unused = blobs.iter().filter(small).filter_map(|it| digest_at(it));
+        let unused = unused.filter(|it| !used.contains(it));
+        let found: Vec<_> = unused.filter_map(|it| self.look(it).ok()).collect();
+        // The manifest that an index names is no image of its own.
+        used.extend(found.iter().flat_map(|it| it.documents.iter().skip(1)));
+        for image in found.iter().filter(|it| !used.contains(&it.digest)) {
+            tracing::warn!(image.digest = %image.digest, "rebuilding the missing record of an image");
+            self.take_up(image.digest)?;
         }
         Ok(())
     }

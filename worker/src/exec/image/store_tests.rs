@@ -228,3 +228,19 @@ fn a_damaged_file_deletes_nothing_and_putting_it_back_restores_the_image() {
         }
     }
 }
+
+#[test]
+fn an_unnamed_image_survives_the_loss_of_its_record() {
+    let place = Place::new();
+    let image = load(&place, &two_layers()).digest;
+    let records = place.list("images");
+    for directory in ["names", "images"] {
+        for name in place.list(directory) {
+            fs::remove_file(place.path(directory).join(name)).unwrap();
+        }
+    }
+    let place = place.reopen();
+    place.store.collect().unwrap();
+    assert!(place.store.image(&image).is_some());
+    assert_eq!(place.list("images"), records);
+}

@@ -1,0 +1,54 @@
+//! Lists services, in pages.
+
+use std::sync::Arc;
+
+use prost::Message;
+use skep_proto::ids::ServiceId;
+use skep_proto::limits::{FILTERS, SERVICE_PAGE};
+use skep_proto::service::Service;
+use skep_proto::wire::{self, WireId, v1};
+use tonic::Status;
+
+use super::tasks::PAGE_BYTES;
+use super::{limits, refuse, show};
+use crate::state::State;
+
+/// The services that `request` selects, ascending by ID: one page, or all of them for a client that asks for no pages.
+pub(super) fn list(
+    state: &State,
+    request: &v1::ListServicesRequest,
+) -> Result<v1::ListServicesAnswer, Status> {
+    limits::check(FILTERS, "labels", request.labels.len())?;
+    limits::filters("references", &request.references)?;
+    let token = Some(&request.page_token).filter(|it| !it.is_empty());
+    let after = token.map(|it| wire::id::<ServiceId>(it, "page_token"));
+    let mut last = after.transpose().map_err(|it| refuse::malformed(&it))?;
+    let size = usize::try_from(request.page_size).unwrap_or(usize::MAX);
+    let (mut page, mut bytes) = (v1::ListServicesAnswer::default(), 0);
+    for service in state.services() {
+        if Some(service.id) <= last || !matches(request, service) {
+            continue;
+        }
+        if size > 0 && (page.services.len() >= size.min(SERVICE_PAGE.max) || bytes >= PAGE_BYTES) {
+            page.next_page_token = last.map(ServiceId::to_bytes).unwrap_or_default();
+            break;
+        }
+        let entry = show::without_history(show::service(state, service));
+        bytes += entry.encoded_len();
+        page.services.push(entry);
+        last = Some(service.id);
+    }
+    Ok(page)
+}
+
+fn matches(request: &v1::ListServicesRequest, service: &Arc<Service>) -> bool {
+    let (id, spec) = (service.id.to_string(), &service.spec);
+    let named = |text: &String| spec.name.starts_with(text) || id.starts_with(text);
+    let labelled = |(name, value): (&String, &String)| {
+        let found = spec.labels.get(name);
+        found.is_some_and(|it| value.is_empty() || it == value)
+    };
+    service.removed.is_none()
+        && (request.references.is_empty() || request.references.iter().any(named))
+        && request.labels.iter().all(labelled)
+}
