@@ -1,4 +1,4 @@
-//! Compiles the schema with a compiler written in Rust: nobody needs protoc.
+//! Compiles the protobuf schema with a compiler written in Rust, so protoc is not needed.
 
 use std::path::{Path, PathBuf};
 
@@ -28,7 +28,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("cargo::rerun-if-changed=schema");
     let files = FILES.map(|file| schema.join(file));
     let descriptors = protox::compile(files, [schema])?;
-    // All calls that there are: whoever lets some through has to know the others.
+    // List all RPC methods, so that authorization code can cover every one of them.
     let mut calls = Vec::new();
     for file in &descriptors.file {
         for service in &file.service {
@@ -50,7 +50,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .bytes(".skep.v1.SnapshotChunk")
         .bytes(".skep.v1.ImageChunk")
         .bytes(".skep.v1.ArchiveChunk")
-        // A plan has thousands of changes, and each would be as large as a whole service.
+        // Boxed because a plan has thousands of changes, and each would otherwise be as large as a service.
         .boxed(".skep.v1.Change.change.put_cluster")
         .boxed(".skep.v1.Change.change.put_node")
         .boxed(".skep.v1.Change.change.put_service")

@@ -1,4 +1,4 @@
-//! The one binary.
+//! The `skep` binary.
 
 use std::process::ExitCode;
 

@@ -1,7 +1,7 @@
-//! Style is a test too.
+//! Style checks, run as a test.
 //!
-//! Each rule is a function from a file to what is wrong with it, tried here on samples that break it: a rule
-//! that cannot fail guards nothing. The rules read text; they know nothing of Rust beyond words and lines.
+//! Each rule is a function from a file to its violations, and is tested on samples that break it, since a rule that
+//! cannot fail guards nothing. The rules work on words and lines; they do not parse Rust.
 
 #![expect(
     clippy::unwrap_used,
@@ -36,7 +36,7 @@ fn files() -> Vec<File> {
     let root = root();
     let mut found = Vec::new();
     for room in [
-        "cli", "deploy", "manager", "netd", "proto", "tests", "worker",
+        "cli", "daemon", "deploy", "manager", "netd", "proto", "tests", "worker",
     ] {
         collect(&root, &root.join(room), &mut found);
     }

@@ -1,4 +1,4 @@
-//! A cluster of the release before is brought to this one, node by node, and works at every step.
+//! Upgrades a cluster from the previous release to this one, node by node, and checks that it works at every step.
 
 #![expect(
     clippy::unwrap_used,

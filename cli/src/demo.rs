@@ -1,9 +1,9 @@
-//! `skep demo`: a whole cluster at work on this machine, in under a minute.
+//! `skep demo`: shows a working cluster on this machine in under a minute.
 //!
-//! It types on the nodes of a lab what a user would type, shows what they answer, and asks the
-//! service from where a client would stand. It knows nothing of the cluster that a user could not see.
+//! It runs ordinary commands on the nodes of a lab, prints their output, and calls the service as a client would. It
+//! uses nothing that is not visible to a user.
 
-pub mod ask;
+pub mod client;
 mod interrupt;
 
 use std::collections::BTreeMap;
@@ -13,12 +13,14 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
 use serde::Deserialize;
-use skep_deploy::lab::{Lab, LabError, LabOptions, LabStatus, OUTSIDE, Power, Roots};
+use skep_lab::{Lab, LabError, LabOptions, LabStatus, OUTSIDE, Power, Roots};
 
+#[doc(hidden)]
+pub use crate::compat::in_demo::*;
 use crate::lab::{form, skep};
 use crate::output;
 
-/// The demo's lab.
+/// Name of the demo's lab.
 const NAME: &str = "demo";
 const NODES: usize = 3;
 const REPLICAS: usize = 3;
@@ -27,15 +29,15 @@ const NETWORK: &str = "front";
 const IMAGE: &str = "skep/hello";
 const PUBLISHED: u16 = 8080;
 const TARGET: u16 = 80;
-/// The node that dies, and the one that we talk to.
+/// The node that is killed, and the node that runs the commands.
 const VICTIM: &str = "node-3";
 const FIRST: &str = "node-1";
-/// Replacements run within 4 s by default; a loaded machine may need more.
-const REPLACE_WAIT: Duration = Duration::from_secs(60);
-/// A rule or an endpoint reaches the last node a moment after the first.
-const ANSWER_WAIT: Duration = Duration::from_secs(10);
-/// Questions asked to see that more than one task answers.
-const QUESTIONS: usize = 9;
+/// Replacement tasks run within 4 s by default; a loaded machine may need longer.
+const REPLACE_TIMEOUT: Duration = Duration::from_secs(60);
+/// Rules and endpoints take a moment to reach every node.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Number of requests sent to show that more than one task responds.
+const REQUESTS: usize = 9;
 
 /// One task, as `service ps --format array` shows it.
 #[derive(Deserialize, Debug)]
@@ -54,15 +56,15 @@ impl Task {
     }
 }
 
-/// What the built-in image answers, as far as the demo shows it.
-struct Answer {
-    /// Short id of the task that answered.
+/// The parts of the built-in image's response that the demo shows.
+struct HelloResponse {
+    /// Short id of the task that responded.
     task: String,
-    /// Whom it saw asking.
+    /// The client address that the task saw.
     client: String,
 }
 
-impl Answer {
+impl HelloResponse {
     fn read(body: &str) -> anyhow::Result<Self> {
         let word = |key: &str| {
             let found = body.lines().find_map(|line| line.strip_prefix(key));
@@ -73,7 +75,7 @@ impl Answer {
         Ok(Self { task, client })
     }
 
-    /// The task by its name and node.
+    /// Returns the task's name and node.
     fn who(&self, tasks: &[Task]) -> String {
         let found = tasks.iter().find(|task| task.id.starts_with(&self.task));
         let known = found.map(|task| format!("{} on {}", task.name, task.node));
@@ -81,10 +83,10 @@ impl Answer {
     }
 }
 
-/// Shows it all; leaves the cluster up if `keep`.
+/// Runs the demo, and leaves the cluster running if `keep` is set.
 ///
 /// # Errors
-/// The step that failed and why; the lab is taken down then.
+/// Fails with the failed step and its cause; the lab is removed.
 pub fn run(keep: bool) -> anyhow::Result<ExitCode> {
     if !nix::unistd::geteuid().is_root() {
         return Err(LabError::NotRoot.into());
@@ -93,9 +95,10 @@ pub fn run(keep: bool) -> anyhow::Result<ExitCode> {
     clean()?;
     interrupt::arm(NAME)?;
     step(1, "Create three nodes on this machine")?;
-    let lab = Lab::up(&LabOptions::new(NAME, NODES, 0)?).inspect_err(|_| interrupt::give_way())?;
+    let lab = Lab::up(&LabOptions::new(NAME, NODES, 0)?)
+        .inspect_err(|_| interrupt::park_if_interrupted())?;
     if let Err(error) = show(&lab) {
-        interrupt::give_way();
+        interrupt::park_if_interrupted();
         let down = lab.down();
         let error = error.context("the demo failed, and its lab was removed");
         return match down {
@@ -120,13 +123,13 @@ pub fn run(keep: bool) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Where the commands are typed from: a build directory is not in the user's PATH.
+/// Returns a hint with the path of this binary, since a build directory is not in the user's `PATH`.
 fn where_skep_is() -> String {
     let path = std::env::current_exe().unwrap_or_else(|_| "skep".into());
     format!("(skep is {})", path.display())
 }
 
-/// An earlier demo that was interrupted or died with the machine is cleaned; one that is kept is not.
+/// Removes the lab of an earlier demo that was interrupted or lost in a reboot. A kept lab is an error.
 fn clean() -> anyhow::Result<()> {
     let left: Option<LabStatus> = Lab::ls()?.into_iter().find(|lab| lab.name == NAME);
     match left {
@@ -142,7 +145,7 @@ fn clean() -> anyhow::Result<()> {
 
 fn show(lab: &Lab) -> anyhow::Result<()> {
     step(2, "Form a cluster of three managers")?;
-    // A reader that went away is met by the next line that is said.
+    // A closed stdout is reported by the next line printed.
     form(lab, |text| drop(say(&format!("    {text}"))))?;
     typed(lab, &["node", "ls"])?;
 
@@ -170,7 +173,7 @@ fn show(lab: &Lab) -> anyhow::Result<()> {
     typed(lab, &create)?;
     typed(lab, &["rollout", "status", SERVICE])?;
     say(&format!(
-        "    ({REPLICAS} replicas ran after {:.2} s)",
+        "    ({REPLICAS} replicas running after {:.2} s)",
         began.elapsed().as_secs_f64()
     ))?;
     typed(lab, &["service", "ps", SERVICE])?;
@@ -192,37 +195,43 @@ fn show(lab: &Lab) -> anyhow::Result<()> {
 fn inside(lab: &Lab) -> anyhow::Result<()> {
     let tasks = tasks(lab)?;
     let task = tasks.iter().find(|task| task.runs() && task.pid.is_some());
-    let task = task.context("no task of the service runs")?;
+    let task = task.context("no task of the service is running")?;
     let pid = task.pid.context("the task has no process")?;
-    let address = eventually(|| lab.in_network_of(&task.node, pid, || ask::resolve(SERVICE))?)
-        .with_context(|| format!("ask for the name {SERVICE} in {}", task.name))?;
+    let address = eventually(|| lab.in_network_of(&task.node, pid, || client::resolve(SERVICE))?)
+        .with_context(|| format!("cannot resolve {SERVICE} in {}", task.name))?;
     say(&format!(
-        "    in {} on {}, the name {SERVICE} resolves to {address}; {QUESTIONS} requests:",
+        "    in {} on {}, the name {SERVICE} resolves to {address}; {REQUESTS} requests:",
         task.name, task.node
     ))?;
     let mut seen = BTreeMap::<String, usize>::new();
-    for _ in 0..QUESTIONS {
+    for _ in 0..REQUESTS {
         let url = SocketAddr::from((address, TARGET));
-        let body = eventually(|| lab.in_network_of(&task.node, pid, || ask::get(url))?)
-            .with_context(|| format!("ask {SERVICE} at {url} from {}", task.name))?;
-        *seen.entry(Answer::read(&body)?.who(&tasks)).or_default() += 1;
+        let body = eventually(|| lab.in_network_of(&task.node, pid, || client::get(url))?)
+            .with_context(|| format!("cannot call {SERVICE} at {url} from {}", task.name))?;
+        *seen
+            .entry(HelloResponse::read(&body)?.who(&tasks))
+            .or_default() += 1;
     }
     seen.iter()
         .try_for_each(|(who, count)| say(&format!("        {count} × {who} answered")))
 }
 
-/// Asks the published port of these nodes from the machine that is no node.
+/// Calls the published port of these nodes from the client machine outside the cluster.
 fn outside(lab: &Lab, nodes: &[(String, Ipv4Addr)]) -> anyhow::Result<()> {
     let (tasks, client) = (tasks(lab)?, lab.address(OUTSIDE)?.to_string());
     say(&format!("    requests from {client}, outside the cluster:"))?;
     for (name, address) in nodes {
         let url = SocketAddr::from((*address, PUBLISHED));
-        let body = eventually(|| lab.in_network(OUTSIDE, || ask::get(url))?)
-            .with_context(|| format!("ask port {PUBLISHED} of {name} from outside"))?;
-        let answer = Answer::read(&body)?;
+        let body =
+            eventually(|| lab.in_network(OUTSIDE, || client::get(url))?).with_context(|| {
+                format!("cannot call port {PUBLISHED} of {name} from outside the cluster")
+            })?;
+        let answer = HelloResponse::read(&body)?;
         let (who, saw) = (answer.who(&tasks), &answer.client);
         if *saw != client {
-            bail!("{who} answered {client} at {name}, and saw {saw} as its client");
+            bail!(
+                "{who} answered a request from {client} to {name}, but saw the client address {saw}"
+            );
         }
         say(&format!(
             "        http://{url} ({name}): {who} answered and saw the client {saw}"
@@ -241,8 +250,8 @@ fn lose_a_node(lab: &Lab) -> anyhow::Result<()> {
     ))?;
     lab.kill(VICTIM)?;
     let began = Instant::now();
-    while began.elapsed() < REPLACE_WAIT {
-        // The manager that we talk to may have lost its leader for a moment.
+    while began.elapsed() < REPLACE_TIMEOUT {
+        // The manager may briefly have no leader.
         let found = tasks(lab).unwrap_or_default();
         let elsewhere = found
             .iter()
@@ -265,7 +274,7 @@ fn lose_a_node(lab: &Lab) -> anyhow::Result<()> {
     }
     bail!(
         "the tasks of {VICTIM} do not run elsewhere after {} s",
-        REPLACE_WAIT.as_secs()
+        REPLACE_TIMEOUT.as_secs()
     )
 }
 
@@ -293,7 +302,7 @@ fn next_when_kept(lab: &Lab) -> anyhow::Result<()> {
     ))
 }
 
-/// Shows a command, runs it on the first node, and shows what it printed.
+/// Prints a command, runs it on the first node, and prints its output.
 fn typed(lab: &Lab, args: &[&str]) -> anyhow::Result<()> {
     say(&format!("    $ skep {}", args.join(" ")))?;
     let text = skep(lab, FIRST, args)?;
@@ -304,7 +313,7 @@ fn typed(lab: &Lab, args: &[&str]) -> anyhow::Result<()> {
 
 fn tasks(lab: &Lab) -> anyhow::Result<Vec<Task>> {
     let text = skep(lab, FIRST, &["service", "ps", SERVICE, "--format", "array"])?;
-    serde_json::from_str(&text).context("read the list of tasks")
+    serde_json::from_str(&text).context("cannot parse the task list")
 }
 
 fn addresses(lab: &Lab) -> anyhow::Result<Vec<(String, Ipv4Addr)>> {
@@ -312,9 +321,9 @@ fn addresses(lab: &Lab) -> anyhow::Result<Vec<(String, Ipv4Addr)>> {
     Ok(nodes.map(|node| (node.name, node.address)).collect())
 }
 
-/// Tries until it works or the time is over; gives the last error then.
+/// Retries until `attempt` succeeds or the timeout expires, then returns the last result.
 fn eventually<T>(mut attempt: impl FnMut() -> anyhow::Result<T>) -> anyhow::Result<T> {
-    let end = Instant::now() + ANSWER_WAIT;
+    let end = Instant::now() + RESPONSE_TIMEOUT;
     loop {
         match attempt() {
             Err(_) if Instant::now() < end => crate::lab::pause(),

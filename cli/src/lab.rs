@@ -1,5 +1,5 @@
-//! `skep lab`: a whole cluster on this machine. Reads arguments, shows answers; the lab itself is
-//! made by `skep_deploy`, and its cluster by the same commands that a user would type.
+//! `skep lab`: a whole cluster on this machine. This module parses arguments and prints results; `skep_deploy` creates
+//! the lab, and ordinary `skep` commands form its cluster.
 
 mod form;
 
@@ -9,30 +9,30 @@ use std::process::ExitCode;
 use anyhow::{Context, bail};
 use clap::{Args, Subcommand};
 use serde::Serialize;
-use skep_deploy::lab::{
+use skep_lab::{
     Cable, DaemonStatus, Lab, LabError, LabOptions, LabStatus, NodeStatus, Power, Roots,
 };
 
-use crate::args::ListArgs;
+use crate::args::objects::ListArgs;
 use crate::output::{self, Column};
 
 pub use form::{form, pause, skep};
 
-/// The lab's name where none is given.
+/// The default lab name.
 const DEFAULT_NAME: &str = "lab";
 
-/// Make a whole cluster on this machine, break it, and take it away.
+/// Run a test cluster on this machine and inject failures.
 #[derive(Args, Debug)]
 pub struct LabArgs {
     /// Lab name [default: `lab`, or the only lab].
     #[arg(long, global = true, value_name = "NAME")]
     name: Option<String>,
-    /// What to do with it.
+    /// The subcommand.
     #[command(subcommand)]
     command: LabCommand,
 }
 
-/// What to do with a lab.
+/// Subcommands of `skep lab`.
 #[derive(Subcommand, Debug)]
 enum LabCommand {
     /// Create a lab with a cluster in it.
@@ -41,7 +41,7 @@ enum LabCommand {
     Ls(ListArgs),
     /// Run a command in a node, or in the client machine `outside`.
     Exec {
-        /// node-1 … node-N, or outside.
+        /// Node name: `node-1` … `node-N`, or `outside`.
         node: String,
         /// Command and arguments.
         #[arg(last = true, required = true, value_name = "CMD")]
@@ -79,7 +79,7 @@ enum LabCommand {
     Down,
 }
 
-/// How large a lab to make.
+/// Arguments of `skep lab up`.
 #[derive(Args, Debug)]
 struct UpArgs {
     /// Number of managers.
@@ -93,10 +93,10 @@ struct UpArgs {
     bare: bool,
 }
 
-/// Does what `skep lab …` says.
+/// Runs a `skep lab` subcommand.
 ///
 /// # Errors
-/// What the user is to read.
+/// Returns the error to show to the user.
 pub fn run(args: LabArgs) -> anyhow::Result<ExitCode> {
     let name = args.name.as_deref();
     match args.command {
@@ -120,7 +120,7 @@ pub fn run(args: LabArgs) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// The lab's name: the one given, the default one, or the only one there is.
+/// Returns the lab name: the given one, else the default lab, else the only lab.
 fn chosen(name: Option<&str>) -> anyhow::Result<String> {
     if let Some(name) = name {
         return Ok(name.to_owned());
@@ -134,7 +134,7 @@ fn chosen(name: Option<&str>) -> anyhow::Result<String> {
         }
         .into()),
         several => bail!(
-            "there are several labs, name one with --name: {}",
+            "there are several labs; select one with --name: {}",
             several.join(", ")
         ),
     }
@@ -153,7 +153,8 @@ fn up(name: &str, args: &UpArgs) -> anyhow::Result<()> {
     if !args.bare {
         form(&lab, output::notice).with_context(|| {
             format!(
-                "the machines are up, the cluster is not; `skep lab down --name {name}` ends them"
+                "the machines are up, but the cluster could not be formed; remove them with `skep lab down --name \
+                 {name}`"
             )
         })?;
     }
@@ -171,7 +172,7 @@ fn logs(text: &[u8]) -> anyhow::Result<()> {
     }
 }
 
-/// A node of a lab in a list.
+/// One row of `skep lab ls`.
 #[derive(Serialize, Debug)]
 struct Row {
     lab: String,
@@ -198,7 +199,7 @@ fn ls(args: &ListArgs) -> anyhow::Result<()> {
     for lab in labs.iter().filter(|lab| !lab.whole) {
         let name = &lab.name;
         output::notice(&format!(
-            "lab {name} is half made: `skep lab down --name {name}` cleans it"
+            "lab {name} is incomplete; remove it with `skep lab down --name {name}`"
         ));
     }
     let rows: Vec<Row> = labs.iter().flat_map(rows_of).collect();
@@ -211,8 +212,8 @@ fn rows_of(lab: &LabStatus) -> impl Iterator<Item = Row> {
 
 fn row(lab: &str, node: &NodeStatus) -> Row {
     let word = |role| match role {
-        skep_deploy::lab::NodeRole::Manager => "manager",
-        skep_deploy::lab::NodeRole::Worker => "worker",
+        skep_lab::NodeRole::Manager => "manager",
+        skep_lab::NodeRole::Worker => "worker",
     };
     Row {
         lab: lab.to_owned(),

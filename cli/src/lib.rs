@@ -1,18 +1,17 @@
-//! The one binary `skep`: arguments, output, and the daemon.
+//! The `skep` binary: arguments, output and the daemon.
 //!
-//! `args` is what can be typed, `output` how it is shown, `commands` turn one into calls of the daemon and
-//! its answers into the other. `daemon` is the only place that wires manager, worker and netd together.
+//! `args` defines the command line, `output` formats results, and `commands` turns arguments into daemon calls and
+//! responses into output. `daemon` is the only place that wires manager, worker and netd together.
 
 pub mod args;
 pub mod check;
 pub mod commands;
-pub mod daemon;
+mod compat;
 pub mod demo;
-pub mod input;
+pub mod endpoint;
 pub mod lab;
 pub mod login;
 pub mod output;
-pub mod reach;
 mod terminal;
 
 use std::ffi::OsString;
@@ -20,32 +19,38 @@ use std::process::ExitCode;
 
 use anyhow::Context;
 
+#[doc(hidden)]
+pub use crate::compat::in_root::*;
 use args::{Cli, Command};
-use reach::Said;
+use endpoint::TargetOptions;
 
-/// Exit code of a command line that is not understood, as Docker's. The usual 2 says here that something would change.
-const NOT_UNDERSTOOD: u8 = 125;
+/// Exit code for an invalid command line, as in Docker. The usual 2 is taken: here it means that something would
+/// change.
+const USAGE_ERROR: u8 = 125;
 
-/// Reads the command line, does what it says and gives the exit code.
+/// Parses the command line, runs the command and returns the exit code.
 pub fn run() -> ExitCode {
-    // Parts of a lab and the child that unpacks layers are this program too.
-    if let Some(code) = skep_deploy::lab::entry() {
+    // Lab helper processes and the child that unpacks layers re-execute this binary.
+    if let Some(code) = skep_lab::entry() {
         return code;
     }
     let arguments: Vec<OsString> = std::env::args_os().skip(1).collect();
     if let Some((word, rest)) = arguments.split_first()
-        && word == skep_worker::HIDDEN_WORD
+        && word == skep_worker::UNPACK_SUBCOMMAND
     {
         return skep_worker::unpack_main(rest);
     }
-    if arguments.first().is_some_and(|word| word == check::ALONE) {
+    if arguments
+        .first()
+        .is_some_and(|word| word == check::USERNS_PROBE_ARG)
+    {
         return check::user_namespace_main();
     }
     let cli = match args::switch::read(std::env::args_os().collect()) {
         Ok(cli) => cli,
-        Err(error) => return unread(&args::without_mount_options(error)),
+        Err(error) => return report_parse_error(&args::without_mount_options(error)),
     };
-    match obey(cli) {
+    match dispatch(cli) {
         Ok(code) => code,
         Err(error) => {
             output::error(&error);
@@ -54,25 +59,25 @@ pub fn run() -> ExitCode {
     }
 }
 
-/// Prints the help that was asked for, or what is not understood.
-fn unread(error: &clap::Error) -> ExitCode {
-    if let Some(why) = args::foreign::why(error) {
+/// Prints the requested help or the usage error.
+fn report_parse_error(error: &clap::Error) -> ExitCode {
+    if let Some(why) = args::unsupported::why(error) {
         output::notice(&format!("Error: {why}"));
-        return ExitCode::from(NOT_UNDERSTOOD);
+        return ExitCode::from(USAGE_ERROR);
     }
-    // Nobody is left to be told where even this cannot be written.
+    // If this write fails, there is nowhere left to report it.
     drop(error.print());
     match error.use_stderr() {
-        true => ExitCode::from(NOT_UNDERSTOOD),
+        true => ExitCode::from(USAGE_ERROR),
         false => ExitCode::SUCCESS,
     }
 }
 
-fn obey(cli: Cli) -> anyhow::Result<ExitCode> {
+fn dispatch(cli: Cli) -> anyhow::Result<ExitCode> {
     let host = cli.host.as_deref();
-    let said = Said::of(cli.context, cli.host.clone());
+    let said = TargetOptions::of(cli.context, cli.host.clone());
     match cli.command {
-        Command::Daemon(args) => daemon::run(daemon::config::read(args, host)?),
+        Command::Daemon(args) => skep_daemon::run(skep_daemon::config::read(args, host)?),
         Command::Lab(args) => lab::run(args),
         Command::Demo(args) => demo::run(args.keep),
         Command::Check(args) => check::run(args),
@@ -83,7 +88,7 @@ fn obey(cli: Cli) -> anyhow::Result<ExitCode> {
             let runtime = tokio::runtime::Builder::new_current_thread()
                 .enable_all()
                 .build()
-                .context("cannot start")?;
+                .context("cannot start the async runtime")?;
             runtime.block_on(commands::run(command, &said))
         }
     }

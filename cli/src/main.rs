@@ -1,4 +1,4 @@
-//! The one binary.
+//! Entry point of the `skep` binary.
 
 use std::process::ExitCode;
 

@@ -1,4 +1,4 @@
-//! The user's own terminal: raw while a program elsewhere has it, and as it was afterwards.
+//! The user's terminal: raw mode while attached to a remote process, restored afterwards.
 
 use std::io::{self, IsTerminal, Read};
 use std::os::fd::AsFd;
@@ -9,67 +9,68 @@ use tokio::sync::mpsc;
 
 use crate::output;
 
-/// Reads that wait to be sent.
-const AHEAD: usize = 4;
+/// Maximum number of chunks read but not yet sent.
+const READ_AHEAD: usize = 4;
 /// Bytes read at a time.
 const CHUNK: usize = 16 << 10;
 
-/// A raw terminal. Dropping it gives the terminal its settings back, on every way out.
-pub struct Raw(Termios);
+/// Keeps the terminal in raw mode. Dropping it restores the settings, on every exit path.
+pub struct RawMode(Termios);
 
-impl Raw {
-    /// Makes the terminal of the standard input raw.
+impl RawMode {
+    /// Puts the terminal of the standard input into raw mode.
     ///
     /// # Errors
-    /// When there is none.
+    /// Fails if the standard input is not a terminal.
     pub fn begin() -> anyhow::Result<Self> {
         let input = io::stdin();
         if !input.is_terminal() {
-            bail!("the standard input is no terminal; leave --tty (-t) out");
+            bail!("the standard input is not a terminal; omit --tty (-t)");
         }
-        let before = termios::tcgetattr(input.as_fd()).context("cannot read the terminal")?;
+        let before =
+            termios::tcgetattr(input.as_fd()).context("cannot read the terminal settings")?;
         let mut raw = before.clone();
         termios::cfmakeraw(&mut raw);
         termios::tcsetattr(input.as_fd(), SetArg::TCSADRAIN, &raw)
-            .context("cannot make the terminal raw")?;
+            .context("cannot put the terminal into raw mode")?;
         Ok(Self(before))
     }
 }
 
-impl Drop for Raw {
+impl Drop for RawMode {
     fn drop(&mut self) {
         // If the terminal is gone there is nothing to restore.
         let _ = termios::tcsetattr(io::stdin().as_fd(), SetArg::TCSADRAIN, &self.0);
     }
 }
 
-/// A terminal that shows nothing of what is typed, until this is dropped.
-pub struct Silent(Termios);
+/// Keeps terminal echo off until it is dropped.
+pub struct NoEcho(Termios);
 
-impl Silent {
-    /// Silences the terminal of the standard input.
+impl NoEcho {
+    /// Turns off echo on the terminal of the standard input.
     ///
     /// # Errors
-    /// When there is none.
+    /// Fails if the standard input is not a terminal.
     pub fn begin() -> anyhow::Result<Self> {
-        let before = termios::tcgetattr(io::stdin()).context("cannot silence the terminal")?;
+        let before = termios::tcgetattr(io::stdin()).context("cannot turn off terminal echo")?;
         let mut silent = before.clone();
         silent.local_flags.remove(LocalFlags::ECHO);
         termios::tcsetattr(io::stdin(), SetArg::TCSAFLUSH, &silent)
-            .context("cannot silence the terminal")?;
+            .context("cannot turn off terminal echo")?;
         Ok(Self(before))
     }
 }
 
-impl Drop for Silent {
+impl Drop for NoEcho {
     fn drop(&mut self) {
         if termios::tcsetattr(io::stdin(), SetArg::TCSAFLUSH, &self.0).is_err() {
-            output::notice("the terminal stays silent; type: stty echo");
+            output::notice("cannot turn terminal echo back on; run: stty echo");
         }
     }
 }
 
-/// Rows and columns of the user's terminal; 24 by 80 where it does not say.
+/// Returns the rows and columns of the user's terminal, or 24 by 80 if unknown.
 pub fn size() -> (u16, u16) {
     let found = rustix::termios::tcgetwinsize(io::stdout());
     let found = found.or_else(|_| rustix::termios::tcgetwinsize(io::stdin()));
@@ -79,12 +80,11 @@ pub fn size() -> (u16, u16) {
     }
 }
 
-/// What comes in on the standard input; it ends with it.
+/// Returns a channel with the data of the standard input; it closes at end of file.
 ///
-/// A thread of its own reads, for which nobody waits when the program ends: a read of a terminal cannot be
-/// broken off.
+/// A detached thread does the reading, because a terminal read cannot be cancelled and must not block exit.
 pub fn input() -> mpsc::Receiver<Vec<u8>> {
-    let (sender, receiver) = mpsc::channel(AHEAD);
+    let (sender, receiver) = mpsc::channel(READ_AHEAD);
     std::thread::spawn(move || {
         let mut chunk = vec![0; CHUNK];
         loop {

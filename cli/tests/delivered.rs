@@ -1,5 +1,5 @@
-//! What is delivered beside the binary: the package's settings and scripts, what its unit waits for, and the
-//! jobs for CI.
+//! Tests of the files shipped with the binary: the package's settings and scripts, the notifications its systemd unit
+//! waits for, and the CI jobs.
 
 #![expect(
     clippy::unwrap_used,

@@ -6,7 +6,7 @@ use skep_proto::rollout::{OutcomeState, Request, SlotState, Tasks, Until, outcom
 use skep_proto::service::Service;
 use skep_proto::task::Task;
 
-use crate::rollout::{End, Fallback, Picture};
+use crate::rollout::{Fallback, RolloutResult, RolloutSnapshot};
 
 /// Replaced by [`Request::revision`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -76,7 +76,7 @@ impl Standing {
     }
 
     /// Replaced by [`Fallback::outcome`].
-    pub fn see(&mut self, snapshot: Picture<'_>, now: Duration) -> Option<End> {
+    pub fn see(&mut self, snapshot: RolloutSnapshot<'_>, now: Duration) -> Option<RolloutResult> {
         let (running, desired) = (snapshot.running, snapshot.desired);
         let outcome = self.fallback.outcome(snapshot, now);
         self.line = format!("{running} out of {desired} tasks");
@@ -87,13 +87,13 @@ impl Standing {
         let (service, tasks) = (snapshot.service.clone(), snapshot.tasks.to_vec());
         self.last = Some((service, tasks, running, desired, snapshot.converged));
         let waits = self.waits_for_nodes && outcome.state == OutcomeState::Unschedulable;
-        End::of_outcome(&outcome).filter(|_| !waits)
+        RolloutResult::of_outcome(&outcome).filter(|_| !waits)
     }
 
     /// The result at `now` if no newer snapshot comes.
-    pub fn at(&self, now: Duration) -> Option<End> {
+    pub fn at(&self, now: Duration) -> Option<RolloutResult> {
         let (service, tasks, running, desired, converged) = self.last.as_ref()?;
-        let snapshot = Picture {
+        let snapshot = RolloutSnapshot {
             service,
             tasks,
             running: *running,
@@ -104,12 +104,12 @@ impl Standing {
     }
 
     /// The result when the caller's timeout expires.
-    pub fn out_of_time(&self) -> End {
+    pub fn out_of_time(&self) -> RolloutResult {
         match self.state {
             OutcomeState::Stalled | OutcomeState::Unschedulable => {
-                End::Unschedulable(self.line.clone())
+                RolloutResult::Unschedulable(self.line.clone())
             }
-            _ => End::TimedOut(self.line.clone()),
+            _ => RolloutResult::TimedOut(self.line.clone()),
         }
     }
 
@@ -123,14 +123,14 @@ impl Standing {
 }
 
 /// Replaced by [`outcome`].
-pub fn verdict(goal: Goal, service: &Service, converged: bool) -> Option<End> {
+pub fn verdict(goal: Goal, service: &Service, converged: bool) -> Option<RolloutResult> {
     let request = goal.request();
     let slots = vec![if converged {
         SlotState::Done
     } else {
         SlotState::Preparing
     }];
-    End::of_outcome(&outcome(
+    RolloutResult::of_outcome(&outcome(
         request,
         service,
         &Tasks {
@@ -138,4 +138,32 @@ pub fn verdict(goal: Goal, service: &Service, converged: bool) -> Option<End> {
             ..Tasks::default()
         },
     ))
+}
+
+// Moved and renamed items, by the module that had them.
+
+pub mod in_root {
+    pub use skep_lab as lab;
+}
+
+pub mod in_drill {
+    pub use crate::drill::{
+        DrillInfo as Headline, DrillSnapshot as Picture, EndpointReport as DoorReport,
+        PastDrill as Past, RequestSample as Asked, ServiceSnapshot as ServicePicture,
+        TimelineEvent as Moment, Timings as Measured,
+    };
+}
+
+pub mod in_rollout {
+    pub use crate::rollout::{
+        RolloutResult as End, RolloutSnapshot as Picture, placement_timeout as finds_place_within,
+    };
+}
+
+pub mod in_stack {
+    pub use crate::stack::{
+        ComposeError as Trouble, DesiredFile as FileWanted, DesiredNetwork as NetworkWanted,
+        DesiredService as ServiceWanted, DesiredStack as Wanted, ExistingObjects as Present,
+        ExistingService as ServicePresent, ProjectEnv as Surroundings, SourceLocation as Place,
+    };
 }

@@ -1,8 +1,7 @@
-//! Drills: what is measured while a cluster suffers on purpose, and what is told of it. Pure.
+//! Drills: measurements taken during an injected fault, and the reports on them. Pure.
 //!
-//! Whoever runs a drill (the command line) gives this room pictures of the cluster and answers of its services,
-//! each with a time; `watch` says what they show, `report` what comes of it. It begins nothing, asks nobody and
-//! looks at no clock.
+//! The caller (the CLI) supplies timestamped cluster snapshots and service responses; `watch` interprets them and
+//! `report` derives the result. This module starts nothing, sends no requests and reads no clock.
 
 mod audit;
 mod census;
@@ -14,12 +13,14 @@ mod text;
 mod trend;
 mod watch;
 
+#[doc(hidden)]
+pub use crate::compat::in_drill::*;
 pub use audit::{Audit, Findings};
 pub use census::Census;
 pub use game::{GameDay, StepEnd, StepReport};
 pub use html::{game_html, html};
-pub use report::{Budget, Headline, Measured, Moment, Report, ServiceReport, Verdict};
-pub use requests::{Asked, DoorReport, RequestReport, Requests, Span};
+pub use report::{Budget, DrillInfo, Report, ServiceReport, TimelineEvent, Timings, Verdict};
+pub use requests::{EndpointReport, RequestReport, RequestSample, Requests, Span};
 pub use text::text;
-pub use trend::{Pace, Past, Trend, trends};
-pub use watch::{Picture, ServicePicture, Stage, Watch};
+pub use trend::{Pace, PastDrill, Trend, trends};
+pub use watch::{DrillSnapshot, ServiceSnapshot, Stage, Watch};

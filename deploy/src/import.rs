@@ -1,10 +1,11 @@
-//! Coming over from Docker: what a Swarm runs, as a compose file, and what such a file cannot carry. Pure.
+//! Migration from Docker Swarm: converts its services to a compose file, and lists what the file cannot express. Pure.
 //!
-//! It takes the objects as Docker's Engine API gives them. Each part of a service is tried against what `stack deploy`
-//! reads before it is written: what is refused there is left out here and told, with the reason.
+//! The input is objects from the Docker Engine API. Each part of a service is checked against the `stack deploy` parser
+//! before it is written; a rejected part is omitted and reported with the reason.
 
 mod container;
 mod draft;
+mod fields;
 mod files;
 mod keys;
 mod mounts;
@@ -14,26 +15,25 @@ mod notes;
 mod service;
 mod shared;
 mod steps;
-mod taken;
 
 use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-use crate::stack::{Node, Place, Project};
+use crate::stack::{Node, Project, SourceLocation};
 use draft::Draft;
+use fields::DockerFields;
 use keys::{Keys, namespace};
 use nodes::Nodes;
 use notes::Notes;
 use shared::Shared;
-use taken::Taken;
 
-/// Objects of a Swarm, as the API lists them.
+/// The objects of a Swarm, as listed by the API.
 #[derive(Clone, Debug, Default)]
 pub struct Swarm {
     /// `GET /services`
     pub services: Vec<Value>,
-    /// `GET /networks`, and those of [`Swarm::unlisted`].
+    /// `GET /networks`, plus the networks from [`Swarm::unlisted`].
     pub networks: Vec<Value>,
     /// `GET /secrets`
     pub secrets: Vec<Value>,
@@ -43,19 +43,20 @@ pub struct Swarm {
     pub nodes: Vec<Value>,
 }
 
-/// What became of a Swarm.
+/// The result of an import.
 #[derive(Clone, Debug)]
 pub struct Imported {
-    /// The compose file; what follows stands in it as well.
+    /// The compose file. It repeats the two lists below as comments.
     pub file: String,
-    /// What is to be done before it is deployed.
+    /// Steps to take before deploying it.
     pub first: Vec<String>,
-    /// What it does not carry.
+    /// Settings that were omitted.
     pub left_out: Vec<String>,
 }
 
 impl Swarm {
-    /// Networks that services are on and no list has: Docker lists `host` by another id than services name it by.
+    /// Returns the networks that services use but the list lacks: Docker lists `host` under a different id than
+    /// services use.
     pub fn unlisted(&self) -> Vec<String> {
         let listed = |id: &str| self.networks.iter().any(|network| network["Id"] == *id);
         let mut found: Vec<String> = Vec::new();
@@ -69,23 +70,23 @@ impl Swarm {
         found
     }
 
-    /// The Swarm, or one stack of it, as a compose file.
+    /// Converts the Swarm, or one of its stacks, to a compose file.
     ///
     /// # Errors
-    /// There is no such stack, or no service at all.
+    /// Fails if the stack does not exist or there are no services.
     pub fn import(self, stack: Option<&str>) -> Result<Imported, String> {
         let services = self.chosen(stack)?;
         let mut notes = Notes::default();
         let keys = Keys::new(stack, &self);
         let mut shared = Shared::new(&self, &keys);
         let nodes = Nodes::read(&self.nodes);
-        let at = Place::whole("Swarm");
+        let at = SourceLocation::whole("Swarm");
         let mut written = BTreeMap::new();
         for service in services {
             let name = service["Spec"]["Name"].as_str().unwrap_or_default();
             let key = keys.service(name);
             let mut draft = Draft::new("services", &key, stack, &mut notes);
-            if service::service(&mut draft, Taken::new(service), &mut shared, &nodes) {
+            if service::service(&mut draft, DockerFields::new(service), &mut shared, &nodes) {
                 written.insert(key, draft.finish());
             }
         }
@@ -103,12 +104,12 @@ impl Swarm {
         })
     }
 
-    /// The services of the stack, or all.
+    /// Returns the services of the stack, or all services.
     fn chosen(&self, stack: Option<&str>) -> Result<Vec<Value>, String> {
         let stack_of = |service: &Value| namespace(&service["Spec"]["Labels"]);
         let Some(stack) = stack else {
             if self.services.is_empty() {
-                return Err("the Swarm has no services; there is nothing to write".into());
+                return Err("the Swarm has no services; there is nothing to import".into());
             }
             return Ok(self.services.clone());
         };
@@ -121,9 +122,9 @@ impl Swarm {
         others.sort();
         others.dedup();
         Err(match others.is_empty() {
-            true => format!("the Swarm has no stack \"{stack}\", nor any other; leave --stack out"),
+            true => format!("the Swarm has no stack \"{stack}\" and no other stacks; omit --stack"),
             false => format!(
-                "the Swarm has no stack \"{stack}\"; there are {}",
+                "the Swarm has no stack \"{stack}\"; its stacks are: {}",
                 others.join(", ")
             ),
         })

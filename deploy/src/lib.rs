@@ -1,12 +1,12 @@
-//! Deploy: from a description to a running release, on the user's side.
+//! Client-side deployment logic, from a compose file to a running release.
 //!
-//! It holds stacks, which are services read from compose files or written from a Swarm, rollouts as they are watched,
-//! drills as they are measured and told, and the lab: a whole cluster on one machine.
-//! It prints nothing and calls no cluster; the command line does.
+//! It covers stacks (read from compose files or imported from a Swarm), watching rollouts, measuring and reporting
+//! drills, and the lab: a whole cluster on one machine. It prints nothing and never calls a cluster; the CLI does both.
 
 mod compat;
 pub mod drill;
 pub mod import;
-pub mod lab;
 pub mod rollout;
 pub mod stack;
+#[doc(hidden)]
+pub use crate::compat::in_root::*;

@@ -2,11 +2,13 @@
 //!
 //! The outcome itself is decided by [`skep_proto::rollout::outcome`].
 
-mod end;
+mod exit;
 mod fallback;
 
 #[doc(hidden)]
+pub use crate::compat::in_rollout::*;
+#[doc(hidden)]
 pub use crate::compat::{Goal, Standing, verdict};
-pub use end::{End, held, worst};
-pub use fallback::{Fallback, Picture, finds_place_within};
+pub use exit::{RolloutResult, held, worst};
+pub use fallback::{Fallback, RolloutSnapshot, placement_timeout};
 pub use skep_proto::rollout::Until;

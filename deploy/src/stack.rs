@@ -1,22 +1,23 @@
-//! Stacks: from compose files to what a cluster is asked for, and from what it runs to what must change.
+//! Stacks: from compose files to specs, and from the cluster's current state to a plan of changes.
 //!
-//! `compose` reads files into one canonical tree, `convert` makes specs of it, `plan` compares them with what a
-//! cluster has. All of it is a function of its input: files are read through [`Surroundings`], and calls of the
-//! cluster are made by the command line.
+//! `compose` reads files into one canonical tree, `convert` turns it into specs, and `plan` compares those with the
+//! cluster. All of it is pure: files are read through [`ProjectEnv`], and the CLI calls the cluster.
 
 mod compose;
 mod convert;
-mod place;
+mod desired;
+mod location;
 mod plan;
-mod wanted;
 
 pub(crate) use compose::tree::{Entry, Map, Node, Value};
-pub use compose::{Project, Request, Surroundings, parse_variables};
+pub use compose::{Project, ProjectEnv, Request, parse_variables};
 pub use convert::convert;
 
-pub use place::{Place, Trouble};
-pub use plan::{FileStep, Plan, Present, ServicePresent, Step, plan};
+pub use location::{ComposeError, SourceLocation};
+pub use plan::{ExistingObjects, ExistingService, FileStep, Plan, Step, plan};
 
-pub use wanted::{
-    Condition, Dependency, FileWanted, NAMESPACE, NetworkWanted, ServiceWanted, Wanted,
+#[doc(hidden)]
+pub use crate::compat::in_stack::*;
+pub use desired::{
+    Condition, Dependency, DesiredFile, DesiredNetwork, DesiredService, DesiredStack, NAMESPACE,
 };

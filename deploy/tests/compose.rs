@@ -1,4 +1,4 @@
-//! Compose files: what each key becomes, what is refused and how, what `config` prints.
+//! Tests of compose files: how each key is converted, which errors are reported, and what `config` prints.
 
 #![expect(
     clippy::unwrap_used,

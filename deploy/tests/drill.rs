@@ -1,4 +1,4 @@
-//! What is measured of drills, what is judged and what is told, from pictures made here.
+//! Tests of drill measurements, verdicts and reports, using synthetic snapshots.
 
 #![expect(
     clippy::indexing_slicing,
@@ -8,26 +8,26 @@
 use std::time::Duration;
 
 use skep_deploy::drill::{
-    Asked, Budget, Headline, Picture, Report, Requests, ServicePicture, Stage, Verdict, Watch,
-    html, text,
+    Budget, DrillInfo, DrillSnapshot, Report, RequestSample, Requests, ServiceSnapshot, Stage,
+    Verdict, Watch, html, text,
 };
-use skep_proto::drill::{DrillKind, Obeyed, REPORT_AT_MOST, Undone};
+use skep_proto::drill::{DrillAck, DrillKind, MAX_REPORT_BYTES, UndoReport};
 use skep_proto::time::WallTime;
 
 /// The leader's clock is so far ahead of the watcher's.
 const AHEAD: u64 = 5_000;
 const FUSE: u64 = 500;
 
-fn accepted(at: u64) -> Obeyed {
-    Obeyed {
+fn accepted(at: u64) -> DrillAck {
+    DrillAck {
         accepted: WallTime::from_unix_millis(at + AHEAD),
         undone: None,
     }
 }
 
-fn undone(at: u64, failed_after: u64, lasted: u64, error: &str) -> Obeyed {
-    Obeyed {
-        undone: Some(Undone {
+fn undone(at: u64, failed_after: u64, lasted: u64, error: &str) -> DrillAck {
+    DrillAck {
+        undone: Some(UndoReport {
             failed_after: Duration::from_millis(failed_after),
             undone_after: Duration::from_millis(failed_after + lasted),
             error: error.to_owned(),
@@ -37,20 +37,20 @@ fn undone(at: u64, failed_after: u64, lasted: u64, error: &str) -> Obeyed {
 }
 
 /// All is well at this time of the watcher's clock.
-fn well(at: u64) -> Picture {
-    Picture {
+fn well(at: u64) -> DrillSnapshot {
+    DrillSnapshot {
         arrived: at,
         made: at + AHEAD,
         leader: "n1".into(),
         node_up: true,
         node_present: true,
         services: vec![web(3)],
-        ..Picture::default()
+        ..DrillSnapshot::default()
     }
 }
 
-fn web(running: u32) -> ServicePicture {
-    ServicePicture {
+fn web(running: u32) -> ServiceSnapshot {
+    ServiceSnapshot {
         name: "web".into(),
         running,
         desired: 3,
@@ -65,7 +65,7 @@ fn budget(max_recovery_ms: u64, max_lost: Option<u64>) -> Budget {
 }
 
 fn report(kind: DrillKind, budget: Budget, watch: &Watch, requests: &Requests) -> Report {
-    let headline = Headline {
+    let headline = DrillInfo {
         id: "abc".into(),
         kind: kind.to_string(),
         target: "n3 <script>".into(),
@@ -83,7 +83,7 @@ fn nothing_asked() -> Requests {
 fn node_lost(kind: DrillKind) -> Watch {
     let mut watch = Watch::new(kind, FUSE, "n1");
     watch.see(well(9_000));
-    let later = |at, change: fn(&mut Picture)| {
+    let later = |at, change: fn(&mut DrillSnapshot)| {
         let mut picture = well(at);
         picture.obeyed = Some(accepted(10_000));
         change(&mut picture);
@@ -108,7 +108,7 @@ fn node_lost(kind: DrillKind) -> Watch {
 }
 
 fn back(watch: &mut Watch, at: u64) {
-    watch.see(Picture {
+    watch.see(DrillSnapshot {
         obeyed: Some(undone(10_000, FUSE, 15_000, "")),
         ..well(at)
     });
@@ -136,7 +136,7 @@ fn a_lost_node_is_measured_from_its_failure_on() {
 #[test]
 fn the_node_says_exactly_when_it_failed() {
     let mut watch = node_lost(DrillKind::Node);
-    watch.see(Picture {
+    watch.see(DrillSnapshot {
         obeyed: Some(undone(10_000, FUSE + 70, 15_000, "")),
         ..well(27_000)
     });
@@ -146,17 +146,17 @@ fn the_node_says_exactly_when_it_failed() {
 #[test]
 fn another_leaders_clock_is_read_anew() {
     let mut watch = node_lost(DrillKind::Leader);
-    // Nobody else leads yet: that is what is missing.
+    // There is no new leader yet, so recovery is incomplete.
     assert_eq!(watch.stage(), Stage::Detected);
-    // This leader's clock is an hour behind, and its first picture took long to arrive.
+    // This leader's clock is an hour behind, and its first snapshot was slow to arrive.
     for (arrived, made) in [(15_300, 15_000), (15_500, 15_490)] {
-        watch.see(Picture {
+        watch.see(DrillSnapshot {
             arrived,
             made: made + 3_600_000,
             leader: "n2".into(),
             obeyed: Some(accepted(10_000)),
             services: vec![web(3)],
-            ..Picture::default()
+            ..DrillSnapshot::default()
         });
     }
     assert_eq!(watch.stage(), Stage::Recovered);
@@ -172,7 +172,7 @@ fn a_leader_that_was_seen_by_another_way_counts_from_then() {
     watch.led_by("n1", 100);
     watch.led_by("n2", 700);
     watch.led_by("n3", 900);
-    watch.see(Picture {
+    watch.see(DrillSnapshot {
         obeyed: Some(accepted(0)),
         ..well(10)
     });
@@ -194,7 +194,7 @@ fn a_task_is_seen_when_it_has_ended_and_a_daemon_when_it_is_away_or_back() {
     assert_eq!(task.stage(), Stage::Back);
     assert_eq!(task.measured().recovered_ms, Some(1_000));
 
-    // Its session was open again before the next picture was made.
+    // Its session had reopened before the next snapshot was taken.
     let mut daemon = Watch::new(DrillKind::RestartDaemon, FUSE, "n1");
     let mut again = well(1_000);
     again.obeyed = Some(accepted(900));
@@ -252,7 +252,7 @@ fn a_verdict_names_each_reason() {
     back(&mut watch, 27_000);
     let asked = |error: Option<&str>| {
         let mut requests = Requests::new(["web".to_owned()]);
-        requests.take(&Asked {
+        requests.take(&RequestSample {
             door: 0,
             at: 11_000,
             took: 5,
@@ -296,7 +296,7 @@ fn what_never_came_is_why_it_failed() {
     let mut watch = Watch::new(DrillKind::Node, FUSE, "n1");
     watch.see(well(0));
     assert!(why(&watch).contains("never accepted"));
-    let refused = |at, error| Picture {
+    let refused = |at, error| DrillSnapshot {
         obeyed: Some(undone(0, FUSE, 0, error)),
         ..well(at)
     };
@@ -312,7 +312,7 @@ fn a_report_is_told_as_text_as_a_page_and_as_json_that_reads_back() {
     back(&mut watch, 27_000);
     let mut requests = Requests::new(["web at <b>".to_owned()]);
     for number in 0..20_000 {
-        requests.take(&Asked {
+        requests.take(&RequestSample {
             door: 0,
             at: 9_000 + number * 250,
             took: 5,
@@ -327,7 +327,7 @@ fn a_report_is_told_as_text_as_a_page_and_as_json_that_reads_back() {
     );
     assert!(lines.contains("recovered") && lines.contains("3.70 s (allowed 5.00 s)"));
     assert!(
-        lines.contains("+3.000 s  the node counts as down"),
+        lines.contains("+3.000 s  the node is marked down"),
         "{lines}"
     );
     let page = html(&report);
@@ -335,7 +335,7 @@ fn a_report_is_told_as_text_as_a_page_and_as_json_that_reads_back() {
     assert!(page.contains("n3 &lt;script&gt;") && page.contains("&quot;late&quot; &amp; lost"));
     assert!(page.starts_with("<!DOCTYPE html>") && page.trim_end().ends_with("</html>"));
     let kept = report.kept();
-    assert!(kept.len() <= REPORT_AT_MOST);
+    assert!(kept.len() <= MAX_REPORT_BYTES);
     let read: Report = serde_json::from_str(&kept).unwrap();
     assert_eq!(
         (read.verdict, read.measured),

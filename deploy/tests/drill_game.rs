@@ -1,17 +1,17 @@
-//! A game day is told as one, whatever became of its steps.
+//! Tests that a game day produces one report, whatever the outcomes of its steps.
 
 use skep_deploy::drill::{
-    Budget, GameDay, Headline, Measured, Report, RequestReport, StepEnd, StepReport, Verdict,
+    Budget, DrillInfo, GameDay, Report, RequestReport, StepEnd, StepReport, Timings, Verdict,
     game_html,
 };
 
 fn report(verdict: Verdict, target: &str) -> Report {
     Report {
         version: 1,
-        drill: Headline {
+        drill: DrillInfo {
             kind: "task".into(),
             target: target.into(),
-            ..Headline::default()
+            ..DrillInfo::default()
         },
         verdict,
         reasons: match verdict {
@@ -23,9 +23,9 @@ fn report(verdict: Verdict, target: &str) -> Report {
             max_lost: None,
         },
         failed_at_ms: None,
-        measured: Measured {
+        measured: Timings {
             recovered_ms: Some(250),
-            ..Measured::default()
+            ..Timings::default()
         },
         services: Vec::new(),
         requests: RequestReport::default(),

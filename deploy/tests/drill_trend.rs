@@ -1,16 +1,16 @@
-//! Each drill is compared with those of its kind that were held before it.
+//! Tests that each drill is compared with earlier drills of its kind.
 
-use skep_deploy::drill::{Pace, Past, trends};
+use skep_deploy::drill::{Pace, PastDrill, trends};
 
-fn past(kind: &str, recovered: impl Into<Option<u64>>) -> Past {
-    Past {
+fn past(kind: &str, recovered: impl Into<Option<u64>>) -> PastDrill {
+    PastDrill {
         kind: kind.to_owned(),
         recovered_ms: recovered.into(),
     }
 }
 
 /// Compares the newest of these.
-fn newest(held: &[Past]) -> (Option<u64>, Option<Pace>) {
+fn newest(held: &[PastDrill]) -> (Option<u64>, Option<Pace>) {
     let trend = trends(held)[0];
     (trend.median_ms, trend.pace)
 }

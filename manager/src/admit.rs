@@ -1,10 +1,10 @@
-//! Lets only those through a door who may: the role is what State says, a certificate only says who calls.
+//! Authorizes gRPC calls from nodes: the certificate identifies the caller, and `State` gives its role.
 //!
-//! A node that was demoted or removed is refused at its next call, whatever its certificate claims. Raft's own messages
-//! are another matter: a member is heard until the group goes on without it, and a manager that is behind in the log
-//! cannot know yet who manages.
+//! A demoted or removed node is rejected at its next call, whatever its certificate claims. Raft messages are an
+//! exception: a member is accepted until the group has removed it, and a manager whose log lags cannot know the current
+//! managers yet.
 //!
-//! A refused node that was removed is told so, apart from one that is merely unknown here.
+//! The rejection tells a removed node that it was removed, as opposed to merely unknown here.
 
 use std::convert::Infallible;
 use std::future::Future;
@@ -20,32 +20,32 @@ use tonic::codegen::Service;
 use tonic::codegen::http::{Extensions, Request, Response};
 use tonic::server::NamedService;
 
-use crate::ring::Ring;
+use crate::raft_store::RaftStore;
 use crate::state::State;
 
-/// Who may come through.
+/// Which callers are allowed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Admitted {
+pub enum AllowedCallers {
     /// Managers of this cluster.
     Managers,
-    /// Members of the Raft group, and managers whose certificate was signed later than what this manager has applied:
-    /// it has to hear them to learn of them.
+    /// Members of the Raft group, and managers whose certificate is newer than this manager's applied state: it must
+    /// accept their messages to learn about them.
     Members,
     /// All nodes of this cluster.
     Nodes,
 }
 
-/// A service behind a door.
+/// A gRPC service wrapped in an authorization check.
 #[derive(Clone)]
 pub struct Admit<S> {
     inner: S,
-    ring: Ring,
-    admitted: Admitted,
+    ring: RaftStore,
+    admitted: AllowedCallers,
 }
 
 impl<S> Admit<S> {
-    /// `inner`, for those that are `admitted`.
-    pub fn new(inner: S, ring: Ring, admitted: Admitted) -> Self {
+    /// Wraps `inner`, allowing only the `admitted` callers.
+    pub fn new(inner: S, ring: RaftStore, admitted: AllowedCallers) -> Self {
         Self {
             inner,
             ring,
@@ -57,22 +57,22 @@ impl<S> Admit<S> {
         let connection = extensions.get::<Connection>();
         let Some((peer, stamp)) = connection.and_then(|it| Some((it.peer?, it.stamp))) else {
             return Err(Status::unauthenticated(
-                "this call needs a certificate of the cluster",
+                "this call needs a certificate issued by the cluster",
             ));
         };
         let state = self.ring.stale();
         let said = state.node(peer.node).map(|node| node.spec.role);
         let member = |raft| self.ring.is_member(raft);
         let may = match self.admitted {
-            Admitted::Members => is_heard(&state, &peer, stamp, member),
-            Admitted::Managers => said == Some(Role::Manager),
-            Admitted::Nodes => said.is_some(),
+            AllowedCallers::Members => accepts_raft_peer(&state, &peer, stamp, member),
+            AllowedCallers::Managers => said == Some(Role::Manager),
+            AllowedCallers::Nodes => said.is_some(),
         };
         match said {
             _ if may => Ok(()),
             None => Err(Status::permission_denied(format!(
-                "node {} is not of the cluster (any more); to join it again, on that machine: \
-                 skep swarm leave --force, then skep swarm join",
+                "node {} is not a member of the cluster; to join again, run on that machine: skep swarm leave \
+                 --force, then skep swarm join",
                 peer.node
             ))),
             Some(_) => Err(Status::permission_denied(format!(
@@ -83,10 +83,9 @@ impl<S> Admit<S> {
     }
 }
 
-/// Whether Raft hears a peer. Its number counts for as long as State or the group has it, since the others may need
-/// its vote to go on without it; beyond that, who knows more than its certificate goes by that, and who knows less
-/// believes the certificate.
-fn is_heard(
+/// Returns whether Raft messages from a peer are accepted. Its Raft id is valid while `State` or the group has it,
+/// since its vote may be needed to remove it. Otherwise the newer of the local state and the certificate decides.
+fn accepts_raft_peer(
     state: &State,
     peer: &Peer,
     stamp: Option<Stamp>,
@@ -102,14 +101,14 @@ fn is_heard(
             Some(stamp) => {
                 stamp.raft.is_some_and(member) || stamp.is_later_than(incarnation, state.applied())
             }
-            // A release that put none on certificates knew no demotion either.
+            // Releases that did not stamp certificates did not support demotion either.
             None => known.is_none(),
         }
 }
 
-/// The incarnation of the cluster that a node was removed from. It ends its containers for that, so a majority has to
-/// say so, and not what this manager alone has applied.
-async fn removed_from(ring: &Ring, node: Option<NodeId>) -> Option<u64> {
+/// Returns the incarnation of the cluster that a node was removed from. The node stops its containers in response, so
+/// this is confirmed by a quorum read rather than taken from local state alone.
+async fn removed_from(ring: &RaftStore, node: Option<NodeId>) -> Option<u64> {
     let node = node.filter(|node| ring.stale().was_removed(*node))?;
     let state = ring.read().await.ok()?;
     let cluster = state.cluster().filter(|_| state.was_removed(node))?;
@@ -139,7 +138,7 @@ where
         };
         let connection = request.extensions().get::<Connection>();
         let peer = connection.and_then(|it| it.peer);
-        let node = peer.filter(|_| self.admitted == Admitted::Nodes);
+        let node = peer.filter(|_| self.admitted == AllowedCallers::Nodes);
         let (node, ring) = (node.map(|peer| peer.node), self.ring.clone());
         Box::pin(async move {
             if let Some(incarnation) = removed_from(&ring, node).await {

@@ -1,4 +1,4 @@
-//! Who is heard as a member of the Raft group, by what a manager knows and what a certificate says.
+//! Tests of which peers are accepted as Raft members, given a manager's state and the peer's certificate.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
@@ -94,7 +94,7 @@ fn heard(state: &State, role: Role, stamp: Option<Stamp>, group: &[RaftId]) -> b
         role,
         cluster: CLUSTER,
     };
-    is_heard(state, &peer, stamp, |raft| group.contains(&raft))
+    accepts_raft_peer(state, &peer, stamp, |raft| group.contains(&raft))
 }
 
 /// What a state may say of a node that is no manager (any more).

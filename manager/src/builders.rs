@@ -1,4 +1,4 @@
-//! Objects for tests, as they are when they are new. A test writes over what it is about.
+//! Builders of freshly created objects for tests. A test overrides the fields that it is about.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;

@@ -1,32 +1,35 @@
-//! Manager: decides.
+//! The manager: holds the cluster state and decides what runs where.
 //!
-//! `state` is what the cluster committed, `plan` what is to be changed about it; both are pure. The other
-//! rooms carry entries to them and answers away: `control` is the door for users, `dispatch` the one for
-//! workers, `outside` the one for users with a token, `ca` the one for nodes that join, `raft` makes entries durable, `leader` holds what only a leader
-//! runs, `streams` passes logs and terminals on from other nodes,
-//! `revival` lets a cluster go on from a copy. The manager never runs a container and never imports the worker: they meet on the wire.
+//! `state` is what the cluster has committed and `plan` computes the changes to it; both are pure. The other modules do
+//! the I/O: `control` serves users, `dispatch` workers, `remote` remote users with a token, and `ca` joining nodes.
+//! `raft` makes entries durable, `leader` holds the leader-only tasks, `streams` relays logs and terminals from other
+//! nodes, and `recovery` recovers a cluster from a backup. The manager never runs a container and never imports the
+//! worker: they communicate only over the network.
 
+pub mod actor;
 mod admit;
 #[cfg(test)]
 mod builders;
-pub mod by;
 pub mod ca;
+mod compat;
 pub mod control;
 pub mod dispatch;
 pub mod leader;
 mod manager;
-pub mod measures;
-pub mod outside;
+pub mod metrics;
 mod peers;
 pub mod plan;
 pub mod raft;
+mod raft_store;
 mod reconcile;
 pub mod record;
-pub mod revival;
-mod ring;
+pub mod recovery;
+pub mod remote;
 pub mod state;
 pub mod streams;
 
-pub use manager::{Config, Founding, Manager, Reading, StartError, UserDoor};
+#[doc(hidden)]
+pub use crate::compat::in_root::*;
+pub use manager::{Bootstrap, Config, Manager, ManagerStats, StartError, UserService};
 pub use raft::{ElectionTimeout, Vault, VaultError};
-pub use ring::wall_time;
+pub use raft_store::wall_time;

@@ -1,4 +1,4 @@
-//! Puts a manager together: what the daemon starts, asks for its doors and stops.
+//! Assembles a manager, which the daemon starts, gets gRPC services from, and stops.
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
@@ -11,7 +11,7 @@ use skep_proto::cluster::Cluster;
 use skep_proto::ids::{NodeId, RaftId};
 use skep_proto::image::Image;
 use skep_proto::node::{ManagerStatus, Node, Role};
-use skep_proto::unlock::Lock;
+use skep_proto::unlock::Autolock;
 use skep_proto::wire::v1::ca_server::CaServer;
 use skep_proto::wire::v1::control_server::ControlServer;
 use skep_proto::wire::v1::dispatch_server::DispatchServer;
@@ -23,85 +23,87 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
 
-use crate::admit::{Admit, Admitted};
-use crate::ca::{CaDoor, LONGEST_REQUEST, Newcomers, NotItself, sign_itself};
+use crate::admit::{Admit, AllowedCallers};
+use crate::ca::{
+    CaService, JoinLimiter, MAX_JOIN_REQUEST_BYTES, SelfRenewalError, renew_own_certificate,
+};
 use crate::control::{Control, Forward, SharedResolver};
-use crate::dispatch::{Dispatch, News, reports};
-use crate::leader::{self, Live, Standing};
-use crate::outside::Outside;
+use crate::dispatch::{Dispatch, Notifier, reports};
+use crate::leader::{self, LeaderState, LiveState};
 use crate::peers::Peers;
 use crate::raft::{
     self, Consensus, ElectionTimeout, GrpcTransport, Lane, Leadership, MembershipError, OpenError,
     ProposeError, RaftService, ReadError, Target, TransportError, Vault,
 };
-use crate::revival::Backup;
-use crate::ring::Ring;
+use crate::raft_store::RaftStore;
+use crate::recovery::Backup;
+use crate::remote::RemoteAuth;
 use crate::state::{Change, Entry, State};
 use crate::streams::Relay;
 
-/// A manager alone elects itself in milliseconds; a disk that stalls may take longer.
-const FIRST_ELECTION: Duration = Duration::from_secs(10);
+/// Timeout for the first election. A single manager elects itself in milliseconds, but a stalling disk can delay that.
+const FIRST_ELECTION_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Who takes a snapshot may be silent for so long: on the slowest link that it has time for, what is under way takes four
-/// seconds, and an answer waits behind it.
-const SNAPSHOT_SILENCE: Duration = Duration::from_secs(15);
+/// Keepalive timeout while sending a snapshot: on the slowest supported link, the data in flight takes four seconds,
+/// and a response queues behind it.
+const SNAPSHOT_KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// After keys could not be locked anew, the next try.
-const RELOCK: Duration = Duration::from_secs(1);
+/// Delay before retrying a failed re-encryption of the keys.
+const RELOCK_RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// Keys follow the cluster within this, and not at each entry: hardly one is about the cluster itself, and on a follower each
-/// would wake the daemon's own threads for this alone.
-const FOLLOWED_WITHIN: Duration = Duration::from_millis(100);
+/// Interval at which the keys are checked against the cluster's lock setting. Checking on every entry would wake a
+/// follower's daemon threads just for this, and few entries change the cluster object.
+const LOCK_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// What a manager is started with.
+/// The configuration of a manager.
 #[derive(Clone)]
 pub struct Config {
-    /// Its own directory in the data root.
+    /// The manager's directory in the data root.
     pub directory: PathBuf,
     /// Its node.
     pub node: NodeId,
-    /// Its Raft number, given when it joined; a founder's is drawn.
+    /// Its Raft id: assigned on join, or random for the first manager.
     pub raft: RaftId,
-    /// The address at which others have reached it, if that is one of its machine. Without it, it asks nobody for a vote
-    /// and sends no entries: it may be a copy of that machine, and two would lead under one number.
+    /// The address at which other managers have reached it, if that was a local address. While the machine lacks it,
+    /// the manager requests no votes and sends no entries: it may be a clone, and two leaders could share one Raft id.
     pub home: Option<IpAddr>,
-    /// The keys of its directory, open.
+    /// The unlocked keys of its directory.
     pub vault: Vault,
-    /// Proves who it is.
+    /// Its TLS identity.
     pub identity: Identity,
-    /// How long it lets a leader be silent; the same on every manager.
+    /// The election timeout; the same on every manager.
     pub election_timeout: ElectionTimeout,
-    /// Asks registries what images' names mean.
+    /// Resolves image names at registries.
     pub resolver: SharedResolver,
 }
 
-/// The services for users, answered by the leader.
-pub type UserDoor = Forward<Routes>;
+/// The gRPC services for users, forwarded to the leader.
+pub type UserService = Forward<Routes>;
 
-/// What a new cluster begins with.
-pub struct Founding {
+/// The initial state of a new cluster.
+pub struct Bootstrap {
     /// The cluster.
     pub cluster: Cluster,
-    /// Its first node, without a manager's status.
+    /// Its first node, without a manager status.
     pub node: Node,
-    /// Where the first manager is reached.
+    /// The address of the first manager.
     pub address: SocketAddr,
     /// Images that every node has built in.
     pub images: Vec<Image>,
 }
 
-/// Why a manager does not start.
+/// Why a manager failed to start.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     /// Its log or state cannot be opened.
-    #[error("cannot open what this manager has stored: {0}")]
+    #[error("cannot open this manager's stored state: {0}")]
     Open(#[from] OpenError),
-    /// The cluster cannot begin.
-    #[error("cannot begin the cluster: {0}")]
+    /// The cluster cannot be initialized.
+    #[error("cannot initialize the cluster: {0}")]
     Begin(#[from] MembershipError),
-    /// A manager alone did not elect itself.
+    /// A single manager did not elect itself.
     #[error(
-        "this manager did not become the leader within {FIRST_ELECTION:?}: is its disk very slow?"
+        "this manager did not become the leader within {FIRST_ELECTION_TIMEOUT:?}: is its disk very slow?"
     )]
     NotElected,
     /// The first entry was not committed.
@@ -109,41 +111,41 @@ pub enum StartError {
     First(#[from] ProposeError),
 }
 
-/// A manager at work. Dropping it without [`Manager::stop`] leaves its parts running until the program ends.
+/// A running manager. Dropping it without [`Manager::stop`] leaves its tasks running until the process exits.
 pub struct Manager {
-    ring: Ring,
+    ring: RaftStore,
     consensus: Consensus<State>,
     control: Control,
     dispatch: Dispatch,
-    ca: CaDoor,
+    ca: CaService,
     relay: Relay,
     peers: Peers,
-    standing: watch::Receiver<Standing>,
+    standing: watch::Receiver<LeaderState>,
     stop: CancellationToken,
     parts: JoinSet<()>,
     node: NodeId,
-    live: Live,
+    live: LiveState,
     vault: Vault,
 }
 
-/// What a manager says of itself to whoever watches it.
+/// A manager's status, for monitoring.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Reading {
+pub struct ManagerStats {
     /// Raft term.
     pub term: u64,
-    /// It leads.
+    /// Whether this manager is the leader.
     pub leads: bool,
-    /// It knows who leads.
+    /// Whether it knows the current leader.
     pub leader_known: bool,
-    /// Open sessions of workers, while it leads.
+    /// Number of open worker sessions, while it is the leader.
     pub sessions: usize,
 }
 
 impl Manager {
-    /// Opens what is stored and takes part: it follows, stands and leads as Raft says.
+    /// Opens the stored state and starts taking part in Raft.
     ///
     /// # Errors
-    /// When what is stored cannot be opened; nothing is changed then.
+    /// Fails without changing anything if the stored state cannot be opened.
     pub fn start(config: Config) -> BoxFuture<'static, Result<Self, StartError>> {
         // Boxed, so that Raft and the leader are compiled here and not in the caller's crate.
         Box::pin(Self::open(config))
@@ -157,10 +159,14 @@ impl Manager {
         let connector = connector(config.identity.clone(), config.home);
         let transport = Arc::new(GrpcTransport::new(connector));
         let consensus = Consensus::<State>::open(settings, transport).await?;
-        let ring = Ring::new(consensus.clone());
-        let (stop, live, mut parts) = (CancellationToken::new(), Live::default(), JoinSet::new());
+        let ring = RaftStore::new(consensus.clone());
+        let (stop, live, mut parts) = (
+            CancellationToken::new(),
+            LiveState::default(),
+            JoinSet::new(),
+        );
         let standing = follow_leadership(&consensus, &mut parts);
-        let ((report, gatherer), news) = (reports::channel(), News::default());
+        let ((report, gatherer), news) = (reports::channel(), Notifier::default());
         parts.spawn(leader::run(
             ring.clone(),
             consensus.clone(),
@@ -182,7 +188,7 @@ impl Manager {
                 resolver,
             ),
             dispatch: Dispatch::new(ring.clone(), live.clone(), report, standing.clone(), news),
-            ca: CaDoor::new(ring.clone()),
+            ca: CaService::new(ring.clone()),
             relay,
             peers,
             ring,
@@ -196,11 +202,11 @@ impl Manager {
         })
     }
 
-    /// Begins a cluster with this manager alone.
+    /// Initializes a cluster with this manager as its only member.
     ///
     /// # Errors
-    /// When it belongs to one already, or its disk does not take the first entry.
-    pub async fn found(&self, founding: Founding) -> Result<(), StartError> {
+    /// Fails if the manager already belongs to a cluster, or the first entry cannot be written.
+    pub async fn found(&self, founding: Bootstrap) -> Result<(), StartError> {
         self.consensus
             .initialize(&founding.address.to_string())
             .await?;
@@ -233,31 +239,31 @@ impl Manager {
         Ok(())
     }
 
-    /// Waits until this manager leads, as one that is alone soon does.
+    /// Waits until this manager is the leader, which a single manager becomes quickly.
     ///
     /// # Errors
-    /// When it does not within ten seconds.
+    /// Fails after ten seconds.
     pub async fn until_leading(&self) -> Result<(), StartError> {
         let mut standing = self.standing.clone();
-        let leads = standing.wait_for(|it| matches!(it, Standing::Leading { .. }));
-        match tokio::time::timeout(FIRST_ELECTION, leads).await {
+        let leads = standing.wait_for(|it| matches!(it, LeaderState::Leading { .. }));
+        match tokio::time::timeout(FIRST_ELECTION_TIMEOUT, leads).await {
             Ok(Ok(_)) => Ok(()),
             _ => Err(StartError::NotElected),
         }
     }
 
-    /// All that was acknowledged before this call, to be kept elsewhere.
+    /// Returns a backup that includes every write acknowledged before this call.
     ///
     /// # Errors
-    /// When no majority answers.
+    /// Fails if there is no quorum.
     pub async fn backup(&self) -> Result<Backup, ReadError> {
         Ok(Backup::new(self.consensus.read_index().await?))
     }
 
-    /// What other nodes find here, behind mutual TLS.
+    /// Adds the services that other nodes call over mutual TLS.
     pub fn node_door(&self, routes: Routes) -> Routes {
         let admit = |admitted| (self.ring.clone(), admitted);
-        let (ring, members) = admit(Admitted::Members);
+        let (ring, members) = admit(AllowedCallers::Members);
         let raft = RaftService::new(self.consensus.inbound()).into_server();
         let routes = routes.add_service(Admit::new(raft, ring, members));
         let routes =
@@ -265,66 +271,66 @@ impl Manager {
         let routes = routes.add_service(self.outside::<DrillsServer<Control>, _>(self.user_door()));
         let routes = routes.add_service(self.outside::<TokensServer<Control>, _>(self.user_door()));
         let routes = routes.add_service(self.outside::<StreamsServer<Relay>, _>(self.streams()));
-        let (ring, nodes) = admit(Admitted::Nodes);
+        let (ring, nodes) = admit(AllowedCallers::Nodes);
         let dispatch = DispatchServer::new(self.dispatch.clone());
         let routes = routes.add_service(Admit::new(dispatch, ring, nodes));
-        let ca = CaServer::new(self.ca.clone()).max_decoding_message_size(LONGEST_REQUEST);
+        let ca = CaServer::new(self.ca.clone()).max_decoding_message_size(MAX_JOIN_REQUEST_BYTES);
         let ca = Forward::new(ca, self.standing.clone(), self.peers.clone());
-        routes.add_service(Newcomers::new(ca))
+        routes.add_service(JoinLimiter::new(ca))
     }
 
-    /// The service `N`, for managers and for users with a token.
-    fn outside<N, S: Clone>(&self, service: S) -> Outside<N, Admit<S>, S> {
-        let nodes = Admit::new(service.clone(), self.ring.clone(), Admitted::Managers);
-        Outside::new(self.ring.clone(), nodes, service)
+    /// Wraps the service `N` so that it admits managers and users with a token.
+    fn outside<N, S: Clone>(&self, service: S) -> RemoteAuth<N, Admit<S>, S> {
+        let nodes = Admit::new(service.clone(), self.ring.clone(), AllowedCallers::Managers);
+        RemoteAuth::new(self.ring.clone(), nodes, service)
     }
 
-    /// A service of this node's worker, for nodes of the cluster alone.
+    /// Restricts a service of this node's worker to the nodes of the cluster.
     pub fn for_nodes<S>(&self, service: S) -> Admit<S> {
-        Admit::new(service, self.ring.clone(), Admitted::Nodes)
+        Admit::new(service, self.ring.clone(), AllowedCallers::Nodes)
     }
 
-    /// A service of this node's worker, for managers of the cluster alone.
+    /// Restricts a service of this node's worker to the managers of the cluster.
     pub fn for_managers<S>(&self, service: S) -> Admit<S> {
-        Admit::new(service, self.ring.clone(), Admitted::Managers)
+        Admit::new(service, self.ring.clone(), AllowedCallers::Managers)
     }
 
-    /// Logs and terminals of all nodes, for users on this node's socket.
+    /// Returns the service for logs and terminals of all nodes, for users on this node's socket.
     pub fn streams(&self) -> StreamsServer<Relay> {
         StreamsServer::new(self.relay.clone())
     }
 
-    /// What users find on this node's socket.
-    pub fn user_door(&self) -> UserDoor {
+    /// Returns the services for users on this node's socket.
+    pub fn user_door(&self) -> UserService {
         let services = Routes::new(ControlServer::new(self.control.clone()))
             .add_service(TokensServer::new(self.control.clone()))
             .add_service(DrillsServer::new(self.control.clone()));
         Forward::new(services, self.standing.clone(), self.peers.clone())
     }
 
-    /// Whether this manager knows who leads, now or within the time the caller waits.
-    pub fn standing(&self) -> watch::Receiver<Standing> {
+    /// Subscribes to this manager's view of the current leader.
+    pub fn standing(&self) -> watch::Receiver<LeaderState> {
         self.standing.clone()
     }
 
-    /// What was committed, as far as this manager knows.
+    /// Returns the locally applied state, which may be stale.
     pub fn state(&self) -> State {
         self.ring.stale()
     }
 
-    /// Becomes `Some` with the reason when this manager can take no further part. The daemon must end then.
+    /// Becomes `Some` with the reason after a fatal error. The daemon must then exit.
     pub fn fatal(&self) -> watch::Receiver<Option<Arc<str>>> {
         self.consensus.fatal()
     }
 
-    /// What this manager says of itself to whoever watches it.
-    pub fn reading(&self) -> Reading {
+    /// Returns this manager's status, for monitoring.
+    pub fn reading(&self) -> ManagerStats {
         let leadership = self.consensus.leader();
         let leadership = leadership.borrow();
-        Reading {
+        ManagerStats {
             term: leadership.term,
             leads: leadership.own,
-            // One that the others do not answer leads nobody.
+            // A leader that has lost its quorum does not count.
             leader_known: match leadership.own {
                 true => self.consensus.majority_answers(),
                 false => leadership.leader.is_some(),
@@ -333,31 +339,31 @@ impl Manager {
         }
     }
 
-    /// The keys of its directory.
+    /// Returns the keys of the manager's directory.
     pub fn vault(&self) -> Vault {
         self.vault.clone()
     }
 
-    /// This node's next credentials, in place of those in `held`, which have run out: signed by itself, as nobody else may be
-    /// left who could.
+    /// Issues new credentials for this node to replace the expired ones in `held`. The manager signs them itself,
+    /// because no other may be left to do so.
     ///
     /// # Errors
-    /// When what it has does not say that it is a manager.
-    pub fn sign_itself(&self, held: &Credentials) -> Result<Credentials, NotItself> {
-        sign_itself(&self.state(), self.raft(), held, SystemTime::now())
+    /// Fails if the local state does not list this node as a manager.
+    pub fn sign_itself(&self, held: &Credentials) -> Result<Credentials, SelfRenewalError> {
+        renew_own_certificate(&self.state(), self.raft(), held, SystemTime::now())
     }
 
-    /// Its number in the Raft group.
+    /// Returns its Raft id.
     pub fn raft(&self) -> RaftId {
         RaftId(self.consensus.id())
     }
 
-    /// The node that the leader is on, where known.
+    /// Returns the leader's node, if known.
     pub fn leader(&self) -> Option<NodeId> {
         match *self.standing.borrow() {
-            Standing::Leading { .. } => Some(self.node),
-            Standing::Unknown => None,
-            Standing::Following { leader } => {
+            LeaderState::Leading { .. } => Some(self.node),
+            LeaderState::Unknown => None,
+            LeaderState::Following { leader } => {
                 let state = self.ring.stale();
                 let leads = |node: &&Arc<Node>| {
                     node.spec.role == Role::Manager
@@ -368,21 +374,22 @@ impl Manager {
         }
     }
 
-    /// Gives leadership to another manager, if it leads, and says whether one took over. From then on it passes on what it
-    /// is asked.
+    /// Transfers leadership if this manager is the leader, and returns whether another took over. Calls are then
+    /// forwarded to the new leader.
     pub async fn hand_over(&self) -> bool {
-        let leads = matches!(*self.standing.borrow(), Standing::Leading { .. });
+        let leads = matches!(*self.standing.borrow(), LeaderState::Leading { .. });
         if !leads {
             return false;
         }
         let taken = self.consensus.transfer_leader(None).await;
         if let Err(error) = &taken {
-            tracing::debug!(%error, "nobody took over before the stop");
+            tracing::debug!(%error, "cannot transfer leadership before stopping");
         }
         taken.is_ok()
     }
 
-    /// Stops. What was acknowledged is on disk. One that leads should hand over before, while it can be asked.
+    /// Stops the manager. All acknowledged writes are on disk. A leader should transfer leadership first, while it
+    /// still serves requests.
     pub async fn stop(mut self) {
         self.stop.cancel();
         self.parts.shutdown().await;
@@ -390,26 +397,26 @@ impl Manager {
     }
 }
 
-/// Locks this manager's keys as the cluster says, whenever that changes.
-async fn keep_locked(ring: Ring, vault: Vault) {
+/// Applies the cluster's autolock setting to this manager's keys whenever it changes.
+async fn keep_locked(ring: RaftStore, vault: Vault) {
     let mut watch = ring.watch();
     let mut followed = 0;
     loop {
         let cluster = watch.borrow_and_update().state.cluster().cloned();
         if let Some(cluster) = cluster.filter(|cluster| cluster.version > followed) {
-            let (vault, lock) = (vault.clone(), Lock::from(&*cluster));
+            let (vault, lock) = (vault.clone(), Autolock::from(&*cluster));
             let done = tokio::task::spawn_blocking(move || vault.follow(&lock)).await;
             match done.map_err(std::io::Error::other).flatten() {
                 Ok(()) => followed = cluster.version,
                 Err(error) => {
-                    tracing::warn!(%error, "this manager's keys cannot be locked anew yet");
-                    tokio::time::sleep(RELOCK).await;
+                    tracing::warn!(%error, "cannot apply the autolock setting to this manager's keys yet");
+                    tokio::time::sleep(RELOCK_RETRY_DELAY).await;
                     continue;
                 }
             }
         }
         if followed > 0 {
-            tokio::time::sleep(FOLLOWED_WITHIN).await;
+            tokio::time::sleep(LOCK_CHECK_INTERVAL).await;
         }
         if watch.changed().await.is_err() {
             return;
@@ -417,7 +424,7 @@ async fn keep_locked(ring: Ring, vault: Vault) {
     }
 }
 
-/// Makes Raft's channels to other managers.
+/// Returns the function that creates Raft's channels to other managers.
 fn connector(
     identity: Identity,
     home: Option<IpAddr>,
@@ -425,13 +432,15 @@ fn connector(
     move |target, lane| {
         let unreachable = |reason: String| TransportError::Unreachable(reason);
         if let Some(home) = home.filter(|it| !channel::has_address(*it)) {
-            return Err(unreachable(format!("this machine is not at {home}")));
+            return Err(unreachable(format!(
+                "this machine does not have the address {home}"
+            )));
         }
         let address = target.address.parse().map_err(|error| {
             unreachable(format!("\"{}\" is not an address: {error}", target.address))
         })?;
         let silence = match lane {
-            Lane::Snapshot => SNAPSHOT_SILENCE,
+            Lane::Snapshot => SNAPSHOT_KEEPALIVE_TIMEOUT,
             Lane::Log | Lane::Heartbeat => channel::KEEPALIVE_TIMEOUT,
         };
         channel::connect_lazy(address, Some(Role::Manager), &identity, silence)
@@ -439,11 +448,11 @@ fn connector(
     }
 }
 
-/// Who leads, as other rooms see it.
+/// Publishes the current leader to the other modules.
 fn follow_leadership(
     consensus: &Consensus<State>,
     parts: &mut JoinSet<()>,
-) -> watch::Receiver<Standing> {
+) -> watch::Receiver<LeaderState> {
     let mut leadership = consensus.leader();
     let (sender, receiver) = watch::channel(standing(&leadership.borrow_and_update()));
     parts.spawn(async move {
@@ -459,15 +468,17 @@ fn follow_leadership(
     receiver
 }
 
-fn standing(leadership: &Leadership) -> Standing {
+fn standing(leadership: &Leadership) -> LeaderState {
     match &leadership.leader {
-        _ if leadership.own => Standing::Leading {
+        _ if leadership.own => LeaderState::Leading {
             term: leadership.term,
         },
         Some(leader) => leader
             .address
             .parse()
-            .map_or(Standing::Unknown, |leader| Standing::Following { leader }),
-        None => Standing::Unknown,
+            .map_or(LeaderState::Unknown, |leader| LeaderState::Following {
+                leader,
+            }),
+        None => LeaderState::Unknown,
     }
 }

@@ -1,4 +1,4 @@
-//! Channels to other managers, and who called. Channels connect when first used and are kept.
+//! Channels to other managers, and caller identification. Channels connect on first use and are cached.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -9,23 +9,23 @@ use skep_proto::node::Role;
 use tonic::codegen::http::Extensions;
 use tonic::transport::Channel;
 
-/// Channels to other managers. Cheap to clone; all clones are one.
+/// Channels to other managers. Cheap to clone; clones share state.
 #[derive(Clone)]
 pub struct Peers {
     identity: Identity,
     channels: Arc<Mutex<HashMap<SocketAddr, Channel>>>,
 }
 
-/// Who made a call, as its connection says.
+/// The caller of an RPC, taken from its connection.
 pub struct Caller {
-    /// Its address; none on the daemon's own socket.
+    /// Its address; `None` on the daemon's local socket.
     pub address: Option<String>,
-    /// Its node; none without a certificate.
+    /// Its node; `None` without a certificate.
     pub node: Option<String>,
 }
 
 impl Peers {
-    /// Channels that prove who this manager is by `identity`.
+    /// Creates an empty set of channels that authenticate with `identity`.
     pub fn new(identity: Identity) -> Self {
         Self {
             identity,
@@ -33,10 +33,10 @@ impl Peers {
         }
     }
 
-    /// A channel to the manager at `address`; whoever answers there must be one.
+    /// Returns a channel to the manager at `address`. The peer must have a manager certificate.
     ///
     /// # Errors
-    /// When this node's own certificate cannot be used.
+    /// Fails if this node's own certificate cannot be used.
     pub fn manager(&self, address: SocketAddr) -> Result<Channel, ConnectError> {
         let mut channels = self.channels.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(channel) = channels.get(&address) {
@@ -52,7 +52,7 @@ impl Peers {
         Ok(channel)
     }
 
-    /// Drops the channel to `address`: the next call makes a new one.
+    /// Drops the channel to `address`, so that the next call creates a new one.
     pub fn forget(&self, address: SocketAddr) {
         self.channels
             .lock()
@@ -60,7 +60,7 @@ impl Peers {
             .remove(&address);
     }
 
-    /// Who made the call with these extensions.
+    /// Identifies the caller from a request's extensions.
     pub fn caller(extensions: &Extensions) -> Caller {
         let connection = extensions.get::<Connection>();
         Caller {

@@ -1,32 +1,38 @@
-//! Wakes on anything, looks at everything: plans, and proposes what the plan says.
+//! The reconciliation loop: on any change, runs the planner and proposes its changes.
 //!
-//! One plan is in flight. What changes meanwhile is looked at in the next pass, and a delay is a time at which
-//! to look again, never a sleeping task.
+//! One plan is in flight at a time; the next pass handles whatever changes meanwhile. A delay is a time to plan again,
+//! never a sleeping task.
 
 use std::time::{Duration, Instant};
 
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use crate::leader::Live;
-use crate::measures::{measures, seconds_since};
+use crate::leader::LiveState;
+use crate::metrics::{metrics, seconds_since};
 use crate::plan::{Ids, Plan, Scope, plan_within};
 use crate::raft::ProposeError;
-use crate::ring::{Ring, wall_time};
+use crate::raft_store::{RaftStore, wall_time};
 use crate::state::{Change, Entry, State};
 
-/// Longest sleep: a safety net, every reason to look again wakes by itself.
-const LONGEST: Duration = Duration::from_secs(60);
-/// Shortest sleep: a time that is past already does not make it spin.
-const SHORTEST: Duration = Duration::from_millis(5);
-/// More marks than this are cleared away by an entry of their own: every step of every pass goes over them.
-const MARKED: usize = 1024;
-/// After a proposal that failed.
-const AGAIN: Duration = Duration::from_millis(100);
+/// Maximum sleep. Only a safety net: every reason to plan again wakes the loop.
+const MAX_SLEEP: Duration = Duration::from_secs(60);
+/// Minimum sleep, so that a deadline in the past does not cause a busy loop.
+const MIN_SLEEP: Duration = Duration::from_millis(5);
+/// Above this many dirty marks, an entry is proposed just to clear them, because every step of every pass iterates over
+/// them.
+const MAX_MARKS: usize = 1024;
+/// Delay after a failed proposal.
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// Plans until `end`. The first pass looks everywhere, as a new leader must. `cuts` is told whether a pass was cut, until
-/// the rest is committed.
-pub async fn run(ring: Ring, live: Live, cuts: watch::Sender<bool>, end: CancellationToken) {
+/// Plans until `end` is cancelled. The first pass is a full one, as a new leader requires. `cuts` is true from a
+/// truncated pass until the remainder is committed.
+pub async fn run(
+    ring: RaftStore,
+    live: LiveState,
+    cuts: watch::Sender<bool>,
+    end: CancellationToken,
+) {
     let mut ids = Ids::new(rand::random());
     let (mut changes, mut news) = (ring.watch(), live.watch());
     let (mut scope, mut looked) = (Scope::Full, 0);
@@ -39,16 +45,16 @@ pub async fn run(ring: Ring, live: Live, cuts: watch::Sender<bool>, end: Cancell
         forget_removed(&state, &live);
         let seen = live.seen(instant, looked);
         let pass = plan_within(scope, &state, &seen, (now, wall_time()), &mut ids);
-        measures().plans.observe(seconds_since(instant));
-        let littered = pass.looked.is_some() && state.marks().nth(MARKED).is_some();
+        metrics().plans.observe(seconds_since(instant));
+        let littered = pass.looked.is_some() && state.marks().nth(MAX_MARKS).is_some();
         if !pass.changes.is_empty() || littered {
-            measures().changes.observe(pass.changes.len() as f64);
-            // What was looked at counts once it is committed: until then the next pass looks there again.
+            metrics().changes.observe(pass.changes.len() as f64);
+            // A pass counts only once it is committed; until then the next pass covers the same objects.
             let whole = pass.looked.is_some();
             let cut = !whole && pass.wake_at.is_some_and(|at| at <= now);
             cuts.send_modify(|was| *was |= cut);
-            name_late(&state, &pass);
-            // Or it would keep all that the entry replaces.
+            log_late_nodes(&state, &pass);
+            // Holding the state would keep alive everything that the entry replaces.
             drop(state);
             if commit(&ring, pass.into_entry(now, wall_time())).await && whole {
                 scope = Scope::Marked;
@@ -68,34 +74,34 @@ pub async fn run(ring: Ring, live: Live, cuts: watch::Sender<bool>, end: Cancell
             .into_iter()
             .flatten()
             .min()
-            .unwrap_or(LONGEST);
+            .unwrap_or(MAX_SLEEP);
         tokio::select! {
             changed = changes.changed() => if changed.is_err() { return },
             changed = news.changed() => if changed.is_err() { return },
-            () = tokio::time::sleep(pause.clamp(SHORTEST, LONGEST)) => {}
+            () = tokio::time::sleep(pause.clamp(MIN_SLEEP, MAX_SLEEP)) => {}
             () = end.cancelled() => return,
         }
     }
 }
 
-/// Says which nodes were waited for in vain before a task is stopped.
-fn name_late(state: &State, pass: &Plan) {
+/// Logs the nodes that did not confirm the removal of a backend before its task is stopped.
+fn log_late_nodes(state: &State, pass: &Plan) {
     for (task, nodes) in &pass.late {
         let names = nodes.iter().filter_map(|id| state.node(*id));
         let names: Vec<&str> = names
             .map(|node| node.description.hostname.as_str())
             .collect();
-        tracing::warn!(task.id = %task, nodes = names.join(", "), "stopped though these nodes may lead clients to it");
+        tracing::warn!(task.id = %task, nodes = names.join(", "), "stopping the task although these nodes may still route clients to it");
     }
 }
 
-/// Proposes a plan. One that is not committed (`false`) is made anew from what is there then.
-async fn commit(ring: &Ring, entry: Entry) -> bool {
+/// Proposes a plan. Returns `false` if it was not committed; the next pass then plans from the current state.
+async fn commit(ring: &RaftStore, entry: Entry) -> bool {
     let changes = entry.changes.clone();
     match ring.propose(entry).await {
         Ok(outcome) => {
             for dropped in outcome.dropped {
-                tracing::debug!(reason = %dropped.reason, "a planned change no longer fitted");
+                tracing::debug!(reason = %dropped.reason, "dropped a planned change that no longer applies");
             }
             true
         }
@@ -109,7 +115,7 @@ async fn commit(ring: &Ring, entry: Entry) -> bool {
                 // The Raft store reports these itself, and they concern no single service.
                 _ => tracing::debug!(%error, "a plan was not committed"),
             }
-            tokio::time::sleep(AGAIN).await;
+            tokio::time::sleep(RETRY_DELAY).await;
             false
         }
     }
@@ -142,7 +148,7 @@ where
 }
 
 /// Ends the sessions of nodes that were removed.
-fn forget_removed(state: &State, live: &Live) {
+fn forget_removed(state: &State, live: &LiveState) {
     for node in live.known() {
         if state.node(node).is_none() {
             live.forget(node);

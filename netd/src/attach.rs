@@ -1,6 +1,6 @@
 //! Attaches a container to its networks.
 //!
-//! An attachment that fails half way is undone, so that a task is either on all its networks or on none.
+//! An attachment that fails partway is rolled back, so a task is either on all its networks or on none.
 
 #![expect(missing_docs, reason = "the names of the parts say it")]
 
@@ -19,23 +19,24 @@ use skep_proto::view::NetworkView;
 use crate::descriptors;
 use crate::error::NetError;
 use crate::kernel::{Kernel, KernelError};
-use crate::names::{self, Mac, Ns, WAY_OUT, network_ns, task_ns};
-use crate::plan::{self, Gateway, Plug};
+use crate::names::{self, EGRESS_BRIDGE, Mac, Ns, network_ns, task_ns};
+use crate::plan::{self, Gateway, NetworkEndpoint};
 use crate::publish;
-use crate::reconcile::{Attached, Current, Inner, Netd};
-use crate::record::{self, PlugRecord, PortRecord, Record};
+use crate::reconcile::{AttachedTask, CurrentView, Inner, Netd};
+use crate::record::{self, EndpointRecord, PortRecord, Record};
 use crate::step::{Forwarding, Neighbour, Step};
 
-/// How long a task waits for the view that brings its network; both come from the same manager.
-const VIEW_PATIENCE: Duration = Duration::from_secs(5);
+/// How long a task waits for a view that contains its network. The same manager sends both, but a view with
+/// thousands of ports takes seconds to apply on a busy node.
+const VIEW_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A port published on the node that runs the task, and on no other.
+/// A port published only on the node that runs the task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HostPort {
     pub protocol: Protocol,
-    /// On the node.
+    /// The port on the node.
     pub published: u16,
-    /// In the container.
+    /// The port in the container.
     pub target: u16,
 }
 
@@ -49,11 +50,11 @@ fn check_descriptors(task: TaskId) -> Result<(), NetError> {
 }
 
 impl<K: Kernel> Netd<K> {
-    /// Makes the network namespace of a task, with its loopback up, and gives the path it is pinned at. It may be made
-    /// long before the task is attached.
+    /// Creates a task's network namespace with loopback up, and returns the path it is pinned at. May be called long
+    /// before the task is attached.
     ///
     /// # Errors
-    /// If the kernel refuses.
+    /// Fails on a kernel error.
     pub async fn prepare_netns(&self, task: TaskId) -> Result<PathBuf, NetError> {
         check_descriptors(task)?;
         let ns = task_ns(&task.to_string());
@@ -62,12 +63,12 @@ impl<K: Kernel> Netd<K> {
         Ok(self.kernel.path_of(&ns))
     }
 
-    /// Attaches a task: `eth0` and on in the order of `attachments`, then its way out, its names and its virtual
-    /// addresses. The namespace is the prepared one, or `netns` where the container brought its own. `servers` are asked
-    /// for names that the cluster does not know, instead of the resolvers of the node.
+    /// Attaches a task: creates `eth0` and up in the order of `attachments`, then sets up egress, DNS and VIPs. Uses
+    /// the prepared namespace, or `netns` if the container has its own. `servers`, if any, replace the node's resolvers
+    /// for external names.
     ///
     /// # Errors
-    /// If a network does not arrive in time or the kernel refuses; then nothing is left attached.
+    /// Fails if a network does not arrive in time, or on a kernel error; nothing is left attached then.
     pub async fn attach(
         &self,
         task: TaskId,
@@ -76,7 +77,7 @@ impl<K: Kernel> Netd<K> {
         ports: &[HostPort],
         servers: &[IpAddr],
     ) -> Result<(), NetError> {
-        let late = tokio::time::Instant::now() + VIEW_PATIENCE;
+        let late = tokio::time::Instant::now() + VIEW_TIMEOUT;
         let mut current = self.await_networks(attachments, late).await?;
         let ns = task_ns(&task.to_string());
         let ready = match netns {
@@ -89,8 +90,8 @@ impl<K: Kernel> Netd<K> {
                 .attach_all(task, current, attachments, ports, servers)
                 .await
             {
-                // The view it waited for was an old one, and a newer one without the network came before its
-                // turn: the one that brings the network again is on its way.
+                // The awaited view was stale, and a newer one without the network arrived before the lock was acquired.
+                // Wait for the view that adds the network again.
                 Err(NetError::UnknownNetwork { .. }) => {
                     match self.await_networks(attachments, late).await {
                         Ok(newer) => current = newer,
@@ -101,14 +102,14 @@ impl<K: Kernel> Netd<K> {
             }
         };
         let done = match attached {
-            // Without the lock: others may go on meanwhile.
+            // Wait without the lock, so that other tasks can proceed.
             Ok(record) => self.await_carriers(task, &record).await,
             Err(error) => Err(error),
         };
         if done.is_err()
             && let Err(error) = self.detach(task).await
         {
-            tracing::warn!(task.id = %task, %error, "a failed attachment could not be undone");
+            tracing::warn!(task.id = %task, %error, "cannot roll back a failed network attachment");
         }
         done
     }
@@ -118,8 +119,8 @@ impl<K: Kernel> Netd<K> {
         &self,
         attachments: &[AssignedAttachment],
         late: tokio::time::Instant,
-    ) -> Result<Current, NetError> {
-        let missing = |current: &Current| -> Option<NetworkId> {
+    ) -> Result<CurrentView, NetError> {
+        let missing = |current: &CurrentView| -> Option<NetworkId> {
             let known = |id| current.view.networks.iter().any(|network| network.id == id);
             attachments
                 .iter()
@@ -140,33 +141,33 @@ impl<K: Kernel> Netd<K> {
         let network = missing(&now).unwrap_or(NetworkId::new(0));
         Err(NetError::UnknownNetwork {
             network,
-            seconds: VIEW_PATIENCE.as_secs(),
+            seconds: VIEW_TIMEOUT.as_secs(),
         })
     }
 
     async fn attach_all(
         &self,
         task: TaskId,
-        awaited: Current,
+        awaited: CurrentView,
         attachments: &[AssignedAttachment],
         ports: &[HostPort],
         servers: &[IpAddr],
     ) -> Result<Record, NetError> {
         let mut inner = self.inner.lock().await;
         check_descriptors(task)?;
-        // A newer view may have come while this waited for its turn.
+        // A newer view may have arrived while waiting for the lock.
         let current = self.view.borrow().clone().unwrap_or(awaited);
         let networks = networks_of(attachments, &current)?;
         let mut record = record_of(&networks, ports);
         record.servers = servers.to_vec();
-        // Attached before by a daemon that did not live to say so: its resolver gives up the port.
+        // A previous daemon may have attached it and died before reporting that. Dropping its resolver frees the port.
         inner.tasks.remove(&task);
         let settings = self
             .kernel
             .run(&task_ns(&task.to_string()), plan::task_settings())
             .await;
         settings.map_err(|source| NetError::Prepare { task, source })?;
-        // Written first: what a crash leaves half attached is found by its record.
+        // Write the record first, so that a partial attachment is found after a crash.
         record::store(&self.config.records, task, &record)?;
         for (plug, (_, network)) in record.plugs.iter().zip(&networks) {
             let plugged = self.plug(task, plug, network, &current).await;
@@ -183,7 +184,7 @@ impl<K: Kernel> Netd<K> {
             record.way_out = Some(address);
             record::store(&self.config.records, task, &record)?;
         }
-        let mut attached = Attached {
+        let mut attached = AttachedTask {
             record: record.clone(),
             resolver: None,
             programmed: None,
@@ -191,17 +192,17 @@ impl<K: Kernel> Netd<K> {
         };
         self.serve_task(task, &mut attached, &current.view).await?;
         inner.tasks.insert(task, attached);
-        // Before rules lead them here: another program may have them.
+        // Bind the ports before rules route them here, since another program may be using them.
         self.open_ports(&inner, &current, ports).await?;
         self.program_node(&mut inner, &current.view).await?;
         Ok(record)
     }
 
-    /// Binds what the task publishes on this node.
+    /// Binds the ports that the task publishes on this node.
     async fn open_ports(
         &self,
         inner: &Inner,
-        current: &Current,
+        current: &CurrentView,
         ports: &[HostPort],
     ) -> Result<(), NetError> {
         if ports.is_empty() {
@@ -218,13 +219,13 @@ impl<K: Kernel> Netd<K> {
         own.map_or(Ok(()), |(_, error)| Err(error))
     }
 
-    /// One interface on an overlay network.
+    /// Creates one interface on an overlay network.
     async fn plug(
         &self,
         task: TaskId,
-        plug: &PlugRecord,
+        plug: &EndpointRecord,
         network: &NetworkView,
-        current: &Current,
+        current: &CurrentView,
     ) -> Result<(), KernelError> {
         let text = task.to_string();
         let own = plan::own_node(&current.view, current.me);
@@ -233,7 +234,7 @@ impl<K: Kernel> Netd<K> {
             mac: Some(Mac::of_gateway(own.number)),
         });
         let ns = task_ns(&text);
-        let (outside, inside) = plan::plug_steps(&Plug {
+        let (outside, inside) = plan::endpoint_steps(&NetworkEndpoint {
             device: plug.device.clone(),
             port: names::port_of_task(&text),
             ns: ns.clone(),
@@ -256,7 +257,7 @@ impl<K: Kernel> Netd<K> {
         self.kernel.run(&ns, inside).await
     }
 
-    /// Waits until every interface carries at both ends: the first thing a container sends must arrive.
+    /// Waits until every interface has a carrier at both ends, so that the container's first packet is not lost.
     async fn await_carriers(&self, task: TaskId, record: &Record) -> Result<(), NetError> {
         let text = task.to_string();
         let up = |name: String| Step::AwaitCarrier { name };
@@ -274,7 +275,7 @@ impl<K: Kernel> Netd<K> {
                     .await?;
             }
             if record.way_out.is_some() {
-                let port = vec![up(names::way_out_of_task(&text))];
+                let port = vec![up(names::egress_port_of_task(&text))];
                 self.kernel.run(&Ns::Host, port).await?;
             }
             Ok(())
@@ -283,7 +284,7 @@ impl<K: Kernel> Netd<K> {
             .map_err(|source| NetError::Carry { task, source })
     }
 
-    /// The interface to the node's bridge, by which a container reaches the world.
+    /// Creates the egress interface, which connects the container to the node's bridge.
     async fn way_out(
         &self,
         inner: &mut Inner,
@@ -295,12 +296,12 @@ impl<K: Kernel> Netd<K> {
             Some(pool) => pool,
             None => {
                 let seen = self.kernel.look(&Ns::Host).await.map_err(failed)?;
-                let pool = plan::way_out_pool(&self.config.pools, &seen);
+                let pool = plan::egress_pool(&self.config.pools, &seen);
                 let pool = pool.ok_or(NetError::NoRange)?;
-                let steps = plan::way_out_steps(pool, &seen);
+                let steps = plan::egress_bridge_steps(pool, &seen);
                 self.kernel.run(&Ns::Host, steps).await.map_err(failed)?;
                 inner.way_out = Some(pool);
-                inner.way_out_mtu = plan::way_out_mtu(&seen);
+                inner.way_out_mtu = plan::egress_mtu(&seen);
                 pool
             }
         };
@@ -310,16 +311,16 @@ impl<K: Kernel> Netd<K> {
         let ns = task_ns(&text);
         let net = Ipv4Net::new(address, pool.prefix_len()).unwrap_or(pool);
         let device = names::interface(place);
-        let port = names::way_out_of_task(&text);
+        let port = names::egress_port_of_task(&text);
         let mtu = inner.way_out_mtu;
-        let (outside, inside) = plan::exit_steps(&port, &device, &ns, net, Some(gateway), mtu);
+        let (outside, inside) = plan::egress_steps(&port, &device, &ns, net, Some(gateway), mtu);
         self.kernel.run(&Ns::Host, outside).await.map_err(failed)?;
         self.kernel.run(&ns, inside).await.map_err(failed)?;
         Ok(address)
     }
 
-    /// Tells the node where a container's way out ends, also of one that an older daemon attached. Were that learnt,
-    /// any other container could say that it has the address, and be sent what is for this one.
+    /// Adds static FDB and neighbour entries for a container's egress address, even if an older daemon attached it. If
+    /// they were learned, another container could spoof the address and receive this one's traffic.
     pub(crate) async fn hold_way_out(
         &self,
         task: TaskId,
@@ -328,24 +329,24 @@ impl<K: Kernel> Netd<K> {
         let Some(address) = record.way_out else {
             return Ok(());
         };
-        let port = names::way_out_of_task(&task.to_string());
+        let port = names::egress_port_of_task(&task.to_string());
         let steps = vec![
             Step::PutForwarding(Forwarding::to_container(&port, address)),
-            Step::PutNeighbour(Neighbour::container(WAY_OUT, address)),
+            Step::PutNeighbour(Neighbour::container(EGRESS_BRIDGE, address)),
         ];
         self.run_while_there(&Ns::Host, steps).await
     }
 }
 
-/// The networks of a task's attachments, all of which the view must hold.
+/// Returns the networks of a task's attachments, which must all be in the view.
 fn networks_of<'a>(
     attachments: &'a [AssignedAttachment],
-    current: &'a Current,
+    current: &'a CurrentView,
 ) -> Result<Vec<(&'a AssignedAttachment, &'a NetworkView)>, NetError> {
     let all = &current.view.networks;
     let found = attachments.iter().map(|one| {
         let network = all.iter().find(|network| network.id == one.network);
-        let seconds = VIEW_PATIENCE.as_secs();
+        let seconds = VIEW_TIMEOUT.as_secs();
         let missing = NetError::UnknownNetwork {
             network: one.network,
             seconds,
@@ -360,13 +361,13 @@ fn record_of(networks: &[(&AssignedAttachment, &NetworkView)], ports: &[HostPort
         .iter()
         .enumerate()
         .map(|(place, (attachment, network))| {
-            // On ingress nothing is a neighbour: all goes by the gateway.
+            // The ingress network has no on-link neighbours: all traffic goes through the gateway.
             let prefix = if network.ingress {
                 32
             } else {
                 network.subnet.prefix_len()
             };
-            PlugRecord {
+            EndpointRecord {
                 network: network.id,
                 address: Ipv4Net::new(attachment.address, prefix).unwrap_or(network.subnet),
                 device: names::interface(place),
@@ -382,7 +383,7 @@ fn record_of(networks: &[(&AssignedAttachment, &NetworkView)], ports: &[HostPort
     Record::new(plugs.collect(), outside, ports.collect())
 }
 
-/// The next address that no task holds, so that one that was just freed rests.
+/// Returns the next free address after the last allocated one, so that a freed address is not reused at once.
 fn free_address(pool: Ipv4Net, gateway: Ipv4Addr, inner: &mut Inner) -> Option<Ipv4Addr> {
     let used: Vec<Ipv4Addr> = inner
         .tasks

@@ -1,23 +1,23 @@
-//! Takes a container off its networks.
+//! Detaches a container from its networks.
 //!
-//! What reaches it is cut at once; its devices go with its namespace, which the kernel takes apart by itself, many at a
-//! time. Deleting each device here would hold the kernel's network lock for some 30 ms, and every other task with it.
+//! Traffic to it stops at once. Its devices are destroyed with its namespace, which the kernel cleans up asynchronously
+//! in batches. Deleting each device here would hold the kernel's RTNL lock for about 30 ms and block every other task.
 
 use skep_proto::ids::TaskId;
 
 use crate::error::NetError;
 use crate::kernel::{Kernel, KernelError};
-use crate::names::{self, Ns, WAY_OUT, network_ns, task_ns};
+use crate::names::{self, EGRESS_BRIDGE, Ns, network_ns, task_ns};
 use crate::publish;
 use crate::reconcile::{Acks, Inner, Netd};
 use crate::record::{self, Record};
 use crate::step::{Forwarding, Neighbour, Step};
 
 impl<K: Kernel> Netd<K> {
-    /// Takes a task off its networks and unpins its namespace. A task that is not attached is left so.
+    /// Detaches a task from its networks and unpins its namespace. Succeeds if the task is not attached.
     ///
     /// # Errors
-    /// If the kernel refuses.
+    /// Fails on a kernel error.
     pub async fn detach(&self, task: TaskId) -> Result<(), NetError> {
         let mut inner = self.inner.lock().await;
         self.take_off(&mut inner, task).await
@@ -45,13 +45,13 @@ impl<K: Kernel> Netd<K> {
         Ok(())
     }
 
-    /// Nothing is forwarded to the task any more, whoever still holds its namespace.
+    /// Stops all forwarding to the task, even if a process still holds its namespace.
     async fn cut(&self, task: TaskId, record: &Record) -> Result<(), KernelError> {
         let text = task.to_string();
         if let Some(address) = record.way_out {
-            let port = names::way_out_of_task(&text);
+            let port = names::egress_port_of_task(&text);
             let steps = vec![
-                Step::DropNeighbour(Neighbour::container(WAY_OUT, address)),
+                Step::DropNeighbour(Neighbour::container(EGRESS_BRIDGE, address)),
                 Step::DropForwarding(Forwarding::to_container(&port, address)),
             ];
             self.run_while_there(&Ns::Host, steps).await?;
@@ -70,8 +70,8 @@ impl<K: Kernel> Netd<K> {
         Ok(())
     }
 
-    /// Runs steps up to the first about a device that is gone: with a namespace that died before, or because a
-    /// container that may do so deleted it.
+    /// Runs steps, and stops without error at the first whose device is gone, either with its namespace or because a
+    /// privileged container deleted it.
     pub(crate) async fn run_while_there(
         &self,
         ns: &Ns,
@@ -83,7 +83,7 @@ impl<K: Kernel> Netd<K> {
         }
     }
 
-    /// Removes what an attachment that was never finished may have left.
+    /// Removes the leftovers of an unfinished attachment.
     async fn clear(&self, task: TaskId) -> Result<(), KernelError> {
         let text = task.to_string();
         let port = Step::DeleteLink {
@@ -97,7 +97,7 @@ impl<K: Kernel> Netd<K> {
             }
         }
         let exit = Step::DeleteLink {
-            name: names::way_out_of_task(&text),
+            name: names::egress_port_of_task(&text),
         };
         self.kernel.run(&Ns::Host, vec![exit]).await
     }

@@ -1,6 +1,6 @@
-//! Names: a resolver in every container at 127.0.0.11.
+//! DNS: a resolver at 127.0.0.11 in every container.
 //!
-//! It answers what the view knows and passes on the rest as it came. It keeps nothing: no cache, no zone.
+//! It answers names in the view and forwards other queries unchanged. It has no cache and no zone.
 
 mod answer;
 mod directory;

@@ -1,4 +1,4 @@
-//! What can go wrong in netd, each with its act and its object.
+//! The errors of netd. Each names the operation and its object.
 
 #![expect(missing_docs, reason = "the names of the parts say it")]
 
@@ -9,7 +9,7 @@ use skep_proto::ids::{NetworkId, NodeId, TaskId};
 
 use crate::kernel::KernelError;
 
-/// Why netd could not do what it was asked.
+/// Why a netd operation failed.
 #[derive(Debug, thiserror::Error)]
 pub enum NetError {
     #[error("cannot prepare the network namespace of task {task}")]
@@ -22,13 +22,13 @@ pub enum NetError {
         source: KernelError,
     },
 
-    #[error("cannot give task {task} its way out through the node")]
+    #[error("cannot set up egress for task {task}")]
     WayOut { task: TaskId, source: KernelError },
 
-    #[error("cannot give task {task} names and virtual addresses")]
+    #[error("cannot set up DNS and VIPs for task {task}")]
     Services { task: TaskId, source: KernelError },
 
-    #[error("the interfaces of task {task} do not carry")]
+    #[error("no carrier on the interfaces of task {task}")]
     Carry { task: TaskId, source: KernelError },
 
     #[error("cannot detach task {task}")]
@@ -46,22 +46,22 @@ pub enum NetError {
         source: KernelError,
     },
 
-    #[error("cannot set the node's own rules")]
+    #[error("cannot set the node's nftables rules")]
     NodeRules { source: KernelError },
 
-    #[error("cannot look for what a former daemon left")]
+    #[error("cannot inspect the network state left by a previous daemon")]
     Adopt { source: KernelError },
 
     #[error(
-        "network {network} has not reached this node within {seconds} s; the task is tried again"
+        "network {network} has not reached this node within {seconds} s; the task will be retried"
     )]
     UnknownNetwork { network: NetworkId, seconds: u64 },
 
-    #[error("the view does not hold this node ({node}); it is asked for again")]
+    #[error("the network view does not include this node ({node}); requesting it again")]
     UnknownNode { node: NodeId },
 
     #[error(
-        "every range for containers' way out overlaps a route of this node or is used up; set another one in the daemon's configuration"
+        "every egress subnet for containers overlaps a route of this node or is exhausted; set another one in the daemon's configuration"
     )]
     NoRange,
 

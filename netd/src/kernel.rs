@@ -1,10 +1,9 @@
-//! The seam between netd and the kernel's network stack.
+//! The interface between netd and the kernel's network stack.
 //!
-//! `LinuxKernel` does what it is told over netlink, `FakeKernel` keeps the same picture in memory for the
-//! simulation. Neither decides anything, and no program of the system is run.
+//! `LinuxKernel` executes steps over netlink; `FakeKernel` keeps the same state in memory for the simulation. Neither
+//! makes decisions, and no external program is run.
 
 mod conntrack;
-mod cut;
 mod fake;
 mod link;
 mod linux;
@@ -12,6 +11,7 @@ mod neighbour;
 mod netns;
 mod nft;
 mod nft_expr;
+mod partition;
 mod route;
 mod socket;
 mod sysctl;
@@ -24,20 +24,22 @@ use std::os::fd::OwnedFd;
 use std::path::PathBuf;
 use std::time::Duration;
 
-pub use cut::Cut;
 pub use fake::FakeKernel;
 pub use linux::LinuxKernel;
+pub use partition::Partition;
 
+#[doc(hidden)]
+pub use crate::compat::in_kernel::*;
 use crate::names::Ns;
-use crate::step::{Forget, Picture, Step};
+use crate::step::{ConntrackFilter, NamespaceSnapshot, Step};
 
-/// An act the kernel refused.
+/// A failed kernel operation.
 #[derive(Debug, thiserror::Error)]
 #[error("{act}")]
 pub struct KernelError {
-    /// What was tried, with its object: "create vxlan0 in namespace net-x".
+    /// The operation and its object, such as "create vxlan0 in namespace net-x".
     pub act: String,
-    /// The kernel's answer.
+    /// The kernel's error.
     #[source]
     pub source: io::Error,
 }
@@ -50,28 +52,28 @@ impl KernelError {
         }
     }
 
-    /// Whether the object was there already.
+    /// Returns whether the object already existed.
     #[must_use]
     pub fn is_exists(&self) -> bool {
         self.source.raw_os_error() == Some(libc::EEXIST)
     }
 }
 
-/// What netd needs of a kernel.
+/// The kernel operations that netd needs.
 ///
-/// Every call is idempotent where its words allow: removing what is not there is no error.
+/// Calls are idempotent where possible: removing something that does not exist is not an error.
 pub trait Kernel: Send + Sync + 'static {
-    /// Makes a namespace and pins it, or leaves the one that is pinned. Its loopback is up.
+    /// Creates and pins a namespace, unless it is already pinned. Its loopback is up.
     fn make_namespace(&self, ns: &Ns) -> impl Future<Output = Result<(), KernelError>> + Send;
 
-    /// Pins a namespace that someone else made.
+    /// Pins a namespace that was created elsewhere.
     fn pin_namespace(
         &self,
         ns: &Ns,
         fd: OwnedFd,
     ) -> impl Future<Output = Result<(), KernelError>> + Send;
 
-    /// Unpins a namespace. Its devices go when its last user does.
+    /// Unpins a namespace. Its devices are destroyed once its last user is gone.
     fn remove_namespace(&self, ns: &Ns) -> impl Future<Output = Result<(), KernelError>> + Send;
 
     /// The file names of the pinned namespaces.
@@ -80,8 +82,8 @@ pub trait Kernel: Send + Sync + 'static {
     /// The path a namespace is pinned at.
     fn path_of(&self, ns: &Ns) -> PathBuf;
 
-    /// What a namespace holds.
-    fn look(&self, ns: &Ns) -> impl Future<Output = Result<Picture, KernelError>> + Send;
+    /// Returns a snapshot of a namespace's network state.
+    fn look(&self, ns: &Ns) -> impl Future<Output = Result<NamespaceSnapshot, KernelError>> + Send;
 
     /// Runs steps in their order and stops at the first that fails.
     fn run(
@@ -90,28 +92,28 @@ pub trait Kernel: Send + Sync + 'static {
         steps: Vec<Step>,
     ) -> impl Future<Output = Result<(), KernelError>> + Send;
 
-    /// Forgets tracked connections; says how many.
+    /// Deletes the matching conntrack entries and returns their number.
     fn forget(
         &self,
         ns: &Ns,
-        which: Vec<Forget>,
+        which: Vec<ConntrackFilter>,
     ) -> impl Future<Output = Result<usize, KernelError>> + Send;
 
-    /// A UDP socket bound inside a namespace; `None` from a kernel that carries no packets.
+    /// Binds a UDP socket in a namespace. Returns `None` if the kernel has no real sockets.
     fn udp(
         &self,
         ns: &Ns,
         at: SocketAddr,
     ) -> impl Future<Output = Result<Option<UdpSocket>, KernelError>> + Send;
 
-    /// A TCP listener inside a namespace; `None` from a kernel that carries no packets.
+    /// Binds a TCP listener in a namespace. Returns `None` if the kernel has no real sockets.
     fn tcp(
         &self,
         ns: &Ns,
         at: SocketAddr,
     ) -> impl Future<Output = Result<Option<TcpListener>, KernelError>> + Send;
 
-    /// A TCP connection that begins inside a namespace; `None` from a kernel that carries no packets.
+    /// Opens a TCP connection from a namespace. Returns `None` if the kernel has no real sockets.
     fn connect(
         &self,
         ns: &Ns,

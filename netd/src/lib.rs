@@ -1,17 +1,17 @@
-//! Netd: connects. It makes the network stack of one node match a view that managers computed.
+//! Netd makes the network stack of one node match a view computed by the managers.
 //!
-//! It invents no address, no name and no network, runs no program of the system, and touches nothing that it did not
-//! make itself. Everything that decides (`plan`, `rules`, `backing`, `names`) is pure; everything that acts goes
-//! through [`kernel::Kernel`].
+//! It allocates no addresses, names or networks, runs no external programs, and touches only what it created. All
+//! decisions (`plan`, `rules`, `backends`, `names`) are pure; all side effects go through [`kernel::Kernel`].
 
 mod attach;
-mod backing;
+mod backends;
+mod compat;
 pub mod descriptors;
 mod detach;
 mod dns;
 mod error;
 pub mod kernel;
-pub mod measures;
+pub mod metrics;
 pub mod names;
 pub mod nft;
 mod plan;
@@ -23,7 +23,9 @@ mod rules;
 mod serve;
 pub mod step;
 
+#[doc(hidden)]
+pub use crate::compat::in_root::*;
 pub use attach::HostPort;
 pub use error::NetError;
-pub use kernel::{Cut, FakeKernel, Kernel, KernelError, LinuxKernel};
+pub use kernel::{FakeKernel, Kernel, KernelError, LinuxKernel, Partition};
 pub use reconcile::{Acks, Config, Netd};

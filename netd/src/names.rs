@@ -1,7 +1,9 @@
-//! Names and numbers that follow from others: device names, MAC addresses, namespaces.
+//! Derived names and numbers: device names, MAC addresses and namespaces.
 //!
-//! Pure. Two nodes that know the same address know the same MAC, so nothing about MACs is ever sent.
+//! Pure. Every node derives the same MAC from an IP address, so MACs are never exchanged.
 
+#[doc(hidden)]
+pub use crate::compat::in_names::*;
 use std::fmt;
 use std::net::Ipv4Addr;
 
@@ -13,13 +15,13 @@ pub const VXLAN: &str = "vxlan0";
 pub const GATEWAY_PORT: &str = "gw0";
 /// The node's end of the ingress network, in the node's namespace.
 pub const GATEWAY: &str = "skep-in0";
-/// The bridge in the node's namespace that leads containers out.
-pub const WAY_OUT: &str = "skep0";
-/// The one nftables table of ours, in whichever namespace.
+/// The egress bridge for containers, in the node's namespace.
+pub const EGRESS_BRIDGE: &str = "skep0";
+/// The name of netd's nftables table in every namespace.
 pub const TABLE: &str = "skep";
 
-/// The first two bytes of every MAC of ours (locally administered). The ingress return path rewrites only the other
-/// four, so tasks and gateways must share them.
+/// The first two bytes of all our MACs (locally administered). The ingress return path rewrites only the other four, so
+/// tasks and gateways must share them.
 pub(crate) const PREFIX: [u8; 2] = [0x02, 0x73];
 /// Third and fourth byte of a gateway's MAC; the last two are the node's number. As an address it would
 /// be 115.107.0.0/16, which no overlay uses.
@@ -74,9 +76,9 @@ impl fmt::Debug for Mac {
 /// A network namespace that netd works in.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Ns {
-    /// The node's own: where the underlay is.
+    /// The node's own namespace, which has the underlay.
     Host,
-    /// One that is pinned under netd's directory by this file name.
+    /// A namespace pinned in netd's directory under this file name.
     Named(String),
 }
 
@@ -116,15 +118,15 @@ pub fn task_of_ns(file: &str) -> Option<&str> {
     file.strip_prefix(TASK)
 }
 
-/// The bridge's end of a container's interface. At most 15 bytes, as the kernel demands.
+/// Returns the name of the bridge end of a container's veth pair. The kernel allows at most 15 bytes.
 #[must_use]
 pub fn port_of_task(task: &str) -> String {
     format!("v{:013x}", digest(task) >> 12)
 }
 
-/// The node's end of a container's way out.
+/// Returns the name of the host end of a container's egress veth pair.
 #[must_use]
-pub fn way_out_of_task(task: &str) -> String {
+pub fn egress_port_of_task(task: &str) -> String {
     format!("sk{:013x}", digest(task) >> 12)
 }
 
@@ -135,7 +137,7 @@ fn digest(text: &str) -> u64 {
     })
 }
 
-/// The name of a container's interface by its place among the attachments.
+/// Returns the name of a container's interface from its index among the attachments.
 #[must_use]
 pub fn interface(place: usize) -> String {
     format!("eth{place}")

@@ -1,10 +1,10 @@
-//! The part of nftables that netd speaks, in values: tables, chains, maps, rules and their expressions.
+//! The subset of nftables that netd uses, as plain values: tables, chains, maps, rules and expressions.
 //!
-//! Pure. `kernel::nft` puts it on the wire; nothing here knows netlink.
+//! Pure. `kernel::nft` encodes them for netlink.
 
 #![expect(missing_docs, reason = "the names of the parts say it")]
 
-/// A table: the unit netd owns whole.
+/// A table, which netd owns entirely.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Table {
     pub family: Family,
@@ -21,14 +21,15 @@ pub enum Family {
     Inet,
 }
 
-/// One change in a batch; a batch happens whole or not at all.
+/// One change in a batch. Batches are atomic.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Edit {
-    /// Makes the table, or leaves the one that is there.
+    /// Creates the table unless it exists.
     AddTable(Table),
-    /// Makes a table that goes with the socket that made it, and that nobody else can change.
+    /// Creates a table owned by the creating socket: it is removed when the socket closes, and only that socket can
+    /// change it.
     HoldTable(Table),
-    /// Drops the table, which must be there.
+    /// Deletes the table, which must exist.
     DropTable(Table),
     AddChain {
         table: Table,
@@ -59,7 +60,7 @@ pub enum Edit {
     },
 }
 
-/// What a map is looked up by. The order of the parts is the order of the registers.
+/// The key type of a map. Its parts are in register order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Key {
     /// address
@@ -72,7 +73,7 @@ pub enum Key {
     ProtocolPortSlot,
 }
 
-/// What a map yields.
+/// The value type of a map.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Value {
     Verdict,
@@ -81,7 +82,7 @@ pub enum Value {
     AddressPort,
 }
 
-/// What one element of a map holds.
+/// The value of one map element.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Datum {
     Bytes(Vec<u8>),
@@ -89,7 +90,7 @@ pub enum Datum {
     Drop,
 }
 
-/// Where a chain hangs in the packet's way.
+/// The hook settings of a base chain.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Base {
     pub kind: Kind,
@@ -135,29 +136,29 @@ pub enum Header {
     Transport,
 }
 
-/// What the kernel knows of a packet beside its bytes.
+/// Packet metadata.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Meta {
     Mark,
     InterfaceIn,
     InterfaceOut,
-    /// What the frame carries: IPv4, ARP and so on.
+    /// The frame's protocol: IPv4, ARP and so on.
     Ethertype,
-    /// What the packet carries: TCP, UDP and so on.
+    /// The transport protocol: TCP, UDP and so on.
     Protocol,
 }
 
-/// What connection tracking knows of it.
+/// Conntrack data of a packet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ct {
     Mark,
-    /// Bits that say what was done to the connection.
+    /// The connection's status bits.
     Status,
     /// The zone of the original direction only.
     OriginalZone,
 }
 
-/// Which address a route look-up asks about.
+/// Which address a route lookup uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Side {
     Source,
@@ -170,17 +171,17 @@ pub enum Test {
     Differs,
 }
 
-/// One step of a rule. A rule goes on to its next expression only while tests hold.
+/// One expression of a rule. Evaluation of the rule stops at the first comparison that fails.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Expr {
-    /// Bytes of the packet into registers.
+    /// Loads packet bytes into registers.
     Load {
         header: Header,
         offset: u32,
         len: u32,
         to: Reg,
     },
-    /// Registers into the packet; no checksum is touched.
+    /// Stores registers into the packet, without updating checksums.
     Store {
         header: Header,
         offset: u32,
@@ -203,7 +204,7 @@ pub enum Expr {
         what: Ct,
         from: Reg,
     },
-    /// The kind of address by the routing table (2 is local).
+    /// Loads the address type from the routing table (2 is local).
     AddressKind {
         of: Side,
         to: Reg,
@@ -217,18 +218,18 @@ pub enum Expr {
         test: Test,
         with: Vec<u8>,
     },
-    /// A number below `modulus`, drawn anew for each connection.
+    /// Loads a random number below `modulus`, drawn for each connection.
     Random {
         modulus: u32,
         to: Reg,
     },
-    /// Looks a key up in a map: the value into `to`.
+    /// Looks up a key in a map and loads the value into `to`.
     Lookup {
         map: &'static str,
         key: Reg,
         to: Reg,
     },
-    /// Looks a key up in a map of verdicts and follows it.
+    /// Looks up a key in a verdict map and applies the verdict.
     Follow {
         map: &'static str,
         key: Reg,
@@ -238,9 +239,9 @@ pub enum Expr {
         address: Reg,
         port: Option<Reg>,
     },
-    /// Writes the address of the interface the packet leaves by as its source.
+    /// Rewrites the source to the address of the outgoing interface.
     Masquerade,
-    /// Writes bytes given here into a register.
+    /// Loads a constant into a register.
     Immediate {
         to: Reg,
         bytes: Vec<u8>,

@@ -1,6 +1,6 @@
-//! From what a network must look like and what is there, the steps between.
+//! Computes the steps from a network's actual state to its desired state.
 //!
-//! Pure: it reads a view and a picture and gives steps. A picture that matches gives none.
+//! Pure: takes a view and a snapshot of the namespace, and returns steps; none if they already match.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
@@ -9,15 +9,15 @@ use ipnet::Ipv4Net;
 use skep_proto::ids::NodeId;
 use skep_proto::view::{NetworkView, NodeView, View};
 
-use crate::names::{BRIDGE, GATEWAY, GATEWAY_PORT, Mac, Ns, VXLAN, WAY_OUT, interface};
+use crate::names::{BRIDGE, EGRESS_BRIDGE, GATEWAY, GATEWAY_PORT, Mac, Ns, VXLAN, interface};
 use crate::step::{
-    Forwarding, LinkKind, LinkSeen, Neighbour, Peer, Picture, Port, Route, Step, Tunnel,
+    Forwarding, LinkKind, LinkState, NamespaceSnapshot, Neighbour, Peer, Port, Route, Step, Tunnel,
 };
 
-/// Smallest and largest packets that containers send out of the node: what every machine of IPv6 takes, and Ethernet's.
-const WAY_OUT_MTUS: (u32, u32) = (1280, 1500);
+/// Minimum and maximum egress MTU: the IPv6 minimum and the Ethernet default.
+const EGRESS_MTU_RANGE: (u32, u32) = (1280, 1500);
 
-/// What the namespace of a network must hold.
+/// The desired state of a network's namespace.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NetworkGoal {
     pub tunnel: Tunnel,
@@ -27,13 +27,13 @@ pub struct NetworkGoal {
     pub neighbours: BTreeSet<Neighbour>,
 }
 
-/// The node itself, as the view knows it.
+/// Returns this node's entry in the view.
 #[must_use]
 pub fn own_node(view: &View, me: NodeId) -> Option<&NodeView> {
     view.nodes.iter().find(|node| node.id == me)
 }
 
-/// What a network must look like on this node; `None` if the view does not know the node.
+/// Returns the desired state of a network on this node, or `None` if the node is not in the view.
 #[must_use]
 pub fn network_goal(view: &View, network: &NetworkView, me: NodeId) -> Option<NetworkGoal> {
     let own = own_node(view, me)?;
@@ -88,7 +88,7 @@ impl NetworkGoal {
 
 /// The steps that make a network's namespace match its goal.
 #[must_use]
-pub fn network_steps(goal: &NetworkGoal, seen: &Picture) -> Vec<Step> {
+pub fn network_steps(goal: &NetworkGoal, seen: &NamespaceSnapshot) -> Vec<Step> {
     let mut steps = Vec::new();
     let bridge_stays = match seen.links.get(BRIDGE) {
         Some(link) if link.kind == LinkKind::Bridge => {
@@ -110,7 +110,7 @@ pub fn network_steps(goal: &NetworkGoal, seen: &Picture) -> Vec<Step> {
         }
     };
     let vxlan_stays = match seen.links.get(VXLAN) {
-        // One that is not up was left half made.
+        // A device that is down was only partly set up.
         Some(link)
             if bridge_stays
                 && link.up
@@ -139,7 +139,7 @@ pub fn network_steps(goal: &NetworkGoal, seen: &Picture) -> Vec<Step> {
     steps
 }
 
-fn keep_link(steps: &mut Vec<Step>, name: &str, link: &LinkSeen, mtu: u32) {
+fn keep_link(steps: &mut Vec<Step>, name: &str, link: &LinkState, mtu: u32) {
     if link.mtu != mtu {
         steps.push(Step::SetMtu {
             name: name.to_owned(),
@@ -153,10 +153,10 @@ fn keep_link(steps: &mut Vec<Step>, name: &str, link: &LinkSeen, mtu: u32) {
     }
 }
 
-fn entries(steps: &mut Vec<Step>, goal: &NetworkGoal, seen: &Picture, stays: bool) {
-    let none = Picture::default();
+fn entries(steps: &mut Vec<Step>, goal: &NetworkGoal, seen: &NamespaceSnapshot, stays: bool) {
+    let none = NamespaceSnapshot::default();
     let seen = if stays { seen } else { &none };
-    // Removals first: an address that moved to another node has both under one key.
+    // Removals first: if an address moved to another node, the old and new entries have the same key.
     let old = seen.forwarding.iter().filter(|entry| entry.dev == VXLAN);
     for entry in old.filter(|entry| !goal.forwarding.contains(entry)) {
         steps.push(Step::DropForwarding(entry.clone()));
@@ -179,7 +179,7 @@ fn entries(steps: &mut Vec<Step>, goal: &NetworkGoal, seen: &Picture, stays: boo
     );
 }
 
-/// Settings of a network's namespace.
+/// Returns the sysctls of a network's namespace.
 #[must_use]
 pub fn network_settings() -> Vec<Step> {
     let set = |key: &str, value| Step::Sysctl {
@@ -190,13 +190,13 @@ pub fn network_settings() -> Vec<Step> {
         set("bridge/bridge-nf-call-iptables", "0"),
         set("bridge/bridge-nf-call-ip6tables", "0"),
         set("bridge/bridge-nf-call-arptables", "0"),
-        // The namespace only forwards frames; it has no business of its own on the network.
+        // The namespace only forwards frames and must send no traffic of its own.
         set("ipv6/conf/all/disable_ipv6", "1"),
         set("ipv6/conf/default/disable_ipv6", "1"),
     ]
 }
 
-/// Settings of a container's namespace: what Docker gives, so that images need no root to listen or to ping.
+/// Returns the sysctls of a container's namespace. As in Docker, binding low ports and pinging need no root.
 #[must_use]
 pub fn task_settings() -> Vec<Step> {
     let set = |key: &str, value| Step::Sysctl {
@@ -211,7 +211,7 @@ pub fn task_settings() -> Vec<Step> {
 
 /// A container's interface on one overlay network.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Plug {
+pub struct NetworkEndpoint {
     /// Name inside the container.
     pub device: String,
     /// Name of the bridge's end.
@@ -219,11 +219,11 @@ pub struct Plug {
     pub ns: Ns,
     pub address: Ipv4Net,
     pub mtu: u32,
-    /// Where its packets for elsewhere go, if by this interface.
+    /// The default gateway, if it is on this interface.
     pub gateway: Option<Gateway>,
 }
 
-/// Who carries a container's packets elsewhere.
+/// A container's default gateway.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Gateway {
     pub address: Ipv4Addr,
@@ -231,9 +231,9 @@ pub struct Gateway {
     pub mac: Option<Mac>,
 }
 
-/// Steps on the network's side and, after them, inside the container.
+/// Returns the steps for the network's namespace, and those to run afterwards in the container's.
 #[must_use]
-pub fn plug_steps(plug: &Plug) -> (Vec<Step>, Vec<Step>) {
+pub fn endpoint_steps(plug: &NetworkEndpoint) -> (Vec<Step>, Vec<Step>) {
     let mac = Mac::of_address(plug.address.addr());
     let port = Port::Computed {
         bridge: BRIDGE.to_owned(),
@@ -285,7 +285,7 @@ fn inside_steps(device: &str, address: Ipv4Net, gateway: Option<Gateway>) -> Vec
             to,
             via: Some(gateway.address),
         }));
-        // Who came by a published port may have an address that another network of the task has too.
+        // A client of a published port may have an address that is also in another of the task's networks.
         if device != interface(0) {
             inside.push(Step::AnswerBy {
                 dev: dev(),
@@ -297,24 +297,24 @@ fn inside_steps(device: &str, address: Ipv4Net, gateway: Option<Gateway>) -> Vec
     inside
 }
 
-/// The largest packet on the way out: as on the node's own. Containers tell it to whom they connect. Else they are sent
-/// larger ones, and hear nothing where a router before the node drops them and nobody heeds what it says.
+/// Returns the egress MTU: that of the node's uplinks. Containers advertise it to their peers. Otherwise peers would
+/// send larger packets, and connections would hang where an upstream router drops them and its ICMP errors are ignored.
 #[must_use]
-pub fn way_out_mtu(seen: &Picture) -> u32 {
-    let (smallest, largest) = WAY_OUT_MTUS;
+pub fn egress_mtu(seen: &NamespaceSnapshot) -> u32 {
+    let (smallest, largest) = EGRESS_MTU_RANGE;
     let uplinks = seen.uplinks.iter().filter_map(|name| seen.links.get(name));
     let narrowest = uplinks.map(|link| link.mtu).min();
     narrowest.unwrap_or(largest).clamp(smallest, largest)
 }
 
-/// The node's bridge that leads containers out.
+/// Returns the steps that set up the node's egress bridge.
 #[must_use]
-pub fn way_out_steps(pool: Ipv4Net, seen: &Picture) -> Vec<Step> {
+pub fn egress_bridge_steps(pool: Ipv4Net, seen: &NamespaceSnapshot) -> Vec<Step> {
     let mut steps = Vec::new();
-    let (gateway, mtu) = (gateway_of(pool), way_out_mtu(seen));
-    let name = || WAY_OUT.to_owned();
-    match seen.links.get(WAY_OUT) {
-        Some(link) => keep_link(&mut steps, WAY_OUT, link, mtu),
+    let (gateway, mtu) = (gateway_of(pool), egress_mtu(seen));
+    let name = || EGRESS_BRIDGE.to_owned();
+    match seen.links.get(EGRESS_BRIDGE) {
+        Some(link) => keep_link(&mut steps, EGRESS_BRIDGE, link, mtu),
         None => {
             let mac = Mac::of_address(gateway.addr());
             steps.push(Step::AddBridge {
@@ -333,31 +333,31 @@ pub fn way_out_steps(pool: Ipv4Net, seen: &Picture) -> Vec<Step> {
     steps
 }
 
-/// Settings of the node for that bridge. They are made whenever a daemon first writes the node's rules: the bridge may be
-/// that of an older one, or of one that ended half way.
+/// Returns the node's sysctls for the egress bridge. Each daemon applies them when it first writes the node's rules,
+/// because an older or interrupted daemon may have created the bridge.
 #[must_use]
-pub fn way_out_settings() -> Vec<Step> {
+pub fn egress_settings() -> Vec<Step> {
     let set = |key: &str, value| Step::Sysctl {
         key: key.to_owned(),
         value,
     };
     vec![
         set("ipv4/ip_forward", "1"),
-        // A container may say there that it is a router, and the node would send it its own IPv6 (CVE-2020-13401).
+        // Otherwise a container could send router advertisements and capture the node's IPv6 traffic (CVE-2020-13401).
         set("ipv6/conf/skep0/disable_ipv6", "1"),
     ]
 }
 
-/// The first address of the way out's range, with its prefix.
+/// Returns the first address of the egress subnet, with its prefix.
 #[must_use]
 pub fn gateway_of(pool: Ipv4Net) -> Ipv4Net {
     let first = pool.hosts().next().unwrap_or(pool.network());
     Ipv4Net::new(first, pool.prefix_len()).unwrap_or(pool)
 }
 
-/// Steps in the node's namespace and inside the container for its way out.
+/// Returns the steps for a container's egress interface: those in the node's namespace, then those in the container's.
 #[must_use]
-pub fn exit_steps(
+pub fn egress_steps(
     port: &str,
     device: &str,
     ns: &Ns,
@@ -373,7 +373,7 @@ pub fn exit_steps(
         Step::AddVeth {
             name: port.to_owned(),
             port: Port::Isolated {
-                bridge: WAY_OUT.to_owned(),
+                bridge: EGRESS_BRIDGE.to_owned(),
             },
             mtu,
             mac: None,
@@ -388,19 +388,19 @@ pub fn exit_steps(
     (outside, inside_steps(device, address, gateway))
 }
 
-/// The range that the node's bridge has.
+/// Returns the current subnet of the egress bridge.
 #[must_use]
-pub fn way_out_in_use(seen: &Picture) -> Option<Ipv4Net> {
+pub fn current_egress_pool(seen: &NamespaceSnapshot) -> Option<Ipv4Net> {
     seen.addresses
         .iter()
-        .find(|(dev, _)| dev == WAY_OUT)
+        .find(|(dev, _)| dev == EGRESS_BRIDGE)
         .map(|(_, net)| net.trunc())
 }
 
-/// The range for the way out: the one in use, else the first that no route of the node overlaps.
+/// Returns the egress subnet: the one in use, or else the first pool that overlaps no route of the node.
 #[must_use]
-pub fn way_out_pool(pools: &[Ipv4Net], seen: &Picture) -> Option<Ipv4Net> {
-    way_out_in_use(seen).or_else(|| {
+pub fn egress_pool(pools: &[Ipv4Net], seen: &NamespaceSnapshot) -> Option<Ipv4Net> {
+    current_egress_pool(seen).or_else(|| {
         pools.iter().copied().find(|pool| {
             seen.routes
                 .iter()
@@ -414,8 +414,8 @@ pub fn way_out_pool(pools: &[Ipv4Net], seen: &Picture) -> Option<Ipv4Net> {
 pub fn gateway_steps(
     own: &NodeView,
     network: &NetworkView,
-    inside: &Picture,
-    node: &Picture,
+    inside: &NamespaceSnapshot,
+    node: &NamespaceSnapshot,
 ) -> (Vec<Step>, Vec<Step>) {
     let (mut there, mut here) = (Vec::new(), Vec::new());
     let Some(address) = own.ingress else {
@@ -427,7 +427,7 @@ pub fn gateway_steps(
     let port = || GATEWAY_PORT.to_owned();
     let near = inside.links.get(GATEWAY_PORT).is_some_and(|link| link.up);
     let net = Ipv4Net::new(address, network.subnet.prefix_len()).unwrap_or(network.subnet);
-    // Another number or another address is another gateway.
+    // Recreate the gateway if the node number or address changed.
     let same = near && node.addresses.contains(&(name(), net));
     let far = node
         .links
@@ -459,7 +459,7 @@ pub fn gateway_steps(
         key: key.to_owned(),
         value,
     };
-    // Before it is up: as for the way out.
+    // Disable IPv6 before the link is up, as for the egress bridge.
     here.push(set("ipv6/conf/skep-in0/disable_ipv6", "1"));
     if far.is_none_or(|link| !link.up) {
         here.push(Step::SetUp { name: name() });

@@ -4,9 +4,9 @@ use ipnet::Ipv4Net;
 use skep_proto::ids::{NetworkId, NodeId, ServiceId, TaskId};
 use skep_proto::view::{EndpointState, EndpointView, NetworkView, NodeView, View};
 
-use super::{network_goal, network_steps, way_out_pool};
+use super::{egress_pool, network_goal, network_steps};
 use crate::names::{BRIDGE, Mac, VXLAN};
-use crate::step::{Forwarding, LinkKind, LinkSeen, Picture, Step};
+use crate::step::{Forwarding, LinkKind, LinkState, NamespaceSnapshot, Step};
 
 const ME: NodeId = NodeId::new(1);
 const OTHER: NodeId = NodeId::new(2);
@@ -48,9 +48,9 @@ fn view() -> View {
     }
 }
 
-/// The picture after a plan's steps, as far as they show in it.
-fn after(steps: Vec<Step>, mut picture: Picture) -> Picture {
-    let link = |kind, mtu, bridge| LinkSeen {
+/// Returns the snapshot after applying a plan's steps, as far as it reflects them.
+fn after(steps: Vec<Step>, mut picture: NamespaceSnapshot) -> NamespaceSnapshot {
+    let link = |kind, mtu, bridge| LinkState {
         kind,
         up: true,
         mtu,
@@ -90,14 +90,17 @@ fn after(steps: Vec<Step>, mut picture: Picture) -> Picture {
     picture
 }
 
-fn plan(view: &View, picture: &Picture) -> Vec<Step> {
+fn plan(view: &View, picture: &NamespaceSnapshot) -> Vec<Step> {
     network_steps(&network_goal(view, &view.networks[0], ME).unwrap(), picture)
 }
 
 #[test]
 fn a_plan_that_was_run_leaves_nothing_to_do() {
     let view = view();
-    let done = after(plan(&view, &Picture::default()), Picture::default());
+    let done = after(
+        plan(&view, &NamespaceSnapshot::default()),
+        NamespaceSnapshot::default(),
+    );
     assert_eq!(plan(&view, &done), []);
     let far = done.forwarding.first().unwrap();
     assert_eq!(far.mac, Mac::of_address(Ipv4Addr::new(10, 0, 1, 4)));
@@ -107,7 +110,10 @@ fn a_plan_that_was_run_leaves_nothing_to_do() {
 #[test]
 fn an_address_that_moved_is_dropped_before_it_is_put() {
     let mut view = view();
-    let done = after(plan(&view, &Picture::default()), Picture::default());
+    let done = after(
+        plan(&view, &NamespaceSnapshot::default()),
+        NamespaceSnapshot::default(),
+    );
     view.nodes[1].address = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 9));
     let steps = plan(&view, &done);
     assert!(matches!(
@@ -125,8 +131,11 @@ fn an_address_that_moved_is_dropped_before_it_is_put() {
 #[test]
 fn a_tunnel_of_another_number_or_half_made_is_made_anew() {
     let view = view();
-    let done = after(plan(&view, &Picture::default()), Picture::default());
-    let check = |change: fn(&mut LinkSeen)| {
+    let done = after(
+        plan(&view, &NamespaceSnapshot::default()),
+        NamespaceSnapshot::default(),
+    );
+    let check = |change: fn(&mut LinkState)| {
         let mut seen = done.clone();
         change(seen.links.get_mut(VXLAN).unwrap());
         let steps = plan(&view, &seen);
@@ -152,7 +161,10 @@ fn a_tunnel_of_another_number_or_half_made_is_made_anew() {
 #[test]
 fn a_changed_size_is_set_and_nothing_else() {
     let mut view = view();
-    let done = after(plan(&view, &Picture::default()), Picture::default());
+    let done = after(
+        plan(&view, &NamespaceSnapshot::default()),
+        NamespaceSnapshot::default(),
+    );
     view.networks[0].mtu = 1400;
     let set = |name: &str| Step::SetMtu {
         name: name.to_owned(),
@@ -174,10 +186,10 @@ fn the_way_out_avoids_the_nodes_routes() {
         .map(|pool| pool.parse().unwrap())
         .collect();
     let check = |route: &str, expected: Option<usize>| {
-        let mut seen = Picture::default();
+        let mut seen = NamespaceSnapshot::default();
         seen.routes.insert(route.parse().unwrap());
         assert_eq!(
-            way_out_pool(&pools, &seen),
+            egress_pool(&pools, &seen),
             expected.map(|place| pools[place]),
             "{route}"
         );

@@ -1,7 +1,7 @@
-//! The daemon's own sockets on published ports. Packets from elsewhere never reach them: the node's rules send those to
-//! tasks. They are there so that a clash with another program is seen, and to serve the node's loopback
-//! addresses, whose packets cannot leave the node, through a small relay. Where no task answers, they hold the port and
-//! hear nobody, so that the kernel refuses whoever asks.
+//! The daemon's own sockets on published ports. External packets never reach them, because the node's rules route those
+//! to tasks. The sockets detect conflicts with other programs, and serve the node's loopback addresses through a small
+//! relay, since loopback packets cannot leave the node. Without a backend, they reserve the port but receive nothing,
+//! so the kernel refuses connections.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -18,30 +18,30 @@ use socket2::SockRef;
 use tokio::sync::{Mutex, watch};
 use tokio::task::JoinSet;
 
-use crate::backing::{self, Backing};
+use crate::backends::{self, Backends};
 use crate::descriptors::{self, Grant, Group};
 use crate::error::NetError;
 use crate::kernel::{Kernel, KernelError};
 use crate::names::Ns;
-use crate::reconcile::{Attached, Current};
+use crate::reconcile::{AttachedTask, CurrentView};
 use crate::relay::{Relay, relay_tcp, relay_udp};
-use crate::step::Forget;
+use crate::step::ConntrackFilter;
 
-/// From here on the kernel gives out ports by itself, to whoever connects somewhere: nobody need answer there.
-const GIVEN_OUT: u16 = 32_768;
-/// Number of the device that has the loopback addresses, in every namespace.
+/// Start of the ephemeral port range. A port in use there may be an outgoing connection rather than a listener.
+const EPHEMERAL_START: u16 = 32_768;
+/// Interface index of the loopback device in every namespace.
 const LOOPBACK: Option<NonZeroU32> = NonZeroU32::new(1);
-/// The last number that a device could have. They are given from below, so that nothing ever comes by this one.
-const NOWHERE: Option<NonZeroU32> = NonZeroU32::new(0x7fff_ffff);
+/// The highest possible interface index. Indexes are assigned upwards, so no packet ever arrives on it.
+const NO_DEVICE: Option<NonZeroU32> = NonZeroU32::new(0x7fff_ffff);
 
-/// A port of the node.
+/// A port and protocol on the node.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(crate) struct Door {
+pub(crate) struct NodePort {
     pub(crate) udp: bool,
     pub(crate) port: u16,
 }
 
-impl Door {
+impl NodePort {
     pub(crate) fn of(port: &PortView) -> Self {
         Self {
             udp: port.protocol == Protocol::Udp,
@@ -54,31 +54,31 @@ impl Door {
     }
 }
 
-/// Who answers behind it.
+/// The backend of a published port.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Behind {
-    /// Some live task of the service on ingress, at this port.
+pub(crate) enum PortBackend {
+    /// Any live task of the service on ingress, at this port.
     Service(ServiceId, u16),
-    /// The one task of this node that published it.
+    /// The local task that published the port.
     Task(SocketAddr),
 }
 
-/// A port of this node that is held.
-struct Held {
-    behind: Behind,
+/// A bound port of this node.
+struct BoundPort {
+    behind: PortBackend,
     grant: Grant,
-    /// The device by which its sockets hear. For what comes by another one the kernel finds no socket, and answers as
-    /// where nothing is bound; no other program can have the port all the same.
+    /// The device that its sockets are bound to. For packets from other devices the kernel responds as if the port were
+    /// closed, but no other program can bind it.
     hears: Option<NonZeroU32>,
     sockets: Vec<Arc<dyn AsFd + Send + Sync>>,
     relays: JoinSet<()>,
 }
 
-impl Held {
+impl BoundPort {
     fn hear(&mut self, device: Option<NonZeroU32>) -> io::Result<()> {
         if self.hears != device {
             for socket in &self.sockets {
-                // Its name says IPv4; Linux has one option for both.
+                // Despite its name, this option covers both IPv4 and IPv6 on Linux.
                 SockRef::from(socket).bind_device_by_index_v4(device)?;
             }
             self.hears = device;
@@ -86,7 +86,7 @@ impl Held {
         Ok(())
     }
 
-    /// Lets the port go.
+    /// Releases the port.
     async fn close(mut self) {
         self.relays.shutdown().await;
     }
@@ -94,30 +94,30 @@ impl Held {
 
 /// The wanted ports that are not open.
 #[derive(Default)]
-pub(crate) struct Closed {
+pub(crate) struct PortFailures {
     /// One error for each port that is taken, and one for the first port of each group that is refused.
-    pub(crate) failures: Vec<(Door, NetError)>,
+    pub(crate) failures: Vec<(NodePort, NetError)>,
     /// Ports for which the daemon has no file descriptors.
-    pub(crate) refused: BTreeSet<Door>,
+    pub(crate) refused: BTreeSet<NodePort>,
 }
 
 /// How many sockets each port gets. The ports of a service, or of a task, are granted or refused together.
 fn grants(
-    wanted: &BTreeMap<Door, Behind>,
-    open: &BTreeMap<Door, Held>,
-    closed: &mut Closed,
-) -> BTreeMap<Door, Grant> {
-    let mut groups: BTreeMap<_, Vec<Door>> = BTreeMap::new();
+    wanted: &BTreeMap<NodePort, PortBackend>,
+    open: &BTreeMap<NodePort, BoundPort>,
+    closed: &mut PortFailures,
+) -> BTreeMap<NodePort, Grant> {
+    let mut groups: BTreeMap<_, Vec<NodePort>> = BTreeMap::new();
     for (door, behind) in wanted {
         let owner = match behind {
-            Behind::Service(service, _) => (Some(*service), None),
-            Behind::Task(address) => (None, Some(address.ip())),
+            PortBackend::Service(service, _) => (Some(*service), None),
+            PortBackend::Task(address) => (None, Some(address.ip())),
         };
         groups.entry(owner).or_default().push(*door);
     }
     let limit = descriptors::limit();
     let allowed = descriptors::for_ports(limit);
-    let group = |doors: &Vec<Door>| Group {
+    let group = |doors: &Vec<NodePort>| Group {
         ports: doors.len(),
         open: doors.iter().any(|door| open.contains_key(door)),
     };
@@ -145,14 +145,14 @@ fn grants(
 }
 
 /// The ports of this node that are open.
-pub(crate) struct Published<K> {
+pub(crate) struct PublishedPorts<K> {
     kernel: Arc<K>,
-    view: watch::Receiver<Option<Current>>,
-    open: Mutex<BTreeMap<Door, Held>>,
+    view: watch::Receiver<Option<CurrentView>>,
+    open: Mutex<BTreeMap<NodePort, BoundPort>>,
 }
 
-impl<K: Kernel> Published<K> {
-    pub(crate) fn new(kernel: Arc<K>, view: watch::Receiver<Option<Current>>) -> Self {
+impl<K: Kernel> PublishedPorts<K> {
+    pub(crate) fn new(kernel: Arc<K>, view: watch::Receiver<Option<CurrentView>>) -> Self {
         Self {
             kernel,
             view,
@@ -160,9 +160,9 @@ impl<K: Kernel> Published<K> {
         }
     }
 
-    /// Opens and closes ports until exactly those of `wanted` are open; says which are not to be had.
-    pub(crate) async fn open(&self, wanted: &BTreeMap<Door, Behind>) -> Closed {
-        let mut not_open = Closed::default();
+    /// Opens and closes ports to match `wanted`, and returns those that could not be opened.
+    pub(crate) async fn open(&self, wanted: &BTreeMap<NodePort, PortBackend>) -> PortFailures {
+        let mut not_open = PortFailures::default();
         let mut open = self.open.lock().await;
         let grants = grants(wanted, &open, &mut not_open);
         let all = std::mem::take(&mut *open).into_iter();
@@ -171,7 +171,7 @@ impl<K: Kernel> Published<K> {
         });
         *open = kept;
         for held in closed.into_values() {
-            // One that leads elsewhere from now on is bound again at once.
+            // Wait for the close: a port whose backend changed is bound again immediately.
             held.close().await;
         }
         for (door, behind) in wanted {
@@ -196,39 +196,40 @@ impl<K: Kernel> Published<K> {
         not_open
     }
 
-    /// Serves the loopback addresses on ports where tasks answer, and refuses whoever asks on others. To be called when
-    /// relays have a new view.
+    /// Accepts loopback connections on ports that have backends, and refuses them on the others. Call this whenever the
+    /// relays get a new view.
     pub(crate) async fn follow_tasks(&self) {
         let mut open = self.open.lock().await;
         self.tune(&mut open);
     }
 
-    fn tune(&self, open: &mut BTreeMap<Door, Held>) {
+    fn tune(&self, open: &mut BTreeMap<NodePort, BoundPort>) {
         let current = self.view.borrow().clone().unwrap_or_default();
-        let answering = backing::answering(&current.view);
+        let answering = backends::answering(&current.view);
         for (door, held) in open {
             let answered = match held.behind {
-                Behind::Task(_) => true,
-                Behind::Service(service, _) => match answering.get(&service) {
-                    // Who is connected stays so without the port, whereas all datagrams come by its one socket.
+                PortBackend::Task(_) => true,
+                PortBackend::Service(service, _) => match answering.get(&service) {
+                    // Established TCP connections do not need the listener, but all UDP datagrams arrive on its one
+                    // socket.
                     Some(EndpointState::Draining) => door.udp,
                     answers => answers.is_some(),
                 },
             };
-            if let Err(error) = held.hear(if answered { LOOPBACK } else { NOWHERE }) {
+            if let Err(error) = held.hear(if answered { LOOPBACK } else { NO_DEVICE }) {
                 let port = door.port;
-                tracing::warn!(port, %error, "a published port does not follow its tasks");
+                tracing::warn!(port, %error, "cannot update a published port after its backends changed");
             }
         }
     }
 
-    /// Of ports that are not to be had, those where another program answers who calls this node at `own`. Led to tasks, its
-    /// clients would be taken from it: on port 22 those who administer the node.
+    /// Returns the ports in `taken` on which another program listens at the node address `own`. Routing them to tasks
+    /// would hijack that program's clients, such as the node's administrators on port 22.
     pub(crate) async fn of_others(
         &self,
-        taken: &[(Door, NetError)],
+        taken: &[(NodePort, NetError)],
         own: IpAddr,
-    ) -> BTreeSet<Door> {
+    ) -> BTreeSet<NodePort> {
         let mut found = BTreeSet::new();
         for (door, _) in taken {
             let at = SocketAddr::new(own, door.port);
@@ -238,19 +239,24 @@ impl<K: Kernel> Published<K> {
                 self.kernel.tcp(&Ns::Host, at).await.map(drop)
             };
             let held = bound.is_err_and(|it| it.source.raw_os_error() == Some(libc::EADDRINUSE));
-            if held && door.port < GIVEN_OUT {
+            if held && door.port < EPHEMERAL_START {
                 found.insert(*door);
             }
         }
         found
     }
 
-    /// A port whose sockets hear nobody yet.
-    async fn bind(&self, door: Door, behind: Behind, grant: Grant) -> Result<Held, KernelError> {
-        let mut held = Held {
+    /// Binds a port, with sockets that receive nothing yet.
+    async fn bind(
+        &self,
+        door: NodePort,
+        behind: PortBackend,
+        grant: Grant,
+    ) -> Result<BoundPort, KernelError> {
+        let mut held = BoundPort {
             behind,
             grant,
-            hears: NOWHERE,
+            hears: NO_DEVICE,
             sockets: Vec::new(),
             relays: JoinSet::new(),
         };
@@ -259,13 +265,13 @@ impl<K: Kernel> Published<K> {
         if grant != Grant::Both {
             return Ok(held);
         }
-        // A node without IPv6 has no ::1 to serve; another program there clashes as well.
+        // A node without IPv6 has no ::1 to serve, but another program bound there is still a conflict.
         match self
             .listen(&mut held, door, Ipv6Addr::LOCALHOST.into())
             .await
         {
             Err(error) if error.source.raw_os_error() == Some(libc::EADDRINUSE) => {
-                // Else the first socket might be taken for the other program's.
+                // Otherwise the first socket could be mistaken for the other program's.
                 held.close().await;
                 Err(error)
             }
@@ -275,13 +281,14 @@ impl<K: Kernel> Published<K> {
 
     async fn listen(
         &self,
-        held: &mut Held,
-        door: Door,
+        held: &mut BoundPort,
+        door: NodePort,
         address: IpAddr,
     ) -> Result<(), KernelError> {
         let at = SocketAddr::new(address, door.port);
         let failed = |error| KernelError::new(format!("serve {at}"), error);
-        let deafen = |socket: SockRef<'_>| socket.bind_device_by_index_v4(NOWHERE).map_err(failed);
+        let deafen =
+            |socket: SockRef<'_>| socket.bind_device_by_index_v4(NO_DEVICE).map_err(failed);
         let (view, turn) = (self.view.clone(), Arc::new(AtomicUsize::new(0)));
         let behind = held.behind;
         let choose = move || target(&view, behind, &turn);
@@ -311,34 +318,40 @@ impl<K: Kernel> Published<K> {
 }
 
 fn target(
-    view: &watch::Receiver<Option<Current>>,
-    behind: Behind,
+    view: &watch::Receiver<Option<CurrentView>>,
+    behind: PortBackend,
     turn: &AtomicUsize,
 ) -> Option<SocketAddr> {
     match behind {
-        Behind::Task(address) => Some(address),
-        Behind::Service(service, port) => {
+        PortBackend::Task(address) => Some(address),
+        PortBackend::Service(service, port) => {
             let current = view.borrow().clone()?;
             let turn = turn.fetch_add(1, Ordering::Relaxed);
-            let address = backing::target_of(&current.view, service, turn)?;
+            let address = backends::target_of(&current.view, service, turn)?;
             Some(SocketAddr::from((address, port)))
         }
     }
 }
 
-/// Every port that is to be open on this node.
-pub(crate) fn wanted(view: &View, tasks: &BTreeMap<TaskId, Attached>) -> BTreeMap<Door, Behind> {
+/// Returns all ports that should be open on this node.
+pub(crate) fn wanted(
+    view: &View,
+    tasks: &BTreeMap<TaskId, AttachedTask>,
+) -> BTreeMap<NodePort, PortBackend> {
     let mut wanted = BTreeMap::new();
     for attached in tasks.values() {
         let Some(address) = address_of(attached) else {
             continue;
         };
         for port in &attached.record.ports {
-            let door = Door {
+            let door = NodePort {
                 udp: port.udp,
                 port: port.published,
             };
-            wanted.insert(door, Behind::Task(SocketAddr::from((address, port.target))));
+            wanted.insert(
+                door,
+                PortBackend::Task(SocketAddr::from((address, port.target))),
+            );
         }
     }
     for port in view
@@ -346,13 +359,16 @@ pub(crate) fn wanted(view: &View, tasks: &BTreeMap<TaskId, Attached>) -> BTreeMa
         .iter()
         .filter(|port| port.mode == PublishMode::Ingress)
     {
-        wanted.insert(Door::of(port), Behind::Service(port.service, port.target));
+        wanted.insert(
+            NodePort::of(port),
+            PortBackend::Service(port.service, port.target),
+        );
     }
     wanted
 }
 
-/// Adds the ports that tasks of this node published on this node alone.
-pub(crate) fn add_local(backing: &mut Backing, tasks: &BTreeMap<TaskId, Attached>) {
+/// Adds the host-mode ports published by this node's tasks.
+pub(crate) fn add_local(backing: &mut Backends, tasks: &BTreeMap<TaskId, AttachedTask>) {
     for attached in tasks.values() {
         let Some(address) = address_of(attached) else {
             continue;
@@ -368,7 +384,7 @@ pub(crate) fn add_local(backing: &mut Backing, tasks: &BTreeMap<TaskId, Attached
                 .add_port(protocol, port.published, [(address, port.target)]);
         }
         if !attached.record.ports.is_empty() {
-            backing.kept.insert(Forget::Led {
+            backing.kept.insert(ConntrackFilter::Led {
                 to: None,
                 from: address,
             });
@@ -376,8 +392,8 @@ pub(crate) fn add_local(backing: &mut Backing, tasks: &BTreeMap<TaskId, Attached
     }
 }
 
-/// Where the node reaches a task.
-fn address_of(attached: &Attached) -> Option<Ipv4Addr> {
+/// Returns the address at which the node reaches a task.
+fn address_of(attached: &AttachedTask) -> Option<Ipv4Addr> {
     let ingress = attached.record.ingress().map(|plug| plug.address.addr());
     attached.record.way_out.or(ingress)
 }

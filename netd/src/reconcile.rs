@@ -1,7 +1,7 @@
-//! Makes the kernel match the view: networks first, then the rules of each container, then the node's.
+//! Reconciles the kernel with the view: networks first, then each container's rules, then the node's.
 //!
-//! A revision is acknowledged when all that depends on it is programmed. What a former daemon left is adopted;
-//! without a view nothing is removed.
+//! A revision is acknowledged once everything that depends on it is programmed. State left by a previous daemon is
+//! adopted, and nothing is removed before the first view.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -14,26 +14,26 @@ use skep_proto::ids::{NetworkId, NodeId, TaskId};
 use skep_proto::view::{NetworkView, NodeView, View};
 use tokio::sync::{Mutex, watch};
 
-use crate::backing::Backing;
+use crate::backends::Backends;
 use crate::dns::{Directory, Forwarder, Resolver};
 use crate::error::NetError;
 use crate::kernel::{Kernel, KernelError};
-use crate::measures::measures;
+use crate::metrics::metrics;
 use crate::names::{GATEWAY_PORT, Ns, VXLAN, network_ns, network_of_ns};
 use crate::plan::{self, NetworkGoal};
-use crate::publish::{Closed, Door};
+use crate::publish::{NodePort, PortFailures};
 use crate::record::{self, Record};
-use crate::rules::{self, NodeRules, Programmed};
+use crate::rules::{self, NodeRules, ProgrammedTable};
 use crate::step::{LinkKind, Step, Tunnel};
 
-/// Where netd keeps things and what it may use.
+/// The paths and address pools of netd.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// Records of attached tasks; below the exec root, which a restart of the machine empties.
+    /// Directory for the records of attached tasks. It is under the exec root, which a reboot empties.
     pub records: PathBuf,
-    /// Ranges for containers' way out, the first that fits is taken.
+    /// Candidate egress subnets; the first usable one is chosen.
     pub pools: Vec<Ipv4Net>,
-    /// The node's own resolvers.
+    /// Path of the node's `resolv.conf`.
     pub resolv_conf: PathBuf,
 }
 
@@ -41,7 +41,7 @@ impl Config {
     /// Defaults with records in `records`.
     #[must_use]
     pub fn new(records: PathBuf) -> Self {
-        // Private ranges that are seldom in use, below Docker's own.
+        // Rarely used private ranges that avoid Docker's defaults.
         let pools = [
             "10.213.0.0/16",
             "10.214.0.0/16",
@@ -56,14 +56,14 @@ impl Config {
     }
 }
 
-/// What a view led to.
+/// The result of applying a view.
 #[derive(Debug, Default)]
 pub struct Acks {
-    /// The revision that is programmed, for each network of the view. One that failed keeps its last.
+    /// The programmed revision of each network in the view. A network that failed keeps its previous one.
     pub revisions: BTreeMap<NetworkId, u64>,
-    /// Networks that left the view and are still here: a task is on them, or their removal failed.
+    /// Networks that left the view but still exist, because a task is attached or their removal failed.
     pub held: Vec<NetworkId>,
-    /// What could not be done; the next `apply` tries again.
+    /// The failed operations, which the next `apply` retries.
     pub failures: Vec<NetError>,
 }
 
@@ -73,20 +73,20 @@ pub struct Netd<K> {
     pub(crate) config: Config,
     pub(crate) inner: Mutex<Inner>,
     pub(crate) directory: watch::Sender<Arc<Directory>>,
-    /// The last view, for those who wait for a network.
-    pub(crate) view: watch::Sender<Option<Current>>,
+    /// The latest view, for attachments that wait for a network.
+    pub(crate) view: watch::Sender<Option<CurrentView>>,
     pub(crate) forwarder: Arc<Forwarder<K>>,
-    pub(crate) published: crate::publish::Published<K>,
+    pub(crate) published: crate::publish::PublishedPorts<K>,
 }
 
-/// A view and whose it is.
+/// A view and the id of this node.
 #[derive(Clone)]
-pub(crate) struct Current {
+pub(crate) struct CurrentView {
     pub(crate) me: NodeId,
     pub(crate) view: Arc<View>,
 }
 
-impl Default for Current {
+impl Default for CurrentView {
     fn default() -> Self {
         Self {
             me: NodeId::new(0),
@@ -97,38 +97,39 @@ impl Default for Current {
 
 #[derive(Default)]
 pub(crate) struct Inner {
-    pub(crate) tasks: BTreeMap<TaskId, Attached>,
-    /// What each network was last made to be.
+    pub(crate) tasks: BTreeMap<TaskId, AttachedTask>,
+    /// The goal that was last programmed for each network.
     networks: BTreeMap<NetworkId, NetworkGoal>,
     pub(crate) way_out: Option<Ipv4Net>,
     pub(crate) way_out_mtu: u32,
-    /// The address that was given last on the way out.
+    /// The last allocated egress address.
     pub(crate) last_way_out: Option<Ipv4Addr>,
-    /// The last revision of each that was programmed whole.
+    /// The last fully programmed revision of each network.
     revisions: BTreeMap<NetworkId, u64>,
-    /// The node's gateway on ingress stands.
+    /// The node's ingress gateway, once it is programmed.
     pub(crate) gateway: Option<(NodeView, NetworkId)>,
     /// Published ports on which another program of this node answers, or that were refused: no rule leads them to tasks.
-    pub(crate) of_others: BTreeSet<Door>,
-    /// What the node's own table holds.
-    pub(crate) node: Option<(NodeRules, (Programmed, Backing))>,
+    pub(crate) of_others: BTreeSet<NodePort>,
+    /// The content of the node's nftables table.
+    pub(crate) node: Option<(NodeRules, (ProgrammedTable, Backends))>,
 }
 
-/// A task as netd has attached it.
-pub(crate) struct Attached {
+/// An attached task.
+pub(crate) struct AttachedTask {
     pub(crate) record: Record,
     pub(crate) resolver: Option<Resolver>,
-    /// What its rules hold; none before they are first written by this daemon.
-    pub(crate) programmed: Option<(Programmed, Backing)>,
-    /// Whether any daemon has written them: then it may have connections by rules that nobody remembers.
+    /// The content of its rules; `None` until this daemon first writes them.
+    pub(crate) programmed: Option<(ProgrammedTable, Backends)>,
+    /// Whether any daemon has written its rules. If so, it may have conntrack entries from rules that are no longer
+    /// known.
     pub(crate) served: bool,
 }
 
 impl<K: Kernel> Netd<K> {
-    /// Takes up what a former daemon left. Nothing is changed before the first view.
+    /// Adopts the state left by a previous daemon. Nothing is changed before the first view.
     ///
     /// # Errors
-    /// If records or namespaces cannot be read.
+    /// Fails if the records or namespaces cannot be read.
     pub async fn open(kernel: Arc<K>, config: Config) -> Result<Self, NetError> {
         let pinned = kernel
             .namespaces()
@@ -138,15 +139,15 @@ impl<K: Kernel> Netd<K> {
             .look(&Ns::Host)
             .await
             .map_err(|source| NetError::Adopt { source })?;
-        let way_out = plan::way_out_in_use(&seen);
+        let way_out = plan::current_egress_pool(&seen);
         let mut inner = Inner {
             way_out,
-            way_out_mtu: plan::way_out_mtu(&seen),
+            way_out_mtu: plan::egress_mtu(&seen),
             ..Inner::default()
         };
         for (task, record) in record::load_all(&config.records)? {
             if pinned.contains(&format!("task-{task}")) {
-                let attached = Attached {
+                let attached = AttachedTask {
                     record,
                     resolver: None,
                     programmed: None,
@@ -163,7 +164,7 @@ impl<K: Kernel> Netd<K> {
         ));
         let (view, _) = watch::channel(None);
         Ok(Self {
-            published: crate::publish::Published::new(Arc::clone(&kernel), view.subscribe()),
+            published: crate::publish::PublishedPorts::new(Arc::clone(&kernel), view.subscribe()),
             kernel,
             config,
             inner: Mutex::new(inner),
@@ -173,12 +174,12 @@ impl<K: Kernel> Netd<K> {
         })
     }
 
-    /// The tasks that are attached, also those a former daemon attached.
+    /// Returns the attached tasks, including those attached by a previous daemon.
     pub async fn attached(&self) -> Vec<TaskId> {
         self.inner.lock().await.tasks.keys().copied().collect()
     }
 
-    /// Makes the kernel match a view. What fails is reported and does not stop the rest.
+    /// Reconciles the kernel with a view. Failures are reported and do not stop the remaining work.
     pub async fn apply(&self, me: NodeId, view: Arc<View>) -> Acks {
         let mut acks = Acks::default();
         let Some(own) = plan::own_node(&view, me).cloned() else {
@@ -192,19 +193,19 @@ impl<K: Kernel> Netd<K> {
         self.apply_known(me, view, Some(own)).await
     }
 
-    /// Gives up every published port, and every network that no task is on: the node leaves its cluster.
+    /// Releases all published ports and all networks without tasks, when the node leaves its cluster.
     pub async fn withdraw(&self) -> Acks {
-        // Without networks nobody asks which node this is.
+        // The node id is irrelevant for a view without networks.
         self.apply(NodeId::new(0), Arc::default()).await
     }
 
     async fn apply_known(&self, me: NodeId, view: Arc<View>, own: Option<NodeView>) -> Acks {
         let begin = Instant::now();
         let acks = self.match_view(me, view, own).await;
-        measures().reconciles.observe(begin.elapsed().as_secs_f64());
-        measures().failures.inc_by(acks.failures.len() as u64);
+        metrics().reconciles.observe(begin.elapsed().as_secs_f64());
+        metrics().failures.inc_by(acks.failures.len() as u64);
         let newest = acks.revisions.values().max().copied().unwrap_or(0);
-        measures()
+        metrics()
             .revision
             .set(i64::try_from(newest).unwrap_or(i64::MAX));
         acks
@@ -230,7 +231,7 @@ impl<K: Kernel> Netd<K> {
         }
         self.remove_unused(&mut inner, &view, &mut acks).await;
         let wanted = crate::publish::wanted(&view, &inner.tasks);
-        let Closed {
+        let PortFailures {
             failures: taken,
             mut refused,
         } = self.published.open(&wanted).await;
@@ -261,7 +262,7 @@ impl<K: Kernel> Netd<K> {
             .revisions
             .extend(whole.map(|network| (network.id, network.revision)));
         acks.revisions = inner.revisions.clone();
-        self.view.send_replace(Some(Current { me, view }));
+        self.view.send_replace(Some(CurrentView { me, view }));
         self.published.follow_tasks().await;
         acks
     }
@@ -295,7 +296,7 @@ impl<K: Kernel> Netd<K> {
             inner.networks.insert(network.id, goal);
         }
         let gateway = (own.clone(), network.id);
-        // A node that was given no address there yet accepts nothing.
+        // A node without an ingress address yet accepts no ingress traffic.
         if network.ingress && own.ingress.is_some() && inner.gateway.as_ref() != Some(&gateway) {
             self.program_gateway(network, own).await.map_err(failed)?;
             inner.gateway = Some(gateway);
@@ -303,7 +304,7 @@ impl<K: Kernel> Netd<K> {
         Ok(())
     }
 
-    /// The namespace of a network with its bridge, tunnel and entries.
+    /// Programs a network's namespace: its bridge, tunnel, and FDB and ARP entries.
     async fn program_switch(
         &self,
         network: &NetworkView,
@@ -325,8 +326,7 @@ impl<K: Kernel> Netd<K> {
         }
     }
 
-    /// Deletes a tunnel of the same number and port that an earlier life left in another namespace of ours; says
-    /// whether there was one.
+    /// Deletes a stale tunnel with the same VNI and port from our other namespaces. Returns whether there was one.
     async fn clear_tunnel(&self, ours: &Ns, tunnel: Tunnel) -> Result<bool, KernelError> {
         let mut found = false;
         let pinned = self.kernel.namespaces().await?;
@@ -354,7 +354,7 @@ impl<K: Kernel> Netd<K> {
         Ok(found)
     }
 
-    /// The node's own end of the ingress network.
+    /// Programs the node's gateway on the ingress network.
     async fn program_gateway(
         &self,
         network: &NetworkView,
@@ -369,7 +369,7 @@ impl<K: Kernel> Netd<K> {
             self.kernel.look(&Ns::Host).await?,
         );
         let (there, here) = plan::gateway_steps(own, network, &inside, &node);
-        // An old end of the node's goes before its name is taken again.
+        // Delete the old host end before reusing its name.
         let (first, last): (Vec<Step>, Vec<Step>) = here
             .into_iter()
             .partition(|step| matches!(step, Step::DeleteLink { .. }));
@@ -419,8 +419,8 @@ impl<K: Kernel> Netd<K> {
 
     async fn remove_network(&self, network: NetworkId) -> Result<(), KernelError> {
         let ns = network_ns(&network.to_string());
-        // The kernel takes a namespace apart later, many devices at a time; deleting each here would hold its network
-        // lock for some 30 ms. Only the tunnel must be gone now, as its number may be given again.
+        // The kernel destroys a namespace's devices later, in batches; deleting each here would hold the RTNL lock for
+        // about 30 ms. Only the tunnel must go now, because its VNI may be reused.
         let tunnel = Step::DeleteLink {
             name: VXLAN.to_owned(),
         };

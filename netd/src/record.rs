@@ -1,7 +1,6 @@
-//! What netd remembers of each attached task, on disk beside the pinned namespaces.
+//! The on-disk record of each attached task, stored next to the pinned namespaces.
 //!
-//! It lies where a restart of the machine empties it, as that ends the namespaces too. It says what was attached, never
-//! what should be.
+//! A reboot clears the records along with the namespaces. A record describes actual state, never desired state.
 
 use std::fs;
 use std::io::{self, Write};
@@ -17,22 +16,22 @@ use crate::error::NetError;
 /// One attached task.
 #[derive(Clone, Debug, Serialize, Deserialize, PartialEq, Eq)]
 pub(crate) struct Record {
-    /// Of this form; a daemon leaves a newer one alone.
+    /// The format version. A daemon ignores records with a newer one.
     version: u32,
-    pub(crate) plugs: Vec<PlugRecord>,
-    /// Its address on the node's bridge.
+    pub(crate) plugs: Vec<EndpointRecord>,
+    /// Its address on the egress bridge.
     pub(crate) way_out: Option<Ipv4Addr>,
-    /// Whether names may be asked outside.
+    /// Whether its DNS queries may be forwarded to external resolvers.
     pub(crate) outside: bool,
     pub(crate) ports: Vec<PortRecord>,
-    /// Asked for names that the cluster does not know, instead of the node's resolvers.
+    /// DNS servers for external names, used instead of the node's resolvers.
     #[serde(default)]
     pub(crate) servers: Vec<IpAddr>,
 }
 
 /// One interface on an overlay network.
 #[derive(Clone, Debug, Serialize, Deserialize, PartialEq, Eq)]
-pub(crate) struct PlugRecord {
+pub(crate) struct EndpointRecord {
     #[serde(with = "id")]
     pub(crate) network: NetworkId,
     pub(crate) address: Ipv4Net,
@@ -40,7 +39,7 @@ pub(crate) struct PlugRecord {
     pub(crate) ingress: bool,
 }
 
-/// One port published on this node alone.
+/// One host-mode published port.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize, PartialEq, Eq)]
 pub(crate) struct PortRecord {
     pub(crate) udp: bool,
@@ -65,7 +64,7 @@ const VERSION: u32 = 1;
 const SUFFIX: &str = "json";
 
 impl Record {
-    pub(crate) fn new(plugs: Vec<PlugRecord>, outside: bool, ports: Vec<PortRecord>) -> Self {
+    pub(crate) fn new(plugs: Vec<EndpointRecord>, outside: bool, ports: Vec<PortRecord>) -> Self {
         Self {
             version: VERSION,
             plugs,
@@ -76,7 +75,7 @@ impl Record {
         }
     }
 
-    /// The networks whose names it may ask.
+    /// Returns the networks whose names it may resolve.
     pub(crate) fn scope(&self) -> Vec<NetworkId> {
         self.plugs
             .iter()
@@ -86,7 +85,7 @@ impl Record {
     }
 
     /// Its interface on the ingress network.
-    pub(crate) fn ingress(&self) -> Option<&PlugRecord> {
+    pub(crate) fn ingress(&self) -> Option<&EndpointRecord> {
         self.plugs.iter().find(|plug| plug.ingress)
     }
 }
@@ -95,14 +94,14 @@ fn path(dir: &Path, task: TaskId) -> PathBuf {
     dir.join(format!("{task}.{SUFFIX}"))
 }
 
-/// Every record in a directory, which is made if it is missing.
+/// Loads all records in a directory, creating it if it is missing.
 pub(crate) fn load_all(dir: &Path) -> Result<Vec<(TaskId, Record)>, NetError> {
     let failed = |act, source| NetError::Record {
         act,
         path: dir.to_owned(),
         source,
     };
-    fs::create_dir_all(dir).map_err(|error| failed("make", error))?;
+    fs::create_dir_all(dir).map_err(|error| failed("create", error))?;
     let mut found = Vec::new();
     for entry in fs::read_dir(dir).map_err(|error| failed("list", error))? {
         let path = entry.map_err(|error| failed("list", error))?.path();
@@ -114,15 +113,19 @@ pub(crate) fn load_all(dir: &Path) -> Result<Vec<(TaskId, Record)>, NetError> {
         let bytes = fs::read(&path).map_err(|error| failed("read", error))?;
         match serde_json::from_slice::<Record>(&bytes) {
             Ok(record) if record.version == VERSION => found.push((task, record)),
-            Ok(_) => tracing::warn!(task.id = %task, "its record is of a newer skep; left alone"),
-            // A crash between creating and writing; its attach was never answered.
-            Err(error) => tracing::warn!(task.id = %task, %error, "its record cannot be read"),
+            Ok(_) => {
+                tracing::warn!(task.id = %task, "ignoring a network record written by a newer skep")
+            }
+            // Left by a crash between create and write; that attach was never acknowledged.
+            Err(error) => {
+                tracing::warn!(task.id = %task, %error, "cannot read the task's network record")
+            }
         }
     }
     Ok(found)
 }
 
-/// Writes a record whole or not at all.
+/// Writes a record atomically.
 pub(crate) fn store(dir: &Path, task: TaskId, record: &Record) -> Result<(), NetError> {
     let path = path(dir, task);
     let write = || -> io::Result<()> {
@@ -138,7 +141,7 @@ pub(crate) fn store(dir: &Path, task: TaskId, record: &Record) -> Result<(), Net
     })
 }
 
-/// Forgets a record; one that is not there is forgotten already.
+/// Removes a record. Succeeds if it does not exist.
 pub(crate) fn remove(dir: &Path, task: TaskId) -> Result<(), NetError> {
     let path = path(dir, task);
     match fs::remove_file(&path) {

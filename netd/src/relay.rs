@@ -1,4 +1,4 @@
-//! The relay between the node's loopback addresses and tasks. Its sockets hear nothing else (`publish`).
+//! Relays traffic from the node's loopback addresses to tasks. Its sockets receive nothing else (see `publish`).
 
 use std::collections::HashMap;
 use std::io;
@@ -16,17 +16,17 @@ use crate::descriptors;
 use crate::kernel::Kernel;
 use crate::names::Ns;
 
-/// Clients of one port at once, all of them on the node itself. Of connections there may be more (`most_connections`).
+/// Maximum concurrent UDP clients per port, all local to the node. TCP may allow more; see `most_connections`.
 const CONNECTIONS: usize = 256;
-const MOST_CONNECTIONS: usize = 4096;
-/// How long a task may take to accept.
-const PATIENCE: Duration = Duration::from_secs(3);
-/// How long a client's datagrams keep going to one task; connection tracking gives them 30 s too.
+const MAX_CONNECTIONS: usize = 4096;
+/// Timeout for connecting to a task.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+/// Idle timeout of a UDP session, the same as conntrack's 30 s.
 const IDLE: Duration = Duration::from_secs(30);
 /// The largest datagram.
-const DATAGRAM: usize = 65_535;
+const MAX_DATAGRAM_LEN: usize = 65_535;
 
-/// Whom a relay leads to.
+/// A relay and its choice of backend.
 pub(crate) struct Relay<K> {
     pub(crate) kernel: Arc<K>,
     pub(crate) choose: Arc<dyn Fn() -> Option<SocketAddr> + Send + Sync>,
@@ -41,10 +41,10 @@ impl<K> Clone for Relay<K> {
     }
 }
 
-/// Connections through one port at once: a proxy on the node brings here whatever a site's visitors have open. Each takes two
-/// of the files that the daemon may have open, and leaves half of them to all else.
-fn most_connections() -> usize {
-    (descriptors::limit() / 4).clamp(CONNECTIONS, MOST_CONNECTIONS)
+/// Returns the limit on concurrent connections per port; a reverse proxy on the node may send all of a site's
+/// connections here. Each uses two file descriptors, and half of the daemon's limit is left for other uses.
+fn connection_limit() -> usize {
+    (descriptors::limit() / 4).clamp(CONNECTIONS, MAX_CONNECTIONS)
 }
 
 /// The limit of each port does not bound the sum over many ports, so a new client is also refused when it would use the
@@ -58,7 +58,7 @@ fn check_descriptors() -> io::Result<()> {
 
 /// Serves a TCP port until it is dropped.
 pub(crate) async fn relay_tcp<K: Kernel>(listener: Arc<TcpListener>, relay: Relay<K>) {
-    let places = Arc::new(Semaphore::new(most_connections()));
+    let places = Arc::new(Semaphore::new(connection_limit()));
     let mut under_way = JoinSet::new();
     loop {
         while under_way.try_join_next().is_some() {}
@@ -69,13 +69,13 @@ pub(crate) async fn relay_tcp<K: Kernel>(listener: Arc<TcpListener>, relay: Rela
             Ok((stream, _)) => {
                 let relay = relay.clone();
                 under_way.spawn(async move {
-                    // Either side may break off at any time.
+                    // Either side may disconnect at any time.
                     drop(relay.carry(stream).await);
                     drop(place);
                 });
             }
             Err(error) => {
-                tracing::debug!(%error, "a published port could not accept");
+                tracing::debug!(%error, "cannot accept a connection on a published port");
                 drop(under_way.join_next().await);
                 tokio::task::yield_now().await;
             }
@@ -83,17 +83,17 @@ pub(crate) async fn relay_tcp<K: Kernel>(listener: Arc<TcpListener>, relay: Rela
     }
 }
 
-/// A client's way to one task.
+/// The UDP session between a client and one task.
 struct Session {
     socket: Arc<UdpSocket>,
     answers: AbortHandle,
-    /// When the client sent last.
+    /// When the client last sent a datagram.
     asked: Instant,
 }
 
-/// Makes room for one more client. Who asks for a name comes from another port each time, and never again: the node, and by
-/// its resolvers every container, would soon be answered no more.
-fn forget_most_silent(sessions: &mut HashMap<SocketAddr, Session>) {
+/// Evicts the least recently used session. DNS clients use a new source port for each query, so without eviction the
+/// node, and every container through its resolvers, would soon get no responses.
+fn evict_least_recent(sessions: &mut HashMap<SocketAddr, Session>) {
     let silent = sessions.iter().min_by_key(|(_, session)| session.asked);
     let silent = silent.map(|(client, _)| *client);
     if let Some(session) = silent.and_then(|client| sessions.remove(&client)) {
@@ -110,8 +110,8 @@ pub(crate) async fn relay_udp<K: Kernel>(socket: Arc<UdpSocket>, relay: Relay<K>
             return;
         }
         // Allocated for each datagram: most ports of a large range never get one.
-        let mut buffer = Vec::with_capacity(DATAGRAM);
-        // An error here is an echo of an answer that nobody took.
+        let mut buffer = Vec::with_capacity(MAX_DATAGRAM_LEN);
+        // An error here is an ICMP report about an earlier, undelivered response.
         let Ok((length, client)) = socket.try_recv_buf_from(&mut buffer) else {
             continue;
         };
@@ -122,7 +122,7 @@ pub(crate) async fn relay_udp<K: Kernel>(socket: Arc<UdpSocket>, relay: Relay<K>
         }
         if !sessions.contains_key(&client) {
             if sessions.len() >= CONNECTIONS {
-                forget_most_silent(&mut sessions);
+                evict_least_recent(&mut sessions);
             }
             let Ok(session) = relay.session().await else {
                 continue;
@@ -130,7 +130,7 @@ pub(crate) async fn relay_udp<K: Kernel>(socket: Arc<UdpSocket>, relay: Relay<K>
             let session = Arc::new(session);
             let (near, far) = (Arc::clone(&socket), Arc::clone(&session));
             let answers = under_way.spawn(async move {
-                carry_back(&far, &near, client).await;
+                relay_replies(&far, &near, client).await;
                 client
             });
             let session = Session {
@@ -147,8 +147,8 @@ pub(crate) async fn relay_udp<K: Kernel>(socket: Arc<UdpSocket>, relay: Relay<K>
     }
 }
 
-async fn carry_back(session: &UdpSocket, socket: &UdpSocket, client: SocketAddr) {
-    let mut buffer = vec![0; DATAGRAM];
+async fn relay_replies(session: &UdpSocket, socket: &UdpSocket, client: SocketAddr) {
+    let mut buffer = vec![0; MAX_DATAGRAM_LEN];
     while let Ok(Ok(length)) = timeout(IDLE, session.recv(&mut buffer)).await {
         drop(
             socket
@@ -167,7 +167,7 @@ impl<K: Kernel> Relay<K> {
         check_descriptors()?;
         let far = self
             .kernel
-            .connect(&Ns::Host, self.target()?, PATIENCE)
+            .connect(&Ns::Host, self.target()?, CONNECT_TIMEOUT)
             .await;
         let far = far
             .map_err(|error| error.source)?

@@ -1,45 +1,45 @@
-//! The nftables of a container and of the node, computed from what must be balanced to whom.
+//! The nftables rules of containers and of the node, computed from the load-balancing targets.
 //!
-//! Pure. A table is written whole at first and when its kind changes, and by differences afterwards.
+//! Pure. A table is written in full at first and when its structure changes, and incrementally otherwise.
 
 mod balance;
-mod cut;
+mod expressions;
 mod ingress;
+mod partition;
 mod switch;
-mod words;
 
 use std::net::Ipv4Addr;
 
 use ipnet::Ipv4Net;
 
-pub use balance::{Balance, Balanced, Programmed};
-use balance::{balance, follow, leave_to_tasks, maps};
-pub use cut::cut;
+pub use balance::{BalanceKey, BalanceTargets, ProgrammedTable};
+use balance::{balance, drop_unbalanced, follow, maps};
+use expressions::{base, chain, device, differs, equal, load, recreate, rule};
 pub use ingress::ingress_switch;
-use ingress::way_back;
+use ingress::return_path;
+pub use partition::partition;
 pub use switch::overlay_switch;
-use words::{anew, base, chain, device, differs, equal, load, rule};
 
-use crate::names::{GATEWAY, TABLE, WAY_OUT};
+use crate::names::{EGRESS_BRIDGE, GATEWAY, TABLE};
 use crate::nft::{Ct, Edit, Expr, Family, Header, Hook, Kind, Meta, Policy, Reg, Side, Table};
 
-/// The table of addresses, in a container's namespace and in the node's.
+/// The IPv4 table, in a container's namespace and in the node's.
 pub const IP: Table = Table {
     family: Family::Ip,
     name: TABLE,
 };
-/// The table that writes the way back into frames, in a container on ingress.
+/// The table that rewrites the destination MAC of replies, in a container on ingress.
 pub const FRAMES: Table = Table {
     family: Family::Netdev,
     name: TABLE,
 };
-/// The table of what passes on a network's bridge, in that network's namespace.
+/// The table that filters a network's bridge, in that network's namespace.
 pub const SWITCH: Table = Table {
     family: Family::Bridge,
     name: TABLE,
 };
 
-/// The address every container asks for names.
+/// The DNS server address in every container.
 pub const RESOLVER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);
 
 const NAT_DESTINATION: i32 = -100;
@@ -48,12 +48,12 @@ const RAW: i32 = -300;
 const MANGLE: i32 = -150;
 const LOCAL_ADDRESS: u32 = 2;
 const LOOPBACK: &str = "lo";
-/// Source or destination of the connection is rewritten.
+/// Conntrack status bits for source or destination NAT.
 const TRANSLATED: u32 = 0x10 | 0x20;
 const TCP: u8 = 6;
 const UDP: u8 = 17;
 
-/// What a container's own table is made from.
+/// The inputs of a container's rules.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub struct ContainerRules<'a> {
     /// UDP and TCP port of the resolver's sockets.
@@ -62,36 +62,36 @@ pub struct ContainerRules<'a> {
     pub ingress: Option<&'a str>,
 }
 
-/// A container's tables, whole.
+/// Returns the edits that write a container's tables in full.
 #[must_use]
-pub fn container(rules: ContainerRules<'_>, balanced: &Balanced) -> Vec<Edit> {
-    let mut edits = anew(IP);
+pub fn container(rules: ContainerRules<'_>, balanced: &BalanceTargets) -> Vec<Edit> {
+    let mut edits = recreate(IP);
     edits.push(chain(
         IP,
         "out",
         base(Kind::Nat, Hook::Output, NAT_DESTINATION, Policy::Accept),
     ));
-    edits.extend(maps(Balance::Vip));
+    edits.extend(maps(BalanceKey::Vip));
     if let Some((udp, tcp)) = rules.resolver {
         edits.push(rule(IP, "out", to_resolver(UDP, udp)));
         edits.push(rule(IP, "out", to_resolver(TCP, tcp)));
     }
-    edits.push(rule(IP, "out", follow(Balance::Vip)));
-    edits.extend(nothing_astray());
-    balance(&mut edits, balanced, Balance::Vip);
+    edits.push(rule(IP, "out", follow(BalanceKey::Vip)));
+    edits.extend(drop_untranslated());
+    balance(&mut edits, balanced, BalanceKey::Vip);
     if let Some(name) = rules.ingress {
-        edits.extend(way_back(name));
+        edits.extend(return_path(name));
     }
     edits
 }
 
-/// While targets change, the first packet of a connection may find no choice. It is to come again: let through, it would
-/// make the kernel track its connection as one to the virtual address itself, and translate none of its packets ever.
+/// Drops untranslated TCP packets to a VIP. While targets change, a connection's first packet may miss the map. If it
+/// passed, conntrack would record a connection to the VIP itself and never translate it.
 ///
-/// It is dropped after the choice and before the kernel confirms the connection, so that the next one is a first packet
-/// again. TCP alone: its kernel asks again after a second and its program is told nothing, whereas who sends a datagram is
-/// told that it is not permitted, whichever hook drops it. Such datagrams are forgotten in `Backing::gone_since`.
-fn nothing_astray() -> [Edit; 2] {
+/// The drop happens after load balancing and before conntrack confirms the connection, so the retransmission counts as
+/// a first packet again. It applies only to TCP, which retransmits silently after a second; a UDP sender would get
+/// EPERM, whichever hook drops the packet. `Backing::gone_since` cleans up such UDP entries instead.
+fn drop_untranslated() -> [Edit; 2] {
     let after = base(Kind::Filter, Hook::Postrouting, 0, Policy::Accept);
     let mut astray = vec![
         Expr::Meta {
@@ -100,7 +100,7 @@ fn nothing_astray() -> [Edit; 2] {
         },
         equal(Reg(0), &[TCP]),
     ];
-    astray.extend(leave_to_tasks(Balance::Vip));
+    astray.extend(drop_unbalanced(BalanceKey::Vip));
     [chain(IP, "astray", after), rule(IP, "astray", astray)]
 }
 
@@ -130,37 +130,37 @@ fn to_resolver(protocol: u8, port: u16) -> Vec<Expr> {
     ]
 }
 
-/// What the node's own table is made from.
+/// The inputs of the node's rules.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub struct NodeRules {
-    /// Addresses of containers' ways out.
+    /// The egress subnet.
     pub way_out: Option<Ipv4Net>,
-    /// The ingress network's range, while the node has a gateway on it.
+    /// The ingress subnet, while the node has a gateway on it.
     pub ingress: Option<Ipv4Net>,
-    /// UDP port of the overlay networks' tunnels; zero where containers send nothing by the node.
+    /// UDP port of the overlay tunnels; zero if no container traffic passes through the node.
     pub tunnels: u16,
 }
 
-/// The node's one table, whole.
+/// Returns the edits that write the node's table in full.
 #[must_use]
-pub fn node(rules: NodeRules, balanced: &Balanced) -> Vec<Edit> {
+pub fn node(rules: NodeRules, balanced: &BalanceTargets) -> Vec<Edit> {
     let mut edits = accept();
-    leave(&mut edits, rules);
-    balance(&mut edits, balanced, Balance::Port);
+    add_forwarding_rules(&mut edits, rules);
+    balance(&mut edits, balanced, BalanceKey::Port);
     edits
 }
 
-/// Published ports on the node's own addresses.
+/// Returns the rules for published ports on the node's addresses.
 fn accept() -> Vec<Edit> {
-    let mut edits = anew(IP);
-    edits.extend(maps(Balance::Port));
+    let mut edits = recreate(IP);
+    edits.extend(maps(BalanceKey::Port));
     for (name, hook) in [("in", Hook::Prerouting), ("out", Hook::Output)] {
         edits.push(chain(
             IP,
             name,
             base(Kind::Nat, hook, NAT_DESTINATION, Policy::Accept),
         ));
-        // Loopback is the relay's: packets from 127.0.0.1 may not leave the node.
+        // The relay handles loopback, because packets from 127.0.0.1 cannot leave the node.
         let mut accept = vec![
             load(Header::Network, 16, 1, Reg(0)),
             differs(Reg(0), &[127]),
@@ -170,11 +170,11 @@ fn accept() -> Vec<Edit> {
             },
             equal(Reg(0), &LOCAL_ADDRESS.to_ne_bytes()),
         ];
-        accept.extend(follow(Balance::Port));
+        accept.extend(follow(BalanceKey::Port));
         edits.push(rule(IP, name, accept));
     }
-    // While targets change, a packet may find no choice for a moment. It is to come again, not to be refused as where
-    // nobody answers: the sockets that hold the ports hear loopback addresses alone.
+    // While targets change, a packet may briefly miss the map. Drop it so that it is retransmitted; otherwise it would
+    // be refused, since the sockets that hold the ports receive only loopback traffic.
     let own = base(Kind::Filter, Hook::Input, 0, Policy::Accept);
     edits.push(chain(IP, "own", own));
     let mut from_elsewhere = vec![
@@ -184,13 +184,13 @@ fn accept() -> Vec<Edit> {
         },
         differs(Reg(4), &device(LOOPBACK)),
     ];
-    from_elsewhere.extend(leave_to_tasks(Balance::Port));
+    from_elsewhere.extend(drop_unbalanced(BalanceKey::Port));
     edits.push(rule(IP, "own", from_elsewhere));
     edits
 }
 
-/// What containers send out, and what the node forwards to them.
-fn leave(edits: &mut Vec<Edit>, rules: NodeRules) {
+/// Adds the rules for container egress and for traffic that the node forwards to containers.
+fn add_forwarding_rules(edits: &mut Vec<Edit>, rules: NodeRules) {
     edits.push(chain(
         IP,
         "leave",
@@ -200,22 +200,26 @@ fn leave(edits: &mut Vec<Edit>, rules: NodeRules) {
     edits.push(chain(IP, "through", through));
     let first = base(Kind::Filter, Hook::Prerouting, MANGLE, Policy::Accept);
     edits.push(chain(IP, "tunnels", first));
-    for name in [WAY_OUT, GATEWAY] {
-        edits.push(rule(IP, "tunnels", into_tunnel(name, rules.tunnels)));
+    for name in [EGRESS_BRIDGE, GATEWAY] {
+        edits.push(rule(
+            IP,
+            "tunnels",
+            drop_tunnel_traffic(name, rules.tunnels),
+        ));
     }
     if let Some(range) = rules.way_out {
-        edits.push(rule(IP, "through", only_translated(WAY_OUT)));
+        edits.push(rule(IP, "through", only_translated(EGRESS_BRIDGE)));
         let mut leave = from_range(range);
         leave.push(Expr::Masquerade);
         edits.push(rule(IP, "leave", leave));
     }
     if let Some(range) = rules.ingress {
         edits.push(rule(IP, "through", only_translated(GATEWAY)));
-        // Also what comes back to a task by a published port: it may have asked itself.
+        // This includes hairpin traffic: a task may connect to its own published port.
         let mut leave = from_range(range);
         leave.push(Expr::Masquerade);
         edits.push(rule(IP, "leave", leave));
-        // The node's own connections, from whichever of its addresses.
+        // The node's own connections, from any of its addresses.
         edits.push(rule(
             IP,
             "leave",
@@ -236,9 +240,9 @@ fn leave(edits: &mut Vec<Edit>, rules: NodeRules) {
     }
 }
 
-/// What containers send to where tunnels end, on this node or another. The kernel takes a tunnel's packets from everybody, and
-/// what is in them would come out on whichever network they name, as if a task of that one had sent it.
-fn into_tunnel(from: &str, port: u16) -> Vec<Expr> {
+/// Drops packets from containers to the VXLAN port of any node. The kernel accepts VXLAN packets from any sender, so a
+/// container could otherwise inject traffic into any network as if one of its tasks had sent it.
+fn drop_tunnel_traffic(from: &str, port: u16) -> Vec<Expr> {
     vec![
         Expr::Meta {
             what: Meta::InterfaceIn,
@@ -267,8 +271,8 @@ fn from_range(range: Ipv4Net) -> Vec<Expr> {
     ]
 }
 
-/// What the node forwards to containers was either sent to a published port or answers what they asked; nobody, not
-/// even a neighbour, reaches their addresses here directly.
+/// Drops forwarded traffic to containers unless it went to a published port or is a reply. Not even a neighbouring host
+/// can reach their addresses directly.
 fn only_translated(name: &str) -> Vec<Expr> {
     vec![
         Expr::Meta {

@@ -1,6 +1,6 @@
-//! Serves containers and the node: names, virtual addresses and published ports, by what was programmed before.
+//! Programs DNS, VIPs and published ports for containers and the node, incrementally.
 //!
-//! What fails is forgotten as programmed, so that the next view writes it whole.
+//! After a failure the programmed state is discarded, so the next view rewrites the table in full.
 
 use std::sync::Arc;
 
@@ -9,22 +9,22 @@ use ipnet::Ipv4Net;
 use skep_proto::ids::{NetworkId, TaskId};
 use skep_proto::view::{PortView, View};
 
-use crate::backing::{self, Backing};
+use crate::backends::{self, Backends};
 use crate::error::NetError;
 use crate::kernel::{Kernel, KernelError};
 use crate::names::{Ns, task_ns};
 use crate::nft::Edit;
 use crate::plan;
-use crate::publish::{Door, add_local};
-use crate::reconcile::{Attached, Inner, Netd};
-use crate::rules::{self, Balance, ContainerRules, NodeRules, Programmed};
+use crate::publish::{NodePort, add_local};
+use crate::reconcile::{AttachedTask, Inner, Netd};
+use crate::rules::{self, BalanceKey, ContainerRules, NodeRules, ProgrammedTable};
 use crate::step::Step;
 
-/// Containers whose rules are changed at once: each waits for the kernel a little.
-const AT_ONCE: usize = 8;
+/// Number of containers whose rules are changed concurrently; each waits briefly for the kernel.
+const CONCURRENCY: usize = 8;
 
 impl<K: Kernel> Netd<K> {
-    /// The names and rules of all containers; what failed, with the networks it concerns.
+    /// Programs DNS and rules for all containers. Returns the failures, each with the affected networks.
     pub(crate) async fn serve_tasks(
         &self,
         inner: &mut Inner,
@@ -35,7 +35,7 @@ impl<K: Kernel> Netd<K> {
             served.push(self.serve_one(*task, attached, view));
         }
         let done: Vec<_> = stream::iter(served)
-            .buffer_unordered(AT_ONCE)
+            .buffer_unordered(CONCURRENCY)
             .collect()
             .await;
         done.into_iter().flatten().collect()
@@ -44,7 +44,7 @@ impl<K: Kernel> Netd<K> {
     async fn serve_one(
         &self,
         task: TaskId,
-        attached: &mut Attached,
+        attached: &mut AttachedTask,
         view: &View,
     ) -> Option<(Vec<NetworkId>, NetError)> {
         let error = self.serve_task(task, attached, view).await.err()?;
@@ -59,11 +59,11 @@ impl<K: Kernel> Netd<K> {
         ))
     }
 
-    /// The names and rules of one container.
+    /// Programs DNS and rules for one container.
     pub(crate) async fn serve_task(
         &self,
         task: TaskId,
-        attached: &mut Attached,
+        attached: &mut AttachedTask,
         view: &View,
     ) -> Result<(), NetError> {
         self.try_serve_task(task, attached, view)
@@ -74,12 +74,12 @@ impl<K: Kernel> Netd<K> {
     async fn try_serve_task(
         &self,
         task: TaskId,
-        attached: &mut Attached,
+        attached: &mut AttachedTask,
         view: &View,
     ) -> Result<(), KernelError> {
         let ns = task_ns(&task.to_string());
         let scope = attached.record.scope();
-        let next = backing::of_networks(view, &scope);
+        let next = backends::of_networks(view, &scope);
         if attached.resolver.is_none() {
             let forwarder = attached.record.outside.then(|| Arc::clone(&self.forwarder));
             let (kernel, directory) = (self.kernel.as_ref(), self.directory.subscribe());
@@ -100,29 +100,29 @@ impl<K: Kernel> Netd<K> {
             ingress: attached.record.ingress().map(|plug| plug.device.as_str()),
         };
         let whole = || rules::container(rules, &next.balanced);
-        // To look through the connections of one that is new would cost it milliseconds.
+        // Skip the conntrack scan for a new container, which would cost milliseconds.
         let served = std::mem::replace(&mut attached.served, true);
         let plugs = attached.record.plugs.iter();
         let plugs = plugs.filter(|plug| served && !plug.ingress);
         let ranges: Vec<Ipv4Net> = plugs.map(|plug| plug.address.trunc()).collect();
         let programmed = self
-            .program_table(&ns, had.as_ref(), &next, Balance::Vip, whole, &ranges)
+            .program_table(&ns, had.as_ref(), &next, BalanceKey::Vip, whole, &ranges)
             .await?;
         attached.programmed = Some((programmed, next));
         Ok(())
     }
 
-    /// Changes a table by what differs, or writes it whole if it is not known or not as it was left; then forgets the
-    /// connections that lead nowhere. `ranges` are those where a table that is not known may have led to tasks.
+    /// Updates a table incrementally, or rewrites it if its content is unknown or unexpected, then deletes stale
+    /// conntrack entries. `ranges` are the task subnets that an unknown table may have routed to.
     async fn program_table<W: Fn() -> Vec<Edit>>(
         &self,
         ns: &Ns,
-        had: Option<&(Programmed, Backing)>,
-        next: &Backing,
-        balance: Balance,
+        had: Option<&(ProgrammedTable, Backends)>,
+        next: &Backends,
+        balance: BalanceKey,
         whole: W,
         ranges: &[Ipv4Net],
-    ) -> Result<Programmed, KernelError> {
+    ) -> Result<ProgrammedTable, KernelError> {
         let changed = match had {
             None => None,
             Some((had, _)) => {
@@ -136,7 +136,7 @@ impl<K: Kernel> Netd<K> {
                     Ok(()) => Some(programmed),
                     Err(error) => {
                         let cause = error.source;
-                        tracing::warn!(%ns, %cause, "rules are not as they were left; written anew");
+                        tracing::warn!(%ns, %cause, "nftables rules changed unexpectedly; rewriting the table");
                         None
                     }
                 }
@@ -146,7 +146,7 @@ impl<K: Kernel> Netd<K> {
             Some(programmed) => programmed,
             None => {
                 self.kernel.run(ns, vec![Step::Rules(whole())]).await?;
-                Programmed::whole(next.balanced.clone())
+                ProgrammedTable::whole(next.balanced.clone())
             }
         };
         let gone = match had {
@@ -160,7 +160,7 @@ impl<K: Kernel> Netd<K> {
         Ok(programmed)
     }
 
-    /// The node's own table: way out, gateway and published ports.
+    /// Programs the node's table: egress, ingress gateway and published ports.
     pub(crate) async fn program_node(
         &self,
         inner: &mut Inner,
@@ -179,10 +179,10 @@ impl<K: Kernel> Netd<K> {
             ingress,
             tunnels: if leaves { view.data_path_port } else { 0 },
         };
-        let is_led = |port: &PortView| !inner.of_others.contains(&Door::of(port));
-        let mut next = backing::of_ports(view, is_led);
+        let is_led = |port: &PortView| !inner.of_others.contains(&NodePort::of(port));
+        let mut next = backends::of_ports(view, is_led);
         add_local(&mut next, &inner.tasks);
-        if inner.node.is_none() && rules == NodeRules::default() && next == Backing::default() {
+        if inner.node.is_none() && rules == NodeRules::default() && next == Backends::default() {
             return Ok(());
         }
         let had = inner
@@ -195,7 +195,7 @@ impl<K: Kernel> Netd<K> {
             set.await.map_err(failed)?;
         }
         if had.is_none() && rules.way_out.is_some() {
-            let set = self.kernel.run(&Ns::Host, plan::way_out_settings());
+            let set = self.kernel.run(&Ns::Host, plan::egress_settings());
             set.await.map_err(failed)?;
         }
         let whole = || rules::node(rules, &next.balanced);
@@ -205,7 +205,7 @@ impl<K: Kernel> Netd<K> {
                 &Ns::Host,
                 had.as_ref(),
                 &next,
-                Balance::Port,
+                BalanceKey::Port,
                 whole,
                 &ranges,
             )
@@ -215,8 +215,9 @@ impl<K: Kernel> Netd<K> {
     }
 }
 
-/// All namespaces share one table of neighbours, and the kernel's 1,024 are few where containers, or the node as it leads
-/// clients to a port's tasks, speak to many: whoever is new is not reached then, be it the node's own router.
+/// Raises the size of the neighbour table, which all namespaces share. The default of 1,024 is too small if containers,
+/// or the node as it routes to a port's tasks, have many peers; new neighbours then become unreachable, even the node's
+/// router.
 fn neighbour_limits() -> Vec<Step> {
     let limits = [("gc_thresh2", 32_768), ("gc_thresh3", 65_536)];
     let raise = |(name, least): (&str, u32)| Step::Raise {

@@ -1,6 +1,6 @@
-//! The kernel's side of netd in values: what is there (`Picture`) and what to do (`Step`).
+//! Kernel state and operations as plain values: the actual state (`NamespaceSnapshot`) and what to do (`Step`).
 //!
-//! Pure. A plan is a list of steps; the kernel runs them and decides nothing.
+//! Pure. A plan is a list of steps, which the kernel layer runs without making decisions.
 
 #![expect(missing_docs, reason = "the names of the parts say it")]
 
@@ -9,26 +9,28 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use ipnet::Ipv4Net;
 
+#[doc(hidden)]
+pub use crate::compat::in_step::*;
 use crate::names::{Mac, Ns};
 use crate::nft::Edit;
 
-/// One thing to do in one network namespace.
+/// One operation in one network namespace.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// Creates a bridge, up.
+    /// Creates a bridge and sets it up.
     AddBridge {
         name: String,
         mac: Mac,
         mtu: u32,
     },
-    /// Creates a VXLAN port whose socket is in the node's namespace, on the bridge, up.
+    /// Creates a VXLAN port on the bridge and sets it up. Its socket is in the node's namespace.
     AddVxlan {
         name: String,
         bridge: String,
         tunnel: Tunnel,
         mtu: u32,
     },
-    /// Creates a veth pair whose peer is born in the peer's namespace; this end is up.
+    /// Creates a veth pair with the other end in the peer's namespace, and sets this end up.
     AddVeth {
         name: String,
         port: Port,
@@ -36,14 +38,14 @@ pub enum Step {
         mac: Option<Mac>,
         peer: Peer,
     },
-    /// Deletes a device if it is there.
+    /// Deletes a device if it exists.
     DeleteLink {
         name: String,
     },
     SetUp {
         name: String,
     },
-    /// Waits until the device carries: a veth does some time after both ends are up, and drops what comes before.
+    /// Waits for a carrier. A veth gets one shortly after both ends are up, and drops packets until then.
     AwaitCarrier {
         name: String,
     },
@@ -56,7 +58,7 @@ pub enum Step {
         address: Ipv4Net,
     },
     AddRoute(Route),
-    /// What is sent from this address leaves by this device and neighbour, whatever other routes say.
+    /// Routes traffic from this address through this device and gateway, regardless of other routes.
     AnswerBy {
         dev: String,
         from: Ipv4Addr,
@@ -71,7 +73,7 @@ pub enum Step {
         key: String,
         value: &'static str,
     },
-    /// Raises a number below `/proc/sys/net` that is smaller; where that cannot be, it stays as it is.
+    /// Raises a sysctl under `/proc/sys/net` to at least `least`; on failure it keeps its value.
     Raise {
         key: String,
         least: u32,
@@ -80,7 +82,7 @@ pub enum Step {
     Rules(Vec<Edit>),
 }
 
-/// What makes two VXLAN ports the same one.
+/// The identity of a VXLAN port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Tunnel {
     pub vni: u32,
@@ -88,14 +90,14 @@ pub struct Tunnel {
     pub local: IpAddr,
 }
 
-/// How a veth's near end sits on a bridge.
+/// How the near end of a veth pair is attached to a bridge.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Port {
-    /// On no bridge.
+    /// Not attached to a bridge.
     None,
-    /// On the bridge; it learns nothing and is forwarded to by entries only.
+    /// Attached without learning or flooding; only static FDB entries forward to it.
     Computed { bridge: String },
-    /// Besides, ports of this kind cannot reach each other.
+    /// Like `Computed`, and isolated ports cannot reach each other.
     Isolated { bridge: String },
 }
 
@@ -115,7 +117,7 @@ pub struct Route {
     pub via: Option<Ipv4Addr>,
 }
 
-/// Frames to this MAC leave by this port, and to this VTEP where one is named.
+/// An FDB entry: frames to this MAC leave through this port, to this VTEP if one is given.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Forwarding {
     pub dev: String,
@@ -124,7 +126,7 @@ pub struct Forwarding {
 }
 
 impl Forwarding {
-    /// To the container of this node that has the address, behind its port on a bridge.
+    /// Returns the entry for the local container with `address` on the bridge port `port`.
     #[must_use]
     pub fn to_container(port: &str, address: Ipv4Addr) -> Self {
         Self {
@@ -144,7 +146,7 @@ pub struct Neighbour {
 }
 
 impl Neighbour {
-    /// The container that has the address, behind a device.
+    /// Returns the entry for the container with `address` on the device `dev`.
     #[must_use]
     pub fn container(dev: &str, address: Ipv4Addr) -> Self {
         Self {
@@ -155,33 +157,33 @@ impl Neighbour {
     }
 }
 
-/// What a network namespace holds.
+/// A snapshot of a network namespace.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Picture {
-    pub links: BTreeMap<String, LinkSeen>,
+pub struct NamespaceSnapshot {
+    pub links: BTreeMap<String, LinkState>,
     pub addresses: BTreeSet<(String, Ipv4Net)>,
     /// Prefixes that have a route.
     pub routes: BTreeSet<Ipv4Net>,
     /// Devices of default routes.
     pub uplinks: BTreeSet<String>,
-    /// Only entries that name a VTEP.
+    /// Only entries that point to a VTEP.
     pub forwarding: BTreeSet<Forwarding>,
     /// Only permanent ones.
     pub neighbours: BTreeSet<Neighbour>,
 }
 
-/// A device that is there.
+/// The state of an existing device.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct LinkSeen {
+pub struct LinkState {
     pub kind: LinkKind,
     pub up: bool,
     pub mtu: u32,
     pub mac: Option<Mac>,
-    /// The bridge it sits on.
+    /// The bridge it is attached to.
     pub bridge: Option<String>,
 }
 
-/// What a device is, as far as netd cares.
+/// The device types that netd distinguishes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LinkKind {
     Bridge,
@@ -190,17 +192,17 @@ pub enum LinkKind {
     Other,
 }
 
-/// Connections to forget.
+/// Selects conntrack entries to delete.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Forget {
-    /// Those whose packets come back from `from`, and were first sent to `to` if named.
+pub enum ConntrackFilter {
+    /// Connections whose replies come from `from`, and whose original destination is `to`, if given.
     Led {
         to: Option<Ipv4Addr>,
         from: Ipv4Addr,
     },
-    /// Datagrams to this port that were led to nobody.
+    /// UDP flows to this port that were not translated to a backend.
     Unled { port: u16 },
-    /// Those that were led to an address of this range, and to none of `kept`.
+    /// Connections translated to an address in this range that is not in `kept`.
     Astray {
         range: Ipv4Net,
         kept: BTreeSet<Ipv4Addr>,

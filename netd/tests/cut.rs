@@ -1,4 +1,5 @@
-//! A cut on a real kernel, between two machines in namespaces: what it stops, what it lets pass, and that it goes.
+//! A drill's network partition on a real kernel, between two namespaces: what it blocks, what it allows, and its
+//! removal.
 
 #![expect(
     clippy::unwrap_used,
@@ -15,7 +16,7 @@ use std::time::Duration;
 
 use nix::sched::{CloneFlags, setns};
 use skep_netd::names::Ns;
-use skep_netd::{Cut, Kernel};
+use skep_netd::{Kernel, Partition};
 use world::{PATIENCE, World};
 
 /// What does not pass is waited for so long.
@@ -50,7 +51,7 @@ fn a_cut_stops_what_nodes_say_to_each_other_and_ends_with_its_holder() {
             let own = TcpListener::bind((a, 2377)).unwrap();
             let sender = UdpSocket::bind((a, 40_000)).unwrap();
             assert!(connects((b, 2377), PATIENCE));
-            let cut = Cut::open(&[2377], &[4789]).unwrap();
+            let cut = Partition::open(&[2377], &[4789]).unwrap();
             assert!(!connects((b, 2377), IN_VAIN));
             assert!(
                 connects((b, 8080), PATIENCE),
@@ -59,7 +60,7 @@ fn a_cut_stops_what_nodes_say_to_each_other_and_ends_with_its_holder() {
             assert!(connects((a, 2377), PATIENCE), "a node still reaches itself");
             // A sender is told of it at once or not at all; only what is sent later arrives.
             drop(sender.send_to(b"lost", (b, 4789)));
-            let second = Cut::open(&[2377], &[]);
+            let second = Partition::open(&[2377], &[]);
             assert!(second.is_err(), "{second:?}");
             drop(cut);
             assert!(connects((b, 2377), PATIENCE));

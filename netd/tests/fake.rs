@@ -1,4 +1,4 @@
-//! The fake kernel holds the same picture: what the simulation relies on.
+//! The fake kernel holds the same state as the real one, which the simulation relies on.
 
 #![expect(clippy::unwrap_used, reason = "a test stops where it fails")]
 

@@ -1,4 +1,4 @@
-//! Published ports: every node accepts, any task answers, and the task sees who really asked.
+//! Published ports: every node accepts, any task responds, and the task sees the real client address.
 
 #![expect(
     clippy::unwrap_used,
@@ -13,7 +13,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
-use skep_netd::names::{GATEWAY, Mac, Ns, TABLE, WAY_OUT};
+use skep_netd::names::{EGRESS_BRIDGE, GATEWAY, Mac, Ns, TABLE};
 use skep_netd::nft::{Datum, Edit, Family, Table};
 use skep_netd::step::Step;
 use skep_netd::{HostPort, Kernel, NetError};
@@ -155,7 +155,7 @@ fn no_container_can_be_its_nodes_router() {
         world.add_endpoint(NET, 2, ASKER, 0);
         world.apply().await;
         world.attach(2, &[]).await;
-        for device in [GATEWAY, WAY_OUT] {
+        for device in [GATEWAY, EGRESS_BRIDGE] {
             let key = format!("ipv6/conf/{device}/disable_ipv6");
             // A machine without IPv6 has no such setting.
             assert_ne!(world.setting(0, &key).await, "0", "{device}");
@@ -256,7 +256,7 @@ fn a_client_that_finds_no_choice_for_a_moment_comes_again() {
         let ns = client_ns();
         let asked = ask_from(&world.router, &ns, to);
         tokio::pin!(asked);
-        // Nobody answers its first packet, the socket that holds the port least of all.
+        // The first packet gets no response, in particular none from the socket that holds the port.
         let early = tokio::time::timeout(Duration::from_millis(300), &mut asked).await;
         assert!(early.is_err(), "{early:?}");
         change(put).await.unwrap();

@@ -1,4 +1,4 @@
-//! Tasks on two nodes reach each other by address, by virtual address and by name, and the world through the node.
+//! Tasks on two nodes reach each other by address, VIP and name, and reach external hosts through the node.
 
 #![expect(
     clippy::unwrap_used,
@@ -17,7 +17,7 @@ use hickory_proto::rr::{Name, RecordType};
 use skep_netd::Kernel;
 use skep_netd::names::{Ns, TABLE, task_ns};
 use skep_netd::nft::{Datum, Edit, Family, Table};
-use skep_netd::step::{Forget, Step};
+use skep_netd::step::{ConntrackFilter, Step};
 use skep_proto::view::EndpointState;
 use world::*;
 
@@ -114,7 +114,7 @@ fn of_a_gone_tasks_connections_the_closed_are_left_to_their_time() {
         let kernel = world.kernel_of(9);
         let to = SocketAddr::from((VIP, 80));
         let gone = || {
-            let which = Forget::Led {
+            let which = ConntrackFilter::Led {
                 to: Some(VIP),
                 from: address(2),
             };
@@ -144,7 +144,7 @@ fn of_a_gone_tasks_connections_the_closed_are_left_to_their_time() {
     });
 }
 
-/// The edits that take a virtual address's choice from a container, and give it back.
+/// Returns the edits that remove a VIP's verdict element from a container, and restore it.
 fn choice(of_targets: usize) -> (Edit, Edit) {
     let map = "choices";
     let table = Table {

@@ -1,6 +1,6 @@
-//! Who says on a network that it has another's address is sent nothing of what is for the other.
+//! Spoofing another task's address does not attract that task's traffic.
 //!
-//! Interfaces say it here; containers can by raw packets, which are allowed by default.
+//! The tests spoof with interfaces; containers can do so with raw sockets, which are allowed by default.
 
 #![expect(
     clippy::unwrap_used,
@@ -82,7 +82,7 @@ fn no_task_is_taken_for_another_behind_a_published_port() {
         world.attach(PRETENDER, &[]).await;
         world.serve(PRETENDER, 80).await;
         claim(&world, Ipv4Addr::new(10, 78, 0, 101)).await;
-        // Nobody else answers when the node asks who has the address.
+        // No other task answers the node's ARP request for the address.
         let (client, to) = (
             Ns::Named("client".to_owned()),
             SocketAddr::from((world.nodes[0].address, 8080)),

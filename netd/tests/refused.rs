@@ -1,4 +1,4 @@
-//! Published ports that nobody answers: refused as if nothing had them, and held all the same.
+//! Published ports without backends refuse connections like closed ports, but stay reserved.
 
 #![expect(
     clippy::unwrap_used,

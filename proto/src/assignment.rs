@@ -1,4 +1,4 @@
-//! What a manager tells a worker, and what a worker reports.
+//! Assignments from managers to workers, and the reports of workers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use ipnet::Ipv4Net;
 
-use crate::expand::Surroundings;
+use crate::expand::TemplateInputs;
 use crate::file::FileId;
 use crate::ids::{NetworkId, ServiceId, TaskId};
 use crate::image::{Digest, RegistryAuth};
@@ -14,31 +14,30 @@ use crate::spec::{Protocol, TaskSpec};
 use crate::task::{Slot, TaskState, TaskStatus};
 use crate::view::View;
 
-/// Which cluster state an assignment was made from. A worker refuses an older one.
+/// Identifies the cluster state that an assignment was built from. A worker rejects an older generation.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct Generation {
-    /// Of the cluster; raised when it is restored or forced.
+    /// The cluster's incarnation, raised by a restore or a forced new cluster.
     pub incarnation: u64,
     /// Raft term of the leader that sent it.
     pub term: u64,
-    /// Log index of the state it shows.
+    /// Log index of the state it was built from.
     pub index: u64,
 }
 
-/// All that a worker is to do. A task that is not in it is not to be on the node.
+/// The complete desired state of a worker. A task that is not listed must not be on the node.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Assignment {
-    /// The state it shows.
+    /// The state it was built from.
     pub generation: Generation,
     /// Tasks by id.
     pub tasks: BTreeMap<TaskId, Arc<AssignedTask>>,
-    /// What its networks must look like.
+    /// The desired state of its networks.
     pub view: Arc<View>,
 }
 
 impl Assignment {
-    /// Contents of secrets and configs that its tasks need: those that are to run. A worker holds these and no
-    /// others.
+    /// Returns the secret and config revisions needed by the tasks that should run. A worker holds exactly these.
     pub fn contents(&self) -> BTreeSet<(FileId, u64)> {
         let to_run = |task: &&Arc<AssignedTask>| task.desired <= TaskState::Running;
         let tasks = self.tasks.values().filter(to_run);
@@ -47,7 +46,7 @@ impl Assignment {
     }
 }
 
-/// A task as its worker sees it: whole, with nothing left to look up.
+/// A task as its worker sees it, with all references resolved.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct AssignedTask {
     /// The task.
@@ -56,34 +55,34 @@ pub struct AssignedTask {
     pub service: ServiceId,
     /// Name of the service.
     pub service_name: String,
-    /// Its place in the service.
+    /// Its slot in the service.
     pub slot: Slot,
-    /// What it is to run.
+    /// Its spec.
     pub spec: Arc<TaskSpec>,
-    /// Where it is to get to: Ready, Running, Shutdown or Remove.
+    /// Its desired state: Ready, Running, Shutdown or Remove.
     pub desired: TaskState,
     /// Its addresses.
     pub attachments: Vec<AssignedAttachment>,
-    /// It is out of names and virtual addresses everywhere: the stop signal may go out now.
+    /// It is removed from DNS records and VIPs on all nodes, so the stop signal may be sent.
     pub drained: bool,
-    /// For its image's registry. A worker does not write it down.
+    /// Credentials for its image's registry. A worker never writes them to disk.
     pub auth: Option<Arc<RegistryAuth>>,
     /// Revisions of the secrets and configs that it is given, ascending by id.
     pub files: Vec<AssignedFile>,
-    /// What its templates are filled with; nothing for a task that has none.
-    pub surroundings: Option<Arc<Surroundings>>,
+    /// The values for its templates; `None` if it has no templates.
+    pub surroundings: Option<Arc<TemplateInputs>>,
 }
 
-/// Which revision of a file a task is to have.
+/// The revision of a secret or config that a task receives.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct AssignedFile {
     /// The secret or config.
     pub file: FileId,
     /// The revision.
     pub revision: u64,
-    /// The last revision up to this one that came with a signal, and that signal.
+    /// The latest revision up to this one that has a signal, and that signal.
     pub signal: Option<(u64, i32)>,
-    /// It is a template, which is filled for each task.
+    /// Whether it is a template, expanded for each task.
     pub template: bool,
 }
 
@@ -101,25 +100,25 @@ pub struct AssignedAttachment {
     pub network: NetworkId,
     /// Address of the task there.
     pub address: Ipv4Addr,
-    /// Range of the network.
+    /// Subnet of the network.
     pub subnet: Ipv4Net,
-    /// Names of the task there besides its container's.
+    /// DNS aliases of the task on this network, besides its container name.
     pub aliases: Vec<String>,
-    /// The network of published ports.
+    /// Whether this is the ingress network.
     pub ingress: bool,
 }
 
-/// What a worker has to say. Sent again until it is acknowledged.
+/// A worker's status report. It is resent until acknowledged.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Report {
-    /// Last status of each task that has news.
+    /// The latest status of each task that changed.
     pub tasks: Vec<(TaskId, TaskStatus)>,
-    /// Revision that is programmed, for each network of the view.
+    /// The programmed revision of each network in the view.
     pub networks: Vec<(NetworkId, u64)>,
-    /// Manifests of images that this node holds whole, when that changed.
+    /// Manifests of the images that this node has completely, if changed.
     pub images: Option<Vec<Digest>>,
-    /// Published ports that another program on this node holds, when that changed.
+    /// Published ports that another program on this node holds, if changed.
     pub taken_ports: Option<Vec<(Protocol, u16)>>,
-    /// Names of the volumes that are on this node, ascending, when that changed.
+    /// Names of the volumes on this node, ascending, if changed.
     pub volumes: Option<Vec<String>>,
 }

@@ -1,4 +1,4 @@
-//! What a cluster keeps of itself.
+//! The cluster object and its settings.
 
 use std::fmt;
 use std::time::Duration;
@@ -11,33 +11,33 @@ use crate::node::Roots;
 use crate::time::WallTime;
 use crate::unlock::UnlockKey;
 
-/// The cluster as it keeps itself.
+/// The cluster object.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Cluster {
-    /// Random; O in every certificate.
+    /// A random id; the O field of every certificate.
     pub id: ClusterId,
     /// Log index of the last change.
     pub version: u64,
-    /// When it was made.
+    /// When it was created.
     pub created: WallTime,
     /// Settings.
     pub spec: ClusterSpec,
-    /// The root that all its certificates lead to.
+    /// The root CA of all its certificates.
     pub authority: Authority,
     /// Secrets of the join tokens.
     pub tokens: JoinSecrets,
-    /// Raised by an entry when all managers know the level.
+    /// Raised by a log entry once all managers support the level.
     pub feature_level: u32,
-    /// Raised when the cluster is restored or forced: workers refuse an older one.
+    /// Raised by a restore or a forced new cluster. Workers reject an older incarnation.
     pub incarnation: u64,
-    /// Locks what managers keep on their disks; `None` without autolock.
+    /// The key that locks the managers' data on disk; `None` without autolock.
     pub unlock: Option<UnlockKey>,
-    /// How its root is changing, or changed last; `None` while it has its first.
+    /// The current or last root rotation; `None` if the root was never rotated.
     pub rotation: Option<Rotation>,
 }
 
 impl Cluster {
-    /// Whose signature certificates bear that are made now.
+    /// Returns the CA that signs new certificates.
     pub fn issuer(&self) -> &Authority {
         match &self.rotation {
             Some(Rotation::Begun { next, .. }) => next,
@@ -45,8 +45,8 @@ impl Cluster {
         }
     }
 
-    /// What goes behind a certificate that is made now, DER: with it whoever trusts the root of before, or the one to
-    /// come, finds the way from it to the certificate.
+    /// Returns the certificates (DER) to append to a new certificate, so that it verifies under both the old and the
+    /// new root.
     pub fn bridge(&self) -> Vec<Vec<u8>> {
         match &self.rotation {
             Some(Rotation::Begun { next, cross, .. }) => {
@@ -57,7 +57,7 @@ impl Cluster {
         }
     }
 
-    /// What every node should have by now.
+    /// Returns the roots that every node should currently have.
     pub fn roots(&self) -> Roots {
         Roots {
             issuer: root_digest(&self.issuer().certificate),
@@ -66,24 +66,24 @@ impl Cluster {
     }
 }
 
-/// A change of the root.
+/// A root CA rotation.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Rotation {
-    /// Certificates are made by the next root, and everybody trusts the present one. It is over when every node
-    /// has such a certificate.
+    /// The next root signs certificates while all nodes still trust the current one. The rotation ends when every node
+    /// has a new certificate.
     Begun {
-        /// The root to come.
+        /// The next root.
         next: Authority,
-        /// Its certificate as the present root signed it, DER.
+        /// Its certificate, cross-signed by the current root, DER.
         cross: Vec<u8>,
-        /// Secrets of the join tokens from then on.
+        /// The join token secrets after the rotation.
         tokens: JoinSecrets,
     },
-    /// The present root took the place of another, which nodes that were off meanwhile and tokens of users may know.
+    /// The current root replaced another, which nodes that were offline and existing access tokens may still trust.
     Over {
-        /// Certificate of the one before, DER. Its key is gone.
+        /// The previous root's certificate, DER. Its key is discarded.
         former: Vec<u8>,
-        /// The present root's certificate as the one before signed it, DER.
+        /// The current root's certificate, cross-signed by the previous root, DER.
         cross: Vec<u8>,
     },
 }
@@ -91,19 +91,19 @@ pub enum Rotation {
 /// Settings of a cluster, with Docker's names where it has them.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ClusterSpec {
-    /// A worker lets hear of itself so often; the default is 0.5 s.
+    /// Interval between worker heartbeats; the default is 0.5 s.
     pub heartbeat: Duration,
-    /// A node that was silent for so long is down; the default is 3 s.
+    /// How long a node may be silent before it is down; the default is 3 s.
     pub down_after: Duration,
-    /// A node that was down for so long has its tasks orphaned; the default is 24 h.
+    /// How long a node may be down before its tasks are orphaned; the default is 24 h.
     pub orphan_after: Duration,
-    /// Ended tasks kept for each slot; the default is 5.
+    /// Number of finished tasks kept per slot; the default is 5.
     pub task_history: u32,
-    /// Node certificates last so long; the default is 90 days.
+    /// Lifetime of node certificates; the default is 90 days.
     pub certificate_expiry: Duration,
-    /// Where ranges of new networks are cut from; the default is 10.0.0.0/8.
+    /// Address pool for the subnets of new networks; the default is 10.0.0.0/8.
     pub pool: Ipv4Net,
-    /// Prefix length of what is cut; the default is 24.
+    /// Prefix length of subnets allocated from the pool; the default is 24.
     pub pool_prefix: u8,
     /// UDP port of VXLAN; the default is 4789.
     pub data_path_port: u16,
@@ -139,7 +139,7 @@ impl fmt::Debug for Authority {
     }
 }
 
-/// What a node must know to join in a role; 16 random bytes each.
+/// The join token secret of each role; 16 random bytes each.
 #[derive(Clone, PartialEq, Eq)]
 pub struct JoinSecrets {
     /// To join as a worker.

@@ -1,4 +1,4 @@
-//! Placement constraints: what a user may demand of a node.
+//! Placement constraints on nodes.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -9,24 +9,23 @@ use ipnet::IpNet;
 
 use crate::node::Node;
 
-/// One demand, or several of which one is enough.
+/// One condition, or several alternatives of which one must hold.
 ///
-/// As Docker writes them: `KEY==VALUE`, `KEY!=VALUE`. Beyond Docker: `KEY in (A, B)`, `KEY exists`, `KEY<NUMBER`,
-/// `KEY>NUMBER`, and any of these joined by `||`.
+/// Docker's syntax: `KEY==VALUE`, `KEY!=VALUE`. Extensions: `KEY in (A, B)`, `KEY exists`, `KEY<NUMBER`, `KEY>NUMBER`,
+/// and any of these joined by `||`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Constraint {
-    /// What is looked at.
+    /// The node attribute to compare.
     pub key: Key,
     /// How it is compared.
     pub operator: Operator,
-    /// What it is compared with; empty for `exists`, separated by commas for `in`. `*` stands for any run of
-    /// characters.
+    /// The value to compare with; empty for `exists`, comma-separated for `in`. `*` matches any sequence of characters.
     pub value: String,
-    /// A node that does not meet this may meet one of these instead.
+    /// Alternatives that a node may meet instead.
     pub or: Vec<Constraint>,
 }
 
-/// What a constraint looks at.
+/// The node attribute that a constraint tests.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Key {
     /// `node.id`
@@ -56,7 +55,7 @@ pub enum Operator {
     NotEqual,
     /// `in`: equal to one of several.
     In,
-    /// `exists`: there is such a label, or such a word about the node, with any value.
+    /// `exists`: the node has this label or attribute, with any value.
     Exists,
     /// `<`: both are numbers, and the node's is less.
     Less,
@@ -64,15 +63,15 @@ pub enum Operator {
     Greater,
 }
 
-/// Why a constraint cannot be read, with the place in it.
+/// A constraint parse error and its position.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("constraint \"{text}\", at character {}: {reason}", .at + 1)]
 pub struct ConstraintError {
-    /// What was to be read.
+    /// The input text.
     pub text: String,
     /// Index of the character that is wrong, from 0.
     pub at: usize,
-    /// What is wrong and what is right.
+    /// What is wrong and what was expected.
     pub reason: String,
 }
 
@@ -109,7 +108,7 @@ impl FromStr for Constraint {
 
 const EXPECTED: &str = "expected ==, !=, <, >, in (A, B) or exists after the key";
 
-/// One demand without `||`, or the byte that is wrong and why.
+/// Parses one condition without `||`. An error has the byte offset and the reason.
 fn read_one(text: &str) -> Result<Constraint, (usize, String)> {
     let (at, operator, rest) = find_operator(text)?;
     let name = text.get(..at).unwrap_or_default();
@@ -138,7 +137,7 @@ fn read_one(text: &str) -> Result<Constraint, (usize, String)> {
     })
 }
 
-/// Where the operator begins, which it is, and what stands behind it.
+/// Returns the operator's offset, the operator, and the text after it.
 fn find_operator(text: &str) -> Result<(usize, Operator, &str), (usize, String)> {
     if let Some(at) = text.find(['=', '!', '<', '>']) {
         let (_, rest) = text.split_at(at);
@@ -171,11 +170,11 @@ fn find_operator(text: &str) -> Result<(usize, Operator, &str), (usize, String)>
     }
 }
 
-/// The value as it is kept, or the byte of it that is wrong and why.
+/// Returns the normalized value. An error has the byte offset and the reason.
 fn read_value(operator: Operator, value: &str) -> Result<String, (usize, String)> {
     let bad = |c: char| matches!(c, '=' | '!' | '<' | '>' | '|') || c.is_control();
     if let Some(at) = value.find(bad) {
-        return Err((at, "a value cannot hold this character".into()));
+        return Err((at, "a value cannot contain this character".into()));
     }
     let missing = (0, "a value is missing".to_owned());
     match operator {
@@ -202,7 +201,7 @@ fn read_value(operator: Operator, value: &str) -> Result<String, (usize, String)
     }
 }
 
-/// A finite number.
+/// Parses a finite number.
 fn number(text: &str) -> Option<f64> {
     text.trim().parse::<f64>().ok().filter(|it| it.is_finite())
 }
@@ -228,7 +227,7 @@ fn read_key(name: &str) -> Option<Key> {
     })
 }
 
-/// Reads `node.labels.NAME` and its like, as they stand in constraints and in `spread=`.
+/// Parses keys such as `node.labels.NAME`, as used in constraints and in `spread=`.
 impl FromStr for Key {
     type Err = String;
 
@@ -238,7 +237,7 @@ impl FromStr for Key {
 }
 
 impl Key {
-    /// What a node says there; `None` where it has no such label.
+    /// Returns the node's value for this key, or `None` if it has no such label.
     pub fn of<'a>(&self, node: &'a Node) -> Option<Cow<'a, str>> {
         let label = |labels: &'a BTreeMap<String, String>, name: &str| {
             labels.get(name).map(|it| Cow::Borrowed(it.as_str()))
@@ -267,8 +266,8 @@ impl Constraint {
         }
     }
 
-    /// Whether `node` meets this. An absent label is unequal to every value; case does not count; `node.ip` is equal to
-    /// a range that it is in.
+    /// Returns whether `node` meets the constraint. A missing label is unequal to every value, comparison is
+    /// case-insensitive, and `node.ip` equals any subnet that contains it.
     pub fn met_by(&self, node: &Node) -> bool {
         self.met_alone(node) || self.or.iter().any(|other| other.met_by(node))
     }
@@ -298,7 +297,7 @@ impl Constraint {
     }
 }
 
-/// Whether `text` is like `pattern`, in which `*` stands for any run of characters; case does not count.
+/// Returns whether `text` matches `pattern`, ignoring case. `*` matches any sequence of characters.
 fn like(pattern: &str, text: &str) -> bool {
     if !pattern.contains('*') && pattern.is_ascii() && text.is_ascii() {
         return pattern.eq_ignore_ascii_case(text);

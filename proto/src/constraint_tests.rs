@@ -1,4 +1,4 @@
-//! How constraints are read, written and met.
+//! Parsing, formatting and matching of constraints.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};

@@ -1,6 +1,6 @@
-//! The step from one assignment to the next, so that what did not change is not sent again. Pure.
+//! Diffs between assignments, so that unchanged parts are not sent again. Pure.
 //!
-//! It never looks at what a change means. Lists in a view are ascending by id, and a difference keeps them so.
+//! Changes are not interpreted. Lists in a view are ascending by id, and applying a diff preserves that order.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -13,24 +13,24 @@ use crate::assignment::{AssignedTask, Assignment, Generation};
 use crate::ids::{NetworkId, NodeId, ServiceId, TaskId};
 use crate::view::{EndpointView, NetworkView, NodeView, PortView, ServiceView, View};
 
-/// From one assignment to the next.
+/// The diff from one assignment to the next.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Difference {
-    /// Of the assignment it begins at.
+    /// Generation of the assignment it applies to.
     pub base: Generation,
-    /// Of the assignment it leads to.
+    /// Generation of the resulting assignment.
     pub generation: Generation,
     /// Tasks that are new or changed.
     pub put_tasks: Vec<Arc<AssignedTask>>,
-    /// Tasks that are not to be on the node any more.
+    /// Tasks removed from the node.
     pub removed_tasks: Vec<TaskId>,
     /// Nodes that are new in the view or changed.
     pub put_nodes: Vec<NodeView>,
-    /// Nodes that went out of the view.
+    /// Nodes removed from the view.
     pub removed_nodes: Vec<NodeId>,
     /// Networks that are new in the view or changed.
     pub networks: Vec<NetworkDifference>,
-    /// Networks that went out of the view.
+    /// Networks removed from the view.
     pub removed_networks: Vec<NetworkId>,
     /// All published ports, when any of them changed.
     pub ports: Option<Vec<PortView>>,
@@ -38,7 +38,7 @@ pub struct Difference {
     pub data_path_port: Option<u16>,
 }
 
-/// A network without what is on it.
+/// A network's view without its endpoints and services.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct NetworkHead {
     /// The network.
@@ -49,15 +49,15 @@ pub struct NetworkHead {
     pub revision: u64,
     /// VXLAN network identifier.
     pub vni: u32,
-    /// Range in use.
+    /// Its subnet.
     pub subnet: Ipv4Net,
-    /// Kept for the gateway.
+    /// The address reserved for the gateway.
     pub gateway: Ipv4Addr,
-    /// Largest packet in bytes.
+    /// MTU in bytes.
     pub mtu: u16,
-    /// No way out through the host.
+    /// No egress through the host.
     pub internal: bool,
-    /// The network of published ports.
+    /// Whether this is the ingress network.
     pub ingress: bool,
 }
 
@@ -77,7 +77,7 @@ impl NetworkHead {
         }
     }
 
-    /// The network with this head and `endpoints` and `services` on it.
+    /// Builds the network view from this head, `endpoints` and `services`.
     pub fn with(self, endpoints: Vec<EndpointView>, services: Vec<ServiceView>) -> NetworkView {
         NetworkView {
             id: self.id,
@@ -95,53 +95,55 @@ impl NetworkHead {
     }
 }
 
-/// From one revision of a network's view to the next.
+/// The diff from one revision of a network's view to the next.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct NetworkDifference {
-    /// As it is to be.
+    /// The network's new settings.
     pub head: NetworkHead,
-    /// Revision it begins at; `None` for a network that is new to the node.
+    /// The revision it applies to; `None` for a network that is new to the node.
     pub base: Option<u64>,
     /// Endpoints that are new or changed.
     pub put_endpoints: Vec<EndpointView>,
-    /// Endpoints that went.
+    /// Endpoints that were removed.
     pub removed_endpoints: Vec<TaskId>,
     /// Services that are new or changed.
     pub put_services: Vec<ServiceView>,
-    /// Services that went.
+    /// Services that were removed.
     pub removed_services: Vec<ServiceId>,
 }
 
-/// Why a difference does not fit what the worker holds: it must ask for the whole assignment.
+/// Why a diff does not apply to the worker's assignment. The worker must then request the full assignment.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum DifferenceError {
-    /// It begins at another assignment.
-    #[error("the difference begins at {base:?}, but {held:?} is held")]
+    /// It is based on another assignment.
+    #[error("the assignment diff is based on {base:?}, but the current generation is {held:?}")]
     Base {
-        /// Where it begins.
+        /// The diff's base generation.
         base: Generation,
-        /// What is held.
+        /// The current generation.
         held: Generation,
     },
-    /// It begins at another revision of a network.
-    #[error("the difference of network {network} begins at {base:?}, but {held:?} is held")]
+    /// It is based on another revision of a network.
+    #[error(
+        "the diff of network {network} is based on revision {base:?}, but the current revision is {held:?}"
+    )]
     Revision {
         /// The network.
         network: NetworkId,
-        /// Where it begins.
+        /// The diff's base revision.
         base: Option<u64>,
-        /// What is held.
+        /// The current revision.
         held: Option<u64>,
     },
-    /// It removes what is not there.
-    #[error("the difference removes {what}, which is not held")]
+    /// It removes an object that does not exist.
+    #[error("the assignment diff removes {what}, which does not exist")]
     Unknown {
-        /// What was to be removed.
+        /// The missing object.
         what: String,
     },
 }
 
-/// What an ordered list of a view is ordered by.
+/// An item of a view's list, with the key that the list is sorted by.
 trait Keyed: Clone + PartialEq {
     type Key: Ord + Copy + fmt::Display;
     const NAME: &'static str;
@@ -166,7 +168,7 @@ keyed!(NetworkView, NetworkId, id, "network");
 keyed!(EndpointView, TaskId, task, "endpoint");
 keyed!(ServiceView, ServiceId, id, "service");
 
-/// What leads from `old` to `new`.
+/// Returns the diff from `old` to `new`.
 pub fn difference(old: &Assignment, new: &Assignment) -> Difference {
     let (put_tasks, removed_tasks) = tasks(&old.tasks, &new.tasks);
     let mut step = Difference {
@@ -194,7 +196,7 @@ pub fn difference(old: &Assignment, new: &Assignment) -> Difference {
     step
 }
 
-/// What leads from `old` to `new`; `None` when there is nothing to say.
+/// Returns the diff from `old` to `new`, or `None` if they are equal.
 pub fn network_difference(
     old: Option<&NetworkView>,
     new: &NetworkView,
@@ -216,10 +218,10 @@ pub fn network_difference(
     })
 }
 
-/// Takes the step `difference`. When it does not fit, `assignment` stays as it is.
+/// Applies `difference` to `assignment`, which is unchanged on error.
 ///
 /// # Errors
-/// When the step begins elsewhere or removes what is not there.
+/// Fails if the diff has another base, or removes an object that does not exist.
 pub fn apply_difference(
     assignment: &mut Assignment,
     difference: Difference,

@@ -1,52 +1,54 @@
-//! Drills: failures that are made on purpose, for a bounded time. Pure.
+//! Drills: deliberate, time-limited failures. Pure.
 //!
-//! A drill is a fact: who asked for which failure of what, and until when. Its node obeys it once and undoes it
-//! by itself, whatever becomes of whoever began it.
+//! A drill records who requested which failure of which target, and until when. Its node injects the failure once and
+//! undoes it on its own, even if the requester disappears.
 
 use std::fmt;
 use std::time::Duration;
 
+#[doc(hidden)]
+pub use crate::compat::in_drill::*;
 use crate::ids::{DrillId, NodeId, ServiceId, TaskId};
 use crate::time::{ClusterTime, WallTime};
 
-/// From a node's acceptance to the failure: what it says reaches managers before it can say nothing more.
-pub const FUSE: Duration = Duration::from_millis(500);
-/// A failure lasts no longer than this.
-pub const LASTS_AT_MOST: Duration = Duration::from_secs(600);
-/// A lease is no longer than this.
-pub const LEASE_AT_MOST: Duration = Duration::from_secs(3600);
-/// A lease is longer than its drill by at least this: its node has to hear of it first.
+/// Delay between a node's acceptance and the failure, so that its acknowledgement reaches the managers first.
+pub const START_DELAY: Duration = Duration::from_millis(500);
+/// Maximum duration of a failure.
+pub const MAX_DURATION: Duration = Duration::from_secs(600);
+/// Maximum duration of a lease.
+pub const MAX_LEASE: Duration = Duration::from_secs(3600);
+/// Minimum time by which a lease exceeds its drill, since the node must receive the drill first.
 pub const LEASE_MARGIN: Duration = Duration::from_secs(10);
-/// Characters that are kept of what a node says went wrong.
-pub const ERROR_AT_MOST: usize = 500;
-/// Bytes of a report that is kept.
-pub const REPORT_AT_MOST: usize = 32 << 10;
-/// Label of a service or a node; with the value `never` no drill touches it.
+/// Maximum number of characters kept of a node's error message.
+pub const MAX_ERROR_CHARS: usize = 500;
+/// Maximum size of a stored report, in bytes.
+pub const MAX_REPORT_BYTES: usize = 32 << 10;
+/// Label of a service or node. The value `never` excludes it from drills.
 pub const LABEL: &str = "drill";
-/// Label of a service: so many of its tasks run at all times, 1 by default.
+/// Label of a service: the minimum number of its tasks that must keep running, 1 by default.
 pub const MINIMUM: &str = "drill.minimum";
 /// Label of a service: with the value `true`, its tasks may come back on an empty volume.
 pub const ALLOW_EMPTY_VOLUMES: &str = "drill.allow-empty-volumes";
 
-/// What kind of failure.
+/// The kind of failure.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum DrillKind {
-    /// The programs of one task are killed.
+    /// The processes of one task are killed.
     Task,
-    /// A daemon starts again without a farewell; containers stay.
+    /// A daemon restarts without announcing it; its containers keep running.
     RestartDaemon,
-    /// A node's containers are killed, and it is cut off.
+    /// A node's containers are killed, and it is partitioned.
     Node,
-    /// A node is cut off from all others.
+    /// A node is partitioned from all others.
     Link,
-    /// The node that leads is cut off from all others.
+    /// The leader is partitioned from all other nodes.
     Leader,
-    /// The file system of a node's data is full.
+    /// The file system of a node's data root is filled.
     Disk,
 }
 
 impl DrillKind {
-    /// All of them.
+    /// All kinds.
     pub const ALL: [Self; 6] = [
         Self::Task,
         Self::RestartDaemon,
@@ -56,12 +58,12 @@ impl DrillKind {
         Self::Disk,
     ];
 
-    /// Whether it cuts its node off.
+    /// Returns whether it partitions its node.
     pub fn cuts(self) -> bool {
         matches!(self, Self::Node | Self::Link | Self::Leader)
     }
 
-    /// Whether its failure goes on for a time that is asked for.
+    /// Returns whether its failure lasts for a requested duration.
     pub fn lasts(self) -> bool {
         self.cuts() || self == Self::Disk
     }
@@ -80,94 +82,94 @@ impl fmt::Display for DrillKind {
     }
 }
 
-/// A drill as the cluster keeps it.
+/// A drill as stored in the cluster state.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Drill {
-    /// Random, never used again.
+    /// A random id that is never reused.
     pub id: DrillId,
     /// Log index of the last change.
     pub version: u64,
-    /// What kind of failure.
+    /// The kind of failure.
     pub kind: DrillKind,
-    /// Where it happens.
+    /// The node on which it happens.
     pub node: NodeId,
-    /// The one that is killed, of kind [`DrillKind::Task`].
+    /// The task to kill, for [`DrillKind::Task`].
     pub task: Option<TaskId>,
-    /// How full a disk is, of kind [`DrillKind::Disk`].
+    /// How far to fill the disk, for [`DrillKind::Disk`].
     pub fill: Option<Fill>,
-    /// For people, such as `web.2 on n3`.
+    /// The target for display, such as `web.2 on n3`.
     pub target: String,
-    /// Who asked for it, as `user@host`.
+    /// The requester, as `user@host`.
     pub by: String,
-    /// When it was asked for.
+    /// When it was requested.
     pub begun: WallTime,
-    /// The same, by which it ends.
+    /// When it was requested, in cluster time; the lease counts from here.
     pub begun_at: ClusterTime,
-    /// From the acceptance to the failure.
+    /// Delay from acceptance to the failure.
     pub fuse: Duration,
-    /// From the failure to its end.
+    /// Duration of the failure.
     pub lasts: Duration,
-    /// From `begun_at`: then it is over for all others, whatever became of whoever began it.
+    /// Time from `begun_at` after which the drill expires, even if its requester has disappeared.
     pub lease: Duration,
-    /// Services that it may touch.
+    /// Services that it may affect.
     pub services: Vec<ServiceId>,
-    /// What its node says; nothing before it has accepted it.
-    pub obeyed: Option<Obeyed>,
+    /// The node's acknowledgement; `None` until the node accepts it.
+    pub obeyed: Option<DrillAck>,
     /// How it ended, once it has.
     pub end: Option<DrillEnd>,
 }
 
 impl Drill {
-    /// Whether it goes on at `now`.
+    /// Returns whether it is running at `now`.
     pub fn runs(&self, now: ClusterTime) -> bool {
         self.end.is_none() && now < self.begun_at.after(self.lease)
     }
 
-    /// Whether it keeps others from beginning at `now`: it runs, or it was ended while its node may still suffer
-    /// from it, as one that is cut off cannot be told.
+    /// Returns whether it blocks new drills at `now`: it is running, or it was ended but may still affect its node,
+    /// since a partitioned node cannot be told.
     pub fn blocks(&self, now: ClusterTime) -> bool {
         let suffers = self.obeyed.is_some() && !self.undone();
         (self.end.is_none() || suffers) && now < self.begun_at.after(self.lease)
     }
 
-    /// Whether its node is to be told of it at `now`: one that accepts it late suffers no longer than the lease.
+    /// Returns whether to send it to its node at `now`. It is withheld once a late acceptance would outlast the lease.
     pub fn told(&self, now: ClusterTime) -> bool {
         let over = now.after(self.fuse).after(self.lasts);
         let in_time = self.obeyed.is_some() || over <= self.begun_at.after(self.lease);
         self.runs(now) && !self.undone() && in_time
     }
 
-    /// Whether its node has said that it is over there.
+    /// Returns whether its node has reported that the failure is over.
     pub fn undone(&self) -> bool {
         let obeyed = self.obeyed.as_ref();
         obeyed.is_some_and(|obeyed| obeyed.undone.is_some())
     }
 }
 
-/// What a node says of a drill.
+/// A node's acknowledgement of a drill.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Obeyed {
+pub struct DrillAck {
     /// When the acceptance was committed, by the leader's clock.
     pub accepted: WallTime,
-    /// Set once it is undone, or could not be done.
-    pub undone: Option<Undone>,
+    /// Set once the failure is undone, or could not be injected.
+    pub undone: Option<UndoReport>,
 }
 
-/// That a failure is over.
+/// A node's report that a failure is over.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Undone {
-    /// From the acceptance to the failure, by the node's own clock.
+pub struct UndoReport {
+    /// Time from acceptance to the failure, by the node's clock.
     pub failed_after: Duration,
-    /// From the acceptance to its end.
+    /// Time from acceptance to the end of the failure.
     pub undone_after: Duration,
-    /// Why it could not be done; empty when it was.
+    /// Why the failure could not be injected; empty on success.
     pub error: String,
 }
 
 /// How a drill ended.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct DrillEnd {
-    /// When.
+    /// When it ended.
     pub at: WallTime,
     /// One word: passed, failed, stopped.
     pub verdict: String,
@@ -175,48 +177,48 @@ pub struct DrillEnd {
     pub report: String,
 }
 
-/// What a node is to suffer.
+/// A failure for a node to inject.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Fault {
-    /// Of which drill.
+    /// The drill.
     pub id: DrillId,
-    /// From the acceptance to the failure.
+    /// Delay from acceptance to the failure.
     pub fuse: Duration,
-    /// From the failure to its end.
+    /// Duration of the failure.
     pub lasts: Duration,
-    /// What fails.
-    pub what: Failing,
+    /// The component that fails.
+    pub what: FaultTarget,
 }
 
-/// What fails.
+/// The component that a fault affects.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Failing {
-    /// The programs of this task.
+pub enum FaultTarget {
+    /// The processes of this task.
     Task(TaskId),
-    /// The daemon, which starts again.
+    /// The daemon, which restarts.
     Daemon,
-    /// What passes between this node and others.
-    Link(CutPorts),
-    /// The same, and all containers.
-    Node(CutPorts),
-    /// What is free in the file system of this node's data.
+    /// Traffic between this node and the others.
+    Link(PartitionPorts),
+    /// That traffic, and all containers.
+    Node(PartitionPorts),
+    /// The free space in the file system of this node's data root.
     Disk(Fill),
 }
 
-/// How full a file system is made.
+/// How far to fill a file system.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Fill {
     /// Bytes that stay free.
     pub reserve: u64,
-    /// Also where the system itself is on the same file system.
+    /// Allow filling it even if the operating system is on the same file system.
     pub shared: bool,
 }
 
-/// Ports by which nodes speak with each other.
+/// The ports on which nodes communicate with each other.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct CutPorts {
-    /// Of daemons.
+pub struct PartitionPorts {
+    /// The daemons' ports.
     pub tcp: Vec<u16>,
-    /// Of overlay networks.
+    /// The overlay networks' ports.
     pub udp: Vec<u16>,
 }

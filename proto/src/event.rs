@@ -1,4 +1,4 @@
-//! What happened in a cluster, for people and for programs that follow it.
+//! Cluster events, for users and for programs that follow them.
 
 mod attributes;
 
@@ -9,26 +9,26 @@ use crate::time::{ClusterTime, WallTime};
 
 pub use attributes::Attributes;
 
-/// Something that happened. Each is derived from one applied change, the same on every manager.
+/// A cluster event. Each is derived from one applied change, identically on every manager.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Event {
-    /// Log index of the entry that made it so.
+    /// Log index of the entry that caused it.
     pub revision: u64,
-    /// Its place among the events of that entry, from 0. Events are ordered by revision and position.
+    /// Its position among the events of that entry, from 0. Events are ordered by revision and position.
     pub position: u32,
-    /// When, in cluster time: its age counts by it.
+    /// Its cluster time, which determines its age.
     pub time: ClusterTime,
-    /// When, for display.
+    /// Its wall-clock time, for display.
     pub at: WallTime,
-    /// Who asked for it, as `user@host` or `token:NAME@ADDRESS`; empty where the cluster did it by itself.
+    /// The requester, as `user@host` or `token:NAME@ADDRESS`; empty if the cluster acted on its own.
     pub by: String,
-    /// What kind of object it happened to.
+    /// The kind of object.
     pub kind: EventKind,
     /// What happened to it.
     pub action: Action,
-    /// The object's id; an image's name.
+    /// The object's id, or an image's name.
     pub id: String,
-    /// What is to be told of it, by Docker's names: `name`, `image.old`, `node`.
+    /// Its attributes, under Docker's names, such as `name`, `image.old` and `node`.
     pub attributes: Attributes,
     /// The object's labels; a task's are its service's.
     pub labels: Attributes,
@@ -43,7 +43,7 @@ macro_rules! words {
         }
 
         impl $name {
-            /// All of them.
+            /// All values.
             pub const ALL: &[Self] = &[$(Self::$value),+];
         }
 
@@ -62,7 +62,7 @@ macro_rules! words {
                 let found = Self::ALL.iter().find(|each| each.to_string() == text);
                 found.copied().ok_or_else(|| {
                     let known: Vec<String> = Self::ALL.iter().map(ToString::to_string).collect();
-                    format!("\"{text}\" is no {} of an event; expected one of {}", $what, known.join(", "))
+                    format!("\"{text}\" is not a valid {} of an event; expected one of {}", $what, known.join(", "))
                 })
             }
         }
@@ -72,13 +72,13 @@ macro_rules! words {
 words!(
     /// What kind of object an event is about.
     EventKind, "type",
-    /// The cluster's own settings and tokens.
+    /// The cluster settings and join tokens.
     Cluster = "cluster",
-    /// A machine.
+    /// A node.
     Node = "node",
     /// A service.
     Service = "service",
-    /// A run of a service.
+    /// A task.
     Task = "task",
     /// A network.
     Network = "network",
@@ -90,16 +90,16 @@ words!(
     Config = "config",
     /// A volume.
     Volume = "volume",
-    /// What lets somebody from outside of the nodes in.
+    /// An access token.
     Token = "token",
-    /// A failure that is made on purpose.
+    /// A drill.
     Drill = "drill"
 );
 
 words!(
     /// What happened.
     Action, "action",
-    /// It was made.
+    /// It was created.
     Create = "create",
     /// It was changed.
     Update = "update",
@@ -107,39 +107,39 @@ words!(
     Remove = "remove",
     /// A node joined.
     Join = "join",
-    /// A node is no longer of the cluster.
+    /// A node was removed from the cluster.
     Leave = "leave",
-    /// A node is there.
+    /// A node is up.
     Up = "up",
-    /// A node is silent or has left.
+    /// A node stopped sending heartbeats, or left.
     Down = "down",
-    /// A task was made.
+    /// A task was created.
     New = "new",
-    /// A task was given to a node.
+    /// A task was assigned to a node.
     Assigned = "assigned",
-    /// A task runs.
+    /// A task is running.
     Running = "running",
-    /// A task ended by itself and well.
+    /// A task exited successfully.
     Complete = "complete",
-    /// A task ended as it was told to.
+    /// A task was shut down on request.
     Shutdown = "shutdown",
-    /// A task ran and broke.
+    /// A task failed.
     Failed = "failed",
-    /// A task could not begin, or a drill's failure could not be made.
+    /// A task could not start, or a drill's failure could not be injected.
     Rejected = "rejected",
-    /// A task's node has been gone for too long.
+    /// A task's node has been down for too long.
     Orphaned = "orphaned",
-    /// The name of an image means this content now.
+    /// An image name now refers to this content.
     Tag = "tag",
-    /// The name of an image means nothing any more.
+    /// An image name was removed.
     Untag = "untag",
-    /// A drill was begun.
+    /// A drill was started.
     Start = "start",
-    /// The drill's node has taken it: its failure follows.
+    /// The drill's node accepted it; the failure follows.
     Accept = "accept",
-    /// The failure is over, and what it did is put back.
+    /// The drill's failure was undone.
     Undo = "undo",
-    /// The drill is ended, with its verdict.
+    /// The drill ended with a verdict.
     End = "end"
 );
 

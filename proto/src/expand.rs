@@ -1,43 +1,45 @@
-//! Fills the templates of a task: in its environment, host name and mounts, and in secrets and configs that are
-//! templates. Names and functions are those of Docker's swarm mode. Pure.
+//! Expands the templates of a task: in its environment, hostname and mounts, and in templated secrets and configs.
+//! Names and functions are those of Docker Swarm. Pure.
 //!
-//! A manager tries a spec on a node that could be, so that wrong templates are refused; the task's worker fills them
-//! right before the container is made.
+//! A manager tests a spec against a sample node to reject invalid templates. The worker expands them just before it
+//! creates the container.
 
 use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 
 use crate::assignment::AssignedTask;
+#[doc(hidden)]
+pub use crate::compat::in_expand::*;
 use crate::file::{Content, FileId, FileKind};
 use crate::ids::{NodeId, ServiceId, TaskId};
 use crate::limits::HOSTNAME_WORK;
-use crate::near::near;
 use crate::spec::{ContainerSpec, FileUse, Mount, MountSource, ServiceSpec, TaskSpec};
+use crate::suggest::similar_names;
 use crate::task::Slot;
-use crate::template::{Dialect, Template, TemplateError, WORK};
+use crate::template::{Dialect, RENDER_BUDGET, Template, TemplateError};
 use crate::validate::Invalid;
 
-/// What a task's templates may say of its node and service, besides what the task says itself.
+/// The node and service data that a task's templates can use, besides the task's own fields.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Surroundings {
+pub struct TemplateInputs {
     /// The node.
     pub node: NodeId,
     /// Host name of the node.
     pub hostname: String,
-    /// What the node runs, such as `linux`.
+    /// The node's operating system, such as `linux`.
     pub os: String,
-    /// Its processor, such as `x86_64`.
+    /// The node's architecture, such as `x86_64`.
     pub arch: String,
     /// Labels of the service.
     pub labels: BTreeMap<String, String>,
 }
 
-/// What templates of one task are filled with.
+/// The values for expanding the templates of one task.
 #[derive(Clone, Debug)]
-pub struct Filling(Value);
+pub struct TemplateContext(Value);
 
-/// An option, what of it, and a text there that may be a template.
+/// An option, the key within it, and its text, which may be a template.
 type Text<'a> = (&'static str, &'a str, &'a str);
 
 fn texts(container: &ContainerSpec) -> impl Iterator<Item = Text<'_>> {
@@ -65,11 +67,11 @@ fn mount_texts(mount: &Mount) -> impl Iterator<Item = (&str, &str)> {
     own.chain(more.map(|(key, text)| (key.as_str(), text.as_str())))
 }
 
-/// The template that a text is. One that names nothing of a task is taken as it is written: so did releases that knew no
-/// templates, and what was made with them goes on.
+/// Parses a text as a template. A text that is not a valid task template is taken literally, as in releases without
+/// templates, so that services created with those keep working.
 fn template(text: &str) -> Option<Template> {
     may_be_template(text)
-        .then(|| understood(text).ok())
+        .then(|| parse_checked(text).ok())
         .flatten()
 }
 
@@ -77,19 +79,19 @@ fn may_be_template(text: &str) -> bool {
     text.contains("{{")
 }
 
-fn understood(text: &str) -> Result<Template, TemplateError> {
+fn parse_checked(text: &str) -> Result<Template, TemplateError> {
     let template = Template::read_as(Dialect::Spec, text)?;
-    template.check(&nobody().0)?;
+    template.check(&generic_context().0)?;
     Ok(template)
 }
 
-/// What a template of any service can name.
-fn nobody() -> Filling {
+/// Returns a context with the names available to any service's templates.
+fn generic_context() -> TemplateContext {
     let task = TaskSpec::new(ContainerSpec::new(""));
-    Filling::sample(&ServiceSpec::new("", task))
+    TemplateContext::sample(&ServiceSpec::new("", task))
 }
 
-/// Whether something in a container's spec is a template.
+/// Returns whether a container spec contains any template.
 pub fn has_templates(container: &ContainerSpec) -> bool {
     texts(container).any(|(_, _, text)| template(text).is_some())
 }
@@ -121,20 +123,24 @@ pub fn may_name_slot(text: &str) -> bool {
     })
 }
 
-/// Checks what a user writes: all that looks like a template has to be one, save what was there before.
+/// Validates user input: every text that looks like a template must be a valid one, unless it is unchanged from
+/// `before`.
 ///
 /// # Errors
-/// Names the option, the place in it, what is wrong there and what is near.
-pub fn written(container: &ContainerSpec, before: Option<&ContainerSpec>) -> Result<(), Invalid> {
+/// Names the option, the position, the problem and similar names.
+pub fn check_spec_templates(
+    container: &ContainerSpec,
+    before: Option<&ContainerSpec>,
+) -> Result<(), Invalid> {
     let new = |text: &Text<'_>| !before.into_iter().flat_map(texts).any(|it| it == *text);
     let mut all = texts(container).filter(|text| may_be_template(text.2));
-    all.try_for_each(|text| match understood(text.2) {
-        Err(error) if new(&text) => Err(wrong(text.0, text.1, &error)),
+    all.try_for_each(|text| match parse_checked(text.2) {
+        Err(error) if new(&text) => Err(invalid_template(text.0, text.1, &error)),
         _ => Ok(()),
     })
 }
 
-fn wrong(option: &'static str, of: &str, error: &TemplateError) -> Invalid {
+fn invalid_template(option: &'static str, of: &str, error: &TemplateError) -> Invalid {
     // Volume options hold the passwords of network shares.
     let error = match option == "--mount" && !["source", "target"].contains(&of) {
         true => error.clone().redacted(),
@@ -149,17 +155,17 @@ fn wrong(option: &'static str, of: &str, error: &TemplateError) -> Invalid {
     }
 }
 
-/// Whose task it is and where it runs.
+/// A task with its service and node.
 struct Subject<'a> {
     service: ServiceId,
     service_name: &'a str,
-    around: &'a Surroundings,
+    around: &'a TemplateInputs,
     task: TaskId,
     slot: Slot,
 }
 
-impl Filling {
-    /// For an assigned task; nothing where its manager says that it has no templates.
+impl TemplateContext {
+    /// Returns the context of an assigned task, or `None` if the manager says that it has no templates.
     pub fn of(task: &AssignedTask) -> Option<Self> {
         let around = task.surroundings.as_deref()?;
         Some(Self::new(&Subject {
@@ -171,10 +177,10 @@ impl Filling {
         }))
     }
 
-    /// For a task of this service that could be.
+    /// Returns the context of a sample task of this service.
     pub fn sample(spec: &ServiceSpec) -> Self {
         let node = NodeId::new(1);
-        let around = Surroundings {
+        let around = TemplateInputs {
             node,
             hostname: "node-1".to_owned(),
             os: "linux".to_owned(),
@@ -216,12 +222,12 @@ impl Filling {
         }))
     }
 
-    /// The container with its templates filled.
+    /// Returns the container spec with its templates expanded.
     ///
     /// # Errors
-    /// Names the option, the place in it, what is wrong there and what is near.
+    /// Names the option, the position, the problem and similar names.
     pub fn container(&self, spec: &ContainerSpec) -> Result<ContainerSpec, Invalid> {
-        let (mut filled, mut left) = (spec.clone(), WORK);
+        let (mut filled, mut left) = (spec.clone(), RENDER_BUDGET);
         for entry in &mut filled.env {
             if let Some((name, value)) = entry.split_once('=') {
                 let value = self.field(("--env", name, value), &mut left)?;
@@ -257,20 +263,20 @@ impl Filling {
         }
     }
 
-    /// The text filled, within what is left of the work for a container.
+    /// Expands one text, within the container's remaining work budget.
     fn field(&self, (option, of, text): Text<'_>, left: &mut usize) -> Result<String, Invalid> {
         let Some(template) = template(text) else {
             return Ok(text.to_owned());
         };
         let filled = template.run_within(&self.0, left);
-        filled.map_err(|error| wrong(option, of, &error))
+        filled.map_err(|error| invalid_template(option, of, &error))
     }
 
-    /// A secret or config that is a template, filled. `container` is filled already; `contents` are those of the task's
-    /// secrets and configs, as they were given to the cluster.
+    /// Expands a templated secret or config. `container` is already expanded; `contents` returns the task's secrets and
+    /// configs unexpanded.
     ///
     /// # Errors
-    /// Says where and what is wrong, and what is near.
+    /// Names the position, the problem and similar names.
     pub fn file(
         &self,
         content: &Content,
@@ -281,25 +287,25 @@ impl Filling {
         template.check(&self.0)?;
         let ask = |function: &str, of: &str| {
             let found = match function {
-                "secret" => asked(&container.secrets, FileKind::Secret, of, contents),
-                "config" => asked(&container.configs, FileKind::Config, of, contents),
+                "secret" => referenced_content(&container.secrets, FileKind::Secret, of, contents),
+                "config" => referenced_content(&container.configs, FileKind::Config, of, contents),
                 _ => return Ok(variable(container, of)),
             };
-            // What was put together by the template may come out of a secret.
+            // A name computed by the template may come from a secret, so it is not shown.
             let told = template.text().contains(of);
             found.map_err(|why| match told {
                 true => why,
-                false => format!("the service is given no such {function}"),
+                false => format!("the service has no such {function}"),
             })
         };
         let text = template.run_with(&self.0, &ask)?;
         let most = FileKind::Config.most();
         if text.len() > most {
             let message = format!(
-                "it makes {} bytes, and a file has {most} at most",
+                "the output is {} bytes; the limit for a file is {most}",
                 text.len()
             );
-            return Err(at_the_begin(message));
+            return Err(error_at_start(message));
         }
         Ok(Content::new(text.into_bytes()))
     }
@@ -316,21 +322,21 @@ impl TemplateError {
     }
 }
 
-/// Checks a secret or config that is to be a template, whoever will use it.
+/// Validates a secret or config as a template, independently of any service.
 ///
 /// # Errors
-/// Says where and what is wrong, and what is near.
-pub fn readable(content: &Content) -> Result<(), TemplateError> {
-    read(content)?.check(&nobody().0)
+/// Names the position, the problem and similar names.
+pub fn check_file_template(content: &Content) -> Result<(), TemplateError> {
+    read(content)?.check(&generic_context().0)
 }
 
 fn read(content: &Content) -> Result<Template, TemplateError> {
     let text = std::str::from_utf8(content.bytes());
-    let text = text.map_err(|_| at_the_begin("a template must be text in UTF-8".to_owned()))?;
+    let text = text.map_err(|_| error_at_start("a template must be UTF-8 text".to_owned()))?;
     Template::read_as(Dialect::File, text)
 }
 
-fn at_the_begin(message: String) -> TemplateError {
+fn error_at_start(message: String) -> TemplateError {
     TemplateError {
         line: 1,
         column: 1,
@@ -338,7 +344,7 @@ fn at_the_begin(message: String) -> TemplateError {
     }
 }
 
-/// The variable of the service; empty where it sets none of that name, as in Docker.
+/// Returns an environment variable of the service, or an empty string if it is unset, as in Docker.
 fn variable(container: &ContainerSpec, name: &str) -> String {
     let entries = container.env.iter().rev();
     let mut set = entries.filter_map(|entry| entry.split_once('='));
@@ -346,8 +352,8 @@ fn variable(container: &ContainerSpec, name: &str) -> String {
     found.map_or("", |(_, value)| value).to_owned()
 }
 
-/// What is in a secret or config of the service, by its target as Docker names it, or by its own name.
-fn asked<I: Copy + Into<FileId>>(
+/// Returns the content of one of the service's secrets or configs, by its target as in Docker, or by its name.
+fn referenced_content<I: Copy + Into<FileId>>(
     uses: &[FileUse<I>],
     kind: FileKind,
     name: &str,
@@ -357,20 +363,21 @@ fn asked<I: Copy + Into<FileId>>(
     let found = uses.iter().find(shown);
     let found = found.or_else(|| uses.iter().find(|used| used.name == name));
     let Some(found) = found else {
-        let close = near(name, uses.iter().map(|used| used.name.as_str()));
+        let close = similar_names(name, uses.iter().map(|used| used.name.as_str()));
         let meant = close
             .first()
             .map(|name| format!("; did you mean \"{name}\"?"));
         return Err(format!(
-            "the service is given no {kind} \"{name}\"{}",
+            "the service has no {kind} \"{name}\"{}",
             meant.unwrap_or_default()
         ));
     };
     let content = contents(found.id.into());
-    let content = content.ok_or_else(|| format!("{kind} \"{name}\" is not here"))?;
+    let content =
+        content.ok_or_else(|| format!("the content of {kind} \"{name}\" is not available"))?;
     let text = std::str::from_utf8(content.bytes());
     text.map(str::to_owned)
-        .map_err(|_| format!("{kind} \"{name}\" is no text in UTF-8"))
+        .map_err(|_| format!("{kind} \"{name}\" is not UTF-8 text"))
 }
 
 #[cfg(test)]

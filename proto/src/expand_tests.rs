@@ -1,4 +1,4 @@
-//! What of Docker's templates is filled, and what is said of wrong ones.
+//! Expansion of Docker's templates, and the errors for invalid ones.
 
 use super::*;
 use crate::ids::{ConfigId, SecretId};
@@ -14,8 +14,9 @@ fn service(edit: impl FnOnce(&mut ContainerSpec)) -> ServiceSpec {
 
 fn filled(edit: impl FnOnce(&mut ContainerSpec)) -> Result<ContainerSpec, String> {
     let spec = service(edit);
-    let right = written(&spec.task.container, None);
-    let filled = right.and_then(|()| Filling::sample(&spec).container(&spec.task.container));
+    let right = check_spec_templates(&spec.task.container, None);
+    let filled =
+        right.and_then(|()| TemplateContext::sample(&spec).container(&spec.task.container));
     filled.map_err(|error| error.to_string())
 }
 
@@ -126,7 +127,7 @@ fn file(template: &str) -> Result<String, String> {
     });
     let contents = |id: FileId| Some(Content::new(format!("{}!", id.kind()).into_bytes()));
     let content = Content::new(template.as_bytes().to_vec());
-    let filled = Filling::sample(&spec).file(&content, &spec.task.container, &contents);
+    let filled = TemplateContext::sample(&spec).file(&content, &spec.task.container, &contents);
     let filled = filled.map_err(|error| error.to_string())?;
     Ok(String::from_utf8_lossy(filled.bytes()).into_owned())
 }
@@ -141,7 +142,7 @@ fn files_ask_for_variables_secrets_and_configs() {
         assert_eq!(file(template).as_deref(), Ok(expected));
     }
     let error = file("{{secret \"db-kye\"}}").unwrap_err();
-    let words = "given no secret \"db-kye\"; did you mean \"db-key\"?";
+    let words = "has no secret \"db-kye\"; did you mean \"db-key\"?";
     assert!(error.contains(words), "{error}");
 }
 
@@ -153,12 +154,12 @@ fn what_was_written_before_there_were_templates_stays_as_it_is() {
         container
     };
     let old = container("FORMAT={{ .Data }}");
-    assert!(written(&old, None).is_err());
-    assert_eq!(written(&old, Some(&old)), Ok(()));
-    assert!(written(&container("FORMAT={{ .Date }}"), Some(&old)).is_err());
+    assert!(check_spec_templates(&old, None).is_err());
+    assert_eq!(check_spec_templates(&old, Some(&old)), Ok(()));
+    assert!(check_spec_templates(&container("FORMAT={{ .Date }}"), Some(&old)).is_err());
     assert!(!has_templates(&old));
     assert!(has_templates(&container("A={{.Task.Slot}}")));
-    let filled = Filling::sample(&service(|_| ())).container(&old);
+    let filled = TemplateContext::sample(&service(|_| ())).container(&old);
     assert_eq!(filled, Ok(old));
 }
 
@@ -185,7 +186,7 @@ fn a_template_that_grows_without_end_is_ended() {
     assert!(entries(1).unwrap_err().contains("does too much"));
     let text = "x".repeat(300);
     let large = format!("{{{{range split (printf \"%4096d\" 1) \"\"}}}}{text}{{{{end}}}}");
-    assert!(file(&large).unwrap_err().contains("at most"));
+    assert!(file(&large).unwrap_err().contains("the limit for a file"));
     // One of them may be so large, and all together not.
     assert!(env(&format!("A={large}")).is_ok());
     let many = filled(|container| container.env = vec![format!("A={large}"); 60]);
@@ -202,7 +203,9 @@ fn a_template_that_grows_without_end_is_ended() {
 
 #[test]
 fn a_file_is_checked_whoever_will_use_it() {
-    let check = |text: &[u8]| readable(&Content::new(text.to_vec())).map_err(|it| it.to_string());
+    let check = |text: &[u8]| {
+        check_file_template(&Content::new(text.to_vec())).map_err(|it| it.to_string())
+    };
     assert_eq!(check(b"{{.Service.Labels.any}} {{secret \"any\"}}"), Ok(()));
     assert!(
         check(b"{{scret \"any\"}}")

@@ -1,8 +1,8 @@
-//! Secrets and configs as the cluster keeps them: content under a name, with revisions. Pure.
+//! Secrets and configs: named content with revisions. Pure.
 //!
-//! Both are files that containers are given. A secret's content is never shown to a user and never printed; it
-//! goes only to nodes with a task that uses it. What a service uses is pinned to a revision; a revision made in
-//! place takes over from the one before, one that rolls out does not.
+//! Both are files provided to containers. A secret's content is never shown to users or printed, and is sent only to
+//! nodes with a task that uses it. A service's reference is pinned to a revision; an in-place revision supersedes the
+//! previous one, but a rolling one does not.
 
 use std::fmt;
 use std::sync::Arc;
@@ -12,16 +12,18 @@ use zeroize::Zeroizing;
 use crate::ids::{ConfigId, SecretId};
 use crate::time::WallTime;
 
+#[doc(hidden)]
+pub use crate::compat::in_file::*;
 use std::collections::BTreeMap;
 
-/// Most bytes of a secret: Docker's 500 KiB.
-pub const LARGEST_SECRET: usize = 500 * 1024;
-/// Most bytes of a config: Docker's 1,000 KiB.
-pub const LARGEST_CONFIG: usize = 1000 * 1024;
-/// Revisions that are told of a file besides those whose content is kept.
-pub const FILE_REVISIONS_TOLD: usize = 12;
+/// Maximum size of a secret: 500 KiB, as in Docker.
+pub const MAX_SECRET_BYTES: usize = 500 * 1024;
+/// Maximum size of a config: 1,000 KiB, as in Docker.
+pub const MAX_CONFIG_BYTES: usize = 1000 * 1024;
+/// Number of revisions listed for a file, besides those whose content is still stored.
+pub const FILE_REVISIONS_KEPT: usize = 12;
 
-/// What kind of file it is.
+/// Whether a file is a secret or a config.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum FileKind {
     /// Its content is never shown.
@@ -31,18 +33,18 @@ pub enum FileKind {
 }
 
 impl FileKind {
-    /// Both of them.
+    /// Both kinds.
     pub const ALL: [Self; 2] = [Self::Secret, Self::Config];
 
-    /// Most bytes of content.
+    /// Returns the maximum content size in bytes.
     pub const fn most(self) -> usize {
         match self {
-            Self::Secret => LARGEST_SECRET,
-            Self::Config => LARGEST_CONFIG,
+            Self::Secret => MAX_SECRET_BYTES,
+            Self::Config => MAX_CONFIG_BYTES,
         }
     }
 
-    /// Where a file of this name shows in a container by default.
+    /// Returns the default path in a container for a file with this name.
     pub fn target(self, name: &str) -> String {
         match self {
             Self::Secret => format!("/run/secrets/{name}"),
@@ -114,12 +116,12 @@ impl fmt::Debug for FileId {
     }
 }
 
-/// What is in a file. Shared, never printed, and overwritten in memory when the last one lets go of it.
+/// The content of a file. It is shared, never printed, and zeroed when the last reference is dropped.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Content(Arc<Zeroizing<Vec<u8>>>);
 
 impl Content {
-    /// With these bytes.
+    /// Wraps `bytes`.
     pub fn new(bytes: Vec<u8>) -> Self {
         Self(Arc::new(Zeroizing::new(bytes)))
     }
@@ -136,60 +138,60 @@ impl fmt::Debug for Content {
     }
 }
 
-/// What a user says of a secret or config, besides its content.
+/// The user's spec of a secret or config, without its content.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct FileSpec {
-    /// Its name: one secret, and one config, of a name.
+    /// Its name, unique among files of the same kind.
     pub name: String,
     /// The user's labels.
     pub labels: BTreeMap<String, String>,
-    /// Its content is a template in the language of Go's (`--template-driver golang`), filled for each task.
+    /// Whether its content is a Go template (`--template-driver golang`), expanded for each task.
     pub template: bool,
 }
 
-/// A secret or config as the cluster keeps it. Its contents stand beside it, by revision.
+/// A secret or config as stored in the cluster state. Its contents are stored separately, by revision.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct File {
-    /// Random.
+    /// A random id.
     pub id: FileId,
     /// Log index of the last change.
     pub version: u64,
-    /// When it was made.
+    /// When it was created.
     pub created: WallTime,
     /// When it last changed.
     pub updated: WallTime,
-    /// What the user says of it.
+    /// The user's spec.
     pub spec: FileSpec,
     /// Ascending by number; the last is the newest. Never empty.
     pub revisions: Vec<FileRevision>,
 }
 
-/// One content that a file has had.
+/// One revision of a file's content.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct FileRevision {
-    /// From 1.
+    /// The revision number, starting at 1.
     pub number: u64,
-    /// When it was made.
+    /// When it was created.
     pub at: WallTime,
-    /// Who made it, as `user@host`; empty where nobody is known.
+    /// Its author, as `user@host`; empty if unknown.
     pub by: String,
     /// Bytes of its content.
     pub size: u64,
-    /// How it takes over from the one before.
+    /// How it replaces the previous revision.
     pub rotation: Rotation,
     /// A stack deploy made it: a rollback may return to the content before. Any other rotation revokes that.
     pub keeps_previous: bool,
 }
 
-/// How a new content takes the place of the one before.
+/// How new content replaces the previous content.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Rotation {
-    /// The file is replaced in containers that run, then their first process gets the signal, if one is named.
+    /// The file is replaced in running containers, and their main process then gets the signal, if one is given.
     InPlace {
         /// Such as 1, SIGHUP.
         signal: Option<i32>,
     },
-    /// Containers that run keep what they have; services that use it are updated to it.
+    /// Running containers keep the old content; services that use the file get a rolling update.
     Rolling,
 }
 
@@ -199,8 +201,8 @@ impl File {
         self.revisions.last().map_or(0, |newest| newest.number)
     }
 
-    /// The revision that a use which begins at `pinned` has now: the last that was made in place from there on,
-    /// or the newest where that content is not kept (`kept`) any more.
+    /// Returns the revision that a reference pinned at `pinned` resolves to: the last of the in-place revisions that
+    /// directly follow it, or the newest if `kept` says that this content is gone.
     pub fn resolve(&self, pinned: Option<u64>, kept: impl Fn(u64) -> bool) -> u64 {
         let newest = self.newest();
         let Some(pinned) = pinned else {
@@ -214,12 +216,12 @@ impl File {
 
     /// Whether a rollback may return to the content of `revision`: it is recent, and nothing since has revoked it.
     pub fn restorable(&self, revision: u64) -> bool {
-        let recent = self.revisions.iter().rev().take(FILE_REVISIONS_TOLD - 1);
+        let recent = self.revisions.iter().rev().take(FILE_REVISIONS_KEPT - 1);
         let mut unrevoked = recent.take_while(|it| it.keeps_previous);
         unrevoked.any(|it| it.number.checked_sub(1) == Some(revision))
     }
 
-    /// The last revision up to `revision` that came with a signal, and that signal.
+    /// Returns the latest revision up to `revision` that has a signal, and that signal.
     pub fn signalled(&self, revision: u64) -> Option<(u64, i32)> {
         let before = self.revisions.iter().rev();
         let mut before = before.filter(|it| it.number <= revision);

@@ -1,4 +1,4 @@
-//! Which revision a use has, and that nothing prints a content.
+//! References resolve to the right revision, and content is never printed.
 
 use super::*;
 

@@ -1,16 +1,16 @@
-//! Distinct id types: one cannot be passed for another.
+//! Distinct id types, so that one cannot be passed for another.
 //!
-//! An id is 128 random bits, written as 25 digits of base 36, as Docker's users know it. Ids are made by
-//! whoever proposes (from the system's randomness, or from a seed in simulation), never here.
+//! An id is 128 random bits, written as 25 base-36 digits as in Docker. The proposer generates ids, from system
+//! randomness or from a seed in simulation; this module never does.
 
 use std::fmt;
 use std::str::FromStr;
 
-/// Digits of a written id.
+/// Length of a formatted id.
 const WIDTH: usize = 25;
 const DIGITS: &[u8; 36] = b"0123456789abcdefghijklmnopqrstuvwxyz";
-/// Digits of a task's id that make a host name, as many as with Docker.
-const HOSTNAME: usize = 12;
+/// Number of digits of a task id that form its hostname, as in Docker.
+const HOSTNAME_LEN: usize = 12;
 
 /// Why a text is not an id.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -19,7 +19,7 @@ pub struct IdError {
     text: String,
 }
 
-/// Twelve digits fit into 64 bits: a division of 128 takes ten times as long.
+/// Formats twelve digits at a time, which fit in 64 bits; 128-bit division is ten times slower.
 fn write_id(value: u128, f: &mut fmt::Formatter<'_>) -> fmt::Result {
     const HALF: u128 = 36_u128.pow(12);
     let mut text = [b'0'; WIDTH];
@@ -54,7 +54,7 @@ macro_rules! id {
     ($(#[$doc:meta])* $name:ident) => {
         $(#[$doc])*
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-        // Aligned to 16 bytes, a third of many keys in a manager's tables would be padding.
+        // With 16-byte alignment, a third of many keys in a manager's tables would be padding.
         #[repr(Rust, packed(8))]
         pub struct $name(u128);
 
@@ -93,11 +93,11 @@ macro_rules! id {
 }
 
 id!(
-    /// A cluster: all that one `swarm init` and its joins made.
+    /// A cluster, created by one `swarm init`.
     ClusterId
 );
 id!(
-    /// A machine in a cluster; random and never used again.
+    /// A node. The id is random and never reused.
     NodeId
 );
 id!(
@@ -105,14 +105,14 @@ id!(
     ServiceId
 );
 id!(
-    /// A task: one run of a spec on one node. Its container bears the same id.
+    /// A task: one run of a spec on one node. Its container has the same id.
     TaskId
 );
 
 impl TaskId {
-    /// The host name of its container where its service gives it none.
+    /// Returns the default hostname of the task's container.
     pub fn hostname(self) -> String {
-        self.to_string().chars().take(HOSTNAME).collect()
+        self.to_string().chars().take(HOSTNAME_LEN).collect()
     }
 }
 
@@ -129,7 +129,7 @@ id!(
     ConfigId
 );
 id!(
-    /// What lets somebody from outside of the nodes in.
+    /// An access token.
     TokenId
 );
 id!(
@@ -137,11 +137,11 @@ id!(
     DrillId
 );
 id!(
-    /// One command of a user: repeating it gets the first answer.
+    /// One user command. A retry with the same id gets the original answer.
     RequestId
 );
 
-/// A manager's number in the Raft group: random, never used again, not even after removal.
+/// A manager's id in the Raft group. It is random and never reused, even after removal.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct RaftId(pub u64);
 

@@ -50,7 +50,7 @@ impl FromStr for Digest {
 pub struct ImageRef {
     /// Familiar name with its tag, such as `nginx:1.25` or `skep/hello:latest`.
     pub name: String,
-    /// Digest of the manifest: what really runs. Set once, by a manager, when a service is created or updated.
+    /// Digest of the manifest that actually runs. A manager resolves it once, when a service is created or updated.
     pub digest: Option<Digest>,
 }
 
@@ -64,7 +64,7 @@ impl fmt::Display for ImageRef {
 /// Name of the image that every node has built in.
 pub const BUILT_IN: &str = "skep/hello:latest";
 
-/// An image name known in the whole cluster: what `image load` and `image import` propose.
+/// A cluster-wide image name, as proposed by `image load` and `image import`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Image {
     /// Name with its tag.
@@ -73,17 +73,18 @@ pub struct Image {
     pub digest: Digest,
     /// Bytes of manifest, configuration and layers together.
     pub size: u64,
-    /// The worker that named it so: then its registry counts before that. `None` where it was brought to a manager.
+    /// The worker that created the name, in which case the registry takes precedence. `None` if the image was loaded on
+    /// a manager.
     pub named_by: Option<NodeId>,
 }
 
-/// The registry of names that name none.
+/// The registry for image names without one.
 pub const DEFAULT_REGISTRY: &str = "docker.io";
-/// Where [`DEFAULT_REGISTRY`] answers.
+/// The host that serves [`DEFAULT_REGISTRY`].
 pub const DEFAULT_HOST: &str = "registry-1.docker.io";
 
-/// The registry of an image's name, as configuration files call it, and the rest of the name. Docker's rules: the
-/// first part is a host when it has a dot, a colon or a capital letter, or is `localhost`.
+/// Splits an image name into its registry, as configuration files name it, and the rest. As in Docker, the first part
+/// is a host if it has a dot, a colon or a capital letter, or is `localhost`.
 pub fn split_registry(name: &str) -> (&str, &str) {
     match name.split_once('/') {
         Some((host, rest)) if is_host(host) => (normal_registry(host), rest),
@@ -103,14 +104,14 @@ fn is_host(text: &str) -> bool {
     text == "localhost" || text.contains(['.', ':']) || text.chars().any(char::is_uppercase)
 }
 
-/// What proves to a registry who asks. Printed, it shows nothing of it.
+/// Registry credentials. They are redacted in debug output.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct RegistryAuth {
     /// Empty with an identity token.
     pub username: String,
     /// Empty with an identity token.
     pub password: String,
-    /// What a login gave in place of a password; empty where there is none.
+    /// The token that a login returned instead of a password; empty if there is none.
     pub identity_token: String,
 }
 
@@ -120,7 +121,7 @@ impl fmt::Debug for RegistryAuth {
     }
 }
 
-/// Prefixes that mean the default registry and are not written.
+/// Prefixes that denote the default registry and are omitted from familiar names.
 const DEFAULTS: [&str; 4] = [
     "docker.io/library/",
     "index.docker.io/library/",

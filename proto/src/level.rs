@@ -1,43 +1,43 @@
-//! Feature levels: what a release knows, as a number that rises with releases.
+//! Feature levels: a number that rises with releases and says which features a release supports.
 //!
-//! A cluster has a level that all its managers know. What came later than the first level is refused while the
-//! cluster is below it, and a node that does not know it gets no such task.
+//! A cluster has a level that all its managers support. A feature above the cluster's level is rejected, and a node
+//! that does not support a feature gets no task that needs it.
 
 use std::fmt;
 
-/// What every release knows.
+/// The level that every release supports.
 pub const FIRST: u32 = 1;
-/// What this release knows.
+/// The level that this release supports.
 pub const KNOWN: u32 = 6;
 
-/// What came later than [`FIRST`].
+/// A feature added after level [`FIRST`].
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Feature {
     /// Secrets and configs.
     Files,
-    /// Tokens of users.
+    /// Access tokens.
     Tokens,
     /// Failover drills.
     Drills,
-    /// Managers that are locked when they start.
+    /// Autolock: managers are locked when they start.
     Autolock,
-    /// Updates that hold after some tasks.
+    /// Canary updates, which pause after some tasks.
     Canaries,
-    /// A root that takes the place of another.
+    /// Root CA rotation.
     RootRotation,
     /// Templates in specs, secrets and configs.
     Templates,
     /// Jobs that run before updates.
     JobsBefore,
-    /// Removals of networks that only tasks of the past were on.
+    /// Removal of networks that only finished tasks used.
     PastNetworks,
-    /// Nodes that stay known as removed.
+    /// A record of removed nodes.
     Removals,
-    /// A changed service written without the revisions that stay.
+    /// A changed service is written without its retained revisions.
     Revisions,
-    /// Names of images with the worker that gave them.
+    /// Image names record the worker that created them.
     WorkersNames,
-    /// Ranges of addresses in constraints.
+    /// Address ranges in constraints.
     Ranges,
     /// Revisions marked as abandoned, and contents of secrets and configs that are kept for rollbacks.
     RollbackTargets,
@@ -56,7 +56,7 @@ pub enum Feature {
 }
 
 impl Feature {
-    /// From which level on it is known.
+    /// Returns the first level that supports it.
     pub fn level(self) -> u32 {
         match self {
             Self::Files
@@ -79,25 +79,25 @@ impl fmt::Display for Feature {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Files => "secrets and configs",
-            Self::Tokens => "tokens of users",
+            Self::Tokens => "access tokens",
             Self::Drills => "drills",
             Self::Autolock => "autolock",
             Self::Canaries => "canaries",
-            Self::RootRotation => "rotations of the root",
+            Self::RootRotation => "root CA rotations",
             Self::Templates => "templates",
             Self::PacedNodes => "node statuses that record a mass node loss",
             Self::TmpfsOptions => "tmpfs options",
             Self::JobsBefore => "jobs before updates",
-            Self::PastNetworks => "removals of networks that only tasks of the past were on",
-            Self::Removals => "nodes that stay known as removed",
-            Self::Ranges => "ranges of addresses in constraints",
+            Self::PastNetworks => "removals of networks that only finished tasks used",
+            Self::Removals => "records of removed nodes",
+            Self::Ranges => "address ranges in constraints",
             Self::TaggedRecords => "node records with field tags",
             Self::DrillKills => "drill kills that do not count as failures",
             Self::RollbackTargets => "rollbacks to the last version that ran",
             Self::KeptTasks => "tasks that are kept through a scale-down or a new constraint",
-            Self::Revisions => "revisions written alone",
+            Self::Revisions => "incremental service revisions",
             Self::ServicePatches => "service patches",
-            Self::WorkersNames => "names of images with the worker that gave them",
+            Self::WorkersNames => "image names created by workers",
         })
     }
 }

@@ -1,17 +1,18 @@
-//! The language that skep's managers, workers and users share.
+//! The types that skep's managers, workers and clients share.
 //!
-//! Here are the ids, the specs a user writes, the objects a cluster keeps, the ladder a task climbs, what a
-//! node is told to run and what its network must look like. `wire` holds the generated messages and the
-//! one door that converts between them and these types; outside that door nobody names a generated type.
+//! These are ids, specs, cluster objects, task states, assignments and network views. `wire` holds the generated
+//! messages and the only conversions between them and these types; generated types stay at that boundary.
 //!
-//! Proto knows nobody: it imports no other room, asks no clock and opens no file.
+//! This crate depends on no other skep crate, uses no clock and opens no file.
 
 pub mod assignment;
 pub mod channel;
 pub mod cluster;
+mod compat;
 pub mod constraint;
 pub mod difference;
 pub mod drill;
+pub mod error;
 pub mod event;
 pub mod expand;
 pub mod file;
@@ -21,14 +22,15 @@ pub mod level;
 pub mod limits;
 pub mod log;
 pub mod login;
-pub mod near;
 pub mod network;
 pub mod node;
+pub mod pair;
 pub mod port;
 pub mod resources;
 pub mod rollout;
 pub mod service;
 pub mod spec;
+pub mod suggest;
 pub mod task;
 pub mod template;
 pub mod time;
@@ -38,3 +40,5 @@ pub mod unlock;
 pub mod validate;
 pub mod view;
 pub mod wire;
+#[doc(hidden)]
+pub use crate::compat::in_root::*;

@@ -86,8 +86,8 @@ limits! {
     /// A log entry holds two specs (a service and its pre-update job) and the state of an update.
     SPEC = 384 * KIB, Bytes, "size of a service spec";
     /// One DNS label.
-    NAME = validate::LONGEST_NAME, Bytes, "length of a service, network or token name";
-    REPLICAS = validate::MOST_REPLICAS as usize, Count, "number of replicas";
+    NAME = validate::MAX_NAME, Bytes, "length of a service, network or token name";
+    REPLICAS = validate::MAX_REPLICAS as usize, Count, "number of replicas";
     /// Host, path, tag and digest, each at its longest.
     IMAGE = KIB, Bytes, "length of an image reference";
     /// The kernel starts no program with a longer one (`MAX_ARG_STRLEN`, less the final zero).
@@ -112,10 +112,10 @@ limits! {
     PORT_BACKENDS = 250_000, Count, "number of ingress ports times replicas";
     /// Each is compared with every node whenever a task is placed.
     CONSTRAINTS = 256, Count, "number of constraints, alternatives included";
-    SPREADS = validate::MOST_SPREADS, Count, "number of placement preferences";
+    SPREADS = validate::MAX_SPREADS, Count, "number of placement preferences";
     /// A service keeps two for each registry.
     LOGIN = 16 * KIB, Bytes, "size of a registry login";
-    TEMPLATE_WORK = template::WORK, Bytes, "work of the templates of a task or file";
+    TEMPLATE_WORK = template::RENDER_BUDGET, Bytes, "work of the templates of a task or file";
     /// Managers fill it for every task's DNS record.
     HOSTNAME_WORK = MIB, Bytes, "work of a host name template";
     /// The longest that Docker can express: 292 years.
@@ -130,15 +130,15 @@ limits! {
     SPECS_IN_USE = 16 * MIB, Bytes, "size of the specs in use by the tasks of a service";
 
     FILE_NAME = 64, Bytes, "length of a secret or config name";
-    SECRET = file::LARGEST_SECRET, Bytes, "size of a secret";
-    CONFIG = file::LARGEST_CONFIG, Bytes, "size of a config";
+    SECRET = file::MAX_SECRET_BYTES, Bytes, "size of a secret";
+    CONFIG = file::MAX_CONFIG_BYTES, Bytes, "size of a config";
     /// They share a log entry with the largest config.
     FILE_LABELS_SIZE = 16 * KIB, Bytes, "size of the labels of a secret or config";
-    TOKENS = token::MOST_TOKENS, Count, "number of tokens";
-    TOKEN_SERVICES = token::MOST_SERVICES, Count, "number of services of a token";
-    TOKEN_IMAGES = token::MOST_IMAGES, Count, "number of image patterns of a token";
+    TOKENS = token::MAX_TOKENS, Count, "number of tokens";
+    TOKEN_SERVICES = token::MAX_SERVICES, Count, "number of services of a token";
+    TOKEN_IMAGES = token::MAX_IMAGES, Count, "number of image patterns of a token";
     IMAGE_PATTERN = 255, Bytes, "length of an image pattern";
-    DRILL_REPORT = drill::REPORT_AT_MOST, Bytes, "size of a drill report";
+    DRILL_REPORT = drill::MAX_REPORT_BYTES, Bytes, "size of a drill report";
 
     /// With the node's labels, its description fits one change to the cluster.
     NODE_VOLUMES = 512 * KIB, Bytes, "size of the volume names of a node";

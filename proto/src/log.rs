@@ -1,33 +1,35 @@
-//! What a log driver's options mean. Pure.
+//! Parses log driver options. Pure.
 
+#[doc(hidden)]
+pub use crate::compat::in_log::*;
 use crate::spec::LogDriver;
 
-/// How a container's output is kept.
+/// How a container's output is stored.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum LogKeeping {
+pub enum LogRetention {
     /// In files on its node.
     Files {
-        /// Bytes after which a new file is begun; the largest number for no bound.
+        /// Size in bytes at which the file is rotated; `u64::MAX` for no limit.
         max_bytes: u64,
-        /// Files at most; at least one.
+        /// Maximum number of files; at least one.
         max_files: u32,
     },
-    /// Not at all.
+    /// It is discarded.
     None,
 }
 
-impl LogKeeping {
-    /// Without a driver: as json-file, but bounded, since an unbounded log fills a disk one day.
+impl LogRetention {
+    /// The default without a driver: like json-file, but limited, because an unlimited log eventually fills the disk.
     pub const DEFAULT: Self = Self::Files {
         max_bytes: 10 << 20,
         max_files: 3,
     };
 
-    /// What a driver with its options means, by Docker's names and defaults: json-file is unbounded, local
-    /// keeps five files of 20 MiB. Both write the same files, Docker's lines of JSON, uncompressed.
+    /// Interprets a driver and its options with Docker's names and defaults: json-file is unlimited, and local keeps
+    /// five files of 20 MiB. Both write Docker's JSON lines, uncompressed.
     ///
     /// # Errors
-    /// Names the driver or option that is not known, or has no such value.
+    /// Names the unknown driver or option, or the invalid value.
     pub fn of(driver: Option<&LogDriver>) -> Result<Self, String> {
         let Some(driver) = driver else {
             return Ok(Self::DEFAULT);
@@ -38,12 +40,14 @@ impl LogKeeping {
             "none" => {
                 return match driver.options.keys().next() {
                     None => Ok(Self::None),
-                    Some(name) => Err(format!("log driver none takes no option, so not {name}")),
+                    Some(name) => Err(format!(
+                        "log driver none takes no options, but {name} was given"
+                    )),
                 };
             }
             other => {
                 return Err(format!(
-                    "log driver \"{other}\" is not offered; use json-file, local or none"
+                    "log driver \"{other}\" is not supported; use json-file, local or none"
                 ));
             }
         };
@@ -51,17 +55,19 @@ impl LogKeeping {
         for (name, value) in &driver.options {
             match name.as_str() {
                 "max-size" if value == "-1" => max_bytes = u64::MAX,
-                "max-size" => max_bytes = size(value).ok_or_else(|| wrong(name, value, "10m"))?,
+                "max-size" => {
+                    max_bytes = size(value).ok_or_else(|| invalid_value(name, value, "10m"))?
+                }
                 "max-file" => {
                     let number = value
                         .parse()
                         .ok()
                         .filter(|number| (1..=10_000).contains(number));
-                    max_files = number.ok_or_else(|| wrong(name, value, "3"))?;
+                    max_files = number.ok_or_else(|| invalid_value(name, value, "3"))?;
                 }
                 _ => {
                     return Err(format!(
-                        "log driver {} has no option {name} here; it takes max-size and max-file",
+                        "log driver {} does not support the option {name}; it takes max-size and max-file",
                         driver.name
                     ));
                 }
@@ -77,11 +83,11 @@ impl LogKeeping {
     }
 }
 
-fn wrong(name: &str, value: &str, example: &str) -> String {
-    format!("\"{value}\" is no value for the log option {name}; write it as {name}={example}")
+fn invalid_value(name: &str, value: &str, example: &str) -> String {
+    format!("invalid value \"{value}\" for the log option {name}; example: {name}={example}")
 }
 
-/// A size such as `10m`, in powers of 1024; at least a kibibyte, which holds a line.
+/// Parses a size such as `10m`, in powers of 1024. The minimum is 1 KiB, enough for a line.
 fn size(text: &str) -> Option<u64> {
     let lower = text.to_ascii_lowercase();
     let digits = lower.trim_end_matches(|letter: char| letter.is_ascii_alphabetic());
@@ -108,11 +114,11 @@ mod tests {
                 .map(|(k, v)| ((*k).into(), (*v).into()))
                 .collect(),
         };
-        match (LogKeeping::of(Some(&driver)), expected) {
+        match (LogRetention::of(Some(&driver)), expected) {
             (Ok(found), Ok((max_bytes, max_files))) => {
                 assert_eq!(
                     found,
-                    LogKeeping::Files {
+                    LogRetention::Files {
                         max_bytes,
                         max_files
                     }

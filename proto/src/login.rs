@@ -1,24 +1,24 @@
-//! What a service shows the registries of its images, and nobody else.
+//! A service's registry credentials, which are sent only to their own registry.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::image::{RegistryAuth, split_registry};
 
-/// A service's logins: at most one for each registry, so that none is shown to another, and so that tasks of every
-/// revision have the newest.
+/// A service's logins, at most one per registry, so that none is sent to another registry and tasks of every revision
+/// use the newest.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Logins {
     /// By registry, as [`split_registry`] names it.
     pub by_registry: BTreeMap<String, Login>,
 }
 
-/// A login, and the one that it took the place of.
+/// A login and the one it replaced.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Login {
-    /// In use.
+    /// The current credentials.
     pub now: Arc<RegistryAuth>,
-    /// The one before, to go back to.
+    /// The previous credentials, for rollback.
     pub before: Option<Arc<RegistryAuth>>,
 }
 
@@ -29,7 +29,7 @@ impl Logins {
         Some(&login.now)
     }
 
-    /// Takes a login for the registry of an image, in place of the one that is there.
+    /// Sets the login for the registry of an image, replacing the current one.
     pub fn give(&mut self, image: &str, auth: RegistryAuth) {
         let old = self.by_registry.remove(split_registry(image).0);
         let login = match old {
@@ -43,7 +43,7 @@ impl Logins {
         self.by_registry.insert(registry, login);
     }
 
-    /// Goes back to the login before, for the registry of an image; `false` where there is none.
+    /// Reverts to the previous login for the registry of an image. Returns `false` if there is none.
     #[must_use]
     pub fn turn_back(&mut self, image: &str) -> bool {
         let login = self.by_registry.get_mut(split_registry(image).0);
@@ -57,7 +57,7 @@ impl Logins {
         true
     }
 
-    /// Forgets those for registries that none of these images is from.
+    /// Removes the logins for registries that none of these images uses.
     pub fn keep_for<'a>(&mut self, images: impl Iterator<Item = &'a str> + Clone) {
         let named = |registry: &str| {
             images
@@ -106,7 +106,7 @@ mod tests {
         logins.give("a.lan/app", auth("one"));
         assert!(!logins.turn_back("a.lan/app"));
         logins.give("a.lan/app", auth("two"));
-        // Given again it takes nobody's place.
+        // Setting the same login again keeps the previous one.
         logins.give("a.lan/app", auth("two"));
         assert!(logins.turn_back("a.lan/app"));
         assert_eq!(shown(&logins, "a.lan/app"), Some("one"));

@@ -1,10 +1,12 @@
-//! A network as the user asks for it and as the cluster keeps it.
+//! Network specs and network objects.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
 use ipnet::Ipv4Net;
 
+#[doc(hidden)]
+pub use crate::compat::in_network::*;
 use crate::ids::NetworkId;
 use crate::time::WallTime;
 
@@ -15,61 +17,62 @@ pub struct NetworkSpec {
     pub name: String,
     /// The user's labels.
     pub labels: BTreeMap<String, String>,
-    /// No way out through the host.
+    /// No egress through the host.
     pub internal: bool,
     /// Containers that are not tasks may be attached.
     pub attachable: bool,
-    /// The network of published ports; a cluster has one, made at its beginning.
+    /// Whether this is the ingress network. A cluster has one, created at initialization.
     pub ingress: bool,
-    /// The range to use; by default a /24 of the cluster's pool.
+    /// The subnet; by default a /24 from the cluster's pool.
     pub subnet: Option<Ipv4Net>,
-    /// The address kept for the gateway; by default the first of the range.
+    /// The address reserved for the gateway; by default the first of the subnet.
     pub gateway: Option<Ipv4Addr>,
-    /// Largest packet in bytes; by default 1450, which is 1500 less the 50 of VXLAN.
+    /// MTU in bytes; by default 1450, which is 1500 less the 50 bytes of VXLAN overhead.
     pub mtu: Option<u16>,
 }
 
 /// The default of [`NetworkSpec::mtu`].
 pub const OVERLAY_MTU: u16 = 1450;
-/// What it is called among Docker's options for the driver.
+/// The name of Docker's driver option for the MTU.
 pub const MTU_OPTION: &str = "com.docker.network.driver.mtu";
 
-/// A network as the cluster keeps it.
+/// A network as stored in the cluster state.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Network {
-    /// Random.
+    /// A random id.
     pub id: NetworkId,
     /// Log index of the last change to the object itself.
     pub version: u64,
-    /// When it was made.
+    /// When it was created.
     pub created: WallTime,
-    /// What the user asked for.
+    /// The user's spec.
     pub spec: NetworkSpec,
-    /// Range in use.
+    /// Its subnet.
     pub subnet: Ipv4Net,
-    /// Kept for the gateway.
+    /// The address reserved for the gateway.
     pub gateway: Ipv4Addr,
     /// VXLAN network identifier, from 4096.
     pub vni: u32,
-    /// The address given last: the next search goes on behind it, so that an address rests as long as it can.
+    /// The last allocated address. The next search starts after it, so that addresses are reused as late as possible.
     pub last_given: Ipv4Addr,
 }
 
-/// Why a cluster has no network of this name: in Docker each machine has one, and who names it wants another thing than
-/// an overlay.
+/// Returns why a network name is unsupported, if it is one of Docker's per-host networks. A user who names one does not
+/// want an overlay.
 #[must_use]
-pub fn not_offered(name: &str) -> Option<&'static str> {
+pub fn unsupported_reason(name: &str) -> Option<&'static str> {
     match name {
         "host" => Some(
-            "host networking is not offered: a task has interfaces of its own; leave the network out, and publish the \
-             ports that are to be open on the task's node in mode host",
+            "host networking is not offered: each task has its own interfaces; omit the network, and publish ports \
+             with mode=host to open them on the task's node",
         ),
         "bridge" => Some(
-            "neither host networking nor Docker's bridge is offered; leave the network out: a service without one \
-             reaches the outside too",
+            "host networking and Docker's bridge network are not supported; omit the network: a service without \
+             one still has external access",
         ),
         "none" => Some(
-            "neither host networking nor Docker's none is offered; a network made with --internal has no way out",
+            "host networking and Docker's none network are not supported; to block external access, use a network \
+             created with --internal",
         ),
         _ => None,
     }

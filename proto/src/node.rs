@@ -1,53 +1,55 @@
-//! A machine in the cluster.
+//! Cluster nodes.
 
 use std::collections::BTreeMap;
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 
+#[doc(hidden)]
+pub use crate::compat::in_node::*;
 use crate::ids::{NodeId, RaftId};
 use crate::level::{self, Feature};
 use crate::resources::Resources;
 use crate::time::{ClusterTime, WallTime};
 
-/// A node as the cluster keeps it.
+/// A node as stored in the cluster state.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Node {
-    /// Random, never used again; also the CN of its certificate.
+    /// A random id that is never reused; also the CN of its certificate.
     pub id: NodeId,
     /// Log index of the last change.
     pub version: u64,
     /// When it joined.
     pub created: WallTime,
-    /// What the user wants of it.
+    /// The user's spec.
     pub spec: NodeSpec,
-    /// What it says of itself.
+    /// The description that the node reports.
     pub description: NodeDescription,
-    /// Where other nodes reach it: control and data path.
+    /// Its advertised address, for both control and data path.
     pub address: IpAddr,
-    /// Whether it is there.
+    /// Whether it is up.
     pub status: NodeStatus,
-    /// Small number, unique in the cluster and given again only after removal: part of gateway MAC addresses.
+    /// A small number used in gateway MAC addresses. Unique in the cluster, and reused only after the node is removed.
     pub number: u16,
-    /// Set while it may be a member of the Raft group: from when it asked to become one until it is out.
+    /// Set while it may be a member of the Raft group: from its request to join until its removal.
     pub manager: Option<ManagerStatus>,
 }
 
 impl Node {
-    /// What it is in the cluster.
-    pub fn place(&self) -> Place {
-        Place {
+    /// Returns its role and Raft membership.
+    pub fn place(&self) -> NodeMembership {
+        NodeMembership {
             role: self.spec.role,
             raft: self.manager.as_ref().map(|manager| manager.raft),
         }
     }
 
-    /// Whether it is a manager that decides: it is to be one, and has its number in the Raft group.
+    /// Returns whether it is an active manager: it has the manager role and a Raft id.
     pub fn manages(&self) -> bool {
         self.spec.role == Role::Manager && self.manager.is_some()
     }
 
-    /// Where its door for other nodes is, as far as it is known: a manager's is where it joined with, a
-    /// worker's is what it said when its session opened.
+    /// Returns the address of its cluster listener, if known. A manager's is the one it joined with; a worker's is
+    /// reported when its session opens.
     pub fn door(&self) -> Option<SocketAddr> {
         let said = |port| SocketAddr::new(self.address, port);
         let manager = self.manager.as_ref().map(|manager| manager.address);
@@ -55,33 +57,33 @@ impl Node {
     }
 }
 
-/// What the user wants of a node.
+/// The user's settings for a node.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct NodeSpec {
     /// The user's labels.
     pub labels: BTreeMap<String, String>,
-    /// What it is to be. The role is what is said here; a certificate's OU is only a claim.
+    /// Its desired role. This is authoritative; a certificate's OU is only a claim.
     pub role: Role,
     /// Whether it gets tasks.
     pub availability: Availability,
 }
 
-/// What a node is in the cluster.
+/// A node's role in the cluster.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Role {
     /// Runs tasks.
     Worker,
-    /// Runs tasks and takes part in decisions.
+    /// Runs tasks and is a member of the Raft group.
     Manager,
 }
 
-/// What a node is to be, and whether it has a number in the Raft group. One without the other is on its way: a
-/// manager without a number has yet to ask for it, a worker with one is being taken out.
+/// A node's desired role and Raft id. A mismatch is a transition: a manager without an id has yet to request one, and a
+/// worker with one is being demoted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Place {
-    /// What it is to be.
+pub struct NodeMembership {
+    /// Its desired role.
     pub role: Role,
-    /// Its number in the Raft group, for as long as it may be a member.
+    /// Its Raft id, for as long as it may be a member.
     pub raft: Option<RaftId>,
 }
 
@@ -99,17 +101,17 @@ impl fmt::Display for Role {
 pub enum Availability {
     /// It gets new tasks.
     Active,
-    /// It keeps what it has and gets no new task.
+    /// It keeps its tasks and gets no new ones.
     Pause,
-    /// Its tasks go elsewhere and it gets no new task.
+    /// Its tasks are moved to other nodes, and it gets no new ones.
     Drain,
-    /// As drain, but a task that runs is ended only once its replacement runs elsewhere, unless it writes to files
-    /// that outlive it.
+    /// Like `Drain`, but a running task stops only once its replacement runs elsewhere, unless it writes to persistent
+    /// storage.
     Surge,
 }
 
 impl Availability {
-    /// Whether its tasks are to go elsewhere.
+    /// Returns whether its tasks must move to other nodes.
     pub fn drains(self) -> bool {
         matches!(self, Self::Drain | Self::Surge)
     }
@@ -125,7 +127,7 @@ impl fmt::Display for Availability {
     }
 }
 
-/// What a node says of itself when its session opens.
+/// The description that a node reports when its session opens.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct NodeDescription {
     /// Host name.
@@ -134,37 +136,37 @@ pub struct NodeDescription {
     pub os: String,
     /// Architecture as Go names it, such as `x86_64`.
     pub arch: String,
-    /// What it has.
+    /// Its total resources.
     pub resources: Resources,
     /// Version of skep.
     pub engine: String,
     /// Labels of its configuration file.
     pub labels: BTreeMap<String, String>,
-    /// Address ranges its routes use: no pool may overlap them.
+    /// The address ranges of its routes, which no pool may overlap.
     pub routes: Vec<ipnet::Ipv4Net>,
-    /// Port of its door for other nodes, where it said so.
+    /// The port of its cluster listener, if reported.
     pub door: Option<u16>,
-    /// Names of the volumes it has, ascending. Said in reports, and kept when it says hello again.
+    /// Names of its volumes, ascending. Updated by reports, and kept when a new session opens.
     pub volumes: Vec<String>,
-    /// What it has of other things that tasks can reserve, by kind.
+    /// Its generic resources, by kind.
     pub generic: BTreeMap<String, u64>,
-    /// Feature level that its release knows; 0 while it has not said.
+    /// The feature level that its release supports; 0 until reported.
     pub level: u32,
-    /// The roots of its identity, as it was kept on its disk last; `None` while it has not said.
+    /// The roots of the identity last saved on its disk; `None` until reported.
     pub roots: Option<Roots>,
 }
 
-/// What a node's identity leads to: SHA-256 of certificates of roots, DER.
+/// The roots of a node's identity, as SHA-256 digests of their DER certificates.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Roots {
     /// The root that signed the node's certificate.
     pub issuer: [u8; 32],
-    /// The root that the node holds others' certificates against.
+    /// The root that the node verifies peers against.
     pub trusted: [u8; 32],
 }
 
 impl NodeDescription {
-    /// Whether its release knows a feature. Releases that say no level know the first.
+    /// Returns whether its release supports a feature. A release that reports no level supports the first.
     pub fn knows(&self, feature: Feature) -> bool {
         self.level.max(level::FIRST) >= feature.level()
     }
@@ -176,25 +178,25 @@ pub const PACED_SUFFIX: &str = concat!(
     "their tasks are replaced one node at a time, as it is more likely the managers' network",
 );
 
-/// Whether a node is there.
+/// The liveness status of a node.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct NodeStatus {
     /// Up or down.
     pub state: NodeState,
-    /// Since when.
+    /// When it entered this state.
     pub since: ClusterTime,
-    /// Why, for a person.
+    /// The reason, for display.
     pub message: String,
     /// It went down in a mass node loss, and its tasks wait for their turn to be replaced.
     pub paced: bool,
 }
 
-/// Whether a node is there. Only turns are proposed, never a heartbeat.
+/// Whether a node is up. Only transitions are proposed, never heartbeats.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum NodeState {
     /// It joined and has not opened a session yet.
     Unknown,
-    /// Its session is open, or was until less than the deadline ago.
+    /// Its session is open, or closed less than the deadline ago.
     Up,
     /// It was silent for longer than the deadline, or left.
     Down,
@@ -210,11 +212,11 @@ impl fmt::Display for NodeState {
     }
 }
 
-/// A node's place in the Raft group.
+/// A node's membership in the Raft group.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ManagerStatus {
-    /// Its number there.
+    /// Its Raft id.
     pub raft: RaftId,
-    /// Where its managers' door listens.
+    /// The address of its manager listener.
     pub address: SocketAddr,
 }

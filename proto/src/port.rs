@@ -1,34 +1,38 @@
-//! Published ports as users write them: `[ADDRESS:][PUBLISHED:]TARGET[/PROTOCOL]`, with ranges. Pure.
+//! Parses published ports: `[ADDRESS:][PUBLISHED:]TARGET[/PROTOCOL]`, with ranges. Pure.
 
+#[doc(hidden)]
+pub use crate::compat::in_port::*;
 use std::ops::RangeInclusive;
 
-/// What stands for every address of a machine.
-const EVERYWHERE: [&str; 4] = ["", "0.0.0.0", "::", "*"];
+/// The spellings of the wildcard address.
+const WILDCARD_ADDRESSES: [&str; 4] = ["", "0.0.0.0", "::", "*"];
 
 /// Longer than an IPv6 address with two ranges and a protocol.
 const MAX_LENGTH: usize = 128;
 
-/// One of the ports that were written.
+/// One parsed port mapping.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Written {
-    /// Where it is to be open, without brackets.
+pub struct ParsedPort {
+    /// The host address to listen on, without brackets.
     pub address: Option<String>,
-    /// The port outside.
+    /// The published port on the host.
     pub published: Option<u16>,
     /// The port inside the container.
     pub target: u16,
-    /// As it was written, `tcp` where it was not.
+    /// The protocol as written; `tcp` if omitted.
     pub protocol: String,
 }
 
-/// Reads what was written; a range is as many ports.
+/// Parses a port mapping. A range yields one entry per port.
 ///
 /// # Errors
-/// What is wrong with it, to be said behind the text: `is no port: …`.
-pub fn ports(text: &str) -> Result<Vec<Written>, String> {
+/// Returns a message to append to the quoted input, such as `is not a valid port: …`.
+pub fn ports(text: &str) -> Result<Vec<ParsedPort>, String> {
     // Each port of a range gets a copy of the address and the protocol.
     if text.len() > MAX_LENGTH {
-        return Err(format!("is no port: it is longer than {MAX_LENGTH} bytes"));
+        return Err(format!(
+            "is not a valid port: it is longer than {MAX_LENGTH} bytes"
+        ));
     }
     let (ports, protocol) = text.split_once('/').unwrap_or((text, "tcp"));
     let (outside, target) = match ports.rsplit_once(':') {
@@ -55,14 +59,14 @@ pub fn ports(text: &str) -> Result<Vec<Written>, String> {
         && published.len() != targets.len()
     {
         return Err(format!(
-            "publishes {} ports for {} inside; both ranges must be equally long",
+            "maps {} published ports to {} target ports; both ranges must be equally long",
             published.len(),
             targets.len()
         ));
     }
     let mut out = Vec::new();
     for target in targets {
-        out.push(Written {
+        out.push(ParsedPort {
             address: address.clone(),
             published: published.as_mut().and_then(Iterator::next),
             target,
@@ -79,9 +83,9 @@ pub fn count(text: &str) -> usize {
     range(target).map_or(0, |range| range.len())
 }
 
-/// Whether a port at this address is open on every address of its machine, as all ports of services are.
-pub fn is_everywhere(address: &str) -> bool {
-    EVERYWHERE.contains(&address)
+/// Returns whether `address` is a wildcard address. Services always publish their ports on all addresses.
+pub fn is_wildcard_address(address: &str) -> bool {
+    WILDCARD_ADDRESSES.contains(&address)
 }
 
 fn range(text: &str) -> Result<RangeInclusive<u16>, String> {
@@ -91,8 +95,8 @@ fn range(text: &str) -> Result<RangeInclusive<u16>, String> {
             .filter(|port| *port > 0)
             .ok_or_else(|| {
                 format!(
-                    "is no port: \"{text}\" is not a number from 1 to 65535; \
-                         write [PUBLISHED:]TARGET[/PROTOCOL]"
+                    "is not a valid port: \"{text}\" is not a number from 1 to 65535; use \
+                     [PUBLISHED:]TARGET[/PROTOCOL]"
                 )
             })
     };

@@ -1,16 +1,16 @@
-//! What a node has, what a task reserves, what a task may use.
+//! Node capacity, task reservations and task limits.
 
-/// Processor time and memory. Used for what a node has and for what a task reserves.
+/// CPU and memory. Used for the capacity of a node and for the reservation of a task.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Resources {
-    /// Processor time in billionths of a core.
+    /// CPU in billionths of a core.
     pub nano_cpus: u64,
     /// Memory in bytes.
     pub memory: u64,
 }
 
 impl Resources {
-    /// What is left after taking `taken`; never below nothing.
+    /// Subtracts `taken`, saturating at zero.
     #[must_use]
     pub fn less(self, taken: Self) -> Self {
         Self {
@@ -19,7 +19,7 @@ impl Resources {
         }
     }
 
-    /// Both together.
+    /// Returns the saturating sum.
     #[must_use]
     pub fn plus(self, other: Self) -> Self {
         Self {
@@ -28,19 +28,19 @@ impl Resources {
         }
     }
 
-    /// Whether `wanted` fits into this.
+    /// Returns whether `wanted` fits into these resources.
     pub fn holds(self, wanted: Self) -> bool {
         self.nano_cpus >= wanted.nano_cpus && self.memory >= wanted.memory
     }
 }
 
-/// The most a task may use; `None` means no limit.
+/// The resource limits of a task; `None` means no limit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Limits {
-    /// Processor time in billionths of a core.
+    /// CPU in billionths of a core.
     pub nano_cpus: Option<u64>,
-    /// Memory in bytes; a task over it is killed.
+    /// Memory in bytes; a task that exceeds it is killed.
     pub memory: Option<u64>,
-    /// Processes and threads.
+    /// Maximum number of processes and threads.
     pub pids: Option<u64>,
 }

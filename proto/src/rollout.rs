@@ -1,14 +1,14 @@
 //! The outcome of a request to create, update, scale or roll back a service. Pure.
 //!
-//! [`outcome`] is the only place where a request is judged. Managers call it with the state of each slot and send the
-//! result to whoever watches the service; clients report it.
+//! Only [`outcome`] evaluates a request. Managers call it with the state of each slot and send the result to the
+//! clients that watch the service, which report it.
 
 use crate::service::{Service, Update, UpdateState};
 
 /// A request whose outcome is wanted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Request {
-    /// The revision that was in force after the request; `None` for the newest, whoever asked for it.
+    /// The service's revision after the request; `None` for the newest, regardless of who requested it.
     pub revision: Option<u64>,
     /// What it asked for.
     pub kind: RequestKind,
@@ -17,7 +17,7 @@ pub struct Request {
 }
 
 impl Request {
-    /// The newest revision, whoever asked for it.
+    /// The newest revision, regardless of who requested it.
     pub const NEWEST: Self = Self {
         revision: None,
         kind: RequestKind::Change,
@@ -148,7 +148,7 @@ impl OutcomeState {
 pub fn outcome(request: Request, service: &Service, tasks: &Tasks) -> Outcome {
     if let Some(wanted) = request.revision.filter(|it| *it > service.revision) {
         return OutcomeState::UnknownRevision.because(format!(
-            "service \"{0}\" has no revision {wanted}, its newest is {1}; see them with: skep rollout history {0}",
+            "service \"{0}\" has no revision {wanted}, its newest is {1}; list revisions with: skep rollout history {0}",
             service.spec.name, service.revision
         ));
     }
@@ -255,7 +255,7 @@ fn canary(service: &Service, update: &Update) -> Outcome {
         false => OutcomeState::Paused,
     };
     state.because(format!(
-        "{}; go on with: skep rollout promote {1}; go back with: skep rollout abort {1}",
+        "{}; continue with: skep rollout promote {1}; roll back with: skep rollout abort {1}",
         update.message, service.spec.name
     ))
 }

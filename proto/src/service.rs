@@ -1,80 +1,82 @@
-//! A service as the cluster keeps it.
+//! A service as stored in the cluster state.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
+#[doc(hidden)]
+pub use crate::compat::in_service::*;
 use crate::ids::{NetworkId, ServiceId, TaskId};
 use crate::login::Logins;
 use crate::spec::{Protocol, PublishMode, ServiceSpec, TaskSpec, UpdateConfig};
 use crate::task::Slot;
 use crate::time::{ClusterTime, WallTime};
 
-/// Revisions of a service that are kept, the one in force included.
+/// Number of revisions kept per service, including the current one.
 pub const REVISIONS_KEPT: usize = 12;
-/// Who writes the revision that undoes a failed update.
-pub const BY_ITSELF: &str = "skep";
+/// The author recorded on the revision that automatically rolls back a failed update.
+pub const AUTO_ROLLBACK_AUTHOR: &str = "skep";
 
-/// A service as the cluster keeps it.
+/// A service as stored in the cluster state.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Service {
-    /// Random.
+    /// Randomly generated.
     pub id: ServiceId,
     /// Log index of the last change.
     pub version: u64,
-    /// When it was made.
+    /// When it was created.
     pub created: WallTime,
     /// When its spec last changed.
     pub updated: WallTime,
-    /// What the user asked for last.
+    /// The current spec.
     pub spec: Arc<ServiceSpec>,
-    /// Number of that spec, from 1.
+    /// Revision number of the current spec, starting at 1.
     pub revision: u64,
-    /// Revision at which the task spec in force was first asked for: new tasks are made from it. A rollback
-    /// takes up an older one while tasks of it are there.
+    /// The revision that introduced the current task spec, from which new tasks are created. A rollback reuses an older
+    /// one if tasks of it still exist.
     pub template: u64,
-    /// Task specs that tasks still name, by revision, and the one in force.
+    /// The current task spec and those that tasks still refer to, by revision.
     pub templates: BTreeMap<u64, Arc<TaskSpec>>,
-    /// Its virtual address on each of its networks.
+    /// Its VIP on each of its networks.
     pub vips: BTreeMap<NetworkId, Ipv4Addr>,
-    /// Its published ports, with those that a manager chose.
+    /// Its published ports, including those that a manager allocated.
     pub ports: Vec<PortBinding>,
-    /// Set once it is removed: its tasks are ended, then it goes.
+    /// Set when the service is removed: its tasks are stopped, then it is deleted.
     pub removed: Option<ClusterTime>,
-    /// For its images' registries. Not part of the spec: changed, they replace no task.
+    /// Registry credentials for its images. Not part of the spec, so changing them replaces no task.
     pub logins: Logins,
-    /// What was asked for before and now, ascending by number; the last [`REVISIONS_KEPT`].
+    /// The last [`REVISIONS_KEPT`] revisions, including the current one, in ascending order.
     pub history: Vec<Revision>,
-    /// The replacement of its tasks that was begun last, with all that is needed to go on with it.
+    /// The most recent update, with all the state needed to resume it.
     pub update: Option<Update>,
     /// Tasks that stop once a replacement runs on another node, to keep the service spread after a scale-down.
     pub moving: BTreeSet<TaskId>,
 }
 
 impl Service {
-    /// A revision that is kept.
+    /// Returns revision `number` if it is still in the history.
     pub fn kept(&self, number: u64) -> Option<&Revision> {
         self.history
             .iter()
             .find(|revision| revision.number == number)
     }
 
-    /// The newest revision that somebody asked for, and no update that failed.
+    /// Returns the number of the newest revision that a user requested, skipping automatic rollbacks.
     pub fn asked_for_last(&self) -> u64 {
         let mut newest = self.history.iter().rev();
-        let asked = newest.find(|revision| revision.by != BY_ITSELF);
+        let asked = newest.find(|revision| revision.by != AUTO_ROLLBACK_AUTHOR);
         asked.map_or(self.revision, |revision| revision.number)
     }
 
-    /// The update, while it is not at its end: it goes on, or is paused.
+    /// Returns the update if it is in progress or paused.
     pub fn unfinished(&self) -> Option<&Update> {
         self.update
             .as_ref()
             .filter(|update| !update.state.finished())
     }
 
-    /// The update, while it goes on.
+    /// Returns the update if it is in progress.
     pub fn updating(&self) -> Option<&Update> {
         self.update.as_ref().filter(|update| update.state.goes_on())
     }
@@ -82,7 +84,9 @@ impl Service {
     /// The update, if it takes back one that failed or a canary that was aborted.
     pub fn undoing(&self) -> Option<&Update> {
         let update = self.update.as_ref().filter(|it| it.state.rolls_back())?;
-        let automatic = self.kept(update.to).is_some_and(|it| it.by == BY_ITSELF);
+        let automatic = self
+            .kept(update.to)
+            .is_some_and(|it| it.by == AUTO_ROLLBACK_AUTHOR);
         (automatic || update.canary.is_some()).then_some(update)
     }
 
@@ -92,7 +96,7 @@ impl Service {
         let next = self.kept(revision.number.saturating_add(1));
         let undone = |update: &Update| (update.from..update.to).contains(&revision.number);
         revision.abandoned
-            || next.is_some_and(|next| next.by == BY_ITSELF)
+            || next.is_some_and(|next| next.by == AUTO_ROLLBACK_AUTHOR)
             || self.undoing().is_some_and(undone)
     }
 
@@ -133,99 +137,98 @@ impl Service {
     }
 }
 
-/// What was asked for, by whom, when and why.
+/// One version of a service's spec, with its author, time and reason.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Revision {
-    /// Its number, from 1.
+    /// The revision number, starting at 1.
     pub number: u64,
     /// The whole spec.
     pub spec: Arc<ServiceSpec>,
-    /// When it was asked for.
+    /// When it was requested.
     pub at: WallTime,
-    /// Who asked, such as `user@host`; empty when nobody said.
+    /// The author, such as `user@host`; empty if not given.
     pub by: String,
-    /// Why, in the user's words.
+    /// The reason that the user gave.
     pub why: String,
     /// It was replaced before its tasks had run successfully, so a rollback skips it.
     pub abandoned: bool,
 }
 
-/// How far the tasks of a service have got from one task spec to the next.
+/// The progress of a rolling update from one task spec to the next.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Update {
-    /// Where it stands.
+    /// The current state.
     pub state: UpdateState,
-    /// The revision that it goes back to when it fails.
+    /// The revision to roll back to on failure.
     pub from: u64,
-    /// The revision that began it.
+    /// The revision that started the update.
     pub to: u64,
-    /// When it began.
+    /// When it started.
     pub started: WallTime,
     /// When it was completed.
     pub ended: Option<WallTime>,
-    /// What it does or why it does not go on, for a person.
+    /// Human-readable description of its progress, or of why it is blocked.
     pub message: String,
     /// How tasks are replaced.
     pub config: UpdateConfig,
-    /// Slots that had to be replaced when it began: what the failure ratio is taken of.
+    /// Number of slots to replace when it started: the denominator of the failure ratio.
     pub total: u32,
-    /// Slots whose running task was given up, or gets another beside it, until the new one runs and the delay
-    /// has passed. At most as many as the parallelism.
+    /// Slots being replaced: from when the old task is stopped or a new one is created beside it, until the new one
+    /// runs and the delay has passed. Limited by the parallelism.
     pub replacing: BTreeSet<Slot>,
     /// Slots whose new task failed.
     pub failed: BTreeSet<Slot>,
-    /// So many slots come first, then it holds until it is promoted. On the way back: it came from there.
+    /// Number of slots to update before waiting for promotion. In a rollback, set if it undoes a canary.
     pub canary: Option<u32>,
-    /// The job that runs before updates of this service, once there was one.
-    pub before: Option<Before>,
+    /// The service's pre-update job, if it has had one.
+    pub before: Option<PreUpdateJob>,
 }
 
-/// A job that has to end well before an update replaces tasks.
+/// A job that must succeed before an update replaces tasks.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Before {
-    /// A service of its own.
+pub struct PreUpdateJob {
+    /// The job, which is a separate service.
     pub job: ServiceId,
-    /// It did, or the update does not wait for it.
+    /// The job succeeded, or the update does not wait for it.
     pub done: bool,
 }
 
-impl Before {
-    /// What the name of the job has behind that of the service.
+impl PreUpdateJob {
+    /// Appended to the service name to form the job name.
     pub const SUFFIX: &str = ".before";
 }
 
-/// Where an update stands; Docker's states, and the canary.
+/// The state of an update: Docker's states, plus `Canary`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum UpdateState {
-    /// It goes on.
+    /// In progress.
     Updating,
-    /// It waits for somebody to decide.
+    /// Waiting for the user to decide.
     Paused,
-    /// All tasks are of the new spec.
+    /// All tasks have the new spec.
     Completed,
-    /// It goes back.
+    /// A rollback is in progress.
     RollbackStarted,
-    /// The way back waits for somebody to decide.
+    /// The rollback is waiting for the user to decide.
     RollbackPaused,
-    /// All tasks are of the spec before.
+    /// All tasks have the previous spec.
     RollbackCompleted,
-    /// So many as were to come first are of the new spec and were watched; it holds until somebody says how
-    /// it goes on.
+    /// The canary tasks have the new spec and have been monitored. The update waits to be promoted or aborted.
     Canary,
 }
 
 impl Update {
-    /// How many slots may be of the new spec before it is promoted; `None` once all may, or on the way back.
+    /// Returns how many slots may have the new spec before promotion; `None` if all may, or during a rollback.
     pub fn canary_of(&self) -> Option<u32> {
         self.canary.filter(|_| !self.state.rolls_back())
     }
 
-    /// Whether slots that come anew are to get what was before.
+    /// Returns whether new slots get the previous spec.
     pub fn holds_back(&self) -> bool {
         self.canary_of().is_some() || self.waits_for().is_some()
     }
 
-    /// The job that it waits for before the first task is replaced.
+    /// Returns the pre-update job that must succeed before the first task is replaced.
     pub fn waits_for(&self) -> Option<ServiceId> {
         let before = self.before.filter(|before| !before.done);
         before.filter(|_| !self.state.rolls_back()).map(|it| it.job)
@@ -233,7 +236,7 @@ impl Update {
 }
 
 impl UpdateState {
-    /// All of them.
+    /// All states.
     pub const ALL: [Self; 7] = [
         Self::Updating,
         Self::Paused,
@@ -244,22 +247,22 @@ impl UpdateState {
         Self::Canary,
     ];
 
-    /// Whether tasks are being replaced, or those that were are still watched.
+    /// Returns whether tasks are being replaced or their replacements are still being monitored.
     pub fn goes_on(self) -> bool {
         matches!(self, Self::Updating | Self::RollbackStarted | Self::Canary)
     }
 
-    /// Whether it waits for somebody to decide.
+    /// Returns whether the update or rollback is paused.
     pub fn paused(self) -> bool {
         matches!(self, Self::Paused | Self::RollbackPaused)
     }
 
-    /// Whether it is at its end.
+    /// Returns whether the update or rollback has completed.
     pub fn finished(self) -> bool {
         matches!(self, Self::Completed | Self::RollbackCompleted)
     }
 
-    /// Whether it leads back.
+    /// Returns whether this is a rollback state.
     pub fn rolls_back(self) -> bool {
         matches!(
             self,
@@ -282,15 +285,15 @@ impl fmt::Display for UpdateState {
     }
 }
 
-/// A published port that has been given.
+/// An allocated published port.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PortBinding {
-    /// The transport.
+    /// The transport protocol.
     pub protocol: Protocol,
     /// The port inside the container.
     pub target: u16,
-    /// The port outside.
+    /// The published port on the host.
     pub published: u16,
-    /// Where it is open.
+    /// On which nodes it is published.
     pub mode: PublishMode,
 }

@@ -1,4 +1,4 @@
-//! What a user asks for: the spec of a service. Names and defaults are Docker's.
+//! The service spec: the desired state that a user declares. Names and defaults follow Docker.
 
 mod container;
 pub mod health;
@@ -12,6 +12,8 @@ use crate::constraint::{Constraint, Key};
 use crate::ids::NetworkId;
 use crate::resources::{Limits, Resources};
 
+#[doc(hidden)]
+pub use crate::compat::in_spec::*;
 pub use container::{
     ContainerSpec, Device, DnsConfig, FileUse, Privileges, PullPolicy, STOP_GRACE, Seccomp, Ulimit,
 };
@@ -19,34 +21,35 @@ pub use health::{HealthCheck, HealthTest};
 pub use mount::{Mount, MountSource, Propagation, VolumeUse};
 pub use update::{FailureAction, UpdateConfig, UpdateOrder};
 
-/// The label that says to which stack something belongs.
-pub const STACK: &str = "com.docker.stack.namespace";
+/// The label that holds the name of an object's stack.
+pub const STACK_LABEL: &str = "com.docker.stack.namespace";
 
 /// A service as the user described it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ServiceSpec {
-    /// Unique in the cluster; also the name other containers find it by.
+    /// Unique in the cluster; also the service's DNS name.
     pub name: String,
     /// The user's labels on the service.
     pub labels: BTreeMap<String, String>,
-    /// How many tasks there are to be.
+    /// The scheduling mode, which determines the number of tasks.
     pub mode: Mode,
     /// What each task runs.
     pub task: TaskSpec,
-    /// Ports on which the service is reached from outside.
+    /// Published ports.
     pub ports: Vec<PortSpec>,
-    /// How it is found on its networks.
+    /// The service discovery mode.
     pub endpoint: EndpointMode,
-    /// How its tasks are replaced by those of a new spec.
+    /// How tasks are replaced in an update.
     pub update: UpdateConfig,
-    /// The same on the way back to the spec before.
+    /// How tasks are replaced in a rollback.
     pub rollback: UpdateConfig,
-    /// A node that was silent for so long has lost the service's tasks; the default is the cluster's.
+    /// How long a node may be unresponsive before the service's tasks on it count as lost; defaults to the cluster
+    /// setting.
     pub lost_after: Option<Duration>,
 }
 
 impl ServiceSpec {
-    /// One replica, and the defaults.
+    /// Creates a spec with one replica and default settings.
     pub fn new(name: impl Into<String>, task: TaskSpec) -> Self {
         Self {
             name: name.into(),
@@ -67,38 +70,38 @@ impl ServiceSpec {
     }
 }
 
-/// How a service is found on its networks.
+/// The service discovery mode.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum EndpointMode {
-    /// Its name leads to one virtual address; the default.
+    /// The service name resolves to one VIP; the default.
     Vip,
-    /// Its name leads to the addresses of its tasks.
+    /// The service name resolves to the addresses of its tasks (DNS round robin).
     Dnsrr,
 }
 
-/// How many tasks a service has.
+/// The scheduling mode of a service.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Mode {
-    /// So many, anywhere; the default is one.
+    /// A fixed number of tasks on any nodes; the default is one.
     Replicated {
-        /// Number of tasks that are to run.
+        /// Desired number of running tasks.
         replicas: u32,
     },
     /// One on each node that meets the constraints.
     Global,
-    /// So many that end well, then no more.
+    /// Runs tasks until `total` have succeeded.
     ReplicatedJob {
-        /// Tasks that are to end well.
+        /// Number of tasks that must succeed.
         total: u32,
-        /// So many run at the same time.
+        /// Maximum number of tasks that run at the same time.
         max_concurrent: u32,
     },
-    /// One on each node that meets the constraints, until it ends well.
+    /// Runs one task to successful completion on each node that meets the constraints.
     GlobalJob,
 }
 
 impl Mode {
-    /// Number of tasks that are to run, where the user says it.
+    /// Returns the replica count of a replicated service.
     pub fn replicas(self) -> Option<u32> {
         match self {
             Self::Replicated { replicas } => Some(replicas),
@@ -106,7 +109,7 @@ impl Mode {
         }
     }
 
-    /// Whether its tasks are to end well and then be no more.
+    /// Returns whether its tasks run to completion.
     pub fn is_job(self) -> bool {
         matches!(self, Self::ReplicatedJob { .. } | Self::GlobalJob)
     }
@@ -117,45 +120,45 @@ impl Mode {
     }
 }
 
-/// What a task runs and under which conditions: a change of it means new tasks.
+/// What a task runs and under which conditions. Changing it replaces the tasks.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct TaskSpec {
     /// The container.
     pub container: ContainerSpec,
-    /// The most it may use.
+    /// Resource limits.
     pub limits: Limits,
-    /// What its node must have free.
+    /// Resources that must be free on its node.
     pub reservations: Resources,
-    /// What happens when it ends.
+    /// The restart policy.
     pub restart: RestartPolicy,
     /// Nodes must meet all of these.
     pub constraints: Vec<Constraint>,
     /// Networks it is attached to, in the order of its interfaces.
     pub networks: Vec<NetworkUse>,
-    /// Over what the tasks are spread, the outermost first.
+    /// Placement preferences: the keys to spread tasks over, highest priority first.
     pub spread: Vec<Key>,
-    /// Most tasks of the service on one node; the default is no bound.
+    /// Maximum number of the service's tasks per node; unlimited by default.
     pub max_per_node: Option<u32>,
-    /// What the image runs on, filled in by a manager; empty is anything.
+    /// The platforms that the image supports, filled in by a manager; empty means any.
     pub platforms: Vec<Platform>,
-    /// Reserved of what nodes say they have, by kind.
+    /// Reserved generic resources, by kind.
     pub generic: BTreeMap<String, u64>,
-    /// Where its output goes; the default is the node's.
+    /// The log driver; defaults to the node's.
     pub log: Option<LogDriver>,
-    /// A number that differs makes new tasks though nothing else does.
+    /// Changing this counter replaces the tasks even if nothing else changed.
     pub force: u64,
 }
 
 impl Platform {
-    /// Whether a node that says this of itself runs what is built for this platform. An empty word fits
-    /// anything; architectures go by OCI's names, whatever a node calls them.
+    /// Returns whether a node with `os` and `arch` can run this platform. An empty field matches anything;
+    /// architectures are compared by their OCI names.
     pub fn fits(&self, os: &str, arch: &str) -> bool {
         let same = |one: &str, other: &str| one.is_empty() || one.eq_ignore_ascii_case(other);
         same(&self.os, os) && same(oci_arch(&self.arch), oci_arch(arch))
     }
 }
 
-/// OCI's name of an architecture: `x86_64` is `amd64`.
+/// Returns the OCI name of an architecture, such as `amd64` for `x86_64`.
 fn oci_arch(arch: &str) -> &str {
     match arch {
         "x86_64" | "x86-64" => "amd64",
@@ -184,7 +187,7 @@ impl TaskSpec {
         self.constraints != other.constraints && aligned() == *other
     }
 
-    /// The defaults.
+    /// Creates a task spec with default settings.
     pub fn new(container: ContainerSpec) -> Self {
         Self {
             container,
@@ -203,19 +206,19 @@ impl TaskSpec {
     }
 }
 
-/// What a program is built for, in OCI's words.
+/// An OCI platform.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Platform {
-    /// As `linux`.
+    /// For example `linux`.
     pub os: String,
-    /// As `amd64`.
+    /// For example `amd64`.
     pub arch: String,
 }
 
-/// Where a container's output goes.
+/// The log driver of a container.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LogDriver {
-    /// As `json-file`, `local` or `none`.
+    /// For example `json-file`, `local` or `none`.
     pub name: String,
     /// Its options, such as `max-size`.
     pub options: BTreeMap<String, String>,
@@ -226,20 +229,20 @@ pub struct LogDriver {
 pub struct NetworkUse {
     /// The network.
     pub network: NetworkId,
-    /// Names besides the service's by which it is found there.
+    /// DNS names on this network in addition to the service name.
     pub aliases: Vec<String>,
 }
 
-/// What happens when a task ends by itself.
+/// What happens when a task exits on its own.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RestartPolicy {
-    /// After which ends there is a new attempt.
+    /// Which exits cause a restart.
     pub condition: RestartCondition,
-    /// From the end to the new attempt's start; the default is 5 s.
+    /// Delay between the exit and the restart; the default is 5 s.
     pub delay: Duration,
-    /// So many new attempts within the window, then no more; the default is no bound.
+    /// Maximum number of restarts within the window; unlimited by default.
     pub max_attempts: Option<u32>,
-    /// The window in which attempts are counted; zero, the default, means for ever.
+    /// The window in which restarts are counted; zero, the default, means unbounded.
     pub window: Duration,
 }
 
@@ -254,31 +257,31 @@ impl Default for RestartPolicy {
     }
 }
 
-/// After which ends a task is replaced by a new attempt.
+/// Which exits cause a task to be restarted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RestartCondition {
     /// Never.
     None,
     /// When it failed.
     OnFailure,
-    /// However it ended; the default.
+    /// After any exit; the default.
     Any,
 }
 
-/// A port on which a service is reached from outside.
+/// A port that a service publishes.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PortSpec {
-    /// The transport.
+    /// The transport protocol.
     pub protocol: Protocol,
     /// The port inside the container.
     pub target: u16,
-    /// The port outside; `None` lets a manager choose one from 30000 to 32767.
+    /// The published port; `None` lets a manager choose one from 30000 to 32767.
     pub published: Option<u16>,
-    /// Where it is open.
+    /// On which nodes it is published.
     pub mode: PublishMode,
 }
 
-/// The transport of a published port.
+/// The transport protocol of a published port.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Protocol {
     /// TCP, the default.
@@ -287,11 +290,11 @@ pub enum Protocol {
     Udp,
 }
 
-/// Where a published port is open.
+/// On which nodes a port is published.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum PublishMode {
-    /// On every node; any task answers. The default.
+    /// On every node, routed to any task. The default.
     Ingress,
-    /// Only where a task runs, and only that task answers.
+    /// Only on nodes that run a task, routed to that task.
     Host,
 }

@@ -1,4 +1,4 @@
-//! A task: one run of a spec on one node. It never moves, and its observed state only climbs.
+//! A task: one run of a spec on one node. It never moves to another node, and its observed state only advances.
 
 use std::fmt;
 use std::net::Ipv4Addr;
@@ -6,39 +6,40 @@ use std::net::Ipv4Addr;
 use crate::ids::{NetworkId, NodeId, ServiceId, TaskId};
 use crate::time::{ClusterTime, WallTime};
 
-/// A task as the cluster keeps it.
+/// A task as stored in the cluster state.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Task {
     /// Also the id of its container.
     pub id: TaskId,
     /// Log index of the last change.
     pub version: u64,
-    /// Whose task it is.
+    /// The service that it belongs to.
     pub service: ServiceId,
-    /// Revision of the service's task spec it was made from.
+    /// Revision of the task spec that it was created from.
     pub template: u64,
-    /// Its place in the service; a new attempt is a new task in the same slot.
+    /// Its slot in the service; a restart creates a new task in the same slot.
     pub slot: Slot,
     /// Where it runs; set once.
     pub node: Option<NodeId>,
-    /// Written by managers only.
+    /// The desired state. Written by managers only.
     pub desired: TaskState,
-    /// Written by the worker only, save `Orphaned` and the reason why it is pending.
+    /// The observed state. Written by the worker only, except for `Orphaned` and the reason why it is pending.
     pub status: TaskStatus,
-    /// When it was made.
+    /// When it was created.
     pub created: ClusterTime,
-    /// It is not to start before this: the delay of a restart.
+    /// Earliest start time, which implements the restart delay.
     pub start_at: Option<ClusterTime>,
-    /// Its addresses, in the order of the spec's networks, then ingress where the service publishes there.
+    /// Its addresses, in the order of the spec's networks, then on the ingress network if the service publishes ports
+    /// there.
     pub attachments: Vec<Attachment>,
 }
 
-/// A task's place in its service.
+/// A task's slot in its service.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Slot {
-    /// Number of the replica, from 1.
+    /// The replica number, starting at 1.
     Replica(u32),
-    /// One for each node.
+    /// The node, for global services.
     Node(NodeId),
 }
 
@@ -51,42 +52,43 @@ impl fmt::Display for Slot {
     }
 }
 
-/// The ladder. Managers write the first three rungs, the worker the rest; nobody goes down.
+/// The task life cycle, in order. Managers set the first three states and the worker the rest. A task never returns to
+/// an earlier state.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 #[repr(u8)]
 pub enum TaskState {
-    /// Made; it has no addresses yet.
+    /// Created; it has no addresses yet.
     New = 0,
-    /// It waits for a node.
+    /// Waiting to be scheduled.
     Pending = 1,
-    /// It has a node.
+    /// Assigned to a node.
     Assigned = 2,
-    /// The node knows of it.
+    /// The node has received it.
     Accepted = 3,
-    /// The node fetches its image and makes its container.
+    /// The node is pulling its image and creating its container.
     Preparing = 4,
-    /// All is there to start it.
+    /// Ready to start.
     Ready = 5,
     /// It is being started.
     Starting = 6,
-    /// It runs.
+    /// It is running.
     Running = 7,
-    /// It ended by itself and well.
+    /// It exited successfully on its own.
     Complete = 8,
-    /// It was told to end.
+    /// It was stopped on request.
     Shutdown = 9,
-    /// It ran and broke.
+    /// It started and then failed.
     Failed = 10,
-    /// It could not begin.
+    /// It could not be started.
     Rejected = 11,
     /// Its node has been gone for too long.
     Orphaned = 12,
-    /// Only desired, never observed: its service or slot is gone, nothing is to be kept of it.
+    /// Only a desired state, never observed: its service or slot was removed, and the task is not kept in the history.
     Remove = 13,
 }
 
 impl TaskState {
-    /// All of them, from the lowest rung up.
+    /// All states, in ascending order.
     pub const ALL: [Self; 14] = [
         Self::New,
         Self::Pending,
@@ -104,7 +106,7 @@ impl TaskState {
         Self::Remove,
     ];
 
-    /// Whether a task in this state has ended.
+    /// Returns whether this is a terminal state.
     pub fn ended(self) -> bool {
         self > Self::Running
     }
@@ -131,31 +133,31 @@ impl fmt::Display for TaskState {
     }
 }
 
-/// Bytes of each of the texts of a status, at most. Images and registries have a part in what they say, and each status is in
-/// an entry of the log, with those of others.
-const TEXT_AT_MOST: usize = 2048;
-/// Of a longer one, so many bytes of its beginning and of its end are kept.
-const KEPT: usize = 1000;
+/// Maximum length in bytes of each text of a status. Images and registries influence these texts, and many statuses
+/// share one Raft log entry.
+const MAX_STATUS_TEXT: usize = 2048;
+/// Bytes kept at the start and at the end of a longer text.
+const KEPT_PER_END: usize = 1000;
 
-/// What was observed of a task.
+/// The observed status of a task.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct TaskStatus {
-    /// The rung it stands on.
+    /// The observed state.
     pub state: TaskState,
-    /// When it got there, by the clock of the one who saw it.
+    /// When it entered that state, by the observer's clock.
     pub at: WallTime,
-    /// What it does or waits for, for a person.
+    /// Human-readable description of what it is doing or waiting for.
     pub message: String,
-    /// Why it is not running, for a person; empty when all is well.
+    /// Human-readable reason why it is not running; empty if there is no error.
     pub error: String,
-    /// Set once its process has ended: 0 to 255, 128 + signal when a signal ended it.
+    /// Set once its process has exited: 0 to 255, or 128 + the signal number if a signal killed it.
     pub exit_code: Option<i32>,
-    /// Process id of its first process on the node, while it runs.
+    /// Host PID of its main process, while it runs.
     pub pid: Option<i32>,
 }
 
 impl TaskStatus {
-    /// A status with nothing to add to its state.
+    /// Creates a status with only a state and a time.
     pub fn of(state: TaskState, at: WallTime) -> Self {
         Self {
             state,
@@ -167,14 +169,14 @@ impl TaskStatus {
         }
     }
 
-    /// The same, with the middle of a text left out that is longer than 2 KiB: what was done stands at its beginning, and why
-    /// it failed at its end.
+    /// Cuts the middle out of texts longer than 2 KiB. The start names the operation and the end the cause, so both are
+    /// kept.
     #[must_use]
     pub fn shortened(mut self) -> Self {
         for text in [&mut self.message, &mut self.error] {
-            if text.len() > TEXT_AT_MOST {
-                let begin = text.floor_char_boundary(KEPT);
-                let end = text.ceil_char_boundary(text.len() - KEPT);
+            if text.len() > MAX_STATUS_TEXT {
+                let begin = text.floor_char_boundary(KEPT_PER_END);
+                let end = text.ceil_char_boundary(text.len() - KEPT_PER_END);
                 text.replace_range(begin..end, " … ");
             }
         }
@@ -187,7 +189,7 @@ impl TaskStatus {
 pub struct Attachment {
     /// The network.
     pub network: NetworkId,
-    /// Unique there.
+    /// Unique in that network.
     pub address: Ipv4Addr,
 }
 
@@ -201,15 +203,15 @@ mod tests {
             let mut status = TaskStatus::of(TaskState::Rejected, WallTime::default());
             status.error = format!("no user {}: why", middle.repeat(times));
             let short = status.clone().shortened();
-            let fits = status.error.len() <= TEXT_AT_MOST;
+            let fits = status.error.len() <= MAX_STATUS_TEXT;
             assert_eq!(short == status, fits, "{times}");
-            assert!(short.error.len() <= TEXT_AT_MOST);
+            assert!(short.error.len() <= MAX_STATUS_TEXT);
             assert!(short.error.starts_with("no user ") && short.error.ends_with(": why"));
             assert_eq!(short.clone().shortened(), short);
         };
         check("x", 10);
         check("x", 2 << 20);
-        for times in TEXT_AT_MOST / 2 - 10..TEXT_AT_MOST / 2 + 10 {
+        for times in MAX_STATUS_TEXT / 2 - 10..MAX_STATUS_TEXT / 2 + 10 {
             check("ü", times);
         }
     }

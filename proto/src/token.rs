@@ -1,7 +1,7 @@
-//! Tokens as the cluster keeps them: what lets somebody from outside of the nodes in, and how far. Pure.
+//! API tokens as stored in the cluster state: they grant and limit remote access. Pure.
 //!
-//! Of a secret the cluster knows the digest alone. What a token stands for is decided when a call comes, by what
-//! was committed: a token that was removed or is over is refused at the next call.
+//! The cluster stores only the digest of a token's secret. Each call is authorized against the committed state, so a
+//! removed or expired token is rejected on its next call.
 
 mod pattern;
 
@@ -15,47 +15,49 @@ use crate::ids::TokenId;
 use crate::image::Digest;
 use crate::time::WallTime;
 
+#[doc(hidden)]
+pub use crate::compat::in_token::*;
 pub use pattern::{ImagePattern, PatternError};
 
-/// A token lasts so long where its maker does not say.
-pub const LASTS: Duration = Duration::from_secs(30 * 24 * 60 * 60);
-/// Most services that one token names.
-pub const MOST_SERVICES: usize = 100;
-/// Most patterns of images that one token has.
-pub const MOST_IMAGES: usize = 20;
-/// Most tokens of a cluster.
-pub const MOST_TOKENS: usize = 1_000;
+/// The default lifetime of a token.
+pub const DEFAULT_LIFETIME: Duration = Duration::from_secs(30 * 24 * 60 * 60);
+/// Maximum number of services per token.
+pub const MAX_SERVICES: usize = 100;
+/// Maximum number of image patterns per token.
+pub const MAX_IMAGES: usize = 20;
+/// Maximum number of tokens per cluster.
+pub const MAX_TOKENS: usize = 1_000;
 
 /// A token, without its secret.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Token {
-    /// A part of its text.
+    /// Also part of the token string.
     pub id: TokenId,
     /// Log index of the last change.
     pub version: u64,
-    /// When it was made.
+    /// When it was created.
     pub created: WallTime,
-    /// Who made it, as `user@host`.
+    /// Who created it, as `user@host`.
     pub by: String,
-    /// It is refused from then on; `None` is never.
+    /// When it expires; `None` means never.
     pub expires: Option<WallTime>,
-    /// What it is for.
+    /// Its name and role.
     pub spec: TokenSpec,
 }
 
-/// A token as managers keep it.
+/// A token as stored by managers.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct StoredToken {
-    /// It.
+    /// The token.
     pub token: Token,
     /// SHA-256 of its secret.
     pub digest: Digest,
 }
 
-/// What a token is for.
+/// The name and role of a token.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct TokenSpec {
-    /// Unique in the cluster; whatever is done with it is told by this name.
+    /// Unique in the cluster; actions taken with the token are attributed to this name.
     pub name: String,
     /// What its bearer may do.
     pub role: TokenRole,
@@ -64,39 +66,38 @@ pub struct TokenSpec {
 /// What the bearer of a token may do.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum TokenRole {
-    /// All that a user on a manager may, save what is about one node.
+    /// Everything that a local user on a manager may do, except node-local operations.
     Admin,
-    /// See everything but secrets.
+    /// Read everything except secrets.
     Read,
-    /// Roll out new versions of some services, within bounds.
-    Deploy(DeployBounds),
+    /// Roll out new versions of specific services, within limits.
+    Deploy(DeployScope),
 }
 
-/// How far a deploy token goes.
+/// What a deploy token may change.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct DeployBounds {
-    /// Names of the services that it is for.
+pub struct DeployScope {
+    /// Names of the services that it may update.
     pub services: BTreeSet<String>,
-    /// Their image may be one that fits any of these; with none it stays what it is.
+    /// Patterns of the allowed images; if empty, the image cannot be changed.
     pub images: Vec<ImagePattern>,
-    /// Their number of replicas may be in this range; without one it stays what it is.
+    /// The allowed replica counts; if `None`, the count cannot be changed.
     pub replicas: Option<ReplicaRange>,
-    /// It may run jobs before updates: any command, in an image that fits, with all that the service's containers
-    /// have.
+    /// Allows pre-update jobs: any command, in an allowed image, with the same access as the service's containers.
     pub jobs: bool,
 }
 
-/// A number of replicas from `least` to `most`, both included.
+/// An inclusive range of replica counts, from `least` to `most`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ReplicaRange {
-    /// At least so many.
+    /// The minimum.
     pub least: u32,
-    /// At most so many.
+    /// The maximum.
     pub most: u32,
 }
 
 impl ReplicaRange {
-    /// Whether `replicas` is in it.
+    /// Returns whether the range contains `replicas`.
     pub fn has(self, replicas: u32) -> bool {
         (self.least..=self.most).contains(&replicas)
     }
@@ -109,7 +110,7 @@ impl fmt::Display for ReplicaRange {
 }
 
 impl TokenRole {
-    /// As users write it.
+    /// Returns the role name as users write it.
     pub fn word(&self) -> &'static str {
         match self {
             Self::Admin => "admin",
@@ -120,13 +121,13 @@ impl TokenRole {
 }
 
 impl Token {
-    /// Whether it is over at `now`.
+    /// Returns whether the token has expired at `now`.
     pub fn expired(&self, now: WallTime) -> bool {
         self.expires.is_some_and(|expires| now >= expires)
     }
 }
 
-/// What the cluster keeps of a secret.
+/// Returns the digest that the cluster stores in place of a secret.
 pub fn secret_digest(secret: &[u8]) -> Digest {
     Digest(Sha256::digest(secret).into())
 }

@@ -1,18 +1,18 @@
-//! Reads single values as Docker's users write them: durations, sizes, cores, signals. Pure.
+//! Parses durations, sizes, CPU counts and signals in Docker's syntax. Pure.
 
 use std::time::Duration;
 
-/// Signals by number, from 1, as Linux counts them on all architectures that skep runs on.
+/// Signal names by number, starting at 1. The numbers are the same on all Linux architectures that skep runs on.
 const SIGNALS: [&str; 31] = [
     "HUP", "INT", "QUIT", "ILL", "TRAP", "ABRT", "BUS", "FPE", "KILL", "USR1", "SEGV", "USR2",
     "PIPE", "ALRM", "TERM", "STKFLT", "CHLD", "CONT", "STOP", "TSTP", "TTIN", "TTOU", "URG",
     "XCPU", "XFSZ", "VTALRM", "PROF", "WINCH", "IO", "PWR", "SYS",
 ];
 
-/// Reads a duration such as `1m30s`, `500ms` or `1.5h`.
+/// Parses a duration such as `1m30s`, `500ms` or `1.5h`.
 ///
 /// # Errors
-/// Says what is not understood.
+/// Fails if `text` is not a duration.
 pub fn duration(text: &str) -> Result<Duration, String> {
     let wrong = || format!("\"{text}\" is not a duration such as 500ms, 10s or 1m30s");
     if text == "0" {
@@ -46,7 +46,7 @@ pub fn duration(text: &str) -> Result<Duration, String> {
     Duration::try_from_secs_f64(total).map_err(|_| wrong())
 }
 
-/// Writes a duration as [`duration`] reads it: `1m30s`.
+/// Formats a duration in the syntax of [`duration`]: `1m30s`.
 pub fn duration_text(duration: Duration) -> String {
     let millis = duration.as_millis();
     let parts = [
@@ -63,10 +63,10 @@ pub fn duration_text(duration: Duration) -> String {
     if text.is_empty() { "0s".into() } else { text }
 }
 
-/// Reads a size such as `64m` or `1.5g`: units are powers of 1024.
+/// Parses a size such as `64m` or `1.5g`. Units are powers of 1024.
 ///
 /// # Errors
-/// Says what is not understood.
+/// Fails if `text` is not a size.
 pub fn bytes(text: &str) -> Result<u64, String> {
     let wrong = || format!("\"{text}\" is not a size such as 512k, 64m or 1g");
     let lower = text.to_ascii_lowercase();
@@ -85,7 +85,7 @@ pub fn bytes(text: &str) -> Result<u64, String> {
     scaled(number, 1 << shift).ok_or_else(wrong)
 }
 
-/// Writes a size as [`bytes()`] reads it, in the largest unit of which it is a multiple: `64m`.
+/// Formats a size in the syntax of [`bytes()`], in the largest unit that divides it: `64m`.
 pub fn bytes_text(bytes: u64) -> String {
     let units = [(40, "t"), (30, "g"), (20, "m"), (10, "k")];
     let whole = |(shift, _): &(u32, &str)| bytes > 0 && bytes.trailing_zeros() >= *shift;
@@ -95,24 +95,24 @@ pub fn bytes_text(bytes: u64) -> String {
     }
 }
 
-/// Reads a number of cores such as `0.5`, as billionths.
+/// Parses a number of cores such as `0.5` into billionths.
 ///
 /// # Errors
-/// Says what is not understood.
+/// Fails if `text` is not a decimal number.
 pub fn cpus(text: &str) -> Result<u64, String> {
     scaled(text, 1_000_000_000)
         .ok_or_else(|| format!("\"{text}\" is not a number of cores such as 0.5"))
 }
 
-/// Writes billionths of a core as [`cpus`] reads them: `0.25`.
+/// Formats billionths of a core in the syntax of [`cpus`]: `0.25`.
 pub fn cpus_text(nanos: u64) -> String {
     decimal(nanos, 9)
 }
 
-/// Reads a share from 0 to 1 such as `0.25`, as millionths.
+/// Parses a ratio from 0 to 1 such as `0.25` into millionths.
 ///
 /// # Errors
-/// Says what is not understood.
+/// Fails if `text` is not a number in that range.
 pub fn share(text: &str) -> Result<u32, String> {
     scaled(text, 1_000_000)
         .and_then(|millionths| u32::try_from(millionths).ok())
@@ -120,19 +120,19 @@ pub fn share(text: &str) -> Result<u32, String> {
         .ok_or_else(|| format!("\"{text}\" is not a share from 0 to 1 such as 0.25"))
 }
 
-/// Writes millionths as [`share`] reads them: `0.25`.
+/// Formats millionths in the syntax of [`share`]: `0.25`.
 pub fn share_text(millionths: u32) -> String {
     decimal(millionths.into(), 6)
 }
 
-/// `amount` with so many of its digits behind the point, as few as say the same.
+/// Formats a fixed-point number that has `digits` decimal places, without trailing zeros.
 fn decimal(amount: u64, digits: u32) -> String {
     let (unit, width) = (10u64.pow(digits), digits as usize);
     let text = format!("{}.{:0width$}", amount / unit, amount % unit);
     text.trim_end_matches('0').trim_end_matches('.').to_owned()
 }
 
-/// `text`, a decimal fraction, times `factor`; exact, rounded down.
+/// Multiplies the decimal number `text` by `factor` in integer arithmetic, rounding down.
 fn scaled(text: &str, factor: u64) -> Option<u64> {
     let (whole, fraction) = text.split_once('.').unwrap_or((text, ""));
     let digits = |text: &str| text.bytes().all(|byte| byte.is_ascii_digit());

@@ -1,25 +1,27 @@
-//! Unlock keys: `SKEPKEY-1-<256 random bits>`, in base 36, and what managers lock with them. Pure.
+//! Unlock keys for autolock: `SKEPKEY-1-<256 random bits>`, in base 36. Pure.
 //!
-//! The key is drawn and never thought up, so nothing is gained by making each attempt slow: there are no
-//! likely keys to try first.
+//! The key is always random, never chosen by a user, so a slow key derivation gains nothing: there are no likely keys
+//! to try first.
 
 use std::fmt;
 use std::str::FromStr;
 
 use crate::channel::{read_base36, write_base36};
 use crate::cluster::Cluster;
+#[doc(hidden)]
+pub use crate::compat::in_unlock::*;
 
-const MARK: &str = "SKEPKEY";
+const PREFIX: &str = "SKEPKEY";
 const VERSION: &str = "1";
-/// Digits of 256 bits in base 36.
+/// Number of base-36 digits for 256 bits.
 const DIGITS: usize = 50;
 
-/// What a locked manager needs before it takes part again.
+/// The key that a locked manager needs to rejoin the cluster.
 #[derive(Clone, PartialEq, Eq)]
 pub struct UnlockKey([u8; 32]);
 
 impl UnlockKey {
-    /// The key of these random bytes.
+    /// Creates a key from random bytes.
     pub fn new(bytes: [u8; 32]) -> Self {
         Self(bytes)
     }
@@ -30,16 +32,16 @@ impl UnlockKey {
     }
 }
 
-/// How managers keep their keys, as the cluster had it at one of its versions.
+/// The autolock setting at one version of the cluster object.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
-pub struct Lock {
-    /// What locks them; `None` without autolock.
+pub struct Autolock {
+    /// The key that encrypts the managers' keys; `None` without autolock.
     pub key: Option<UnlockKey>,
-    /// The cluster's version that says so; the higher one counts.
+    /// The cluster version of this setting; the higher version wins.
     pub version: u64,
 }
 
-impl From<&Cluster> for Lock {
+impl From<&Cluster> for Autolock {
     fn from(cluster: &Cluster) -> Self {
         Self {
             key: cluster.unlock.clone(),
@@ -48,32 +50,32 @@ impl From<&Cluster> for Lock {
     }
 }
 
-/// Why a text is not an unlock key.
+/// Why a string is not a valid unlock key.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum UnlockKeyError {
-    /// Something else.
+    /// It lacks the prefix of an unlock key.
     #[error(
-        "this is not an unlock key: it should begin with \"{MARK}-{VERSION}-\"; see it on a manager that is not \
-         locked, with: skep swarm unlock-key"
+        "this is not an unlock key: it should begin with \"{PREFIX}-{VERSION}-\"; to show the key, on a manager that \
+         is not locked run: skep swarm unlock-key"
     )]
     Foreign,
-    /// Of another release.
+    /// It has a version that this release does not support.
     #[error(
-        "the unlock key has version \"{0}\", but this release of skep knows version {VERSION}; upgrade skep on this \
-         machine"
+        "the unlock key has version \"{0}\", but this release of skep supports version {VERSION}; upgrade skep on \
+         this machine"
     )]
     Version(String),
-    /// Characters are missing, left over, or none that can be in it.
+    /// It has the wrong length or invalid characters.
     #[error(
-        "the unlock key is damaged: behind \"{MARK}-{VERSION}-\" it has {DIGITS} characters of 0-9 and a-z; copy the \
-         whole key again"
+        "the unlock key is damaged: expected {DIGITS} characters of 0-9 and a-z after \"{PREFIX}-{VERSION}-\"; copy \
+         the whole key again"
     )]
     Damaged,
 }
 
 impl fmt::Display for UnlockKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{MARK}-{VERSION}-{}", write_base36(&self.0, DIGITS))
+        write!(f, "{PREFIX}-{VERSION}-{}", write_base36(&self.0, DIGITS))
     }
 }
 
@@ -88,7 +90,7 @@ impl FromStr for UnlockKey {
 
     fn from_str(text: &str) -> Result<Self, UnlockKeyError> {
         let mut parts = text.trim().splitn(3, '-');
-        if parts.next() != Some(MARK) {
+        if parts.next() != Some(PREFIX) {
             return Err(UnlockKeyError::Foreign);
         }
         match parts.next() {
@@ -115,7 +117,7 @@ mod tests {
             let text = key.to_string();
             assert_eq!(format!(" {text}\n").parse(), Ok(key.clone()));
             assert_eq!(text.len(), "SKEPKEY-1-".len() + DIGITS);
-            let lock = Lock {
+            let lock = Autolock {
                 key: Some(key),
                 version: 1,
             };

@@ -1,4 +1,4 @@
-//! What a spec must satisfy by itself, without looking at the cluster. Pure.
+//! Validation of specs that needs no cluster state. Pure.
 
 mod container;
 mod file;
@@ -9,25 +9,28 @@ mod token;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-pub use container::{CAPABILITIES, ULIMITS, capability, is_own_sysctl};
+pub use container::{CAPABILITIES, ULIMITS, capability, is_namespaced_sysctl};
 pub use file::{content, file, file_labels};
 pub use image::{image, image_path, image_tag};
 pub use mount::{add_tmpfs_option, volume_driver, volume_name};
 pub use sizes::{duration, labels, node_description, node_volumes, service_sizes, volume_sizes};
 pub use token::token;
 
-use crate::expand::{self, Filling};
+#[doc(hidden)]
+pub use crate::compat::in_validate::*;
+use crate::expand::{self, TemplateContext};
 use crate::limits;
-use crate::log::LogKeeping;
-use crate::network::{MTU_OPTION, NetworkSpec, not_offered};
+use crate::log::LogRetention;
+use crate::network::{MTU_OPTION, NetworkSpec, unsupported_reason};
 use crate::spec::{
     ContainerSpec, EndpointMode, FailureAction, Mode, PortSpec, PublishMode, ServiceSpec, TaskSpec,
     UpdateConfig,
 };
 
-/// What is wrong with a spec: the field, the reason, the way out.
+/// A validation error: the field, the reason and how to fix it.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("{field}: {reason}")]
+// The reason may quote the input, which must not add a line to the error.
+#[error("{field}: {}", .reason.replace('\n', "\\n"))]
 pub struct Invalid {
     /// The field as the user knows it, such as `--limit-memory`.
     pub field: &'static str,
@@ -37,14 +40,14 @@ pub struct Invalid {
 
 /// Smallest memory limit in bytes: Docker's 6 MiB.
 pub const MINIMUM_MEMORY: u64 = 6 * 1024 * 1024;
-/// Smallest processor limit: a hundredth of a core, the kernel's shortest quota over its default period.
+/// Smallest CPU limit: a hundredth of a core, the kernel's minimum quota at its default period.
 pub const MINIMUM_NANO_CPUS: u64 = 10_000_000;
-/// Longest name: what a DNS label can hold.
-pub const LONGEST_NAME: usize = 63;
-/// Most spread preferences of one service: each divides the cluster once more.
-pub const MOST_SPREADS: usize = 8;
-/// Most replicas of one service.
-pub const MOST_REPLICAS: u32 = 100_000;
+/// Maximum length of a name: that of a DNS label.
+pub const MAX_NAME: usize = 63;
+/// Maximum number of spread preferences per service; each one subdivides the cluster further.
+pub const MAX_SPREADS: usize = 8;
+/// Maximum number of replicas per service.
+pub const MAX_REPLICAS: u32 = 100_000;
 
 fn invalid(field: &'static str, reason: impl Into<String>) -> Invalid {
     Invalid {
@@ -53,12 +56,12 @@ fn invalid(field: &'static str, reason: impl Into<String>) -> Invalid {
     }
 }
 
-/// A name of a service or network: letters, digits, `-`, `_`, `.`; a letter or digit at both ends.
+/// Checks the name of a service or network: letters, digits, `-`, `_` and `.`, with a letter or digit at both ends.
 ///
 /// # Errors
-/// Says which rule `name` breaks.
+/// Reports the rule that `name` breaks.
 pub fn name(field: &'static str, name: &str) -> Result<(), Invalid> {
-    named(field, name, LONGEST_NAME)
+    named(field, name, MAX_NAME)
 }
 
 fn named(field: &'static str, name: &str, longest: usize) -> Result<(), Invalid> {
@@ -83,8 +86,8 @@ fn named(field: &'static str, name: &str, longest: usize) -> Result<(), Invalid>
         Err(invalid(
             field,
             format!(
-                "\"{name}\" may hold letters, digits, \"-\", \"_\" and \".\" only, and must begin and \
-                 end with a letter or digit"
+                "\"{name}\" may contain only letters, digits, \"-\", \"_\" and \".\", and must begin and end with \
+                 a letter or digit"
             ),
         ))
     }
@@ -93,25 +96,25 @@ fn named(field: &'static str, name: &str, longest: usize) -> Result<(), Invalid>
 /// Checks a service's spec.
 ///
 /// # Errors
-/// Names the first field that is wrong.
+/// Reports the first invalid field.
 pub fn service(spec: &ServiceSpec) -> Result<(), Invalid> {
     changed_service(spec, None)
 }
 
-/// Checks a service's spec that takes the place of another, whose texts were accepted when it was made.
+/// Checks a service's spec that replaces `old`. Unchanged values that were accepted in `old` stay accepted.
 ///
 /// # Errors
-/// Names the first field that is wrong.
+/// Reports the first invalid field.
 pub fn changed_service(spec: &ServiceSpec, old: Option<&ServiceSpec>) -> Result<(), Invalid> {
     name("--name", &spec.name)?;
     service_sizes(spec, old)?;
     references(&spec.task, old.map(|old| &old.task))?;
-    expand::written(&spec.task.container, old.map(|old| &old.task.container))?;
+    expand::check_spec_templates(&spec.task.container, old.map(|old| &old.task.container))?;
     mode(spec)?;
-    LogKeeping::of(spec.task.log.as_ref()).map_err(|reason| invalid("--log-driver", reason))?;
+    LogRetention::of(spec.task.log.as_ref()).map_err(|reason| invalid("--log-driver", reason))?;
     if expand::has_templates(&spec.task.container) {
         mount::sticky_is_named(&spec.task.container.mounts)?;
-        let container = Filling::sample(spec).container(&spec.task.container)?;
+        let container = TemplateContext::sample(spec).container(&spec.task.container)?;
         let mut filled = spec.clone();
         filled.task.container = container;
         if old.is_none_or(|old| old.task.container != spec.task.container) {
@@ -129,8 +132,8 @@ pub fn changed_service(spec: &ServiceSpec, old: Option<&ServiceSpec>) -> Result<
         Some(port) if spec.endpoint == EndpointMode::Dnsrr => Err(invalid(
             "--endpoint-mode",
             format!(
-                "dnsrr has no address that port {} could be published on in ingress mode; use vip, or publish \
-                 with mode=host",
+                "port {} cannot be published in ingress mode: a dnsrr service has no address (VIP) to route to; \
+                 use vip, or publish with mode=host",
                 port.target
             ),
         )),
@@ -160,12 +163,12 @@ fn references(spec: &TaskSpec, old: Option<&TaskSpec>) -> Result<(), Invalid> {
 
 fn mode(spec: &ServiceSpec) -> Result<(), Invalid> {
     let most = |field, number: u32| {
-        let reason = format!("{number} is more than the {MOST_REPLICAS} that one service can have");
+        let reason = format!("{number} exceeds the limit of {MAX_REPLICAS} per service");
         invalid(field, reason)
     };
     match spec.mode {
         Mode::Replicated { replicas: wanted } | Mode::ReplicatedJob { total: wanted, .. }
-            if wanted > MOST_REPLICAS =>
+            if wanted > MAX_REPLICAS =>
         {
             return Err(most("--replicas", wanted));
         }
@@ -198,13 +201,13 @@ fn placement(spec: &TaskSpec) -> Result<(), Invalid> {
     if spec.max_per_node == Some(0) {
         return Err(invalid(
             "--replicas-max-per-node",
-            "with 0 no node could have a task; leave it out for no bound",
+            "with 0, no node could run a task; omit the option for no limit",
         ));
     }
-    if spec.spread.len() > MOST_SPREADS {
+    if spec.spread.len() > MAX_SPREADS {
         return Err(invalid(
             "--placement-pref",
-            format!("at most {MOST_SPREADS} can be nested"),
+            format!("at most {MAX_SPREADS} preferences are allowed"),
         ));
     }
     let bad = spec
@@ -227,13 +230,13 @@ fn updates(spec: &ServiceSpec) -> Result<(), Invalid> {
     ];
     for (field, config) in ratios {
         if config.max_failure_millionths > 1_000_000 {
-            return Err(invalid(field, "a ratio is from 0 to 1"));
+            return Err(invalid(field, "the ratio must be from 0 to 1"));
         }
     }
     if spec.rollback.failure_action == FailureAction::Rollback {
         return Err(invalid(
             "--rollback-failure-action",
-            "a rollback that fails cannot roll back; choose pause or continue",
+            "a failed rollback cannot be rolled back; choose pause or continue",
         ));
     }
     for (field, settings) in [
@@ -243,17 +246,17 @@ fn updates(spec: &ServiceSpec) -> Result<(), Invalid> {
         if spec.mode.is_job() && *settings != UpdateConfig::default() {
             return Err(invalid(
                 field,
-                "a job is not updated task by task: a change begins it anew; leave these options out",
+                "a job is not updated task by task: a change restarts the whole job; omit these options",
             ));
         }
     }
     Ok(())
 }
 
-/// Checks the options of a container whose templates are filled.
+/// Checks the options of a container after template expansion.
 ///
 /// # Errors
-/// Names the first option that is wrong.
+/// Reports the first invalid option.
 pub fn container(spec: &ContainerSpec) -> Result<(), Invalid> {
     for entry in &spec.env {
         if entry.starts_with('=') || entry.is_empty() || entry.contains('\0') {
@@ -261,17 +264,17 @@ pub fn container(spec: &ContainerSpec) -> Result<(), Invalid> {
         }
     }
     if spec.args.iter().any(|arg| arg.contains('\0')) {
-        return Err(invalid("ARGS", "an argument holds a zero byte"));
+        return Err(invalid("ARGS", "an argument contains a zero byte"));
     }
     container::check(spec)?;
     mount::check(&spec.mounts)?;
     file::check(spec)
 }
 
-/// `container` is the spec's with its templates filled.
+/// `container` is the spec's container after template expansion.
 fn task(spec: &TaskSpec, container: &ContainerSpec) -> Result<(), Invalid> {
     if container.image.name.is_empty() {
-        return Err(invalid("IMAGE", "an image is missing"));
+        return Err(invalid("IMAGE", "an image is required"));
     }
     self::container(container)?;
     let bounds = [
@@ -296,15 +299,12 @@ fn task(spec: &TaskSpec, container: &ContainerSpec) -> Result<(), Invalid> {
             } else {
                 "0.01"
             };
-            return Err(invalid(
-                field,
-                format!("the least that can be set is {least}"),
-            ));
+            return Err(invalid(field, format!("the minimum is {least}")));
         }
         if limit < reserved {
             return Err(invalid(
                 field,
-                "is lower than what is reserved; raise it or reserve less",
+                "is lower than the reservation; raise the limit or lower the reservation",
             ));
         }
     }
@@ -314,7 +314,7 @@ fn task(spec: &TaskSpec, container: &ContainerSpec) -> Result<(), Invalid> {
         .iter()
         .find(|used| !networks.insert(used.network))
     {
-        Some(_) => Err(invalid("--network", "the same network is named twice")),
+        Some(_) => Err(invalid("--network", "the same network is specified twice")),
         None => Ok(()),
     }
 }
@@ -323,7 +323,10 @@ fn ports(ports: &[PortSpec]) -> Result<(), Invalid> {
     let mut taken = BTreeSet::new();
     for port in ports {
         if port.target == 0 || port.published == Some(0) {
-            return Err(invalid("--publish", "a port is a number from 1 to 65535"));
+            return Err(invalid(
+                "--publish",
+                "a port must be a number from 1 to 65535",
+            ));
         }
         let Some(published) = port.published else {
             continue;
@@ -341,11 +344,11 @@ fn ports(ports: &[PortSpec]) -> Result<(), Invalid> {
 /// Checks a network's spec.
 ///
 /// # Errors
-/// Names the first field that is wrong.
+/// Reports the first invalid field.
 pub fn network(spec: &NetworkSpec) -> Result<(), Invalid> {
     name("NETWORK", &spec.name)?;
     labels("--label", &spec.labels, None)?;
-    if let Some(reason) = not_offered(&spec.name) {
+    if let Some(reason) = unsupported_reason(&spec.name) {
         return Err(invalid("NETWORK", format!("\"{}\": {reason}", spec.name)));
     }
     if let Some(subnet) = spec.subnet {
@@ -359,7 +362,7 @@ pub fn network(spec: &NetworkSpec) -> Result<(), Invalid> {
             return Err(invalid(
                 "--subnet",
                 format!(
-                    "{subnet} has bits set behind its prefix; did you mean {}?",
+                    "{subnet} has host bits set; did you mean {}?",
                     subnet.trunc()
                 ),
             ));
@@ -377,16 +380,16 @@ pub fn network(spec: &NetworkSpec) -> Result<(), Invalid> {
     match spec.mtu {
         Some(mtu) if mtu < 576 => Err(invalid(
             "--opt mtu",
-            format!("{mtu} is less than 576, the least that IPv4 allows"),
+            format!("{mtu} is less than 576, the minimum for IPv4"),
         )),
         _ => Ok(()),
     }
 }
 
-/// The largest packet that Docker's options for the driver of a network ask for, in bytes.
+/// Parses Docker's network driver options and returns the MTU that they set, in bytes.
 ///
 /// # Errors
-/// Names the option that there is not.
+/// Reports an unknown, unsupported or invalid option.
 pub fn network_options(options: &BTreeMap<String, String>) -> Result<Option<u16>, String> {
     let mut mtu = None;
     for (option, value) in options {
@@ -400,12 +403,14 @@ pub fn network_options(options: &BTreeMap<String, String>) -> Result<Option<u16>
             "encrypted" if matches!(value.as_str(), "false" | "0") => {}
             "encrypted" => {
                 return Err(
-                    "encrypted: this release cannot encrypt a network, and does not pretend to; \
-                            leave it out"
-                        .to_owned(),
+                    "encrypted: this release cannot encrypt a network; omit the option".to_owned(),
                 );
             }
-            other => return Err(format!("unknown option \"{other}\"; there is {MTU_OPTION}")),
+            other => {
+                return Err(format!(
+                    "unknown option \"{other}\"; supported: {MTU_OPTION}"
+                ));
+            }
         }
     }
     Ok(mtu)
@@ -425,7 +430,7 @@ mod tests {
         for (option, value, words) in [
             ("encrypted", "", "cannot encrypt"),
             (MTU_OPTION, "big", "not a number of bytes"),
-            ("odd", "1", "there is com.docker.network.driver.mtu"),
+            ("odd", "1", "supported: com.docker.network.driver.mtu"),
         ] {
             let error = read(option, value).expect_err(option);
             assert!(error.contains(words), "{error}");

@@ -1,6 +1,6 @@
-//! All that netd needs to know on one node: what its networks must look like.
+//! The desired network state of one node, which is all that netd needs.
 //!
-//! A view is computed by managers and sent with the assignment; netd makes the kernel match it.
+//! Managers compute the view and send it with the assignment; netd programs the kernel to match it.
 
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -9,13 +9,13 @@ use ipnet::Ipv4Net;
 use crate::ids::{NetworkId, NodeId, ServiceId, TaskId};
 use crate::spec::{Protocol, PublishMode};
 
-/// The networks of one node. A network is in it while the node holds a task on it; ingress always is, once
-/// some service publishes there.
+/// The networks of one node. A network is included while the node has a task on it; the ingress network is included
+/// whenever any service publishes a port there.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct View {
     /// UDP port of VXLAN.
     pub data_path_port: u16,
-    /// Every node that carries an endpoint of these networks or accepts for ingress, ascending by id.
+    /// Every node that has an endpoint on these networks or accepts ingress traffic, ascending by id.
     pub nodes: Vec<NodeView>,
     /// Ascending by id.
     pub networks: Vec<NetworkView>,
@@ -23,39 +23,39 @@ pub struct View {
     pub ports: Vec<PortView>,
 }
 
-/// A node as a network sees it.
+/// A node's overlay network identity.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct NodeView {
     /// The node.
     pub id: NodeId,
-    /// Where its end of the VXLAN tunnel is.
+    /// The address of its VXLAN tunnel endpoint.
     pub address: IpAddr,
-    /// Its small number: part of its gateway MAC addresses on ingress.
+    /// Its node number, part of its gateway MAC addresses on the ingress network.
     pub number: u16,
     /// Its address on the ingress network, once it has one.
     pub ingress: Option<Ipv4Addr>,
 }
 
-/// A network as a node must show it.
+/// The desired state of one network on a node.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct NetworkView {
     /// The network.
     pub id: NetworkId,
     /// Its name.
     pub name: String,
-    /// Log index of the last change to anything in this view of it: what is acknowledged.
+    /// Log index of the last change to this network's view; nodes acknowledge this number.
     pub revision: u64,
     /// VXLAN network identifier.
     pub vni: u32,
-    /// Range in use.
+    /// The subnet.
     pub subnet: Ipv4Net,
-    /// Kept for the gateway.
+    /// The address reserved for the gateway.
     pub gateway: Ipv4Addr,
-    /// Largest packet in bytes.
+    /// The MTU in bytes.
     pub mtu: u16,
-    /// No way out through the host.
+    /// No egress through the host.
     pub internal: bool,
-    /// The network of published ports.
+    /// Whether it is the ingress network, which carries published ports.
     pub ingress: bool,
     /// Tasks on it anywhere in the cluster, ascending by task.
     pub endpoints: Vec<EndpointView>,
@@ -72,24 +72,24 @@ pub struct EndpointView {
     pub service: ServiceId,
     /// Name of its container: SERVICE.SLOT.TASKID.
     pub name: String,
-    /// Its address there.
+    /// Its address on this network.
     pub address: Ipv4Addr,
     /// The node that runs it.
     pub node: NodeId,
-    /// Whether it is given connections.
+    /// Whether it receives connections.
     pub state: EndpointState,
-    /// Host name of its container, where its service gives it one.
+    /// Host name of its container, if its service sets one.
     pub hostname: Option<String>,
 }
 
-/// Whether an endpoint is given connections.
+/// Whether an endpoint receives connections.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum EndpointState {
-    /// Its address is known, but it is not running yet: no name, no connection.
+    /// It has an address but is not running yet: no DNS records and no connections.
     Starting,
-    /// It answers to names and gets new connections.
+    /// It has DNS records and receives new connections.
     Live,
-    /// No new connection; old ones go on.
+    /// It receives no new connections; established ones continue.
     Draining,
 }
 
@@ -100,23 +100,23 @@ pub struct ServiceView {
     pub id: ServiceId,
     /// Its name.
     pub name: String,
-    /// Further names by which it is found on this network.
+    /// Additional DNS names on this network.
     pub aliases: Vec<String>,
-    /// Its virtual address there.
+    /// Its VIP on this network.
     pub vip: Option<Ipv4Addr>,
 }
 
 /// A published port.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PortView {
-    /// Whose it is.
+    /// The service that publishes it.
     pub service: ServiceId,
-    /// The transport.
+    /// The transport protocol.
     pub protocol: Protocol,
-    /// The port outside.
+    /// The published port on the host.
     pub published: u16,
     /// The port inside the container.
     pub target: u16,
-    /// Where it is open.
+    /// On which nodes it is published.
     pub mode: PublishMode,
 }

@@ -1,4 +1,5 @@
-//! Single changes by users of three managers, and what they notice when the leader is stopped on purpose.
+//! Benchmarks single writes against three managers, and the interruption that clients see when the leader is stopped
+//! gracefully.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,15 +19,15 @@ use crate::loss::{nodes, until_whole};
 use crate::report::{Line, Times, shown};
 
 pub const CLIENTS: u32 = 256;
-const EACH: u32 = 100;
-const ALONE: u32 = 1_000;
+const CALLS_PER_CLIENT: u32 = 100;
+const SEQUENTIAL_CALLS: u32 = 1_000;
 const STOPS: usize = 15;
-/// Until the next try while nobody leads: short, as it is part of what is measured.
-const PACE: Duration = Duration::from_millis(1);
+/// Retry interval while there is no leader. Short, because it is part of the measurement.
+const RETRY_INTERVAL: Duration = Duration::from_millis(1);
 /// Nothing is waited for longer.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// Changes that are to be accepted before and after a stop.
-const AROUND: usize = 50;
+const CHANGES_AROUND_STOP: usize = 50;
 
 /// Somebody who makes the same call again and again.
 pub trait Caller: Send + 'static {
@@ -40,7 +41,7 @@ pub async fn measure() -> anyhow::Result<Vec<Line>> {
     let leader = cluster.leader("node-1").context("no leader")?;
     let mut users = Vec::new();
     for number in 0..CLIENTS {
-        users.push(Changing::new(user(&cluster, &leader).await?, number).await?);
+        users.push(ServiceUpdater::new(user(&cluster, &leader).await?, number).await?);
     }
     let idle: Vec<User> = users.iter().map(|it| it.user.clone()).collect();
     let ((alone, rate), idle) = (timed(users).await?, timed(idle).await?);
@@ -71,7 +72,7 @@ pub async fn measure() -> anyhow::Result<Vec<Line>> {
 /// How long calls of the first one alone take, and how many all make in a second.
 pub async fn timed(mut callers: Vec<impl Caller>) -> anyhow::Result<(Times, f64)> {
     let mut alone = Vec::new();
-    for _ in 0..ALONE {
+    for _ in 0..SEQUENTIAL_CALLS {
         let begin = Instant::now();
         callers[0].call().await?;
         alone.push(begin.elapsed());
@@ -79,7 +80,7 @@ pub async fn timed(mut callers: Vec<impl Caller>) -> anyhow::Result<(Times, f64)
     let (begin, mut all) = (Instant::now(), JoinSet::new());
     for mut caller in callers {
         all.spawn(async move {
-            for _ in 0..EACH {
+            for _ in 0..CALLS_PER_CLIENT {
                 caller.call().await?;
             }
             anyhow::Ok(())
@@ -90,17 +91,17 @@ pub async fn timed(mut callers: Vec<impl Caller>) -> anyhow::Result<(Times, f64)
     }
     Ok((
         Times::new(alone),
-        f64::from(CLIENTS * EACH) / begin.elapsed().as_secs_f64(),
+        f64::from(CLIENTS * CALLS_PER_CLIENT) / begin.elapsed().as_secs_f64(),
     ))
 }
 
-impl Caller for Changing {
+impl Caller for ServiceUpdater {
     async fn call(&mut self) -> Result<(), tonic::Status> {
         self.change().await
     }
 }
 
-/// An empty request, which the door refuses before it looks at any state: the way there and back alone.
+/// Sends an empty request, which the server rejects before it reads any state, to measure only the round trip.
 impl Caller for User {
     async fn call(&mut self) -> Result<(), tonic::Status> {
         match self
@@ -114,13 +115,13 @@ impl Caller for User {
 }
 
 /// A user and the service that it changes again and again.
-pub struct Changing {
+pub struct ServiceUpdater {
     user: User,
     name: String,
     count: u64,
 }
 
-impl Changing {
+impl ServiceUpdater {
     /// Makes the service, without tasks; `number` is in its name.
     pub async fn new(mut user: User, number: u32) -> anyhow::Result<Self> {
         let name = format!("changed-{number}");
@@ -152,15 +153,15 @@ impl Changing {
                 Ok(()) => {
                     accepted.push(Instant::now());
                     if stop.load(Ordering::Relaxed) {
-                        after = after.min(AROUND) - 1;
+                        after = after.min(CHANGES_AROUND_STOP) - 1;
                     }
                 }
                 Err(status) if status.code() == Code::Unavailable => {
                     let silent = accepted.last().map(Instant::elapsed);
-                    if silent.is_some_and(|silent| silent > PATIENCE) {
+                    if silent.is_some_and(|silent| silent > TIMEOUT) {
                         bail!("nothing is accepted: {}", status.message());
                     }
-                    tokio::time::sleep(PACE).await;
+                    tokio::time::sleep(RETRY_INTERVAL).await;
                 }
                 Err(status) => bail!("{}", status.message()),
             }
@@ -181,7 +182,7 @@ pub async fn hand_over() -> anyhow::Result<Line> {
         let other = found.iter().find(|node| !node.leader);
         let (leader, other) = (leader.context("no leader")?, other.context("no follower")?);
         let number = u32::try_from(number)?;
-        let changing = Changing::new(user(&cluster, &other.name).await?, number).await?;
+        let changing = ServiceUpdater::new(user(&cluster, &other.name).await?, number).await?;
         let stop = Arc::new(AtomicBool::new(false));
         let changes = tokio::spawn(changing.go_on(Arc::clone(&stop)));
         let (lab, name) = (cluster.lab.clone(), leader.name.clone());

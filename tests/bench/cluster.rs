@@ -1,13 +1,13 @@
-//! A cluster in a lab, and the calls that the figures time.
+//! A lab cluster, and the calls that the benchmarks time.
 
 use std::fmt::Display;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
-use skep_deploy::lab::DaemonStatus;
 use skep_harness::builders;
 use skep_harness::cluster::Cluster;
 use skep_harness::in_process::request;
+use skep_lab::DaemonStatus;
 use skep_proto::channel;
 use skep_proto::ids::NetworkId;
 use skep_proto::spec::TaskSpec;
@@ -19,7 +19,7 @@ use tonic::{Code, Status};
 use crate::start::in_node;
 
 /// Nothing is waited for longer.
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A user's calls.
 pub type User = ControlClient<Channel>;
@@ -107,7 +107,7 @@ pub async fn until_running(
 ) -> anyhow::Result<()> {
     let begin = Instant::now();
     let mut seen = 0;
-    while begin.elapsed() < PATIENCE {
+    while begin.elapsed() < TIMEOUT {
         let get = v1::GetRequest {
             reference: service.into(),
             read: None,
@@ -118,7 +118,7 @@ pub async fn until_running(
         }
         tokio::time::sleep(pace).await;
     }
-    bail!("{seen} of {replicas} tasks of {service} run after {PATIENCE:?}")
+    bail!("{seen} of {replicas} tasks of {service} run after {TIMEOUT:?}")
 }
 
 /// Removes a service and waits until nothing of it is left.
@@ -129,7 +129,7 @@ pub async fn remove(user: &mut User, service: &str) -> anyhow::Result<()> {
     };
     user.remove_service(message).await?;
     let begin = Instant::now();
-    while begin.elapsed() < PATIENCE {
+    while begin.elapsed() < TIMEOUT {
         let left = user.list_tasks(v1::ListTasksRequest::default()).await?;
         let left = left.into_inner().tasks;
         if left.iter().all(|task| task.service_name != service) {
@@ -137,7 +137,7 @@ pub async fn remove(user: &mut User, service: &str) -> anyhow::Result<()> {
         }
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
-    bail!("tasks of {service} are left after {PATIENCE:?}")
+    bail!("tasks of {service} are left after {TIMEOUT:?}")
 }
 
 /// Calls again and again while there is no leader, as the command line does.
@@ -146,7 +146,7 @@ pub async fn persist<T>(mut call: impl AsyncFnMut() -> Result<T, Status>) -> any
     loop {
         match call().await {
             Ok(answer) => return Ok(answer),
-            Err(status) if status.code() == Code::Unavailable && begin.elapsed() < PATIENCE => {
+            Err(status) if status.code() == Code::Unavailable && begin.elapsed() < TIMEOUT => {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
             Err(status) => bail!("{}", status.message()),

@@ -1,4 +1,4 @@
-//! The peer of single changes: three members of Debian's etcd in a lab, with fsync, and TLS among them.
+//! The baseline for single writes: three members of Debian's etcd in a lab, with fsync and peer TLS.
 
 use anyhow::Context;
 use skep_harness::cluster::{Cluster, node};
@@ -13,7 +13,7 @@ use crate::changes::{CLIENTS, Caller, timed};
 use crate::report::Times;
 
 /// Where each member hears users of its own machine.
-const DOOR: &str = "http://127.0.0.1:2379";
+const CLIENT_URL: &str = "http://127.0.0.1:2379";
 
 /// Of `etcdserverpb.PutRequest` what is needed.
 #[derive(Clone, prost::Message)]
@@ -58,8 +58,8 @@ pub fn measure() -> anyhow::Result<(Times, f64)> {
     for (at, name) in &members {
         let start = format!(
             "'{}' --name {name} --data-dir /run/lab/store/etcd --peer-auto-tls --listen-peer-urls {at} \
-             --initial-advertise-peer-urls {at} --initial-cluster {} --listen-client-urls {DOOR} \
-             --advertise-client-urls {DOOR} </dev/null >/tmp/etcd.log 2>&1 &",
+             --initial-advertise-peer-urls {at} --initial-cluster {} --listen-client-urls {CLIENT_URL} \
+             --advertise-client-urls {CLIENT_URL} </dev/null >/tmp/etcd.log 2>&1 &",
             program.display(),
             all.join(",")
         );
@@ -84,7 +84,7 @@ pub fn measure() -> anyhow::Result<(Times, f64)> {
                 let mut callers = Vec::new();
                 for number in 0..CLIENTS {
                     let (key, value) = (number.to_string(), vec![7; 1024]);
-                    let channel = Channel::from_static(DOOR).connect().await?;
+                    let channel = Channel::from_static(CLIENT_URL).connect().await?;
                     callers.push((Grpc::new(channel), Put { key, value }));
                 }
                 timed(callers).await

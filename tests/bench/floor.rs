@@ -1,8 +1,8 @@
-//! The kernel's floor: a container made by hand, with the same parts as skep's and nothing around it.
+//! The kernel baseline: a minimal container built directly from the same parts as skep's.
 //!
-//! Six namespaces, an overlay mount, /proc, a veth pair on a bridge, a group in every cgroup hierarchy
-//! and the exec of the same program, by one thread, in a machine of the lab. No image, no seccomp, no
-//! masked paths, no supervisor, no log, no report: what skep adds is the ratio.
+//! One thread in a lab machine creates six namespaces, an overlay mount, /proc, a veth pair on a bridge and a cgroup in
+//! every hierarchy, and executes the same program. There is no image, seccomp, masked path, supervisor, log or report,
+//! so the ratio shows skep's overhead.
 
 #![expect(
     unsafe_code,
@@ -29,7 +29,7 @@ use skep_harness::cluster::Cluster;
 use crate::report::Times;
 
 /// Started with it, this program is the floor.
-pub const WORD: &str = "floor";
+pub const SUBCOMMAND: &str = "floor";
 const NODE: &str = "node-1";
 /// Where a node keeps its files, on the disk that images lie on too.
 const STORE: &str = "/run/lab/store/data";
@@ -51,7 +51,7 @@ pub struct Rates {
 
 /// Nanoseconds that a maker took for each of its containers.
 #[derive(Default, serde::Serialize, serde::Deserialize)]
-struct Taken {
+struct Timings {
     begun: Vec<u64>,
     ended: Vec<u64>,
 }
@@ -78,13 +78,13 @@ pub fn many(cluster: &Cluster, program: &[u8]) -> anyhow::Result<Rates> {
 }
 
 /// The times that each of `makers` took for its containers.
-fn run(cluster: &Cluster, program: &[u8], makers: usize) -> anyhow::Result<Vec<Taken>> {
+fn run(cluster: &Cluster, program: &[u8], makers: usize) -> anyhow::Result<Vec<Timings>> {
     let own = std::env::current_exe()?;
     let own = own.to_str().context("the program's path is not UTF-8")?;
     let mut children = Vec::new();
     for maker in 0..makers {
         let maker = maker.to_string();
-        let mut command: Command = cluster.lab.command(NODE, &[own, WORD, &maker])?;
+        let mut command: Command = cluster.lab.command(NODE, &[own, SUBCOMMAND, &maker])?;
         let mut child = command
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
@@ -134,7 +134,7 @@ pub fn main(words: &[String]) -> anyhow::Result<()> {
             .execute()
             .await?;
         let bridge = nix::net::if_::if_nametoindex(BRIDGE)?;
-        let mut taken = Taken::default();
+        let mut taken = Timings::default();
         let mut made = Vec::new();
         for number in 0..COUNT {
             let work = Work::new(&directory, maker, number)?;
@@ -188,7 +188,7 @@ impl Work {
         })
     }
 
-    /// Everything between the wish for a container and its program's first instruction.
+    /// Does everything between the request for a container and its program's first instruction.
     async fn make(&self, handle: &Handle, bridge: u32) -> anyhow::Result<Pid> {
         let own = self.root.parent().context("a directory")?;
         for directory in ["root", "up", "work"] {

@@ -1,4 +1,5 @@
-//! What a start spends on an image that the node has: finding it, making the container's directories, mounting.
+//! Benchmarks the part of a start spent on a local image: looking it up, creating the container's directories and
+//! mounting.
 
 use std::fs;
 use std::path::Path;
@@ -7,8 +8,8 @@ use std::time::{Duration, Instant};
 use anyhow::Context;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sched::{CloneFlags, unshare};
+use skep_image::Store;
 use skep_proto::ids::TaskId;
-use skep_worker::exec::image::Store;
 
 use crate::report::{Line, Times};
 
@@ -16,7 +17,7 @@ const STARTS: u32 = 500;
 
 /// One line; the floor makes the same directories and the same mount by hand, in turn.
 pub fn measure() -> anyhow::Result<Line> {
-    // The mounts are nobody else's, and go with the thread.
+    // Use a private mount namespace, which disappears with the thread.
     let apart = std::thread::spawn(|| {
         unshare(CloneFlags::CLONE_NEWNS).context("leave the mounts of the machine")?;
         let none: Option<&str> = None;

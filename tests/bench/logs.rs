@@ -1,4 +1,4 @@
-//! How fast what a container writes is kept.
+//! Benchmarks the throughput of container logging.
 
 use std::fs::File;
 use std::io::{Read, Write};
@@ -7,15 +7,15 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
-use skep_worker::exec::bundle::{ContainerPlan, LogBounds, Network, RootSource};
-use skep_worker::exec::cgroup::Hierarchies;
-use skep_worker::exec::runtime::{Runtime, RuntimePaths};
+use skep_runtime::bundle::{ContainerPlan, LogLimits, Network, RootSource};
+use skep_runtime::cgroup::Hierarchies;
+use skep_runtime::runtime::{Runtime, RuntimePaths};
 
 use crate::report::{Line, Times};
 
 const TIMES: usize = 5;
 /// Until the supervisors must have left their groups.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 /// Bytes of the file of lines.
 const FILE: usize = 32 << 20;
 /// How often it is written in a run.
@@ -66,7 +66,7 @@ fn remove_groups(parent: &Path) -> anyhow::Result<()> {
         .chain(hierarchies.unified.as_ref());
     for group in roots.map(|root| root.join(parent)) {
         let begin = Instant::now();
-        while group.exists() && begin.elapsed() < PATIENCE {
+        while group.exists() && begin.elapsed() < TIMEOUT {
             let _ = std::fs::remove_dir(group.join("_supervisors"));
             let _ = std::fs::remove_dir(&group);
             std::thread::park_timeout(Duration::from_millis(1));
@@ -108,7 +108,7 @@ async fn through(runtime: &Runtime, root: &Path, id: &str) -> anyhow::Result<Dur
         root: RootSource::Directory(root.to_owned()),
         args: command(),
         network: Network::New,
-        log: Some(LogBounds {
+        log: Some(LogLimits {
             max_bytes: LOG,
             max_files: 2,
         }),

@@ -1,4 +1,4 @@
-//! How long a cluster needs to get over the loss of a machine.
+//! Benchmarks how long a cluster takes to recover from the loss of a machine.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -14,9 +14,9 @@ use crate::report::{Line, Times, shown};
 
 const KILLS: usize = 7;
 /// Lets the leader be killed more often: a quantile needs more.
-const KILLS_BY: &str = "SKEP_BENCH_KILLS";
-const PATIENCE: Duration = Duration::from_secs(120);
-const PACE: Duration = Duration::from_millis(10);
+const KILLS_VAR: &str = "SKEP_BENCH_KILLS";
+const TIMEOUT: Duration = Duration::from_secs(120);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// The silence after which a manager stands: the shortest election time and the lease, which is the longest.
 const ELECTION_SILENCE: Duration = Duration::from_millis(400);
 /// The silence after which a node counts as down.
@@ -26,8 +26,10 @@ const REPLICAS: u32 = 9;
 /// The leader of three managers is killed; how long until another manager accepts a service.
 pub async fn leader() -> anyhow::Result<Vec<Line>> {
     let cluster = crate::cluster::up(3, 0)?;
-    let kills = match std::env::var(KILLS_BY) {
-        Ok(text) => text.parse().with_context(|| format!("{KILLS_BY}={text}"))?,
+    let kills = match std::env::var(KILLS_VAR) {
+        Ok(text) => text
+            .parse()
+            .with_context(|| format!("{KILLS_VAR}={text}"))?,
         Err(_) => KILLS,
     };
     let mut times = Vec::new();
@@ -79,7 +81,7 @@ pub async fn worker() -> anyhow::Result<Vec<Line>> {
     let overlay = network(&mut user, "loss").await?;
     user.create_service(creation("loss", REPLICAS, Some(overlay)))
         .await?;
-    until_running(&mut user, "loss", REPLICAS, PACE).await?;
+    until_running(&mut user, "loss", REPLICAS, POLL_INTERVAL).await?;
     let (mut times, mut lost) = (Vec::new(), 0);
     for _ in 0..KILLS {
         let places = places(&mut user).await?;
@@ -100,10 +102,10 @@ pub async fn worker() -> anyhow::Result<Vec<Line>> {
             if elsewhere == REPLICAS {
                 break;
             }
-            if begin.elapsed() > PATIENCE {
-                bail!("{elsewhere} of {REPLICAS} run elsewhere after {PATIENCE:?}");
+            if begin.elapsed() > TIMEOUT {
+                bail!("{elsewhere} of {REPLICAS} run elsewhere after {TIMEOUT:?}");
             }
-            tokio::time::sleep(PACE).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         times.push(begin.elapsed());
         killed
@@ -130,7 +132,7 @@ fn kill(cluster: &Cluster, node: &str) -> std::thread::JoinHandle<anyhow::Result
 }
 
 /// A node as a manager sees it.
-pub struct Seen {
+pub struct NodeInfo {
     /// Its host's name.
     pub name: String,
     /// It leads.
@@ -140,13 +142,13 @@ pub struct Seen {
 }
 
 /// All nodes.
-pub async fn nodes(user: &mut User) -> anyhow::Result<Vec<Seen>> {
+pub async fn nodes(user: &mut User) -> anyhow::Result<Vec<NodeInfo>> {
     let answer = persist(async || user.list_nodes(v1::ListNodesRequest::default()).await).await?;
     let mut seen = Vec::new();
     for entry in answer.into_inner().nodes {
         let node = Node::try_from(entry.node.context("a node")?)?;
         let reached = node.manager.is_none() || entry.reachable;
-        seen.push(Seen {
+        seen.push(NodeInfo {
             name: node.description.hostname,
             leader: entry.leader,
             whole: node.status.state == NodeState::Up && reached,
@@ -158,14 +160,14 @@ pub async fn nodes(user: &mut User) -> anyhow::Result<Vec<Seen>> {
 /// Waits until all nodes are up and all managers are reached.
 pub async fn until_whole(user: &mut User, count: usize) -> anyhow::Result<()> {
     let begin = Instant::now();
-    while begin.elapsed() < PATIENCE {
+    while begin.elapsed() < TIMEOUT {
         let seen = nodes(user).await?;
         if seen.len() == count && seen.iter().all(|node| node.whole) {
             return Ok(());
         }
-        tokio::time::sleep(PACE).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
-    bail!("the cluster is not whole again after {PATIENCE:?}")
+    bail!("the cluster is not whole again after {TIMEOUT:?}")
 }
 
 /// How many tasks run on which node.

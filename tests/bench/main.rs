@@ -1,7 +1,7 @@
-//! The figures that skep promises, each beside the floor of doing the same work. It prints and asserts
-//! nothing: a figure that is missed is a line in a table, never a failed test.
+//! Benchmarks of the figures that skep promises, each next to a baseline for the same work. It only prints: a missed
+//! target is a table row, never a failed test.
 //!
-//! The nodes of its labs run this program too: started with a word that is no figure, it is `skep`.
+//! The lab nodes run this binary too: if the first argument is not a benchmark name, it acts as `skep`.
 
 #![expect(
     clippy::print_stdout,
@@ -66,7 +66,7 @@ const IDLE: Duration = Duration::from_secs(10);
 fn main() -> ExitCode {
     let words: Vec<String> = std::env::args().skip(1).collect();
     match words.split_first() {
-        Some((word, rest)) if word == floor::WORD => return ended(floor::main(rest)),
+        Some((word, rest)) if word == floor::SUBCOMMAND => return ended(floor::main(rest)),
         Some((word, _)) if !FIGURES.contains(&word.as_str()) => return skep_cli::run(),
         _ => {}
     }

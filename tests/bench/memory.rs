@@ -1,4 +1,4 @@
-//! The most that a daemon and its children hold while something happens.
+//! Measures the peak memory of a daemon and its children during an operation.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -11,8 +11,8 @@ use skep_harness::cluster::Cluster;
 use crate::cluster::daemon;
 use crate::start::in_node;
 
-/// From one look to the next.
-const LOOK: Duration = Duration::from_millis(5);
+/// The interval between attempts.
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// A look at the daemon of node-1 again and again.
 pub struct Peak {
@@ -34,7 +34,7 @@ impl Peak {
         let thread = std::thread::spawn(move || {
             while !ended.load(Ordering::Relaxed) {
                 peak.fetch_max(held(&proc, &pid), Ordering::Relaxed);
-                std::thread::park_timeout(LOOK);
+                std::thread::park_timeout(POLL_INTERVAL);
             }
         });
         Ok(Self { stop, most, thread })
@@ -48,10 +48,10 @@ impl Peak {
     }
 }
 
-/// What is in memory because of a process and those below it, in KiB, the program's own pages counted once.
+/// Returns the memory of a process and its descendants in KiB, counting the binary's pages once.
 ///
-/// The process counts with all that is resident. Of its children, who run the same program, only what nobody else has
-/// counts: what they wrote. What several of them have and the daemon has not is a little too little.
+/// The process counts with its whole RSS. Its children run the same binary, so only their private, written pages count.
+/// Pages shared among children but not with the daemon are slightly undercounted.
 fn held(proc: &str, pid: &str) -> u64 {
     let own = field(proc, pid, "Rss:").unwrap_or_default();
     let tasks = std::fs::read_dir(format!("{proc}/{pid}/task"));

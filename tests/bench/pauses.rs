@@ -1,4 +1,4 @@
-//! Daemons that stand still for two seconds, which is no reason to do anything.
+//! Pauses daemons for two seconds, which must not cause any reaction.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -13,7 +13,7 @@ use skep_proto::task::Task;
 use skep_proto::wire::v1;
 
 use crate::cluster::{User, creation, daemon, network, persist, stat, until_running, user};
-use crate::loss::{Seen, nodes, until_whole};
+use crate::loss::{NodeInfo, nodes, until_whole};
 use crate::report::{Line, shown};
 use crate::start::NODE;
 
@@ -22,22 +22,22 @@ const WORKERS: usize = 3;
 const SERVICE: &str = "undisturbed";
 const REPLICAS: u32 = 12;
 /// Lets it end earlier or later.
-const MINUTES_BY: &str = "SKEP_BENCH_MINUTES";
+const MINUTES_VAR: &str = "SKEP_BENCH_MINUTES";
 const MINUTES: u64 = 60;
 /// Managers keep events for a day, and all of them are looked at.
-const MOST_MINUTES: u64 = 12 * 60;
+const MAX_MINUTES: u64 = 12 * 60;
 /// No answer is waited for longer.
-const PATIENCE: Duration = Duration::from_secs(180);
+const TIMEOUT: Duration = Duration::from_secs(180);
 const PAUSE: Duration = Duration::from_secs(2);
 /// Milliseconds from one pause to the next: longer than the silence that managers bear, so that what comes of a pause
 /// comes before the next; and never the same, so that pauses begin anywhere between two beats.
 const BETWEEN: Range<u64> = 3_500..6_500;
 /// Stops the process `$0` for `$1` seconds. This program may be interrupted or killed meanwhile: that ends the shell
 /// that waits, and not the one that lets the process go on.
-const STAND_STILL: &str =
+const PAUSE_SCRIPT: &str =
     "(trap '' HUP INT TERM; kill -STOP $0 && { sleep $1; kill -CONT $0; }) & wait $!";
 /// When a process began, in `/proc/PID/stat`.
-const BEGAN: usize = 22;
+const START_TIME_FIELD: usize = 22;
 
 /// Each task with its node, its first process and when that began, in the kernel's ticks.
 type Containers = BTreeMap<TaskId, (String, i32, u64)>;
@@ -71,7 +71,7 @@ pub async fn measure() -> anyhow::Result<Line> {
         let found = nodes(&mut user).await?;
         let still = &found[random.random_range(0..found.len())];
         pauses.make(&cluster, still)?;
-        let whole = tokio::time::timeout(PATIENCE, until_whole(&mut user, found.len())).await;
+        let whole = tokio::time::timeout(TIMEOUT, until_whole(&mut user, found.len())).await;
         whole.with_context(|| format!("no answer after {} stood still", still.name))??;
         tokio::time::sleep(Duration::from_millis(random.random_range(BETWEEN))).await;
         let all = turns(&cluster)?;
@@ -87,25 +87,25 @@ pub async fn measure() -> anyhow::Result<Line> {
 }
 
 fn minutes() -> anyhow::Result<u64> {
-    let Ok(text) = std::env::var(MINUTES_BY) else {
+    let Ok(text) = std::env::var(MINUTES_VAR) else {
         return Ok(MINUTES);
     };
     let minutes = text.parse();
-    let minutes = minutes.with_context(|| format!("{MINUTES_BY}={text}"))?;
+    let minutes = minutes.with_context(|| format!("{MINUTES_VAR}={text}"))?;
     ensure!(
-        (1..=MOST_MINUTES).contains(&minutes),
-        "{MINUTES_BY}={text}: expected 1 to {MOST_MINUTES}"
+        (1..=MAX_MINUTES).contains(&minutes),
+        "{MINUTES_VAR}={text}: expected 1 to {MAX_MINUTES}"
     );
     Ok(minutes)
 }
 
 impl Pauses {
     /// Lets a daemon stand still.
-    fn make(&mut self, cluster: &Cluster, node: &Seen) -> anyhow::Result<()> {
+    fn make(&mut self, cluster: &Cluster, node: &NodeInfo) -> anyhow::Result<()> {
         let pid = daemon(cluster, &node.name)?.to_string();
         let seconds = PAUSE.as_secs().to_string();
         let begin = Instant::now();
-        let ended = cluster.run(&node.name, &["sh", "-c", STAND_STILL, &pid, &seconds]);
+        let ended = cluster.run(&node.name, &["sh", "-c", PAUSE_SCRIPT, &pid, &seconds]);
         ensure!(ended.code == 0, "stop {}: {}", node.name, ended.err);
         self.longest = self.longest.max(begin.elapsed());
         self.count += 1;
@@ -159,7 +159,7 @@ async fn containers(cluster: &Cluster, user: &mut User) -> anyhow::Result<Contai
     for entry in answer.into_inner().tasks {
         let task = Task::try_from(entry.task.context("a task")?)?;
         let Some(pid) = task.status.pid else { continue };
-        if let Ok(began) = stat(cluster, &entry.node_name, pid, BEGAN) {
+        if let Ok(began) = stat(cluster, &entry.node_name, pid, START_TIME_FIELD) {
             found.insert(task.id, (entry.node_name, pid, began));
         }
     }

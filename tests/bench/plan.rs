@@ -1,11 +1,11 @@
-//! What a plan costs in memory, on one core: no Raft, no disk, no wire.
+//! Benchmarks planning in memory on one core, without Raft, disk or network.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::ensure;
 use skep_harness::builders;
-use skep_manager::plan::{Ids, Seen, Session, plan};
+use skep_manager::plan::{Ids, Liveness, SessionState, plan};
 use skep_manager::state::{Change, Entry, State};
 use skep_proto::constraint::{Constraint, Key};
 use skep_proto::ids::NodeId;
@@ -29,7 +29,7 @@ const REPEATS: u32 = 15;
 /// A state with its leader's memory, and what planning took.
 struct Cluster {
     state: State,
-    seen: Seen,
+    seen: Liveness,
     ids: Ids,
     planned: Duration,
 }
@@ -83,7 +83,7 @@ impl Cluster {
     fn new(nodes: u32) -> Self {
         let mut cluster = Self {
             state: State::default(),
-            seen: Seen::default(),
+            seen: Liveness::default(),
             ids: Ids::new(1),
             planned: Duration::ZERO,
         };
@@ -95,7 +95,7 @@ impl Cluster {
             };
             let zone = format!("z{}", number % 10);
             node.spec.labels = [("disk".into(), "ssd".into()), ("zone".into(), zone)].into();
-            cluster.seen.nodes.entry(node.id).or_default().session = Session::Open;
+            cluster.seen.nodes.entry(node.id).or_default().session = SessionState::Open;
             changes.push(Change::PutNode(Arc::new(node)));
         }
         cluster.apply(changes);

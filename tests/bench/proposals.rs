@@ -1,4 +1,4 @@
-//! What a proposal to a manager of one costs beside the bare disk.
+//! Benchmarks a proposal to a single manager against raw disk writes.
 
 use std::fs::File;
 use std::io::{self, Read, Write};
@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use skep_manager::raft::{
-    Call, CodecFailure, Config, Consensus, Lane, Pieces, Replicated, Target, Transport,
+    Call, ChunkStream, CodecFailure, Config, Consensus, Lane, Replicated, Target, Transport,
     TransportError,
 };
 use tokio_util::bytes::Bytes;
@@ -17,9 +17,9 @@ use crate::report::{Line, Times};
 
 const LEN: usize = 1024;
 const BARE: u32 = 1000;
-const ALONE: u32 = 1000;
+const SEQUENTIAL_PROPOSALS: u32 = 1000;
 const CLIENTS: u32 = 64;
-const EACH: u32 = 100;
+const PROPOSALS_PER_CLIENT: u32 = 100;
 /// A new group of one elects itself well within it.
 const LEADER_WAIT: Duration = Duration::from_secs(10);
 
@@ -55,19 +55,19 @@ impl Replicated for Counter {
     }
 }
 
-/// There is nobody else.
-struct Nobody;
+/// A transport without peers.
+struct NoPeers;
 
 type Answer<'a> =
     std::pin::Pin<Box<dyn Future<Output = Result<Bytes, TransportError>> + Send + 'a>>;
 
-impl Transport for Nobody {
+impl Transport for NoPeers {
     fn call(&self, to: &Target, _: Lane, _: Call, _: Bytes, _: Duration) -> Answer<'static> {
         let address = to.address.clone();
         Box::pin(async { Err(TransportError::Unreachable(address)) })
     }
 
-    fn send_snapshot(&self, to: &Target, _: Bytes, _: Pieces, _: Duration) -> Answer<'static> {
+    fn send_snapshot(&self, to: &Target, _: Bytes, _: ChunkStream, _: Duration) -> Answer<'static> {
         let address = to.address.clone();
         Box::pin(async { Err(TransportError::Unreachable(address)) })
     }
@@ -79,14 +79,17 @@ pub async fn measure() -> anyhow::Result<Vec<Line>> {
     let beside = own.parent().context("a directory")?;
     let directory = tempfile::tempdir_in(beside)?;
     let bare = bare(&directory.path().join("bare"))?;
-    let consensus: Consensus<Counter> =
-        Consensus::open(Config::new(directory.path().join("raft")), Arc::new(Nobody)).await?;
+    let consensus: Consensus<Counter> = Consensus::open(
+        Config::new(directory.path().join("raft")),
+        Arc::new(NoPeers),
+    )
+    .await?;
     consensus.initialize("127.0.0.1:1").await?;
     let mut leader = consensus.leader();
     tokio::time::timeout(LEADER_WAIT, leader.wait_for(|it| it.own)).await??;
     let entry = Bytes::from(vec![7; LEN]);
     let mut times = Vec::new();
-    for _ in 0..ALONE {
+    for _ in 0..SEQUENTIAL_PROPOSALS {
         let begin = Instant::now();
         consensus.propose(&entry).await?;
         times.push(begin.elapsed());
@@ -97,7 +100,7 @@ pub async fn measure() -> anyhow::Result<Vec<Line>> {
     for _ in 0..CLIENTS {
         let (consensus, entry) = (consensus.clone(), entry.clone());
         clients.spawn(async move {
-            for _ in 0..EACH {
+            for _ in 0..PROPOSALS_PER_CLIENT {
                 consensus.propose(&entry).await?;
             }
             anyhow::Ok(())
@@ -106,7 +109,7 @@ pub async fn measure() -> anyhow::Result<Vec<Line>> {
     while let Some(ended) = clients.join_next().await {
         ended??;
     }
-    let rate = f64::from(CLIENTS * EACH) / begin.elapsed().as_secs_f64();
+    let rate = f64::from(CLIENTS * PROPOSALS_PER_CLIENT) / begin.elapsed().as_secs_f64();
     consensus.shutdown().await;
     let (one, each) = (alone.median().as_secs_f64(), bare.median().as_secs_f64());
     eprintln!("proposals: {}, {rate:.0} a second", alone.shown());

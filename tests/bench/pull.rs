@@ -1,5 +1,5 @@
-//! An image of five layers from a registry on the machine: skep, Docker, and one tool after another; then from the
-//! first node to the second.
+//! Benchmarks pulling a five-layer image from a local registry with skep, with Docker and with separate tools in
+//! sequence; then from the first node to the second.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,4 @@
-//! How figures are gathered and shown.
+//! Collects and prints benchmark results.
 
 use std::time::Duration;
 

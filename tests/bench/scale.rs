@@ -1,4 +1,4 @@
-//! Three managers with a thousand workers that obey without containers, over real streams.
+//! Benchmarks three managers with a thousand fake workers, which use real streams but run no containers.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, ensure};
 use skep_harness::builders;
 use skep_harness::cluster::Cluster;
-use skep_harness::in_process::{Obedient, request};
+use skep_harness::in_process::{FakeWorker, request};
 use skep_proto::channel::JoinToken;
 use skep_proto::constraint::{Constraint, Key};
 use skep_proto::wire::v1;
@@ -23,7 +23,7 @@ const TIMES: u32 = 3;
 /// Memory is also looked at after so many services: what connections and events take counts less then.
 const SERVICES: u32 = 10;
 /// As workers do by default.
-const BEAT: Duration = Duration::from_millis(500);
+const HEARTBEAT: Duration = Duration::from_millis(500);
 /// Workers that join side by side.
 const JOINING: usize = 16;
 const PORT: u16 = 2377;
@@ -104,14 +104,14 @@ fn memory(mebibytes: f64, tasks: u32) -> Line {
 }
 
 /// Workers with their sessions open, as many joining at once as the machine has some use for.
-async fn joined(at: SocketAddr, token: JoinToken) -> anyhow::Result<Vec<Obedient>> {
+async fn joined(at: SocketAddr, token: JoinToken) -> anyhow::Result<Vec<FakeWorker>> {
     let (mut joining, mut workers) = (JoinSet::new(), Vec::new());
     for number in 0..WORKERS {
         if joining.len() == JOINING {
             workers.extend(joining.join_next().await.transpose()?);
         }
         joining.spawn(async move {
-            Obedient::join(at, &token, &format!("worker-{number}"), BEAT).await
+            FakeWorker::join(at, &token, &format!("worker-{number}"), HEARTBEAT).await
         });
     }
     while let Some(worker) = joining.join_next().await {

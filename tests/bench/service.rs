@@ -1,4 +1,4 @@
-//! A rolling update of all replicas at once, and the end of a large service.
+//! Benchmarks a rolling update of all replicas at once, and the removal of a large service.
 
 use std::time::{Duration, Instant};
 
@@ -21,7 +21,7 @@ const REMOVED: u32 = 200;
 const UPDATES: usize = 9;
 const REMOVALS: usize = 3;
 /// Nothing is waited for longer.
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Both, on a cluster of one, beside the same number of containers begun and ended by hand.
 pub async fn measure(
@@ -94,7 +94,7 @@ async fn updates(user: &mut User) -> anyhow::Result<Times> {
 /// Waits until all replicas run with this environment.
 async fn until_new(user: &mut User, env: &[String]) -> anyhow::Result<()> {
     let begin = Instant::now();
-    while begin.elapsed() < PATIENCE {
+    while begin.elapsed() < TIMEOUT {
         let tasks = user.list_tasks(v1::ListTasksRequest::default()).await?;
         let mut new = 0;
         for entry in tasks.into_inner().tasks {
@@ -110,7 +110,7 @@ async fn until_new(user: &mut User, env: &[String]) -> anyhow::Result<()> {
         }
         tokio::time::sleep(Duration::from_millis(2)).await;
     }
-    bail!("the update does not end within {PATIENCE:?}")
+    bail!("the update does not end within {TIMEOUT:?}")
 }
 
 /// From the call until no task is left.

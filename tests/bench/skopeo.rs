@@ -1,4 +1,4 @@
-//! Debian's skopeo on a node of a lab: it fetches and checks an image as we do, and unpacks nothing.
+//! Runs Debian's skopeo on a lab node. It pulls and verifies an image as skep does, but does not unpack it.
 
 use std::time::{Duration, Instant};
 

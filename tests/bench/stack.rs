@@ -1,4 +1,4 @@
-//! How long the command line takes over a stack of which nothing changes.
+//! Benchmarks the CLI on deploying an unchanged stack.
 
 use std::io::Read;
 use std::path::Path;

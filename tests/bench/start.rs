@@ -1,4 +1,4 @@
-//! How long containers take from the command to running, and what an idle daemon holds.
+//! Benchmarks the time from command to running container, and the memory of an idle daemon.
 
 use std::path::Path;
 use std::time::{Duration, Instant};

@@ -1,4 +1,4 @@
-//! What it costs the leader that users watch a service, as `service update` and `rollout status` do.
+//! Benchmarks the leader's load from clients that watch a service, as `service update` and `rollout status` do.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use skep_proto::wire::v1;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
-use crate::changes::Changing;
+use crate::changes::ServiceUpdater;
 use crate::cluster::{creation, daemon, stat, until_running, user};
 use crate::loss::nodes;
 use crate::report::{Line, Times};
@@ -35,7 +35,7 @@ pub async fn measure() -> anyhow::Result<Vec<Line>> {
     user.create_service(creation(SERVICE, REPLICAS, None))
         .await?;
     until_running(&mut user, SERVICE, REPLICAS, Duration::from_millis(20)).await?;
-    let mut changing = Changing::new(user, 0).await?;
+    let mut changing = ServiceUpdater::new(user, 0).await?;
     let mut lines = Vec::new();
     for changes in [0, CHANGES] {
         let (mut alone, mut watched) = (Vec::new(), Vec::new());
@@ -82,7 +82,7 @@ async fn watchers(cluster: &Cluster, leader: &str) -> anyhow::Result<JoinSet<()>
 async fn used(
     cluster: &Cluster,
     leader: &str,
-    changing: &mut Changing,
+    changing: &mut ServiceUpdater,
     changes: u32,
 ) -> anyhow::Result<Duration> {
     let pid = daemon(cluster, leader)?;

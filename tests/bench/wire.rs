@@ -1,5 +1,5 @@
-//! Content of an image from the first node to the second: received and checked, beside a plain connection for as many
-//! bytes. Neither keeps what came.
+//! Benchmarks receiving and verifying image content between two nodes, against a plain connection that carries as many
+//! bytes. Neither stores the data.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -9,12 +9,12 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, ensure};
 use aws_lc_rs::digest;
 use skep_harness::cluster::Cluster;
+use skep_image::{ContentRef, Source};
 use skep_proto::channel::Identity;
 use skep_proto::image::Digest;
 use skep_worker::blobs::Peers;
 use skep_worker::dial;
-use skep_worker::exec::image::{Source, Wanted};
-use skep_worker::identity::Home;
+use skep_worker::identity::IdentityStore;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_stream::StreamExt;
@@ -56,7 +56,7 @@ fn shape(cluster: &Cluster, how: &str) -> anyhow::Result<()> {
 fn over(cluster: &Cluster, link: &str, image: Digest, layers: &[Digest]) -> anyhow::Result<Line> {
     let door = SocketAddr::from((cluster.lab.address("node-1")?, PORT));
     let home = in_node(cluster, "node-2", "run/lab/store/data")?;
-    let credentials = Home::new(Path::new(&home)).load()?;
+    let credentials = IdentityStore::new(Path::new(&home)).load()?;
     let identity = Identity::new(&credentials.context("node-2 has no identity")?)?;
     let (mut ours, mut floor, mut bytes) = (Vec::new(), Vec::new(), 0);
     for _ in 0..TIMES {
@@ -112,7 +112,7 @@ async fn take(
 }
 
 async fn take_one(peers: Peers, image: Digest, layer: Digest) -> anyhow::Result<usize> {
-    let mut stream = peers.blob(image, Wanted::Blob(layer), 0).await?;
+    let mut stream = peers.blob(image, ContentRef::Blob(layer), 0).await?;
     let (mut hasher, mut bytes) = (digest::Context::new(&digest::SHA256), 0);
     while let Some(chunk) = stream.next().await {
         let chunk = chunk?;

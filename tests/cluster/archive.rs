@@ -1,4 +1,4 @@
-//! Archives of images, made of what every Linux has: one program with its libraries.
+//! Builds image archives from what every Linux system has: one program and its libraries.
 
 use std::process::Command;
 

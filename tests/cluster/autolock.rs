@@ -1,8 +1,8 @@
-//! Managers that are locked when they start: nothing on their disks is of use to who has no key.
+//! Autolock: managers start locked, and their disks are useless without the unlock key.
 
 use serde_json::Value;
 use skep_harness::cluster::Cluster;
-use skep_harness::ended::Ended;
+use skep_harness::ended::CommandOutput;
 
 use crate::SKEP;
 
@@ -16,7 +16,7 @@ fn key(cluster: &Cluster, on: &str) -> String {
 }
 
 /// Gives a key to `skep swarm unlock` on its standard input; it is never an argument of skep.
-fn unlock(cluster: &Cluster, on: &str, key: &str) -> Ended {
+fn unlock(cluster: &Cluster, on: &str, key: &str) -> CommandOutput {
     let script = format!("echo '{key}' | $0 swarm unlock");
     let name = std::path::Path::new(SKEP).file_name().unwrap();
     cluster.run(on, &["sh", "-c", &script, name.to_str().unwrap()])
@@ -48,7 +48,7 @@ fn has_one_log_key(file: &str) -> bool {
 
 fn identity_is_sealed(cluster: &Cluster, node: &str) -> bool {
     let data_root = cluster.lab.log_path(node).unwrap().with_file_name("data");
-    skep_worker::identity::Home::new(&data_root)
+    skep_worker::identity::IdentityStore::new(&data_root)
         .is_sealed()
         .unwrap()
 }
@@ -321,7 +321,7 @@ fn a_locked_cluster_goes_on_alone_and_from_a_backup_with_its_key() {
         refused.code != 0,
         "a node that is in a cluster took a backup"
     );
-    // The way out of who lost the key.
+    // The recovery procedure for a lost key.
     cluster.skep("node-1", &["swarm", "leave", "--force"]);
     cluster.skep("node-1", &["swarm", "restore", file]);
     assert!(is_sealed(&cluster, "node-1"));

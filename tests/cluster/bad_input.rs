@@ -121,7 +121,7 @@ fn a_manager_that_goes_on_alone_keeps_its_port() {
     let other = at(2400);
     assert_ne!(other.code, 0, "{other:?}");
     assert!(
-        other.err.contains("its own, which is 2377"),
+        other.err.contains("its current port, 2377"),
         "{}",
         other.err
     );

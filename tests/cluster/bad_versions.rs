@@ -1,9 +1,9 @@
-//! Updates to what cannot be had or does not work, from a registry: who serves goes on, and the reason is told.
+//! Updates to unavailable or broken images from a registry: the running tasks keep serving, and the reason is reported.
 
 use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
-use skep_harness::cluster::{Cluster, Ended};
+use skep_harness::cluster::{Cluster, CommandOutput};
 use skep_harness::images::OciImage;
 use skep_harness::registry::{Kind, Registry};
 
@@ -20,7 +20,7 @@ fn image(mark: &str) -> OciImage {
     OciImage::new(vec![shell_root(mark)], json!({"Cmd": [PROGRAM, "100000"]}))
 }
 
-fn update(cluster: &Cluster, image: &str, more: &[&str]) -> Ended {
+fn update(cluster: &Cluster, image: &str, more: &[&str]) -> CommandOutput {
     let update = ["service", "update", "--image", image];
     cluster.attempt("node-1", &[&update[..], more, &["app"]].concat())
 }

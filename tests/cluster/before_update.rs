@@ -1,12 +1,12 @@
 //! Jobs that run before an update, on real daemons.
 
 use serde_json::Value;
-use skep_harness::cluster::{Cluster, Ended};
+use skep_harness::cluster::{Cluster, CommandOutput};
 
 use crate::SKEP;
 use crate::archive::{PROGRAM, shell_root};
 use crate::images::given;
-use crate::outsider::Outsider;
+use crate::outsider::RemoteClient;
 use crate::secrets::{create, filed};
 use crate::stacks::Folder;
 
@@ -18,14 +18,14 @@ fn web(cluster: &Cluster) {
 }
 
 /// An update to a version, after a job that is this command of the built-in image.
-fn update(cluster: &Cluster, version: &str, command: &str) -> Ended {
+fn update(cluster: &Cluster, version: &str, command: &str) -> CommandOutput {
     let version = format!("V={version}");
     let args = ["service", "update", "web", "--env-add", &version];
     let job = ["--before-update", "skep/hello", command, "--output", "json"];
     cluster.attempt("node-1", &[&args[..], &job].concat())
 }
 
-fn end(ended: &Ended) -> Value {
+fn end(ended: &CommandOutput) -> Value {
     let last = ended.out.lines().last().unwrap_or_default();
     serde_json::from_str(last).unwrap_or_else(|_| panic!("{} {}", ended.out, ended.err))
 }
@@ -95,6 +95,10 @@ fn an_update_goes_on_when_its_job_has_ended_well_and_never_else() {
 #[test]
 fn a_leader_that_dies_while_the_job_runs_leaves_it_to_the_next() {
     let cluster = Cluster::up(SKEP, 3, 0);
+    // A job that is lost with its node is not started again, so it must not run on the leader.
+    let leader = cluster.leader("node-1").expect("a leader");
+    let drain = format!("node update --availability drain {leader}");
+    cluster.typed("node-1", &drain);
     web(&cluster);
     let first = tasks(&cluster, "node-1");
     let args = ["service", "update", "web", "--env-add", "V=2", "--detach"];
@@ -103,7 +107,6 @@ fn a_leader_that_dies_while_the_job_runs_leaves_it_to_the_next() {
     cluster.until("the job runs", || {
         !cluster.running("node-1", "web.before").is_empty()
     });
-    let leader = cluster.leader("node-1").expect("a leader");
     let other = ["node-1", "node-2"].into_iter().find(|it| *it != leader);
     let other = other.unwrap();
     // One who mistyped the command repeats it at once: the job that runs is another one then.
@@ -147,7 +150,7 @@ fn a_deploy_token_runs_jobs_where_it_says_so_and_in_its_images_alone() {
         "--image",
         "r.example/web",
     ];
-    let made = |more: &[&str]| Outsider::new(&cluster, &[1], &[&bounds[..], more].concat());
+    let made = |more: &[&str]| RemoteClient::new(&cluster, &[1], &[&bounds[..], more].concat());
     let update = |job: &str| {
         format!("service update --image r.example/web:2 --before-update {job} /bin/ls web")
     };

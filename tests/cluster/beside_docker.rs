@@ -1,8 +1,8 @@
-//! A node on a machine where Debian's Docker runs as it comes: with its bridge, its firewall and its Swarm.
+//! A node on a machine that also runs Debian's Docker with default settings: its bridge, its firewall and its Swarm.
 
 use std::net::SocketAddr;
 
-use skep_cli::demo::ask;
+use skep_cli::demo::client;
 use skep_harness::cluster::Cluster;
 use skep_harness::docker::Docker;
 
@@ -12,8 +12,8 @@ fn words(text: &str) -> Vec<&str> {
     text.split(' ').collect()
 }
 
-/// What mends the miss of this name; `None` where there is none.
-fn mend(cluster: &Cluster, check: &str) -> Option<String> {
+/// Returns the suggested fix for the failed check of this name; `None` if there is none.
+fn suggested_fix(cluster: &Cluster, check: &str) -> Option<String> {
     let args = words("check --data-root /run/lab/store/checked --format {{.Check}}={{.Mend}}");
     let found = cluster.attempt("node-1", &args);
     let mut lines = found.out.lines().filter_map(|line| line.split_once('='));
@@ -27,7 +27,7 @@ fn answers(cluster: &Cluster, node: &str, port: u16) -> bool {
     let at = SocketAddr::from((cluster.lab.address(node).unwrap(), port));
     cluster
         .lab
-        .in_network("outside", || ask::get(at).is_ok())
+        .in_network("outside", || client::get(at).is_ok())
         .unwrap()
 }
 
@@ -49,7 +49,7 @@ fn a_node_beside_docker_takes_other_ports_and_touches_none_of_its_rules() {
         shell("iptables -S").contains("-o docker_gwbridge -j DROP")
     });
     assert!(
-        mend(&cluster, "port 2377/tcp")
+        suggested_fix(&cluster, "port 2377/tcp")
             .unwrap()
             .contains("--control-port")
     );
@@ -81,8 +81,8 @@ fn a_node_beside_docker_takes_other_ports_and_touches_none_of_its_rules() {
     assert!(!answers(&cluster, "node-1", 8080), "Docker's policy drops");
     assert_eq!(rules(), before);
 
-    shell(&mend(&cluster, "forwarding").unwrap());
-    assert_eq!(mend(&cluster, "forwarding"), None);
+    shell(&suggested_fix(&cluster, "forwarding").unwrap());
+    assert_eq!(suggested_fix(&cluster, "forwarding"), None);
     cluster.until("its own port is open", || answers(&cluster, "node-1", 8080));
     let mended = rules();
     cluster.skep("node-1", &words("swarm leave --force"));

@@ -1,7 +1,7 @@
-//! Canaries on real daemons: some tasks first, then the word of whoever watches them.
+//! Canary updates on real daemons: some tasks are updated first, then the user promotes or aborts.
 
 use serde_json::Value;
-use skep_harness::cluster::{Cluster, Ended};
+use skep_harness::cluster::{Cluster, CommandOutput};
 
 use crate::SKEP;
 
@@ -24,7 +24,7 @@ fn web(cluster: &Cluster) {
     cluster.skep("node-1", &args);
 }
 
-fn canary(cluster: &Cluster, on: &str, number: &str, version: &str) -> Ended {
+fn canary(cluster: &Cluster, on: &str, number: &str, version: &str) -> CommandOutput {
     let version = format!("V={version}");
     let args = [
         "service", "update", "web", "--output", "json", "--canary", number,
@@ -32,7 +32,7 @@ fn canary(cluster: &Cluster, on: &str, number: &str, version: &str) -> Ended {
     cluster.attempt(on, &[&args[..], &["--env-add", &version]].concat())
 }
 
-fn end(ended: &Ended) -> Value {
+fn end(ended: &CommandOutput) -> Value {
     let last = ended.out.lines().last().unwrap_or_default();
     serde_json::from_str(last).unwrap_or_else(|_| panic!("{} {}", ended.out, ended.err))
 }

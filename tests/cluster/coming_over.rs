@@ -1,4 +1,4 @@
-//! A live Swarm of Debian's Docker is written as a file that runs here.
+//! Imports a live Swarm of Debian's Docker into a stack file that runs on skep.
 
 use std::path::Path;
 
@@ -101,7 +101,7 @@ fn a_stack_of_a_live_swarm_runs_here_after_the_commands_that_were_told() {
     let told = imported
         .err
         .lines()
-        .take_while(|line| *line != "Not carried:");
+        .take_while(|line| *line != "Not imported:");
     let told: Vec<&str> = told.filter(|line| line.contains("skep ")).collect();
     assert_eq!(told.len(), 3, "a secret, a network, a label: {told:?}");
     let host = cluster.run("node-1", &["hostname"]).out;

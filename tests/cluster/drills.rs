@@ -1,5 +1,5 @@
-//! Drills on real daemons: each kind is measured as others see it, and everything is put back, also when whoever
-//! began it dies.
+//! Drills on real daemons: each kind's measurements match an external observer's, and the fault is reverted even if the
+//! command that started it dies.
 
 mod days;
 mod disks;
@@ -12,15 +12,15 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
-use skep_cli::demo::ask;
-use skep_harness::cluster::{Cluster, Ended, node};
+use skep_cli::demo::client;
+use skep_harness::cluster::{Cluster, CommandOutput, node};
 
-use self::observer::{Between, closed, observed, open};
+use self::observer::{TimeRange, closed, observed, open};
 use crate::SKEP;
 
 /// A busy machine recovers within this, and a command of a test may take longer.
-const PATIENT: [&str; 4] = ["--max-recovery", "100s", "--probe-timeout", "10s"];
-/// Exit code: it was not begun.
+const LONG_TIMEOUTS: [&str; 4] = ["--max-recovery", "100s", "--probe-timeout", "10s"];
+/// Exit code: the drill was not started.
 const REFUSED: i32 = 15;
 
 fn service(cluster: &Cluster, name: &str, args: &[&str]) {
@@ -63,7 +63,7 @@ fn drill(cluster: &Cluster, mut on: impl FnMut() -> String, args: &[&str]) -> (i
 }
 
 fn passes(cluster: &Cluster, on: impl FnMut() -> String, args: &[&str]) -> Value {
-    let args = [args, &PATIENT].concat();
+    let args = [args, &LONG_TIMEOUTS].concat();
     let (code, report) = drill(cluster, on, &args);
     assert_eq!(code, 0, "{args:?}: {report:#}\n{}", cluster.logs());
     assert_eq!(report["verdict"], "passed");
@@ -82,7 +82,7 @@ fn at(report: &Value, measured: &str) -> i64 {
 }
 
 /// When this happened last by the cluster's own history, in milliseconds since 1970.
-fn event(cluster: &Cluster, on: &str, kind: &str, action: &str, name: &str) -> Between {
+fn event(cluster: &Cluster, on: &str, kind: &str, action: &str, name: &str) -> TimeRange {
     let args = [
         "events", "--format", "json", "--since", "rev:0", "--until", "0s",
     ];
@@ -112,7 +112,7 @@ fn whole(cluster: &Cluster, on: &str, replicas: usize) {
 
 fn refused(cluster: &Cluster, on: &str, args: &[&str], why: &[&str]) {
     for command in [vec!["drill"], vec!["drill", "plan"]] {
-        let ended: Ended = cluster.attempt(on, &[&command[..], args].concat());
+        let ended: CommandOutput = cluster.attempt(on, &[&command[..], args].concat());
         assert_eq!(ended.code, REFUSED, "{command:?} {args:?}: {ended:?}");
         let said = format!("{}{}", ended.out, ended.err);
         for why in why {
@@ -245,7 +245,7 @@ fn begun(cluster: &Cluster, on: &str, node: &str, lasts: &str) -> std::process::
     begun_as(cluster, on, &drill, || closed(cluster, node))
 }
 
-/// The same of any kind: `drill` is what stands behind `skep drill`.
+/// The same for any kind of drill: `drill` holds the arguments of `skep drill`.
 fn begun_as(
     cluster: &Cluster,
     on: &str,
@@ -293,14 +293,14 @@ fn a_drill_ends_by_itself_when_its_driver_or_the_daemon_dies() {
     let back = || open(&cluster, "node-3");
     cluster.until("the node lets everything pass again", back);
     whole(&cluster, "node-1", 3);
-    // Its lease still runs, so that nobody else disturbs what may be measured; who knows better ends it.
+    // Its lease is still valid, so that no other drill disturbs the measurement; an operator can stop it explicitly.
     let running = cluster.list("node-1", &["drill", "ls"]);
     assert_eq!(running[0]["state"], "running");
     refused(
         &cluster,
         "node-1",
         &["task", "web"],
-        &["another drill goes on", "drill stop"],
+        &["another drill is running", "drill stop"],
     );
     cluster.skep("node-1", &["drill", "stop"]);
 
@@ -313,14 +313,14 @@ fn a_drill_ends_by_itself_when_its_driver_or_the_daemon_dies() {
     killed(&cluster, "node-1", driver);
     let stopped = cluster.attempt("node-1", &["drill", "stop"]);
     assert!(
-        stopped.code == 0 || stopped.err.contains("no drill goes on"),
+        stopped.code == 0 || stopped.err.contains("no drill is running"),
         "{stopped:?}"
     );
     let address = SocketAddr::from((cluster.lab.address("node-3").unwrap(), 8080));
     cluster.until("the node answers for its services", || {
         cluster
             .lab
-            .in_network("outside", || ask::get(address))
+            .in_network("outside", || client::get(address))
             .unwrap()
             .is_ok()
     });
@@ -359,11 +359,14 @@ fn what_must_not_fail_is_refused_before_anything_happens() {
     cluster.skep("node-1", &minimum);
     for (args, why) in [
         (&["leader"][..], &["is a manager", "needs 1"][..]),
-        (&["restart-daemon", "node-1"], &["you ask through node-1"]),
+        (
+            &["restart-daemon", "node-1"],
+            &["you are connected through node-1"],
+        ),
         (
             &["node", "node-3"],
             &[
-                "only.1 would find no other place",
+                "only.1 could not be rescheduled",
                 "service \"kept\" has the label drill=never",
             ],
         ),
@@ -375,7 +378,7 @@ fn what_must_not_fail_is_refused_before_anything_happens() {
         ),
         (
             &["task", "wbe"],
-            &["no service and no task \"wbe\"", "near it is \"web\""],
+            &["no service or task \"wbe\"", "the closest match is \"web\""],
         ),
         (&["link", "node-9"], &["node-9", "skep node ls"]),
         (
@@ -413,7 +416,7 @@ fn a_plan_changes_nothing_and_a_budget_that_is_not_kept_fails_the_drill() {
     let before = pid();
     let plan = cluster.skep("node-1", &["drill", "plan", "task", "only"]);
     assert!(
-        plan.contains("all programs of only.1 on") && plan.contains("are killed"),
+        plan.contains("all processes of only.1 on") && plan.contains("are killed"),
         "{plan}"
     );
     assert_eq!(pid(), before);

@@ -1,4 +1,4 @@
-//! Events on real daemons: told by any manager, and followed over the leader's death.
+//! Events on real daemons: any manager serves them, and a stream survives the loss of the leader.
 
 use serde_json::Value;
 use skep_harness::cluster::{Cluster, node};

@@ -1,9 +1,9 @@
-//! The stacks of `deploy/examples`, as they stand there, on three nodes.
+//! Runs the stacks in `deploy/examples`, unmodified, on three nodes.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-use skep_cli::demo::ask;
+use skep_cli::demo::client;
 use skep_harness::cluster::{Cluster, node};
 use skep_harness::examples;
 
@@ -55,7 +55,7 @@ fn until_all_answer(cluster: &Cluster, port: u16, text: &str) {
     for number in 1..=3 {
         let address = SocketAddr::from((cluster.lab.address(&node(number)).unwrap(), port));
         cluster.until("a node answers", || {
-            let asked = cluster.lab.in_network("outside", || ask::get(address));
+            let asked = cluster.lab.in_network("outside", || client::get(address));
             asked.unwrap().is_ok_and(|page| page.contains(text))
         });
     }

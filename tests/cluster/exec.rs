@@ -1,9 +1,9 @@
-//! Programs that run in a task's container, asked for from anywhere.
+//! Exec processes in a task's container, requested from any node.
 
 use std::fmt::Write;
 
 use serde_json::Value;
-use skep_harness::cluster::{Cluster, Ended};
+use skep_harness::cluster::{Cluster, CommandOutput};
 
 use crate::SKEP;
 use crate::archive::{PROGRAM, shell_root};
@@ -49,7 +49,13 @@ pub fn tasks(cluster: &Cluster) -> Vec<(String, String)> {
         .collect()
 }
 
-fn exec(cluster: &Cluster, on: &str, options: &[&str], task: &str, command: &[&str]) -> Ended {
+fn exec(
+    cluster: &Cluster,
+    on: &str,
+    options: &[&str],
+    task: &str,
+    command: &[&str],
+) -> CommandOutput {
     cluster.attempt(on, &[&["task", "exec"], options, &[task], command].concat())
 }
 

@@ -1,14 +1,14 @@
-//! Nodes that were off for longer than their certificates held.
+//! Nodes whose certificates expired while they were off.
 
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
 use skep_harness::cluster::Cluster;
 use skep_manager::ca;
-use skep_manager::revival::Backup;
+use skep_manager::recovery::Backup;
 use skep_proto::channel::{Peer, csr};
 use skep_proto::cluster::Authority;
-use skep_worker::identity::Home;
+use skep_worker::identity::IdentityStore;
 
 use crate::SKEP;
 
@@ -37,7 +37,7 @@ fn sign_at(cluster: &Cluster, node: &str, authority: &Authority, signed: SystemT
     let file = scratch.path().join("identity");
     let file = file.to_str().unwrap();
     assert_eq!(cluster.run(node, &["cp", IDENTITY, file]).code, 0);
-    let home = Home::new(scratch.path());
+    let home = IdentityStore::new(scratch.path());
     let mut held = home.load().unwrap().unwrap();
     let peer = Peer::of_certificate(&held.chain[0]).unwrap();
     let request = csr::request_with(&held.key).unwrap();
@@ -133,7 +133,7 @@ fn managers_that_were_all_off_for_longer_than_their_certificates_find_each_other
     cluster.until("all are ready", || cluster.ready() == 3);
     cluster.until("nothing was started anew", || tasks(&cluster) == before);
 
-    // One alone, with nobody to ask: here it goes on without the others.
+    // A single manager that can reach no other: here it continues without them.
     for node in managers {
         cluster.lab.kill_daemon(node).unwrap();
     }

@@ -1,4 +1,4 @@
-//! `--format` with Docker's placeholders: each one that Docker documents for a list has something to say here.
+//! `--format` with Docker's placeholders: each one that Docker documents for a list has a value here.
 
 use serde_json::Value;
 use skep_harness::cluster::Cluster;
@@ -84,7 +84,7 @@ fn filled() -> Cluster {
         assert_eq!(ended.code, 0, "{args:?}: {ended:?}");
     }
     skep("network create front");
-    // Nobody is logged in to its registry: that is asked without a login then, as with Docker.
+    // There is no login for its registry, so the request is anonymous, as with Docker.
     skep(
         "service create --name web --network front --label com.docker.stack.namespace=shop \
          --container-label tier=front --mount type=volume,source=rows,target=/rows \

@@ -1,8 +1,8 @@
-//! A full file system under the data of a node.
+//! A node whose data directory is on a full file system.
 
 use std::path::Path;
 
-use skep_harness::cluster::{Cluster, Ended};
+use skep_harness::cluster::{Cluster, CommandOutput};
 use skep_harness::images::tar;
 use skep_harness::packages;
 
@@ -14,7 +14,7 @@ const STORE: &str = "/run/lab/store/data";
 /// Bytes of one argument; the kernel takes at most 128 KiB.
 const LARGE: usize = 100 << 10;
 /// Far more than the log's segments of 8 MiB hold with services of [`LARGE`] each.
-const MOST: usize = 400;
+const MAX_SERVICES: usize = 400;
 
 fn shell(cluster: &Cluster, command: &str) {
     let ended = cluster.run("node-1", &["sh", "-c", command]);
@@ -55,15 +55,19 @@ fn a_full_disk_refuses_in_words_keeps_what_was_and_goes_on_once_there_is_room() 
         &format!("dd if=/dev/zero of={STORE}/ballast bs=64k 2>/dev/null; true"),
     );
     let mut made = 0;
-    let refused = (0..MOST).find_map(|number| match create(&cluster, &format!("s{number}")) {
-        Ok(()) => {
-            made += 1;
-            None
-        }
-        Err(refused) => Some(refused),
-    });
+    let refused =
+        (0..MAX_SERVICES).find_map(|number| match create(&cluster, &format!("s{number}")) {
+            Ok(()) => {
+                made += 1;
+                None
+            }
+            Err(refused) => Some(refused),
+        });
     let refused = refused.expect("a full disk refuses in the end");
-    assert!(refused.contains("gives no more room"), "{refused}");
+    assert!(
+        refused.contains("no space left on the disk of the raft log"),
+        "{refused}"
+    );
     assert!(made > 0, "the segment that was there is used");
     assert_eq!(services(&cluster), made + 1);
     assert_eq!(
@@ -99,18 +103,18 @@ fn apart(cluster: &Cluster, on: &str, size: &str) {
 }
 
 /// A command in node-2.
-fn on(cluster: &Cluster, command: &str) -> Ended {
+fn on(cluster: &Cluster, command: &str) -> CommandOutput {
     cluster.run("node-2", &["sh", "-c", command])
 }
 
 /// `skep` there.
-fn skep(cluster: &Cluster, args: &str) -> Ended {
+fn skep(cluster: &Cluster, args: &str) -> CommandOutput {
     let name = Path::new(SKEP).file_name().and_then(|it| it.to_str());
     on(cluster, &format!("{} {args}", name.unwrap()))
 }
 
 /// A command fails and says all this.
-fn refused(ended: &Ended, words: &[&str]) {
+fn refused(ended: &CommandOutput, words: &[&str]) {
     assert_ne!(ended.code, 0, "{ended:?}");
     for words in words {
         assert!(ended.err.contains(words), "{words}: {}", ended.err);
@@ -174,11 +178,7 @@ fn filled(cluster: &Cluster) {
         let tasks = cluster.try_list("node-1", &["service", "ps", "filled"]);
         let said = |task: &serde_json::Value| {
             let text = task.to_string();
-            let words = [
-                "what the image has at /srv",
-                "volume small",
-                "volume-nocopy",
-            ];
+            let words = ["the image's /srv", "volume small", "volume-nocopy"];
             task["state"] == "rejected" && words.iter().all(|words| text.contains(words))
         };
         tasks.is_some_and(|tasks| tasks.iter().any(said))

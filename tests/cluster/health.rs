@@ -1,11 +1,11 @@
-//! Health checks on real daemons: what is not well is not Running, and is replaced.
+//! Health checks on real daemons: an unhealthy task is not `Running`, and is replaced.
 
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::process::Command;
 use std::time::Duration;
 
 use serde_json::Value;
-use skep_cli::demo::ask;
+use skep_cli::demo::client;
 use skep_harness::cluster::Cluster;
 
 use crate::SKEP;
@@ -106,7 +106,7 @@ fn a_task_is_starting_until_its_check_succeeds_and_only_then_has_its_name() {
     let table = cluster.skep("node-1", &["service", "ps", "app"]);
     assert!(table.contains("not healthy yet"), "{table}");
     let client = pid(&cluster.running("node-1", "client").remove(0));
-    let addresses = || inside(&cluster, client, || ask::resolve("tasks.app").is_ok());
+    let addresses = || inside(&cluster, client, || client::resolve("tasks.app").is_ok());
     assert!(!addresses(), "it has its name before it is well");
     let app = tasks(&cluster, "app").remove(0);
     // Its program does not listen, so somebody does in its place.

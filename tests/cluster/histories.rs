@@ -1,5 +1,5 @@
-//! What concurrent users of all managers see of the same services, while managers are killed, stopped and cut off: one order
-//! explains it.
+//! Checks that concurrent clients of all managers see a linearizable history of the same services while managers are
+//! killed, paused and partitioned.
 
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
-use skep_harness::cluster::{Cluster, Ended, node};
+use skep_harness::cluster::{Cluster, CommandOutput, node};
 use skep_harness::linear::{self, Call, Op, Outcome};
 
 use crate::SKEP;
@@ -84,7 +84,7 @@ fn asked_of(cluster: &Cluster, on: &str, service: usize, op: Op) -> Option<Outco
 }
 
 /// Only what is certain is taken for an answer.
-fn outcome(op: Op, ended: &Ended) -> Outcome {
+fn outcome(op: Op, ended: &CommandOutput) -> Outcome {
     match (op, ended.code) {
         (Op::Read, 0) => Outcome::Value(ended.out.trim().parse().unwrap()),
         (_, 0) => Outcome::Done,

@@ -1,4 +1,4 @@
-//! The commands of `skep image` on a node, and when a node asks a registry for a task's image.
+//! The `skep image` commands on a node, and when a node pulls a task's image.
 
 use serde_json::{Value, json};
 use skep_harness::cluster::Cluster;

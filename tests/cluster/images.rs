@@ -1,16 +1,16 @@
-//! Images that a node is given, known and fetched in the whole cluster.
+//! Images loaded on one node are known and can be fetched in the whole cluster.
 
 use std::collections::BTreeSet;
 use std::io::{Seek, Write};
 
 use serde_json::Value;
-use skep_harness::cluster::{Cluster, Ended};
+use skep_harness::cluster::{Cluster, CommandOutput};
 
 use crate::SKEP;
 use crate::archive::{PROGRAM, docker_save, oci_layout, root};
 
 /// Runs `skep ARGS` in a node with these bytes as its standard input.
-pub(crate) fn given(cluster: &Cluster, on: &str, args: &[&str], bytes: &[u8]) -> Ended {
+pub(crate) fn given(cluster: &Cluster, on: &str, args: &[&str], bytes: &[u8]) -> CommandOutput {
     let mut input = tempfile::tempfile().unwrap();
     input.write_all(bytes).unwrap();
     input.rewind().unwrap();
@@ -18,7 +18,7 @@ pub(crate) fn given(cluster: &Cluster, on: &str, args: &[&str], bytes: &[u8]) ->
     let argv = [&[name.to_str().unwrap()], args].concat();
     let mut command = cluster.lab.command(on, &argv).unwrap();
     let output = command.stdin(input).output().unwrap();
-    Ended {
+    CommandOutput {
         code: output.status.code().unwrap_or(-1),
         out: String::from_utf8_lossy(&output.stdout).into_owned(),
         err: String::from_utf8_lossy(&output.stderr).into_owned(),

@@ -1,4 +1,4 @@
-//! Machines that were made as copies of a node, and managers that have lost what they promised.
+//! Machines cloned from a node, and managers that have lost durable Raft state.
 
 use std::collections::BTreeSet;
 
@@ -135,7 +135,7 @@ fn a_machine_that_is_a_copy_of_a_node_is_refused_and_harms_nobody() {
         cluster.until("the node is back", || cluster.ready() == 4);
         assert!(!logs(&cluster, origin).contains("too, and is up"));
         cluster.until("nothing was started anew", || processes(&cluster) == before);
-        // The way out that it was told.
+        // The fix that the error message suggests.
         cluster.until("the copy leaves", || {
             cluster
                 .attempt("node-5", &["swarm", "leave", "--force"])

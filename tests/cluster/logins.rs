@@ -1,11 +1,11 @@
-//! Logins to a registry that change while a service has them, and the programs that keep them for users.
+//! Registry logins that change while a service uses them, and credential helpers.
 
 use std::collections::BTreeSet;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
-use skep_harness::cluster::{Cluster, Ended};
+use skep_harness::cluster::{Cluster, CommandOutput};
 use skep_harness::images::OciImage;
 use skep_harness::registry::{Kind, Registry};
 
@@ -38,7 +38,7 @@ struct User<'a> {
 }
 
 impl User<'_> {
-    fn try_skep(&self, args: &[&str]) -> Ended {
+    fn try_skep(&self, args: &[&str]) -> CommandOutput {
         let skep = Path::new(SKEP).file_name().and_then(|name| name.to_str());
         let home = format!("HOME={}", self.home.display());
         let find = "PATH=\"$HOME/bin:$PATH\" exec \"$0\" \"$@\"";
@@ -66,8 +66,8 @@ fn entry(cluster: &Cluster) -> Value {
     cluster.list("node-1", &["service", "inspect", "app"])[0].clone()
 }
 
-/// Gives the service another image, by whoever has no login.
-fn changed(cluster: &Cluster, tag: &str) -> Ended {
+/// Changes the service's image as a user without a login.
+fn changed(cluster: &Cluster, tag: &str) -> CommandOutput {
     let name = format!("{REGISTRY}/app:{tag}");
     let update = ["service", "update", "-q", "--image", &name, "app"];
     cluster.attempt("node-1", &update)
@@ -81,7 +81,7 @@ fn a_login_that_rots_is_replaced_without_a_new_task() {
         home: registry.path(""),
     };
     user.skep(&["login", "-u", "me", "-p", "sesame", REGISTRY]);
-    // The registry is asked for each task, whoever holds the image; the program takes no signal.
+    // Each task pulls from the registry, even if a node has the image; the program ignores signals.
     let create = "service create -d --name app --pull always --replicas-max-per-node 1 --replicas 1 \
                   --update-parallelism 0 --update-monitor 1s --stop-grace-period 1s --with-registry-auth \
                   outside:5443/app:1";
@@ -99,7 +99,7 @@ fn a_login_that_rots_is_replaced_without_a_new_task() {
     });
     let waiting = tasks(&cluster);
     assert_eq!(waiting.len(), 3, "{waiting:?}");
-    // Whoever changes the image without a login goes on with the one that the service has.
+    // An image change without a login keeps the login that the service has.
     let kept = changed(&cluster, "2");
     assert_ne!(kept.code, 0);
     assert!(kept.err.contains("skep login outside:5443"), "{}", kept.err);

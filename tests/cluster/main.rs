@@ -1,4 +1,4 @@
-//! What a user does on real daemons, in a lab.
+//! End-to-end tests of user workflows on real daemons in a lab.
 
 #![expect(
     clippy::unwrap_used,

@@ -138,7 +138,7 @@ fn nodes_begin_without_tasks_where_asked_to() {
     let cluster = Cluster::bare(SKEP, 2);
     let small = ["swarm", "init", "--default-addr-pool-mask-length", "30"];
     let refused = cluster.attempt("node-1", &small);
-    assert!(refused.err.contains("at most a /29"), "{}", refused.err);
+    assert!(refused.err.contains("at most /29"), "{}", refused.err);
     let init = ["swarm", "init", "--availability", "drain"];
     let usual = [
         "--dispatcher-heartbeat",

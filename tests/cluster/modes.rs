@@ -1,4 +1,4 @@
-//! Services of every mode on real daemons, why a task waits, and a drain that surges.
+//! Services of every mode on real daemons, reasons for pending tasks, and a surge drain.
 
 use std::collections::BTreeSet;
 
@@ -219,7 +219,7 @@ fn a_drain_that_takes_too_long_goes_on_and_says_so_by_its_code() {
     ];
     let late = cluster.attempt("node-1", &drain);
     assert_eq!(late.code, 124, "{}", late.err);
-    assert!(late.err.contains("the drain goes on"), "{}", late.err);
+    assert!(late.err.contains("the drain continues"), "{}", late.err);
 }
 
 /// Runs `web` on node-2, and wherever else it is placed later; a task is healthy on a node that has `/run/well`.
@@ -256,7 +256,7 @@ fn a_drain_ends_a_task_only_when_its_replacement_is_healthy() {
         cluster.typed("node-1", "node update --availability active node-2");
         let ended = waits.join().unwrap();
         assert!(
-            ended.code == 1 && ended.err.contains("called off"),
+            ended.code == 1 && ended.err.contains("was cancelled"),
             "{ended:?}"
         );
     });
@@ -334,7 +334,7 @@ fn a_global_update_that_a_node_has_no_room_for_pauses_says_so_and_goes_on_when_r
     cluster.until("it is paused, with the reason", || {
         shown("insufficient gpu")
     });
-    // The deadline begins anew, and room that comes within it is taken.
+    // The deadline restarts, and capacity that frees up before it is used.
     cluster.typed("node-1", "rollout resume -d all");
     cluster.typed("node-1", "service rm hog");
     cluster.until("it is through", || shown("update completed"));

@@ -1,4 +1,4 @@
-//! The ring closed on one node.
+//! End-to-end tests of a single-node cluster.
 
 use serde_json::Value;
 use skep_harness::cluster::Cluster;

@@ -1,6 +1,6 @@
 //! Exit codes and rollbacks on real daemons, for what the simulation leaves out: the commands themselves and stored contents.
 
-use skep_harness::cluster::{Cluster, Ended};
+use skep_harness::cluster::{Cluster, CommandOutput};
 
 use crate::secrets::{cluster, filed};
 use crate::stacks::Folder;
@@ -22,7 +22,7 @@ const FAILING_JOB: &str = "services:
 ";
 
 #[track_caller]
-fn expect(ended: &Ended, code: i32, says: &str) {
+fn expect(ended: &CommandOutput, code: i32, says: &str) {
     assert!(ended.code == code && ended.err.contains(says), "{ended:?}");
 }
 

@@ -1,14 +1,14 @@
-//! A machine that has nothing but a token.
+//! A remote client machine that has only a token.
 
 use std::path::Path;
 use std::process::{Child, Stdio};
 
-use skep_harness::cluster::{Cluster, Ended, node};
+use skep_harness::cluster::{Cluster, CommandOutput, node};
 
 use crate::SKEP;
 
 /// Somebody on the machine `outside`, with a token in the environment and no files of its own.
-pub struct Outsider<'a> {
+pub struct RemoteClient<'a> {
     pub cluster: &'a Cluster,
     pub host: String,
     pub token: String,
@@ -16,7 +16,7 @@ pub struct Outsider<'a> {
     pub home: tempfile::TempDir,
 }
 
-impl<'a> Outsider<'a> {
+impl<'a> RemoteClient<'a> {
     /// With a token that is made so; all of `managers` are known, in this order.
     pub fn new(cluster: &'a Cluster, managers: &[usize], made: &[&str]) -> Self {
         let token = cluster.skep("node-1", &[&["token", "create"], made].concat());
@@ -37,7 +37,7 @@ impl<'a> Outsider<'a> {
     }
 
     /// Runs a command, its words set apart by blanks, with host and token in the environment.
-    pub fn skep(&self, line: &str) -> Ended {
+    pub fn skep(&self, line: &str) -> CommandOutput {
         let (host, token) = (
             format!("SKEP_HOST={}", self.host),
             format!("SKEP_TOKEN={}", self.token),
@@ -45,7 +45,7 @@ impl<'a> Outsider<'a> {
         self.run(&[&host, &token], line)
     }
 
-    pub fn run(&self, environment: &[&str], line: &str) -> Ended {
+    pub fn run(&self, environment: &[&str], line: &str) -> CommandOutput {
         let argv = self.words(environment, line);
         let argv: Vec<&str> = argv.iter().map(String::as_str).collect();
         self.cluster.run("outside", &argv)

@@ -1,10 +1,10 @@
-//! One name for three containers on three machines.
+//! One service name for three containers on three machines, over an overlay network.
 
 use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddr};
 
 use serde_json::Value;
-use skep_cli::demo::ask;
+use skep_cli::demo::client;
 use skep_harness::cluster::Cluster;
 
 use crate::SKEP;
@@ -55,9 +55,9 @@ fn web_and_client(cluster: &Cluster) -> Value {
 
 fn ask_often(cluster: &Cluster, client: &Value, name: &str) -> BTreeSet<String> {
     let answers = inside(cluster, client, || {
-        let address = ask::resolve(name).map_err(|error| format!("{name}: {error:#}"))?;
+        let address = client::resolve(name).map_err(|error| format!("{name}: {error:#}"))?;
         let at = SocketAddr::from((address, 80));
-        let asked = (0..30).map(|_| ask::get(at).map_err(|error| format!("{at}: {error:#}")));
+        let asked = (0..30).map(|_| client::get(at).map_err(|error| format!("{at}: {error:#}")));
         asked.collect::<Result<Vec<_>, String>>()
     });
     let answers = answers.unwrap_or_else(|error| panic!("{error}\n{}", cluster.logs()));
@@ -69,7 +69,7 @@ fn three_containers_on_three_nodes_answer_to_one_name() {
     let cluster = Cluster::up(SKEP, 3, 0);
     let client = web_and_client(&cluster);
     assert_eq!(ask_often(&cluster, &client, "web").len(), 3);
-    let all = inside(&cluster, &client, || ask::resolve("tasks.web"));
+    let all = inside(&cluster, &client, || client::resolve("tasks.web"));
     let addresses: BTreeSet<String> = cluster
         .running("node-1", "web")
         .iter()
@@ -79,7 +79,7 @@ fn three_containers_on_three_nodes_answer_to_one_name() {
         addresses.contains(&all.unwrap().to_string()),
         "one of {addresses:?}"
     );
-    assert!(inside(&cluster, &client, || ask::resolve("no-such-name")).is_err());
+    assert!(inside(&cluster, &client, || client::resolve("no-such-name")).is_err());
 }
 
 #[test]
@@ -101,10 +101,10 @@ fn a_name_goes_on_answering_when_a_node_dies() {
         "the name leads to the three that live, and to none that died",
         || {
             let asked = inside(&cluster, &client, || {
-                let address = ask::resolve("web")?;
+                let address = client::resolve("web")?;
                 let at = SocketAddr::from((address, 80));
                 (0..30)
-                    .map(|_| ask::get(at))
+                    .map(|_| client::get(at))
                     .collect::<anyhow::Result<Vec<_>>>()
             });
             asked.is_ok_and(|bodies| {
@@ -172,7 +172,7 @@ fn a_network_has_the_largest_packet_that_was_asked_for() {
     let sealed = create(&["--opt", "encrypted"]);
     assert!(sealed.err.contains("cannot encrypt"), "{}", sealed.err);
     let six = create(&["--ipv6"]);
-    assert!(six.err.contains("IPv4 alone"), "{}", six.err);
+    assert!(six.err.contains("only IPv4"), "{}", six.err);
     let mtu = "com.docker.network.driver.mtu";
     let made = create(&["--opt", &format!("{mtu}=1400")]);
     assert_eq!(made.code, 0, "{}", made.err);

@@ -1,12 +1,13 @@
-//! Programs that people run: nginx behind a port, redis by its name, PostgreSQL on volumes that outlive its nodes.
+//! Real applications: nginx on a published port, redis by service name, and PostgreSQL on volumes that outlive its
+//! nodes.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
 
 use serde_json::Value;
-use skep_cli::demo::ask;
-use skep_harness::cluster::{Cluster, Ended, node};
+use skep_cli::demo::client;
+use skep_harness::cluster::{Cluster, CommandOutput, node};
 use skep_harness::load::{Load, Stop};
 use skep_harness::{packages, programs};
 
@@ -47,7 +48,7 @@ fn runs(cluster: &Cluster, service: &str) -> Value {
 }
 
 /// A program in the container of the only task of a service.
-fn inside(cluster: &Cluster, service: &str, argv: &[&str]) -> Option<Ended> {
+fn inside(cluster: &Cluster, service: &str, argv: &[&str]) -> Option<CommandOutput> {
     let task = cluster.running("node-1", service).into_iter().next()?;
     let pid = task["pid"].as_u64()?.to_string();
     let enter = ["nsenter", "-t", &pid, "-m", "-n", "--"];
@@ -77,7 +78,7 @@ pub(crate) fn addresses(cluster: &Cluster) -> Vec<SocketAddr> {
 /// What every node answers from outside, if all say the same.
 fn page(cluster: &Cluster) -> Option<String> {
     let pages = cluster.lab.in_network("outside", || {
-        let asked = addresses(cluster).into_iter().map(ask::get);
+        let asked = addresses(cluster).into_iter().map(client::get);
         asked.collect::<anyhow::Result<Vec<String>>>()
     });
     let pages = pages.unwrap().ok()?;
@@ -157,7 +158,7 @@ fn who_is_connected_when_a_task_drains_is_answered_before_it_stops() {
     cluster.until("it answers", || {
         cluster
             .lab
-            .in_network("outside", || ask::get(address).is_ok())
+            .in_network("outside", || client::get(address).is_ok())
             .unwrap()
     });
     // It is busy, and the kernel takes the next client in.

@@ -1,9 +1,9 @@
-//! A published port: every node accepts, any task answers, and the task sees the client.
+//! A published port: every node accepts connections, any task responds, and the task sees the client's address.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
-use skep_cli::demo::ask;
+use skep_cli::demo::client;
 use skep_harness::cluster::{Cluster, node};
 
 use crate::SKEP;
@@ -19,7 +19,7 @@ fn field(body: &str, name: &str) -> String {
 /// Asks a node's published port as somebody outside.
 fn ask_from(cluster: &Cluster, machine: &str, of: &str, port: u16) -> anyhow::Result<String> {
     let at = SocketAddr::from((cluster.lab.address(of).unwrap(), port));
-    cluster.lab.in_network(machine, || ask::get(at)).unwrap()
+    cluster.lab.in_network(machine, || client::get(at)).unwrap()
 }
 
 fn publish(cluster: &Cluster, replicas: &str) {

@@ -1,10 +1,11 @@
-//! Images from Debian's docker-registry, on the machine outside of a lab: plain, with TLS of its own, with a login.
+//! Images from Debian's docker-registry on the lab machine `outside`: over plain HTTP, with a private CA, and with a
+//! login.
 
 use std::collections::BTreeSet;
 use std::os::unix::fs::symlink;
 
 use serde_json::{Value, json};
-use skep_harness::cluster::{Cluster, Ended, node};
+use skep_harness::cluster::{Cluster, CommandOutput, node};
 use skep_harness::images::{self, OciImage};
 use skep_harness::packages;
 use skep_harness::registry::{Kind, Registry};
@@ -178,7 +179,7 @@ fn a_private_image_runs_with_the_login_that_its_service_brought() {
     assert!(wrong.err.contains("password is wrong"), "{}", wrong.err);
     let right = as_user(&["login", "-u", "me", "-p", "sesame", "outside:5443"]);
     assert_eq!(right.code, 0, "{}", right.err);
-    // Nobody asks for it yet, and each node is refused; then the login comes.
+    // The image is not resolved on creation, and each node's pull is denied; then the login is supplied.
     let blind = [&create_it[..], &["--no-resolve-image", name]].concat();
     let made = as_user(&blind);
     assert_eq!(made.code, 0, "{}", made.err);
@@ -205,7 +206,11 @@ fn a_private_image_runs_with_the_login_that_its_service_brought() {
 }
 
 /// The same image in a stack: with a login, and looked up again at the next deploy.
-fn private_stack(cluster: &Cluster, registry: &Registry, as_user: &dyn Fn(&[&str]) -> Ended) {
+fn private_stack(
+    cluster: &Cluster,
+    registry: &Registry,
+    as_user: &dyn Fn(&[&str]) -> CommandOutput,
+) {
     let compose = "services:\n  one:\n    image: outside:5443/app:2\n";
     let file = registry.path("compose.yml");
     std::fs::write(&file, compose).unwrap();

@@ -1,4 +1,4 @@
-//! Registries that go away in the middle, that nobody vouches for, and disks that have no room for what they give.
+//! Registries that fail mid-pull or have untrusted certificates, and disks too small for the image.
 
 use serde_json::{Value, json};
 use skep_harness::cluster::Cluster;
@@ -65,9 +65,9 @@ fn runs(cluster: &Cluster, service: &str) -> bool {
     cluster.running("node-1", service).len() == 1
 }
 
-struct End<'a>(&'a Gate);
+struct CloseOnDrop<'a>(&'a Gate);
 
-impl Drop for End<'_> {
+impl Drop for CloseOnDrop<'_> {
     fn drop(&mut self) {
         self.0.end();
     }
@@ -84,8 +84,8 @@ fn a_pull_goes_on_where_its_registry_went_away() {
     let gate = Gate::new(half);
     std::thread::scope(|scope| {
         scope.spawn(|| cluster.lab.in_network("outside", || gate.serve(5000, 5001)));
-        // Whatever fails here, the door closes with it.
-        let _end = End(&gate);
+        // Closes the proxy even if the test panics.
+        let _end = CloseOnDrop(&gate);
         create(&cluster, "app", "outside:5000/app:1");
         cluster.until("half of it is there", || gate.holds());
         registry.stop();
@@ -110,7 +110,7 @@ fn a_full_disk_takes_no_image_leaves_nothing_and_has_it_once_there_is_room() {
     image(LARGE).put(&registry.store(), "app", "1");
     registry.start(&cluster);
     cluster.lab.kill_daemon("node-2").unwrap();
-    // Room for the layer as it comes, or unpacked, and not for both.
+    // Enough space for the layer either compressed or unpacked, but not for both.
     let own = format!(
         "cp -a {STORE} {STORE}.old && mount -t tmpfs -o size=40m tmpfs {STORE} && \
          cp -a {STORE}.old/. {STORE}/ && rm -rf {STORE}.old"

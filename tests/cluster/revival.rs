@@ -1,4 +1,5 @@
-//! Clusters that lost their majority or all of their managers go on, and their containers with them.
+//! Disaster recovery: clusters that lost their quorum or all their managers are recovered, and their containers keep
+//! running.
 
 use std::ops::RangeInclusive;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
@@ -6,7 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use skep_harness::cluster::{Cluster, node};
 
 use crate::SKEP;
-use crate::roots::Ends;
+use crate::roots::StopOnDrop;
 
 /// A node's, in a lab.
 const DATA_ROOT: &str = "/run/lab/store/data";
@@ -112,7 +113,7 @@ fn the_last_manager_of_three_goes_on_alone_and_containers_stay() {
 fn backed_up_under_writes(cluster: &Cluster, file: &str) -> RangeInclusive<u32> {
     let (stop, made) = (AtomicBool::new(false), AtomicU32::new(0));
     std::thread::scope(|scope| {
-        let ends = Ends(&stop);
+        let ends = StopOnDrop(&stop);
         scope.spawn(|| {
             for number in 1.. {
                 if stop.load(Ordering::Relaxed) {
@@ -152,7 +153,7 @@ fn a_backup_brings_back_a_cluster_whose_managers_are_gone() {
     assert!(refused.err.contains("is a worker"), "{}", refused.err);
     let networks = backed_up_under_writes(&cluster, file);
     let again = cluster.attempt("node-1", &["swarm", "backup", "-o", file]);
-    assert!(again.err.contains("is there already"), "{}", again.err);
+    assert!(again.err.contains("already exists"), "{}", again.err);
 
     // What is made after the backup is not in it.
     cluster.skep(
@@ -261,7 +262,11 @@ fn a_node_that_joined_after_the_backup_is_refused_and_keeps_its_containers() {
     let join = ["swarm", "join", "--token", token.trim(), &manager];
     // Until this gives up, the node asks for a session again and again.
     let refused = cluster.attempt("node-2", &join);
-    assert!(refused.err.contains("takes no session"), "{}", refused.err);
+    assert!(
+        refused.err.contains("does not accept its session"),
+        "{}",
+        refused.err
+    );
     assert_eq!(
         processes(&cluster, "node-2"),
         before,

@@ -175,7 +175,7 @@ fn a_voter_that_was_off_elects_one_it_does_not_know() {
     let mut others: Vec<String> = (1..=3).map(node).filter(|it| *it != leads).collect();
     let (off, other) = (others.remove(0), others.remove(0));
     cluster.lab.kill(&off).unwrap();
-    // Of those that the one that is off knows, nobody is left.
+    // None of the managers that the stopped node knows remains.
     cluster.skep(&leads, &["node", "promote", "node-4"]);
     cluster.until("node-4 votes", || {
         managers(&cluster, &leads).contains("node-4")

@@ -1,9 +1,9 @@
-//! How rollouts end whose command was killed, paused, asked for twice, or had nobody to ask.
+//! How a rollout ends when its command is killed, paused or run twice, or can reach no manager.
 
 use std::path::Path;
 use std::process::Stdio;
 
-use skep_harness::cluster::{Cluster, Ended, node};
+use skep_harness::cluster::{Cluster, CommandOutput, node};
 
 use crate::SKEP;
 
@@ -15,7 +15,7 @@ fn create(cluster: &Cluster, more: &[&str]) {
     cluster.skep("node-1", &args);
 }
 
-fn update(cluster: &Cluster, on: &str, more: &[&str]) -> Ended {
+fn update(cluster: &Cluster, on: &str, more: &[&str]) -> CommandOutput {
     cluster.attempt(on, &[&["service", "update", "web"], more].concat())
 }
 

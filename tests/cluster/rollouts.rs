@@ -1,15 +1,15 @@
-//! A CI job, for real: a machine with nothing but a deploy token rolls a service out while it is used.
+//! A realistic CI job: a machine with only a deploy token rolls out a service under load.
 
 use std::net::SocketAddr;
 use std::os::unix::fs::symlink;
 use std::path::Path;
 
-use skep_harness::cluster::{Cluster, Ended, node};
+use skep_harness::cluster::{Cluster, CommandOutput, node};
 use skep_harness::load::{Load, Stop};
 use skep_harness::programs;
 
 use crate::SKEP;
-use crate::outsider::Outsider;
+use crate::outsider::RemoteClient;
 use crate::programs::CHECK;
 
 const PORT: u16 = 8080;
@@ -56,8 +56,8 @@ fn good_bad_and_competing_rollouts_under_load_end_with_their_codes_and_lose_no_r
     web(&cluster);
     let token = ["--role", "deploy", "--service", "web"];
     let image = ["--image", "r.example/web", "ci"];
-    let job = Outsider::new(&cluster, &[1, 2, 3], &[&token[..], &image].concat());
-    let other = Outsider::with(&cluster, &[3, 2, 1], job.token.clone());
+    let job = RemoteClient::new(&cluster, &[1, 2, 3], &[&token[..], &image].concat());
+    let other = RemoteClient::with(&cluster, &[3, 2, 1], job.token.clone());
 
     let address = |number| cluster.lab.address(&node(number)).unwrap();
     let addresses = (1..=3).map(|number| SocketAddr::from((address(number), PORT)));
@@ -116,7 +116,7 @@ fn good_bad_and_competing_rollouts_under_load_end_with_their_codes_and_lose_no_r
 }
 
 /// Runs `deploy/ci/rollout.sh` for the service from outside the cluster.
-fn script(cluster: &Cluster, job: &Outsider<'_>, image: &str) -> Ended {
+fn script(cluster: &Cluster, job: &RemoteClient<'_>, image: &str) -> CommandOutput {
     // Beside the script there is the command, by the name that it has elsewhere.
     let home = job.home.path();
     let script = home.join("rollout.sh");

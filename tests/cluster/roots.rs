@@ -1,4 +1,4 @@
-//! Another root takes the place of the present one, on real daemons and under load.
+//! Root CA rotation on real daemons under load.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -36,9 +36,9 @@ fn change(cluster: &Cluster, on: &str, stop: &AtomicBool, made: &AtomicU32) {
 }
 
 /// Ends who writes beside a test when it goes, on whatever way.
-pub struct Ends<'a>(pub &'a AtomicBool);
+pub struct StopOnDrop<'a>(pub &'a AtomicBool);
 
-impl Drop for Ends<'_> {
+impl Drop for StopOnDrop<'_> {
     fn drop(&mut self) {
         self.0.store(true, Ordering::Relaxed);
     }
@@ -57,7 +57,7 @@ fn rotate(cluster: &Cluster, leader: &str, on: &str) {
     cluster.lab.kill_daemon(leader).unwrap();
     cluster.start(leader);
     cluster.until("only the node that is off is waited for", || {
-        refuses_another(cluster, on, "waits for: node-5 (down);")
+        refuses_another(cluster, on, "waiting for: node-5 (down);")
     });
     assert_eq!(root(cluster, "node-2"), before);
     cluster.start("node-5");
@@ -86,7 +86,7 @@ fn a_root_is_rotated_under_load_with_a_dead_leader_and_a_node_that_was_off() {
     std::thread::scope(|scope| {
         let sending = scope.spawn(|| cluster.lab.in_network("outside", || load.run()));
         let changing = scope.spawn(|| change(&cluster, &on, &stop, &made));
-        let (ends_load, ends_changes) = (Stop(&load), Ends(&stop));
+        let (ends_load, ends_changes) = (Stop(&load), StopOnDrop(&stop));
         rotate(&cluster, &leader, &on);
         // All trust the new root alone before another one may begin; this one is waited for.
         let asked = ["swarm", "ca", "--rotate", "--cert-expiry", "720h"];

@@ -1,16 +1,16 @@
-//! Secrets and configs on real daemons: who sees them, what is on disk, and what a rotation does.
+//! Secrets and configs on real daemons: visibility, storage on disk and rotation.
 
 use std::path::{Path, PathBuf};
 
 use serde_json::Value;
-use skep_harness::cluster::{Cluster, Ended};
+use skep_harness::cluster::{Cluster, CommandOutput};
 
 use crate::SKEP;
 use crate::archive::shell_root;
 use crate::images::given;
 
 /// Directories of a node in which the daemon keeps something.
-const KEPT: [&str; 2] = ["/run/lab/store", "/run/skep"];
+const DAEMON_DIRS: [&str; 2] = ["/run/lab/store", "/run/skep"];
 /// Waits until its secret is another, after a signal, and says what it is.
 const LISTENS: &str = "trap 'echo heard $(cat /run/secrets/key)' HUP; echo ready; \
                        while :; do sleep 0.05; done";
@@ -24,7 +24,7 @@ pub(crate) fn cluster(managers: usize, workers: usize) -> Cluster {
 }
 
 /// Runs `skep ARGS FILE` where the file holds `content`.
-pub(crate) fn filed(cluster: &Cluster, args: &[&str], content: &str) -> Ended {
+pub(crate) fn filed(cluster: &Cluster, args: &[&str], content: &str) -> CommandOutput {
     given(
         cluster,
         "node-1",
@@ -80,7 +80,7 @@ fn logs(cluster: &Cluster, service: &str) -> String {
 
 /// Files of a node that hold `text`.
 fn holders(cluster: &Cluster, node: &str, text: &str) -> String {
-    let found = cluster.run(node, &[&["grep", "-rlaF", text], &KEPT[..]].concat());
+    let found = cluster.run(node, &[&["grep", "-rlaF", text], &DAEMON_DIRS[..]].concat());
     found.out
 }
 
@@ -238,7 +238,7 @@ fn a_killed_daemon_leaves_containers_their_secret_and_a_new_task_gets_it_again()
 fn what_cannot_be_is_refused_with_names_and_numbers() {
     let cluster = cluster(1, 0);
     create(&cluster, "secret", "db-password", "x");
-    let refused = |ended: Ended, words: &[&str]| {
+    let refused = |ended: CommandOutput, words: &[&str]| {
         assert_ne!(ended.code, 0, "{ended:?}");
         for word in words {
             assert!(ended.err.contains(word), "{word}: {ended:?}");
@@ -261,7 +261,7 @@ fn what_cannot_be_is_refused_with_names_and_numbers() {
     let service = ["service", "create", "-d", "--name", "app", "--secret"];
     refused(
         attempt(&[&service[..], &["db_password", "box:1", "sh"]].concat()),
-        &["--secret db_password", "near it is \"db-password\""],
+        &["--secret db_password", "similar names: \"db-password\""],
     );
     let largest = "y".repeat(1_024_000);
     assert_eq!(
@@ -395,7 +395,7 @@ fn a_rotation_resumes_no_update_and_names_whom_it_does_not_reach() {
     cluster.typed("node-1", "service rollback -d web");
     let said = filed(&cluster, &["secret", "rotate", "key"], "three").err;
     assert!(
-        said.contains("keep an older content: web") && !said.contains("replaced"),
+        said.contains("keep older content: web") && !said.contains("replaced"),
         "{said}"
     );
 }

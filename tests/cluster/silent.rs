@@ -1,4 +1,4 @@
-//! Nodes whose daemons stand still, as on a disk that does not answer, while their kernels and containers go on.
+//! Nodes whose daemons hang, as on an unresponsive disk, while their kernels and containers keep running.
 
 use skep_harness::cluster::{Cluster, node};
 use skep_harness::load::{Load, Stop};
@@ -10,9 +10,9 @@ use crate::rollouts::{REQUESTS_A_SECOND, web};
 const PAGE: &str = "page 1\n";
 
 /// Answers that are waited for where only time is to pass, a few seconds' worth beyond what managers bear.
-const SOME: u64 = 6 * REQUESTS_A_SECOND as u64;
+const MIN_RESPONSES: u64 = 6 * REQUESTS_A_SECOND as u64;
 
-/// Does something to a service of six replicas while all nodes are asked for it; nobody who asks is to notice.
+/// Runs `act` on a service of six replicas while all nodes receive requests for it; no request may fail.
 fn unnoticed(act: impl FnOnce(&Cluster, &dyn Fn(u64))) {
     let cluster = Cluster::alone(SKEP, 3, 0);
     web(&cluster);
@@ -40,7 +40,7 @@ fn unnoticed(act: impl FnOnce(&Cluster, &dyn Fn(u64))) {
                     .count()
                     == 6
         });
-        more(SOME);
+        more(MIN_RESPONSES);
         drop(stop);
         sending.join().unwrap().unwrap();
     });
@@ -78,7 +78,7 @@ fn where_all_daemons_stand_still_for_long_no_request_is_lost() {
         for number in 1..=3 {
             cluster.signal(&node(number), "STOP");
         }
-        more(SOME);
+        more(MIN_RESPONSES);
         for number in 1..=3 {
             cluster.signal(&node(number), "CONT");
         }

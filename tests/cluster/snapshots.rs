@@ -1,4 +1,4 @@
-//! A large state on its way to a new manager.
+//! Transfers a large Raft snapshot to a new manager.
 
 use skep_harness::cluster::Cluster;
 use skep_harness::packages;

@@ -1,4 +1,4 @@
-//! What depends on another service is made and updated once that one is well, whatever the reason of the update.
+//! A service is created or updated only once its dependencies are healthy, whatever the reason for the update.
 
 use serde_json::Value;
 use skep_harness::cluster::Cluster;

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
 use serde_json::Value;
-use skep_harness::cluster::{Cluster, Ended};
+use skep_harness::cluster::{Cluster, CommandOutput};
 
 use crate::SKEP;
 
@@ -48,7 +48,7 @@ impl Folder {
     }
 
     /// Runs `skep stack WORDS -c FILE shop` on node-1.
-    pub fn stack(&self, cluster: &Cluster, words: &[&str]) -> Ended {
+    pub fn stack(&self, cluster: &Cluster, words: &[&str]) -> CommandOutput {
         let file = self.file();
         let files = ["-c", file.to_str().unwrap(), "shop"];
         cluster.attempt("node-1", &[&["stack"], words, &files].concat())

@@ -3,8 +3,8 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use skep_deploy::lab::DaemonStatus;
 use skep_harness::cluster::Cluster;
+use skep_lab::DaemonStatus;
 
 use crate::SKEP;
 

@@ -1,4 +1,4 @@
-//! Templates on real daemons: each task gets what is said of it, and a wrong one is refused.
+//! Templates on real daemons: each task gets its own values, and an invalid template is rejected.
 
 use crate::secrets::{cluster, create, filed, inside_each, run};
 use crate::stacks::Folder;
@@ -55,7 +55,7 @@ fn templates_are_filled_for_each_task_and_wrong_ones_refused() {
     });
     let rotate = ["config", "rotate", "--rolling", "site"];
     let ended = filed(&cluster, &rotate, "{{secret \"lost\"}}");
-    let reason = "service \"web\" could not have it";
+    let reason = "service \"web\" cannot use the new content";
     assert!(ended.code != 0 && ended.err.contains(reason), "{ended:?}");
     let wrong = [
         "service",

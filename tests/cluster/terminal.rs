@@ -1,4 +1,4 @@
-//! Programs in tasks on a terminal of the user's, which is given back as it was.
+//! Exec processes attached to the user's terminal, whose settings are restored afterwards.
 
 use std::fs::File;
 use std::io::{Read, Write};
@@ -171,7 +171,7 @@ fn a_terminal_follows_the_users_size_and_is_given_back_on_every_way_out() {
     };
     let mut one = begun();
     one.types("\u{10}\u{11}");
-    assert!(one.ends(0).contains("goes on"));
+    assert!(one.ends(0).contains("keeps running"));
     let mut one = begun();
     one.signal("HUP");
     one.ends(129);

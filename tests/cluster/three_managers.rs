@@ -1,4 +1,4 @@
-//! Three managers, and what happens when some of them are gone.
+//! Three managers, and the loss of some of them.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering::Relaxed;
@@ -100,7 +100,7 @@ fn a_leader_that_is_stopped_hands_over_and_no_user_of_another_manager_notices() 
             };
             more();
             cluster.lab.stop_daemon(&old).unwrap();
-            // It was handed over before the daemon ended: nobody had to miss the leader first.
+            // Leadership was transferred before the daemon exited, so no election timeout had to pass.
             let new = cluster.leader(&other);
             more();
             ends.store(true, Relaxed);

@@ -1,4 +1,4 @@
-//! From outside of the nodes: a machine that has nothing but a token.
+//! Remote access from a machine that has only a token.
 
 use std::os::unix::fs::PermissionsExt;
 
@@ -9,7 +9,7 @@ use skep_harness::images::tar;
 use crate::SKEP;
 use crate::archive::{PROGRAM, root};
 use crate::images::given;
-use crate::outsider::Outsider;
+use crate::outsider::RemoteClient;
 use crate::stacks::Folder;
 
 /// Settings that make a test wait no longer than it must.
@@ -99,7 +99,7 @@ fn a_job_with_a_deploy_token_rolls_out_its_service_and_can_do_nothing_else() {
         &["--update-failure-action", "rollback"],
     );
     create(&cluster, "db", "1", &[]);
-    let job = Outsider::new(&cluster, &[1], &deploy("--replicas 1..3 ci"));
+    let job = RemoteClient::new(&cluster, &[1], &deploy("--replicas 1..3 ci"));
 
     job.ends("service update --image r.example/web:2 web", 0, "");
     job.ends(
@@ -182,7 +182,7 @@ fn beyond() -> [(String, &'static str); 5] {
             wanted
                 .replace("[front]\n    secrets", "[front, back]\n    secrets")
                 .replace("front: {}", "front: {}, back: {}"),
-            "network \"shop_back\" is not",
+            "network \"shop_back\" does not exist",
         ),
         (
             wanted.replace("replicas: 2", "replicas: 3"),
@@ -209,14 +209,18 @@ fn a_job_with_a_deploy_token_rolls_out_the_services_of_a_stack_within_its_bounds
             "--image",
             "r.example/web",
         ];
-        Outsider::new(
+        RemoteClient::new(
             &cluster,
             &[1],
             &[&args[..], &["--service", "shop_web", name]].concat(),
         )
     };
     let (job, narrow) = (made("shop_db", "ci"), made("shop_web", "narrow"));
-    job.ends(&line, 15, "is not: deploy the stack with the role");
+    job.ends(
+        &line,
+        15,
+        "does not exist: first deploy the stack with the role",
+    );
     let deployed = folder.stack(&cluster, &["deploy"]);
     assert_eq!(deployed.code, 0, "{deployed:?}\n{}", cluster.logs());
 
@@ -224,7 +228,7 @@ fn a_job_with_a_deploy_token_rolls_out_the_services_of_a_stack_within_its_bounds
     folder.write(&shop("r.example/web:2", ""));
     narrow.ends(&line, 15, "not for \"shop_db\"");
     job.ends(&format!("stack deploy --plan -c {file} shop"), 2, "");
-    job.ends(&line, 0, "kept as they are: secret \"shop_key\"");
+    job.ends(&line, 0, "left unchanged: secret \"shop_key\"");
     let image = [
         "service",
         "inspect",
@@ -262,7 +266,7 @@ fn readers_see_and_admins_do() {
     let cluster = Cluster::up(SKEP, 1, 0);
     let create = ["service", "create", "--name", "web", "--update-monitor=0s"];
     cluster.skep("node-1", &[&create[..], &["skep/hello"]].concat());
-    let reader = Outsider::new(&cluster, &[1], &["watcher"]);
+    let reader = RemoteClient::new(&cluster, &[1], &["watcher"]);
     for line in [
         "node ls",
         "service ls",
@@ -279,7 +283,7 @@ fn readers_see_and_admins_do() {
         "may not do \"update service\"",
     );
     reader.ends("swarm join-token worker", 15, "may not do \"join tokens\"");
-    let admin = Outsider::new(&cluster, &[1], &["--role", "admin", "boss"]);
+    let admin = RemoteClient::new(&cluster, &[1], &["--role", "admin", "boss"]);
     admin.ends("service scale web=2", 0, "");
     admin.ends("token create other", 0, "");
     admin.ends("token rm other", 0, "");
@@ -288,12 +292,12 @@ fn readers_see_and_admins_do() {
 #[test]
 fn a_token_that_is_over_or_revoked_or_of_another_cluster_is_told_so() {
     let cluster = Cluster::up(SKEP, 1, 0);
-    let brief = Outsider::new(&cluster, &[1], &["--expires", "1s", "brief"]);
+    let brief = RemoteClient::new(&cluster, &[1], &["--expires", "1s", "brief"]);
     cluster.until("the token is over", || brief.skep("node ls").code == 15);
     brief.ends("node ls", 15, "token \"brief\" has expired");
     brief.ends("service update --force web", 15, "has expired");
 
-    let reader = Outsider::new(&cluster, &[1], &["watcher"]);
+    let reader = RemoteClient::new(&cluster, &[1], &["watcher"]);
     let told = reader.home.path().join("told");
     let mut following = reader.follow("events --since 1h", &told);
     cluster.until("the present is told", || {
@@ -312,24 +316,24 @@ fn a_token_that_is_over_or_revoked_or_of_another_cluster_is_told_so() {
     let parts: Vec<&str> = reader.token.split('-').collect();
     let with = |root: &str, secret: &str| {
         let token = format!("SKEPT-1-{root}-{}-{secret}", parts[3]);
-        Outsider::with(&cluster, &[1], token)
+        RemoteClient::with(&cluster, &[1], token)
     };
     let ones = "1".repeat(50);
     let other = with(&ones, parts[4]);
-    other.ends("node ls", 15, "its cluster is another one than the token's");
-    other.ends("service update --force web", 15, "another one");
-    let none = Outsider::with(&cluster, &[1], String::new());
+    other.ends("node ls", 15, "a different cluster than the token");
+    other.ends("service update --force web", 15, "a different cluster");
+    let none = RemoteClient::with(&cluster, &[1], String::new());
     none.ends("node ls", 1, "SKEP_TOKEN");
-    let kept = Outsider::new(&cluster, &[1], &["kept"]);
+    let kept = RemoteClient::new(&cluster, &[1], &["kept"]);
     let parts: Vec<&str> = kept.token.split('-').collect();
     let guessed = format!("SKEPT-1-{}-{}-{ones}", parts[2], parts[3]);
-    Outsider::with(&cluster, &[1], guessed).ends("node ls", 15, "secret is not the one");
+    RemoteClient::with(&cluster, &[1], guessed).ends("node ls", 15, "secret is not the one");
 }
 
 #[test]
 fn a_context_leads_to_the_cluster_and_is_kept_for_its_user_alone() {
     let cluster = Cluster::up(SKEP, 1, 0);
-    let job = Outsider::new(&cluster, &[1], &["--role", "admin", "boss"]);
+    let job = RemoteClient::new(&cluster, &[1], &["--role", "admin", "boss"]);
     let file = job.home.path().join("token");
     std::fs::write(&file, &job.token).unwrap();
     let own = |line: &str| job.run(&[], line);
@@ -379,7 +383,7 @@ fn a_watch_goes_on_with_the_next_manager_and_tells_the_same_end() {
     ];
     create(&cluster, "web", "4", &delay);
     // The first that is tried is the one that dies; it may lead or not.
-    let job = Outsider::new(&cluster, &[3, 1, 2], &deploy("ci"));
+    let job = RemoteClient::new(&cluster, &[3, 1, 2], &deploy("ci"));
     let replaced = |task: &Value| {
         task["image"]
             .as_str()

@@ -1,4 +1,4 @@
-//! What a node makes of an image's layers, file by file beside what Debian's umoci makes of them.
+//! Compares a node's unpacked image layers, file by file, with the result of Debian's umoci.
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;

@@ -1,7 +1,7 @@
 //! Rolling updates on real daemons: from one version to the next, and back.
 
 use serde_json::Value;
-use skep_harness::cluster::{Cluster, Ended};
+use skep_harness::cluster::{Cluster, CommandOutput};
 
 use crate::SKEP;
 
@@ -16,7 +16,7 @@ fn create(cluster: &Cluster, replicas: &str, more: &[&str]) {
     );
 }
 
-fn update(cluster: &Cluster, on: &str, more: &[&str]) -> Ended {
+fn update(cluster: &Cluster, on: &str, more: &[&str]) -> CommandOutput {
     let args = ["service", "update", "web"];
     cluster.attempt(on, &[&args[..], more].concat())
 }
@@ -72,7 +72,7 @@ fn a_version_that_exits_at_once_pauses_or_goes_back_and_the_code_tells() {
     let plan = update(&cluster, "node-1", &["--plan", "--args", "exit 3"]);
     assert_eq!(plan.code, 2, "{}", plan.err);
     assert!(plan.out.contains("+ args exit 3"), "{}", plan.out);
-    // What never runs takes nobody's place.
+    // A task that never runs replaces no running task.
     let missing = ["--entrypoint", "/missing", "--update-order", "start-first"];
     let paused = update(&cluster, "node-1", &missing);
     assert_eq!(paused.code, 11, "{}", paused.err);

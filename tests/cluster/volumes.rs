@@ -1,4 +1,4 @@
-//! Volumes on real daemons: what outlives what, and who says so.
+//! Volumes on real daemons: their lifetime, and how it is reported.
 
 use serde_json::Value;
 use skep_harness::cluster::Cluster;

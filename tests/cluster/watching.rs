@@ -1,4 +1,4 @@
-//! What a node says of itself: metrics over HTTP, its machine, and what it stores.
+//! Node monitoring: metrics over HTTP, machine information and disk usage.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;

@@ -1,4 +1,4 @@
-//! Small objects with sensible parts, for tests that care about one of them.
+//! Builders of small objects with sensible defaults, for tests that care about one field.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};

@@ -7,16 +7,18 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
-use skep_deploy::lab::{DaemonStatus, Lab, LabOptions};
+use skep_lab::{DaemonStatus, Lab, LabOptions};
 
+#[doc(hidden)]
+pub use crate::compat::in_cluster::*;
 use crate::ended;
-pub use crate::ended::Ended;
-use crate::turn::Turn;
+pub use crate::ended::CommandOutput;
+use crate::turn::MachineLock;
 
 /// Nothing in a test is waited for longer than this.
 pub const DEADLINE: Duration = Duration::from_secs(120);
-/// From one look to the next.
-pub(crate) const LOOK: Duration = Duration::from_millis(50);
+/// The interval between attempts.
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 static LABS: AtomicU32 = AtomicU32::new(0);
 
@@ -26,7 +28,7 @@ pub struct Cluster {
     pub lab: Lab,
     program: String,
     /// Goes after the lab, as the last field.
-    _turn: Turn,
+    _turn: MachineLock,
 }
 
 impl Cluster {
@@ -43,10 +45,10 @@ impl Cluster {
     /// # Panics
     /// When the lab cannot be made.
     pub fn bare_with(program: &str, nodes: usize, args: &[&str]) -> Self {
-        Self::in_turn(program, nodes, args, Turn::shared())
+        Self::in_turn(program, nodes, args, MachineLock::shared())
     }
 
-    fn in_turn(program: &str, nodes: usize, args: &[&str], turn: Turn) -> Self {
+    fn in_turn(program: &str, nodes: usize, args: &[&str], turn: MachineLock) -> Self {
         let number = LABS.fetch_add(1, Ordering::Relaxed);
         let name = format!("test-{}-{number}", std::process::id());
         let mut options = LabOptions::new(&name, nodes, 0).expect("options of the lab");
@@ -90,7 +92,7 @@ impl Cluster {
     /// When it cannot be made.
     pub fn alone(program: &str, managers: usize, workers: usize) -> Self {
         let nodes = managers + workers;
-        Self::in_turn(program, nodes, &[], Turn::alone()).founded(managers, workers)
+        Self::in_turn(program, nodes, &[], MachineLock::alone()).founded(managers, workers)
     }
 
     /// Makes a cluster of bare machines: managers, then workers, all ready.
@@ -187,7 +189,7 @@ impl Cluster {
     }
 
     /// As [`Self::attempt`], with the words of a line.
-    pub fn tried(&self, on: &str, line: &str) -> Ended {
+    pub fn tried(&self, on: &str, line: &str) -> CommandOutput {
         self.attempt(on, &line.split_whitespace().collect::<Vec<_>>())
     }
 
@@ -225,7 +227,7 @@ impl Cluster {
     ///
     /// # Panics
     /// When the node is off.
-    pub fn attempt(&self, on: &str, args: &[&str]) -> Ended {
+    pub fn attempt(&self, on: &str, args: &[&str]) -> CommandOutput {
         self.run(on, &[&[self.name()], args].concat())
     }
 
@@ -233,7 +235,7 @@ impl Cluster {
     ///
     /// # Panics
     /// When the command does not end.
-    pub fn try_attempt(&self, on: &str, args: &[&str]) -> Option<Ended> {
+    pub fn try_attempt(&self, on: &str, args: &[&str]) -> Option<CommandOutput> {
         let argv = [&[self.name()], args].concat();
         let mut command = self.lab.command(on, &argv).ok()?;
         Some(self.end_of(&mut command, on, &argv))
@@ -249,14 +251,14 @@ impl Cluster {
     ///
     /// # Panics
     /// When the node is off, or the command does not end; then with the log of every daemon.
-    pub fn run(&self, on: &str, argv: &[&str]) -> Ended {
+    pub fn run(&self, on: &str, argv: &[&str]) -> CommandOutput {
         let mut command = self.lab.command(on, argv).expect("a node that is on");
         self.end_of(&mut command, on, argv)
     }
 
-    fn end_of(&self, command: &mut Command, on: &str, argv: &[&str]) -> Ended {
+    fn end_of(&self, command: &mut Command, on: &str, argv: &[&str]) -> CommandOutput {
         ended::ended(command).unwrap_or_else(|given_up| {
-            let Ended { out, err, .. } = given_up;
+            let CommandOutput { out, err, .. } = given_up;
             panic!("{argv:?} on {on} does not end: {out}{err}\n{}", self.logs())
         })
     }
@@ -307,7 +309,7 @@ impl Cluster {
                 "not in time: {what}\n{}",
                 self.logs()
             );
-            std::thread::park_timeout(LOOK);
+            std::thread::park_timeout(POLL_INTERVAL);
         }
     }
 

@@ -7,7 +7,7 @@ use std::time::Instant;
 
 use anyhow::{Context, bail, ensure};
 
-use crate::cluster::{Cluster, DEADLINE, LOOK};
+use crate::cluster::{Cluster, DEADLINE, POLL_INTERVAL};
 use crate::packages;
 
 /// Where it listens, on its node.
@@ -100,7 +100,7 @@ impl Docker {
             if self.call(cluster, &["version"]).is_ok() {
                 return Ok(());
             }
-            std::thread::park_timeout(LOOK);
+            std::thread::park_timeout(POLL_INTERVAL);
         }
         let mut said = String::new();
         log.rewind()?;

@@ -1,18 +1,20 @@
-//! A command that has to end: what it printed, or when it was given up.
+//! Runs a command with a timeout and captures its output.
 
+#[doc(hidden)]
+pub use crate::compat::in_ended::*;
 use std::io::Read;
 use std::process::{Child, Command, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
 
 /// No command of a test takes longer, not beside many others: `service update` alone waits for an update's end.
-const LONGEST: Duration = Duration::from_secs(180);
-/// From one look to the next.
-const LOOK: Duration = Duration::from_millis(2);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(180);
+/// The interval between attempts.
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// What a command ended with.
 #[derive(Debug)]
-pub struct Ended {
+pub struct CommandOutput {
     /// Exit code; -1 when a signal ended it.
     pub code: i32,
     /// Standard output.
@@ -28,7 +30,7 @@ pub struct Ended {
 ///
 /// # Panics
 /// When it cannot be started.
-pub fn ended(command: &mut Command) -> Result<Ended, Ended> {
+pub fn ended(command: &mut Command) -> Result<CommandOutput, CommandOutput> {
     let mut child = command
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
@@ -48,7 +50,7 @@ pub fn ended(command: &mut Command) -> Result<Ended, Ended> {
         let err = err.join().expect("a reader does not panic");
         (code, out, err)
     });
-    let ended = Ended {
+    let ended = CommandOutput {
         code: code.unwrap_or(-1),
         out,
         err,
@@ -61,11 +63,11 @@ pub fn ended(command: &mut Command) -> Result<Ended, Ended> {
 
 fn code_in_time(child: &mut Child) -> Option<i32> {
     let begin = Instant::now();
-    while begin.elapsed() < LONGEST {
+    while begin.elapsed() < COMMAND_TIMEOUT {
         if let Some(status) = child.try_wait().expect("a child of ours") {
             return Some(status.code().unwrap_or(-1));
         }
-        thread::park_timeout(LOOK);
+        thread::park_timeout(POLL_INTERVAL);
     }
     None
 }

@@ -1,5 +1,5 @@
-//! The images that `deploy/examples` name, made of Debian's packages: servers where Debian has them, and where it has not, a
-//! page that a shell serves once it has found all that its stack promises it.
+//! The images that `deploy/examples` uses, built from Debian packages. Where Debian lacks the server, a shell script
+//! stands in and serves a page once it has found everything that its stack should provide.
 
 use std::fs;
 use std::os::unix::fs::{PermissionsExt, chown};
@@ -12,7 +12,7 @@ const PATH: [&str; 2] = [
     "PATH=/usr/local/bin:/usr/lib/postgresql/15/bin:/usr/bin:/usr/sbin:/bin",
 ];
 const ROOT: &str = "root:x:0:0::/:/bin/sh\n";
-/// `nobody` of most distributions, as whom the example runs Prometheus.
+/// The UID of `nobody` on most distributions; the example runs Prometheus as this user.
 const NOBODY: u32 = 65_534;
 const POSTGRES: u32 = 100;
 
@@ -23,7 +23,7 @@ test -s $data/PG_VERSION || initdb -N -D $data --pwfile=$POSTGRES_PASSWORD_FILE 
 exec postgres -D $data -c listen_addresses='*' -c unix_socket_directories=/var/run/postgresql
 ";
 
-/// A server for the blog's tables: it answers whoever connects, and is well once it has its password.
+/// A stand-in for the blog's database: it responds to any connection, and is healthy once it has its password.
 const TABLES: &str = "#!/bin/sh
 set -e
 test \"$MARIADB_DATABASE/$MARIADB_USER\" = blog/blog

@@ -9,7 +9,7 @@ use std::path::Path;
 
 use serde_json::json;
 use skep_cli::args::read;
-use skep_deploy::stack::{Project, Request, Surroundings, convert};
+use skep_deploy::stack::{Project, ProjectEnv, Request, convert};
 use skep_manager::record;
 use skep_manager::state::State;
 use skep_proto::channel::{AccessToken, JoinToken};
@@ -119,7 +119,7 @@ fn canonical(compose: &[u8], dotenv: &[u8]) -> Result<String, String> {
         Some("/stack/.env") => Ok(dotenv.to_vec()),
         _ => Err(io::ErrorKind::NotFound.into()),
     };
-    let around = Surroundings {
+    let around = ProjectEnv {
         read: &read,
         variables: BTreeMap::new(),
         directory: "/stack".into(),
@@ -170,7 +170,7 @@ pub fn log_record(bytes: &[u8]) {
 
 /// A line of a container's log holds no more than was written.
 pub fn log_line(bytes: &[u8]) {
-    if let Some(record) = skep_worker::exec::logs::parse_line(bytes) {
+    if let Some(record) = skep_runtime::logs::parse_line(bytes) {
         assert!(record.line.len() <= bytes.len());
     }
 }

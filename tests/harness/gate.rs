@@ -1,4 +1,4 @@
-//! A door before a server: it lets so many bytes of answers through and then holds everything, until it is opened.
+//! A TCP proxy that forwards a set number of response bytes and then stalls until it is opened.
 
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, Shutdown, TcpListener, TcpStream};
@@ -7,11 +7,11 @@ use std::thread;
 use std::time::Duration;
 
 /// From one look for a new connection to the next.
-const LOOK: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// Bytes carried at once.
 const CHUNK: usize = 16 << 10;
 
-/// The door. It serves whoever comes while [`Gate::serve`] runs.
+/// The proxy. It accepts connections while [`Gate::serve`] runs.
 pub struct Gate {
     state: Mutex<State>,
     changed: Condvar,
@@ -96,10 +96,10 @@ impl Gate {
         thread::scope(|scope| {
             while !self.change(|state| state.ended) {
                 let Ok((near, _)) = listener.accept() else {
-                    thread::park_timeout(LOOK);
+                    thread::park_timeout(POLL_INTERVAL);
                     continue;
                 };
-                // A server that is away: whoever came is sent away as well.
+                // If the server is down, drop the client's connection too.
                 let Ok(far) = TcpStream::connect((Ipv4Addr::LOCALHOST, to)) else {
                     continue;
                 };

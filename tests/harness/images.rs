@@ -1,4 +1,4 @@
-//! Images made by tests: their documents, as an archive or as a registry keeps them.
+//! Images built by tests, as an archive or in a registry's storage layout.
 
 use std::fs;
 use std::path::Path;

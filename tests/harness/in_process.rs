@@ -1,5 +1,5 @@
-//! A real manager in this process, with workers that obey without containers: everything between a user's call and
-//! a worker's report, over real connections.
+//! A real manager in this process, with fake workers that run no containers. Covers everything between a user's call
+//! and a worker's report, over real connections.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use skep_manager::control::{NoRegistry, SharedResolver};
-use skep_manager::{Founding, Manager, UserDoor, ca};
+use skep_manager::{Bootstrap, Manager, UserService, ca};
 use skep_proto::channel::{self, Credentials, Identity, JoinToken, Peer, csr};
 use skep_proto::cluster::{Cluster, ClusterSpec};
 use skep_proto::ids::{ClusterId, NodeId, RaftId, RequestId};
@@ -17,27 +17,29 @@ use skep_proto::node::{
     Availability, Node, NodeDescription, NodeSpec, NodeState, NodeStatus, Role,
 };
 use skep_proto::time::{ClusterTime, WallTime};
-use skep_proto::unlock::Lock;
+use skep_proto::unlock::Autolock;
 use skep_proto::wire::v1::control_client::ControlClient;
 use skep_proto::wire::{WireId, v1};
 
 mod obedient;
 
-pub use obedient::Obedient;
+#[doc(hidden)]
+pub use crate::compat::in_in_process::*;
+pub use obedient::FakeWorker;
 
 /// Nothing is waited for longer than this.
 const DEADLINE: Duration = Duration::from_secs(20);
-/// How often a worker of [`Alone`] says that it is there: five times before it counts as down.
-pub const BEAT: Duration = Duration::from_millis(200);
+/// How often a worker of [`SingleManager`] says that it is there: five times before it counts as down.
+pub const HEARTBEAT: Duration = Duration::from_millis(200);
 
 /// A user's calls.
-pub type User = ControlClient<UserDoor>;
+pub type User = ControlClient<UserService>;
 
 /// A manager that leads a cluster of its own.
-pub struct Alone {
+pub struct SingleManager {
     /// The manager.
     pub manager: Manager,
-    /// Where its door for nodes is.
+    /// The address on which it listens for nodes.
     pub address: SocketAddr,
     /// Its identity.
     pub identity: Identity,
@@ -47,7 +49,7 @@ pub struct Alone {
     resolver: SharedResolver,
 }
 
-impl Alone {
+impl SingleManager {
     /// Begins a cluster.
     ///
     /// # Panics
@@ -102,7 +104,7 @@ impl Alone {
         let listener = listener.expect("a port");
         let address = listener.local_addr().expect("an address");
         let manager = start(&directory, (node, raft), &identity, &resolver).await;
-        let founding = Founding {
+        let founding = Bootstrap {
             cluster: Cluster {
                 id: cluster,
                 version: 0,
@@ -175,7 +177,7 @@ impl Alone {
         }
     }
 
-    /// The door for users.
+    /// Returns a client of the user API.
     pub fn user(&self) -> User {
         ControlClient::new(self.manager.user_door())
     }
@@ -184,16 +186,16 @@ impl Alone {
     ///
     /// # Panics
     /// When it is refused.
-    pub async fn at_home(&self) -> Obedient {
+    pub async fn at_home(&self) -> FakeWorker {
         let identity = self.identity.clone();
-        Obedient::start(self.address, identity, (self.node, "manager"), BEAT).await
+        FakeWorker::start(self.address, identity, (self.node, "manager"), HEARTBEAT).await
     }
 
-    /// Lets a worker join by its token and obey.
+    /// Joins a fake worker with the join token and starts it.
     ///
     /// # Panics
-    /// When it is refused.
-    pub async fn worker(&self, hostname: &str) -> Obedient {
+    /// Panics if the join is rejected.
+    pub async fn worker(&self, hostname: &str) -> FakeWorker {
         let asked = v1::JoinTokensRequest {
             request: request(),
             rotate: Vec::new(),
@@ -205,7 +207,7 @@ impl Alone {
             .expect("tokens")
             .into_inner();
         let token: JoinToken = tokens.worker.parse().expect("a token");
-        Obedient::join(self.address, &token, hostname, BEAT).await
+        FakeWorker::join(self.address, &token, hostname, HEARTBEAT).await
     }
 }
 
@@ -217,7 +219,7 @@ async fn start(
 ) -> Manager {
     let manager = directory.path().join("manager");
     let config = skep_manager::Config {
-        vault: skep_manager::Vault::open(&manager, &Lock::default()).expect("keys"),
+        vault: skep_manager::Vault::open(&manager, &Autolock::default()).expect("keys"),
         resolver: Arc::clone(resolver),
         home: None,
         directory: manager,

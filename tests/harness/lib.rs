@@ -1,4 +1,4 @@
-//! What the tests stand on: builders, the simulated world, checks, a manager in this process.
+//! The test harness: builders, the simulated world, invariant checks and an in-process manager.
 
 #![expect(
     clippy::unwrap_used,
@@ -11,6 +11,7 @@
 pub mod builders;
 pub mod check;
 pub mod cluster;
+mod compat;
 pub mod docker;
 pub mod ended;
 pub mod examples;

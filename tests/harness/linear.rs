@@ -1,5 +1,5 @@
-//! Whether what concurrent clients saw of one object could have happened in one order, each call at a moment between its
-//! question and its answer (Herlihy and Wing 1990; searched as by Wing and Gong 1993, with Lowe's memory of places seen).
+//! Linearizability checker for one object: can each call be ordered at a point between its request and its response?
+//! (Herlihy and Wing 1990; the search of Wing and Gong 1993, with Lowe's memoization.)
 
 use std::collections::HashSet;
 use std::fmt;
@@ -95,12 +95,12 @@ fn step(state: Option<u64>, op: Op, outcome: Outcome) -> Option<Option<u64>> {
 
 /// A place of the search: which calls have their moment behind them, and what the object is.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-struct Place {
+struct SearchState {
     taken: Vec<u64>,
     state: Option<u64>,
 }
 
-impl Place {
+impl SearchState {
     fn has(&self, index: usize) -> bool {
         self.taken[index / 64] & (1 << (index % 64)) != 0
     }
@@ -124,12 +124,12 @@ pub fn check(history: &[Call]) -> Result<(), Box<Violation>> {
         .copied()
         .collect();
     calls.sort_by_key(|call| call.asked);
-    let begin = Place {
+    let begin = SearchState {
         taken: vec![0; calls.len().div_ceil(64)],
         state: None,
     };
     let mut seen = HashSet::from([begin.clone()]);
-    // Steps of all orders that were tried, each with the one before it: for whoever has to understand a violation.
+    // The steps of all orders tried, each with its predecessor, to explain a violation.
     let mut steps: Vec<(usize, Option<usize>)> = Vec::new();
     let mut open = vec![(begin.clone(), None, 0)];
     let mut deepest = (begin, None, 0);
@@ -167,7 +167,8 @@ pub fn check(history: &[Call]) -> Result<(), Box<Violation>> {
     }))
 }
 
-/// Whether a call that was not answered says anything: nobody learns by such a look, or by an update that nobody saw.
+/// Returns whether a call without a response matters: an unanswered read does not, nor does an update that no read
+/// observed.
 fn tells(history: &[Call], call: &Call) -> bool {
     let read = |value| {
         let mut all = history.iter();
@@ -181,7 +182,7 @@ fn tells(history: &[Call], call: &Call) -> bool {
 }
 
 /// What may have its moment next: whatever was asked before any of those that are left was answered.
-fn candidates(calls: &[Call], place: &Place) -> Vec<usize> {
+fn candidates(calls: &[Call], place: &SearchState) -> Vec<usize> {
     let left = || (0..calls.len()).filter(|index| !place.has(*index));
     let answered = left().filter(|index| calls[*index].outcome != Outcome::Unknown);
     let first = answered.map(|index| calls[index].answered).min();

@@ -1,5 +1,7 @@
-//! Many requests, each on a connection of its own, at a steady rate; and what became of every one of them.
+//! A load generator: sends requests at a steady rate, each on its own connection, and records every result.
 
+#[doc(hidden)]
+pub use crate::compat::in_load::*;
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -10,10 +12,10 @@ use std::time::{Duration, Instant, SystemTime};
 /// Requests that may be under way at once: at the rates of tests an answer may take half a second.
 const CALLERS: usize = 256;
 /// An answer that takes longer is lost. The kernel repeats a lost packet within it several times.
-const PATIENCE: Duration = Duration::from_secs(15);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 /// The least part of the requests that were to be sent: with less, nothing is shown under load. A machine that does
 /// other things besides may well halve the rate.
-const LEAST: f64 = 0.2;
+const MIN_SENT_RATIO: f64 = 0.2;
 
 /// Requests that are sent until somebody says stop.
 pub struct Load {
@@ -23,7 +25,7 @@ pub struct Load {
     pub rate: u32,
     next: AtomicU64,
     stop: AtomicBool,
-    seen: Mutex<Seen>,
+    seen: Mutex<LoadResults>,
     /// From the first request to the word to stop.
     lasted: OnceLock<Duration>,
     begun: OnceLock<Instant>,
@@ -31,7 +33,7 @@ pub struct Load {
 
 /// What became of requests.
 #[derive(Clone, Debug, Default)]
-pub struct Seen {
+pub struct LoadResults {
     /// How many had which body.
     pub answers: BTreeMap<String, u64>,
     /// How the others ended, and when after the beginning.
@@ -89,7 +91,7 @@ impl Load {
         let ended = seen.answers.values().sum::<u64>() + seen.lost.len() as u64;
         let asked = lasted.as_secs_f64() * f64::from(self.rate);
         assert!(
-            ended as f64 >= asked * LEAST,
+            ended as f64 >= asked * MIN_SENT_RATIO,
             "{ended} requests in {lasted:?} are no load of {} a second",
             self.rate
         );
@@ -99,7 +101,7 @@ impl Load {
     ///
     /// # Panics
     /// Never: no caller panics.
-    pub fn seen(&self) -> Seen {
+    pub fn seen(&self) -> LoadResults {
         self.seen.lock().expect("a caller does not panic").clone()
     }
 
@@ -143,8 +145,8 @@ fn ask(at: SocketAddr) -> std::io::Result<String> {
     let named = |what: &'static str| {
         move |error: std::io::Error| std::io::Error::new(error.kind(), format!("{what}: {error}"))
     };
-    let mut stream = TcpStream::connect_timeout(&at, PATIENCE).map_err(named("connect"))?;
-    stream.set_read_timeout(Some(PATIENCE))?;
+    let mut stream = TcpStream::connect_timeout(&at, REQUEST_TIMEOUT).map_err(named("connect"))?;
+    stream.set_read_timeout(Some(REQUEST_TIMEOUT))?;
     stream
         .write_all(b"GET / HTTP/1.0\r\nHost: test\r\n\r\n")
         .map_err(named("send"))?;

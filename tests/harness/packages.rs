@@ -1,4 +1,4 @@
-//! Programs of Debian as tests need them: fetched once into a cache, unpacked, never installed.
+//! Debian packages for tests: downloaded once into a cache and unpacked, never installed.
 
 use std::collections::BTreeSet;
 use std::fs;

@@ -1,4 +1,4 @@
-//! Images of real programs, made of Debian's packages by Debian's umoci and skopeo.
+//! Images of real programs, built from Debian packages with Debian's umoci and skopeo.
 
 use std::fs;
 use std::os::unix::fs::{PermissionsExt, chown};

@@ -1,4 +1,4 @@
-//! Debian's docker-registry on the machine `outside` of a lab: plain, with TLS of its own authority, with a login.
+//! Debian's docker-registry on the lab machine `outside`: over plain HTTP, with a private CA, or with a login.
 
 use std::fs;
 use std::path::{Path, PathBuf};

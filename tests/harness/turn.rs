@@ -1,15 +1,17 @@
-//! Whether a test's cluster has the machine for itself.
+//! A lock that gives a test's cluster shared or exclusive use of the machine.
 
+#[doc(hidden)]
+pub use crate::compat::in_turn::*;
 use std::sync::{Condvar, Mutex, PoisonError};
 
-/// Clusters that are up, or [`ALONE`].
+/// Clusters that are up, or [`EXCLUSIVE`].
 static UP: Mutex<usize> = Mutex::new(0);
 static CHANGED: Condvar = Condvar::new();
-const ALONE: usize = usize::MAX;
+const EXCLUSIVE: usize = usize::MAX;
 
 /// A cluster's place on the machine. It is free again when this goes.
 #[derive(Debug)]
-pub struct Turn(Kind);
+pub struct MachineLock(Kind);
 
 #[derive(Debug, PartialEq, Eq)]
 enum Kind {
@@ -17,11 +19,11 @@ enum Kind {
     Alone,
 }
 
-impl Turn {
+impl MachineLock {
     /// Beside others of this process; waits for one that is alone.
     pub fn shared() -> Self {
         let up = UP.lock().unwrap_or_else(PoisonError::into_inner);
-        let waited = CHANGED.wait_while(up, |up| *up == ALONE);
+        let waited = CHANGED.wait_while(up, |up| *up == EXCLUSIVE);
         *waited.unwrap_or_else(PoisonError::into_inner) += 1;
         Self(Kind::Shared)
     }
@@ -31,12 +33,12 @@ impl Turn {
     pub fn alone() -> Self {
         let up = UP.lock().unwrap_or_else(PoisonError::into_inner);
         let waited = CHANGED.wait_while(up, |up| *up > 0);
-        *waited.unwrap_or_else(PoisonError::into_inner) = ALONE;
+        *waited.unwrap_or_else(PoisonError::into_inner) = EXCLUSIVE;
         Self(Kind::Alone)
     }
 }
 
-impl Drop for Turn {
+impl Drop for MachineLock {
     fn drop(&mut self) {
         let mut up = UP.lock().unwrap_or_else(PoisonError::into_inner);
         *up = match self.0 {

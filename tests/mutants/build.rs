@@ -1,5 +1,5 @@
-//! Builds the tests of a copy of the checkout that has all mutants in it. Those that the compiler refuses are taken out,
-//! until it refuses none.
+//! Builds the tests of a copy of the checkout that contains all mutants. Removes the mutants that do not compile, until
+//! the build succeeds.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -101,7 +101,7 @@ fn product(files: &[(String, Vec<u8>)], listed: &str) -> u64 {
     BuildHasherDefault::<DefaultHasher>::new().hash_one((files, listed, include_str!("schema.rs")))
 }
 
-/// What a command prints that ends well.
+/// Runs a command that must succeed and returns its output.
 pub fn output(command: &mut Command) -> anyhow::Result<String> {
     let ended = command.stderr(Stdio::inherit()).output()?;
     ensure!(ended.status.success(), "{command:?}: {}", ended.status);

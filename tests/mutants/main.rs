@@ -1,7 +1,8 @@
-//! Tries the mutants of cargo-mutants in plan, assign, state and step, and says which of them no test notices.
+//! Runs the mutants of cargo-mutants in plan, assign, state and step, and reports those that no test catches.
 //!
-//! To build each of two thousand by itself takes days. Here all are written into one copy of the source, and the
-//! environment says which one is in force (mutant schemata: Untch, Offutt and Harrold, 1993). The checkout is only read.
+//! Building two thousand mutants separately takes days. Instead, all are written into one copy of the source, and an
+//! environment variable selects the active one (mutant schemata: Untch, Offutt and Harrold, 1993). The checkout is only
+//! read.
 
 #![expect(
     clippy::print_stdout,

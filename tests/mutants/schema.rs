@@ -1,4 +1,5 @@
-//! Writes all mutants of a file into one text: a function has its body once for each of them, and once as it is.
+//! Merges all mutants of a file into one source text: a function has one copy of its body per mutant, plus the
+//! original.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -61,13 +62,13 @@ struct Function {
 
 #[derive(Deserialize, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Span {
-    start: Place,
-    end: Place,
+    start: LineColumn,
+    end: LineColumn,
 }
 
 /// Both from 1; columns are characters.
 #[derive(Deserialize, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct Place {
+struct LineColumn {
     line: usize,
     column: usize,
 }
@@ -147,7 +148,7 @@ fn item(mutant: &Mutant) -> Option<&str> {
 }
 
 fn bytes(source: &str, span: Span) -> Range<usize> {
-    let byte = |place: Place| {
+    let byte = |place: LineColumn| {
         let lines = source.split_inclusive('\n').take(place.line - 1);
         let line: usize = lines.map(str::len).sum();
         let before = source[line..].chars().take(place.column - 1);

@@ -1,4 +1,4 @@
-//! Runs against a mutant the tests that call its function, the quickest first, until one fails.
+//! Runs the tests that call a mutant's function against it, fastest first, until one fails.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -16,7 +16,7 @@ use crate::build::{Program, output};
 use crate::schema::Mutant;
 
 /// A test hangs that takes so many times as long as without a mutant, and that much more.
-const HANGS: (u32, Duration) = (5, Duration::from_secs(2));
+const HANG_THRESHOLD: (u32, Duration) = (5, Duration::from_secs(2));
 /// The test that lives simulated worlds; here each is a test of its own, `NAME#SEED`.
 const WORLDS: &str = "invariants_hold_in_every_world";
 /// None of them takes so long.
@@ -132,7 +132,7 @@ impl<'a> Trials<'a> {
                 let mut command = command(test.program, &test.name);
                 run(
                     command.env("SKEP_MUTANT", number.to_string()),
-                    test.takes * HANGS.0 + HANGS.1,
+                    test.takes * HANG_THRESHOLD.0 + HANG_THRESHOLD.1,
                 )
             };
             let verdict = with(mutant.number)?;
@@ -194,7 +194,7 @@ fn command(program: &Program, test: &str) -> Command {
         ("SKEP_SEED", seed),
         ("SKEP_SEEDS", "1"),
         ("RUST_BACKTRACE", "0"),
-        // A function has room for the variables of all its bodies.
+        // A function's stack frame holds the variables of all its bodies.
         ("RUST_MIN_STACK", "67108864"),
         ("PROPTEST_MAX_SHRINK_ITERS", "0"),
         ("PROPTEST_DISABLE_FAILURE_PERSISTENCE", "1"),

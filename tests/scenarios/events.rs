@@ -1,4 +1,4 @@
-//! What is told of what happens: derived in `apply`, kept in a ring, told to whoever follows.
+//! Events: derived in `apply`, kept in a ring buffer and streamed to subscribers.
 
 mod drill;
 
@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use skep_harness::builders::{self, up_node};
-use skep_harness::in_process::{Alone, User, request, until};
+use skep_harness::in_process::{SingleManager, User, request, until};
 use skep_manager::state::{Change, EVENTS_AGE, EVENTS_BYTES, EVENTS_KEPT, Entry, State};
 use skep_proto::event::Event;
 use skep_proto::ids::{NodeId, TaskId};
@@ -23,12 +23,12 @@ use crate::{creation, service};
 
 /// A state that entries are applied to one after another.
 #[derive(Default)]
-struct Told {
+struct EventRecorder {
     state: State,
     time: ClusterTime,
 }
 
-impl Told {
+impl EventRecorder {
     /// Applies an entry; gives what it told, as `kind action name`.
     fn apply(&mut self, by: &str, changes: Vec<Change>) -> Vec<String> {
         let before = self.state.applied();
@@ -104,7 +104,7 @@ fn seen(id: u128, state: TaskState, exit_code: Option<i32>) -> Change {
 
 #[test]
 fn one_entry_tells_in_the_order_of_its_changes() {
-    let mut told = Told::default();
+    let mut told = EventRecorder::default();
     let said = told.apply("anna@n1", vec![put_node(up_node(1)), web()]);
     assert_eq!(said, ["node join node-1", "service create web"]);
     let events = told.events(0);
@@ -127,7 +127,7 @@ fn one_entry_tells_in_the_order_of_its_changes() {
 
 #[test]
 fn a_nodes_changes_are_told_with_old_and_new() {
-    let mut told = Told::default();
+    let mut told = EventRecorder::default();
     told.apply("", vec![put_node(up_node(1))]);
     let mut node = told.node(1);
     node.spec.availability = Availability::Drain;
@@ -174,7 +174,7 @@ fn a_nodes_changes_are_told_with_old_and_new() {
 
 #[test]
 fn each_turn_of_an_update_is_told_and_its_steps_are_not() {
-    let mut told = Told::default();
+    let mut told = EventRecorder::default();
     told.apply("", vec![web()]);
     let service = told.state.services().next().expect("a service").id;
     let update = |state, message: &str, replacing: &[u32]| Update {
@@ -227,7 +227,7 @@ fn each_turn_of_an_update_is_told_and_its_steps_are_not() {
 
 #[test]
 fn the_rungs_that_people_ask_about_are_told_of_a_task() {
-    let mut told = Told::default();
+    let mut told = EventRecorder::default();
     told.apply("", vec![put_node(up_node(1)), web()]);
     let placed = vec![Change::PutTask(Arc::new(task(7, Some(1))))];
     assert_eq!(
@@ -265,7 +265,7 @@ fn the_rungs_that_people_ask_about_are_told_of_a_task() {
 
 #[test]
 fn what_was_refused_and_what_is_planned_tells_nothing() {
-    let mut told = Told::default();
+    let mut told = EventRecorder::default();
     told.apply("", vec![put_node(up_node(1))]);
     let entry = Entry {
         atomic: true,
@@ -285,7 +285,7 @@ fn what_was_refused_and_what_is_planned_tells_nothing() {
 
 #[test]
 fn the_ring_is_bounded_by_number_and_says_what_is_gone() {
-    let mut told = Told::default();
+    let mut told = EventRecorder::default();
     told.apply("", vec![put_node(up_node(1))]);
     for turn in 0..EVENTS_KEPT + 9 {
         let mut node = told.node(1);
@@ -308,7 +308,7 @@ fn the_ring_is_bounded_by_number_and_says_what_is_gone() {
 
 #[test]
 fn long_labels_let_the_ring_hold_fewer() {
-    let mut told = Told::default();
+    let mut told = EventRecorder::default();
     for turn in 0..40 {
         let mut node = up_node(turn + 1);
         node.spec.labels = BTreeMap::from([(String::new(), "x".repeat(EVENTS_BYTES / 8))]);
@@ -320,7 +320,7 @@ fn long_labels_let_the_ring_hold_fewer() {
 
 #[test]
 fn events_that_are_too_old_go_when_another_comes() {
-    let mut told = Told::default();
+    let mut told = EventRecorder::default();
     told.apply("", vec![put_node(up_node(1))]);
     told.time = ClusterTime::ZERO.after(EVENTS_AGE);
     told.apply("", vec![put_node(up_node(2))]);
@@ -372,12 +372,12 @@ async fn first(user: &mut User, asked: v1::EventsRequest, count: usize) -> Vec<E
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_command_is_told_with_who_asked_and_what_the_cluster_did() {
-    let alone = Alone::found().await;
+    let alone = SingleManager::found().await;
     let _worker = alone.worker("one").await;
     let mut user = alone.user();
     let mut asked = Request::new(creation(&service("web", 1)));
     let by = "anna@laptop".parse().expect("a header");
-    asked.metadata_mut().insert(skep_manager::by::HEADER, by);
+    asked.metadata_mut().insert(skep_manager::actor::HEADER, by);
     user.create_service(asked).await.expect("a service");
     let wanted = [("service", "web")];
     let events = first(&mut user, since(0, &wanted), 4).await;
@@ -411,7 +411,7 @@ async fn a_command_is_told_with_who_asked_and_what_the_cluster_did() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn events_up_to_a_revision_end_there() {
-    let alone = Alone::found().await;
+    let alone = SingleManager::found().await;
     let _worker = alone.worker("one").await;
     let mut user = alone.user();
     user.create_service(creation(&service("web", 1)))
@@ -438,7 +438,7 @@ async fn events_up_to_a_revision_end_there() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn who_is_cut_off_before_anything_happened_misses_nothing() {
-    let alone = Alone::found().await;
+    let alone = SingleManager::found().await;
     let mut user = alone.user();
     let mut asked = since(0, &[("type", "service")]);
     asked.since = None;
@@ -461,7 +461,7 @@ async fn who_is_cut_off_before_anything_happened_misses_nothing() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_cannot_be_told_is_refused() {
-    let alone = Alone::found().await;
+    let alone = SingleManager::found().await;
     let mut user = alone.user();
     for (asked, code, words) in [
         (

@@ -1,9 +1,9 @@
-//! What an image's name means: to a registry, to a worker and to the managers.
+//! How an image name is resolved by a registry, a worker and the managers.
 
 use std::pin::Pin;
 use std::sync::Arc;
 
-use skep_harness::in_process::{Alone, Obedient, request};
+use skep_harness::in_process::{FakeWorker, SingleManager, request};
 use skep_manager::control::{ImageResolver, ResolvedImage, Unresolved};
 use skep_proto::channel;
 use skep_proto::image::{Digest, Image, RegistryAuth};
@@ -23,9 +23,9 @@ const FROM_WORKER: Digest = Digest([2; 32]);
 const FROM_MANAGER: Digest = Digest([3; 32]);
 
 /// A registry that says the same of every name.
-struct Says(Result<Digest, Unresolved>);
+struct FixedResolver(Result<Digest, Unresolved>);
 
-impl ImageResolver for Says {
+impl ImageResolver for FixedResolver {
     fn resolve<'a>(
         &'a self,
         _: &'a str,
@@ -50,8 +50,8 @@ fn image(digest: Digest) -> Option<v1::Image> {
 }
 
 /// A cluster with such a registry, one of whose workers has named an image.
-async fn cluster(registry: Result<Digest, Unresolved>) -> (Alone, Obedient) {
-    let alone = Alone::found_with(KNOWN, Arc::new(Says(registry))).await;
+async fn cluster(registry: Result<Digest, Unresolved>) -> (SingleManager, FakeWorker) {
+    let alone = SingleManager::found_with(KNOWN, Arc::new(FixedResolver(registry))).await;
     let worker = alone.worker("one").await;
     let channel = channel::connect(alone.address, Some(Role::Manager), &worker.identity).await;
     let message = v1::NameImageRequest {
@@ -64,7 +64,7 @@ async fn cluster(registry: Result<Digest, Unresolved>) -> (Alone, Obedient) {
 }
 
 /// What a new service runs.
-async fn runs(alone: &Alone) -> Result<Option<Digest>, Status> {
+async fn runs(alone: &SingleManager) -> Result<Option<Digest>, Status> {
     let spec = ServiceSpec::new("db", TaskSpec::new(ContainerSpec::new(NAME)));
     let mut user = alone.user();
     user.create_service(creation(&spec)).await?;

@@ -1,6 +1,6 @@
-//! A cluster of an earlier release whose managers get this one.
+//! Upgrading the managers of a cluster from an earlier release to this one.
 
-use skep_harness::in_process::{Alone, request, until};
+use skep_harness::in_process::{SingleManager, request, until};
 use skep_proto::channel::{self, JoinToken, csr};
 use skep_proto::file::FileSpec;
 use skep_proto::ids::TokenId;
@@ -10,7 +10,7 @@ use skep_proto::wire::v1::tokens_client::TokensClient;
 use skep_proto::wire::{WireId, v1};
 use tonic::{Code, Status};
 
-async fn secret(alone: &Alone) -> Result<(), Status> {
+async fn secret(alone: &SingleManager) -> Result<(), Status> {
     let spec = FileSpec {
         name: "key".into(),
         labels: Default::default(),
@@ -25,7 +25,7 @@ async fn secret(alone: &Alone) -> Result<(), Status> {
     alone.user().create_file(message).await.map(drop)
 }
 
-async fn autolock(alone: &Alone) -> Result<(), Status> {
+async fn autolock(alone: &SingleManager) -> Result<(), Status> {
     let message = v1::UpdateClusterRequest {
         request: request(),
         autolock: Some(true),
@@ -35,7 +35,7 @@ async fn autolock(alone: &Alone) -> Result<(), Status> {
 }
 
 /// A join with the token of managers or workers, by a release that says no level.
-async fn old_joins(alone: &Alone, as_manager: bool) -> Result<(), Status> {
+async fn old_joins(alone: &SingleManager, as_manager: bool) -> Result<(), Status> {
     let asked = v1::JoinTokensRequest {
         request: request(),
         rotate: Vec::new(),
@@ -62,7 +62,7 @@ async fn old_joins(alone: &Alone, as_manager: bool) -> Result<(), Status> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_managers_do_not_know_is_refused_until_they_do() {
-    let alone = Alone::found_at(FIRST).await;
+    let alone = SingleManager::found_at(FIRST).await;
     let refused = secret(&alone).await.expect_err("no secret yet");
     assert_eq!(refused.code(), Code::FailedPrecondition);
     let why = refused.message();
@@ -86,11 +86,14 @@ async fn what_managers_do_not_know_is_refused_until_they_do() {
         .expect_err("no manager of before");
     assert_eq!(refused.code(), Code::FailedPrecondition);
     let why = refused.message();
-    assert!(why.contains("knows 1 at most: it can be a worker"), "{why}");
+    assert!(
+        why.contains("supports at most 1: it can be a worker"),
+        "{why}"
+    );
     old_joins(&alone, false).await.expect("a worker of before");
 }
 
-async fn deploy_token(alone: &Alone, name: &str, jobs: bool) -> Result<(), Status> {
+async fn deploy_token(alone: &SingleManager, name: &str, jobs: bool) -> Result<(), Status> {
     let bounds = v1::DeployRole {
         services: vec!["web".into()],
         images: vec!["registry.example.com/web".into()],
@@ -113,7 +116,7 @@ async fn deploy_token(alone: &Alone, name: &str, jobs: bool) -> Result<(), Statu
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_token_has_no_right_that_some_managers_would_not_keep() {
-    let alone = Alone::found_at(Feature::JobsBefore.level() - 1).await;
+    let alone = SingleManager::found_at(Feature::JobsBefore.level() - 1).await;
     deploy_token(&alone, "ci", false).await.expect("a token");
     let refused = deploy_token(&alone, "jobs", true).await;
     let refused = refused.expect_err("not all know jobs before updates");

@@ -8,7 +8,7 @@ use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
 use rand::{RngExt, SeedableRng};
 use skep_harness::builders;
-use skep_harness::in_process::{Alone, User, request, until};
+use skep_harness::in_process::{SingleManager, User, request, until};
 use skep_proto::constraint::{Constraint, Key};
 use skep_proto::ids::NetworkId;
 use skep_proto::limits::{self, Limit, spec_size};
@@ -150,17 +150,22 @@ async fn update(user: &mut User, spec: &ServiceSpec) -> Result<(), Status> {
 }
 
 /// Read from the state, since a large service takes long to send.
-async fn converged(alone: &Alone, spec: &ServiceSpec) {
+async fn converged(alone: &SingleManager, spec: &ServiceSpec) {
     until(&spec.name, async || {
         let state = alone.manager.state();
         let service = state.service_named(&spec.name).expect("the service");
-        let standing = skep_manager::plan::standing(&state, service);
+        let standing = skep_manager::plan::service_summary(&state, service);
         standing.converged && Some(standing.running) == spec.mode.replicas()
     })
     .await;
 }
 
-async fn life_cycle(alone: &Alone, mut spec: ServiceSpec, updates: u64, other: &mut ServiceSpec) {
+async fn life_cycle(
+    alone: &SingleManager,
+    mut spec: ServiceSpec,
+    updates: u64,
+    other: &mut ServiceSpec,
+) {
     let mut user = alone.user();
     spec.update.parallelism = 0;
     spec.update.monitor = Duration::ZERO;
@@ -201,7 +206,7 @@ async fn life_cycle(alone: &Alone, mut spec: ServiceSpec, updates: u64, other: &
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_spec_near_a_limit_is_refused_or_keeps_working() {
-    let alone = Alone::found().await;
+    let alone = SingleManager::found().await;
     let _worker = alone.worker("one").await;
     let (mut user, mut networks) = (alone.user(), Vec::new());
     for name in numbered(limits::NETWORKS.max + 1) {
@@ -240,7 +245,7 @@ async fn a_spec_near_a_limit_is_refused_or_keeps_working() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn free_text_is_limited_and_not_repeated() {
-    let alone = Alone::found().await;
+    let alone = SingleManager::found().await;
     let (mut user, long) = (alone.user(), text(1 << 20));
     let web = || creation(&service("web", 0));
     let why = v1::CreateServiceRequest {
@@ -286,7 +291,7 @@ async fn free_text_is_limited_and_not_repeated() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn pages_hold_every_task_once_and_each_spec_once() {
-    let alone = Alone::found().await;
+    let alone = SingleManager::found().await;
     let mut user = alone.user();
     user.create_service(creation(&service("web", 25)))
         .await
@@ -318,7 +323,7 @@ async fn pages_hold_every_task_once_and_each_spec_once() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn pages_of_large_services_fit_the_default_message_limit() {
-    let alone = Alone::found().await;
+    let alone = SingleManager::found().await;
     let mut user = alone.user();
     for name in numbered(12) {
         let mut spec = service(&name, 0);

@@ -1,4 +1,4 @@
-//! A real manager with workers that run nothing: from a user's call to a worker's report.
+//! A real manager with fake workers: from a user's call to a worker's report.
 
 #![expect(
     clippy::expect_used,
@@ -8,6 +8,7 @@
 mod images;
 mod levels;
 mod limits;
+mod released_names;
 mod releases;
 mod reports;
 mod roles;
@@ -17,7 +18,7 @@ mod updates;
 
 mod events;
 
-use skep_harness::in_process::{Alone, User, request, until};
+use skep_harness::in_process::{SingleManager, User, request, until};
 use skep_proto::spec::{ContainerSpec, Mode, PublishMode, ServiceSpec, TaskSpec};
 use skep_proto::wire::v1;
 use tonic::{Code, Status};
@@ -48,7 +49,7 @@ async fn counts(user: &mut User, name: &str) -> (u32, u32) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_service_is_placed_on_workers_and_reported_running() {
-    let alone = Alone::found().await;
+    let alone = SingleManager::found().await;
     let workers = [alone.worker("one").await, alone.worker("two").await];
     let mut user = alone.user();
     until("both are up", async || {
@@ -79,7 +80,7 @@ async fn a_service_is_placed_on_workers_and_reported_running() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_repeated_request_gets_the_first_answer() {
-    let alone = Alone::found().await;
+    let alone = SingleManager::found().await;
     let mut user = alone.user();
     let message = creation(&service("web", 1));
     let first = user
@@ -98,7 +99,7 @@ async fn a_repeated_request_gets_the_first_answer() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn no_service_gets_the_port_at_which_managers_are() {
-    let alone = Alone::found().await;
+    let alone = SingleManager::found().await;
     let own = Some(alone.address.port());
     let taking = ServiceSpec {
         ports: vec![skep_harness::builders::publish(own, PublishMode::Ingress)],
@@ -110,7 +111,7 @@ async fn no_service_gets_the_port_at_which_managers_are() {
     assert!(refused.message().contains("--publish"), "{refused}");
 }
 
-async fn network(alone: &Alone, name: &str) -> Result<(), Status> {
+async fn network(alone: &SingleManager, name: &str) -> Result<(), Status> {
     let spec = skep_harness::builders::network_spec(name);
     let message = v1::CreateNetworkRequest {
         request: request(),
@@ -121,7 +122,7 @@ async fn network(alone: &Alone, name: &str) -> Result<(), Status> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn networks_that_are_made_at_the_same_time_do_not_get_in_each_others_way() {
-    let alone = Alone::found().await;
+    let alone = SingleManager::found().await;
     let (front, back, data) = tokio::join!(
         network(&alone, "front"),
         network(&alone, "back"),
@@ -134,7 +135,7 @@ async fn networks_that_are_made_at_the_same_time_do_not_get_in_each_others_way()
 
 #[tokio::test(flavor = "multi_thread")]
 async fn whoever_wants_host_networking_is_told_that_there_is_none() {
-    let alone = Alone::found().await;
+    let alone = SingleManager::found().await;
     let made = network(&alone, "host").await.unwrap_err();
     let message = v1::GetNetworkRequest {
         reference: "host".into(),
@@ -150,7 +151,7 @@ async fn whoever_wants_host_networking_is_told_that_there_is_none() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_silent_worker_loses_its_tasks() {
-    let alone = Alone::found().await;
+    let alone = SingleManager::found().await;
     let (one, two) = (alone.worker("one").await, alone.worker("two").await);
     let mut user = alone.user();
     user.create_service(creation(&service("web", 2)))
@@ -177,7 +178,7 @@ async fn a_silent_worker_loses_its_tasks() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_was_acknowledged_is_there_after_a_restart() {
-    let alone = Alone::found().await;
+    let alone = SingleManager::found().await;
     let mut user = alone.user();
     for number in 0..20 {
         user.create_service(creation(&service(&format!("web-{number}"), 1)))
@@ -196,7 +197,7 @@ async fn what_was_acknowledged_is_there_after_a_restart() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_removed_service_is_gone_with_its_tasks() {
-    let alone = Alone::found().await;
+    let alone = SingleManager::found().await;
     let _worker = alone.worker("one").await;
     let mut user = alone.user();
     user.create_service(creation(&service("web", 3)))
@@ -224,7 +225,7 @@ async fn a_removed_service_is_gone_with_its_tasks() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_is_removed_while_it_is_up_ends_its_tasks() {
-    let alone = Alone::found().await;
+    let alone = SingleManager::found().await;
     let worker = alone.worker("one").await;
     let mut user = alone.user();
     user.create_service(creation(&service("web", 2)))

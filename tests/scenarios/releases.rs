@@ -1,22 +1,22 @@
-//! What each release left on its disks is read by this one. Certificates in it may have ended long ago.
+//! This release reads the on-disk state of every earlier one. The certificates in it may have expired long ago.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use skep_cli::daemon::membership::Membership;
+use skep_daemon::membership::Membership;
 use skep_harness::in_process::{request, until};
 use skep_manager::control::NoRegistry;
-use skep_manager::revival::Backup;
+use skep_manager::recovery::Backup;
 use skep_manager::state::State;
 use skep_manager::{Config, ElectionTimeout, Manager, Vault};
 use skep_proto::channel::{self, Identity};
 use skep_proto::file::{FileId, FileKind};
-use skep_proto::unlock::Lock;
+use skep_proto::unlock::Autolock;
 use skep_proto::wire::v1;
 use skep_proto::wire::v1::control_client::ControlClient;
 use skep_worker::db::Db;
-use skep_worker::identity::Home;
+use skep_worker::identity::IdentityStore;
 use skep_worker::step::Moment;
 
 /// A directory for each release; `docs/contributing.md` says how one is made.
@@ -94,13 +94,13 @@ async fn a_manager_goes_on_with_what_each_release_has_stored() {
         let member = Membership::load(root.path())
             .expect("membership")
             .expect("a cluster");
-        let held = Home::new(root.path())
+        let held = IdentityStore::new(root.path())
             .load()
             .expect("an identity")
             .expect("a key");
         let directory = root.path().join("manager");
         let manager = Manager::start(Config {
-            vault: Vault::open(&directory, &Lock::default()).expect("keys"),
+            vault: Vault::open(&directory, &Autolock::default()).expect("keys"),
             directory,
             node: member.node,
             raft: member.raft.expect("a manager"),
@@ -140,7 +140,9 @@ async fn a_worker_knows_what_each_release_was_assigned() {
         let before = records(&db);
         db.migrate().await.expect("a migration");
         db.close().await;
-        Home::new(root.path()).migrate().expect("a migration");
+        IdentityStore::new(root.path())
+            .migrate()
+            .expect("a migration");
         let db = Db::open(root.path()).expect("a migrated database");
         assert_eq!(records(&db), before);
         let assignment = db.assignment();
@@ -151,7 +153,7 @@ async fn a_worker_knows_what_each_release_was_assigned() {
             .expect("a task of the updated service");
         assert_eq!(web.attachments.len(), 2, "front and ingress");
         assert!(
-            Home::new(root.path())
+            IdentityStore::new(root.path())
                 .load()
                 .expect("an identity")
                 .is_some()

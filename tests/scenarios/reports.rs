@@ -1,8 +1,8 @@
-//! What becomes of a worker whose report cannot be committed.
+//! What happens to a worker whose report cannot be committed.
 
 use std::time::Duration;
 
-use skep_harness::in_process::{Alone, BEAT};
+use skep_harness::in_process::{HEARTBEAT, SingleManager};
 use skep_proto::channel::{self, Identity};
 use skep_proto::node::{NodeDescription, Role};
 use skep_proto::wire::v1;
@@ -25,12 +25,13 @@ async fn say(sender: &Sender, message: Said) {
 
 /// A session of a node that joined before.
 async fn session(
-    alone: &Alone,
+    alone: &SingleManager,
     identity: &Identity,
 ) -> (Sender, tonic::Streaming<v1::ManagerMessage>) {
     let (sender, receiver) = mpsc::channel(64);
     let description = NodeDescription {
         hostname: "one".into(),
+        generic: (0..150).map(|it| (format!("{it:04000}"), 1)).collect(),
         ..NodeDescription::default()
     };
     let hello = v1::Hello {
@@ -47,12 +48,12 @@ async fn session(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_worker_whose_report_is_not_committed_begins_anew_and_does_not_wait_for_ever() {
-    let alone = Alone::found().await;
+    let alone = SingleManager::found().await;
     let identity = alone.worker("one").await.identity.clone();
     let (sender, mut told) = session(&alone, &identity).await;
     let volumes = v1::VolumeNames {
-        // More than an entry may hold.
-        names: vec!["v".repeat(1000); 1500],
+        // With the node's description, more than an entry may hold.
+        names: vec!["v".repeat(1000); 500],
     };
     let report = v1::Report {
         volumes: Some(volumes),
@@ -64,7 +65,7 @@ async fn a_worker_whose_report_is_not_committed_begins_anew_and_does_not_wait_fo
     };
     say(&sender, Said::Report(report)).await;
     let ended = async {
-        let mut beat = tokio::time::interval(BEAT);
+        let mut beat = tokio::time::interval(HEARTBEAT);
         loop {
             tokio::select! {
                 message = told.message() => if !matches!(message, Ok(Some(_))) { return },
@@ -76,4 +77,25 @@ async fn a_worker_whose_report_is_not_committed_begins_anew_and_does_not_wait_fo
     };
     let ended = tokio::time::timeout(SOON, ended).await;
     ended.expect("the worker is told that it has to begin anew");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_volume_list_past_the_limit_does_not_hold_up_reports() {
+    let alone = SingleManager::found().await;
+    let identity = alone.worker("one").await.identity.clone();
+    let (sender, mut responses) = session(&alone, &identity).await;
+    let names = vec!["v".repeat(1000); 1500];
+    let report = Some(v1::Report {
+        volumes: Some(v1::VolumeNames { names }),
+        ..Default::default()
+    });
+    let report = v1::NumberedReport { number: 1, report };
+    say(&sender, Said::Report(report)).await;
+    loop {
+        let next = responses.message().await.expect("a session");
+        let next = next.expect("the session stays open").message;
+        if matches!(next, Some(v1::manager_message::Message::ReportCommitted(_))) {
+            break;
+        }
+    }
 }

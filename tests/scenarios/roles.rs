@@ -1,12 +1,12 @@
-//! Promote and demote, as the leader decides it: what is refused, what a node is told, which number it gets.
+//! Promotion and demotion on the leader: what is rejected, what the node is sent, and which Raft id it gets.
 
 use std::time::{Duration, SystemTime};
 
-use skep_harness::in_process::{Alone, Obedient, User, request, until};
+use skep_harness::in_process::{FakeWorker, SingleManager, User, request, until};
 use skep_manager::ca;
 use skep_proto::channel::{self, Credentials, Identity, JoinToken, Peer, csr};
 use skep_proto::ids::NodeId;
-use skep_proto::node::{Node, NodeDescription, Place, Role};
+use skep_proto::node::{Node, NodeDescription, NodeMembership, Role};
 use skep_proto::wire::v1::ca_client::CaClient;
 use skep_proto::wire::v1::dispatch_client::DispatchClient;
 use skep_proto::wire::{WireId, v1};
@@ -37,7 +37,11 @@ async fn assign(user: &mut User, name: &str, role: Role) -> Result<(), Status> {
 }
 
 /// What the authority answers a node that asks for its next certificate.
-async fn renewed(alone: &Alone, worker: &Obedient, door: Option<&str>) -> v1::RenewAnswer {
+async fn renewed(
+    alone: &SingleManager,
+    worker: &FakeWorker,
+    door: Option<&str>,
+) -> v1::RenewAnswer {
     let channel = channel::connect(alone.address, Some(Role::Manager), &worker.identity);
     let message = v1::RenewRequest {
         csr: csr::request().expect("a request").csr,
@@ -50,13 +54,13 @@ async fn renewed(alone: &Alone, worker: &Obedient, door: Option<&str>) -> v1::Re
     client.renew(message).await.expect("an answer").into_inner()
 }
 
-fn told(worker: &Obedient) -> Option<Place> {
+fn told(worker: &FakeWorker) -> Option<NodeMembership> {
     *worker.place.lock().expect("not poisoned")
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_last_manager_is_not_demoted_and_no_manager_is_removed() {
-    let alone = Alone::found().await;
+    let alone = SingleManager::found().await;
     let mut user = alone.user();
     let before = node(&mut user, "manager").await;
     let refused = assign(&mut user, "manager", Role::Worker)
@@ -78,7 +82,7 @@ async fn the_last_manager_is_not_demoted_and_no_manager_is_removed() {
 }
 
 /// What a node is told that asks for a session and is refused: whether it was removed.
-async fn refused_as_removed(alone: &Alone, identity: &Identity) -> bool {
+async fn refused_as_removed(alone: &SingleManager, identity: &Identity) -> bool {
     let channel = channel::connect(alone.address, Some(Role::Manager), identity).await;
     let mut client = DispatchClient::new(channel.expect("a connection"));
     let asked = client.session(tokio_stream::empty()).await;
@@ -89,7 +93,7 @@ async fn refused_as_removed(alone: &Alone, identity: &Identity) -> bool {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_removed_node_is_told_so_and_an_unknown_one_is_not() {
-    let alone = Alone::found().await;
+    let alone = SingleManager::found().await;
     let worker = alone.worker("one").await;
     let removal = v1::RemoveNodeRequest {
         request: request(),
@@ -118,10 +122,10 @@ async fn a_removed_node_is_told_so_and_an_unknown_one_is_not() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_promoted_node_gets_one_number_and_none_once_it_is_demoted() {
-    let alone = Alone::found().await;
+    let alone = SingleManager::found().await;
     let worker = alone.worker("one").await;
     let mut user = alone.user();
-    let place = |role, raft| Some(Place { role, raft });
+    let place = |role, raft| Some(NodeMembership { role, raft });
     until("it knows what it is", async || {
         told(&worker) == place(Role::Worker, None)
     })
@@ -164,7 +168,7 @@ async fn a_promoted_node_gets_one_number_and_none_once_it_is_demoted() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_leader_says_who_is_of_the_cluster_and_who_was() {
-    let alone = Alone::found().await;
+    let alone = SingleManager::found().await;
     let (asking, leaving) = (alone.worker("one").await, alone.worker("two").await);
     let channel = channel::connect(alone.address, Some(Role::Manager), &asking.identity);
     let mut leader = DispatchClient::new(channel.await.expect("a connection"));
@@ -185,7 +189,7 @@ async fn the_leader_says_who_is_of_the_cluster_and_who_was() {
 }
 
 /// A worker that joined when its machine had the address 192.0.2.9.
-async fn from_elsewhere(alone: &Alone) -> Identity {
+async fn from_elsewhere(alone: &SingleManager) -> Identity {
     let asked = v1::JoinTokensRequest {
         request: request(),
         rotate: Vec::new(),
@@ -215,7 +219,7 @@ async fn from_elsewhere(alone: &Alone) -> Identity {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_worker_whose_machine_got_another_address_is_reached_there() {
-    let alone = Alone::found().await;
+    let alone = SingleManager::found().await;
     let identity = from_elsewhere(&alone).await;
     let channel = channel::connect(alone.address, Some(Role::Manager), &identity);
     let mut leader = DispatchClient::new(channel.await.expect("a connection"));
@@ -242,7 +246,7 @@ async fn a_worker_whose_machine_got_another_address_is_reached_there() {
     let mut user = alone.user();
     let named = (node(&mut user, "one").await.id, "one");
     let beat = Duration::from_millis(100);
-    let worker = Obedient::start(alone.address, identity, named, beat).await;
+    let worker = FakeWorker::start(alone.address, identity, named, beat).await;
     until("it is promoted", async || {
         assign(&mut user, "one", Role::Manager).await.is_ok()
     })
@@ -254,7 +258,7 @@ async fn a_worker_whose_machine_got_another_address_is_reached_there() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn who_wants_to_join_makes_no_manager_hold_much() {
-    let alone = Alone::found().await;
+    let alone = SingleManager::found().await;
     let asked = v1::JoinTokensRequest {
         request: request(),
         rotate: Vec::new(),

@@ -1,18 +1,18 @@
-//! Another root takes the place of the present one, as the authority, the sessions and the plan do it together.
+//! Root CA rotation across the authority, the sessions and the planner.
 
 use std::time::{Duration, SystemTime};
 
-use skep_harness::in_process::{Alone, BEAT, Obedient, request, until};
+use skep_harness::in_process::{FakeWorker, HEARTBEAT, SingleManager, request, until};
 use skep_manager::ca;
 use skep_proto::channel::{self, Credentials, Identity, JoinToken, csr, root_digest};
 use skep_proto::ids::NodeId;
 use skep_proto::node::{NodeState, Role};
 use skep_proto::wire::v1;
 use skep_proto::wire::v1::ca_client::CaClient;
-use skep_worker::identity::come_back;
+use skep_worker::identity::rejoin;
 use tonic::{Code, Status};
 
-async fn root(alone: &Alone, rotate: bool) -> Result<v1::SwarmRootAnswer, Status> {
+async fn root(alone: &SingleManager, rotate: bool) -> Result<v1::SwarmRootAnswer, Status> {
     let message = v1::SwarmRootRequest {
         request: request(),
         rotate,
@@ -25,7 +25,7 @@ async fn root(alone: &Alone, rotate: bool) -> Result<v1::SwarmRootAnswer, Status
         .map(tonic::Response::into_inner)
 }
 
-async fn tokens(alone: &Alone) -> v1::JoinTokensAnswer {
+async fn tokens(alone: &SingleManager) -> v1::JoinTokensAnswer {
     let message = v1::JoinTokensRequest {
         request: request(),
         rotate: Vec::new(),
@@ -34,16 +34,16 @@ async fn tokens(alone: &Alone) -> v1::JoinTokensAnswer {
     tokens.into_inner()
 }
 
-async fn token(alone: &Alone) -> JoinToken {
+async fn token(alone: &SingleManager) -> JoinToken {
     tokens(alone).await.worker.parse().expect("a token")
 }
 
-async fn of_managers(alone: &Alone) -> JoinToken {
+async fn of_managers(alone: &SingleManager) -> JoinToken {
     tokens(alone).await.manager.parse().expect("a token")
 }
 
 /// A join by a release that says no level.
-async fn join(alone: &Alone, token: &JoinToken) -> Result<(), Status> {
+async fn join(alone: &SingleManager, token: &JoinToken) -> Result<(), Status> {
     let channel = channel::connect_pinned(alone.address, token).await;
     let message = v1::JoinRequest {
         secret: token.secret.to_vec(),
@@ -57,14 +57,14 @@ async fn join(alone: &Alone, token: &JoinToken) -> Result<(), Status> {
     ca.join(message).await.map(drop)
 }
 
-async fn progress(alone: &Alone) -> (u32, u32, u32) {
+async fn progress(alone: &SingleManager) -> (u32, u32, u32) {
     let state = root(alone, false).await.expect("a state");
     (state.nodes, state.issued, state.trusting)
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_rotation_waits_for_who_is_off_and_ends_when_it_is_back() {
-    let alone = Alone::found().await;
+    let alone = SingleManager::found().await;
     let home = alone.at_home().await;
     let (one, two) = (alone.worker("one").await, alone.worker("two").await);
     until("all said what they have", async || {
@@ -95,7 +95,7 @@ async fn a_rotation_waits_for_who_is_off_and_ends_when_it_is_back() {
     assert_eq!(root(&alone, false).await.unwrap().root, begun.root);
 
     // It comes back with what the present root signed, and trusts no other.
-    let two = Obedient::start(alone.address, identity, (node, "two"), BEAT).await;
+    let two = FakeWorker::start(alone.address, identity, (node, "two"), HEARTBEAT).await;
     until("each trusts the new root alone", async || {
         progress(&alone).await == (4, 4, 4)
     })
@@ -120,7 +120,7 @@ async fn a_rotation_waits_for_who_is_off_and_ends_when_it_is_back() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_rotation_is_refused_while_a_node_was_not_heard_of() {
-    let alone = Alone::found().await;
+    let alone = SingleManager::found().await;
     let _home = alone.at_home().await;
     // A join whose answer was lost: it is of the cluster, and says no level.
     let token = token(&alone).await;
@@ -134,12 +134,12 @@ async fn a_rotation_is_refused_while_a_node_was_not_heard_of() {
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// What `held` has, as if it had been signed so long ago that it has run out.
-fn run_out(alone: &Alone, held: &Identity) -> Credentials {
+fn run_out(alone: &SingleManager, held: &Identity) -> Credentials {
     signed(alone, held, 90 * DAY)
 }
 
 /// A certificate for a day, signed so long ago, for who `held` is.
-fn signed(alone: &Alone, held: &Identity, ago: Duration) -> Credentials {
+fn signed(alone: &SingleManager, held: &Identity, ago: Duration) -> Credentials {
     let request = csr::request().expect("a request");
     let state = alone.manager.state();
     let authority = &state.cluster().expect("a cluster").authority;
@@ -154,7 +154,7 @@ fn signed(alone: &Alone, held: &Identity, ago: Duration) -> Credentials {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_was_off_longer_than_its_certificate_comes_back_as_itself() {
-    let alone = Alone::found().await;
+    let alone = SingleManager::found().await;
     let _home = alone.at_home().await;
     let one = alone.worker("one").await;
     let held = run_out(&alone, &one.identity);
@@ -164,14 +164,14 @@ async fn a_node_that_was_off_longer_than_its_certificate_comes_back_as_itself() 
     assert!(said.contains("compare the clocks"), "{said}");
     let token = token(&alone).await;
 
-    // Any key that it ever had would do for whoever has the token.
+    // Rejected while the node is up: otherwise a token holder could use any key that the node ever had.
     until("it is up", async || {
         state_of(&alone, one.node) == NodeState::Up
     })
     .await;
     refuses(&alone, &token, &held, "is up").await;
     let former = signed(&alone, &one.identity, Duration::ZERO);
-    refuses(&alone, &token, &former, "has not run out").await;
+    refuses(&alone, &token, &former, "has not expired").await;
     let (node, identity) = (one.node, one.identity.clone());
     drop(one);
     until("it is down", async || {
@@ -182,11 +182,11 @@ async fn a_node_that_was_off_longer_than_its_certificate_comes_back_as_itself() 
         &alone,
         &token,
         &signed(&alone, &identity, Duration::ZERO),
-        "has not run out",
+        "has not expired",
     )
     .await;
 
-    let back = come_back(alone.address, &token, &held).await;
+    let back = rejoin(alone.address, &token, &held).await;
     let back = back.expect("a certificate");
     assert_eq!((back.node, back.role), (node, Role::Worker));
     assert_eq!(alone.manager.state().nodes().count(), 2, "no node is made");
@@ -194,7 +194,7 @@ async fn a_node_that_was_off_longer_than_its_certificate_comes_back_as_itself() 
     let met = channel::connect(alone.address, Some(Role::Manager), &away).await;
     met.expect("a connection");
 
-    // A certificate is seen by whoever meets the node: without its key it is worth nothing.
+    // A node's certificate is visible to every peer, so it must be useless without its key.
     let stolen = Credentials {
         key: csr::request().expect("a request").key,
         ..held.clone()
@@ -218,20 +218,20 @@ async fn a_node_that_was_off_longer_than_its_certificate_comes_back_as_itself() 
     refuses(&alone, &token, &held, "was removed").await;
 }
 
-fn state_of(alone: &Alone, node: NodeId) -> NodeState {
+fn state_of(alone: &SingleManager, node: NodeId) -> NodeState {
     let state = alone.manager.state();
     state.node(node).expect("a node").status.state
 }
 
-async fn refuses(alone: &Alone, token: &JoinToken, held: &Credentials, says: &str) {
-    let refused = come_back(alone.address, token, held).await;
+async fn refuses(alone: &SingleManager, token: &JoinToken, held: &Credentials, says: &str) {
+    let refused = rejoin(alone.address, token, held).await;
     let refused = refused.expect_err(says).to_string();
     assert!(refused.contains(says), "{refused}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_manager_whose_certificate_ran_out_signs_the_next_one_itself() {
-    let alone = Alone::found().await;
+    let alone = SingleManager::found().await;
     let worker = alone.worker("one").await;
     let held = run_out(&alone, &alone.identity);
     let next = alone.manager.sign_itself(&held).expect("credentials");
@@ -240,10 +240,10 @@ async fn a_manager_whose_certificate_ran_out_signs_the_next_one_itself() {
     assert!(next.ends() > SystemTime::now() + 89 * DAY);
     let met = channel::connect(alone.address, Some(Role::Manager), &next).await;
     met.expect("a connection");
-    // It signs for nobody else, and not for who its state does not have as this manager.
+    // It signs only for itself, and only if its state lists that node as this manager.
     let other = run_out(&alone, &worker.identity);
     assert!(alone.manager.sign_itself(&other).is_err());
-    let stranger = Alone::found().await;
+    let stranger = SingleManager::found().await;
     let strange = run_out(&stranger, &stranger.identity);
     assert!(alone.manager.sign_itself(&strange).is_err());
 }

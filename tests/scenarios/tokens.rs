@@ -1,7 +1,7 @@
-//! A token that goes while its bearer is still speaking.
+//! A token that becomes invalid while a call with it is still in progress.
 
-use skep_harness::in_process::{Alone, request};
-use skep_proto::channel::{AccessToken, Managers, Outside, connect_outside};
+use skep_harness::in_process::{SingleManager, request};
+use skep_proto::channel::{AccessToken, Managers, RemoteChannel, connect_remote};
 use skep_proto::ids::TokenId;
 use skep_proto::token::secret_digest;
 use skep_proto::wire::v1::control_client::ControlClient;
@@ -15,7 +15,7 @@ use tonic_prost::ProstCodec;
 
 type Codec = ProstCodec<v1::CreateNetworkRequest, v1::CreateNetworkAnswer>;
 
-async fn administrator(alone: &Alone) -> AccessToken {
+async fn administrator(alone: &SingleManager) -> AccessToken {
     let (id, secret) = (TokenId::new(rand::random()), rand::random::<[u8; 32]>());
     let message = v1::CreateTokenRequest {
         request: request(),
@@ -46,7 +46,7 @@ fn shown<T>(message: T, token: &AccessToken) -> Request<T> {
 
 /// A call whose message comes when somebody says so.
 async fn begun(
-    channel: Outside,
+    channel: RemoteChannel,
     token: AccessToken,
     go_on: oneshot::Receiver<()>,
 ) -> Result<(), Status> {
@@ -77,11 +77,11 @@ async fn begun(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_call_that_was_begun_in_time_changes_nothing_once_its_token_is_gone() {
-    let alone = Alone::found().await;
+    let alone = SingleManager::found().await;
     for revoked in [false, true] {
         let token = administrator(&alone).await;
         let managers = Managers::new([alone.address.to_string()]);
-        let channel = connect_outside(managers, token.root_digest).await;
+        let channel = connect_remote(managers, token.root_digest).await;
         let channel = channel.expect("a connection");
         let (go_on, waiting) = oneshot::channel();
         let late = tokio::spawn(begun(channel.clone(), token, waiting));

@@ -1,6 +1,6 @@
-//! Updates through the door for users: what is refused, what is said, what is kept.
+//! Updates through the user API: what is rejected, reported and stored.
 
-use skep_harness::in_process::{Alone, User, request, until};
+use skep_harness::in_process::{SingleManager, User, request, until};
 use skep_proto::file::{FileSpec, Rotation};
 use skep_proto::ids::SecretId;
 use skep_proto::service::{Service, UpdateState};
@@ -34,7 +34,7 @@ fn change(old: &Service, change: impl FnOnce(&mut ServiceSpec)) -> v1::UpdateSer
     }
 }
 
-async fn web(alone: &Alone, replicas: u32) -> User {
+async fn web(alone: &SingleManager, replicas: u32) -> User {
     let mut user = alone.user();
     let spec = ServiceSpec {
         update: UpdateConfig {
@@ -59,7 +59,7 @@ async fn state(user: &mut User) -> Option<UpdateState> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn twenty_replicas_are_replaced_and_it_is_known_by_whom() {
-    let alone = Alone::found().await;
+    let alone = SingleManager::found().await;
     let _workers = [alone.worker("one").await, alone.worker("two").await];
     let mut user = web(&alone, 20).await;
     let old = read(&mut user).await;
@@ -81,7 +81,7 @@ async fn twenty_replicas_are_replaced_and_it_is_known_by_whom() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_was_made_from_an_older_revision_is_refused() {
-    let alone = Alone::found().await;
+    let alone = SingleManager::found().await;
     let _worker = alone.worker("one").await;
     let mut user = web(&alone, 1).await;
     let old = read(&mut user).await;
@@ -98,7 +98,7 @@ async fn what_was_made_from_an_older_revision_is_refused() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_update_is_paused_resumed_and_taken_back() {
-    let alone = Alone::found().await;
+    let alone = SingleManager::found().await;
     let _worker = alone.worker("one").await;
     let mut user = web(&alone, 2).await;
     let turn = |action: v1::RolloutAction| v1::ChangeRolloutRequest {
@@ -143,7 +143,7 @@ async fn an_update_is_paused_resumed_and_taken_back() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_canary_holds_until_it_is_promoted_or_aborted() {
-    let alone = Alone::found().await;
+    let alone = SingleManager::found().await;
     let _worker = alone.worker("one").await;
     let mut user = web(&alone, 3).await;
     let canary = |old: &Service, first| v1::UpdateServiceRequest {
@@ -196,7 +196,7 @@ async fn a_canary_holds_until_it_is_promoted_or_aborted() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_mistyped_job_before_an_update_is_replaced_by_the_next_one() {
-    let alone = Alone::found().await;
+    let alone = SingleManager::found().await;
     let _worker = alone.worker("one").await;
     let mut user = web(&alone, 1).await;
     let after = |old: &Service, command: &str| v1::UpdateServiceRequest {
@@ -249,7 +249,7 @@ async fn secret(user: &mut User) -> FileUse<SecretId> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_secret_that_is_rotated_promotes_no_canary() {
-    let alone = Alone::found().await;
+    let alone = SingleManager::found().await;
     let _worker = alone.worker("one").await;
     let mut user = web(&alone, 3).await;
     let used = secret(&mut user).await;
@@ -282,13 +282,13 @@ async fn a_secret_that_is_rotated_promotes_no_canary() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_service_of_a_stack_follows_every_rolling_rotation_of_a_secret_made_elsewhere() {
-    let alone = Alone::found().await;
+    let alone = SingleManager::found().await;
     let _worker = alone.worker("one").await;
     let mut user = web(&alone, 1).await;
     let used = secret(&mut user).await;
     let old = read(&mut user).await;
     let in_a_stack = change(&old, |spec| {
-        let stack = skep_proto::spec::STACK.to_owned();
+        let stack = skep_proto::spec::STACK_LABEL.to_owned();
         spec.labels.insert(stack, "shop".to_owned());
         spec.task.container.secrets.push(used);
     });

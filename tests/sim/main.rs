@@ -1,4 +1,4 @@
-//! Lives simulated clusters for as long as one likes, and says which seeds break an invariant.
+//! Runs simulated clusters for any length of time and reports the seeds that break an invariant.
 
 #![expect(
     clippy::print_stdout,
@@ -13,7 +13,7 @@ use clap::Parser;
 use nix::sys::resource::{UsageWho, getrusage};
 use nix::sys::time::TimeValLike;
 use skep_harness::world::fault::Fault;
-use skep_harness::world::many::{Life, Lived, many};
+use skep_harness::world::many::{RunResults, RunWorld, many};
 use skep_harness::world::{live, live_with_files};
 
 /// Worlds when neither their number nor a time is given.
@@ -40,7 +40,7 @@ struct Arguments {
 
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
-    let life: Life = match arguments.files {
+    let life: RunWorld = match arguments.files {
         true => |seed| live_with_files(seed, None),
         false => |seed| live(seed, None),
     };
@@ -76,7 +76,7 @@ fn main() -> ExitCode {
     }
 }
 
-fn tell(lived: &Lived) {
+fn tell(lived: &RunResults) {
     let (faults, checked) = (&lived.summary.faults, lived.summary.checked);
     for fault in Fault::ALL {
         println!("{:>10}  {fault:?}", faults.of(fault));

@@ -1,4 +1,4 @@
-//! Numbers, ports, ranges and addresses: which are given, and that what was given last rests longest.
+//! Allocation of numbers, ports, subnets and addresses; the most recently allocated value is reused last.
 
 use skep_harness::builders;
 use skep_manager::plan::why::why;
@@ -68,7 +68,7 @@ fn numbers_of_nodes_go_on_behind_the_last_one() {
     let mut bench = running(3, 0, plain);
     bench.refuses(
         Change::PutNode(edited(&bench.node(1), |it| it.number = 2)),
-        "node number 2 is held",
+        "node number 2 is already in use",
     );
     bench.remove_node(2);
     bench.remove_node(3);

@@ -1,4 +1,4 @@
-//! Updates that wait for a job, behaviour by behaviour.
+//! Updates that wait for a pre-update job, one behaviour per test.
 
 use std::sync::Arc;
 
@@ -236,7 +236,7 @@ fn a_network_goes_that_only_a_finished_job_and_ended_tasks_were_on() {
     bench.rest();
     assert!(bench.network_goes());
 
-    // What is left of the past is in nobody's way, and does not come back.
+    // A leftover job blocks nothing and does not run again.
     let job = bench.state.service(JOB).unwrap().clone();
     bench.put(Change::PutService(job));
     assert!(bench.settle().looked.is_some(), "nothing is left undone");

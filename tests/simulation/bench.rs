@@ -1,10 +1,10 @@
-//! A small state with its leader's memory and clock, for tests of one behaviour of a plan.
+//! A small state with the leader's in-memory data and clock, for testing one planner behaviour at a time.
 
 use std::sync::Arc;
 
 use skep_harness::builders;
 use skep_harness::check::same_input_gives_the_same_plan;
-use skep_manager::plan::{Ids, Plan, Seen, Session, new_network, plan};
+use skep_manager::plan::{Ids, Liveness, Plan, SessionState, new_network, plan};
 use skep_manager::state::{Change, Entry, State};
 use skep_proto::cluster::Cluster;
 use skep_proto::ids::{NetworkId, NodeId, ServiceId};
@@ -23,7 +23,7 @@ pub(crate) const NET: NetworkId = NetworkId::new(200);
 #[derive(Clone)]
 pub(crate) struct Bench {
     pub(crate) state: State,
-    pub(crate) seen: Seen,
+    pub(crate) seen: Liveness,
     pub(crate) ids: Ids,
     pub(crate) now: u64,
 }
@@ -33,13 +33,13 @@ impl Bench {
     pub(crate) fn new(nodes: Vec<Node>) -> Self {
         let mut bench = Self {
             state: State::default(),
-            seen: Seen::default(),
+            seen: Liveness::default(),
             ids: Ids::new(1),
             now: 0,
         };
         bench.put(Change::PutCluster(Arc::new(builders::cluster())));
         for node in nodes {
-            bench.seen.nodes.entry(node.id).or_default().session = Session::Open;
+            bench.seen.nodes.entry(node.id).or_default().session = SessionState::Open;
             bench.put(Change::PutNode(Arc::new(node)));
         }
         bench
@@ -208,14 +208,14 @@ impl Bench {
     }
 
     /// What a node's session is.
-    pub(crate) fn session(&mut self, number: u128, session: Session) {
+    pub(crate) fn session(&mut self, number: u128, session: SessionState) {
         let node = self.seen.nodes.entry(NodeId::new(number)).or_default();
         node.session = session;
     }
 
     /// A node joins and is up.
     pub(crate) fn join(&mut self, node: Node) {
-        self.seen.nodes.entry(node.id).or_default().session = Session::Open;
+        self.seen.nodes.entry(node.id).or_default().session = SessionState::Open;
         self.put(Change::PutNode(Arc::new(node)));
     }
 

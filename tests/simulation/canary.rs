@@ -1,10 +1,10 @@
-//! Updates that replace some slots first and hold, behaviour by behaviour.
+//! Canary updates, which replace some slots and then wait, one behaviour per test.
 
 use std::time::Duration;
 
 use skep_manager::plan::{
-    Author, CanaryError, Session, aborted, comes_first, paused, promoted, resumed, revised,
-    rolled_back,
+    Author, CanaryError, SessionState, aborted, paused, promoted, resumed, revised, rolled_back,
+    with_canary,
 };
 use skep_manager::state::Change;
 use skep_proto::node::Availability;
@@ -23,7 +23,7 @@ impl Bench {
         let mut spec = old.spec.as_ref().clone();
         spec.task.force += 1;
         let new = revised(&self.state, &old, spec, Author::default());
-        comes_first(&self.state, &old, new, first)
+        with_canary(&self.state, &old, new, first)
     }
 
     pub(super) fn take(&mut self, service: Service) {
@@ -144,7 +144,7 @@ fn a_node_that_is_lost_takes_no_version_with_it() {
     let mut bench = Bench::held(3, 6, 2, config());
     let canary = bench.tasks(|task| task.slot == Slot::Replica(1))[0].clone();
     let node = canary.node.expect("a node");
-    bench.seen.nodes.get_mut(&node).unwrap().session = Session::Silent;
+    bench.seen.nodes.get_mut(&node).unwrap().session = SessionState::Silent;
     bench.watched();
     assert_eq!(bench.new_slots(), [Slot::Replica(1), Slot::Replica(2)]);
     assert_eq!((bench.running(1), bench.running(2)), (4, 2));
@@ -251,7 +251,7 @@ fn a_global_service_has_its_canary_on_so_many_nodes() {
         .nodes
         .entry(builders::up_node(9).id)
         .or_default()
-        .session = Session::Open;
+        .session = SessionState::Open;
     bench.watched();
     assert_eq!(
         (bench.running(1), bench.running(2)),
@@ -294,7 +294,7 @@ fn what_leaves_nothing_to_hold_for_is_refused() {
     let mut spec = old.spec.as_ref().clone();
     spec.update.delay = Duration::from_secs(1);
     let new = revised(&bench.state, &old, spec, Author::default());
-    let refused = comes_first(&bench.state, &old, new, 1).unwrap_err();
+    let refused = with_canary(&bench.state, &old, new, 1).unwrap_err();
     assert!(
         matches!(refused, CanaryError::NothingReplaced(_)),
         "{refused}"
@@ -305,7 +305,7 @@ fn what_leaves_nothing_to_hold_for_is_refused() {
     let mut spec = old.spec.as_ref().clone();
     spec.mode = Mode::GlobalJob;
     job.spec = spec.into();
-    let refused = comes_first(&bench.state, &old, job, 1).unwrap_err();
+    let refused = with_canary(&bench.state, &old, job, 1).unwrap_err();
     assert!(matches!(refused, CanaryError::Job(_)), "{refused}");
 }
 

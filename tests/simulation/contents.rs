@@ -1,4 +1,4 @@
-//! Revisions of a secret: how they may follow each other, who has which, and when one goes.
+//! Revisions of a secret: their order, which tasks have which, and when one is deleted.
 
 use skep_harness::world::files;
 use skep_manager::dispatch::assign::assign;
@@ -7,6 +7,7 @@ use skep_proto::file::{Content, File, FileId, Rotation};
 use skep_proto::ids::{NodeId, SecretId};
 use skep_proto::spec::FailureAction;
 use skep_proto::task::TaskState;
+use skep_proto::time::WallTime;
 
 use crate::bench::{Bench, edited, plain, running};
 
@@ -105,14 +106,16 @@ fn an_automatic_rollback_warns_of_revoked_content() {
         });
         bench.obey_all();
         bench.at(60_000);
-        if revokes {
-            bench.put(files::rotated(&bench.state, FILE, Rotation::Rolling).unwrap());
-        }
-        bench.change(|it| {
-            it.task.force += 1;
-            it.task.container.secrets[0].revision = Some(if revokes { 2 } else { 1 });
-        });
+        bench.change(|it| it.task.force += 1);
         bench.obey_all();
+        if revokes {
+            bench.put(put(&bench, Some(8), |file| {
+                let mut next = file.revisions[0].clone();
+                (next.number, next.rotation) = (2, Rotation::InPlace { signal: None });
+                next.at = WallTime::from_unix_millis(u64::MAX);
+                file.revisions.push(next);
+            }));
+        }
         bench.reports(&bench.only(), TaskState::Failed, Some(1));
         bench.settle();
         let why = bench.service().history.last().unwrap().why.clone();

@@ -1,12 +1,14 @@
-//! What a drill would take and touch, and each thing that speaks against it.
+//! What a drill would affect, and each reason to refuse it.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use skep_harness::builders::{self, MIB};
-use skep_manager::plan::drill::{Drilled, Target, Voters, Wish, behind, cut_ports, drilled, steps};
+use skep_manager::plan::drill::{
+    DrillImpact, DrillOptions, Target, Voters, assess_drill, behind, cluster_ports, steps,
+};
 use skep_manager::state::Change;
-use skep_proto::drill::{Drill, DrillEnd, DrillKind, FUSE, Fill, Obeyed};
+use skep_proto::drill::{Drill, DrillAck, DrillEnd, DrillKind, Fill, START_DELAY};
 use skep_proto::ids::{DrillId, NodeId, RaftId};
 use skep_proto::node::{ManagerStatus, Node, NodeState, Role};
 use skep_proto::service::Service;
@@ -42,8 +44,8 @@ fn world(managers: u8, workers: u8) -> Bench {
     bench
 }
 
-fn wish(kind: DrillKind, target: Option<Target>) -> Wish {
-    Wish {
+fn wish(kind: DrillKind, target: Option<Target>) -> DrillOptions {
+    DrillOptions {
         kind,
         target,
         fill: Fill::default(),
@@ -63,14 +65,14 @@ fn of_node(number: u128) -> Option<Target> {
     Some(Target::Node(NodeId::new(number)))
 }
 
-fn look(bench: &Bench, kind: DrillKind, target: Option<Target>) -> Drilled {
+fn look(bench: &Bench, kind: DrillKind, target: Option<Target>) -> DrillImpact {
     let now = ClusterTime::from_millis(bench.now);
     let managers: Vec<u128> = bench.state.managers().map(|it| it.id.bits()).collect();
-    let wish = Wish {
+    let wish = DrillOptions {
         voters: voters(managers.len(), &managers),
         ..wish(kind, target)
     };
-    drilled(&bench.state, &bench.seen, now, &wish).unwrap()
+    assess_drill(&bench.state, &bench.seen, now, &wish).unwrap()
 }
 
 fn refused(bench: &Bench, kind: DrillKind, target: Option<Target>, why: &str) {
@@ -127,8 +129,8 @@ fn what_is_touched_is_told_and_nothing_speaks_against_it() {
         told.contains("TCP 2377 and UDP 4789") && told.contains("after 15s"),
         "{told}"
     );
-    assert_eq!(cut_ports(&bench.state).tcp, [2377]);
-    let disk = Wish {
+    assert_eq!(cluster_ports(&bench.state).tcp, [2377]);
+    let disk = DrillOptions {
         kind: DrillKind::Disk,
         ..wish
     };
@@ -139,7 +141,7 @@ fn what_is_touched_is_told_and_nothing_speaks_against_it() {
     );
     let told = told.join("\n");
     assert!(
-        told.contains("but for 0 bytes")
+        told.contains("leaving 0 bytes")
             && told.contains("refuses the drill")
             && !told.contains("2377"),
         "{told}"
@@ -172,12 +174,12 @@ fn a_majority_of_managers_has_to_be_left() {
     let mut bench = world(3, 1);
     let other = Some(NodeId::new(4));
     let ask = |bench: &Bench, number, reachable: &[u128]| {
-        let wish = Wish {
+        let wish = DrillOptions {
             voters: voters(3, reachable),
             asked_on: other,
             ..wish(DrillKind::Link, of_node(number))
         };
-        let found = drilled(&bench.state, &bench.seen, ClusterTime::ZERO, &wish);
+        let found = assess_drill(&bench.state, &bench.seen, ClusterTime::ZERO, &wish);
         found.unwrap().refusals
     };
     assert_eq!(ask(&bench, 2, &[1, 2, 3]), [""; 0]);
@@ -193,7 +195,7 @@ fn a_majority_of_managers_has_to_be_left() {
             paced: false,
         },
     });
-    bench.session(3, skep_manager::plan::Session::Silent);
+    bench.session(3, skep_manager::plan::SessionState::Silent);
     bench.settle();
     bench.run();
     let refusals = ask(&bench, 2, &[1, 2]).join("; ");
@@ -217,13 +219,13 @@ fn the_leader_is_taken_and_not_from_its_own_socket() {
         &bench,
         DrillKind::Leader,
         None,
-        "you ask through node-1 itself",
+        "you are connected through node-1 itself",
     );
-    let wish = Wish {
+    let wish = DrillOptions {
         asked_on: Some(NodeId::new(2)),
         ..wish(DrillKind::Leader, None)
     };
-    let found = drilled(&bench.state, &bench.seen, ClusterTime::ZERO, &wish).unwrap();
+    let found = assess_drill(&bench.state, &bench.seen, ClusterTime::ZERO, &wish).unwrap();
     assert_eq!((found.node, found.refusals.len()), (LEADER, 0));
 }
 
@@ -247,7 +249,7 @@ fn a_service_keeps_its_minimum_and_its_labels_count() {
         &bench,
         DrillKind::Link,
         node(),
-        "drill.minimum=many, which is no number",
+        "drill.minimum=many, which is not a number",
     );
     label(&mut bench, "drill.minimum", "0");
     assert_eq!(look(&bench, DrillKind::Node, node()).refusals, [""; 0]);
@@ -294,7 +296,7 @@ fn a_service_that_is_not_whole_is_waited_for() {
         &bench,
         DrillKind::Link,
         of_node(number),
-        "is not whole: 2 of 3 tasks run",
+        "has not converged: 2 of 3 tasks are running",
     );
 }
 
@@ -310,7 +312,7 @@ fn there_has_to_be_room_for_what_is_replaced() {
         &bench,
         DrillKind::Node,
         of_node(2),
-        "would find no other place",
+        "could not be rescheduled",
     );
     bench.join(builders::up_node(3));
     bench.settle();
@@ -331,7 +333,7 @@ fn one_drill_at_a_time_until_its_lease_is_over() {
         by: "anna@node-1".into(),
         begun: WallTime::default(),
         begun_at: ClusterTime::from_millis(bench.now),
-        fuse: FUSE,
+        fuse: START_DELAY,
         lasts: Duration::from_secs(15),
         lease: Duration::from_secs(60),
         services: vec![WEB],
@@ -339,13 +341,13 @@ fn one_drill_at_a_time_until_its_lease_is_over() {
         end: None,
     };
     bench.put(Change::PutDrill(Arc::new(drill.clone())));
-    let why = "another drill goes on: link of node-2, begun by anna@node-1; it ends by itself within 61 s";
+    let why = "another drill is running: link of node-2, started by anna@node-1; it ends by itself within 61 s";
     refused(&bench, DrillKind::Task, None, why);
     // It is ended, and its node, which accepted it, cannot be told.
     let kept = bench.state.drill(drill.id).unwrap();
     bench.put(Change::PutDrill(Arc::new(Drill {
         version: kept.version,
-        obeyed: Some(Obeyed {
+        obeyed: Some(DrillAck {
             accepted: WallTime::default(),
             undone: None,
         }),
@@ -356,7 +358,7 @@ fn one_drill_at_a_time_until_its_lease_is_over() {
         }),
         ..drill
     })));
-    let why = "node-2 has not said yet that the drill link of node-2 is over there";
+    let why = "node-2 has not confirmed yet that the drill link of node-2 is over";
     refused(&bench, DrillKind::Task, None, why);
     bench.now += 60_000;
     assert_eq!(look(&bench, DrillKind::Task, None).refusals, [""; 0]);
@@ -379,7 +381,7 @@ fn who_has_not_got_the_new_names_is_named() {
     assert!(behind(&bench.state, &bench.seen, &networks).is_empty());
     // One that is down is not waited for.
     bench.now = 10_000;
-    bench.session(3, skep_manager::plan::Session::Silent);
+    bench.session(3, skep_manager::plan::SessionState::Silent);
     bench.settle();
     let late = behind(&bench.state, &bench.seen, &networks);
     assert!(
@@ -400,7 +402,7 @@ fn only_what_runs_and_was_asked_for_is_taken() {
     );
     let of_other = wish(DrillKind::Task, Some(Target::Service(OTHER)));
     assert_eq!(
-        drilled(&bench.state, &bench.seen, ClusterTime::ZERO, &of_other),
+        assess_drill(&bench.state, &bench.seen, ClusterTime::ZERO, &of_other),
         None
     );
     let link = look(&bench, DrillKind::Link, of_node(2));
@@ -414,11 +416,11 @@ fn only_what_runs_and_was_asked_for_is_taken() {
 #[test]
 fn the_leader_comes_last_and_half_of_the_managers_are_too_few() {
     let bench = world(3, 0);
-    let from_outside = Wish {
+    let from_outside = DrillOptions {
         asked_on: None,
         ..wish(DrillKind::Link, None)
     };
-    let found = drilled(&bench.state, &bench.seen, ClusterTime::ZERO, &from_outside);
+    let found = assess_drill(&bench.state, &bench.seen, ClusterTime::ZERO, &from_outside);
     assert_eq!(found.unwrap().target, "node-2");
     for managers in [1, 2] {
         let found = look(&world(managers, 1), DrillKind::Leader, None);

@@ -1,4 +1,4 @@
-//! Which event each change of each kind of object is.
+//! The event emitted for each change to each kind of object.
 
 use std::sync::Arc;
 

@@ -1,9 +1,9 @@
-//! Updates that bear failures of new tasks.
+//! Updates that tolerate failures of new tasks.
 
 use std::sync::Arc;
 
 use skep_harness::builders;
-use skep_manager::plan::LARGEST_ENTRY;
+use skep_manager::plan::MAX_ENTRY_BYTES;
 use skep_manager::record::encode_entry;
 use skep_manager::state::{Change, Entry};
 use skep_proto::level::Feature;
@@ -83,7 +83,9 @@ fn a_failed_update_that_cannot_go_back_pauses_and_says_why() {
     let update = bench.update();
     assert_eq!(update.state, UpdateState::Paused);
     assert!(
-        update.message.contains("it cannot go back: port 8080/tcp"),
+        update
+            .message
+            .contains("it cannot be rolled back: port 8080/tcp"),
         "{}",
         update.message
     );
@@ -109,7 +111,7 @@ fn large(revisions: &str, bytes: usize) -> Bench {
         changes: vec![Change::PutService(bench.service())],
         ..Entry::default()
     };
-    assert!(encode_entry(&entry).len() <= LARGEST_ENTRY);
+    assert!(encode_entry(&entry).len() <= MAX_ENTRY_BYTES);
     bench.obey();
     bench.settle();
     bench.fail_new();
@@ -138,7 +140,7 @@ fn a_way_back_that_has_no_room_in_an_entry_is_a_pause() {
     assert!(
         update
             .message
-            .contains("it cannot go back: service \"web\" has"),
+            .contains("it cannot be rolled back: service \"web\" has"),
         "{}",
         update.message
     );

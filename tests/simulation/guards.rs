@@ -1,4 +1,5 @@
-//! What `apply` refuses although no plan would ask for it: a user's change may come between a plan and its entry.
+//! Changes that `apply` rejects although no plan would request them: a user's change may commit between a plan and its
+//! entry.
 
 use std::sync::Arc;
 
@@ -52,7 +53,7 @@ fn a_network_keeps_what_it_is_and_shares_nothing_with_another() {
     );
     bench.refuses(
         Change::PutNetwork(edited(&front, |it| it.spec.ingress = true)),
-        "being the ingress",
+        "the ingress flag",
     );
     let second = |subnet: &str, vni| {
         Change::PutNetwork(edited(&front, |it| {
@@ -60,7 +61,7 @@ fn a_network_keeps_what_it_is_and_shares_nothing_with_another() {
             (it.spec.name, it.subnet) = ("back".into(), subnet.parse().unwrap());
         }))
     };
-    bench.refuses(second("10.1.0.0/24", front.vni), "is held already");
+    bench.refuses(second("10.1.0.0/24", front.vni), "is already in use");
     bench.refuses(second("10.200.0.4/30", 9000), "overlaps");
     bench.refuses(second("10.192.0.0/10", 9000), "overlaps");
     bench.put(second("10.1.0.0/24", 9000));
@@ -77,7 +78,7 @@ fn an_address_is_one_of_its_network_that_nobody_holds() {
         let second = beside(&task, |it| {
             (it.slot, it.attachments[0].address) = (Slot::Replica(2), address)
         });
-        bench.refuses(second, "is held already");
+        bench.refuses(second, "is already in use");
     }
 }
 
@@ -101,7 +102,7 @@ fn only_specs_of_the_past_outlive_their_network() {
 fn a_service_keeps_the_specs_of_its_tasks_and_stays_removed() {
     let mut bench = running(1, 1, plain);
     let spec = edited(&bench.service().templates[&1], |it| it.force = 1);
-    for (number, words) in [(1, "is set once"), (2, "is in use by task")] {
+    for (number, words) in [(1, "cannot be changed"), (2, "is in use by task")] {
         let with = |it: &mut Service| {
             (it.template, it.templates) = (number, [(number, spec.clone())].into())
         };
@@ -138,7 +139,7 @@ fn a_task_goes_neither_back_nor_on_from_its_end() {
     bench.put(to(TaskState::Running));
     bench.see(&task, TaskState::Complete);
     let higher = edited(&bench.only(), |it| it.status.state = TaskState::Failed);
-    bench.refuses(Change::PutTask(higher), "how it ended");
+    bench.refuses(Change::PutTask(higher), "the final status");
 }
 
 #[test]
@@ -148,7 +149,7 @@ fn an_update_that_stops_first_touches_no_slot_before_its_turn() {
     let waits = bench.wanted().remove(1);
     bench.refuses(
         beside(&waits, |it| it.template = 2),
-        "has a task that is to run",
+        "already has an active task",
     );
     bench.refuses(
         Change::Replaced {

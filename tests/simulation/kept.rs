@@ -1,21 +1,20 @@
-//! Seeds that found something, each with its story.
+//! Regression seeds, each with the bug that it found.
 //!
-//! A seed means another world as soon as anything in the world draws otherwise. So each story has its flaw planted
-//! again: a seed is kept for as long as it meets it, and when it no longer does, the test says which one does.
+//! A seed yields a different world whenever the use of random numbers changes. So each bug is injected again: a seed is
+//! kept while it triggers the bug, and when it stops doing so, the test reports a seed that does.
 //!
-//! Found before there was this list, by seeds of other worlds: 368 and 408, a start-first update that stopped a task while
-//! its successor did not run, as its plan was older than the state it met (since then `Change::Replaced` is checked where it
-//! is applied); 146, a slot that was scaled away while a canary waited and came back with the new version (`canary` has its
-//! test).
+//! Seeds of earlier worlds, not in this list: 368 and 408, a start-first update that stopped a task whose successor was
+//! not running, because the plan was older than the state (`Change::Replaced` is therefore checked when applied); 146,
+//! a slot that was scaled away during a canary and came back with the new version (tested in `canary`).
 
 use skep_harness::check::Invariant;
 use skep_harness::world::bug::Bug;
 use skep_harness::world::live;
 
 /// A next seed for a story is looked for among so many.
-const LOOKED_FOR: u64 = 2000;
+const SEEDS_SEARCHED: u64 = 2000;
 
-struct Kept {
+struct RegressionSeed {
     seed: u64,
     /// What was wrong.
     flaw: Bug,
@@ -24,7 +23,7 @@ struct Kept {
     story: &'static str,
 }
 
-const KEPT: [Kept; 1] = [Kept {
+const REGRESSION_SEEDS: [RegressionSeed; 1] = [RegressionSeed {
     seed: 3,
     flaw: Bug::LostComeLast,
     broke: 9,
@@ -33,7 +32,7 @@ const KEPT: [Kept; 1] = [Kept {
             in their turn. Now the nodes of a pass are one set.",
 }];
 
-fn breaks(seed: u64, kept: &Kept) -> bool {
+fn breaks(seed: u64, kept: &RegressionSeed) -> bool {
     let broken = live(seed, Some(kept.flaw)).err().unwrap_or_default();
     let own = Invariant(kept.broke);
     broken.iter().any(|one| one.invariant == own)
@@ -41,7 +40,7 @@ fn breaks(seed: u64, kept: &Kept) -> bool {
 
 #[test]
 fn seeds_that_found_something_hold_and_would_find_it_again() {
-    for kept in &KEPT {
+    for kept in &REGRESSION_SEEDS {
         let (seed, story) = (kept.seed, kept.story);
         let broken = live(seed, None).err().unwrap_or_default();
         assert!(
@@ -49,7 +48,7 @@ fn seeds_that_found_something_hold_and_would_find_it_again() {
             "seed {seed} fails again: {broken:?}\n{story}"
         );
         if !breaks(seed, kept) {
-            let next = (1..=LOOKED_FOR).find(|seed| breaks(*seed, kept));
+            let next = (1..=SEEDS_SEARCHED).find(|seed| breaks(*seed, kept));
             panic!("seed {seed} no longer meets its story; seed {next:?} does:\n{story}");
         }
     }

@@ -1,11 +1,11 @@
-//! Releases that run mixed: when the feature level rises, and what older nodes are not given.
+//! Mixed-release clusters: when the feature level rises, and what is withheld from older nodes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use skep_harness::builders;
-use skep_manager::plan::drill::{Target, Voters, Wish, drilled};
-use skep_manager::plan::level::{Below, reached};
+use skep_manager::plan::drill::{DrillOptions, Target, Voters, assess_drill};
+use skep_manager::plan::level::{FeatureUnavailable, reached};
 use skep_manager::plan::why::why;
 use skep_manager::state::Change;
 use skep_proto::cluster::Cluster;
@@ -120,7 +120,7 @@ fn the_level_rises_when_the_last_manager_knows_it_and_stays() {
     bench.settle();
     assert_eq!(level(&bench), FIRST);
     bench.edit_node(3, |node| node.manager = None);
-    let soon = Err(Below::Soon(Feature::Files));
+    let soon = Err(FeatureUnavailable::Soon(Feature::Files));
     assert_eq!(reached(&bench.state, Feature::Files), soon);
     bench.settle();
     assert_eq!(level(&bench), KNOWN);
@@ -147,10 +147,10 @@ fn a_task_with_a_secret_is_kept_off_a_release_that_knows_none() {
     bench.settle();
     let task = bench.wanted().remove(0);
     assert_eq!(task.node, None);
-    let reason = "no suitable node (of a release without secrets and configs on 1 node)";
+    let reason = "no suitable node (release lacks secrets and configs on 1 node)";
     assert_eq!(task.status.error, reason);
     let told = why(&bench.state, &task, ClusterTime::ZERO);
-    let by = "its release 0.0.9 does not know secrets and configs";
+    let by = "its release 0.0.9 does not support secrets and configs";
     assert_eq!(told.nodes[0].by, [by]);
     assert_eq!(told.changes, ["install this release of skep on node-1"]);
     bench.edit_node(1, |node| node.description.level = KNOWN);
@@ -175,7 +175,7 @@ fn a_task_with_a_template_is_kept_off_a_release_that_would_not_fill_it() {
     bench.settle();
     let waits = bench.wanted().remove(0);
     assert_eq!(waits.node, None);
-    let reason = "no suitable node (of a release without templates on 1 node)";
+    let reason = "no suitable node (release lacks templates on 1 node)";
     assert_eq!(waits.status.error, reason);
     bench.edit_node(1, |node| node.description.level = KNOWN);
     bench.settle();
@@ -193,7 +193,7 @@ fn a_task_without_secrets_goes_to_any_release() {
 #[test]
 fn a_drill_is_refused_on_a_release_that_would_not_obey_it() {
     let bench = Bench::new(vec![manager(builders::up_node(1)), of_old(2)]);
-    let wish = Wish {
+    let wish = DrillOptions {
         kind: DrillKind::Node,
         target: Some(Target::Node(NodeId::new(2))),
         fill: Fill::default(),
@@ -205,10 +205,10 @@ fn a_drill_is_refused_on_a_release_that_would_not_obey_it() {
             reachable: [NodeId::new(1)].into(),
         },
     };
-    let found = drilled(&bench.state, &bench.seen, ClusterTime::ZERO, &wish).unwrap();
+    let found = assess_drill(&bench.state, &bench.seen, ClusterTime::ZERO, &wish).unwrap();
     let refusals = found.refusals.join("; ");
     assert!(
-        refusals.contains("node-2 runs release 0.0.9, which knows no drills"),
+        refusals.contains("node-2 runs release 0.0.9, which does not support drills"),
         "{refusals}"
     );
 }

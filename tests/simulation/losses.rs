@@ -1,12 +1,12 @@
-//! Nodes that shrink, fail, fall silent and come back, to the millisecond.
+//! Nodes that lose capacity, fail, stop responding and return, with millisecond timing.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use skep_harness::builders;
 use skep_manager::dispatch::assign::view;
-use skep_manager::plan::Session;
-use skep_manager::plan::drain::left_without_place;
+use skep_manager::plan::SessionState;
+use skep_manager::plan::drain::unschedulable_after_drain;
 use skep_manager::state::Change;
 use skep_proto::ids::NodeId;
 use skep_proto::node::{Availability, Role};
@@ -25,9 +25,9 @@ fn stops(bench: &Bench, task: &Task) -> bool {
 fn back(how: impl FnOnce(&mut ServiceSpec)) -> (Bench, Arc<Task>) {
     let mut bench = running(2, 1, how);
     let old = bench.only();
-    bench.session(1, Session::Silent);
+    bench.session(1, SessionState::Silent);
     bench.at(1000);
-    bench.session(1, Session::Open);
+    bench.session(1, SessionState::Open);
     bench.at(2000);
     (bench, old)
 }
@@ -38,7 +38,7 @@ fn storm(workers: u8) -> Bench {
     for number in 1..=3 {
         bench.edit_node(number, |it| it.spec.role = Role::Manager);
     }
-    (4..4 + u128::from(workers)).for_each(|it| bench.session(it, Session::Silent));
+    (4..4 + u128::from(workers)).for_each(|it| bench.session(it, SessionState::Silent));
     bench.at(10_000);
     bench
 }
@@ -51,8 +51,8 @@ fn managers_do_not_hide_that_all_workers_fell_silent() {
 #[test]
 fn nobody_has_its_turn_while_nodes_come_back_from_a_storm() {
     let mut bench = storm(4);
-    bench.session(4, Session::Open);
-    bench.session(5, Session::Open);
+    bench.session(4, SessionState::Open);
+    bench.session(5, SessionState::Open);
     assert_eq!(
         bench.at(12_000).wake_at,
         Some(ClusterTime::from_millis(15_000))
@@ -65,8 +65,8 @@ fn nobody_has_its_turn_while_nodes_come_back_from_a_storm() {
 #[test]
 fn the_first_of_a_storm_does_not_wait_for_its_turn() {
     let mut bench = running(3, 3, |it| it.lost_after = Some(Duration::from_secs(60)));
-    bench.session(1, Session::Silent);
-    bench.session(2, Session::Silent);
+    bench.session(1, SessionState::Silent);
+    bench.session(2, SessionState::Silent);
     bench.settle();
     assert_eq!(
         [1, 2].map(|it| bench.node(it).status.message.contains("more than half")),
@@ -79,8 +79,8 @@ fn half_of_the_workers_are_no_storm() {
     let mut bench = running(4, 4, plain);
     // Of this one the leader has heard nothing yet.
     bench.seen.nodes.remove(&NodeId::new(1));
-    bench.session(3, Session::Silent);
-    bench.session(4, Session::Silent);
+    bench.session(3, SessionState::Silent);
+    bench.session(4, SessionState::Silent);
     bench.at(10_000);
     assert_eq!(bench.places(), [1, 1, 2, 2]);
 }
@@ -91,7 +91,7 @@ fn a_silent_node_that_is_drained_gives_up_even_what_has_no_other_place() {
     // One that waits for its delay.
     bench.see(&bench.only(), TaskState::Failed);
     bench.settle();
-    bench.session(1, Session::Silent);
+    bench.session(1, SessionState::Silent);
     bench.settle();
     assert_eq!(bench.places(), [1]);
     bench.set(1, Availability::Drain);
@@ -123,7 +123,7 @@ fn a_node_that_shrinks_keeps_what_still_fits() {
 fn an_address_stays_taken_until_its_node_reports_or_is_given_up() {
     let mut bench = running(2, 1, attached);
     let address = bench.only().attachments[0].address;
-    bench.session(1, Session::Silent);
+    bench.session(1, SessionState::Silent);
     bench.settle();
     bench.run();
     for (now, held) in [(86_399_999, true), (86_400_000, false)] {
@@ -242,7 +242,7 @@ fn a_drain_answers_only_for_what_is_to_run_on_its_node() {
     let mut bench = running(1, 1, plain);
     bench.change(only_on("node.hostname==mars"));
     assert_eq!(
-        left_without_place(&bench.state, &bench.seen, ClusterTime::ZERO, NodeId::new(1)),
+        unschedulable_after_drain(&bench.state, &bench.seen, ClusterTime::ZERO, NodeId::new(1)),
         []
     );
 }

@@ -49,7 +49,7 @@ mod writers;
 /// Seeds of a run when `SKEP_SEEDS` does not say.
 const SEEDS: u64 = 500;
 /// Seeds of worlds with secrets and configs.
-const FILED: u64 = 60;
+const SEEDS_WITH_FILES: u64 = 60;
 /// A planted bug has to be caught within so many seeds.
 const CAUGHT_WITHIN: u64 = 60;
 
@@ -101,14 +101,20 @@ fn invariants_hold_in_every_world() {
 #[test]
 fn secrets_and_configs_are_where_they_are_needed_and_nowhere_else() {
     let mut sum = Summary::default();
-    for seed in 1..=FILED {
+    for seed in 1..=SEEDS_WITH_FILES {
         let lived = live_with_files(seed, None).unwrap_or_else(|broken| {
             panic!("seed {seed} with files: {broken:?}");
         });
         sum.rotations += lived.rotations;
     }
-    println!("{FILED} worlds with files: {} rotations", sum.rotations);
-    assert!(sum.rotations > FILED, "hardly anything was rotated");
+    println!(
+        "{SEEDS_WITH_FILES} worlds with files: {} rotations",
+        sum.rotations
+    );
+    assert!(
+        sum.rotations > SEEDS_WITH_FILES,
+        "hardly anything was rotated"
+    );
 }
 
 #[test]

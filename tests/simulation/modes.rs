@@ -1,11 +1,11 @@
-//! What each mode of a service does: global, jobs, and attempts after failures.
+//! The behaviour of each service mode: global, jobs, and restarts after failures.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use skep_harness::builders;
 use skep_manager::dispatch::assign::view;
-use skep_manager::plan::{Author, Session, revised, standing};
+use skep_manager::plan::{Author, SessionState, revised, service_summary};
 use skep_manager::state::Change;
 use skep_proto::ids::NodeId;
 use skep_proto::node::Availability;
@@ -23,7 +23,7 @@ fn constrained(text: &str) -> TaskSpec {
 }
 
 fn counts(bench: &Bench) -> (u32, u32, Option<u32>, bool) {
-    let found = standing(&bench.state, bench.state.service(WEB).unwrap());
+    let found = service_summary(&bench.state, bench.state.service(WEB).unwrap());
     (
         found.running,
         found.desired,
@@ -94,10 +94,10 @@ fn a_global_task_stays_with_a_node_that_is_down_and_runs_on_when_it_returns() {
     bench.settle();
     bench.run();
     let before: Vec<_> = bench.wanted().iter().map(|task| task.id).collect();
-    bench.session(1, Session::Silent);
+    bench.session(1, SessionState::Silent);
     bench.settle();
     assert_eq!(counts(&bench), (1, 1, None, true));
-    bench.session(1, Session::Open);
+    bench.session(1, SessionState::Open);
     bench.settle();
     let after: Vec<_> = bench.wanted().iter().map(|task| task.id).collect();
     assert_eq!(before, after);
@@ -218,7 +218,7 @@ fn a_job_tries_again_what_failed_and_gives_up_when_the_policy_does() {
     let second = bench.tasks(|task| task.status.state == TaskState::Running);
     assert_eq!(second[0].slot, Slot::Replica(2), "the next has its turn");
     end(&mut bench, TaskState::Complete);
-    let found = standing(&bench.state, bench.state.service(WEB).unwrap());
+    let found = service_summary(&bench.state, bench.state.service(WEB).unwrap());
     assert_eq!((found.completed, found.given_up.len()), (Some(1), 1));
     assert!(found.converged);
 }
@@ -275,7 +275,7 @@ fn a_task_of_a_job_that_is_lost_with_its_node_runs_elsewhere() {
     bench.create_as(mode, builders::task_spec());
     bench.settle();
     bench.run();
-    bench.session(1, Session::Silent);
+    bench.session(1, SessionState::Silent);
     bench.settle();
     assert_eq!(bench.places(), [2, 2]);
 }
@@ -336,7 +336,7 @@ fn a_name_leads_to_a_virtual_address_or_by_dnsrr_to_the_tasks() {
     bench.create(2, task);
     bench.settle();
     bench.run();
-    // Release 0.1.0 gave a virtual address in both modes. What has one keeps it until somebody changes the service.
+    // Release 0.1.0 allocated a VIP in both endpoint modes. A service keeps such a VIP until it is changed.
     bench.edit(|service| {
         let (endpoint, spec) = (EndpointMode::Dnsrr, ServiceSpec::clone(&service.spec));
         service.spec = Arc::new(ServiceSpec { endpoint, ..spec });

@@ -1,12 +1,12 @@
-//! Drains that surge, nodes that fall silent alone or together, services that are patient.
+//! Surge drains, nodes that stop responding alone or together, and services with a long `lost_after`.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use skep_harness::builders::{self, MIB};
 use skep_harness::check::one_task_per_slot_is_to_run;
-use skep_manager::plan::drain::left_without_place;
-use skep_manager::plan::{Session, standing};
+use skep_manager::plan::drain::unschedulable_after_drain;
+use skep_manager::plan::{SessionState, service_summary};
 use skep_manager::state::Change;
 use skep_proto::constraint::Key;
 use skep_proto::ids::NodeId;
@@ -27,7 +27,7 @@ fn many(count: u8) -> Bench {
 }
 
 fn running(bench: &Bench) -> u32 {
-    standing(&bench.state, bench.state.service(WEB).unwrap()).running
+    service_summary(&bench.state, bench.state.service(WEB).unwrap()).running
 }
 
 /// Tasks that are to run on a node.
@@ -109,7 +109,7 @@ fn nodes_give_up_their_tasks_in_one_order_whichever_pass_looks() {
     bench.put(Change::PutService(Arc::new(service)));
     bench.settle();
     bench.run();
-    bench.session(1, Session::Silent);
+    bench.session(1, SessionState::Silent);
     bench.settle();
     assert_eq!(bench.places(), [1, 2, 3], "it is waited for");
     // Its time is over in the pass in which another node is drained. The bench compares both passes.
@@ -169,7 +169,7 @@ fn a_node_that_surges_and_is_lost_is_lost() {
     bench.settle();
     bench.run();
     bench.set(1, Availability::Surge);
-    bench.session(1, Session::Silent);
+    bench.session(1, SessionState::Silent);
     bench.settle();
     assert_eq!(bench.places(), [2]);
 }
@@ -183,7 +183,7 @@ fn what_a_drain_would_leave_without_a_place_is_known_before() {
     bench.settle();
     bench.run();
     let before = bench.state.clone();
-    let left = left_without_place(&bench.state, &bench.seen, ClusterTime::ZERO, FIRST);
+    let left = unschedulable_after_drain(&bench.state, &bench.seen, ClusterTime::ZERO, FIRST);
     assert_eq!(left.len(), 2);
     let reason = "no suitable node (paused or drained on 1 node; insufficient memory on 1 node)";
     assert!(
@@ -192,7 +192,7 @@ fn what_a_drain_would_leave_without_a_place_is_known_before() {
     );
     bench.join(builders::up_node(3));
     bench.settle();
-    let left = left_without_place(&bench.state, &bench.seen, ClusterTime::ZERO, FIRST);
+    let left = unschedulable_after_drain(&bench.state, &bench.seen, ClusterTime::ZERO, FIRST);
     assert_eq!(left, []);
     assert_eq!(bench.state.tasks().count(), before.tasks().count());
 }
@@ -210,7 +210,7 @@ fn a_patient_service_keeps_its_tasks_on_a_silent_node_for_longer() {
     bench.settle();
     bench.run();
     bench.now = 10_000;
-    bench.session(1, Session::Silent);
+    bench.session(1, SessionState::Silent);
     let last = bench.settle();
     assert_eq!(bench.places(), [1, 2], "it was silent for 3 of 20 seconds");
     assert_eq!(last.wake_at, Some(ClusterTime::from_millis(27_000)));
@@ -230,7 +230,7 @@ fn when_most_nodes_fall_silent_at_once_they_are_replaced_one_at_a_time() {
     bench.run();
     bench.now = 10_000;
     for number in 1..=3 {
-        bench.session(number, Session::Silent);
+        bench.session(number, SessionState::Silent);
     }
     let last = bench.settle();
     let on: Vec<usize> = (1..=3)
@@ -247,7 +247,7 @@ fn when_most_nodes_fall_silent_at_once_they_are_replaced_one_at_a_time() {
     bench.settle();
     assert_eq!(wanted_on(&bench, NodeId::new(2)).len(), 0);
     assert_eq!(wanted_on(&bench, NodeId::new(3)).len(), 1);
-    bench.session(3, Session::Open);
+    bench.session(3, SessionState::Open);
     bench.settle();
     bench.now = 60_000;
     bench.settle();
@@ -270,7 +270,7 @@ fn drained_nodes_do_not_hide_that_most_of_the_others_fell_silent() {
     assert_eq!(bench.places(), [4, 5, 6, 7]);
     bench.now = 10_000;
     for worker in 4..=6 {
-        bench.session(worker, Session::Silent);
+        bench.session(worker, SessionState::Silent);
     }
     bench.settle();
     let on = [4, 5, 6].map(|it| wanted_on(&bench, NodeId::new(it)).len());
@@ -281,7 +281,7 @@ fn drained_nodes_do_not_hide_that_most_of_the_others_fell_silent() {
 fn lost(bench: &mut Bench) -> (Arc<Task>, Arc<Task>, u128) {
     let old = bench.wanted().remove(0);
     let home = old.node.unwrap().bits();
-    bench.session(home, Session::Silent);
+    bench.session(home, SessionState::Silent);
     bench.settle();
     let new = bench.wanted().remove(0);
     assert_ne!(new.id, old.id);
@@ -302,7 +302,7 @@ fn a_task_that_came_back_runs_on_until_its_replacement_runs() {
     bench.see(&new, TaskState::Preparing);
     for now in [40_000, 4_000_000] {
         bench.now = now;
-        bench.session(home, Session::Open);
+        bench.session(home, SessionState::Open);
         bench.settle();
         assert!(
             !may_stop(&bench, &old),
@@ -351,7 +351,7 @@ fn what_came_back_serves_until_its_replacement_runs_and_one_without_volumes_may_
         bench.state.endpoint(old)
     };
     assert_eq!(shown(&bench), Some(EndpointState::Draining));
-    bench.session(home, Session::Open);
+    bench.session(home, SessionState::Open);
     bench.settle();
     assert_eq!(shown(&bench), Some(EndpointState::Live));
     assert!(!may_stop(&bench, &old));
@@ -376,14 +376,14 @@ fn nothing_is_lost_while_no_other_node_could_take_it() {
         now == before
     };
     bench.now = 10_000;
-    bench.session(2, Session::Silent);
-    bench.session(3, Session::Silent);
+    bench.session(2, SessionState::Silent);
+    bench.session(3, SessionState::Silent);
     bench.settle();
     bench.now = 60_000;
     bench.settle();
     assert!(same(&bench));
     // The first that is back is no help yet: the other may follow.
-    bench.session(2, Session::Open);
+    bench.session(2, SessionState::Open);
     bench.settle();
     assert!(same(&bench));
     bench.now = 70_000;
@@ -399,7 +399,7 @@ fn a_task_that_came_back_and_holds_what_its_replacement_needs_ends_first() {
     bench.run();
     let (old, new, _) = lost(&mut bench);
     assert_eq!(bench.places(), [0]);
-    bench.session(1, Session::Open);
+    bench.session(1, SessionState::Open);
     bench.settle();
     assert!(may_stop(&bench, &old));
     assert_eq!(
@@ -408,7 +408,7 @@ fn a_task_that_came_back_and_holds_what_its_replacement_needs_ends_first() {
         "never beside the old one: both would write to its volumes"
     );
     let waits = bench.wanted().remove(0).status.error.clone();
-    assert!(waits.contains("the task before it still to end"), "{waits}");
+    assert!(waits.contains("previous task not stopped yet"), "{waits}");
     bench.see(&old, TaskState::Shutdown);
     bench.settle();
     assert_eq!(bench.places(), [1]);
@@ -425,7 +425,7 @@ fn a_place_that_one_task_cannot_have_yet_is_still_there_for_the_others() {
     bench.run();
     lost(&mut bench);
     bench.scale(3);
-    bench.session(1, Session::Open);
+    bench.session(1, SessionState::Open);
     bench.settle();
     assert_eq!(bench.places(), [0, 1, 1]);
 }
@@ -437,7 +437,7 @@ fn nodes_that_fall_silent_one_after_the_other_are_no_storm() {
     bench.settle();
     for number in 1..=3u128 {
         bench.now += 5_000;
-        bench.session(number, Session::Silent);
+        bench.session(number, SessionState::Silent);
         bench.settle();
         assert!(wanted_on(&bench, NodeId::new(number)).is_empty());
     }

@@ -1,8 +1,8 @@
-//! A single pass: where it looks, which facts it proposes, and where it is cut.
+//! A single planner pass: what it examines, which changes it proposes, and where it is truncated.
 
 use skep_harness::builders;
 use skep_manager::plan::level::too_old_to_manage;
-use skep_manager::plan::{LARGEST_PASS, Scope, plan_within};
+use skep_manager::plan::{MAX_PASS_OBJECTS, Scope, plan_within};
 use skep_manager::state::Change;
 use skep_proto::cluster::Cluster;
 use skep_proto::node::Availability;
@@ -94,7 +94,7 @@ fn a_pass_is_cut_after_so_many_objects_and_finishes_those() {
     let pass = bench.pass();
     assert_eq!(
         (pass.changes.len(), pass.looked, pass.wake_at),
-        (LARGEST_PASS, None, Some(ClusterTime::ZERO))
+        (MAX_PASS_OBJECTS, None, Some(ClusterTime::ZERO))
     );
     assert!(
         pass.changes

@@ -1,4 +1,4 @@
-//! Where tasks go, why a task has no place, and that what a spec demands of a node holds while a task runs.
+//! Task placement, reasons why a task is unschedulable, and that a spec's node requirements hold while a task runs.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -302,7 +302,7 @@ fn a_task_says_why_every_node_refuses_it_and_what_would_place_it() {
             ],
         ]
     );
-    let change = "let node-1 have tasks: skep node update --availability active node-1";
+    let change = "activate node-1: skep node update --availability active node-1";
     assert_eq!(told.changes, [change]);
 }
 
@@ -343,10 +343,10 @@ fn the_smallest_change_is_named_for_each_filter_and_works() {
         ),
         (
             cpus,
-            "free processor time on node-1, or reserve at most 4: skep service update --reserve-cpu 4 web",
+            "free CPU on node-1, or reserve at most 4: skep service update --reserve-cpu 4 web",
         ),
         (generic, "free gpu on node-1, or reserve at most 0 of it"),
-        (arm, "let a node join that runs linux/arm64"),
+        (arm, "add a node that runs linux/arm64"),
     ] {
         bench = two();
         bench.create(1, spec);
@@ -371,8 +371,7 @@ impl Bench {
         let mut tasks = self.state.tasks_of(ServiceId::new(101));
         let told = why(&self.state, tasks.next().unwrap(), ClusterTime::ZERO);
         assert_eq!(told.nodes[0].by, ["port 8080 in use by service \"web\""]);
-        let change =
-            "end what holds port 8080 on node-1 (service \"web\"), or publish another port";
+        let change = "stop the task that uses port 8080 on node-1 (service \"web\"), or publish another port";
         assert_eq!(told.changes, [change]);
     }
 }
@@ -388,15 +387,15 @@ fn a_task_that_does_not_wait_for_a_node_says_what_it_waits_for() {
     };
     assert_eq!(
         said(&bench),
-        "its node node-1 is at it, the task is assigned"
+        "its node node-1 is working on it, the task is assigned"
     );
     bench.run();
-    assert_eq!(said(&bench), "it runs");
+    assert_eq!(said(&bench), "it is running");
     let task = bench.wanted().remove(0);
     bench.see(&task, TaskState::Failed);
     bench.settle();
     assert_eq!(
         said(&bench),
-        "it is to start in 5s: the delay after 1 failure in a row"
+        "it starts in 5s: the delay after 1 failure in a row"
     );
 }

@@ -1,4 +1,4 @@
-//! What plan and assign do with small states, behaviour by behaviour.
+//! `plan` and `assign` on small states, one behaviour per test.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use skep_harness::builders::{self, MIB};
 use skep_manager::dispatch::assign::assign;
-use skep_manager::plan::{LARGEST_PASS, Session, new_network};
+use skep_manager::plan::{MAX_PASS_OBJECTS, SessionState, new_network};
 use skep_manager::state::Change;
 use skep_proto::cluster::Cluster;
 use skep_proto::ids::{NetworkId, NodeId, ServiceId};
@@ -91,7 +91,7 @@ fn tasks_of_a_silent_node_are_replaced_at_once_and_given_up_on_its_return() {
     bench.settle();
     bench.run();
     let lost = bench.tasks(|task| task.node == Some(NodeId::new(1)));
-    bench.seen.nodes.get_mut(&NodeId::new(1)).unwrap().session = Session::Silent;
+    bench.seen.nodes.get_mut(&NodeId::new(1)).unwrap().session = SessionState::Silent;
     bench.settle();
     let wanted = bench.wanted();
     assert_eq!(wanted.len(), 2);
@@ -100,7 +100,7 @@ fn tasks_of_a_silent_node_are_replaced_at_once_and_given_up_on_its_return() {
             .iter()
             .all(|task| task.node == Some(NodeId::new(2)) && task.start_at.is_none())
     );
-    bench.seen.nodes.get_mut(&NodeId::new(1)).unwrap().session = Session::Open;
+    bench.seen.nodes.get_mut(&NodeId::new(1)).unwrap().session = SessionState::Open;
     bench.settle();
     let told = assign(&bench.state, NodeId::new(1), 1).tasks[&lost[0].id].clone();
     assert_eq!(
@@ -318,7 +318,7 @@ fn a_node_where_the_service_failed_five_times_is_taken_last() {
         bench.settle();
     }
     let node = builders::up_node(2);
-    bench.seen.nodes.entry(node.id).or_default().session = Session::Open;
+    bench.seen.nodes.entry(node.id).or_default().session = SessionState::Open;
     bench.put(Change::PutNode(Arc::new(node)));
     bench.scale(3);
     bench.settle();
@@ -461,7 +461,7 @@ fn a_pass_that_just_reaches_its_limit_is_the_same_pass_everywhere() {
     let mut bench = two();
     bench.create(3, builders::task_spec());
     bench.settle();
-    bench.scale(3 + u32::try_from(LARGEST_PASS).unwrap());
+    bench.scale(3 + u32::try_from(MAX_PASS_OBJECTS).unwrap());
     bench.settle();
     assert!(!bench.places().contains(&0));
 }
@@ -469,14 +469,14 @@ fn a_pass_that_just_reaches_its_limit_is_the_same_pass_everywhere() {
 #[test]
 fn an_unknown_node_gets_nothing_until_its_session_is_open() {
     let mut bench = Bench::new(vec![builders::node(1)]);
-    bench.seen.nodes.get_mut(&NodeId::new(1)).unwrap().session = Session::Opening;
+    bench.seen.nodes.get_mut(&NodeId::new(1)).unwrap().session = SessionState::Opening;
     bench.create(1, builders::task_spec());
     bench.settle();
     assert_eq!(
         bench.wanted()[0].status.error,
         "no suitable node (not up on 1 node)"
     );
-    bench.seen.nodes.get_mut(&NodeId::new(1)).unwrap().session = Session::Open;
+    bench.seen.nodes.get_mut(&NodeId::new(1)).unwrap().session = SessionState::Open;
     bench.settle();
     assert_eq!(
         bench.state.node(NodeId::new(1)).unwrap().status.state,

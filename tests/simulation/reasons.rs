@@ -1,8 +1,8 @@
-//! `task why`: each filter with its figures and its way out, and each other reason not to run.
+//! `task why`: each filter with its numbers and suggested fix, and every other reason why a task is not running.
 
 use skep_harness::builders;
-use skep_manager::plan::why::{Why, why};
-use skep_manager::plan::{Session, nowhere};
+use skep_manager::plan::why::{Explanation, why};
+use skep_manager::plan::{SessionState, no_suitable_node};
 use skep_manager::state::Change;
 use skep_proto::node::Availability;
 use skep_proto::spec::{Mode, Mount, MountSource, PublishMode, RestartCondition, VolumeUse};
@@ -11,7 +11,7 @@ use skep_proto::time::ClusterTime;
 
 use crate::bench::{Bench, OTHER, only_on, plain, published, running};
 
-fn told(bench: &Bench, task: &Task) -> Why {
+fn told(bench: &Bench, task: &Task) -> Explanation {
     why(
         &bench.state,
         &bench.task(task),
@@ -47,8 +47,11 @@ fn a_constraint_is_met_by_a_label_or_dropped() {
         bench.settle();
         check(&bench, &format!("{constraint} not met"), advice);
         let all = format!("no suitable node ({constraint} not met on 1 node)");
-        assert_eq!(nowhere(&bench.state, &bench.service().spec.task), Some(all));
-        assert_eq!(nowhere(&bench.state, &builders::task_spec()), None);
+        assert_eq!(
+            no_suitable_node(&bench.state, &bench.service().spec.task),
+            Some(all)
+        );
+        assert_eq!(no_suitable_node(&bench.state, &builders::task_spec()), None);
     }
 }
 
@@ -137,11 +140,11 @@ fn a_label_is_less_to_ask_than_more_tasks_on_a_node() {
 #[test]
 fn a_node_that_takes_nothing_says_all_that_is_in_the_way() {
     let mut bench = Bench::new(vec![builders::node(1)]);
-    bench.session(1, Session::Away);
+    bench.session(1, SessionState::Away);
     bench.create(1, builders::task_spec());
     bench.settle();
     check(&bench, "not up", "look at its network");
-    bench.session(1, Session::Left);
+    bench.session(1, SessionState::Left);
     bench.set(1, Availability::Drain);
     bench.settle();
     check(&bench, "not up: it left; drained", "active node-1");
@@ -204,9 +207,9 @@ fn a_task_with_a_node_says_what_it_waits_for() {
     assert!(
         told(&bench, &next)
             .reason
-            .ends_with("when the task before it has ended")
+            .ends_with("when the previous task has stopped")
     );
-    bench.session(1, Session::Left);
+    bench.session(1, SessionState::Left);
     bench.settle();
     assert_eq!(
         told(&bench, &next).reason,
@@ -222,5 +225,9 @@ fn a_task_that_is_to_end_waits_for_no_node() {
         task: task.id,
         desired: TaskState::Remove,
     });
-    assert!(told(&bench, &task).reason.starts_with("it is to end"));
+    assert!(
+        told(&bench, &task)
+            .reason
+            .starts_with("it is being stopped")
+    );
 }

@@ -1,4 +1,4 @@
-//! Rotations of the root: when one is over.
+//! When a root CA rotation completes.
 
 use std::sync::Arc;
 

@@ -1,8 +1,8 @@
-//! How tasks of nodes that are not heard of show on networks.
+//! How the tasks of unresponsive nodes appear in network views.
 
 use skep_harness::builders;
 use skep_manager::dispatch::assign::view;
-use skep_manager::plan::Session;
+use skep_manager::plan::SessionState;
 use skep_proto::ids::{NodeId, TaskId};
 use skep_proto::spec::{Mode, TaskSpec};
 use skep_proto::task::TaskState;
@@ -49,10 +49,11 @@ fn state_by(bench: &Bench, number: u128, task: TaskId) -> Option<EndpointState> 
 fn clients_of_a_silent_node_stay_connected_until_its_task_is_replaced() {
     let mut bench = running(Mode::Replicated { replicas: 2 });
     let (lost, before) = (task_of(&bench, 1), bench.state.revision(NET));
-    bench.session(1, Session::Silent);
+    bench.session(1, SessionState::Silent);
     bench.settle();
     assert_eq!(state_by(&bench, 2, lost), Some(EndpointState::Draining));
-    // The node itself, if it is back before it is up: nobody new is led there, as it is on its way out.
+    // The node's own view, if it reconnects before it is marked up: the task gets no new connections, because it is
+    // being stopped.
     assert_eq!(state_by(&bench, 1, lost), Some(EndpointState::Draining));
     let between = bench.state.revision(NET);
     assert!(between > before);
@@ -67,12 +68,12 @@ fn a_node_goes_on_leading_clients_to_its_own_tasks_while_it_is_not_up() {
     let mut bench = running(Mode::Replicated { replicas: 2 });
     let own = task_of(&bench, 2);
     // All are silent: replacement is paced, and it is the other node's turn first.
-    bench.session(1, Session::Silent);
-    bench.session(2, Session::Silent);
+    bench.session(1, SessionState::Silent);
+    bench.session(2, SessionState::Silent);
     bench.settle();
     assert_eq!(state_by(&bench, 2, own), Some(EndpointState::Live));
     assert_eq!(state_by(&bench, 1, own), Some(EndpointState::Draining));
-    bench.session(2, Session::Open);
+    bench.session(2, SessionState::Open);
     bench.settle();
     assert_eq!(state_by(&bench, 1, own), Some(EndpointState::Live));
 }
@@ -80,7 +81,7 @@ fn a_node_goes_on_leading_clients_to_its_own_tasks_while_it_is_not_up() {
 #[test]
 fn a_change_of_a_silent_nodes_task_gives_its_network_a_revision_to_acknowledge() {
     let mut bench = running(Mode::Replicated { replicas: 2 });
-    bench.session(1, Session::Silent);
+    bench.session(1, SessionState::Silent);
     bench.settle();
     let (lost, before) = (task_of(&bench, 1), bench.state.revision(NET));
     bench.see(
@@ -95,7 +96,7 @@ fn a_change_of_a_silent_nodes_task_gives_its_network_a_revision_to_acknowledge()
 fn what_belongs_to_a_silent_node_is_gone_from_all_others() {
     let mut bench = running(Mode::Global);
     let own = task_of(&bench, 1);
-    bench.session(1, Session::Silent);
+    bench.session(1, SessionState::Silent);
     bench.settle();
     assert_eq!(state_by(&bench, 2, own), None);
     assert_eq!(state_by(&bench, 1, own), Some(EndpointState::Live));
@@ -105,11 +106,11 @@ fn what_belongs_to_a_silent_node_is_gone_from_all_others() {
 fn a_node_that_was_away_for_long_is_waited_for_like_any_other() {
     let mut bench = running(Mode::Replicated { replicas: 2 });
     let lost = task_of(&bench, 1);
-    bench.session(1, Session::Silent);
+    bench.session(1, SessionState::Silent);
     bench.settle();
     bench.run();
     bench.now = 60_000;
-    bench.session(1, Session::Open);
+    bench.session(1, SessionState::Open);
     bench.settle();
     assert!(
         !bench.state.times(lost).drained,

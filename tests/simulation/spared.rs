@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use skep_harness::builders;
-use skep_manager::plan::{Session, outcome};
+use skep_manager::plan::{SessionState, outcome};
 use skep_proto::ids::TaskId;
 use skep_proto::level::Feature;
 use skep_proto::node::Availability;
@@ -169,7 +169,7 @@ fn a_started_task_without_restarts_is_never_started_again() {
         max_concurrent: 1,
     };
     let faults: [fn(&mut Bench); 4] = [
-        |it| it.session(1, Session::Silent),
+        |it| it.session(1, SessionState::Silent),
         |it| it.set(1, Availability::Drain),
         |it| it.set(1, Availability::Surge),
         |it| it.remove_node(1),
@@ -206,10 +206,10 @@ fn a_started_task_without_restarts_is_never_started_again() {
 fn a_task_without_restarts_finishes_through_a_short_cut_and_is_replaced_if_it_never_began() {
     let once = |it: &mut ServiceSpec| it.task.restart.condition = RestartCondition::None;
     let mut bench = running(2, 1, once);
-    bench.session(1, Session::Silent);
+    bench.session(1, SessionState::Silent);
     bench.settle();
     bench.at(9000);
-    bench.session(1, Session::Open);
+    bench.session(1, SessionState::Open);
     bench.reports(&bench.only(), TaskState::Complete, Some(0));
     bench.settle();
     assert_eq!(result(&bench), OutcomeState::Succeeded);
@@ -217,7 +217,7 @@ fn a_task_without_restarts_finishes_through_a_short_cut_and_is_replaced_if_it_ne
     let mut bench = running(2, 0, once);
     bench.scale(1);
     bench.settle();
-    bench.session(1, Session::Silent);
+    bench.session(1, SessionState::Silent);
     bench.settle();
     assert_eq!(bench.places(), [2]);
 }
@@ -268,7 +268,7 @@ fn a_scale_down_renumbers_a_task_unless_a_template_may_print_its_slot() {
 #[test]
 fn a_task_without_restarts_that_is_lost_in_a_start_first_update_fails_its_slot() {
     let faults: [fn(&mut Bench); 2] = [
-        |it| it.session(2, Session::Silent),
+        |it| it.session(2, SessionState::Silent),
         |it| it.set(2, Availability::Drain),
     ];
     for fault in faults {
@@ -290,4 +290,36 @@ fn a_task_without_restarts_that_is_lost_in_a_start_first_update_fails_its_slot()
         assert_eq!(ids(&bench), [old]);
         assert_eq!(result(&bench), OutcomeState::Paused);
     }
+}
+
+#[test]
+fn a_scale_down_in_a_paused_update_keeps_the_old_task_that_works() {
+    let mut bench = running(1, 2, |it| it.update.delay = Duration::from_secs(5));
+    let healthy = bench.wanted()[1].id;
+    bench.new_version();
+    bench.obey_all();
+    bench.reports(&bench.wanted()[0], TaskState::Failed, Some(1));
+    bench.settle();
+    assert_eq!(bench.update().state, UpdateState::Paused);
+    bench.scale(1);
+    bench.settle();
+    assert_eq!(
+        (ids(&bench), slots(&bench)),
+        (vec![healthy], vec!["1".into()])
+    );
+}
+
+#[test]
+fn a_version_that_was_scaled_to_zero_and_never_ran_is_no_rollback_target() {
+    let mut bench = running(1, 1, plain);
+    let first = bench.service().spec.task.clone();
+    for replicas in [0, 1] {
+        bench.change(|it| {
+            it.mode = Mode::Replicated { replicas };
+            it.task.force += 1;
+        });
+        bench.obey_all();
+        bench.at(bench.now + 60_000);
+    }
+    assert_eq!(bench.service().rollback_target().unwrap().spec.task, first);
 }

@@ -1,11 +1,12 @@
-//! Where an update turns: which slot is next, what counts as failed, and how it pauses, goes on and goes back.
+//! Update transitions: which slot is next, what counts as failed, and how an update pauses, resumes and rolls back.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use skep_harness::builders;
 use skep_manager::plan::{
-    Author, earlier, forgiven, job_before, paused, resumed, rolled_back, standing, stuck,
+    Author, earlier, job_before, paused, resumed, rolled_back, service_summary, stop_failed_tasks,
+    stuck,
 };
 use skep_manager::state::Change;
 use skep_proto::node::Availability;
@@ -51,14 +52,14 @@ fn roll_back(bench: &mut Bench) {
 
 /// What a resume would end.
 fn ended(bench: &Bench) -> Vec<Change> {
-    forgiven(
+    stop_failed_tasks(
         &bench.state,
         &bench.service(),
         ClusterTime::from_millis(bench.now),
     )
 }
 
-/// As the door does it.
+/// Resumes the update as the RPC handler does.
 fn resume(bench: &mut Bench) {
     for change in ended(bench) {
         bench.put(change);
@@ -230,7 +231,7 @@ fn beside_an_old_task_a_failed_one_is_not_tried_again_until_the_update_goes_on()
     bench.new_version();
     bench.fail_new();
     assert_eq!(bench.only().template, 1);
-    assert!(!standing(&bench.state, &bench.service()).converged);
+    assert!(!service_summary(&bench.state, &bench.service()).converged);
     assert_eq!(ended(&bench), []);
     resume(&mut bench);
     bench.obey_all();
@@ -352,7 +353,10 @@ fn a_job_with_a_new_spec_has_done_nothing_yet() {
     let mut bench = running(1, 0, |it| it.mode = Mode::GlobalJob);
     bench.see(&bench.only(), TaskState::Complete);
     bench.revise(|it| it.task.force += 1);
-    assert_eq!(standing(&bench.state, &bench.service()).completed, Some(0));
+    assert_eq!(
+        service_summary(&bench.state, &bench.service()).completed,
+        Some(0)
+    );
 }
 
 #[test]

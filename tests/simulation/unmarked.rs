@@ -1,12 +1,12 @@
-//! What reaches a plan although nothing of the service was marked: a time that came, a node, somebody else's
-//! task, what a session said. The memory of the leader is as after a look at everything.
+//! What triggers planning of a service that is not marked as changed: a timer, a node, another service's task or a
+//! session report. The leader's memory starts as after a full pass.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use skep_harness::builders::{self, MIB};
-use skep_manager::plan::{Author, Session, revised};
+use skep_manager::plan::{Author, SessionState, revised};
 use skep_manager::state::{Change, Mark};
 use skep_proto::ids::{NodeId, ServiceId};
 use skep_proto::service::UpdateState;
@@ -65,13 +65,13 @@ fn the_time_of_the_next_attempt_comes() {
 #[test]
 fn a_node_comes_back_to_a_task_that_found_none() {
     let mut bench = Bench::new(vec![builders::up_node(1)]);
-    bench.session(1, Session::Silent);
+    bench.session(1, SessionState::Silent);
     bench.settle();
     bench.create(1, builders::task_spec());
     bench.settle();
     assert_eq!(bench.places(), [0]);
     nothing_is_marked(&bench);
-    bench.session(1, Session::Open);
+    bench.session(1, SessionState::Open);
     bench.settle();
     assert_eq!(bench.places(), [1]);
 }
@@ -83,12 +83,12 @@ fn a_node_comes_back_with_a_task_that_was_replaced() {
     bench.settle();
     bench.run();
     let lost = only(&bench);
-    bench.session(1, Session::Silent);
+    bench.session(1, SessionState::Silent);
     bench.settle();
     bench.run();
     assert_eq!(bench.places(), [2]);
     nothing_is_marked(&bench);
-    bench.session(1, Session::Open);
+    bench.session(1, SessionState::Open);
     bench.settle();
     assert!(
         bench.state.times(lost.id).drained,
@@ -103,7 +103,7 @@ fn a_node_is_down_for_so_long_that_its_tasks_are_given_up() {
     bench.settle();
     bench.run();
     let lost = only(&bench);
-    bench.session(1, Session::Silent);
+    bench.session(1, SessionState::Silent);
     bench.settle();
     bench.run();
     let at = bench.settle().wake_at.unwrap();

@@ -1,10 +1,10 @@
-//! Rolling updates on small states, behaviour by behaviour.
+//! Rolling updates on small states, one behaviour per test.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use skep_harness::builders;
-use skep_manager::plan::{Author, Session, paused, resumed, revised, rolled_back};
+use skep_manager::plan::{Author, SessionState, paused, resumed, revised, rolled_back};
 use skep_manager::state::Change;
 use skep_proto::ids::NodeId;
 use skep_proto::node::Node;
@@ -15,7 +15,7 @@ use skep_proto::time::{ClusterTime, WallTime};
 
 use crate::bench::{Bench, WEB};
 
-/// With one service, whose workers do what they are told when `obey` is called.
+/// Helpers for one service, whose workers follow their assignments when `obey` is called.
 impl Bench {
     pub(super) fn serving(nodes: u8, replicas: u32, update: UpdateConfig) -> Self {
         let spec = ServiceSpec {
@@ -356,7 +356,7 @@ fn a_task_lost_with_its_node_is_no_failure_and_keeps_its_version() {
     bench.new_version();
     let untouched = bench.tasks(|task| task.desired == TaskState::Running && task.template == 1);
     let node = untouched[0].node.unwrap();
-    bench.seen.nodes.get_mut(&node).unwrap().session = Session::Silent;
+    bench.seen.nodes.get_mut(&node).unwrap().session = SessionState::Silent;
     bench.settle();
     let again =
         bench.tasks(|task| task.slot == untouched[0].slot && task.desired == TaskState::Running);

@@ -1,9 +1,9 @@
-//! What nodes are told, which of them a change concerns, and when a network has another revision.
+//! The views that nodes receive, which nodes a change affects, and when a network's revision changes.
 
 use skep_harness::builders;
-use skep_manager::dispatch::assign::{assign, nothing, view};
-use skep_manager::plan::Session;
-use skep_manager::state::{Change, endpoint_at_home};
+use skep_manager::dispatch::assign::{assign, empty_assignment, view};
+use skep_manager::plan::SessionState;
+use skep_manager::state::{Change, local_endpoint};
 use skep_proto::ids::{NodeId, RaftId};
 use skep_proto::node::{ManagerStatus, Node, NodeState};
 use skep_proto::spec::{PublishMode, ServiceSpec};
@@ -105,7 +105,7 @@ fn a_task_concerns_its_network_when_it_shows_otherwise() {
         &|it| it.see(&it.only(), TaskState::Running),
         "1 front",
     );
-    let shown = |how: fn(&mut Task)| endpoint_at_home(&edited(&bench.only(), how));
+    let shown = |how: fn(&mut Task)| local_endpoint(&edited(&bench.only(), how));
     assert_eq!(shown(|it| it.node = None), None);
     assert_eq!(
         shown(|it| (it.status.state, it.desired) = (TaskState::Running, TaskState::Ready)),
@@ -116,7 +116,7 @@ fn a_task_concerns_its_network_when_it_shows_otherwise() {
 #[test]
 fn what_was_lost_leaves_its_network_when_the_next_one_runs_on_another() {
     let mut bench = running(2, 1, attached);
-    bench.session(1, Session::Silent);
+    bench.session(1, SessionState::Silent);
     bench.change(|it| it.task.networks.clear());
     check(
         &bench,
@@ -197,7 +197,7 @@ fn a_node_keeps_a_task_until_it_has_ended_and_is_to_be_removed() {
             "{state} {desired}"
         );
     }
-    let of = nothing(&bench.state, 7).generation;
+    let of = empty_assignment(&bench.state, 7).generation;
     assert_eq!(
         (of.incarnation, of.term, of.index),
         (1, 7, bench.state.applied())

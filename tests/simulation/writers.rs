@@ -1,9 +1,9 @@
-//! Tasks that write to files which the next one of their slot has too: never two at once.
+//! Tasks that share writable files with their successor in the slot: the two never run at once.
 
 use std::sync::Arc;
 
 use skep_harness::builders;
-use skep_manager::plan::Session;
+use skep_manager::plan::SessionState;
 use skep_proto::node::Availability;
 use skep_proto::spec::{Mount, MountSource, VolumeUse};
 use skep_proto::task::{Task, TaskState};
@@ -60,7 +60,7 @@ fn a_drained_task_whose_node_dies_is_not_waited_for() {
     bench.set(home, Availability::Drain);
     bench.settle();
     assert_eq!(next(&bench).desired, TaskState::Ready);
-    bench.session(home, Session::Silent);
+    bench.session(home, SessionState::Silent);
     bench.settle();
     assert_eq!(next(&bench).desired, TaskState::Running);
 }

@@ -1,4 +1,4 @@
-//! The rules. Each takes a path from the root and the file's text, and says what is wrong.
+//! The style rules. Each takes a path relative to the workspace root and the file's text, and returns the violations.
 
 /// A rule.
 pub type Rule = fn(&str, &str) -> Vec<String>;
@@ -9,16 +9,16 @@ pub const ALL: [Rule; 9] = [
     opens_with_its_purpose,
     pure_stays_pure,
     uses_our_words,
-    wire_types_stop_at_the_door,
-    rooms_do_not_know_each_other,
+    wire_types_stay_at_the_boundary,
+    crates_depend_one_way,
     crates_take_the_lints,
     nothing_is_silenced,
     unsafe_is_named,
 ];
 
-const LONGEST: usize = 500;
+const MAX_LINES: usize = 500;
 
-/// Rooms that are pure whether they say so or not; a file elsewhere is when its module comment ends a
+/// Modules that must be pure whether or not they say so. Any other file must be pure if its module comment has the
 /// sentence "Pure."
 const PURE: [&str; 9] = [
     "manager/src/state/",
@@ -52,17 +52,18 @@ const IMPURE: [&str; 15] = [
 ];
 
 /// It fills the types of oci-spec, some of which are hash maps and sets.
-const OCI_TYPES: &str = "worker/src/exec/bundle.rs";
+const OCI_TYPES: &str = "worker/runtime/src/bundle.rs";
 
 /// Words that name no job.
 const FORBIDDEN: [&str; 5] = ["util", "utils", "helper", "helpers", "common"];
 
-/// Doors, where generated types are converted.
-const DOORS: [&str; 12] = [
+/// The API boundary, where generated types are converted.
+const API_BOUNDARY: [&str; 13] = [
+    "daemon/src/",
     "proto/",
     "manager/src/control",
     "manager/src/manager.rs",
-    "manager/src/outside/",
+    "manager/src/remote/",
     "manager/src/dispatch/",
     "manager/src/streams/",
     "manager/src/raft/",
@@ -74,15 +75,16 @@ const DOORS: [&str; 12] = [
 ];
 
 /// Files that may hold `unsafe`: they speak to the kernel.
-const KERNEL: [&str; 9] = [
+const KERNEL: [&str; 10] = [
     "cli/src/check/kernel.rs",
+    "worker/src/unpack_tests.rs",
     "tests/bench/floor.rs",
     "worker/hello/src/",
     "worker/init/src/kernel.rs",
     "worker/shim/src/kernel/",
-    "worker/src/exec/cgroup/kernel.rs",
-    "worker/src/exec/image/unpack/confine.rs",
-    "worker/src/exec/image/unpack/tests.rs",
+    "worker/runtime/src/cgroup/kernel.rs",
+    "worker/image/src/unpack/confine.rs",
+    "worker/image/src/unpack/tests.rs",
     "netd/src/kernel/",
 ];
 
@@ -130,8 +132,8 @@ fn words(line: &str) -> impl Iterator<Item = &str> {
 
 fn is_short(path: &str, text: &str) -> Vec<String> {
     let lines = text.lines().count();
-    let long = is_rust(path) && lines > LONGEST;
-    long.then(|| format!("{lines} lines; split it, {LONGEST} is the most"))
+    let long = is_rust(path) && lines > MAX_LINES;
+    long.then(|| format!("{lines} lines; split it, {MAX_LINES} is the most"))
         .into_iter()
         .collect()
 }
@@ -225,23 +227,33 @@ fn forbidden(name: &str) -> bool {
         split.extend(c.to_lowercase());
         before = c;
     }
+    // Docker's term for a program that stores registry logins.
+    let split = split.replace("credential_helper", "");
     split.split('_').any(|word| FORBIDDEN.contains(&word))
 }
 
-fn wire_types_stop_at_the_door(path: &str, text: &str) -> Vec<String> {
-    if !is_rust(path) || (starts_with_any(path, &DOORS) && !is_pure(path, text)) {
+fn wire_types_stay_at_the_boundary(path: &str, text: &str) -> Vec<String> {
+    if !is_rust(path) || (starts_with_any(path, &API_BOUNDARY) && !is_pure(path, text)) {
         return Vec::new();
     }
     let named = numbered(text).filter(|(_, line)| line.contains("wire::"));
     named
-        .map(|(number, _)| format!("line {number}: a generated type outside a door"))
+        .map(|(number, _)| format!("line {number}: a generated type outside the API boundary"))
         .collect()
 }
 
-fn rooms_do_not_know_each_other(path: &str, text: &str) -> Vec<String> {
+fn crates_depend_one_way(path: &str, text: &str) -> Vec<String> {
     let barred: &[&str] = match path.split('/').next() {
-        Some("manager") => &["worker", "netd", "deploy", "cli"],
-        Some("worker") => &["manager", "deploy", "cli"],
+        Some("daemon") => &["deploy", "cli"],
+        Some("manager") => &[
+            "worker", "image", "runtime", "netd", "deploy", "daemon", "cli",
+        ],
+        Some("worker")
+            if path.starts_with("worker/image/") || path.starts_with("worker/runtime/") =>
+        {
+            &["manager", "worker", "netd", "deploy", "daemon", "cli"]
+        }
+        Some("worker") => &["manager", "deploy", "daemon", "cli"],
         Some("netd") => &["manager", "worker", "deploy", "cli"],
         Some("deploy") => &["manager", "worker", "cli"],
         Some("proto") => &["manager", "worker", "netd", "deploy", "cli"],

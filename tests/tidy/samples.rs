@@ -1,4 +1,4 @@
-//! Every rule is seen to fail on a sample, and to pass on a neighbour of it.
+//! Tests that every rule fails on a bad sample and passes on a similar good one.
 
 use crate::rules::ALL;
 
@@ -68,12 +68,12 @@ const WRONG: &[(&str, &str, &str)] = &[
     (
         "netd/src/a.rs",
         "//! A.\nuse skep_proto::wire::Beat;\n",
-        "outside a door",
+        "outside the API boundary",
     ),
     (
         "manager/src/dispatch/assign.rs",
         "//! A.\nuse skep_proto::wire::B;\n",
-        "outside a door",
+        "outside the API boundary",
     ),
     (
         "manager/src/a.rs",

@@ -1,4 +1,4 @@
-//! A disk with a small Debian: its kernel, systemd and dpkg, made once.
+//! A disk image with a minimal Debian (kernel, systemd and dpkg), built once.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -11,7 +11,7 @@ const MACHINES: usize = 3;
 const PACKAGES: &str =
     "linux-image-cloud-amd64,systemd-sysv,udev,iproute2,procps,ca-certificates,nfs-kernel-server";
 
-/// Root's shell behind the serial port `commands`. It ends whenever nobody is connected.
+/// The unit for a root shell on the serial port `commands`. The shell exits whenever no client is connected.
 const COMMANDS: &str = "[Unit]
 Description=Commands of the test
 DefaultDependencies=no

@@ -1,4 +1,4 @@
-//! One emulated machine: a disk of its own, a network card among the others, and a shell of root's behind a serial port.
+//! One emulated machine, with its own disk, a network card on the shared network, and a root shell on a serial port.
 
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
@@ -15,9 +15,9 @@ use crate::disk::{self, Base};
 /// For anything that is asked of a machine whose every instruction is emulated, beside others.
 const DEADLINE: Duration = Duration::from_secs(600);
 /// For a shell to answer at all.
-const ANSWER: Duration = Duration::from_secs(10);
-/// From one look to the next.
-const LOOK: Duration = Duration::from_millis(500);
+const SHELL_TIMEOUT: Duration = Duration::from_secs(10);
+/// The interval between attempts.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Another one after each start.
 const BOOT: &str = "cat /proc/sys/kernel/random/boot_id";
 /// What a machine has of memory, in MiB.
@@ -191,7 +191,7 @@ impl Machine {
                 "not in time: {what}: {said}{}",
                 self.journal()
             );
-            thread::park_timeout(LOOK);
+            thread::park_timeout(POLL_INTERVAL);
         }
     }
 
@@ -255,7 +255,7 @@ impl Machine {
         let begin = Instant::now();
         while begin.elapsed() < DEADLINE {
             let port = UnixStream::connect(self.path("commands")).ok()?;
-            port.set_read_timeout(Some(ANSWER)).ok()?;
+            port.set_read_timeout(Some(SHELL_TIMEOUT)).ok()?;
             let (mark, printed) = mark();
             let asked = format!("\necho {printed}\n");
             (&port).write_all(asked.as_bytes()).ok()?;

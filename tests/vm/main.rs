@@ -1,7 +1,7 @@
-//! The package on emulated machines: Debian's own kernel and systemd, reboots, and power that goes.
+//! Tests the package on emulated machines, with Debian's own kernel and systemd, reboots and power loss.
 //!
-//! `cargo test --workspace --test vm -- --nocapture`, as root; needs `apt-get install qemu-system-x86 mmdebstrap` and takes minutes, since
-//! every instruction is emulated.
+//! Run `cargo test --workspace --test vm -- --nocapture` as root. It needs `apt-get install qemu-system-x86 mmdebstrap`
+//! and takes minutes, since every instruction is emulated.
 
 #![expect(
     clippy::unwrap_used,
@@ -25,7 +25,7 @@ const MACHINES: usize = 3;
 /// Configs that users make while the power goes.
 const WRITES: usize = 400;
 /// The power goes when so many were acknowledged.
-const ENOUGH: usize = 20;
+const WRITES_BEFORE_POWER_LOSS: usize = 20;
 
 /// Three machines with the package form a cluster that shares volumes by NFS and survives a reboot of each, and a power cut of all of them while a user
 /// writes: what was acknowledged is there, and so are the service's tasks.
@@ -126,7 +126,7 @@ fn written_until_the_power_goes(machines: &[Machine]) -> Vec<String> {
             .map(|machine| scope.spawn(|| machine.acknowledged(WRITES)))
             .collect();
         let written = || machines.iter().map(Machine::written).sum::<usize>();
-        while written() < ENOUGH && users.iter().any(|user| !user.is_finished()) {
+        while written() < WRITES_BEFORE_POWER_LOSS && users.iter().any(|user| !user.is_finished()) {
             thread::park_timeout(Duration::from_millis(10));
         }
         for machine in machines {

@@ -1,4 +1,4 @@
-//! Volumes on Debian's NFS server, which need a kernel that has both sides of it.
+//! Volumes on Debian's NFS server, which need a kernel with both the NFS client and server.
 
 use crate::machine::Machine;
 

@@ -1,4 +1,4 @@
-//! The Debian package, as its users get it.
+//! Tests the Debian package as users install it.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};

@@ -1,6 +1,6 @@
-//! Keeps this node as its assignment says: a driver for each task, a view for netd.
+//! Reconciles this node with its assignment: runs a driver for each task and passes the view to netd.
 //!
-//! Without an assignment it stops nothing. An assignment is on disk before anything follows from it.
+//! Without an assignment it stops nothing. An assignment is saved to disk before it is acted on.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,68 +17,69 @@ use tokio::sync::{Mutex, watch};
 use tokio::task::JoinSet;
 
 use crate::db::{Db, DbError};
-use crate::exec::{Exec, ExecError, Found, FoundStage};
-use crate::healths::Healths;
-use crate::report::{Outbox, with_causes};
+use crate::exec::{Exec, ExecError, RecoveredContainer, RecoveredStage};
+use crate::health_log::HealthLog;
+use crate::report::Outbox;
 use crate::step::{Cause, Ending, Local, Mounts, Stage};
-use crate::task::{Clock, Contents, Driver, Order, Tools, Wanted};
+use crate::task::{Clock, Contents, DesiredTask, Driver, DriverDeps, TaskAssignment};
+use skep_proto::error::with_causes;
 
-/// The first wait after a view could not be programmed whole; it doubles.
-const FIRST_PAUSE: Duration = Duration::from_millis(250);
-/// The longest.
-const LONGEST_PAUSE: Duration = Duration::from_secs(10);
+/// Initial retry delay after a view could not be fully programmed; it doubles each time.
+const INITIAL_BACKOFF: Duration = Duration::from_millis(250);
+/// Maximum retry delay.
+const MAX_BACKOFF: Duration = Duration::from_secs(10);
 
-/// Why an assignment is not taken.
+/// Why an assignment is rejected.
 #[derive(Debug, thiserror::Error)]
-pub enum Refused {
-    /// It is from a leader or a cluster of before.
-    #[error("it shows {offered:?}, but this node obeys {held:?} already")]
+pub enum AssignmentError {
+    /// It is from an earlier leader or cluster incarnation.
+    #[error("stale assignment: got {offered:?}, current is {held:?}")]
     Older {
-        /// What came.
+        /// The generation received.
         offered: Generation,
-        /// What is obeyed.
+        /// The current generation.
         held: Generation,
     },
-    /// A difference came before anything whole.
-    #[error("there is nothing it could be a difference to")]
+    /// A difference arrived before any full assignment.
+    #[error("received a difference before any full assignment")]
     NoBase,
-    /// It does not fit.
+    /// The difference does not apply to the current assignment.
     #[error(transparent)]
     Difference(#[from] skep_proto::difference::DifferenceError),
-    /// It could not be kept.
+    /// It could not be saved.
     #[error(transparent)]
     Db(#[from] DbError),
 }
 
-/// Why the agent cannot begin.
+/// Why the agent cannot start.
 #[derive(Debug, thiserror::Error)]
 pub enum AgentError {
-    /// What was remembered cannot be read.
+    /// The saved state cannot be read.
     #[error(transparent)]
     Db(#[from] DbError),
-    /// Containers cannot be found.
-    #[error("cannot find the containers of a former daemon: {0}")]
+    /// The existing containers cannot be recovered.
+    #[error("cannot recover the containers of the previous daemon: {0}")]
     Exec(#[from] ExecError),
 }
 
-/// From one look for tasks that are still there to the next.
-const LOOK: Duration = Duration::from_millis(20);
+/// Polling interval while waiting for tasks to be removed.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// The agent; clones are the same one.
+/// The agent; clones share the same state.
 pub(crate) struct Agent<E, K> {
-    tools: Arc<Tools<E, K>>,
+    tools: Arc<DriverDeps<E, K>>,
     state: Arc<Mutex<State>>,
-    /// What is obeyed; changed only by who holds the state.
+    /// The current assignment; changed only while `state` is locked.
     assignment: watch::Sender<Option<Arc<Assignment>>>,
     view: watch::Sender<Option<Arc<View>>>,
 }
 
 #[derive(Default)]
 struct State {
-    /// What is in the secrets and configs of its tasks: in memory only, told anew in each session.
+    /// The contents of its tasks' secrets and configs: in memory only, sent again in each session.
     contents: Contents,
-    drivers: BTreeMap<TaskId, watch::Sender<Wanted>>,
-    /// Found at the start, and waiting for a first assignment.
+    drivers: BTreeMap<TaskId, watch::Sender<DesiredTask>>,
+    /// Tasks recovered at startup, waiting for the first assignment.
     found: BTreeMap<TaskId, Local>,
     running: JoinSet<()>,
     /// The agent was stopped: a later assignment starts no driver.
@@ -86,8 +87,8 @@ struct State {
 }
 
 impl<E: Exec, K: Kernel> Agent<E, K> {
-    /// Finds what a former daemon left and goes on by the last assignment. Without one, everything goes on
-    /// as it is until there is one.
+    /// Recovers what the previous daemon left and resumes the last assignment. Without one, everything keeps running
+    /// unchanged until one arrives.
     pub(crate) async fn open(
         me: NodeId,
         exec: Arc<E>,
@@ -95,12 +96,12 @@ impl<E: Exec, K: Kernel> Agent<E, K> {
         db: Db,
         outbox: Arc<Outbox>,
     ) -> Result<Arc<Self>, AgentError> {
-        let tools = Arc::new(Tools {
+        let tools = Arc::new(DriverDeps {
             exec,
             netd,
             db,
             outbox,
-            healths: Healths::default(),
+            healths: HealthLog::default(),
             clock: Clock::new(),
         });
         let now = tools.clock.now();
@@ -120,7 +121,7 @@ impl<E: Exec, K: Kernel> Agent<E, K> {
             if !with_container.contains(&task)
                 && let Err(error) = tools.netd.detach(task).await
             {
-                tracing::warn!(task.id = %task, error = with_causes(&error), "left attached");
+                tracing::warn!(task.id = %task, error = with_causes(&error), "cannot detach a leftover task from its networks");
             }
         }
         let assignment = tools.db.assignment()?;
@@ -144,7 +145,7 @@ impl<E: Exec, K: Kernel> Agent<E, K> {
         Ok(agent)
     }
 
-    /// What is obeyed now.
+    /// Returns the generation of the current assignment.
     pub(crate) async fn held(&self) -> Option<Generation> {
         let _turn = self.state.lock().await;
         self.generation()
@@ -155,42 +156,49 @@ impl<E: Exec, K: Kernel> Agent<E, K> {
         held.as_ref().map(|held| held.generation)
     }
 
-    /// What is obeyed, for those who tell people about it.
+    /// Subscribes to the current assignment, for status reporting.
     pub(crate) fn assignment(&self) -> watch::Receiver<Option<Arc<Assignment>>> {
         self.assignment.subscribe()
     }
 
-    /// How well its containers are.
-    pub(crate) fn healths(&self) -> Healths {
+    /// Returns the health of its containers.
+    pub(crate) fn healths(&self) -> HealthLog {
         self.tools.healths.clone()
     }
 
-    /// Obeys a whole assignment from now on; it is durable when this returns.
-    pub(crate) async fn take_whole(&self, assignment: Assignment) -> Result<(), Refused> {
+    /// Applies a full assignment; it is durable when this returns.
+    pub(crate) async fn take_whole(&self, assignment: Assignment) -> Result<(), AssignmentError> {
         let mut state = self.state.lock().await;
         self.take(&mut state, assignment).await
     }
 
-    /// Holds a content for the assignment that comes next.
+    /// Stores the content of a secret or config for the next assignment.
     pub(crate) async fn take_content(&self, file: FileId, revision: u64, content: Content) {
         let mut state = self.state.lock().await;
         state.contents.insert((file, revision), content);
     }
 
-    /// Takes the step from the present assignment to the next.
-    pub(crate) async fn take_difference(&self, difference: Difference) -> Result<(), Refused> {
+    /// Applies a difference to the current assignment.
+    pub(crate) async fn take_difference(
+        &self,
+        difference: Difference,
+    ) -> Result<(), AssignmentError> {
         let mut state = self.state.lock().await;
-        let held = self.assignment.borrow().clone().ok_or(Refused::NoBase)?;
+        let held = self
+            .assignment
+            .borrow()
+            .clone()
+            .ok_or(AssignmentError::NoBase)?;
         let mut next = Assignment::clone(&held);
         apply_difference(&mut next, difference)?;
         self.take(&mut state, next).await
     }
 
-    async fn take(&self, state: &mut State, next: Assignment) -> Result<(), Refused> {
+    async fn take(&self, state: &mut State, next: Assignment) -> Result<(), AssignmentError> {
         let held = self.generation();
         let offered = next.generation;
         if let Some(held) = held.filter(|held| offered < *held) {
-            return Err(Refused::Older { offered, held });
+            return Err(AssignmentError::Older { offered, held });
         }
         self.tools.db.keep_assignment(&next).await?;
         if held.is_some_and(|held| held.incarnation != offered.incarnation) {
@@ -200,7 +208,7 @@ impl<E: Exec, K: Kernel> Agent<E, K> {
         Ok(())
     }
 
-    /// Tells netd and every driver; those that are missing are started.
+    /// Passes the assignment to netd and every driver, starting the missing drivers.
     fn spread(&self, state: &mut State, assignment: Assignment) {
         while state.running.try_join_next().is_some() {}
         let needed = assignment.contents();
@@ -211,14 +219,14 @@ impl<E: Exec, K: Kernel> Agent<E, K> {
             *held = Some(Arc::clone(&view));
             differs
         });
-        let mut orders: BTreeMap<TaskId, Wanted> = assignment
+        let mut orders: BTreeMap<TaskId, DesiredTask> = assignment
             .tasks
             .values()
             .map(|task| {
                 let ports = host_ports(&view, task.service);
                 let task = Arc::clone(task);
                 let contents = own_contents(&state.contents, &task);
-                let order = Order {
+                let order = TaskAssignment {
                     task,
                     ports,
                     contents,
@@ -238,7 +246,7 @@ impl<E: Exec, K: Kernel> Agent<E, K> {
         self.assignment.send_replace(Some(Arc::new(assignment)));
     }
 
-    fn order(&self, state: &mut State, id: TaskId, wanted: Wanted) {
+    fn order(&self, state: &mut State, id: TaskId, wanted: DesiredTask) {
         if let Some(driver) = state.drivers.get(&id) {
             driver.send_if_modified(|held| {
                 let differs = *held != wanted;
@@ -272,8 +280,8 @@ impl<E: Exec, K: Kernel> Agent<E, K> {
         });
     }
 
-    /// Obeys an assignment without tasks and networks, as a cluster of this `incarnation` would have it.
-    pub(crate) async fn end_all(&self, incarnation: u64) -> Result<(), Refused> {
+    /// Applies an empty assignment with the given cluster `incarnation`.
+    pub(crate) async fn end_all(&self, incarnation: u64) -> Result<(), AssignmentError> {
         let generation = Generation {
             incarnation,
             ..self.held().await.unwrap_or_default()
@@ -285,7 +293,7 @@ impl<E: Exec, K: Kernel> Agent<E, K> {
         .await
     }
 
-    /// Gives up every task and every network. `false` if some task is still there after `patience`.
+    /// Removes every task and network. Returns `false` if a task remains after the timeout `patience`.
     pub(crate) async fn give_up(&self, patience: Duration) -> bool {
         let held = self.held().await.unwrap_or_default();
         if let Err(error) = self.end_all(held.incarnation).await {
@@ -295,30 +303,30 @@ impl<E: Exec, K: Kernel> Agent<E, K> {
         }
         let gone = async {
             while !self.state.lock().await.drivers.is_empty() {
-                tokio::time::sleep(LOOK).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         };
         let ended = tokio::time::timeout(patience, gone).await.is_ok();
-        // It was told above, and may not have come to it yet: without tasks nothing has taken any time.
+        // netd was sent the empty view above but may not have applied it yet, since without tasks there was no wait.
         for failure in &self.tools.netd.withdraw().await.failures {
-            tracing::warn!(error = with_causes(failure), "a network is left here");
+            tracing::warn!(error = with_causes(failure), "cannot remove a network");
         }
         ended
     }
 
-    /// This node's containers.
+    /// Returns this node's container executor.
     pub(crate) fn exec(&self) -> &E {
         &self.tools.exec
     }
 
-    /// Tasks of which something may be here.
+    /// Returns the tasks that may have resources on this node.
     pub(crate) async fn known(&self) -> Vec<TaskId> {
         let state = self.state.lock().await;
         let known = state.drivers.keys().chain(state.found.keys());
         known.copied().collect()
     }
 
-    /// Ends all drivers where they stand; containers go on.
+    /// Aborts all drivers; containers keep running.
     pub(crate) async fn stop(&self) {
         let mut state = self.state.lock().await;
         state.stopped = true;
@@ -326,10 +334,10 @@ impl<E: Exec, K: Kernel> Agent<E, K> {
     }
 }
 
-/// A driver has ended: its task is forgotten, unless an assignment has named it again meanwhile.
+/// Handles the end of a driver: forgets its task, or returns a new driver if the task was assigned again meanwhile.
 async fn forget<E, K>(
     state: &Mutex<State>,
-    tools: &Arc<Tools<E, K>>,
+    tools: &Arc<DriverDeps<E, K>>,
     id: TaskId,
 ) -> Option<Driver<E, K>> {
     let mut state = state.lock().await;
@@ -352,15 +360,16 @@ async fn forget<E, K>(
     })
 }
 
-/// A found container says where its task stands; the database says that it was told to end.
-fn merged(known: Local, found: &Found) -> Local {
+/// Merges a recovered container, which gives the task's stage, with the database record, which says whether a stop was
+/// requested.
+fn merged(known: Local, found: &RecoveredContainer) -> Local {
     let stage = match (&found.stage, known.stage) {
-        // It was written after the container had ended: it knows as much and more.
-        (FoundStage::Ended(_), stage @ Stage::Ended(_)) => stage,
-        (FoundStage::Created, stage @ Stage::Ended(_)) => stage,
-        (FoundStage::Created, _) => Stage::Created,
-        (FoundStage::Running { pid }, _) => Stage::Running { pid: *pid },
-        (FoundStage::Ended(exit), _) => Stage::Ended(Ending {
+        // The record was written after the container exited, so it is at least as complete.
+        (RecoveredStage::Ended(_), stage @ Stage::Ended(_)) => stage,
+        (RecoveredStage::Created, stage @ Stage::Ended(_)) => stage,
+        (RecoveredStage::Created, _) => Stage::Created,
+        (RecoveredStage::Running { pid }, _) => Stage::Running { pid: *pid },
+        (RecoveredStage::Ended(exit), _) => Stage::Ended(Ending {
             cause: exit.code.map_or(Cause::Lost, Cause::Exited),
             error: exit.error.clone(),
         }),
@@ -370,7 +379,7 @@ fn merged(known: Local, found: &Found) -> Local {
         since: found.since,
         settled: known.settled,
         stopped: known.stopped,
-        killed: known.killed && matches!(found.stage, FoundStage::Ended(_)),
+        killed: known.killed && matches!(found.stage, RecoveredStage::Ended(_)),
         lacking: None,
         note: known.note,
         health: known.health,
@@ -386,7 +395,7 @@ fn merged(known: Local, found: &Found) -> Local {
     }
 }
 
-/// Those that a task needs.
+/// Returns the contents that a task needs.
 fn own_contents(held: &Contents, task: &AssignedTask) -> Contents {
     let keys = task.files.iter().map(|it| (it.file, it.revision));
     keys.filter_map(|key| Some((key, held.get(&key)?.clone())))
@@ -406,7 +415,7 @@ fn host_ports(view: &View, service: skep_proto::ids::ServiceId) -> Vec<HostPort>
     .collect()
 }
 
-/// The published port that cannot be opened, if that is what failed.
+/// Returns the published port that cannot be opened, if that is the failure.
 fn taken_port(failure: &NetError) -> Option<(Protocol, u16)> {
     let (NetError::PortTaken { port, protocol, .. } | NetError::PortLimit { port, protocol, .. }) =
         failure
@@ -421,9 +430,9 @@ fn taken_port(failure: &NetError) -> Option<(Protocol, u16)> {
     Some((protocol, *port))
 }
 
-/// Makes the kernel match the last view, and says which revisions stand.
+/// Programs the kernel to match the latest view and reports the applied revisions.
 async fn program_views<E: Exec, K: Kernel>(
-    tools: Arc<Tools<E, K>>,
+    tools: Arc<DriverDeps<E, K>>,
     me: NodeId,
     mut views: watch::Receiver<Option<Arc<View>>>,
 ) {
@@ -449,18 +458,15 @@ async fn program_views<E: Exec, K: Kernel>(
         };
         let acks = tools.netd.apply(me, view).await;
         for failure in &acks.failures {
-            tracing::warn!(
-                error = with_causes(failure),
-                "a network is not as it should be"
-            );
+            tracing::warn!(error = with_causes(failure), "cannot program a network");
         }
         tools
             .outbox
             .taken_ports(acks.failures.iter().filter_map(taken_port).collect());
         tools.outbox.networks(acks.revisions);
         pause = (!acks.failures.is_empty()).then(|| {
-            pause.map_or(FIRST_PAUSE, |pause| {
-                pause.saturating_mul(2).min(LONGEST_PAUSE)
+            pause.map_or(INITIAL_BACKOFF, |pause| {
+                pause.saturating_mul(2).min(MAX_BACKOFF)
             })
         });
     }

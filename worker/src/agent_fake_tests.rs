@@ -4,7 +4,7 @@ use super::*;
 
 /// A container in memory.
 #[derive(Clone, Debug)]
-pub(super) enum Made {
+pub(super) enum FakeStage {
     Created,
     Running,
     Ended(i32),
@@ -13,13 +13,13 @@ pub(super) enum Made {
 /// Containers in memory; they outlive the agent, as supervisors do.
 #[derive(Default)]
 pub(crate) struct FakeExec {
-    pub(super) containers: StdMutex<BTreeMap<TaskId, Made>>,
+    pub(super) containers: StdMutex<BTreeMap<TaskId, FakeStage>>,
     changed: watch::Sender<()>,
     /// Fetching goes on for ever.
     pub(super) no_image: AtomicBool,
     /// No exec process can be started.
     pub(super) paused: AtomicBool,
-    /// Kills work, and nobody is told.
+    /// Kills succeed, but no exit is reported.
     pub(super) silent: AtomicBool,
     /// The stop signal of the image is ignored.
     pub(super) deaf: AtomicBool,
@@ -32,7 +32,7 @@ pub(crate) struct FakeExec {
 }
 
 impl FakeExec {
-    pub(super) fn set(&self, task: TaskId, made: Made) {
+    pub(super) fn set(&self, task: TaskId, made: FakeStage) {
         self.containers.lock().unwrap().insert(task, made);
         self.changed.send_replace(());
     }
@@ -52,7 +52,7 @@ impl FakeExec {
 
     /// A program ends by itself.
     pub(crate) fn exit(&self, task: TaskId, code: i32) {
-        self.set(task, Made::Ended(code));
+        self.set(task, FakeStage::Ended(code));
     }
 }
 
@@ -71,18 +71,18 @@ impl Exec for FakeExec {
     async fn create(&self, task: &AssignedTask, _netns: &Path) -> Result<(), ExecError> {
         self.note("create");
         self.may_panic("create", task.id);
-        self.set(task.id, Made::Created);
+        self.set(task.id, FakeStage::Created);
         Ok(())
     }
 
-    async fn give(&self, _task: TaskId, files: Vec<GivenFile>) -> Result<(), ExecError> {
+    async fn give(&self, _task: TaskId, files: Vec<InjectedFile>) -> Result<(), ExecError> {
         files::give(self, &files)
     }
 
     async fn start(&self, task: TaskId) -> Result<i32, ExecError> {
         self.note("start");
         self.may_panic("start", task);
-        self.set(task, Made::Running);
+        self.set(task, FakeStage::Running);
         Ok(42)
     }
 
@@ -90,14 +90,14 @@ impl Exec for FakeExec {
         self.note("signal");
         // One that does not listen is signalled with 1.
         if signal != Some(1) && !self.deaf.load(Ordering::SeqCst) {
-            self.set(task, Made::Ended(143));
+            self.set(task, FakeStage::Ended(143));
         }
         Ok(())
     }
 
     async fn kill(&self, task: TaskId) -> Result<(), ExecError> {
         self.note("kill");
-        self.set(task, Made::Ended(137));
+        self.set(task, FakeStage::Ended(137));
         if self.silent.load(Ordering::SeqCst) {
             std::future::pending::<()>().await;
         }
@@ -108,7 +108,7 @@ impl Exec for FakeExec {
         let mut changed = self.changed.subscribe();
         loop {
             let found = self.containers.lock().unwrap().get(&task).cloned();
-            if let Some(Made::Ended(code)) = found {
+            if let Some(FakeStage::Ended(code)) = found {
                 return Exit {
                     code: Some(code),
                     at: WallTime::from_unix_millis(5),
@@ -125,13 +125,13 @@ impl Exec for FakeExec {
         plan: &ExecPlan,
         _within: Duration,
         _keep: usize,
-    ) -> Result<RunEnd, ExecError> {
+    ) -> Result<RunOutcome, ExecError> {
         self.note("run");
         let found = self.containers.lock().unwrap().get(&task).cloned();
-        if !matches!(found, Some(Made::Running)) || self.paused.load(Ordering::SeqCst) {
+        if !matches!(found, Some(FakeStage::Running)) || self.paused.load(Ordering::SeqCst) {
             return Err(ExecError::new("it does not run"));
         }
-        Ok(RunEnd {
+        Ok(RunOutcome {
             code: Some(0),
             output: plan.args.join(" ").into_bytes(),
         })
@@ -160,20 +160,20 @@ impl Exec for FakeExec {
         Ok(())
     }
 
-    async fn recover(&self) -> Result<Vec<Found>, ExecError> {
+    async fn recover(&self) -> Result<Vec<RecoveredContainer>, ExecError> {
         let containers = self.containers.lock().unwrap();
         Ok(containers
             .iter()
-            .map(|(task, made)| Found {
+            .map(|(task, made)| RecoveredContainer {
                 task: *task,
                 since: WallTime::from_unix_millis(1),
                 grace: Some(Duration::from_millis(20)),
                 has_mounts: false,
                 broken: None,
                 stage: match made {
-                    Made::Created => FoundStage::Created,
-                    Made::Running => FoundStage::Running { pid: 42 },
-                    Made::Ended(code) => FoundStage::Ended(Exit {
+                    FakeStage::Created => RecoveredStage::Created,
+                    FakeStage::Running => RecoveredStage::Running { pid: 42 },
+                    FakeStage::Ended(code) => RecoveredStage::Ended(Exit {
                         code: Some(*code),
                         at: WallTime::from_unix_millis(5),
                         error: String::new(),

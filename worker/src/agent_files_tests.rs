@@ -1,4 +1,4 @@
-//! Tasks with secrets and configs: what they wait for, what they are given, and what is on the disk.
+//! Tasks with secrets and configs: what they wait for, what they receive, and what is stored on disk.
 
 use skep_proto::assignment::AssignedFile;
 use skep_proto::ids::SecretId;
@@ -11,7 +11,7 @@ const SECRET: SecretId = SecretId::new(5);
 /// Cannot be shown.
 const UNFIT: &str = "unfit";
 
-pub(super) fn give(exec: &FakeExec, files: &[GivenFile]) -> Result<(), ExecError> {
+pub(super) fn give(exec: &FakeExec, files: &[InjectedFile]) -> Result<(), ExecError> {
     for file in files {
         let content = String::from_utf8_lossy(file.content.bytes());
         exec.note(&format!("give {} {content}", file.target));

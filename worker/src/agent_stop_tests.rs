@@ -1,4 +1,4 @@
-//! Tasks that are stopped, one that must not be, and a node that leaves.
+//! Stopping tasks, a task that must not be stopped, and a node that leaves.
 
 use skep_netd::names::Ns;
 use skep_proto::ids::NetworkId;
@@ -91,7 +91,7 @@ async fn a_cluster_that_was_restored_is_told_again_what_has_ended() {
 #[tokio::test]
 async fn an_unassigned_container_is_killed_after_its_stored_grace_period() {
     let mut node = Node::new().await;
-    node.exec.set(TASK, Made::Running);
+    node.exec.set(TASK, FakeStage::Running);
     node.exec.deaf.store(true, Ordering::SeqCst);
     node.restart().await;
     assert!(node.agent().give_up(Duration::from_secs(5)).await);
@@ -138,7 +138,7 @@ async fn a_panic_fails_its_task_and_no_other() {
         let status = node.reported(TASK, state).await;
         assert_eq!(status.error, format!("internal error: planted in {act}"));
         let left = node.exec.containers.lock().unwrap().get(&TASK).cloned();
-        assert!(matches!(left, None | Some(Made::Ended(_))), "{act}");
+        assert!(matches!(left, None | Some(FakeStage::Ended(_))), "{act}");
         let other = AssignedTask {
             id: TaskId::new(8),
             ..task(TaskState::Running)

@@ -1,4 +1,4 @@
-//! The agent with containers and a kernel in memory.
+//! Tests the agent with in-memory containers and a fake kernel.
 
 use std::path::Path;
 use std::sync::{Mutex as StdMutex, atomic::AtomicBool, atomic::Ordering};
@@ -12,8 +12,8 @@ use skep_proto::task::{Slot, TaskState, TaskStatus};
 use skep_proto::time::WallTime;
 
 use super::*;
-use crate::exec::runtime::{ExecPlan, RunEnd};
 use crate::health::Check;
+use skep_runtime::runtime::{ExecPlan, RunOutcome};
 
 #[path = "agent_fake_tests.rs"]
 mod fake;
@@ -21,9 +21,9 @@ mod fake;
 mod files;
 #[path = "agent_stop_tests.rs"]
 mod stop;
-use crate::exec::{Exit, GivenFile};
+use crate::exec::{Exit, InjectedFile};
 pub(crate) use fake::FakeExec;
-use fake::Made;
+use fake::FakeStage;
 
 /// A node whose daemon can die and come back.
 pub(crate) struct Node {
@@ -219,7 +219,10 @@ async fn an_older_assignment_is_refused() {
     let node = Node::new().await;
     node.obey(5, vec![task(TaskState::Running)]).await;
     let refused = node.agent().take_whole(assignment(4, vec![])).await;
-    assert!(matches!(refused, Err(Refused::Older { .. })), "{refused:?}");
+    assert!(
+        matches!(refused, Err(AssignmentError::Older { .. })),
+        "{refused:?}"
+    );
     assert_eq!(node.agent().held().await.unwrap().index, 5);
     node.reported(TASK, TaskState::Running).await;
 }
@@ -235,11 +238,14 @@ async fn a_difference_leads_from_one_assignment_to_the_next() {
         ..Difference::default()
     };
     let refused = node.agent().take_difference(difference(1, 2)).await;
-    assert!(matches!(refused, Err(Refused::NoBase)), "{refused:?}");
+    assert!(
+        matches!(refused, Err(AssignmentError::NoBase)),
+        "{refused:?}"
+    );
     node.obey(1, vec![]).await;
     let refused = node.agent().take_difference(difference(7, 8)).await;
     assert!(
-        matches!(refused, Err(Refused::Difference(_))),
+        matches!(refused, Err(AssignmentError::Difference(_))),
         "{refused:?}"
     );
     node.agent()
@@ -318,7 +324,7 @@ async fn one_that_was_told_to_end_has_shut_down_even_when_the_daemon_died_meanwh
 #[tokio::test]
 async fn without_an_assignment_nothing_is_stopped() {
     let mut node = Node::new().await;
-    node.exec.set(TASK, Made::Running);
+    node.exec.set(TASK, FakeStage::Running);
     node.restart().await;
     assert!(node.agent().state.lock().await.drivers.is_empty());
     assert!(node.exec.acts().is_empty());
@@ -330,7 +336,7 @@ async fn without_an_assignment_nothing_is_stopped() {
 #[tokio::test]
 async fn what_no_assignment_names_is_taken_away() {
     let mut node = Node::new().await;
-    node.exec.set(TASK, Made::Running);
+    node.exec.set(TASK, FakeStage::Running);
     node.restart().await;
     node.obey(1, vec![]).await;
     node.forgotten(TASK).await;

@@ -1,6 +1,7 @@
-//! Content of images between nodes: this node gives what it holds, and takes from those who hold it.
+//! Peer-to-peer transfer of image blobs: this node serves the blobs that it has and fetches others from nodes that have
+//! them.
 
-mod kept;
+mod cache;
 
 use std::io::{self, Read, Seek, SeekFrom};
 use std::net::SocketAddr;
@@ -15,25 +16,25 @@ use skep_proto::wire::{self, v1};
 use tokio::sync::{Semaphore, watch};
 use tonic::{Request, Response, Status};
 
-use self::kept::Kept;
+use self::cache::PeerCache;
 use crate::dial::Dial;
-use crate::exec::image::{BlobStream, Source, Store, Wanted};
 use crate::holders::Holders;
 use crate::members::Members;
+use skep_image::{BlobStream, ContentRef, Source, Store};
 
-/// Bytes of one chunk.
+/// Size of one chunk in bytes.
 const CHUNK: usize = 256 << 10;
-/// Chunks read at once for all other nodes, each on a thread that the daemon's own work needs too: a disk that hangs
-/// leaves it the rest of them, some 450.
-const READS: usize = 64;
-/// The most digests of one question.
-const MAX_ASKED: usize = 1000;
-/// For a node to answer whether it holds a blob.
-const PATIENCE: Duration = Duration::from_secs(3);
-/// Between two chunks of a blob.
-const SILENCE: Duration = Duration::from_secs(20);
+/// Maximum number of concurrent chunk reads for other nodes. Each takes a blocking thread that the daemon needs too; if
+/// the disk hangs, some 450 remain free.
+const MAX_READS: usize = 64;
+/// Maximum number of digests per request.
+const MAX_DIGESTS: usize = 1000;
+/// Timeout for a node's first response to a blob request.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
+/// Timeout between two chunks of a blob.
+const CHUNK_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Gives the store's blobs to other nodes of the cluster.
+/// Serves the store's blobs to other nodes of the cluster.
 #[derive(Clone, Debug)]
 pub struct BlobServer {
     store: Store,
@@ -42,12 +43,12 @@ pub struct BlobServer {
 }
 
 impl BlobServer {
-    /// For this store, to those who are `members`.
+    /// Creates a server for `store` that admits only `members`.
     pub fn new(store: Store, members: Members) -> Self {
         Self {
             store,
             members,
-            reads: Arc::new(Semaphore::new(READS)),
+            reads: Arc::new(Semaphore::new(MAX_READS)),
         }
     }
 }
@@ -62,13 +63,13 @@ impl v1::blobs_server::Blobs for BlobServer {
     ) -> Result<Response<Self::FetchStream>, Status> {
         self.members.admit(&request).await?;
         let request = request.into_inner();
-        let digest = asked(&request.digest)?;
+        let digest = parse_digest(&request.digest)?;
         if !self.store.has_blob(&digest) {
             return Err(Status::not_found(format!(
-                "this node does not hold {digest}"
+                "this node does not have blob {digest}"
             )));
         }
-        let given = Given {
+        let given = BlobReader {
             store: self.store.clone(),
             reads: Arc::clone(&self.reads),
             digest,
@@ -76,7 +77,7 @@ impl v1::blobs_server::Blobs for BlobServer {
             begun: false,
         };
         Ok(Response::new(
-            stream::try_unfold(given, Given::next).boxed(),
+            stream::try_unfold(given, BlobReader::next).boxed(),
         ))
     }
 
@@ -86,12 +87,14 @@ impl v1::blobs_server::Blobs for BlobServer {
     ) -> Result<Response<v1::HeldAnswer>, Status> {
         self.members.admit(&request).await?;
         let digests = request.into_inner().digests;
-        if digests.len() > MAX_ASKED {
-            return Err(Status::invalid_argument("more than 1000 digests at once"));
+        if digests.len() > MAX_DIGESTS {
+            return Err(Status::invalid_argument(
+                "more than 1000 digests in one request",
+            ));
         }
         let digests: Vec<Digest> = digests
             .iter()
-            .map(|bytes| asked(bytes))
+            .map(|bytes| parse_digest(bytes))
             .collect::<Result<_, _>>()?;
         let store = self.store.clone();
         let look = move || -> Vec<v1::HeldBlob> {
@@ -103,37 +106,37 @@ impl v1::blobs_server::Blobs for BlobServer {
             held.collect()
         };
         let blobs = tokio::task::spawn_blocking(look).await;
-        let blobs = blobs.map_err(|_| Status::unavailable("the daemon is ending"))?;
+        let blobs = blobs.map_err(|_| Status::unavailable("the daemon is shutting down"))?;
         Ok(Response::new(v1::HeldAnswer { blobs }))
     }
 }
 
-fn asked(bytes: &[u8]) -> Result<Digest, Status> {
+fn parse_digest(bytes: &[u8]) -> Result<Digest, Status> {
     wire::digest(bytes, "digest").map_err(|error| Status::invalid_argument(error.to_string()))
 }
 
-/// A blob on its way to another node. It is read as it is taken: one that a slow reader leaves lying holds neither a
-/// thread nor a file, however many there are.
-struct Given {
+/// A blob being streamed to another node. Chunks are read on demand, so stalled clients hold neither a thread nor a
+/// file, however many there are.
+struct BlobReader {
     store: Store,
     reads: Arc<Semaphore>,
     digest: Digest,
-    /// Of the next chunk.
+    /// Offset of the next chunk.
     offset: u64,
     begun: bool,
 }
 
-impl Given {
+impl BlobReader {
     async fn next(mut self) -> Result<Option<(v1::BlobChunk, Self)>, Status> {
         let turn = Arc::clone(&self.reads).acquire_owned().await;
         let (store, digest, offset) = (self.store.clone(), self.digest, self.offset);
         let read = tokio::task::spawn_blocking(move || {
-            // Until the disk has answered, also when the reader is gone.
+            // Hold the permit until the read returns, even if the client is gone.
             let _turn = turn;
             read(&store, &digest, offset)
         });
         let read = read.await;
-        let read = read.map_err(|_| Status::unavailable("the daemon is ending"))?;
+        let read = read.map_err(|_| Status::unavailable("the daemon is shutting down"))?;
         let (part, size) = read.map_err(|error| Status::internal(error.to_string()))?;
         if part.is_empty() && self.begun {
             return Ok(None);
@@ -149,7 +152,7 @@ impl Given {
     }
 }
 
-/// A chunk of a blob, and the size of the whole.
+/// Reads a chunk of a blob and returns it with the blob's total size.
 fn read(store: &Store, digest: &Digest, offset: u64) -> io::Result<(Vec<u8>, u64)> {
     let (mut file, size) = store.open_blob(digest).map_err(io::Error::other)?;
     file.seek(SeekFrom::Start(offset))?;
@@ -159,15 +162,15 @@ fn read(store: &Store, digest: &Digest, offset: u64) -> io::Result<(Vec<u8>, u64
     Ok((part, size))
 }
 
-/// Takes blobs from nodes that hold them.
+/// Fetches blobs from nodes that have them.
 #[derive(Clone)]
 pub struct Peers {
     dial: Dial,
-    /// The leader, while a session with it stands: it knows who holds what.
+    /// The leader, while a session with it is open. It knows which nodes have which images.
     leader: watch::Receiver<Option<SocketAddr>>,
-    /// Who is asked while it is not there.
+    /// The nodes to try while there is no leader.
     addresses: Arc<Mutex<Vec<SocketAddr>>>,
-    kept: Kept,
+    kept: PeerCache,
 }
 
 impl std::fmt::Debug for Peers {
@@ -181,17 +184,17 @@ impl std::fmt::Debug for Peers {
 type Client = v1::blobs_client::BlobsClient<tonic::transport::Channel>;
 
 impl Peers {
-    /// Nobody yet, save those that the leader names.
+    /// Creates a source that initially knows only the peers that the leader names.
     pub fn new(dial: Dial, leader: watch::Receiver<Option<SocketAddr>>) -> Self {
         Self {
             dial,
             leader,
             addresses: Arc::default(),
-            kept: Kept::default(),
+            kept: PeerCache::default(),
         }
     }
 
-    /// Says who is asked while there is no leader.
+    /// Sets the nodes to try while there is no leader.
     pub fn set(&self, addresses: Vec<SocketAddr>) {
         *self
             .addresses
@@ -206,7 +209,7 @@ impl Peers {
             .clone()
     }
 
-    /// Who holds an image, and what to say if none of them gives it.
+    /// Returns the nodes that have an image, and the error to report if none of them serves it.
     async fn holders(&self, image: Digest) -> (Vec<SocketAddr>, io::Error) {
         let leader = *self.leader.borrow();
         let said = match leader {
@@ -217,7 +220,7 @@ impl Peers {
             let reason = "no leader says who holds it, and no other node is known";
             return (self.addresses(), io::Error::other(reason));
         };
-        // Nobody, now and before: who can ask elsewhere does.
+        // `NotFound` if no node has or had it, so that the caller can try another source.
         let kind = match said.is_nobody() {
             true => io::ErrorKind::NotFound,
             false => io::ErrorKind::HostUnreachable,
@@ -238,7 +241,8 @@ impl Peers {
         self.first(holders, reason, digest, offset).await
     }
 
-    /// The first who has it. All nodes that miss an image would ask the same one first, so where to begin is drawn.
+    /// Fetches from the first holder that has the blob. Starts at a random one, so that not all nodes hit the same
+    /// holder.
     async fn first(
         &self,
         mut holders: Vec<SocketAddr>,
@@ -251,7 +255,8 @@ impl Peers {
             holders.rotate_left(first);
         }
         for address in holders {
-            let asked = tokio::time::timeout(PATIENCE, self.ask_one(address, digest, offset));
+            let asked =
+                tokio::time::timeout(RESPONSE_TIMEOUT, self.ask_one(address, digest, offset));
             last = match asked.await {
                 Ok(Ok(stream)) => return Ok(stream),
                 Ok(Err(error)) => io::Error::new(error.kind(), format!("{address}: {error}")),
@@ -282,11 +287,14 @@ impl Peers {
     }
 }
 
-/// Bytes of a blob as they come. A connection that gave all of it is given back.
-fn chunks(answer: tonic::Streaming<v1::BlobChunk>, back: (Kept, SocketAddr, Client)) -> BlobStream {
+/// Streams the bytes of a blob. After a complete transfer, the connection returns to the cache.
+fn chunks(
+    answer: tonic::Streaming<v1::BlobChunk>,
+    back: (PeerCache, SocketAddr, Client),
+) -> BlobStream {
     let bytes = stream::unfold(Some((answer, back)), |open| async move {
         let (mut chunks, back) = open?;
-        match tokio::time::timeout(SILENCE, chunks.message()).await {
+        match tokio::time::timeout(CHUNK_TIMEOUT, chunks.message()).await {
             Ok(Ok(Some(chunk))) => Some((Ok(chunk.bytes), Some((chunks, back)))),
             Ok(Ok(None)) => {
                 let (kept, address, client) = back;
@@ -312,7 +320,7 @@ impl Source for Peers {
     fn blob(
         &self,
         image: Digest,
-        wanted: Wanted,
+        wanted: ContentRef,
         offset: u64,
     ) -> BoxFuture<'_, io::Result<BlobStream>> {
         self.ask(image, wanted.digest(), offset).boxed()

@@ -1,4 +1,4 @@
-//! One node takes an image from another, over a real connection on loopback.
+//! One node fetches an image from another, over a real loopback connection.
 
 use skep_proto::channel::{Connection, Peer};
 use skep_proto::ids::{ClusterId, NodeId};
@@ -25,7 +25,7 @@ fn plain_dial() -> Dial {
     })
 }
 
-/// Nobody can be asked who is of the cluster.
+/// Returns a membership check that has no leader to query.
 fn unasked() -> Members {
     Members::new(plain_dial(), watch::channel(None).1)
 }
@@ -39,7 +39,7 @@ async fn serve(store: Store) -> SocketAddr {
     address
 }
 
-/// As the real door does for a caller with a certificate.
+/// Adds the peer identity, as the real server does for a caller with a certificate.
 fn with_certificate(mut request: Request<()>) -> Result<Request<()>, Status> {
     let peer = Some(Peer {
         node: NodeId::new(1),
@@ -246,7 +246,7 @@ async fn nobody_who_has_it_is_an_error_that_names_them() {
     let store = Store::open(directory.path()).unwrap();
     let peers = peers();
     let image = Digest([3; 32]);
-    let asked = peers.blob(image, Wanted::Manifest(image), 0).await;
+    let asked = peers.blob(image, ContentRef::Manifest(image), 0).await;
     let refused = asked.err().unwrap().to_string();
     assert!(refused.contains("no other node is known"), "{refused}");
     let address = serve(store.clone()).await;

@@ -1,6 +1,6 @@
-//! What this node remembers over a restart: its last assignment, how tasks ended, which managers there are.
+//! The worker's persistent state: its last assignment, how tasks ended, and the managers' addresses.
 //!
-//! What a supervisor knows (that a container runs, how it ended) is not written twice.
+//! What a supervisor already records (that a container runs, how it exited) is not duplicated here.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -29,8 +29,8 @@ const VERSION: u8 = Format::Positional as u8;
 const SINGLE: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("single");
 const TASKS: TableDefinition<'_, u128, &[u8]> = TableDefinition::new("tasks");
 
-/// For the last writes to end.
-const CLOSING: Duration = Duration::from_secs(5);
+/// How long to wait for the last writes when closing.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 const ASSIGNMENT: &str = "assignment";
 const MANAGERS: &str = "managers";
@@ -39,15 +39,15 @@ const MOVED: &str = "moved";
 /// Present once the records are in the tagged format.
 const MIGRATED: &str = "tagged";
 
-/// Why something is not remembered.
+/// An error of the worker database.
 #[derive(Debug, thiserror::Error)]
 pub enum DbError {
-    /// The database says no.
+    /// A database operation failed.
     #[error("cannot {act} in the worker database {FILE}: {source}")]
     Database {
-        /// What was tried.
+        /// The operation.
         act: &'static str,
-        /// Why not.
+        /// The cause.
         source: Box<redb::Error>,
     },
     /// A record that a later release wrote.
@@ -69,8 +69,8 @@ pub enum DbError {
         /// What is wrong with it.
         reason: String,
     },
-    /// The daemon ends.
-    #[error("the daemon is ending")]
+    /// The daemon is shutting down.
+    #[error("the daemon is shutting down")]
     Ending,
 }
 
@@ -91,35 +91,35 @@ fn unreadable(what: &'static str) -> impl Fn(RecordError) -> DbError {
     }
 }
 
-/// The database; clones are the same one.
+/// The worker database; clones share the same handle.
 #[derive(Clone, Debug)]
-pub struct Db(Arc<Held>);
+pub struct Db(Arc<DbInner>);
 
-/// A database that is opened again after a write that failed: until then it refuses everything.
+/// A database that is reopened after a failed write, because redb rejects every operation until then.
 #[derive(Debug)]
-struct Held {
+struct DbInner {
     path: PathBuf,
-    open: RwLock<Open>,
+    open: RwLock<OpenDatabase>,
     /// Whether records are written in the tagged format.
     tagged: AtomicBool,
 }
 
 #[derive(Debug)]
-struct Open {
-    /// How often it was opened.
+struct OpenDatabase {
+    /// How many times it has been opened.
     times: u64,
-    /// Nothing while it cannot be.
+    /// `None` while it cannot be reopened.
     database: Option<Database>,
 }
 
-impl Held {
+impl DbInner {
     fn open(path: PathBuf) -> Result<Self, redb::Error> {
         let mut database = Database::create(&path)?;
         database.check_integrity()?;
         let database = Some(database);
         Ok(Self {
             path,
-            open: RwLock::new(Open { times: 1, database }),
+            open: RwLock::new(OpenDatabase { times: 1, database }),
             tagged: AtomicBool::new(false),
         })
     }
@@ -137,11 +137,11 @@ impl Held {
         };
         let mut open = self.open.write().unwrap_or_else(PoisonError::into_inner);
         if open.times == times {
-            // Its file is locked as long as it is there.
+            // Drop the old handle first, because it holds the file lock.
             open.database = None;
             open.database = Some(Database::create(&self.path)?);
             open.times += 1;
-            tracing::info!("the worker's database is open again after a write that failed");
+            tracing::info!("reopened the worker database after a failed write");
         }
         open.database
             .as_ref()
@@ -150,14 +150,14 @@ impl Held {
 }
 
 impl Db {
-    /// Removes what a worker remembered below `root`; nothing happens where there is nothing.
+    /// Deletes the worker database below `root`, if there is one.
     ///
     /// # Errors
-    /// When the file cannot be removed.
+    /// Fails if the file cannot be removed.
     pub fn forget(root: &Path) -> Result<(), DbError> {
         match std::fs::remove_file(root.join(FILE)) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-                Err(failed("forget the cluster")(redb::Error::Io(error)))
+                Err(failed("delete the cluster state")(redb::Error::Io(error)))
             }
             _ => Ok(()),
         }
@@ -176,14 +176,14 @@ impl Db {
 
     /// Opens the file and reads every record once.
     fn open_checked(root: &Path) -> Result<Self, DbError> {
-        let held = Held::open(root.join(FILE)).map_err(failed("open"))?;
+        let held = DbInner::open(root.join(FILE)).map_err(failed("open"))?;
         let made = held.with(|database| {
             let writing = database.begin_write()?;
             writing.open_table(SINGLE)?;
             writing.open_table(TASKS)?;
             writing.commit().map_err(redb::Error::from)
         });
-        made.map_err(failed("make tables"))?;
+        made.map_err(failed("create tables"))?;
         let db = Self(Arc::new(held));
         let tagged = db.get(MIGRATED)?.is_some();
         db.0.tagged.store(tagged, Ordering::Relaxed);
@@ -212,8 +212,8 @@ impl Db {
         }
     }
 
-    /// Waits until nobody uses the database any more, so that it can be opened again. To be called on the last
-    /// one in use; what was being written may take a moment still.
+    /// Waits until the database is no longer in use, so that it can be opened again. Call it on the last handle; writes
+    /// in flight may take a moment to finish.
     pub async fn close(self) {
         let database = Arc::downgrade(&self.0);
         drop(self);
@@ -222,15 +222,15 @@ impl Db {
                 tokio::time::sleep(Duration::from_millis(2)).await;
             }
         };
-        if tokio::time::timeout(CLOSING, closed).await.is_err() {
-            tracing::warn!("the worker's database is still in use");
+        if tokio::time::timeout(CLOSE_TIMEOUT, closed).await.is_err() {
+            tracing::warn!("the worker database is still in use");
         }
     }
 
-    /// Keeps the assignment: it is durable when this returns.
+    /// Saves the assignment; it is durable when this returns.
     pub async fn keep_assignment(&self, assignment: &Assignment) -> Result<(), DbError> {
         let mut message = v1::Assignment::from(assignment);
-        // Passwords are not written down here: after a restart managers say them again.
+        // Registry credentials are not persisted; managers send them again after a restart.
         for task in &mut message.tasks {
             task.registry_auth = None;
         }
@@ -251,53 +251,54 @@ impl Db {
         assignment.map_err(unreadable("an assignment"))
     }
 
-    /// Keeps where managers are.
+    /// Saves the managers' addresses.
     pub async fn keep_managers(&self, managers: &[SocketAddr]) -> Result<(), DbError> {
         let bytes = ManagersRecord::new(managers).to_bytes(self.format());
         self.put(MANAGERS, bytes.map_err(unreadable("managers"))?)
             .await
     }
 
-    /// Where managers were.
+    /// Returns the saved addresses of the managers.
     pub fn managers(&self) -> Result<Vec<SocketAddr>, DbError> {
         let read = |bytes: Vec<u8>| ManagersRecord::from_bytes(&bytes)?.addresses();
         let managers = self.get(MANAGERS)?.map_or(Ok(Vec::new()), read);
         managers.map_err(unreadable("managers"))
     }
 
-    /// Remembers that this machine lost the address by which the node joined.
+    /// Records that this machine lost the address with which the node joined.
     pub(crate) async fn keep_moved(&self) -> Result<(), DbError> {
         self.put(MOVED, vec![VERSION]).await
     }
 
-    /// Whether it ever did.
+    /// Returns whether this machine has ever lost that address.
     pub(crate) fn has_moved(&self) -> Result<bool, DbError> {
         Ok(self.get(MOVED)?.is_some())
     }
 
-    /// Keeps the last drill: it is durable when this returns.
+    /// Saves the last drill; it is durable when this returns.
     pub(crate) async fn keep_drill(&self, record: &DrillRecord) -> Result<(), DbError> {
         let bytes = record.to_bytes(self.format());
         self.put(DRILL, bytes.map_err(unreadable("a drill"))?).await
     }
 
-    /// The last drill; none where another release wrote it down in another form: no drill outlives its daemon.
+    /// Returns the last drill, or `None` if another release saved it in another format. That is safe, since no drill
+    /// outlives its daemon.
     pub(crate) fn drill(&self) -> Result<Option<DrillRecord>, DbError> {
         let read = |bytes: Vec<u8>| match DrillRecord::from_bytes(&bytes) {
             Ok(record) => Some(record),
             Err(error) => {
-                tracing::warn!(%error, "what is written down of the last drill cannot be read");
+                tracing::warn!(%error, "cannot read the record of the last drill");
                 None
             }
         };
         Ok(self.get(DRILL)?.and_then(read))
     }
 
-    /// Keeps what no supervisor knows of a task.
+    /// Saves the part of a task's state that its supervisor does not record.
     pub async fn keep_task(&self, task: TaskId, local: &Local) -> Result<(), DbError> {
         let bytes = TaskRecord::new(local).to_bytes(self.format());
         let bytes = bytes.map_err(unreadable("a task"))?;
-        self.write("keep a task", move |writing| {
+        self.write("save a task", move |writing| {
             let mut table = writing.open_table(TASKS)?;
             table.insert(task.bits(), bytes.as_slice())?;
             Ok(())
@@ -305,9 +306,9 @@ impl Db {
         .await
     }
 
-    /// Forgets a task.
+    /// Deletes a task's record.
     pub async fn forget_task(&self, task: TaskId) -> Result<(), DbError> {
-        self.write("forget a task", move |writing| {
+        self.write("delete a task", move |writing| {
             let mut table = writing.open_table(TASKS)?;
             table.remove(task.bits())?;
             Ok(())
@@ -315,7 +316,7 @@ impl Db {
         .await
     }
 
-    /// What is kept of all tasks.
+    /// Returns the saved state of all tasks.
     pub fn tasks(&self, now: Moment) -> Result<Vec<(TaskId, Local)>, DbError> {
         let read = |database: &Database| -> Result<Vec<(u128, Vec<u8>)>, redb::Error> {
             let table = database.begin_read()?.open_table(TASKS)?;
@@ -338,7 +339,7 @@ impl Db {
     }
 
     async fn put(&self, key: &'static str, bytes: Vec<u8>) -> Result<(), DbError> {
-        self.write("keep a record", move |writing| {
+        self.write("save a record", move |writing| {
             let mut table = writing.open_table(SINGLE)?;
             table.insert(key, bytes.as_slice())?;
             Ok(())

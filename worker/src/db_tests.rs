@@ -1,4 +1,4 @@
-//! What is remembered over a restart.
+//! Tests the state that survives a restart.
 
 use std::sync::Arc;
 
@@ -121,7 +121,7 @@ async fn what_a_full_disk_refused_is_kept_once_there_is_room() {
         }
     }
     let refused = refused.expect("nothing fits for ever");
-    assert!(refused.contains("keep a task"), "{refused}");
+    assert!(refused.contains("save a task"), "{refused}");
     let last = TaskId::new(5_000);
     assert!(db.managers().is_ok(), "it can be read");
     std::fs::remove_file(&filler).unwrap();

@@ -1,27 +1,29 @@
-//! How this node reaches others of its cluster.
+//! How this node connects to other nodes of its cluster.
 
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+#[doc(hidden)]
+pub use crate::compat::in_dial::*;
 use futures_util::future::{BoxFuture, FutureExt};
 use skep_proto::channel::{self, Identity};
 use skep_proto::node::{Role, Roots};
 use tonic::transport::Channel;
 
-/// Opens a channel to a node, which must be in this role if one is given.
+/// Opens a channel to a node, which must have the role if one is given.
 pub type Dial =
     Arc<dyn Fn(SocketAddr, Option<Role>) -> BoxFuture<'static, io::Result<Channel>> + Send + Sync>;
 
-/// What this node's identity leads to; `None` while it has none.
-pub type Worn = Arc<dyn Fn() -> Option<Roots> + Send + Sync>;
+/// Returns the root certificates of this node's identity; `None` while it has no identity.
+pub type CurrentRoots = Arc<dyn Fn() -> Option<Roots> + Send + Sync>;
 
-/// Of `identity`, whatever it is at the time of a call.
-pub fn worn(identity: Identity) -> Worn {
+/// Returns a function that reads the roots of `identity` at the time of each call.
+pub fn current_roots(identity: Identity) -> CurrentRoots {
     Arc::new(move || Some(identity.roots()))
 }
 
-/// Both ends prove who they are; what `identity` holds at the time of a call counts.
+/// Returns a dialer that uses mutual TLS, with the credentials that `identity` holds at the time of each call.
 pub fn by_identity(identity: Identity) -> Dial {
     Arc::new(move |address, role| {
         let identity = identity.clone();

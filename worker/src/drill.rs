@@ -1,8 +1,8 @@
-//! Suffers a drill: fails on purpose, for a bounded time, and undoes it by itself.
+//! Runs drills on this node: injects a fault for a limited time and reverts it automatically.
 //!
-//! A drill is on this node's disk before it begins and is obeyed once, whatever managers say again. Its end needs
-//! nobody: a clock of this node ends it, and what it does lives in the daemon alone, so that a daemon that dies
-//! takes it along. It never touches anything but this node's own containers and its own table of rules.
+//! A drill is saved to disk before it starts and runs once, even if managers resend it. Ending it needs no manager: a
+//! local timer ends it, and the fault lives only in the daemon, so it disappears if the daemon dies. It touches only
+//! this node's own containers and its own firewall table.
 
 mod filler;
 
@@ -11,8 +11,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use skep_netd::{Cut, Kernel};
-use skep_proto::drill::{CutPorts, Failing, Fault, LASTS_AT_MOST, Undone};
+use skep_netd::{Kernel, Partition};
+use skep_proto::drill::{Fault, FaultTarget, MAX_DURATION, PartitionPorts, UndoReport};
 use skep_proto::ids::{DrillId, TaskId};
 use skep_proto::time::WallTime;
 use tokio::sync::{Mutex, watch};
@@ -23,45 +23,46 @@ use self::filler::{Filled, Filler};
 use crate::agent::Agent;
 use crate::db::{Db, DbError};
 use crate::exec::Exec;
-use crate::report::with_causes;
 use crate::task::wall_now;
+use skep_proto::error::with_causes;
 
-/// Starts the daemon again in place of this program, without a farewell; it returns only when that fails.
-pub type Again = Arc<dyn Fn() -> io::Error + Send + Sync>;
-/// Cuts this node off until what it gives is dropped.
-pub(crate) type Cutter = Arc<dyn Fn(&CutPorts) -> Result<Box<dyn Send>, String> + Send + Sync>;
+/// Re-executes the daemon without a graceful shutdown. Returns only on failure.
+pub type RestartFn = Arc<dyn Fn() -> io::Error + Send + Sync>;
+/// Partitions this node from the others until the returned guard is dropped.
+pub(crate) type PartitionFn =
+    Arc<dyn Fn(&PartitionPorts) -> Result<Box<dyn Send>, String> + Send + Sync>;
 
-/// While a node is down its containers are killed so often: one that was just being started is one more.
+/// Interval for killing containers while a node is down, which also catches those that were just starting.
 const KILL_EVERY: Duration = Duration::from_millis(250);
 
-/// What a drill does to a machine.
+/// The mechanisms with which drills inject faults.
 #[derive(Clone)]
-pub(crate) struct Means {
-    pub(crate) again: Again,
-    pub(crate) cutter: Cutter,
-    /// What is filled is the file system of this directory.
+pub(crate) struct FaultInjectors {
+    pub(crate) again: RestartFn,
+    pub(crate) cutter: PartitionFn,
+    /// A disk drill fills the file system of this directory.
     pub(crate) data_root: PathBuf,
 }
 
-/// What becomes free on a full disk is taken so often.
+/// Interval for refilling space that becomes free during a disk drill.
 const FILL_EVERY: Duration = Duration::from_millis(250);
 
-/// The real cut.
-pub(crate) fn cutter() -> Cutter {
-    Arc::new(|ports| match Cut::open(&ports.tcp, &ports.udp) {
+/// Returns the real network partitioner.
+pub(crate) fn cutter() -> PartitionFn {
+    Arc::new(|ports| match Partition::open(&ports.tcp, &ports.udp) {
         Ok(cut) => Ok(Box::new(cut) as Box<dyn Send>),
         Err(error) => Err(with_causes(&error)),
     })
 }
 
-/// What is kept of the last drill.
+/// The saved record of the last drill.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct DrillRecord {
     pub(crate) id: u128,
-    /// Wall time.
+    /// When it was accepted, in wall-clock time.
     pub(crate) accepted_ms: u64,
     pub(crate) fuse_ms: u64,
-    /// It starts the daemon again, so that a new daemon finds it undone.
+    /// The drill restarts the daemon, so a new daemon treats it as completed.
     pub(crate) restarts: bool,
     pub(crate) undone: Option<UndoneRecord>,
 }
@@ -76,22 +77,22 @@ pub(crate) struct UndoneRecord {
     pub(crate) error: String,
 }
 
-/// What is said of the last drill.
+/// The status of the last drill, as reported to managers.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct DrillNews {
+pub(crate) struct DrillStatus {
     pub(crate) id: DrillId,
-    pub(crate) undone: Option<Undone>,
-    /// This node was cut off: its session is to begin anew.
+    pub(crate) undone: Option<UndoReport>,
+    /// This node was partitioned, so its session must be reopened.
     pub(crate) was_cut: bool,
 }
 
-/// Obeys drills.
+/// Runs the drills that managers request.
 pub(crate) struct Drills<E, K> {
     agent: Arc<Agent<E, K>>,
     db: Db,
-    means: Means,
+    means: FaultInjectors,
     running: Mutex<Running>,
-    news: watch::Sender<Option<DrillNews>>,
+    news: watch::Sender<Option<DrillStatus>>,
 }
 
 #[derive(Default)]
@@ -109,11 +110,11 @@ fn since(accepted_ms: u64, now: WallTime) -> Duration {
 }
 
 impl<E: Exec, K: Kernel> Drills<E, K> {
-    /// Takes up what a former daemon wrote down: a drill in whose middle it ended has ended with it.
+    /// Loads the previous daemon's record. A drill that was in progress ended with that daemon.
     pub(crate) async fn open(
         agent: &Arc<Agent<E, K>>,
         db: &Db,
-        means: Means,
+        means: FaultInjectors,
     ) -> Result<Arc<Self>, DbError> {
         let mut kept = db.drill()?;
         if let Some(record) = kept.as_mut().filter(|record| record.undone.is_none()) {
@@ -121,7 +122,7 @@ impl<E: Exec, K: Kernel> Drills<E, K> {
             let error = match record.restarts {
                 true => String::new(),
                 false => {
-                    "the daemon of this node ended in the middle of it, and the failure with it"
+                    "the daemon of this node ended in the middle of the drill, which also reverted the failure"
                         .to_owned()
                 }
             };
@@ -137,7 +138,12 @@ impl<E: Exec, K: Kernel> Drills<E, K> {
         Ok(Arc::new(Self::new(agent, db, means, said)))
     }
 
-    fn new(agent: Arc<Agent<E, K>>, db: Db, means: Means, said: Option<DrillNews>) -> Self {
+    fn new(
+        agent: Arc<Agent<E, K>>,
+        db: Db,
+        means: FaultInjectors,
+        said: Option<DrillStatus>,
+    ) -> Self {
         let last = said.as_ref().map(|news| news.id);
         Self {
             agent,
@@ -151,12 +157,12 @@ impl<E: Exec, K: Kernel> Drills<E, K> {
         }
     }
 
-    /// What is to be said, now and whenever it changes.
-    pub(crate) fn news(&self) -> watch::Receiver<Option<DrillNews>> {
+    /// Subscribes to the drill status.
+    pub(crate) fn news(&self) -> watch::Receiver<Option<DrillStatus>> {
         self.news.subscribe()
     }
 
-    /// Obeys what managers say: a drill, once; or none, which ends the present one.
+    /// Applies the managers' order: starts a drill, at most once, or stops the current one on `None`.
     pub(crate) async fn take(self: &Arc<Self>, order: Option<Fault>) {
         let mut running = self.running.lock().await;
         let Some(fault) = order else {
@@ -174,11 +180,11 @@ impl<E: Exec, K: Kernel> Drills<E, K> {
             id: fault.id.bits(),
             accepted_ms: wall_now().unix_millis(),
             fuse_ms: millis(fault.fuse),
-            restarts: fault.what == Failing::Daemon,
+            restarts: fault.what == FaultTarget::Daemon,
             undone: None,
         };
         if let Err(error) = self.db.keep_drill(&record).await {
-            // What is not written down is not begun.
+            // A drill that cannot be saved does not start.
             let undone = undone(Duration::ZERO, Duration::ZERO, with_causes(&error));
             self.say(&fault, Some(undone));
             return;
@@ -190,7 +196,7 @@ impl<E: Exec, K: Kernel> Drills<E, K> {
         running.present = Some((stop, obeying));
     }
 
-    /// Says that this node cannot make a drill.
+    /// Reports that this node cannot run a drill.
     pub(crate) async fn refuse(&self, id: DrillId, error: String) {
         let mut running = self.running.lock().await;
         if running.last == Some(id) {
@@ -198,14 +204,14 @@ impl<E: Exec, K: Kernel> Drills<E, K> {
         }
         end(&mut running).await;
         running.last = Some(id);
-        self.news.send_replace(Some(DrillNews {
+        self.news.send_replace(Some(DrillStatus {
             id,
             undone: Some(undone(Duration::ZERO, Duration::ZERO, error)),
             was_cut: false,
         }));
     }
 
-    /// Ends the present drill, as the daemon does before it stops.
+    /// Stops the current drill. The daemon calls this before it shuts down.
     pub(crate) async fn stop(&self) {
         end(&mut *self.running.lock().await).await;
     }
@@ -219,14 +225,14 @@ impl<E: Exec, K: Kernel> Drills<E, K> {
         let failed_after = accepted.elapsed();
         let done = match burnt {
             true => self.fail(&fault, &stop).await,
-            false => Err("it was called off before it began".to_owned()),
+            false => Err("the drill was called off before it started".to_owned()),
         };
-        // What was never made did not last.
+        // A fault that was never injected has no duration.
         let undone = match done {
             Ok(took) => undone(failed_after + took, accepted.elapsed(), String::new()),
             Err(error) => undone(failed_after, failed_after, error),
         };
-        tracing::warn!(drill.id = %fault.id, error = undone.error, "a drill is over");
+        tracing::warn!(drill.id = %fault.id, error = undone.error, "a drill has ended");
         let record = DrillRecord {
             undone: Some(UndoneRecord {
                 failed_after_ms: millis(undone.failed_after),
@@ -238,39 +244,39 @@ impl<E: Exec, K: Kernel> Drills<E, K> {
         if let Err(error) = self.db.keep_drill(&record).await {
             tracing::warn!(
                 error = with_causes(&error),
-                "cannot write down that a drill is over"
+                "cannot save the end of a drill"
             );
         }
         self.say(&fault, Some(undone));
     }
 
-    /// Gives how long it took until the failure was there.
+    /// Injects the fault until it is over. Returns how long it took to take effect.
     async fn fail(&self, fault: &Fault, stop: &CancellationToken) -> Result<Duration, String> {
         let over = async {
             tokio::select! {
-                () = tokio::time::sleep(fault.lasts.min(LASTS_AT_MOST)) => {}
+                () = tokio::time::sleep(fault.lasts.min(MAX_DURATION)) => {}
                 () = stop.cancelled() => {}
             }
         };
         match &fault.what {
-            Failing::Task(task) => self.kill(*task).await.map(|()| Duration::ZERO),
-            Failing::Daemon => {
+            FaultTarget::Task(task) => self.kill(*task).await.map(|()| Duration::ZERO),
+            FaultTarget::Daemon => {
                 let error = (self.means.again)();
-                Err(format!("the daemon cannot start again: {error}"))
+                Err(format!("cannot restart the daemon: {error}"))
             }
-            Failing::Link(ports) => {
+            FaultTarget::Link(ports) => {
                 let cut = self.cut(ports).await?;
                 over.await;
                 drop(cut);
                 Ok(Duration::ZERO)
             }
-            Failing::Disk(fill) => {
+            FaultTarget::Disk(fill) => {
                 let (root, fill) = (self.means.data_root.clone(), *fill);
                 let filler = off_runtime(move || Filler::open(&root, fill)).await?;
                 full(filler, over).await
             }
-            Failing::Node(ports) => {
-                // Silence first: nobody is to hear of the containers' end.
+            FaultTarget::Node(ports) => {
+                // Partition first, so that managers do not learn that the containers exited.
                 let cut = self.cut(ports).await?;
                 tokio::select! {
                     () = over => {}
@@ -282,32 +288,32 @@ impl<E: Exec, K: Kernel> Drills<E, K> {
         }
     }
 
-    async fn cut(&self, ports: &CutPorts) -> Result<Box<dyn Send>, String> {
+    async fn cut(&self, ports: &PartitionPorts) -> Result<Box<dyn Send>, String> {
         let (cutter, ports) = (Arc::clone(&self.means.cutter), ports.clone());
         off_runtime(move || cutter(&ports)).await
     }
 
     async fn kill(&self, task: TaskId) -> Result<(), String> {
         let killed = self.agent.exec().kill(task).await;
-        killed.map_err(|error| format!("cannot kill it: {error}"))
+        killed.map_err(|error| format!("cannot kill the task: {error}"))
     }
 
-    /// Kills whatever runs here, for ever.
+    /// Keeps killing every container on this node; never returns.
     async fn kill_on(&self) {
         loop {
             for task in self.agent.known().await {
-                // One that does not run yet, or any more, has nothing to be killed.
+                // Fails for a task that is not running yet, or no longer.
                 if let Err(error) = self.agent.exec().kill(task).await {
-                    tracing::debug!(task.id = %task, %error, "not killed");
+                    tracing::debug!(task.id = %task, %error, "cannot kill the task");
                 }
             }
             tokio::time::sleep(KILL_EVERY).await;
         }
     }
 
-    fn say(&self, fault: &Fault, undone: Option<Undone>) {
-        let cuts = matches!(fault.what, Failing::Link(_) | Failing::Node(_));
-        self.news.send_replace(Some(DrillNews {
+    fn say(&self, fault: &Fault, undone: Option<UndoReport>) {
+        let cuts = matches!(fault.what, FaultTarget::Link(_) | FaultTarget::Node(_));
+        self.news.send_replace(Some(DrillStatus {
             id: fault.id,
             was_cut: cuts && undone.is_some(),
             undone,
@@ -315,8 +321,8 @@ impl<E: Exec, K: Kernel> Drills<E, K> {
     }
 }
 
-/// Takes what is free, and what becomes free, until it is over; then gives it back. Says how long it took until
-/// nothing was left: no time, where it never came to that.
+/// Keeps the file system full until `over` completes, then frees the space. Returns how long it took to fill, or zero
+/// if it never became full.
 async fn full(mut filler: Filler, over: impl Future<Output = ()>) -> Result<Duration, String> {
     tokio::pin!(over);
     let (begin, mut took) = (Instant::now(), None);
@@ -352,26 +358,26 @@ async fn off_runtime<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, String> + Send + 'static,
 ) -> Result<T, String> {
     let done = tokio::task::spawn_blocking(work).await;
-    done.unwrap_or_else(|_| Err("the daemon is ending".to_owned()))
+    done.unwrap_or_else(|_| Err("the daemon is shutting down".to_owned()))
 }
 
 async fn end(running: &mut Running) {
     if let Some((stop, obeying)) = running.present.take() {
         stop.cancel();
-        // It only fails when it was broken off, and then there is nothing to wait for.
+        // This fails only if the task was aborted, and then there is nothing to wait for.
         let _ = obeying.await;
     }
 }
 
-fn undone(failed_after: Duration, undone_after: Duration, error: String) -> Undone {
-    Undone {
+fn undone(failed_after: Duration, undone_after: Duration, error: String) -> UndoReport {
+    UndoReport {
         failed_after,
         undone_after,
         error,
     }
 }
 
-fn news(record: &DrillRecord) -> DrillNews {
+fn news(record: &DrillRecord) -> DrillStatus {
     let of_record = |it: &UndoneRecord| {
         undone(
             Duration::from_millis(it.failed_after_ms),
@@ -379,7 +385,7 @@ fn news(record: &DrillRecord) -> DrillNews {
             it.error.clone(),
         )
     };
-    DrillNews {
+    DrillStatus {
         id: DrillId::new(record.id),
         undone: record.undone.as_ref().map(of_record),
         was_cut: false,

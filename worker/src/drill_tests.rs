@@ -1,4 +1,4 @@
-//! Drills on a node in memory: obeyed once, undone by themselves, and taken along by a daemon that dies.
+//! Drills on an in-memory node: they run once, revert automatically, and end if the daemon dies.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -14,7 +14,7 @@ const SHORT: Duration = Duration::from_millis(30);
 /// Longer than any test.
 const LONG: Duration = Duration::from_secs(300);
 
-type Suffering = Arc<Drills<FakeExec, FakeKernel>>;
+type FakeDrills = Arc<Drills<FakeExec, FakeKernel>>;
 
 /// Counts what a drill does to the machine.
 #[derive(Clone, Default)]
@@ -24,9 +24,9 @@ struct Machine {
     data_root: PathBuf,
 }
 
-struct Held(Arc<AtomicUsize>);
+struct PartitionGuard(Arc<AtomicUsize>);
 
-impl Drop for Held {
+impl Drop for PartitionGuard {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::SeqCst);
     }
@@ -37,18 +37,18 @@ impl Machine {
         self.cuts.load(Ordering::SeqCst)
     }
 
-    async fn drills(&self, node: &Node) -> Suffering {
+    async fn drills(&self, node: &Node) -> FakeDrills {
         let (agent, db) = (node.agent.clone().unwrap(), node.db.clone().unwrap());
         let (cuts, restarts) = (Arc::clone(&self.cuts), Arc::clone(&self.restarts));
         let again = move || {
             restarts.fetch_add(1, Ordering::SeqCst);
             io::Error::other("it is a test")
         };
-        let cutter = move |_: &CutPorts| {
+        let cutter = move |_: &PartitionPorts| {
             cuts.fetch_add(1, Ordering::SeqCst);
-            Ok(Box::new(Held(Arc::clone(&cuts))) as Box<dyn Send>)
+            Ok(Box::new(PartitionGuard(Arc::clone(&cuts))) as Box<dyn Send>)
         };
-        let means = Means {
+        let means = FaultInjectors {
             again: Arc::new(again),
             cutter: Arc::new(cutter),
             data_root: self.data_root.clone(),
@@ -58,11 +58,11 @@ impl Machine {
 }
 
 /// One that was never told anything.
-pub(crate) fn idle(node: &Node) -> Suffering {
+pub(crate) fn idle(node: &Node) -> FakeDrills {
     let (agent, db) = (node.agent.clone().unwrap(), node.db.clone().unwrap());
     let again = || io::Error::other("it is a test");
-    let cutter = |_: &CutPorts| Err("it is a test".to_owned());
-    let means = Means {
+    let cutter = |_: &PartitionPorts| Err("it is a test".to_owned());
+    let means = FaultInjectors {
         again: Arc::new(again),
         cutter: Arc::new(cutter),
         data_root: PathBuf::new(),
@@ -70,7 +70,7 @@ pub(crate) fn idle(node: &Node) -> Suffering {
     Arc::new(Drills::new(agent, db, means, None))
 }
 
-fn fault(id: u128, what: Failing, lasts: Duration) -> Fault {
+fn fault(id: u128, what: FaultTarget, lasts: Duration) -> Fault {
     Fault {
         id: DrillId::new(id),
         fuse: SHORT,
@@ -79,7 +79,7 @@ fn fault(id: u128, what: Failing, lasts: Duration) -> Fault {
     }
 }
 
-async fn said(drills: &Suffering, is: impl Fn(&DrillNews) -> bool) -> DrillNews {
+async fn said(drills: &FakeDrills, is: impl Fn(&DrillStatus) -> bool) -> DrillStatus {
     let mut news = drills.news();
     let found = news.wait_for(|news| news.as_ref().is_some_and(&is));
     let found = tokio::time::timeout(SOON, found).await.unwrap().unwrap();
@@ -106,7 +106,7 @@ async fn with_a_task() -> Node {
 }
 
 /// The daemon dies: nothing of it goes on, and nothing more is written down.
-async fn dies(drills: Suffering) {
+async fn dies(drills: FakeDrills) {
     let present = drills.running.lock().await.present.take();
     let (_, obeying) = present.unwrap();
     obeying.abort();
@@ -117,7 +117,7 @@ async fn dies(drills: Suffering) {
 async fn a_task_is_killed_once_however_often_it_is_said() {
     let (node, machine) = (with_a_task().await, Machine::default());
     let drills = machine.drills(&node).await;
-    let order = fault(1, Failing::Task(TASK), Duration::ZERO);
+    let order = fault(1, FaultTarget::Task(TASK), Duration::ZERO);
     drills.take(Some(order.clone())).await;
     assert_eq!(said(&drills, |_| true).await.id, DrillId::new(1));
     let over = said(&drills, |news| news.undone.is_some()).await;
@@ -146,7 +146,7 @@ async fn a_task_is_killed_once_however_often_it_is_said() {
 async fn a_cut_ends_by_itself_and_when_it_is_called_off() {
     let (node, machine) = (with_a_task().await, Machine::default());
     let drills = machine.drills(&node).await;
-    let link = || Failing::Link(CutPorts::default());
+    let link = || FaultTarget::Link(PartitionPorts::default());
     drills.take(Some(fault(1, link(), SHORT))).await;
     let over = said(&drills, |news| news.undone.is_some()).await;
     let undone = over.undone.unwrap();
@@ -167,7 +167,7 @@ async fn a_cut_ends_by_itself_and_when_it_is_called_off() {
     let local = node.agent.as_ref().unwrap().exec().recover().await.unwrap();
     assert!(matches!(
         local[0].stage,
-        crate::exec::FoundStage::Running { .. }
+        crate::exec::RecoveredStage::Running { .. }
     ));
 }
 
@@ -175,7 +175,7 @@ async fn a_cut_ends_by_itself_and_when_it_is_called_off() {
 async fn a_node_that_is_down_is_cut_off_and_its_containers_are_killed() {
     let (node, machine) = (with_a_task().await, Machine::default());
     let drills = machine.drills(&node).await;
-    let down = Failing::Node(CutPorts::default());
+    let down = FaultTarget::Node(PartitionPorts::default());
     drills.take(Some(fault(1, down, LONG))).await;
     node.reported(TASK, TaskState::Failed).await;
     assert_eq!(machine.cuts(), 1);
@@ -198,14 +198,14 @@ async fn a_node_that_is_down_is_cut_off_and_its_containers_are_killed() {
 async fn what_cannot_be_cut_is_said_and_kills_nothing() {
     let node = with_a_task().await;
     let drills = idle(&node);
-    let down = Failing::Node(CutPorts::default());
+    let down = FaultTarget::Node(PartitionPorts::default());
     drills.take(Some(fault(1, down, LONG))).await;
     let over = said(&drills, |news| news.undone.is_some()).await;
     assert_eq!(over.undone.unwrap().error, "it is a test");
     let found = node.agent.as_ref().unwrap().exec().recover().await.unwrap();
     assert!(matches!(
         found[0].stage,
-        crate::exec::FoundStage::Running { .. }
+        crate::exec::RecoveredStage::Running { .. }
     ));
 }
 
@@ -215,7 +215,7 @@ async fn a_daemon_starts_again_once() {
     let drills = machine.drills(&node).await;
     let order = Fault {
         fuse: LONG,
-        ..fault(1, Failing::Daemon, Duration::ZERO)
+        ..fault(1, FaultTarget::Daemon, Duration::ZERO)
     };
     // It is written down before it happens.
     let before = node.db.as_ref().unwrap().drill().unwrap();
@@ -236,7 +236,7 @@ async fn a_daemon_starts_again_once() {
 async fn a_cut_goes_with_the_daemon_and_does_not_come_back() {
     let (node, machine) = (with_a_task().await, Machine::default());
     let drills = machine.drills(&node).await;
-    let order = fault(1, Failing::Link(CutPorts::default()), LONG);
+    let order = fault(1, FaultTarget::Link(PartitionPorts::default()), LONG);
     drills.take(Some(order.clone())).await;
     until("it is cut off", || machine.cuts() == 1).await;
     dies(drills).await;
@@ -252,7 +252,7 @@ async fn a_cut_goes_with_the_daemon_and_does_not_come_back() {
 async fn one_that_is_not_understood_is_refused_and_ends_the_one_before() {
     let (node, machine) = (with_a_task().await, Machine::default());
     let drills = machine.drills(&node).await;
-    let link = Failing::Link(CutPorts::default());
+    let link = FaultTarget::Link(PartitionPorts::default());
     drills.take(Some(fault(1, link.clone(), LONG))).await;
     until("it is cut off", || machine.cuts() == 1).await;
     let refuse = || drills.refuse(DrillId::new(2), "of another kind".into());
@@ -262,7 +262,7 @@ async fn one_that_is_not_understood_is_refused_and_ends_the_one_before() {
     let undone = over.undone.unwrap();
     assert_eq!(undone.error, "of another kind");
     assert_eq!(undone.failed_after, undone.undone_after);
-    // It is said once, and obeyed in no other form.
+    // The refusal is reported once, and the same drill is not run if it is resent in another form.
     let before = drills.news();
     refuse().await;
     drills.take(Some(fault(2, link, LONG))).await;
@@ -284,19 +284,19 @@ async fn a_disk_is_full_until_it_is_over_and_a_daemon_that_dies_takes_that_along
         shared: true,
     };
     drills
-        .take(Some(fault(1, Failing::Disk(fill), SHORT)))
+        .take(Some(fault(1, FaultTarget::Disk(fill), SHORT)))
         .await;
     let over = said(&drills, |news| news.undone.is_some()).await;
     let undone = over.undone.unwrap();
     assert_eq!(undone.error, "");
     assert!(!over.was_cut && undone.undone_after >= undone.failed_after + SHORT);
-    // One that its machine cannot make, and that nobody allowed.
+    // A drill that would fill the root file system without permission.
     let system = Machine {
         data_root: "/".into(),
         ..Machine::default()
     };
     let drills = system.drills(&node).await;
-    let own = Failing::Disk(Fill::default());
+    let own = FaultTarget::Disk(Fill::default());
     drills.take(Some(fault(2, own, LONG))).await;
     let over = said(&drills, |news| {
         news.id == DrillId::new(2) && news.undone.is_some()

@@ -1,30 +1,30 @@
-//! What this machine's kernel has of what containers and networks need. Reads, loads nothing.
+//! Detects the kernel features that containers and networks need. Read-only: loads no modules.
 
 use std::cell::LazyCell;
 use std::path::Path;
 
-use crate::exec::cgroup::{Hierarchies, Layout};
+use skep_runtime::cgroup::{Hierarchies, Layout};
 
-/// Something that the kernel has or has not.
+/// A kernel feature and its availability.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Feature {
     /// Its name.
     pub name: &'static str,
-    /// Whether it is there, built in or as a module.
+    /// Whether it is available, built in or as a module.
     pub presence: Presence,
 }
 
-/// Whether something is there.
+/// Whether a feature is available.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Presence {
-    /// It is there, or can be loaded.
+    /// Present or loadable.
     Found,
-    /// It is not.
+    /// Not available.
     Missing,
 }
 
-/// Names as users know them, the kernel's modules, and a function of each by which one that is built in is known where
-/// no list of modules is installed.
+/// For each feature: its common name, its kernel module, and a symbol that identifies it as built in when no module
+/// list is installed.
 const FEATURES: [(&str, &str, &str); 6] = [
     ("overlay", "overlay", "ovl_fill_super"),
     ("bridge", "bridge", "br_dev_setup"),
@@ -34,7 +34,7 @@ const FEATURES: [(&str, &str, &str); 6] = [
     ("conntrack", "nf_conntrack", "nf_conntrack_in"),
 ];
 
-/// Looks for each feature.
+/// Detects each feature.
 pub fn features() -> Vec<Feature> {
     let read = |path: &Path| std::fs::read_to_string(path).unwrap_or_default();
     let release = rustix::system::uname()
@@ -48,7 +48,7 @@ pub fn features() -> Vec<Feature> {
     ];
     let loaded = |module: &str| Path::new("/sys/module").join(module).exists();
     let systems = read(Path::new("/proc/filesystems"));
-    // Some megabytes, which most machines need not read.
+    // Several megabytes, so read it only if needed.
     let symbols = LazyCell::new(|| read(Path::new("/proc/kallsyms")));
     let find = |(name, module, symbol): (&'static str, &str, &str)| {
         let present = loaded(module)
@@ -65,7 +65,7 @@ pub fn features() -> Vec<Feature> {
     FEATURES.into_iter().map(find).collect()
 }
 
-/// How control groups are mounted, and the controllers that containers get limits by.
+/// Returns the cgroup layout and the controllers available for container limits.
 pub fn control_groups() -> (&'static str, Vec<String>) {
     let Ok(found) = Hierarchies::detect() else {
         return ("", Vec::new());
@@ -88,7 +88,7 @@ pub fn control_groups() -> (&'static str, Vec<String>) {
     (layout, controllers)
 }
 
-/// Whether a list of module files names a module: the kernel takes `-` and `_` for the same.
+/// Returns whether a list of module files includes a module. The kernel treats `-` and `_` as equal.
 fn lists(list: &str, module: &str) -> bool {
     let file = |line: &str| {
         let path = line.split(':').next().unwrap_or(line);
@@ -104,7 +104,7 @@ fn mounts(systems: &str, name: &str) -> bool {
         .any(|line| line.split_whitespace().next_back() == Some(name))
 }
 
-/// Whether a function is in the kernel's table of symbols: address, kind, name, and its module if it has one.
+/// Returns whether a function is in the kernel symbol table, whose lines are: address, type, name and optional module.
 fn knows(symbols: &str, function: &str) -> bool {
     symbols
         .lines()

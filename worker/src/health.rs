@@ -1,34 +1,37 @@
-//! Whether a running container is well, by the tests that were run in it. Pure: time comes in.
+//! Derives a running container's health from its health check results. Pure: the time is passed in.
 //!
-//! The rules are Docker's: a container is starting until its first success; after so many failures in a row it is
-//! not well; failures within the start period do not count, and the period ends with the first success.
+//! The rules are Docker's: a container is starting until its first success, and unhealthy after `retries` consecutive
+//! failures. Failures in the start period do not count, and the first success ends that period.
 
 use std::time::Duration;
 
 use skep_proto::spec::health::{INTERVAL, RETRIES, START_INTERVAL, TIMEOUT};
 use skep_proto::spec::{HealthCheck, HealthTest};
 
+#[doc(hidden)]
+pub use crate::compat::in_health::*;
 use crate::step::Moment;
 
 /// A check with all defaults filled in.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Check {
-    /// The program inside and its arguments.
+    /// The program to run in the container, and its arguments.
     pub command: Vec<String>,
-    /// From the end of a test to the next.
+    /// Time from the end of one check to the next.
     pub interval: Duration,
-    /// A test that takes longer has failed.
+    /// A check that takes longer fails.
     pub timeout: Duration,
-    /// Failures in a row.
+    /// Consecutive failures before the container is unhealthy.
     pub retries: u32,
-    /// Failures do not count for so long.
+    /// Time after the start during which failures do not count.
     pub start_period: Duration,
-    /// From test to test in that time.
+    /// Time between checks during the start period.
     pub start_interval: Duration,
 }
 
 impl Check {
-    /// The service's check; what it leaves out is the image's, then the default. None where nothing is tested.
+    /// Merges the service's check with the image's and then with the defaults. Returns `None` if there is no check or
+    /// it is disabled.
     pub fn of(service: Option<&HealthCheck>, image: Option<&HealthCheck>) -> Option<Self> {
         let none = HealthCheck::default();
         let (own, image) = (service.unwrap_or(&none), image.unwrap_or(&none));
@@ -52,16 +55,16 @@ impl Check {
     }
 }
 
-/// How a test ended.
+/// The result of one health check.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Outcome {
     /// Exit code 0.
     Well,
-    /// Anything else; why, for a person.
+    /// Any other result, with a message for the user.
     Failed(String),
 }
 
-/// What the tests of a container have shown.
+/// The health state of a container.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Health {
     check: Check,
@@ -73,9 +76,9 @@ pub struct Health {
 }
 
 impl Health {
-    /// Of a container that has begun now, or that a daemon found; `was_well` says that a test has succeeded before.
-    pub fn begin(check: Check, now: Moment, was_well: Known) -> Self {
-        let well = was_well == Known::Well;
+    /// Starts tracking a newly started or recovered container. `was_well` says whether a check has succeeded before.
+    pub fn begin(check: Check, now: Moment, was_well: PriorHealth) -> Self {
+        let well = was_well == PriorHealth::Well;
         let mut health = Self {
             check,
             started: now,
@@ -88,32 +91,32 @@ impl Health {
         health
     }
 
-    /// What is tested.
+    /// Returns the health check's settings.
     pub fn check(&self) -> &Check {
         &self.check
     }
 
-    /// When the next test is due.
+    /// Returns when the next check is due.
     pub fn next(&self) -> Moment {
         self.next
     }
 
-    /// Whether a test has succeeded.
+    /// Returns whether a check has succeeded.
     pub fn is_well(&self) -> bool {
         self.well
     }
 
-    /// Tests in a row that failed and counted.
+    /// Returns the number of consecutive failures that count.
     pub fn failures(&self) -> u32 {
         self.failures
     }
 
-    /// What the last test that failed said; empty when none did.
+    /// Returns the message of the last failed check; empty if there is none.
     pub fn last(&self) -> &str {
         &self.last
     }
 
-    /// A test has ended. Some reason when the container is not well.
+    /// Records a check's result. Returns the reason if the container is now unhealthy.
     pub fn record(&mut self, outcome: Outcome, now: Moment) -> Option<String> {
         let verdict = match outcome {
             Outcome::Well => {
@@ -141,7 +144,7 @@ impl Health {
         verdict
     }
 
-    /// A test has ended that tells nothing: the next one is due as after any other.
+    /// Skips an inconclusive check and schedules the next one as usual.
     pub fn pass_over(&mut self, now: Moment) {
         self.next = now.after(self.pause(now));
     }
@@ -158,13 +161,13 @@ impl Health {
     }
 }
 
-/// What is known of a container's health from before.
+/// A container's previously known health.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub enum Known {
-    /// No test has succeeded, as far as is known.
+pub enum PriorHealth {
+    /// No check is known to have succeeded.
     #[default]
     Nothing,
-    /// One has.
+    /// A check has succeeded.
     Well,
 }
 

@@ -1,4 +1,4 @@
-//! Docker's rules, one by one.
+//! Tests of Docker's health check rules.
 
 use super::*;
 
@@ -52,7 +52,7 @@ fn what_a_service_leaves_out_is_the_images_then_the_default() {
 
 #[test]
 fn it_is_well_with_the_first_success_and_stays_so_until_failures_are_many_in_a_row() {
-    let mut health = Health::begin(check(), at(0), Known::Nothing);
+    let mut health = Health::begin(check(), at(0), PriorHealth::Nothing);
     assert!(!health.is_well());
     assert_eq!(health.record(Outcome::Well, at(2)), None);
     assert!(health.is_well());
@@ -74,7 +74,7 @@ fn it_is_well_with_the_first_success_and_stays_so_until_failures_are_many_in_a_r
 
 #[test]
 fn failures_in_the_start_period_do_not_count_and_tests_are_more_often() {
-    let mut health = Health::begin(check(), at(0), Known::Nothing);
+    let mut health = Health::begin(check(), at(0), PriorHealth::Nothing);
     assert_eq!(health.next(), at(2));
     for seconds in (2..30).step_by(2) {
         assert_eq!(failed(&mut health, seconds), None);
@@ -90,7 +90,7 @@ fn failures_in_the_start_period_do_not_count_and_tests_are_more_often() {
 
 #[test]
 fn the_start_period_ends_with_the_first_success() {
-    let mut health = Health::begin(check(), at(0), Known::Nothing);
+    let mut health = Health::begin(check(), at(0), PriorHealth::Nothing);
     health.record(Outcome::Well, at(2));
     assert_eq!(health.next(), at(12));
     assert_eq!(
@@ -102,7 +102,7 @@ fn the_start_period_ends_with_the_first_success() {
 
 #[test]
 fn one_that_was_well_before_a_restart_is_not_starting_again() {
-    let health = Health::begin(check(), at(100), Known::Well);
+    let health = Health::begin(check(), at(100), PriorHealth::Well);
     assert!(health.is_well());
     assert_eq!(health.next(), at(110));
 }

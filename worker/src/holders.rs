@@ -1,4 +1,4 @@
-//! Asks the leader who holds an image, and says so where nobody can give it.
+//! Asks the leader which nodes hold an image, and explains why if none can serve it.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -9,22 +9,22 @@ use skep_proto::wire::v1;
 
 use crate::dial::Dial;
 
-/// For the leader to answer.
-const PATIENCE: Duration = Duration::from_secs(3);
+/// Timeout for the leader's response.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Who holds an image.
+/// The nodes that hold an image.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Holders {
-    /// Doors of those that are up.
+    /// Addresses of the holders that are up.
     pub(crate) doors: Vec<SocketAddr>,
-    /// Names of those that are down and had it.
+    /// Names of the holders that are down.
     down: Vec<String>,
-    /// Names of those that are down and may have had it.
+    /// Names of nodes that are down and may hold it.
     unheard: Vec<String>,
 }
 
 impl Holders {
-    /// Asks the leader; `None` if it does not answer, or what it says is not understood.
+    /// Queries the leader. Returns `None` if it does not respond or the response is invalid.
     pub(crate) async fn ask(dial: &Dial, leader: SocketAddr, image: Digest) -> Option<Self> {
         let asked = async {
             let channel = dial(leader, Some(Role::Manager)).await.ok()?;
@@ -33,7 +33,7 @@ impl Holders {
             let answer = client.holders(v1::HoldersRequest { image }).await;
             Some(answer.ok()?.into_inner())
         };
-        let answer = tokio::time::timeout(PATIENCE, asked).await.ok()??;
+        let answer = tokio::time::timeout(QUERY_TIMEOUT, asked).await.ok()??;
         Self::read(answer)
     }
 
@@ -53,19 +53,18 @@ impl Holders {
         Some(holders)
     }
 
-    /// Whether nobody has it, as far as anybody knows.
+    /// Returns whether no node holds the image or might hold it.
     pub(crate) fn is_nobody(&self) -> bool {
         self.doors.is_empty() && self.down.is_empty() && self.unheard.is_empty()
     }
 
-    /// Why nobody gives it, for a person.
+    /// Returns a message that explains why no node can serve the image.
     pub(crate) fn reason(&self) -> String {
         let are = |names: &[String]| if names.len() == 1 { "is" } else { "are" };
         let listed = |names: &[String]| names.join(", ");
         match (&*self.down, &*self.unheard) {
             ([], []) => {
-                "no node of the cluster holds it; bring it again with: skep image load, or skep \
-                         image import"
+                "no node of the cluster holds it; add it again with: skep image load, or skep image import"
                     .to_owned()
             }
             ([], names) => format!(

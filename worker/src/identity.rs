@@ -1,6 +1,6 @@
-//! Who this node is: its key and certificate on disk, how it got them, how it gets the next ones.
+//! This node's identity: its key and certificate on disk, joining a cluster, and certificate renewal.
 //!
-//! The key never leaves the node. What the cluster says about names and role is taken from its answer.
+//! The key never leaves the node. Ids and role are taken from the cluster's response.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -14,130 +14,132 @@ use skep_proto::channel::{
 use skep_proto::ids::{ClusterId, NodeId, RaftId};
 use skep_proto::level;
 use skep_proto::node::{Availability, Role};
-use skep_proto::unlock::Lock;
+use skep_proto::unlock::Autolock;
 use skep_proto::wire::{self, WireError, v1};
 use tokio::sync::watch;
 
-use crate::Told;
+use crate::ClusterInfo;
 use crate::dial::Dial;
 
-mod home;
+mod store;
 
-pub use home::{Home, KeySeal};
+#[doc(hidden)]
+pub use crate::compat::in_identity::*;
+pub use store::{IdentityStore, KeySeal};
 
-/// For a manager to answer a join or a renewal.
-const PATIENCE: Duration = Duration::from_secs(10);
-/// Between two rounds of asking for a new certificate.
-const AGAIN: Duration = Duration::from_secs(30);
-/// Nodes ask for what the cluster's new root signs within this of each other, not all at once.
-const SPREAD: Duration = Duration::from_secs(2);
-/// What to do about a certificate that ran out.
-const RAN_OUT: &str = "this node's certificate has run out, or does not hold yet; its containers go on. Where this machine's clock is right, let it \
-                       come back with a join token of its role, which \"skep swarm join-token\" prints on a manager: skep \
-                       swarm join --token TOKEN HOST:PORT";
-/// A clock that was set should be noticed within this.
-const LONGEST_SLEEP: Duration = Duration::from_secs(600);
+/// Timeout for a manager's response to a join or a renewal.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+/// Delay between two rounds of renewal attempts.
+const RETRY_INTERVAL: Duration = Duration::from_secs(30);
+/// After a root rotation, nodes spread their renewals over this period instead of renewing all at once.
+const ROTATION_SPREAD: Duration = Duration::from_secs(2);
+/// The message for an expired certificate, with the fix.
+const EXPIRED_MESSAGE: &str = "this node's certificate has expired or is not valid yet; its containers go on running. If this machine's clock is \
+ correct, let it come back with a join token for its role, which \"skep swarm join-token\" prints on a manager: \
+ skep swarm join --token TOKEN HOST:PORT";
+/// Maximum sleep, so that a change of the clock is noticed within this time.
+const MAX_SLEEP: Duration = Duration::from_secs(600);
 
-/// What went wrong with this node's identity.
+/// An error in loading, obtaining or renewing this node's identity.
 #[derive(Debug, thiserror::Error)]
 pub enum IdentityFault {
-    /// Its file.
+    /// An operation on the identity file failed.
     #[error("cannot {act} this node's identity in {root}: {source}")]
     File {
-        /// What was tried.
+        /// The operation.
         act: &'static str,
-        /// Below which data root.
+        /// The data root.
         root: String,
-        /// Why not.
+        /// The cause.
         source: io::Error,
     },
-    /// What the file holds.
+    /// The file's content is invalid.
     #[error(
         "this node's key and certificate in {root}/identity cannot be read ({reason}): restore the file. If there \
          is no copy: move membership.json and membership.json.bak out of {root}, start the daemon, run \
          skep swarm leave --force, and join the cluster again"
     )]
     Unreadable {
-        /// Below which data root.
+        /// The data root.
         root: String,
         /// What is wrong with it.
         reason: String,
     },
-    /// No key.
+    /// The key or the certificate request could not be generated.
     #[error(transparent)]
     Request(#[from] csr::RequestError),
-    /// No connection.
+    /// The connection failed.
     #[error(transparent)]
     Connect(#[from] ConnectError),
-    /// The manager says no.
+    /// The manager rejected the request.
     #[error("{}", .0.message())]
     Refused(#[from] tonic::Status),
-    /// The manager does not answer.
+    /// The manager did not respond.
     #[error("{0} does not answer: is it a manager, and is it up?")]
     Silent(SocketAddr),
     /// No manager is known.
     #[error("no manager is known to this node")]
     Alone,
-    /// Its answer cannot be understood.
-    #[error("the manager's answer cannot be understood: {0}")]
+    /// The manager's response is invalid.
+    #[error("invalid response from the manager: {0}")]
     Wire(#[from] WireError),
-    /// What it gave cannot be used.
+    /// The issued credentials are unusable.
     #[error(transparent)]
     Identity(#[from] IdentityError),
-    /// What it gave would be refused by others.
+    /// The issued certificate is not valid by this machine's clock.
     #[error(
-        "the certificate that {0} gives does not hold at this machine's time, so this node keeps the one that it has for \
-         now: compare the clocks of this machine and of the manager that leads"
+        "the certificate issued by {0} is not valid at this machine's time, so this node keeps its current one for \
+         now: compare the clocks of this machine and the leader"
     )]
     Clock(SocketAddr),
 }
 
-/// How a node wants to join.
+/// Options for joining a cluster.
 #[derive(Clone, Debug)]
-pub struct JoinAs {
-    /// Its host name.
+pub struct JoinOptions {
+    /// The node's host name.
     pub hostname: String,
-    /// Where it can be reached; none: where its call comes from.
+    /// Its advertised address; `None` uses the request's source address.
     pub address: Option<IpAddr>,
-    /// Port of its door.
+    /// The port that it listens on.
     pub port: u16,
     /// Its labels in the cluster.
     pub labels: std::collections::BTreeMap<String, String>,
     /// Whether it gets tasks.
     pub availability: Availability,
-    /// Repeating a join with the same request gets the same node.
+    /// Makes the join idempotent: a repeat with the same id gets the same node.
     pub request: skep_proto::ids::RequestId,
 }
 
-/// What a join led to.
+/// The result of a join.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Joined {
-    /// To be kept with [`Home::store`].
+    /// To be saved with [`IdentityStore::store`].
     pub credentials: Credentials,
     /// This node.
     pub node: NodeId,
     /// Its cluster.
     pub cluster: ClusterId,
-    /// What it is there.
+    /// Its role.
     pub role: Role,
-    /// Where managers are.
+    /// The managers' addresses.
     pub managers: Vec<SocketAddr>,
-    /// Its Raft number if it is a manager.
+    /// Its Raft id, if it is a manager.
     pub raft: Option<RaftId>,
-    /// How its keys are locked if it is a manager.
-    pub lock: Lock,
-    /// Whether it gets tasks; `None` where managers do not say, and make every new node active.
+    /// The autolock setting for its keys, if it is a manager.
+    pub lock: Autolock,
+    /// Whether it gets tasks; `None` from managers that do not report this and make every new node active.
     pub availability: Option<Availability>,
 }
 
-/// Joins the cluster of `token` by the manager at `manager`. Nothing is kept here.
+/// Joins the cluster of `token` through `manager`. Saves nothing.
 ///
 /// # Errors
-/// When the manager cannot be reached, is not of that cluster, or refuses.
+/// Fails if the manager is unreachable, belongs to another cluster, or rejects the request.
 pub async fn join(
     manager: SocketAddr,
     token: &JoinToken,
-    node: &JoinAs,
+    node: &JoinOptions,
 ) -> Result<Joined, IdentityFault> {
     let request = csr::request()?;
     let message = v1::JoinRequest {
@@ -155,12 +157,12 @@ pub async fn join(
     ask(manager, token, (message, request.key)).await
 }
 
-/// Gets a new certificate for a node of the cluster of `token` whose certificate, in `held`, has run out. The token
-/// gives it the right, its key proves who it is. Nothing is kept here.
+/// Gets a new certificate for a node whose certificate in `held` has expired. The token authorizes the request, and the
+/// node's key proves its identity. Saves nothing.
 ///
 /// # Errors
 /// As for [`join`].
-pub async fn come_back(
+pub async fn rejoin(
     manager: SocketAddr,
     token: &JoinToken,
     held: &Credentials,
@@ -173,7 +175,7 @@ pub async fn come_back(
         former: held.chain.first().cloned().unwrap_or_default(),
         ..Default::default()
     };
-    // A release that knows of no way back takes this for a new node's call, and refuses it since its request has no id.
+    // A release without rejoin support treats this as a new node's join, and rejects it because the request has no id.
     ask(manager, token, (message, request.key)).await
 }
 
@@ -185,7 +187,7 @@ async fn ask(
     let channel = channel::connect_pinned(manager, token).await?;
     let mut client = v1::ca_client::CaClient::new(channel);
     let asked = client.join(message);
-    let answer = tokio::time::timeout(PATIENCE, asked).await;
+    let answer = tokio::time::timeout(REQUEST_TIMEOUT, asked).await;
     let answer = answer
         .map_err(|_| IdentityFault::Silent(manager))??
         .into_inner();
@@ -194,7 +196,7 @@ async fn ask(
         key,
         root: answer.root,
     };
-    // What was given is tried before anybody keeps it.
+    // Validate the credentials before they are saved.
     Identity::new(&credentials)?;
     Ok(Joined {
         credentials,
@@ -208,36 +210,37 @@ async fn ask(
     })
 }
 
-/// Signs this node's next credentials here, in place of those given, which have run out: `None` where it is no manager that
-/// could.
-pub type Itself = Arc<dyn Fn(Credentials) -> BoxFuture<'static, Option<Credentials>> + Send + Sync>;
+/// Signs this node's next credentials locally, replacing the given expired ones. Returns `None` if this node is not a
+/// manager that can do so.
+pub type LocalSigner =
+    Arc<dyn Fn(Credentials) -> BoxFuture<'static, Option<Credentials>> + Send + Sync>;
 
-/// What this node is in the cluster, as it was told with a new certificate.
+/// This node's cluster membership, as returned with a new certificate.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Renewed {
-    /// Its number in the Raft group; what it had under another is to go.
+    /// Its Raft id; state kept under a different id must be discarded.
     pub raft: Option<RaftId>,
-    /// Where managers are.
+    /// The managers' addresses.
     pub managers: Vec<SocketAddr>,
     /// The cluster's incarnation.
     pub incarnation: u64,
-    /// How its keys are locked if it is a manager.
-    pub lock: Lock,
+    /// The autolock setting for its keys, if it is a manager.
+    pub lock: Autolock,
 }
 
-/// Asks the managers in turn for the next certificate, keeps it, and uses it from then on. A node that says where its
-/// `door` is becomes a manager, if it is to be one.
+/// Requests a new certificate from each manager in turn, saves it and starts using it. A node that passes its address
+/// as `door` becomes a manager if it has been promoted.
 ///
 /// # Errors
-/// What the last of them said.
+/// Returns the last manager's error.
 pub async fn renew(
     identity: &Identity,
     dial: &Dial,
     managers: &[SocketAddr],
     door: Option<SocketAddr>,
-    home: &Home,
+    home: &IdentityStore,
 ) -> Result<Renewed, IdentityFault> {
-    // One at a time: the answer that was made first must not replace the one that was made last.
+    // One renewal at a time: an older response must not overwrite a newer one.
     let _alone = home.renewing().await;
     let mut last = IdentityFault::Alone;
     for manager in managers {
@@ -254,7 +257,7 @@ async fn renew_by(
     dial: &Dial,
     manager: SocketAddr,
     door: Option<SocketAddr>,
-    home: &Home,
+    home: &IdentityStore,
 ) -> Result<Renewed, IdentityFault> {
     let request = csr::request()?;
     let asked = async {
@@ -264,7 +267,7 @@ async fn renew_by(
         let (csr, door) = (request.csr, door.map(v1::Address::from));
         client.renew(v1::RenewRequest { csr, door }).await
     };
-    let answer = tokio::time::timeout(PATIENCE, asked).await;
+    let answer = tokio::time::timeout(REQUEST_TIMEOUT, asked).await;
     let answer = answer
         .map_err(|_| IdentityFault::Silent(manager))??
         .into_inner();
@@ -280,7 +283,8 @@ async fn renew_by(
         lock: wire::optional(answer.lock, "lock")?.unwrap_or_default(),
     };
     let (next, now) = (Identity::new(&credentials)?, SystemTime::now());
-    // Whose clock is wrong shows when it is put right. Taken meanwhile, it would cut this node off from all others.
+    // One of the two clocks is wrong. Using the new certificate before that is fixed would cut this node off from all
+    // others.
     if identity.holds_on(now) && !next.holds_on(now) {
         return Err(IdentityFault::Clock(manager));
     }
@@ -289,11 +293,11 @@ async fn renew_by(
     Ok(renewed)
 }
 
-/// In place of a certificate that has run out, has `itself` sign the next one. Returns whether there is one.
-async fn renew_itself(
+/// Replaces an expired certificate with one signed by `itself`. Returns whether that was possible.
+async fn renew_locally(
     identity: &Identity,
-    itself: &Itself,
-    home: &Home,
+    itself: &LocalSigner,
+    home: &IdentityStore,
 ) -> Result<bool, IdentityFault> {
     let _alone = home.renewing().await;
     let Some(held) = home.load()? else {
@@ -302,34 +306,36 @@ async fn renew_itself(
     let Some(next) = itself(held).await else {
         return Ok(false);
     };
-    // Where it cannot be kept, the next start signs another one.
+    // If saving fails, the next start signs another one.
     identity.replace(&next)?;
-    tracing::warn!("this manager's certificate did not hold: it has signed the next one itself");
+    tracing::warn!("this manager's certificate was not valid; it signed a new one itself");
     home.store(&next)?;
     Ok(true)
 }
 
-/// Renews for ever, each certificate at a point of its life that is drawn once, and where the cluster says that it
-/// should lead to another root. `told` says so, and where to ask. Nobody is asked for one that has run out where `itself`
-/// signs the next.
+/// Renews the certificate forever: at a random point in its lifetime, chosen once per certificate, and when the cluster
+/// rotates its root. `told` provides the roots and the managers' addresses. An expired certificate is renewed locally
+/// if `itself` can sign one.
 pub async fn keep_renewed(
     identity: Identity,
-    (dial, itself): (Dial, Itself),
-    mut told: watch::Receiver<Told>,
-    home: Home,
+    (dial, itself): (Dial, LocalSigner),
+    mut told: watch::Receiver<ClusterInfo>,
+    home: IdentityStore,
 ) {
     let mut random: u32 = rand::random();
-    // One that managers have just given holds by their clocks, whatever this machine's says.
+    // A freshly issued certificate is valid by the managers' clocks, whatever this machine's says.
     let mut given = None;
     loop {
         if !identity.holds(SystemTime::now()) {
-            match renew_itself(&identity, &itself, &home).await {
+            match renew_locally(&identity, &itself, &home).await {
                 Ok(true) => continue,
                 Ok(false) => {}
-                Err(error) => tracing::warn!(%error, "cannot keep a certificate of its own"),
+                Err(error) => {
+                    tracing::warn!(%error, "cannot save a certificate that this manager signed itself")
+                }
             }
         }
-        let Told {
+        let ClusterInfo {
             managers, roots, ..
         } = told.borrow_and_update().clone();
         let now = SystemTime::now();
@@ -350,28 +356,28 @@ pub async fn keep_renewed(
                 (random, given) = (rand::random(), Some(identity.ends()));
                 tracing::info!("certificate renewed");
             }
-            Ok(_) => tokio::time::sleep(AGAIN).await,
+            Ok(_) => tokio::time::sleep(RETRY_INTERVAL).await,
             Err(error) => {
                 tracing::warn!(error = %error, "cannot renew the certificate yet");
                 if !identity.holds(SystemTime::now()) {
-                    tracing::error!("{RAN_OUT}");
+                    tracing::error!("{EXPIRED_MESSAGE}");
                 }
                 if !turned {
-                    tokio::time::sleep(AGAIN).await;
+                    tokio::time::sleep(RETRY_INTERVAL).await;
                 }
             }
         }
     }
 }
 
-/// How long to wait before the next certificate is asked for; zero: not at all. `left` is what is left until then for
-/// its age, and `turned` says that the cluster has another root for it.
+/// Returns the delay before the next renewal; zero means now. `left` is the time until renewal is due by age, and
+/// `turned` means that the cluster has rotated its root.
 fn pause(left: Duration, turned: bool, random: u32) -> Duration {
     if turned {
         let share = 1.0 + f64::from(random) / f64::from(u32::MAX);
-        SPREAD.mul_f64(share / 2.0)
+        ROTATION_SPREAD.mul_f64(share / 2.0)
     } else {
-        left.min(LONGEST_SLEEP)
+        left.min(MAX_SLEEP)
     }
 }
 

@@ -1,4 +1,4 @@
-//! Joining and renewing with an authority made in the test, over mutual TLS on loopback.
+//! Tests of joining and renewing against a test CA, over mutual TLS on loopback.
 
 use std::fs;
 use std::sync::Arc;
@@ -73,10 +73,10 @@ impl Authority {
     }
 }
 
-struct Door(Arc<Authority>);
+struct FakeCaService(Arc<Authority>);
 
 #[tonic::async_trait]
-impl v1::ca_server::Ca for Door {
+impl v1::ca_server::Ca for FakeCaService {
     async fn root(&self, _: Request<v1::RootRequest>) -> Result<Response<v1::RootAnswer>, Status> {
         Err(Status::unimplemented("nobody asks here"))
     }
@@ -123,7 +123,7 @@ async fn serve(authority: &Arc<Authority>) -> SocketAddr {
     let address = listener.local_addr().unwrap();
     let credentials = authority.credentials(NodeId::new(1), Role::Manager);
     let incoming = channel::accept(listener, &Identity::new(&credentials).unwrap()).unwrap();
-    let door = v1::ca_server::CaServer::new(Door(Arc::clone(authority)));
+    let door = v1::ca_server::CaServer::new(FakeCaService(Arc::clone(authority)));
     tokio::spawn(
         channel::server()
             .add_service(door)
@@ -132,8 +132,8 @@ async fn serve(authority: &Arc<Authority>) -> SocketAddr {
     address
 }
 
-fn newcomer() -> JoinAs {
-    JoinAs {
+fn newcomer() -> JoinOptions {
+    JoinOptions {
         hostname: "new".to_owned(),
         address: None,
         port: 2377,
@@ -147,7 +147,7 @@ fn newcomer() -> JoinAs {
 fn credentials_are_kept_for_root_alone() {
     use std::os::unix::fs::PermissionsExt;
     let directory = tempfile::tempdir().unwrap();
-    let home = Home::new(directory.path());
+    let home = IdentityStore::new(directory.path());
     assert!(home.load().unwrap().is_none());
     let credentials = Authority::new().credentials(NodeId::new(2), Role::Worker);
     home.store(&credentials).unwrap();
@@ -166,9 +166,9 @@ fn credentials_are_kept_for_root_alone() {
 }
 
 /// Turns bits over: enough to see what went through it.
-struct Turned;
+struct FakeSeal;
 
-impl KeySeal for Turned {
+impl KeySeal for FakeSeal {
     fn seal(&self, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
         Ok(Some(key.iter().map(|byte| !byte).collect()))
     }
@@ -181,7 +181,7 @@ impl KeySeal for Turned {
 #[test]
 fn a_sealed_key_is_read_back_with_its_seal_alone() {
     let directory = tempfile::tempdir().unwrap();
-    let home = Home::new(directory.path());
+    let home = IdentityStore::new(directory.path());
     let credentials = Authority::new().credentials(NodeId::new(2), Role::Manager);
     home.store(&credentials).unwrap();
     let shows_key = || {
@@ -190,18 +190,18 @@ fn a_sealed_key_is_read_back_with_its_seal_alone() {
         file.windows(key.len()).any(|at| at == key)
     };
     assert!(shows_key());
-    home.reseal(Some(Arc::new(Turned))).unwrap();
+    home.reseal(Some(Arc::new(FakeSeal))).unwrap();
     assert!(!shows_key(), "the key lies there as it is");
     assert!(home.load().unwrap() == Some(credentials.clone()));
     home.store(&credentials).unwrap();
     assert!(!shows_key(), "a new key was not sealed");
-    let other = Home::new(directory.path());
+    let other = IdentityStore::new(directory.path());
     let refused = other.load().unwrap_err().to_string();
     assert!(refused.contains("sealed"), "{refused}");
-    other.seal_with(Some(Arc::new(Turned)));
+    other.seal_with(Some(Arc::new(FakeSeal)));
     other.reseal(None).unwrap();
     assert!(shows_key());
-    assert!(Home::new(directory.path()).load().unwrap() == Some(credentials.clone()));
+    assert!(IdentityStore::new(directory.path()).load().unwrap() == Some(credentials.clone()));
 }
 
 #[tokio::test]
@@ -217,7 +217,7 @@ async fn a_node_joins_and_renews() {
     let dial = by_identity(identity.clone());
     let nobody = SocketAddr::from(([127, 0, 0, 1], 1));
     let managers = [nobody, address];
-    let home = Home::new(directory.path());
+    let home = IdentityStore::new(directory.path());
     let renewed = renew(&identity, &dial, &managers, None, &home);
     assert_eq!(renewed.await.unwrap().raft, None);
     let kept = home.load().unwrap().unwrap();
@@ -235,7 +235,7 @@ async fn a_certificate_that_does_not_hold_yet_replaces_none_that_does() {
     let credentials = authority.credentials(NodeId::new(2), Role::Worker);
     let identity = Identity::new(&credentials).unwrap();
     let directory = tempfile::tempdir().unwrap();
-    let home = Home::new(directory.path());
+    let home = IdentityStore::new(directory.path());
     home.store(&credentials).unwrap();
     let dial = by_identity(identity.clone());
     authority.ahead.store(true, Ordering::SeqCst);

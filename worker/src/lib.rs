@@ -1,38 +1,40 @@
-//! Worker: obeys.
+//! The worker: runs the tasks that managers assign to this node.
 //!
-//! It carries out its assignment and reports; it invents no work. `step` decides what comes next for one
-//! task; the other rooms do it.
+//! It carries out its assignment and reports status; it creates no work of its own. `step` decides the next action for
+//! one task, and the other modules perform it.
 
 mod agent;
 pub mod blobs;
-mod cleanup;
+mod compat;
+mod connect;
 pub mod db;
 pub mod dial;
 mod drill;
 pub mod exec;
 pub mod features;
 pub mod health;
-mod healths;
+mod health_log;
 mod holders;
 pub mod identity;
-pub mod measures;
 mod members;
+pub mod metrics;
 pub mod probe;
-mod reach;
 pub mod report;
 pub mod resources;
-mod room;
 mod session;
 pub mod step;
 pub mod streams;
 mod task;
-mod tree;
+#[cfg(test)]
+mod unpack_tests;
 pub mod volumes;
 mod worker;
 
-pub use agent::{AgentError, Refused};
-pub use dial::{Dial, Worn};
-pub use drill::Again;
-pub use exec::image::unpack::{HIDDEN_WORD, unpack_main};
-pub use session::{REMOVED, Told};
+#[doc(hidden)]
+pub use crate::compat::in_root::*;
+pub use agent::{AgentError, AssignmentError};
+pub use dial::{CurrentRoots, Dial};
+pub use drill::RestartFn;
+pub use session::{ClusterInfo, REMOVED};
+pub use skep_image::unpack::{UNPACK_SUBCOMMAND, unpack_main};
 pub use worker::{Config, Worker, WorkerError};

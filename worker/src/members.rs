@@ -1,7 +1,8 @@
-//! Asks the leader whether a node that calls this one is still of the cluster: a certificate says it for months.
+//! Asks the leader whether a calling node is still a cluster member, since a removed node's certificate stays valid for
+//! months.
 //!
-//! An answer counts for two seconds. While nobody can be asked the last one counts, and before any the certificate:
-//! images go from node to node without managers too.
+//! Responses are cached for two seconds. While the leader is unreachable the last response applies, or else the
+//! certificate alone, so that images can move between nodes without managers.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -18,26 +19,26 @@ use tonic::{Request, Status};
 
 use crate::dial::Dial;
 
-/// So long an answer counts.
-const FRESH: Duration = Duration::from_secs(2);
-/// For the leader to answer: less than callers wait for this node.
-const PATIENCE: Duration = Duration::from_secs(1);
-/// Answers that are kept at most; beyond that the old ones go.
-const KEPT: usize = 10_000;
+/// How long a response is cached.
+const CACHE_TTL: Duration = Duration::from_secs(2);
+/// Timeout for the leader's response; shorter than callers wait for this node.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
+/// Cache size at which expired responses are evicted.
+const MAX_CACHED: usize = 10_000;
 
-/// What the leader said of a node.
+/// The leader's cached response about a node.
 #[derive(Clone, Copy, Debug)]
-struct Said {
+struct CachedMembership {
     at: Instant,
     belongs: bool,
 }
 
-/// Who is of the cluster.
+/// Checks cluster membership.
 #[derive(Clone)]
 pub struct Members {
     dial: Dial,
     leader: watch::Receiver<Option<SocketAddr>>,
-    said: Arc<Mutex<BTreeMap<NodeId, Said>>>,
+    said: Arc<Mutex<BTreeMap<NodeId, CachedMembership>>>,
 }
 
 impl fmt::Debug for Members {
@@ -47,7 +48,7 @@ impl fmt::Debug for Members {
 }
 
 impl Members {
-    /// As the leader says, while a session with it stands.
+    /// Creates a checker that queries the leader of the current session.
     pub fn new(dial: Dial, leader: watch::Receiver<Option<SocketAddr>>) -> Self {
         Self {
             dial,
@@ -56,38 +57,38 @@ impl Members {
         }
     }
 
-    /// Lets nodes of the cluster through.
+    /// Admits a request from a cluster member.
     ///
     /// # Errors
-    /// For a caller without a certificate, and one whose node was removed.
+    /// Fails if the caller has no certificate or its node was removed.
     pub async fn admit<T>(&self, request: &Request<T>) -> Result<(), Status> {
         let node = channel::caller(request)?.node;
         if self.belongs(node).await {
             return Ok(());
         }
         Err(Status::permission_denied(format!(
-            "node {node} is not of the cluster (any more)"
+            "node {node} is not of this cluster, or was removed from it"
         )))
     }
 
     async fn belongs(&self, node: NodeId) -> bool {
         let before = self.lock().get(&node).copied();
-        if let Some(said) = before.filter(|said| said.at.elapsed() < FRESH) {
+        if let Some(said) = before.filter(|said| said.at.elapsed() < CACHE_TTL) {
             return said.belongs;
         }
         let Some(belongs) = self.ask(node).await else {
             return before.is_none_or(|said| said.belongs);
         };
         let mut all = self.lock();
-        if all.len() >= KEPT {
-            all.retain(|_, said| said.at.elapsed() < FRESH);
+        if all.len() >= MAX_CACHED {
+            all.retain(|_, said| said.at.elapsed() < CACHE_TTL);
         }
         let at = Instant::now();
-        all.insert(node, Said { at, belongs });
+        all.insert(node, CachedMembership { at, belongs });
         belongs
     }
 
-    /// `None` when the leader does not answer, or is of a release that does not know the question.
+    /// Returns `None` if the leader does not respond or its release lacks this RPC.
     async fn ask(&self, node: NodeId) -> Option<bool> {
         let leader = *self.leader.borrow();
         let asked = async {
@@ -97,10 +98,10 @@ impl Members {
             let answer = client.belongs(v1::BelongsRequest { node }).await;
             Some(answer.ok()?.into_inner().belongs)
         };
-        tokio::time::timeout(PATIENCE, asked).await.ok()?
+        tokio::time::timeout(QUERY_TIMEOUT, asked).await.ok()?
     }
 
-    fn lock(&self) -> std::sync::MutexGuard<'_, BTreeMap<NodeId, Said>> {
+    fn lock(&self) -> std::sync::MutexGuard<'_, BTreeMap<NodeId, CachedMembership>> {
         self.said.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

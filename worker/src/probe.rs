@@ -1,4 +1,4 @@
-//! Asks a service again and again while a drill goes on. An answer counts; whatever else happens is a lost request.
+//! Probes a service repeatedly during a drill. Any outcome other than a good response counts as a lost request.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -6,57 +6,59 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+#[doc(hidden)]
+pub use crate::compat::in_probe::*;
 use futures_util::{Stream, StreamExt};
 use skep_proto::wire::v1;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_stream::wrappers::IntervalStream;
 
-/// Requests a second to one place, at most.
-pub const FASTEST: u32 = 200;
+/// Maximum requests per second to one target.
+pub const MAX_RATE: u32 = 200;
 /// Requests of one place that are on their way at most: further ones count as lost without being sent.
-const ON_THE_WAY: usize = 256;
-/// Bytes of an answer that are read.
-const LARGEST: usize = 1 << 20;
-/// Bytes of an answer's head.
-const HEAD: usize = 16 << 10;
+const MAX_IN_FLIGHT: usize = 256;
+/// Maximum bytes read of a response.
+const MAX_RESPONSE: usize = 1 << 20;
+/// Maximum size of a response's header section.
+const MAX_HEAD: usize = 16 << 10;
 
-/// How a place is asked.
+/// How a target is probed.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum How {
-    /// A connection that is taken is an answer.
+pub enum ProbeKind {
+    /// An accepted connection is a success.
     Tcp,
-    /// An answer below 500 to `GET` of this path.
+    /// A status below 500 for a `GET` of this path is a success.
     Http(String),
 }
 
-/// A place to ask.
+/// A target to probe.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Place {
-    /// Where.
+pub struct ProbeEndpoint {
+    /// Its address.
     pub address: SocketAddr,
-    /// For what.
-    pub how: How,
-    /// What HTTP calls it.
+    /// The probe type.
+    pub how: ProbeKind,
+    /// The HTTP `Host` header.
     pub host: String,
 }
 
-/// How often and how patiently a place is asked.
+/// The rate and timeout of probes.
 #[derive(Clone, Copy, Debug)]
-pub struct Pace {
-    /// Requests a second.
+pub struct ProbeTiming {
+    /// Requests per second.
     pub rate: u32,
-    /// One that is not answered by then is lost.
+    /// A request without a response in this time is lost.
     pub within: Duration,
 }
 
-impl Place {
-    /// Asks for as long as this is read, and tells of each request as it ends.
+impl ProbeEndpoint {
+    /// Sends probes while the stream is polled, and yields each result as it completes.
     pub fn ask_again_and_again(
         &self,
-        Pace { rate, within }: Pace,
+        ProbeTiming { rate, within }: ProbeTiming,
     ) -> impl Stream<Item = v1::Probed> {
-        let mut ticks = tokio::time::interval(Duration::from_secs(1) / rate.clamp(1, FASTEST));
+        let mut ticks = tokio::time::interval(Duration::from_secs(1) / rate.clamp(1, MAX_RATE));
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Skip);
         let in_flight = Arc::new(Mutex::new(BTreeMap::new()));
         let requests = IntervalStream::new(ticks)
@@ -65,7 +67,7 @@ impl Place {
                 let (in_flight, begin) = (Arc::clone(&in_flight), Instant::now());
                 let admitted = {
                     let mut all = in_flight.lock().unwrap_or_else(PoisonError::into_inner);
-                    all.len() < ON_THE_WAY && all.insert(number, begin).is_none()
+                    all.len() < MAX_IN_FLIGHT && all.insert(number, begin).is_none()
                 };
                 async move {
                     let error = match admitted {
@@ -74,7 +76,7 @@ impl Place {
                             Err(_) => Some(format!("no answer within {within:?}")),
                         },
                         false => Some(format!(
-                            "not sent: {ON_THE_WAY} requests are still unanswered"
+                            "not sent: {MAX_IN_FLIGHT} requests are still unanswered"
                         )),
                     };
                     let mut all = in_flight.lock().unwrap_or_else(PoisonError::into_inner);
@@ -86,7 +88,7 @@ impl Place {
                     }
                 }
             });
-        requests.buffer_unordered(ON_THE_WAY + 1)
+        requests.buffer_unordered(MAX_IN_FLIGHT + 1)
     }
 }
 
@@ -96,12 +98,12 @@ fn millis_since(begin: &Instant) -> u64 {
 
 /// Why a request is lost.
 #[derive(Debug)]
-enum Lost {
+enum ProbeError {
     Io(std::io::Error),
     Said(String),
 }
 
-impl fmt::Display for Lost {
+impl fmt::Display for ProbeError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Io(error) => error.fmt(f),
@@ -110,15 +112,15 @@ impl fmt::Display for Lost {
     }
 }
 
-impl From<std::io::Error> for Lost {
+impl From<std::io::Error> for ProbeError {
     fn from(error: std::io::Error) -> Self {
         Self::Io(error)
     }
 }
 
-async fn ask(place: &Place) -> Result<(), Lost> {
+async fn ask(place: &ProbeEndpoint) -> Result<(), ProbeError> {
     let mut stream = TcpStream::connect(place.address).await?;
-    let How::Http(path) = &place.how else {
+    let ProbeKind::Http(path) = &place.how else {
         return Ok(());
     };
     let request = format!(
@@ -128,7 +130,7 @@ async fn ask(place: &Place) -> Result<(), Lost> {
     stream.write_all(request.as_bytes()).await?;
     let mut answer = Vec::new();
     let mut part = [0; 8 << 10];
-    while answer.len() < LARGEST {
+    while answer.len() < MAX_RESPONSE {
         let length = stream.read(&mut part).await?;
         if length == 0 || whole(&answer) {
             break;
@@ -138,12 +140,12 @@ async fn ask(place: &Place) -> Result<(), Lost> {
             break;
         }
     }
-    judged(&answer)
+    check_response(&answer)
 }
 
-/// Where the head ends, and what it says of the length of what follows.
+/// Returns a response's header section and the offset of its body.
 fn head(answer: &[u8]) -> Option<(String, usize)> {
-    let searched = answer.get(..answer.len().min(HEAD)).unwrap_or_default();
+    let searched = answer.get(..answer.len().min(MAX_HEAD)).unwrap_or_default();
     let end = searched.windows(4).position(|it| it == b"\r\n\r\n")?;
     let text = String::from_utf8_lossy(searched.get(..end).unwrap_or_default());
     Some((text.into_owned(), end + 4))
@@ -155,7 +157,7 @@ fn length(head: &str) -> Option<usize> {
     value.trim().parse().ok()
 }
 
-/// Whether all of an answer is there that says its length.
+/// Returns whether a response with a `Content-Length` is complete.
 fn whole(answer: &[u8]) -> bool {
     let Some((head, body)) = head(answer) else {
         return false;
@@ -163,21 +165,25 @@ fn whole(answer: &[u8]) -> bool {
     length(&head).is_some_and(|length| answer.len().saturating_sub(body) >= length)
 }
 
-fn judged(answer: &[u8]) -> Result<(), Lost> {
+fn check_response(answer: &[u8]) -> Result<(), ProbeError> {
     let Some((head, body)) = head(answer) else {
-        return Err(Lost::Said(match answer.is_empty() {
+        return Err(ProbeError::Said(match answer.is_empty() {
             true => "the connection was closed without an answer".to_owned(),
-            false => "the answer is no HTTP, or was cut short".to_owned(),
+            false => "the response is not HTTP, or was cut short".to_owned(),
         }));
     };
     let first = head.lines().next().unwrap_or_default();
     let status: Option<u16> = first.split(' ').nth(1).and_then(|code| code.parse().ok());
     match status {
-        None => Err(Lost::Said("the answer is no HTTP".to_owned())),
-        Some(status) if status >= 500 => Err(Lost::Said(format!("the answer is {status}"))),
+        None => Err(ProbeError::Said("the response is not HTTP".to_owned())),
+        Some(status) if status >= 500 => {
+            Err(ProbeError::Said(format!("the response status is {status}")))
+        }
         Some(_) => match length(&head) {
-            Some(length) if length <= LARGEST && answer.len().saturating_sub(body) < length => {
-                Err(Lost::Said("the answer was cut short".to_owned()))
+            Some(length)
+                if length <= MAX_RESPONSE && answer.len().saturating_sub(body) < length =>
+            {
+                Err(ProbeError::Said("the response was cut short".to_owned()))
             }
             _ => Ok(()),
         },
@@ -190,7 +196,7 @@ mod tests {
 
     #[test]
     fn an_answer_counts_when_it_is_whole_and_no_failure_of_the_server() {
-        let judge = |text: &str| judged(text.as_bytes()).map_err(|lost| lost.to_string());
+        let judge = |text: &str| check_response(text.as_bytes()).map_err(|lost| lost.to_string());
         assert_eq!(
             judge("HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nhi"),
             Ok(())
@@ -199,8 +205,8 @@ mod tests {
         assert_eq!(judge("HTTP/1.1 200 OK\r\n\r\nwhatever"), Ok(()));
         for (text, why) in [
             ("", "without an answer"),
-            ("SSH-2.0", "no HTTP"),
-            ("x y z\r\n\r\n", "no HTTP"),
+            ("SSH-2.0", "not HTTP"),
+            ("x y z\r\n\r\n", "not HTTP"),
             ("HTTP/1.1 503 Later\r\n\r\n", "503"),
             (
                 "HTTP/1.1 200 OK\r\ncontent-length: 5\r\n\r\nhi",
@@ -215,20 +221,20 @@ mod tests {
     async fn what_is_silent_is_lost_unless_a_connection_is_enough() {
         let silent = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let first = async |how, millis| {
-            let place = Place {
+            let place = ProbeEndpoint {
                 address: silent.local_addr().unwrap(),
                 how,
                 host: String::new(),
             };
-            let pace = Pace {
+            let pace = ProbeTiming {
                 rate: 1,
                 within: Duration::from_millis(millis),
             };
             let mut ends = std::pin::pin!(place.ask_again_and_again(pace));
             ends.next().await.unwrap().error
         };
-        let lost = first(How::Http("/".to_owned()), 50).await;
+        let lost = first(ProbeKind::Http("/".to_owned()), 50).await;
         assert_eq!(lost.as_deref(), Some("no answer within 50ms"));
-        assert_eq!(first(How::Tcp, 10_000).await, None);
+        assert_eq!(first(ProbeKind::Tcp, 10_000).await, None);
     }
 }

@@ -1,12 +1,13 @@
-//! What this node has to say: kept until managers have committed it.
+//! This node's status reports, kept until managers have committed them.
 //!
-//! Only the last status of a task is kept, so a slow manager makes no queue. One report is under way at a
-//! time; what happens meanwhile goes into the next.
+//! Only the latest status of each task is kept, so a slow manager causes no backlog. One report is in flight at a time;
+//! changes in the meantime go into the next.
 
 use std::collections::BTreeMap;
-use std::error::Error;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+#[doc(hidden)]
+pub use crate::compat::in_report::*;
 use skep_proto::assignment::Report;
 use skep_proto::ids::{NetworkId, TaskId};
 use skep_proto::image::Digest;
@@ -14,25 +15,10 @@ use skep_proto::spec::Protocol;
 use skep_proto::task::TaskStatus;
 use tokio::sync::Notify;
 
-/// The most statuses of one report.
+/// Maximum number of task statuses per report.
 const MAX_TASKS: usize = 1000;
 
-/// An error and all that caused it, for a person.
-pub fn with_causes(error: &dyn Error) -> String {
-    let mut text = error.to_string();
-    let mut next = error.source();
-    while let Some(cause) = next {
-        let cause_text = cause.to_string();
-        if !text.ends_with(&cause_text) {
-            text.push_str(": ");
-            text.push_str(&cause_text);
-        }
-        next = cause.source();
-    }
-    text
-}
-
-/// The place where news wait for a session.
+/// Holds updates until a session sends them.
 #[derive(Debug, Default)]
 pub struct Outbox {
     inner: Mutex<Inner>,
@@ -41,11 +27,11 @@ pub struct Outbox {
 
 #[derive(Debug, Default)]
 struct Inner {
-    tasks: Told<TaskId, TaskStatus>,
-    networks: Told<NetworkId, u64>,
+    tasks: Tracked<TaskId, TaskStatus>,
+    networks: Tracked<NetworkId, u64>,
     images: Vec<Digest>,
     images_told: Option<Vec<Digest>>,
-    /// Nothing before they were looked at.
+    /// `None` until the volumes have been listed.
     volumes: Option<Vec<String>>,
     volumes_told: Option<Vec<String>>,
     taken_ports: Vec<(Protocol, u16)>,
@@ -53,14 +39,14 @@ struct Inner {
     under_way: Option<Report>,
 }
 
-/// What is true, and what managers have committed of it.
+/// The current values, and those that managers have committed.
 #[derive(Debug)]
-struct Told<K, V> {
+struct Tracked<K, V> {
     now: BTreeMap<K, V>,
     told: BTreeMap<K, V>,
 }
 
-impl<K, V> Default for Told<K, V> {
+impl<K, V> Default for Tracked<K, V> {
     fn default() -> Self {
         Self {
             now: BTreeMap::new(),
@@ -69,7 +55,7 @@ impl<K, V> Default for Told<K, V> {
     }
 }
 
-impl<K: Ord + Copy, V: PartialEq + Clone> Told<K, V> {
+impl<K: Ord + Copy, V: PartialEq + Clone> Tracked<K, V> {
     fn news(&self, bound: usize) -> Vec<(K, V)> {
         let untold = self
             .now
@@ -95,20 +81,20 @@ impl Outbox {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The status of a task.
+    /// Sets the status of a task.
     pub fn task(&self, task: TaskId, status: TaskStatus) {
         self.inner().tasks.now.insert(task, status.shortened());
         self.news.notify_one();
     }
 
-    /// Managers no longer ask about a task.
+    /// Forgets a task that managers no longer track.
     pub fn forget(&self, task: TaskId) {
         let mut inner = self.inner();
         inner.tasks.now.remove(&task);
         inner.tasks.told.remove(&task);
     }
 
-    /// Revisions of networks that are programmed, all of them.
+    /// Sets the revisions of all programmed networks.
     pub fn networks(&self, revisions: impl IntoIterator<Item = (NetworkId, u64)>) {
         let now: BTreeMap<_, _> = revisions.into_iter().collect();
         let mut inner = self.inner();
@@ -121,26 +107,26 @@ impl Outbox {
         self.news.notify_one();
     }
 
-    /// Manifests of the images that are here whole.
+    /// Sets the manifest digests of the complete images.
     pub fn images(&self, images: Vec<Digest>) {
         self.inner().images = images;
         self.news.notify_one();
     }
 
-    /// Names of the volumes that are here.
+    /// Sets the names of this node's volumes.
     pub fn volumes(&self, volumes: Vec<String>) {
         self.inner().volumes = Some(volumes);
         self.news.notify_one();
     }
 
-    /// Published ports that another program on this node holds.
+    /// Sets the published ports that another program on this node is using.
     pub fn taken_ports(&self, ports: Vec<(Protocol, u16)>) {
         self.inner().taken_ports = ports;
         self.news.notify_one();
     }
 
-    /// A new session begins, and its Hello tells of these images. What was under way was perhaps not
-    /// committed; what only a leader's memory held is to be said again.
+    /// Starts a new session whose `Hello` lists these images. The report in flight may not have been committed, and
+    /// state that lived only in the leader's memory must be sent again.
     pub fn begin(&self, images: Vec<Digest>) {
         let mut inner = self.inner();
         inner.under_way = None;
@@ -152,8 +138,8 @@ impl Outbox {
         self.news.notify_one();
     }
 
-    /// The cluster goes on from an earlier state, such as a backup. What was committed since is not known there: a task that
-    /// has ended would count as running for ever.
+    /// Resends everything after the cluster was restored to an earlier state, such as a backup. Later commits are lost
+    /// there, so a finished task would otherwise count as running forever.
     pub fn tell_anew(&self) {
         let mut inner = self.inner();
         inner.tasks.told.clear();
@@ -162,7 +148,7 @@ impl Outbox {
         self.news.notify_one();
     }
 
-    /// The next report, unless one is under way or there is nothing new.
+    /// Returns the next report, unless one is in flight or nothing has changed.
     pub fn next(&self) -> Option<Report> {
         let mut inner = self.inner();
         if inner.under_way.is_some() {
@@ -172,7 +158,7 @@ impl Outbox {
             (inner.images_told.as_ref() != Some(&inner.images)).then(|| inner.images.clone());
         let taken_ports =
             (inner.taken_told != inner.taken_ports).then(|| inner.taken_ports.clone());
-        // Managers keep them durably, so what is committed is not said again in each session.
+        // Managers store volumes durably, so committed ones are not resent in each session.
         let volumes = inner.volumes.clone();
         let volumes = volumes.filter(|now| inner.volumes_told.as_ref() != Some(now));
         let report = Report {
@@ -189,7 +175,7 @@ impl Outbox {
         Some(report)
     }
 
-    /// The report under way is committed.
+    /// Marks the report in flight as committed.
     pub fn committed(&self) {
         let mut inner = self.inner();
         if let Some(report) = inner.under_way.take() {
@@ -206,11 +192,11 @@ impl Outbox {
             }
         }
         drop(inner);
-        // There may have been more than one report holds.
+        // There may be more updates than fit in one report.
         self.news.notify_one();
     }
 
-    /// Waits until there may be news. May be dropped.
+    /// Waits until there may be updates. Cancel-safe.
     pub async fn wait(&self) {
         self.news.notified().await;
     }

@@ -79,7 +79,7 @@ fn a_forgotten_task_is_not_remembered() {
 #[test]
 fn causes_are_named_once() {
     let inner = std::io::Error::other("no space");
-    let outer = crate::exec::image::ImageError::Read {
+    let outer = skep_image::ImageError::Read {
         what: "the archive".to_owned(),
         source: inner,
     };

@@ -1,4 +1,4 @@
-//! What this machine is and has.
+//! Describes this machine: platform, resources and routes.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
@@ -11,14 +11,15 @@ use skep_proto::resources::Resources;
 
 use crate::db::Db;
 
-/// Label under which the kernel's release is told.
+/// The label that carries the kernel release.
 pub const KERNEL: &str = "skep.kernel";
 
-/// What names the machine's resolvers: the second where systemd answers at a loopback address that the first has.
+/// Files that list the machine's name servers. The second applies when the first points to systemd-resolved on
+/// loopback.
 const RESOLVERS: [&str; 2] = ["/etc/resolv.conf", "/run/systemd/resolve/resolv.conf"];
 
-/// Describes this machine; `labels` are those of the daemon's configuration. What cannot be read is left
-/// empty: a node is useful without it.
+/// Describes this machine; `labels` come from the daemon's configuration. Anything unreadable is left empty, since the
+/// node is still useful without it.
 pub fn describe(labels: &BTreeMap<String, String>) -> NodeDescription {
     let system = rustix::system::uname();
     let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
@@ -29,7 +30,7 @@ pub fn describe(labels: &BTreeMap<String, String>) -> NodeDescription {
     NodeDescription {
         hostname: system.nodename().to_string_lossy().into_owned(),
         os: "linux".to_owned(),
-        // As the machine says it, which is what constraints of Docker's users are written for.
+        // The machine's own name for it, which Docker users' constraints expect.
         arch: std::env::consts::ARCH.to_owned(),
         resources: Resources {
             nano_cpus: u64::try_from(cpus)
@@ -48,8 +49,8 @@ pub fn describe(labels: &BTreeMap<String, String>) -> NodeDescription {
     }
 }
 
-/// Whether others are to reach this node where it calls from, and not at `joined`, the address by which it joined. Once it
-/// was so it stays so: managers forgot that address, and would not find the machine there again.
+/// Returns whether this node must be reached at its current source address instead of `joined`, the address it joined
+/// with. Once true it stays true: managers have forgotten the old address and would not find the machine there again.
 pub(crate) async fn has_moved(joined: IpAddr, db: &Db) -> bool {
     let held = db.clone();
     let known = tokio::task::spawn_blocking(move || held.has_moved()).await;
@@ -58,7 +59,7 @@ pub(crate) async fn has_moved(joined: IpAddr, db: &Db) -> bool {
     }
     let moved = !has_address(joined);
     if moved && let Err(error) = db.keep_moved().await {
-        tracing::warn!(%error, "this node will not be found if it gets its first address back");
+        tracing::warn!(%error, "cannot record the address change; this node will be unreachable if it gets its original address back");
     }
     moved
 }
@@ -71,7 +72,7 @@ pub fn hostname() -> String {
         .into_owned()
 }
 
-/// Bytes of memory.
+/// Parses the total memory in bytes.
 fn memory(meminfo: &str) -> u64 {
     let kibibytes = meminfo
         .lines()
@@ -80,8 +81,9 @@ fn memory(meminfo: &str) -> u64 {
     kibibytes.unwrap_or(0).saturating_mul(1024)
 }
 
-/// Ranges that the machine has routes for, save the default route, and each of its resolvers. One that it reaches by the
-/// default route would be out of reach once the range of published ports, which every node routes, held its address.
+/// Returns the machine's routes, except the default route, plus each of its name servers. A name server behind the
+/// default route would become unreachable if the range for published ports, which every node routes, contained its
+/// address.
 fn routes(table: &str, resolvers: &str) -> Vec<Ipv4Net> {
     let field = |text: Option<&str>| u32::from_str_radix(text?, 16).ok().map(u32::swap_bytes);
     let mut found: Vec<Ipv4Net> = table
@@ -102,7 +104,7 @@ fn routes(table: &str, resolvers: &str) -> Vec<Ipv4Net> {
     found
 }
 
-/// The address of a line of `resolv.conf` that names another machine.
+/// Parses a `resolv.conf` line that names a non-loopback name server.
 fn resolver(line: &str) -> Option<Ipv4Net> {
     let mut words = line.split_whitespace();
     let named = words.next() == Some("nameserver");

@@ -1,7 +1,7 @@
-//! The session with a manager: what it says is obeyed, what happens here is told.
+//! The session with a manager: applies its assignments and reports this node's status.
 //!
-//! It tries one manager after the other, for ever. A session that breaks loses nothing: the assignment is on
-//! disk, and reports are kept until they are committed.
+//! It tries the managers in turn, forever. A broken session loses nothing: the assignment is on disk, and reports are
+//! kept until they are committed.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -12,7 +12,7 @@ use skep_netd::Kernel;
 use skep_proto::assignment::Assignment;
 use skep_proto::channel;
 use skep_proto::difference::Difference;
-use skep_proto::node::{NodeDescription, Place, Roots};
+use skep_proto::node::{NodeDescription, NodeMembership, Roots};
 use skep_proto::wire::{self, WireError, v1};
 use tokio::sync::{mpsc, watch};
 use tokio::time::Interval;
@@ -23,58 +23,58 @@ use tonic::{Code, Status, Streaming};
 use crate::agent::Agent;
 use crate::blobs::Peers;
 use crate::db::Db;
-use crate::dial::{Dial, Worn};
-use crate::drill::{DrillNews, Drills};
+use crate::dial::{CurrentRoots, Dial};
+use crate::drill::{DrillStatus, Drills};
 use crate::exec::Exec;
 use crate::report::Outbox;
-use crate::{reach, resources};
+use crate::{connect, resources};
 
+mod cluster_info;
 mod managers;
 mod removed;
-mod told;
 
+pub use cluster_info::ClusterInfo;
 pub use removed::REMOVED;
-pub use told::Told;
 
-/// Of the protocol.
+/// The protocol version.
 const VERSION: u32 = 1;
-/// For a manager to accept the connection and to greet.
-const PATIENCE: Duration = Duration::from_secs(3);
-/// The first wait after a session that did not come about; it doubles.
-const FIRST_PAUSE: Duration = Duration::from_millis(50);
-/// The longest: a new leader should not wait for its workers.
-const LONGEST_PAUSE: Duration = Duration::from_secs(1);
-/// Messages that a slow manager may leave standing.
+/// Timeout for a manager to accept the connection, and to send its welcome.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+/// Initial delay after a failed attempt; it doubles.
+const INITIAL_BACKOFF: Duration = Duration::from_millis(50);
+/// Maximum delay, kept short so that a new leader does not wait for its workers.
+const MAX_BACKOFF: Duration = Duration::from_secs(1);
+/// Number of messages queued for a slow manager.
 const QUEUE: usize = 64;
-/// The most bytes of one message: an assignment of thousands of tasks with its view.
+/// Maximum message size in bytes: enough for an assignment of thousands of tasks with its view.
 const MAX_MESSAGE: usize = 64 << 20;
-/// Heartbeats outside of these are taken for a mistake.
-const HEARTBEATS: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(60));
+/// Heartbeat intervals are clamped to this range.
+const HEARTBEAT_RANGE: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(60));
 
 /// Why a session ended.
 #[derive(Debug, thiserror::Error)]
-enum Broken {
-    #[error("it does not answer within {PATIENCE:?}")]
+enum SessionError {
+    #[error("it does not answer within {CONNECT_TIMEOUT:?}")]
     Silent,
     #[error("{}", .0.message())]
     Status(#[from] Status),
-    #[error("it closed the session")]
+    #[error("the manager closed the session")]
     Closed,
-    #[error("it does not read what is sent")]
+    #[error("the manager is not reading messages")]
     Full,
     #[error("it did not begin with a welcome")]
     NoWelcome,
-    #[error("a drill had cut this node off")]
+    #[error("a drill partitioned this node")]
     Drilled,
     #[error("this node's host name changed")]
     Renamed,
-    #[error("it says what cannot be understood: {0}")]
+    #[error("invalid message from the manager: {0}")]
     Wire(#[from] WireError),
 }
 
-impl Broken {
-    /// Where the leader is, from a manager that does not lead. It need not be one that was heard of: managers
-    /// come and go while a worker is away.
+impl SessionError {
+    /// Returns the leader's address from a follower's rejection. It may be a manager unknown to this node, since
+    /// managers can change while a worker is disconnected.
     fn leader(&self) -> Option<SocketAddr> {
         let Self::Status(status) = self else {
             return None;
@@ -83,25 +83,25 @@ impl Broken {
         leader.to_str().ok()?.parse().ok()
     }
 
-    /// Whether another machine has this node's place.
+    /// Returns whether another machine is using this node's identity.
     fn is_rival(&self) -> bool {
         matches!(self, Self::Status(status) if status.code() == Code::AlreadyExists)
     }
 }
 
-/// What became of a try.
-enum End {
-    /// There was none.
+/// The outcome of a session attempt.
+enum SessionOutcome {
+    /// No session was opened.
     None,
-    /// There was none, but the manager named the leader.
+    /// No session was opened, but the manager named the leader.
     Elsewhere(SocketAddr),
-    /// It stood with this manager, and ended.
+    /// A session with this manager was opened and has ended.
     Stood(SocketAddr),
-    /// Another machine is this node, and has one.
+    /// Another machine with this node's identity holds the session.
     Rival,
 }
 
-/// All that a session needs.
+/// The state and dependencies of the session loop.
 pub(crate) struct Session<E, K> {
     pub(crate) agent: Arc<Agent<E, K>>,
     pub(crate) drills: Arc<Drills<E, K>>,
@@ -109,34 +109,34 @@ pub(crate) struct Session<E, K> {
     pub(crate) outbox: Arc<Outbox>,
     pub(crate) db: Db,
     pub(crate) dial: Dial,
-    pub(crate) worn: Worn,
+    pub(crate) worn: CurrentRoots,
     pub(crate) peers: Peers,
     pub(crate) labels: BTreeMap<String, String>,
     pub(crate) generic: BTreeMap<String, u64>,
-    /// Where other nodes found this one's door when it joined.
+    /// The address that this node advertised when it joined.
     pub(crate) door: SocketAddr,
     pub(crate) managers: Vec<SocketAddr>,
-    /// A manager that a user knows of.
+    /// A manager address supplied by a user.
     pub(crate) pointed: watch::Receiver<Option<SocketAddr>>,
-    /// Turns true when the daemon stops in order to start again.
+    /// Becomes true when the daemon stops in order to restart.
     pub(crate) stopping: watch::Receiver<bool>,
-    /// The manager of the present session, for whoever asks.
+    /// Publishes the manager of the current session.
     pub(crate) connected: watch::Sender<Option<SocketAddr>>,
-    /// What a manager said last of the whole cluster and of this node in it.
-    pub(crate) told: watch::Sender<Told>,
+    /// Publishes the latest information from a manager about the cluster and this node.
+    pub(crate) told: watch::Sender<ClusterInfo>,
 }
 
 type Sender = mpsc::Sender<v1::WorkerMessage>;
 
-fn send(sender: &Sender, message: v1::worker_message::Message) -> Result<(), Broken> {
+fn send(sender: &Sender, message: v1::worker_message::Message) -> Result<(), SessionError> {
     let message = v1::WorkerMessage {
         message: Some(message),
     };
-    sender.try_send(message).map_err(|_| Broken::Full)
+    sender.try_send(message).map_err(|_| SessionError::Full)
 }
 
-/// Says what became of the last drill: anew in each session, since it may not have been heard.
-fn say_drill(sender: &Sender, news: Option<DrillNews>) -> Result<(), Broken> {
+/// Sends the status of the last drill. Repeated in each session, since it may not have been received.
+fn send_drill_status(sender: &Sender, news: Option<DrillStatus>) -> Result<(), SessionError> {
     let Some(news) = news else {
         return Ok(());
     };
@@ -147,24 +147,24 @@ fn say_drill(sender: &Sender, news: Option<DrillNews>) -> Result<(), Broken> {
     send(sender, v1::worker_message::Message::Drill(said))
 }
 
-/// Says what this node's identity leads to, where that was not `said` yet. Returns what was said last.
-fn say_roots(
+/// Sends the roots that this node's identity chains to, if they differ from `said`. Returns the current roots.
+fn send_roots(
     sender: &Sender,
     roots: Option<Roots>,
     said: Option<Roots>,
-) -> Result<Option<Roots>, Broken> {
+) -> Result<Option<Roots>, SessionError> {
     if let Some(roots) = roots.filter(|roots| said != Some(*roots)) {
         send(sender, v1::worker_message::Message::Roots(roots.into()))?;
     }
     Ok(roots)
 }
 
-/// Does `work` and says meanwhile that this node is there: what is told is written to a disk, which may take its time.
-async fn while_beating<T>(
+/// Runs `work` while sending heartbeats: applying a message writes to disk, which can be slow.
+async fn with_heartbeats<T>(
     beat: &mut Interval,
     sender: &Sender,
     work: impl Future<Output = T>,
-) -> Result<T, Broken> {
+) -> Result<T, SessionError> {
     let mut work = std::pin::pin!(work);
     loop {
         tokio::select! {
@@ -176,41 +176,41 @@ async fn while_beating<T>(
 
 /// Waits until the daemon is told to stop.
 async fn told(stopping: &mut watch::Receiver<bool>) {
-    // Nobody who could tell is left only when the daemon ends anyway.
+    // The sender is only dropped when the daemon exits anyway.
     let _ = stopping.wait_for(|stopping| *stopping).await;
 }
 
 impl<E: Exec, K: Kernel> Session<E, K> {
-    /// Holds sessions until the daemon stops.
+    /// Runs sessions until the daemon stops.
     pub(crate) async fn run(mut self) {
-        let mut pause = FIRST_PAUSE;
+        let mut pause = INITIAL_BACKOFF;
         let mut turn = 0_usize;
         let mut named = None;
         self.peers.set(self.managers.clone());
         while !*self.stopping.borrow() {
             if self.told.borrow().rival {
-                // Who follows what is told here goes on.
+                // Stay alive until shutdown, so that watchers of `told` keep running.
                 return told(&mut self.stopping).await;
             }
             if self.pointed.has_changed().is_ok_and(|changed| changed) {
                 named = *self.pointed.borrow_and_update();
             }
             let named_now = named.take();
-            let order = reach::order(&self.managers, named_now, turn);
+            let order = connect::order(&self.managers, named_now, turn);
             if named_now.is_none() {
                 turn = turn.wrapping_add(1);
             }
             let end = self.one(order).await;
             self.connected.send_replace(None);
             match end {
-                End::Stood(manager) => {
-                    pause = FIRST_PAUSE;
-                    // The same one first: it may only have blinked.
+                SessionOutcome::Stood(manager) => {
+                    pause = INITIAL_BACKOFF;
+                    // Try the same manager first: the interruption may have been brief.
                     named = Some(manager);
                 }
-                End::Elsewhere(leader) => named = Some(leader),
-                End::Rival => continue,
-                End::None => {}
+                SessionOutcome::Elsewhere(leader) => named = Some(leader),
+                SessionOutcome::Rival => continue,
+                SessionOutcome::None => {}
             }
             let jitter = rand::random_range(0.5..1.0);
             let mut stopping = self.stopping.clone();
@@ -218,19 +218,21 @@ impl<E: Exec, K: Kernel> Session<E, K> {
                 () = tokio::time::sleep(pause.mul_f64(jitter)) => {}
                 () = told(&mut stopping) => {}
             }
-            pause = pause.saturating_mul(2).min(LONGEST_PAUSE);
+            pause = pause.saturating_mul(2).min(MAX_BACKOFF);
         }
     }
 
-    /// One session, with the first of `managers` that answers.
-    async fn one(&mut self, managers: Vec<SocketAddr>) -> End {
-        let managers = managers.into_iter().chain(reach::at_home(self.door));
-        let reached = reach::first(&self.dial, managers, PATIENCE).await;
+    /// Runs one session with the first of `managers` that responds.
+    async fn one(&mut self, managers: Vec<SocketAddr>) -> SessionOutcome {
+        let managers = managers
+            .into_iter()
+            .chain(connect::loopback_fallback(self.door));
+        let reached = connect::first(&self.dial, managers, CONNECT_TIMEOUT).await;
         let (manager, channel) = match reached {
             Ok(reached) => reached,
             Err(error) => {
-                tracing::debug!(%error, "no manager is reached");
-                return End::None;
+                tracing::debug!(%error, "no manager is reachable");
+                return SessionOutcome::None;
             }
         };
         // Read first: a name that changes while the session opens must count as changed.
@@ -243,12 +245,12 @@ impl<E: Exec, K: Kernel> Session<E, K> {
                     tracing::error!(manager = %manager, "{error}");
                     self.told
                         .send_if_modified(|told| !std::mem::replace(&mut told.rival, true));
-                    return End::Rival;
+                    return SessionOutcome::Rival;
                 }
                 tracing::debug!(manager = %manager, error = %error, "no session");
                 self.retire(&error).await;
                 let leader = error.leader().filter(|leader| *leader != manager);
-                return leader.map_or(End::None, End::Elsewhere);
+                return leader.map_or(SessionOutcome::None, SessionOutcome::Elsewhere);
             }
         };
         tracing::info!(manager = %manager, session = welcome.session, "session opened");
@@ -256,7 +258,7 @@ impl<E: Exec, K: Kernel> Session<E, K> {
         self.told
             .send_if_modified(|told| std::mem::take(&mut told.removed));
         let heartbeat = Duration::from_millis(welcome.heartbeat_ms);
-        let heartbeat = heartbeat.clamp(HEARTBEATS.0, HEARTBEATS.1);
+        let heartbeat = heartbeat.clamp(HEARTBEAT_RANGE.0, HEARTBEAT_RANGE.1);
         let ended = match self.learn(welcome.managers).await {
             Ok(()) => {
                 self.converse(heartbeat, &hostname, &sender, &mut stream)
@@ -267,13 +269,13 @@ impl<E: Exec, K: Kernel> Session<E, K> {
         if let Err(error) = ended {
             tracing::info!(manager = %manager, error = %error, "session ended");
         }
-        End::Stood(manager)
+        SessionOutcome::Stood(manager)
     }
 
     async fn open(
         &self,
         channel: Channel,
-    ) -> Result<(v1::Welcome, Sender, Streaming<v1::ManagerMessage>), Broken> {
+    ) -> Result<(v1::Welcome, Sender, Streaming<v1::ManagerMessage>), SessionError> {
         let mut client = v1::dispatch_client::DispatchClient::new(channel)
             .max_decoding_message_size(MAX_MESSAGE)
             .max_encoding_message_size(MAX_MESSAGE);
@@ -298,12 +300,12 @@ impl<E: Exec, K: Kernel> Session<E, K> {
             let mut stream = answer.into_inner();
             match stream.message().await?.and_then(|first| first.message) {
                 Some(v1::manager_message::Message::Welcome(welcome)) => Ok((welcome, stream)),
-                _ => Err(Broken::NoWelcome),
+                _ => Err(SessionError::NoWelcome),
             }
         };
-        let (welcome, stream) = tokio::time::timeout(PATIENCE, greeted)
+        let (welcome, stream) = tokio::time::timeout(CONNECT_TIMEOUT, greeted)
             .await
-            .map_err(|_| Broken::Silent)??;
+            .map_err(|_| SessionError::Silent)??;
         self.outbox.begin(images);
         Ok((welcome, sender, stream))
     }
@@ -314,7 +316,7 @@ impl<E: Exec, K: Kernel> Session<E, K> {
         hostname: &str,
         sender: &Sender,
         stream: &mut Streaming<v1::ManagerMessage>,
-    ) -> Result<(), Broken> {
+    ) -> Result<(), SessionError> {
         let mut beat = tokio::time::interval(heartbeat);
         beat.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let mut stopping = self.stopping.clone();
@@ -322,36 +324,37 @@ impl<E: Exec, K: Kernel> Session<E, K> {
         let mut number = 0;
         let mut drills = self.drills.news();
         let first = drills.borrow_and_update().clone();
-        say_drill(sender, first)?;
+        send_drill_status(sender, first)?;
         let mut said = None;
         loop {
             tokio::select! {
                 _ = drills.changed() => {
                     let news = drills.borrow_and_update().clone();
-                    // What was sent meanwhile waits for the kernel's next try, which may be seconds away.
+                    // Reconnect: data sent during the partition waits for a TCP retransmission, which may be seconds
+                    // away.
                     if news.as_ref().is_some_and(|news| news.was_cut) {
-                        return Err(Broken::Drilled);
+                        return Err(SessionError::Drilled);
                     }
-                    say_drill(sender, news)?;
+                    send_drill_status(sender, news)?;
                 }
                 message = stream.message() => {
-                    let message = message?.ok_or(Broken::Closed)?;
+                    let message = message?.ok_or(SessionError::Closed)?;
                     let obeyed = self.obey(message, number, sender);
-                    while_beating(&mut beat, sender, obeyed).await??;
+                    with_heartbeats(&mut beat, sender, obeyed).await??;
                 }
                 () = outbox.wait() => {}
                 _ = beat.tick() => {
                     send(sender, v1::worker_message::Message::Beat(v1::Beat {}))?;
-                    said = say_roots(sender, (self.worn)(), said)?;
+                    said = send_roots(sender, (self.worn)(), said)?;
                     // Managers learn the name when a session opens.
                     if resources::hostname() != hostname {
-                        return Err(Broken::Renamed);
+                        return Err(SessionError::Renamed);
                     }
                 }
                 () = told(&mut stopping) => {
                     let stopping = v1::worker_message::Message::Stopping(v1::Stopping {});
                     send(sender, stopping)?;
-                    // What was sent goes out before the stream is dropped.
+                    // Let queued messages go out before the stream is dropped.
                     let _ = tokio::time::timeout(heartbeat, sender.closed()).await;
                     return Ok(());
                 }
@@ -367,8 +370,8 @@ impl<E: Exec, K: Kernel> Session<E, K> {
         }
     }
 
-    /// A drill that this release cannot make is refused, and the session goes on.
-    async fn suffer(&self, order: v1::DrillOrder) -> Result<(), Broken> {
+    /// Applies a drill order. A drill that this release does not support is rejected without ending the session.
+    async fn suffer(&self, order: v1::DrillOrder) -> Result<(), SessionError> {
         let id = order.fault.as_ref().map(|fault| fault.id.clone());
         match (wire::optional(order.fault, "drill.fault"), id) {
             (Ok(fault), _) => self.drills.take(fault).await,
@@ -386,7 +389,7 @@ impl<E: Exec, K: Kernel> Session<E, K> {
         message: v1::ManagerMessage,
         number: u64,
         sender: &Sender,
-    ) -> Result<(), Broken> {
+    ) -> Result<(), SessionError> {
         use v1::manager_message::Message;
         let (sequence, taken) = match message.message {
             Some(Message::Whole(whole)) => {
@@ -422,7 +425,7 @@ impl<E: Exec, K: Kernel> Session<E, K> {
             other => return self.hear(other).await,
         };
         if let Err(reason) = &taken {
-            tracing::warn!(reason, "an assignment is refused");
+            tracing::warn!(reason, "rejected an assignment");
         }
         let acknowledgement = v1::Acknowledgement {
             sequence,
@@ -434,8 +437,11 @@ impl<E: Exec, K: Kernel> Session<E, K> {
         )
     }
 
-    /// What is told besides the node's work.
-    async fn hear(&mut self, message: Option<v1::manager_message::Message>) -> Result<(), Broken> {
+    /// Handles messages other than assignments.
+    async fn hear(
+        &mut self,
+        message: Option<v1::manager_message::Message>,
+    ) -> Result<(), SessionError> {
         use v1::manager_message::Message;
         match message {
             Some(Message::Content(message)) => {
@@ -445,7 +451,7 @@ impl<E: Exec, K: Kernel> Session<E, K> {
             Some(Message::Drill(order)) => self.suffer(order).await?,
             Some(Message::Managers(managers)) => self.learn(Some(managers)).await?,
             Some(Message::Place(place)) => {
-                let place = Place::try_from(place)?;
+                let place = NodeMembership::try_from(place)?;
                 self.told
                     .send_if_modified(|told| told.place.replace(place) != Some(place));
             }

@@ -1,4 +1,4 @@
-//! Sessions with a manager made in the test, over real connections on loopback.
+//! Tests of sessions with a fake manager, over real connections on loopback.
 
 use std::collections::VecDeque;
 use std::sync::Mutex;
@@ -23,10 +23,10 @@ const SOON: Duration = Duration::from_secs(10);
 /// One end of a session, in the test's hands.
 pub(crate) struct Manager {
     pub(crate) address: SocketAddr,
-    sessions: mpsc::Receiver<Seat>,
+    sessions: mpsc::Receiver<FakeSession>,
 }
 
-pub(crate) struct Seat {
+pub(crate) struct FakeSession {
     says: mpsc::Sender<Result<v1::ManagerMessage, Status>>,
     hears: Streaming<v1::WorkerMessage>,
     /// Reports that came while something else was waited for: a worker sends no other until they are committed.
@@ -34,7 +34,7 @@ pub(crate) struct Seat {
 }
 
 struct Service {
-    seats: Mutex<mpsc::Sender<Seat>>,
+    seats: Mutex<mpsc::Sender<FakeSession>>,
     /// It takes no session, and says this.
     refusal: Option<Status>,
 }
@@ -55,7 +55,7 @@ impl v1::dispatch_server::Dispatch for Service {
         self.seats
             .lock()
             .unwrap()
-            .try_send(Seat {
+            .try_send(FakeSession {
                 says,
                 hears,
                 early: VecDeque::new(),
@@ -113,7 +113,7 @@ impl Manager {
     }
 
     /// The next session, greeted.
-    pub(crate) async fn greet(&mut self, managers: &[SocketAddr]) -> (Seat, v1::Hello) {
+    pub(crate) async fn greet(&mut self, managers: &[SocketAddr]) -> (FakeSession, v1::Hello) {
         let session = tokio::time::timeout(SOON, self.sessions.recv());
         let mut seat = session.await.unwrap().unwrap();
         let Hears::Hello(hello) = seat.hear().await else {
@@ -134,7 +134,7 @@ impl Manager {
     }
 }
 
-impl Seat {
+impl FakeSession {
     async fn say(&self, message: Says) {
         let message = Some(message);
         self.says
@@ -229,17 +229,20 @@ fn start(node: &Node, managers: &[SocketAddr]) -> watch::Sender<bool> {
 }
 
 /// A session, and what it is told besides its work.
-fn listen(node: &Node, managers: &[SocketAddr]) -> (watch::Sender<bool>, watch::Receiver<Told>) {
+fn listen(
+    node: &Node,
+    managers: &[SocketAddr],
+) -> (watch::Sender<bool>, watch::Receiver<ClusterInfo>) {
     listen_behind("127.0.0.1:2377".parse().unwrap(), node, managers)
 }
 
-/// The same on a node that others found at `door` when it joined.
+/// The same, for a node that advertised `door` when it joined.
 fn listen_behind(
     door: SocketAddr,
     node: &Node,
     managers: &[SocketAddr],
-) -> (watch::Sender<bool>, watch::Receiver<Told>) {
-    let (told, heard) = watch::channel(Told::default());
+) -> (watch::Sender<bool>, watch::Receiver<ClusterInfo>) {
+    let (told, heard) = watch::channel(ClusterInfo::default());
     let dial = plain_dial();
     let (stop, stopping) = watch::channel(false);
     let session = Session::<FakeExec, FakeKernel> {
@@ -287,7 +290,7 @@ async fn an_older_assignment_is_refused_in_words() {
     let (mut seat, _) = manager.greet(&[]).await;
     assert_eq!(seat.whole(1, &assignment(5, vec![])).await, "");
     let refused = seat.whole(2, &assignment(4, vec![])).await;
-    assert!(refused.contains("obeys"), "{refused}");
+    assert!(refused.contains("stale assignment"), "{refused}");
 }
 
 #[tokio::test]
@@ -377,7 +380,7 @@ async fn a_node_is_told_who_decides_and_what_it_is() {
     let (seat, _) = manager.greet(&[manager.address]).await;
     let (one, two) = (NodeId::new(1), NodeId::new(2));
     assert!(heard.borrow().manages(two), "nobody has said who does");
-    let place = Place {
+    let place = NodeMembership {
         role: Role::Manager,
         raft: None,
     };
@@ -432,7 +435,7 @@ async fn a_node_that_was_removed_ends_its_tasks_until_a_cluster_has_it_again() {
 
 #[tokio::test]
 async fn a_node_that_is_only_refused_ends_nothing() {
-    // One that does not know it, and one of before the cluster that it obeys was restored.
+    // A manager that does not know the node, and one from before the node's cluster was restored.
     for (key, value) in [("skep-unknown", 1), (channel::REMOVED, 0)] {
         let node = busy().await;
         let (refusing, mut other) = (Manager::refusing(key, value).await, Manager::new().await);
@@ -464,6 +467,6 @@ async fn beats_go_on_while_the_disk_takes_its_time() {
         }
         "stored"
     };
-    let done = while_beating(&mut beat, &sender, stored).await;
+    let done = with_heartbeats(&mut beat, &sender, stored).await;
     assert_eq!(done.unwrap(), "stored");
 }

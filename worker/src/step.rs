@@ -1,9 +1,9 @@
-//! What to do next for one task. Pure.
+//! Decides the next action for one task. Pure.
 //!
-//! `step` takes what a manager wants of a task and what is true of it on this node, and gives one act and
-//! what is to be reported. The driver carries out the act, writes the result into [`Local`] and asks again;
-//! it never decides. The same question always gets the same answer, so a daemon that restarts goes on where
-//! it was: it fills [`Local`] from its database and from the supervisors that still run.
+//! `step` takes a task's desired state and its actual state on this node, and returns one action and the status to
+//! report. The driver performs the action, records the result in [`Local`] and calls again; it never decides. The
+//! function is deterministic, so a restarted daemon resumes where it was: it rebuilds [`Local`] from its database and
+//! from the supervisors that are still running.
 
 mod status;
 
@@ -18,48 +18,50 @@ use skep_proto::spec::{Mount, MountSource, STOP_GRACE};
 use skep_proto::task::{TaskState, TaskStatus};
 use skep_proto::time::WallTime;
 
+#[doc(hidden)]
+pub use crate::compat::in_step::*;
 use crate::exec::ExecError;
-use crate::health::{Health, Known};
+use crate::health::{Health, PriorHealth};
 use status::status;
 
-/// Time of this node's monotonic clock, since an arbitrary beginning.
+/// A time on this node's monotonic clock, from an arbitrary origin.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub struct Moment(pub Duration);
 
 impl Moment {
-    /// This moment and `delay`.
+    /// Returns this moment plus `delay`.
     #[must_use]
     pub fn after(self, delay: Duration) -> Self {
         Self(self.0.saturating_add(delay))
     }
 }
 
-/// What is true of a task on this node.
+/// The actual state of a task on this node.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Local {
-    /// How far it has come.
+    /// Its life-cycle stage.
     pub stage: Stage,
-    /// When it came there, by the wall clock.
+    /// When it entered that stage, by the wall clock.
     pub since: WallTime,
-    /// What was connected before it drained has been accepted, or was waited for long enough.
+    /// Connections queued before it was drained have been accepted, or the wait for that timed out.
     pub settled: bool,
     /// When the stop signal was sent.
     pub stopped: Option<Moment>,
     /// SIGKILL was sent.
     pub killed: bool,
-    /// Its image could not be had yet.
-    pub lacking: Option<Lacking>,
-    /// What its user is to know while it runs.
+    /// Set while its image is unavailable.
+    pub lacking: Option<PullBackoff>,
+    /// A notice for the user while it runs.
     pub note: String,
-    /// What the tests of its health have shown.
-    pub health: Checked,
-    /// Why it is stopped though nobody asked for that: it is not well.
+    /// Its health check state.
+    pub health: HealthState,
+    /// Set, with the reason, when it is stopped for being unhealthy.
     pub unwell: Option<String>,
-    /// Revisions of the secrets and configs that its container shows.
+    /// Revisions of the secrets and configs mounted in its container.
     pub files: BTreeMap<FileId, u64>,
-    /// Contents of its secrets and configs that are here.
+    /// The revisions of its secrets and configs whose content this node has.
     pub contents: BTreeSet<(FileId, u64)>,
-    /// Until then what runs is not shown new ones: the last attempt failed.
+    /// After a failed attempt, the earliest time to update a running container's secrets and configs again.
     pub give_again: Moment,
     /// Its stop grace period, for when no assignment names it any more; `None` is the default.
     pub grace: Option<Duration>,
@@ -95,58 +97,58 @@ impl Mounts {
     }
 }
 
-/// How far a task's health is known.
+/// What is known of a task's health.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Checked {
-    /// It is not known yet whether it has a check.
-    Unknown(Known),
-    /// It has none: it is well while it runs.
+pub enum HealthState {
+    /// It is not yet known whether it has a check.
+    Unknown(PriorHealth),
+    /// It has no check and is healthy while it runs.
     Never,
-    /// By its check.
+    /// Its check determines its health.
     By(Health),
 }
 
-impl Default for Checked {
+impl Default for HealthState {
     fn default() -> Self {
-        Self::Unknown(Known::Nothing)
+        Self::Unknown(PriorHealth::Nothing)
     }
 }
 
-impl Checked {
-    /// Whether a test has succeeded, or none is made.
+impl HealthState {
+    /// Returns whether a check has succeeded or there is no check.
     pub fn is_well(&self) -> bool {
         match self {
-            Self::Unknown(known) => *known == Known::Well,
+            Self::Unknown(known) => *known == PriorHealth::Well,
             Self::Never => true,
             Self::By(health) => health.is_well(),
         }
     }
 }
 
-/// An image that could not be had yet, though it may be later.
+/// The retry state of an image that is unavailable for now.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Lacking {
-    /// For a person.
+pub struct PullBackoff {
+    /// A message for the user.
     pub reason: String,
-    /// When it was first tried in vain.
+    /// When the first attempt failed.
     pub since: Moment,
-    /// When it is tried again.
+    /// When to retry.
     pub again: Moment,
-    /// What its registry was shown: with another login it is tried at once.
+    /// The credentials last used. Different credentials trigger an immediate retry.
     pub login: Option<Arc<RegistryAuth>>,
 }
 
-/// The first wait for an image that nobody gives; it grows with the time it has been lacking.
-const FIRST_WAIT: Duration = Duration::from_millis(500);
-/// The longest.
-const LONGEST_WAIT: Duration = Duration::from_secs(5);
-/// A registry that refuses a login is not asked more often with the same: some lock out who guesses.
-const LOGIN_WAIT: Duration = Duration::from_secs(60);
-/// Then the task is rejected, and its restart policy says whether another node tries.
-const GIVEN_UP: Duration = Duration::from_secs(600);
+/// Initial retry delay for an unavailable image; it grows with the time since the first failure.
+const INITIAL_PULL_DELAY: Duration = Duration::from_millis(500);
+/// Maximum retry delay.
+const MAX_PULL_DELAY: Duration = Duration::from_secs(5);
+/// Retry delay for rejected credentials: some registries lock out clients that retry them often.
+const LOGIN_RETRY_DELAY: Duration = Duration::from_secs(60);
+/// After this time the task is rejected, and its restart policy decides whether another node tries.
+const PULL_TIMEOUT: Duration = Duration::from_secs(600);
 
-impl Lacking {
-    /// After another attempt in vain with this login; `None` when it is to be given up.
+impl PullBackoff {
+    /// Returns the state after another failed attempt with this login, or `None` to give up.
     pub fn again(
         before: Option<&Self>,
         error: &ExecError,
@@ -156,10 +158,10 @@ impl Lacking {
         let since = before.map_or(now, |before| before.since);
         let lacked = now.0.saturating_sub(since.0);
         let wait = match error.wants_login() {
-            true => LOGIN_WAIT,
-            false => lacked.clamp(FIRST_WAIT, LONGEST_WAIT),
+            true => LOGIN_RETRY_DELAY,
+            false => lacked.clamp(INITIAL_PULL_DELAY, MAX_PULL_DELAY),
         };
-        (lacked < GIVEN_UP).then(|| Self {
+        (lacked < PULL_TIMEOUT).then(|| Self {
             reason: error.to_string(),
             since,
             again: now.after(wait),
@@ -172,26 +174,26 @@ impl Lacking {
     }
 }
 
-/// How far a task has come on this node.
+/// A task's life-cycle stage on this node.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub enum Stage {
-    /// Nothing of it is here.
+    /// Nothing of it exists on this node.
     #[default]
     Absent,
-    /// Its image is here, whole and verified.
+    /// Its image is pulled and verified.
     Fetched,
-    /// Its network namespace stands and has its addresses.
+    /// Its network namespace exists and has its addresses.
     Attached,
-    /// Its container is made and waits to be started.
+    /// Its container is created but not started.
     Created,
     /// It was started.
     Running {
-        /// Its first process.
+        /// Its init process.
         pid: i32,
     },
-    /// It has ended, or could not begin. What is left of it is still here.
+    /// It has exited or failed to start. Its resources still exist.
     Ended(Ending),
-    /// It ended and nothing is left of it save how.
+    /// It has ended and its resources are removed; only the outcome remains.
     Removed(Ending),
 }
 
@@ -200,41 +202,41 @@ pub enum Stage {
 pub struct Ending {
     /// What happened.
     pub cause: Cause,
-    /// For a person: why it could not begin, or how it was killed. Empty when there is nothing to say.
+    /// For the user: why it could not start, or how it was killed. May be empty.
     pub error: String,
 }
 
-/// Why a task is over.
+/// Why a task ended.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Cause {
-    /// Its first process ended: exit code, 128 + signal when a signal ended it.
+    /// Its init process exited with this code; 128 + signal if a signal killed it.
     Exited(i32),
-    /// It could not begin: no image, no container, no network.
+    /// It could not start: the image, the container or the network failed.
     CouldNotBegin,
-    /// It was told to end before it began.
+    /// It was stopped before it started.
     Cancelled,
-    /// Its supervisor is gone and nobody knows how it ended.
+    /// Its supervisor is gone and the exit status is unknown.
     Lost,
 }
 
-/// One thing to do. The driver does it and asks again.
+/// One action. The driver performs it and calls `step` again.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Action {
-    /// Get the image; leads to [`Stage::Fetched`].
+    /// Pull the image; leads to [`Stage::Fetched`].
     FetchImage,
-    /// Make the network namespace and its interfaces; leads to [`Stage::Attached`].
+    /// Create the network namespace and its interfaces; leads to [`Stage::Attached`].
     Attach,
-    /// Make the container; leads to [`Stage::Created`].
+    /// Create the container; leads to [`Stage::Created`].
     Create,
     /// Start it; leads to [`Stage::Running`].
     Start,
-    /// Show it its secrets and configs, and send it a signal where one came with them; leads to [`Local::files`].
+    /// Mount its secrets and configs, and send any signal that came with them; updates [`Local::files`].
     Give,
-    /// Find out whether it has a health check; leads to [`Local::health`].
+    /// Find out whether it has a health check; updates [`Local::health`].
     LearnCheck,
-    /// Test its health; leads to [`Local::health`], or to [`Local::unwell`].
+    /// Run its health check; updates [`Local::health`] or [`Local::unwell`].
     Test,
-    /// Let it accept what was connected before everybody knew that it drains; leads to [`Local::settled`].
+    /// Let it accept connections queued before all nodes knew that it is draining; sets [`Local::settled`].
     Settle,
     /// Send this signal, or the image's own stop signal if `None`; then set [`Local::stopped`].
     SignalStop(Option<i32>),
@@ -244,27 +246,28 @@ pub enum Action {
     Cancel,
     /// Unmount the volumes that no other task uses; leads to [`Mounts::Released`] or [`Mounts::Stuck`].
     Unmount,
-    /// Take away what is left of it: container, root, network namespace, log. Leads to [`Stage::Removed`].
+    /// Remove its resources: container, root file system, network namespace, log. Leads to [`Stage::Removed`].
     Remove,
-    /// Nothing before this moment, unless something changes.
+    /// Wait until this moment, or until something changes.
     Wait(Moment),
-    /// Nothing until something changes.
+    /// Wait until something changes.
     Rest,
-    /// It may be forgotten: nothing is left and nobody asks for it.
+    /// Forget it: nothing is left and no assignment names it.
     Forget,
 }
 
 /// What to do and what to report.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Step {
-    /// The next act.
+    /// The next action.
     pub action: Action,
-    /// What is true now. The driver sends it when it differs from what was last acknowledged; `None` when
-    /// managers no longer know the task.
+    /// The current status. The driver sends it if it differs from the last acknowledged one; `None` if managers no
+    /// longer know the task.
     pub status: Option<TaskStatus>,
 }
 
-/// What to do next for a task. `task` is `None` when no assignment names it: then nothing of it is to be here.
+/// Returns the next step for a task. `task` is `None` if no assignment names it, in which case it is removed from this
+/// node.
 pub fn step(task: Option<&AssignedTask>, local: &Local, now: Moment) -> Step {
     let action = unmount(local, now).unwrap_or_else(|| match task {
         None => unwanted(local, now),
@@ -277,7 +280,7 @@ pub fn step(task: Option<&AssignedTask>, local: &Local, now: Moment) -> Step {
     }
 }
 
-/// On the way up: one rung at a time, and no further than desired.
+/// Advances a task one stage at a time, up to its desired state.
 fn go(task: &AssignedTask, local: &Local, now: Moment) -> Action {
     match local.stage {
         Stage::Absent => match &local.lacking {
@@ -288,12 +291,12 @@ fn go(task: &AssignedTask, local: &Local, now: Moment) -> Action {
         Stage::Attached if task.desired < TaskState::Running && uses_node(task) => Action::Rest,
         Stage::Attached => Action::Create,
         Stage::Running { .. } if local.unwell.is_some() => end(task, local, now),
-        Stage::Running { .. } if can_give(task, local) && now < local.give_again => {
+        Stage::Running { .. } if can_mount_files(task, local) && now < local.give_again => {
             no_later(test(local, now), local.give_again)
         }
-        Stage::Created | Stage::Running { .. } if can_give(task, local) => Action::Give,
+        Stage::Created | Stage::Running { .. } if can_mount_files(task, local) => Action::Give,
         Stage::Running { .. } => test(local, now),
-        Stage::Created if ungiven(task, local).next().is_some() => Action::Rest,
+        Stage::Created if pending_files(task, local).next().is_some() => Action::Rest,
         Stage::Created if task.desired >= TaskState::Running => Action::Start,
         Stage::Created | Stage::Ended(_) | Stage::Removed(_) => Action::Rest,
     }
@@ -318,8 +321,8 @@ fn unmount(local: &Local, now: Moment) -> Option<Action> {
     }
 }
 
-/// Secrets and configs that its container does not show as it is to.
-pub fn ungiven<'a>(
+/// Returns the secrets and configs that are missing or outdated in the container.
+pub fn pending_files<'a>(
     task: &'a AssignedTask,
     local: &'a Local,
 ) -> impl Iterator<Item = &'a AssignedFile> {
@@ -327,21 +330,22 @@ pub fn ungiven<'a>(
     task.files.iter().filter(move |it| !shown(it))
 }
 
-/// Whether there is something to show, and all of it is here. A template may hold any of the others.
-fn can_give(task: &AssignedTask, local: &Local) -> bool {
+/// Returns whether there are files to mount and all their content is available. A template may include any of the
+/// others.
+fn can_mount_files(task: &AssignedTask, local: &Local) -> bool {
     let here = |it: &AssignedFile| local.contents.contains(&(it.file, it.revision));
     let templates = task.files.iter().any(|it| it.template);
     let all_here = match templates {
         true => task.files.iter().all(here),
-        false => ungiven(task, local).all(here),
+        false => pending_files(task, local).all(here),
     };
-    all_here && ungiven(task, local).next().is_some()
+    all_here && pending_files(task, local).next().is_some()
 }
 
-/// Signals that come with what a running container has not been shown: each once, ascending. What it has never
-/// shown comes without one.
+/// Returns the distinct signals, ascending, for a running container's pending file updates. A file mounted for the
+/// first time sends no signal.
 pub fn signals(task: &AssignedTask, local: &Local) -> BTreeSet<i32> {
-    let signals = ungiven(task, local).filter_map(|it| {
+    let signals = pending_files(task, local).filter_map(|it| {
         let shown = *local.files.get(&it.file)?;
         let (since, signal) = it.signal?;
         (since > shown).then_some(signal)
@@ -349,17 +353,17 @@ pub fn signals(task: &AssignedTask, local: &Local) -> BTreeSet<i32> {
     signals.collect()
 }
 
-/// A task that runs and is to run is looked after, if it has a check.
+/// Schedules the health checks of a task that is and should be running.
 fn test(local: &Local, now: Moment) -> Action {
     match &local.health {
-        Checked::Unknown(_) => Action::LearnCheck,
-        Checked::Never => Action::Rest,
-        Checked::By(health) if now >= health.next() => Action::Test,
-        Checked::By(health) => Action::Wait(health.next()),
+        HealthState::Unknown(_) => Action::LearnCheck,
+        HealthState::Never => Action::Rest,
+        HealthState::By(health) if now >= health.next() => Action::Test,
+        HealthState::By(health) => Action::Wait(health.next()),
     }
 }
 
-/// The same, save that nothing is waited for beyond `latest`.
+/// Limits an action's wait to `latest`.
 fn no_later(action: Action, latest: Moment) -> Action {
     match action {
         Action::Rest => Action::Wait(latest),
@@ -368,7 +372,7 @@ fn no_later(action: Action, latest: Moment) -> Action {
     }
 }
 
-/// Signal, grace, kill.
+/// Sends the stop signal, waits for the grace period, then kills.
 fn end(task: &AssignedTask, local: &Local, now: Moment) -> Action {
     let container = &task.spec.container;
     match local.stopped {
@@ -377,11 +381,11 @@ fn end(task: &AssignedTask, local: &Local, now: Moment) -> Action {
     }
 }
 
-/// On the way down: signal, grace, kill. What ended is kept until it is to be removed.
+/// Shuts a task down: signal, grace period, kill. An ended task is kept until it is to be removed.
 fn stop(task: &AssignedTask, local: &Local, now: Moment) -> Action {
     match local.stage {
         Stage::Absent | Stage::Fetched | Stage::Attached | Stage::Created => Action::Cancel,
-        // One that is being stopped because it is not well goes on being stopped.
+        // A task that is being stopped for being unhealthy does not wait for the drain.
         Stage::Running { .. } if !task.drained && local.unwell.is_none() => Action::Rest,
         Stage::Running { .. } if unsettled(task, local) => Action::Settle,
         Stage::Running { .. } => end(task, local, now),
@@ -390,8 +394,8 @@ fn stop(task: &AssignedTask, local: &Local, now: Moment) -> Action {
     }
 }
 
-/// Whether somebody may be connected whom it has not accepted: it stops listening when it gets its signal, and the
-/// kernel sends away who waits then.
+/// Returns whether the task may have unaccepted connections. It stops listening on its stop signal, and the kernel then
+/// resets those that are still queued.
 fn unsettled(task: &AssignedTask, local: &Local) -> bool {
     let begun = local.settled || local.stopped.is_some() || local.unwell.is_some();
     !begun && !task.attachments.is_empty()

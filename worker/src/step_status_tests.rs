@@ -1,4 +1,4 @@
-//! The words that go with each state, and the moments at which an answer turns.
+//! Tests of each state's status message, and of the times at which the next action changes.
 
 use skep_proto::ids::SecretId;
 use skep_proto::spec::FileUse;
@@ -14,7 +14,7 @@ fn said(task: &AssignedTask, local: &Local) -> String {
 #[test]
 fn a_task_that_runs_says_what_is_going_on() {
     let (run, now) = (task(TaskState::Running, false), Moment::default());
-    let mut health = Health::begin(check_every(1), now, Known::Nothing);
+    let mut health = Health::begin(check_every(1), now, PriorHealth::Nothing);
     assert_eq!(
         said(&run, &tested(health.clone())),
         "starting|waiting for its health check|"
@@ -85,10 +85,10 @@ fn an_image_is_asked_for_at_the_moment_that_was_named_and_for_ten_minutes() {
         ExecError::passing("nobody has it"),
         task(TaskState::Running, false),
     );
-    let lacking = Lacking::again(None, &error, None, Moment::default()).unwrap();
+    let lacking = PullBackoff::again(None, &error, None, Moment::default()).unwrap();
     assert!(!lacking.waits(&run, lacking.again));
     assert_eq!(
-        Lacking::again(
+        PullBackoff::again(
             Some(&lacking),
             &error,
             None,

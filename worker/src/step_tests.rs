@@ -10,9 +10,9 @@ use skep_proto::task::{Slot, TaskState};
 use skep_proto::time::WallTime;
 
 use crate::exec::ExecError;
-use crate::health::{Health, Known, Outcome};
+use crate::health::{Health, Outcome, PriorHealth};
 
-use super::{Action, Cause, Checked, Ending, Lacking, Local, Moment, Stage, signals, step};
+use super::{Action, Cause, Ending, HealthState, Local, Moment, PullBackoff, Stage, signals, step};
 
 #[path = "step_status_tests.rs"]
 mod status;
@@ -50,7 +50,7 @@ fn local(stage: Stage) -> Local {
     Local {
         stage,
         since: WallTime::from_unix_millis(7),
-        health: Checked::Never,
+        health: HealthState::Never,
         ..Local::default()
     }
 }
@@ -119,7 +119,7 @@ fn a_task_on_a_network_accepts_who_is_connected_before_it_is_stopped() {
     running.settled = true;
     let signal = Action::SignalStop(Some(3));
     check(&drained, &running, signal, TaskState::Running);
-    // One that is not well accepts nobody, and what was begun goes on.
+    // An unhealthy task does not wait to accept connections, and a stop in progress continues.
     running.settled = false;
     running.unwell = Some("it is not well".into());
     check(&drained, &running, signal, TaskState::Running);
@@ -226,7 +226,7 @@ fn an_image_that_is_lacking_is_waited_for_and_the_reason_is_told() {
     let run = task(TaskState::Running, false);
     let reason = "it is held only by node-3, which is down";
     let mut waiting = local(Stage::Absent);
-    waiting.lacking = Lacking::again(None, &ExecError::passing(reason), None, now);
+    waiting.lacking = PullBackoff::again(None, &ExecError::passing(reason), None, now);
     let wait = step(Some(&run), &waiting, now);
     assert!(matches!(wait.action, Action::Wait(until) if until > now));
     let status = wait.status.unwrap();
@@ -244,7 +244,7 @@ fn waiting_for_an_image_slows_down_and_ends() {
     let mut lacking = None;
     let mut attempts = 0;
     let error = ExecError::passing("nobody has it");
-    while let Some(next) = Lacking::again(lacking.as_ref(), &error, None, now) {
+    while let Some(next) = PullBackoff::again(lacking.as_ref(), &error, None, now) {
         let pause = next.again.0.saturating_sub(now.0);
         assert!(pause >= Duration::from_millis(500) && pause <= Duration::from_secs(5));
         (now, lacking) = (next.again, Some(next));
@@ -266,7 +266,7 @@ fn a_refused_login_is_waited_for_and_a_newer_one_tried_at_once() {
     run.auth = auth("old");
     let refused = ExecError::refused("registry reg refuses image app: log in anew");
     let mut waiting = local(Stage::Absent);
-    waiting.lacking = Lacking::again(None, &refused, run.auth.clone(), now);
+    waiting.lacking = PullBackoff::again(None, &refused, run.auth.clone(), now);
     let soon = now.after(Duration::from_secs(10));
     check(
         &run,
@@ -286,7 +286,7 @@ fn a_refused_login_is_waited_for_and_a_newer_one_tried_at_once() {
 
 fn tested(health: Health) -> Local {
     Local {
-        health: Checked::By(health),
+        health: HealthState::By(health),
         ..local(Stage::Running { pid: 9 })
     }
 }
@@ -306,7 +306,7 @@ fn check_every(seconds: u64) -> crate::health::Check {
 fn a_task_with_a_check_is_starting_until_its_first_success() {
     let run = task(TaskState::Running, false);
     let unknown = Local {
-        health: Checked::default(),
+        health: HealthState::default(),
         ..local(Stage::Running { pid: 9 })
     };
     check(&run, &unknown, Action::LearnCheck, TaskState::Starting);
@@ -314,7 +314,7 @@ fn a_task_with_a_check_is_starting_until_its_first_success() {
         Moment(Duration::from_secs(95)),
         Moment(Duration::from_secs(100)),
     );
-    let mut health = Health::begin(check_every(10), then, Known::Nothing);
+    let mut health = Health::begin(check_every(10), then, PriorHealth::Nothing);
     let due = Moment(Duration::from_secs(105));
     check(
         &run,
@@ -322,7 +322,7 @@ fn a_task_with_a_check_is_starting_until_its_first_success() {
         Action::Wait(due),
         TaskState::Starting,
     );
-    let late = Health::begin(check_every(5), then, Known::Nothing);
+    let late = Health::begin(check_every(5), then, PriorHealth::Nothing);
     check(&run, &tested(late), Action::Test, TaskState::Starting);
     health.record(Outcome::Well, now);
     let next = Moment(Duration::from_secs(110));
@@ -338,7 +338,7 @@ fn a_task_with_a_check_is_starting_until_its_first_success() {
 fn what_is_not_well_is_stopped_and_has_failed_whatever_its_code() {
     let run = task(TaskState::Running, false);
     let now = Moment(Duration::from_secs(100));
-    let mut health = Health::begin(check_every(10), now, Known::Well);
+    let mut health = Health::begin(check_every(10), now, PriorHealth::Well);
     let unwell = health.record(Outcome::Failed("no".into()), now);
     let mut sick = Local {
         unwell,
@@ -375,7 +375,7 @@ fn what_is_not_well_is_stopped_and_has_failed_whatever_its_code() {
 #[test]
 fn a_task_that_is_to_end_is_tested_no_more() {
     let then = Moment(Duration::from_secs(1));
-    let health = Health::begin(check_every(5), then, Known::Well);
+    let health = Health::begin(check_every(5), then, PriorHealth::Well);
     let stopping = task(TaskState::Shutdown, false);
     check(&stopping, &tested(health), Action::Rest, TaskState::Running);
 }
@@ -442,16 +442,22 @@ fn what_runs_is_looked_after_while_a_new_content_cannot_be_shown() {
         give_again: again,
         ..local(Stage::Running { pid: 1 })
     };
-    let by = |since| Checked::By(Health::begin(check_every(10), Moment(since), Known::Well));
+    let by = |since| {
+        HealthState::By(Health::begin(
+            check_every(10),
+            Moment(since),
+            PriorHealth::Well,
+        ))
+    };
     let (due, later) = (Duration::from_secs(90), Duration::from_secs(100));
     for (health, expected) in [
-        (Checked::Never, Action::Wait(again)),
+        (HealthState::Never, Action::Wait(again)),
         (by(later), Action::Wait(again)),
         (by(due), Action::Test),
     ] {
         check(&run, &refused(health), expected, TaskState::Running);
     }
-    let next = step(Some(&run), &refused(Checked::Never), again).action;
+    let next = step(Some(&run), &refused(HealthState::Never), again).action;
     assert_eq!(next, Action::Give);
 }
 

@@ -1,7 +1,6 @@
-//! One driver for each task: asks `step` what comes next, does it, says what is true.
+//! One driver per task: gets the next action from `step`, performs it and reports the status.
 //!
-//! It decides nothing. Whatever it does may be cut off by a restart: the next daemon finds out where things
-//! stand and goes on.
+//! It makes no decisions. A restart may interrupt any action; the next daemon recovers the state and continues.
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -20,56 +19,59 @@ use tokio::sync::watch;
 
 use crate::db::Db;
 use crate::exec::{Exec, ExecError, Exit};
-use crate::health::{Health, Known};
-use crate::healths::Healths;
-use crate::report::{Outbox, with_causes};
-use crate::step::{Action, Cause, Checked, Ending, Lacking, Local, Moment, Mounts, Stage, step};
+use crate::health::{Health, PriorHealth};
+use crate::health_log::HealthLog;
+use crate::report::Outbox;
+use crate::step::{
+    Action, Cause, Ending, HealthState, Local, Moment, Mounts, PullBackoff, Stage, step,
+};
+use skep_proto::error::with_causes;
 
 mod check;
-mod fill;
-mod give;
+mod files;
 mod panic;
+mod templates;
 
-use fill::filled;
+use templates::expand_templates;
 
-/// Between two attempts at something that did not work and must.
-const AGAIN: Duration = Duration::from_secs(1);
+/// Delay before retrying a required operation.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Before the second attempt to unmount: a volume is often busy only for a moment.
-const UNMOUNT_AGAIN: Duration = Duration::from_millis(100);
+const UNMOUNT_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// The longest pause between two attempts to remove a task's files.
-const REMOVE_AGAIN_MAX: Duration = Duration::from_secs(60);
+const MAX_REMOVE_DELAY: Duration = Duration::from_secs(60);
 
-/// From the moment when nobody is led to a task any more to its stop signal, at least: what is on its way arrives.
-const SETTLES: Duration = Duration::from_millis(100);
-/// And at most, while connections wait to be accepted. A program that accepts nothing is stopped then.
-const SETTLES_AT_MOST: Duration = Duration::from_secs(3);
-/// From one look at them to the next.
-const LOOK: Duration = Duration::from_millis(20);
+/// Minimum delay between draining a task and its stop signal, so that connections in flight arrive.
+const MIN_DRAIN_DELAY: Duration = Duration::from_millis(100);
+/// Maximum delay while connections wait to be accepted. After it, a program that accepts none is stopped anyway.
+const MAX_DRAIN_DELAY: Duration = Duration::from_secs(3);
+/// Interval for polling the accept queue.
+const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// What managers want of a task; nothing: it is not to be here.
-pub(crate) type Wanted = Option<Arc<Order>>;
+/// A task's desired state; `None` means that it must not be on this node.
+pub(crate) type DesiredTask = Option<Arc<TaskAssignment>>;
 
-/// An assigned task with what its node's view says of it.
+/// An assigned task with the related data from its node's view.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Order {
+pub(crate) struct TaskAssignment {
     pub(crate) task: Arc<AssignedTask>,
-    /// Ports that are open on this node alone.
+    /// Its host-mode ports.
     pub(crate) ports: Vec<HostPort>,
-    /// Contents of its secrets and configs, as far as they are here.
+    /// The contents of its secrets and configs received so far.
     pub(crate) contents: Contents,
 }
 
 /// Contents of secrets and configs, by revision.
 pub(crate) type Contents = BTreeMap<(FileId, u64), Content>;
 
-/// What all drivers share.
-pub(crate) struct Tools<E, K> {
+/// Dependencies shared by all drivers.
+pub(crate) struct DriverDeps<E, K> {
     pub(crate) exec: Arc<E>,
     pub(crate) netd: Arc<Netd<K>>,
     pub(crate) db: Db,
     pub(crate) outbox: Arc<Outbox>,
-    pub(crate) healths: Healths,
+    pub(crate) healths: HealthLog,
     pub(crate) clock: Clock,
 }
 
@@ -101,13 +103,13 @@ pub(crate) fn wall_now() -> WallTime {
 /// Drives one task.
 pub(crate) struct Driver<E, K> {
     pub(crate) id: TaskId,
-    pub(crate) tools: Arc<Tools<E, K>>,
-    pub(crate) wanted: watch::Receiver<Wanted>,
+    pub(crate) tools: Arc<DriverDeps<E, K>>,
+    pub(crate) wanted: watch::Receiver<DesiredTask>,
     pub(crate) local: Local,
 }
 
 impl<E: Exec, K: Kernel> Driver<E, K> {
-    /// Goes on until nothing is left of the task and nobody asks for it.
+    /// Runs until the task is removed and no longer assigned.
     pub(crate) async fn run(mut self) {
         loop {
             let wanted = self.wanted.borrow_and_update().clone();
@@ -135,11 +137,11 @@ impl<E: Exec, K: Kernel> Driver<E, K> {
             self.act_guarded(next.action, wanted.as_deref()).await;
         }
         if let Err(error) = self.tools.db.forget_task(self.id).await {
-            tracing::warn!(task.id = %self.id, error = %error, "cannot forget a task");
+            tracing::warn!(task.id = %self.id, error = %error, "cannot delete a task's record");
         }
     }
 
-    async fn act(&mut self, action: Action, order: Option<&Order>) {
+    async fn act(&mut self, action: Action, order: Option<&TaskAssignment>) {
         match (action, order) {
             (Action::FetchImage, Some(order)) => self.fetch(order).await,
             (Action::Attach, Some(order)) => self.attach(order).await,
@@ -151,19 +153,20 @@ impl<E: Exec, K: Kernel> Driver<E, K> {
             },
             (Action::LearnCheck, Some(order)) => {
                 let known = match self.local.health.is_well() {
-                    true => Known::Well,
-                    false => Known::Nothing,
+                    true => PriorHealth::Well,
+                    false => PriorHealth::Nothing,
                 };
                 let begin = |check| Health::begin(check, self.tools.clock.now(), known);
                 let check = self.tools.exec.check(&order.task).await;
-                self.local.health = check.map_or(Checked::Never, |check| Checked::By(begin(check)));
+                self.local.health =
+                    check.map_or(HealthState::Never, |check| HealthState::By(begin(check)));
                 self.tell_health(None);
             }
             (Action::Test, _) => self.test().await,
             (Action::Settle, _) => self.settle().await,
             (Action::SignalStop(signal), _) => {
                 self.local.stopped = Some(self.tools.clock.now());
-                // First what is durable: it was told to end, whatever comes.
+                // Persist first that it was told to stop, in case the daemon restarts.
                 self.keep().await;
                 let sent = self.tools.exec.signal(self.id, signal).await;
                 self.warn("cannot send the stop signal", sent);
@@ -179,16 +182,16 @@ impl<E: Exec, K: Kernel> Driver<E, K> {
 
     async fn settle(&mut self) {
         let (exec, clock, id) = (Arc::clone(&self.tools.exec), self.tools.clock, self.id);
-        let latest = clock.now().after(SETTLES_AT_MOST);
+        let latest = clock.now().after(MAX_DRAIN_DELAY);
         let settled = async {
-            tokio::time::sleep(SETTLES).await;
+            tokio::time::sleep(MIN_DRAIN_DELAY).await;
             while clock.now() < latest {
                 let waiting = exec.waiting(id).await;
                 if waiting == 0 {
                     return;
                 }
                 tracing::debug!(task.id = %id, waiting, "connections are to be accepted before it stops");
-                tokio::time::sleep(LOOK).await;
+                tokio::time::sleep(DRAIN_POLL_INTERVAL).await;
             }
         };
         let exit = tokio::select! {
@@ -207,10 +210,10 @@ impl<E: Exec, K: Kernel> Driver<E, K> {
         self.local.since = wall_now();
     }
 
-    /// A fetch may take long: it is given up when the task is to end.
-    async fn fetch(&mut self, order: &Order) {
+    /// Pulls the image. This may take long, so it is cancelled when the task must stop.
+    async fn fetch(&mut self, order: &TaskAssignment) {
         let exec = Arc::clone(&self.tools.exec);
-        let stop = |wanted: &Wanted| {
+        let stop = |wanted: &DesiredTask| {
             wanted
                 .as_ref()
                 .is_none_or(|order| order.task.desired > TaskState::Running)
@@ -231,19 +234,20 @@ impl<E: Exec, K: Kernel> Driver<E, K> {
         }
     }
 
-    /// The image may come yet, such as when the node that holds it returns, or when its service gets another login.
-    async fn lacks(&mut self, order: &Order, error: &ExecError) {
+    /// Schedules another pull: the image may become available when its holder returns or the service gets new
+    /// credentials.
+    async fn lacks(&mut self, order: &TaskAssignment, error: &ExecError) {
         let now = self.tools.clock.now();
         let login = order.task.auth.clone();
-        let again = Lacking::again(self.local.lacking.as_ref(), error, login, now);
+        let again = PullBackoff::again(self.local.lacking.as_ref(), error, login, now);
         if again.is_none() {
             return self.could_not_begin(error).await;
         }
-        tracing::debug!(task.id = %self.id, error = %error, "the image is waited for");
+        tracing::debug!(task.id = %self.id, error = %error, "waiting for the image");
         self.local.lacking = again;
     }
 
-    async fn attach(&mut self, order: &Order) {
+    async fn attach(&mut self, order: &TaskAssignment) {
         let attachments = &order.task.attachments;
         let netd = Arc::clone(&self.tools.netd);
         let servers = &order.task.spec.container.dns.servers;
@@ -256,12 +260,12 @@ impl<E: Exec, K: Kernel> Driver<E, K> {
         }
     }
 
-    async fn create(&mut self, order: &Order) {
+    async fn create(&mut self, order: &TaskAssignment) {
         let netns = match self.tools.netd.prepare_netns(self.id).await {
             Ok(netns) => netns,
             Err(error) => return self.could_not_begin(&error).await,
         };
-        let task = match filled(&order.task) {
+        let task = match expand_templates(&order.task) {
             Ok(task) => task,
             Err(error) => return self.could_not_begin(&error).await,
         };
@@ -295,7 +299,7 @@ impl<E: Exec, K: Kernel> Driver<E, K> {
         }
     }
 
-    /// What waits for its start is a process already, and ends first.
+    /// A created container already has a process, which is killed first.
     async fn cancel(&mut self) {
         if self.local.stage == Stage::Created {
             self.kill().await;
@@ -313,8 +317,8 @@ impl<E: Exec, K: Kernel> Driver<E, K> {
         };
         let reason = with_causes(&error);
         let (delay, known) = match &self.local.mounts {
-            Mounts::Stuck { reason: before, .. } => (AGAIN, *before == reason),
-            Mounts::Held | Mounts::Released => (UNMOUNT_AGAIN, false),
+            Mounts::Stuck { reason: before, .. } => (RETRY_DELAY, *before == reason),
+            Mounts::Held | Mounts::Released => (UNMOUNT_RETRY_DELAY, false),
         };
         if !known {
             tracing::warn!(task.id = %self.id, error = reason, "cannot unmount a task's volume; retrying");
@@ -324,7 +328,7 @@ impl<E: Exec, K: Kernel> Driver<E, K> {
     }
 
     async fn remove(&mut self) {
-        let mut delay = AGAIN;
+        let mut delay = RETRY_DELAY;
         loop {
             let removed = self.tools.exec.remove(self.id).await;
             let detached = self.tools.netd.detach(self.id).await;
@@ -334,7 +338,7 @@ impl<E: Exec, K: Kernel> Driver<E, K> {
             self.warn("cannot remove a task; retrying", removed);
             self.warn("cannot detach a task; retrying", detached);
             tokio::time::sleep(delay).await;
-            delay = delay.saturating_mul(2).min(REMOVE_AGAIN_MAX);
+            delay = delay.saturating_mul(2).min(MAX_REMOVE_DELAY);
         }
         let ending = match &self.local.stage {
             Stage::Ended(ending) | Stage::Removed(ending) => ending.clone(),
@@ -353,7 +357,7 @@ impl<E: Exec, K: Kernel> Driver<E, K> {
         self.end_at(cause, exit.error, exit.at).await;
     }
 
-    /// Nothing to do until something changes, or until then.
+    /// Waits until something changes, or until `until`.
     async fn rest(&mut self, until: Option<Moment>) {
         let exec = Arc::clone(&self.tools.exec);
         let running = matches!(self.local.stage, Stage::Running { .. });
@@ -375,7 +379,7 @@ impl<E: Exec, K: Kernel> Driver<E, K> {
             exit = exited => Some(exit),
             changed = self.wanted.changed() => {
                 if changed.is_err() {
-                    // The agent is going: nothing is to be done any more.
+                    // The agent is shutting down; do nothing more.
                     std::future::pending::<()>().await;
                 }
                 None
@@ -389,7 +393,7 @@ impl<E: Exec, K: Kernel> Driver<E, K> {
 
     async fn could_not_begin(&mut self, error: &(dyn Error + Sync)) {
         let reason = with_causes(error);
-        tracing::info!(task.id = %self.id, error = reason, "task could not begin");
+        tracing::info!(task.id = %self.id, error = reason, "task failed to start");
         self.end(Cause::CouldNotBegin, reason).await;
     }
 
@@ -397,8 +401,8 @@ impl<E: Exec, K: Kernel> Driver<E, K> {
         self.end_at(cause, error, wall_now()).await;
     }
 
-    /// It is over. Its addresses may be given to others soon, so it leaves its networks at once; the rest
-    /// stays until it is to be removed.
+    /// Marks the task as ended. Its addresses may be reassigned soon, so it is detached from its networks at once;
+    /// everything else stays until removal.
     async fn end_at(&mut self, cause: Cause, error: String, at: WallTime) {
         self.local.stage = Stage::Ended(Ending { cause, error });
         self.local.since = at;
@@ -409,7 +413,7 @@ impl<E: Exec, K: Kernel> Driver<E, K> {
 
     async fn keep(&self) {
         let kept = self.tools.db.keep_task(self.id, &self.local).await;
-        self.warn("cannot keep how a task stands", kept);
+        self.warn("cannot save the status of a task", kept);
     }
 
     fn warn<T, F: Error>(&self, what: &str, result: Result<T, F>) {
@@ -419,6 +423,6 @@ impl<E: Exec, K: Kernel> Driver<E, K> {
     }
 
     fn pause(&self) -> impl Future<Output = ()> + use<E, K> {
-        tokio::time::sleep(AGAIN)
+        tokio::time::sleep(RETRY_DELAY)
     }
 }

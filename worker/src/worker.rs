@@ -1,4 +1,4 @@
-//! The worker as whoever starts it sees it: put together here, taken apart here.
+//! The worker's public interface: assembles its components and shuts them down.
 
 mod halt;
 
@@ -20,60 +20,60 @@ use tokio::task::JoinHandle;
 use crate::agent::{Agent, AgentError};
 use crate::blobs::{BlobServer, Peers};
 use crate::db::{Db, DbError};
-use crate::dial::{Dial, Worn};
-use crate::drill::{self, Again, Drills, Means};
+use crate::dial::{CurrentRoots, Dial};
+use crate::drill::{self, Drills, FaultInjectors, RestartFn};
 use crate::exec::ExecError;
 use crate::exec::container::ContainerExec;
 use crate::exec::containers;
-use crate::exec::image::registry::Registries;
-use crate::exec::image::{ImageError, Store};
-use crate::exec::runtime::{Runtime, RuntimeError, RuntimePaths};
 use crate::members::Members;
 use crate::report::Outbox;
-use crate::session::{Session, Told};
+use crate::session::{ClusterInfo, Session};
 use crate::streams::{Sources, StreamServer};
 use crate::volumes::{VolumeError, Volumes};
+use skep_image::registry::Registries;
+use skep_image::{ImageError, Store};
+use skep_runtime::runtime::{Runtime, RuntimeError, RuntimePaths};
 
 /// For the tasks of a node that leaves to be removed, on top of their stop grace period.
-const LEAVING: Duration = Duration::from_secs(60);
-/// Where containers have small files of their own, below the data root.
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(60);
+/// The directory of per-container files, below the data root.
 const FILES: &str = "files";
 /// From one look for volumes that were copied in to the next; it costs one `stat`.
-const ADOPTING: Duration = Duration::from_secs(2);
-/// For the session to say that the daemon stops.
-const FAREWELL: Duration = Duration::from_secs(2);
+const VOLUME_SCAN_INTERVAL: Duration = Duration::from_secs(2);
+/// Time allowed for the session to announce that the daemon is stopping.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// What a worker is started with.
 #[derive(Clone)]
 pub struct Config {
     /// This node.
     pub node: NodeId,
-    /// What outlives the machine's restart, such as `/var/lib/skep`. The worker uses `images`, `volumes`,
-    /// `containers`, `files` and `worker.redb` below it.
+    /// Persistent state, such as `/var/lib/skep`. The worker uses `images`, `volumes`, `containers`, `files` and
+    /// `worker.redb` below it.
     pub data_root: PathBuf,
-    /// What does not, such as `/run/skep`. The worker uses `exec`, `netns` and `net` below it.
+    /// State that is lost on reboot, such as `/run/skep`. The worker uses `exec`, `netns` and `net` below it.
     pub exec_root: PathBuf,
-    /// The control group below which containers are, such as `skep`.
+    /// The parent cgroup of all containers, such as `skep`.
     pub cgroup_parent: PathBuf,
     /// Labels of this node's daemon.
     pub labels: BTreeMap<String, String>,
-    /// What this node has of other things that tasks can reserve, by kind.
+    /// This node's generic resources that tasks can reserve, by kind.
     pub generic: BTreeMap<String, u64>,
-    /// Managers to try besides those that are remembered.
+    /// Managers to try in addition to the stored ones.
     pub managers: Vec<SocketAddr>,
-    /// Where other nodes found this one's door when it joined.
+    /// The address that this node advertised when it joined.
     pub door: SocketAddr,
-    /// How to reach other nodes.
+    /// Connects to other nodes.
     pub dial: Dial,
-    /// What its identity leads to.
-    pub worn: Worn,
-    /// How to reach registries.
+    /// Returns the roots that this node's identity chains to.
+    pub worn: CurrentRoots,
+    /// The registry client.
     pub registries: Registries,
-    /// This node's volumes, open already: they are there without a cluster.
+    /// This node's volumes, already open, since they exist without a cluster.
     pub volumes: Volumes,
-    /// Starts the daemon again, for a drill.
-    pub again: Again,
-    /// Managers hold on to another machine that is this node: no session is asked for.
+    /// Restarts the daemon, for a drill.
+    pub again: RestartFn,
+    /// Managers keep another machine with this node's identity, so no session is requested.
     pub aside: bool,
 }
 
@@ -91,38 +91,38 @@ impl std::fmt::Debug for Config {
 /// Why a worker does not start.
 #[derive(Debug, thiserror::Error)]
 pub enum WorkerError {
-    /// Its images.
+    /// The image store failed.
     #[error("cannot open the image store")]
     Images(#[from] ImageError),
-    /// Its containers.
+    /// The container runtime failed.
     #[error("cannot open the container runtime")]
     Runtime(#[from] RuntimeError),
-    /// Its networks.
+    /// The node's networks failed.
     #[error("cannot open the node's networks")]
     Net(#[from] NetError),
-    /// The kernel's networks.
+    /// The kernel's network stack is not accessible.
     #[error("cannot reach the kernel's network stack")]
     Kernel(#[from] skep_netd::KernelError),
-    /// What it remembers.
-    #[error("cannot open what the worker remembers")]
+    /// The worker's database failed.
+    #[error("cannot open the worker's database")]
     Db(#[from] DbError),
-    /// Its volumes.
+    /// The volumes cannot be opened.
     #[error("cannot open the volumes")]
     Volumes(#[from] VolumeError),
-    /// The built-in image.
-    #[error("cannot make containers ready: {0}")]
+    /// The built-in image cannot be set up.
+    #[error("cannot set up container execution: {0}")]
     Exec(#[from] ExecError),
-    /// What a former daemon left.
+    /// Recovering a previous daemon's tasks failed.
     #[error(transparent)]
     Agent(#[from] AgentError),
-    /// It was stopped meanwhile.
-    #[error("the daemon is ending")]
+    /// The daemon was stopped during startup.
+    #[error("the daemon is shutting down")]
     Ending,
 }
 
 type Containers = ContainerExec<Peers>;
 
-/// A worker that runs.
+/// A running worker.
 pub struct Worker {
     agent: Arc<Agent<Containers, LinuxKernel>>,
     drills: Arc<Drills<Containers, LinuxKernel>>,
@@ -131,7 +131,7 @@ pub struct Worker {
     db: Db,
     stopping: watch::Sender<bool>,
     connected: watch::Receiver<Option<SocketAddr>>,
-    told: watch::Receiver<Told>,
+    told: watch::Receiver<ClusterInfo>,
     pointing: watch::Sender<Option<SocketAddr>>,
     session: JoinHandle<()>,
     data_root: PathBuf,
@@ -140,11 +140,11 @@ pub struct Worker {
 }
 
 impl Worker {
-    /// Takes up what a former daemon left, then holds sessions with managers. `store` is this node's, open
-    /// already: images can be loaded without a cluster.
+    /// Recovers what a previous daemon left, then runs sessions with managers. `store` is this node's image store,
+    /// already open, since images can be loaded without a cluster.
     ///
     /// # Errors
-    /// When something on this machine is not as it must be; then nothing was changed.
+    /// Fails if this machine does not meet a requirement; nothing is changed then.
     pub fn start(config: Config, store: Store) -> BoxFuture<'static, Result<Self, WorkerError>> {
         // Boxed, so that the agent and the session are compiled here and not in the caller's crate.
         Box::pin(Self::open(config, store))
@@ -173,14 +173,14 @@ impl Worker {
         )
         .await?;
         let sources = sources(&config, &agent);
-        let drills = Drills::open(&agent, &db, means(&config)).await?;
+        let drills = Drills::open(&agent, &db, fault_injectors(&config)).await?;
         let managers = known_managers(&db, &config.managers)?;
         let (stopping, stop) = watch::channel(false);
         let (pointing, pointed) = watch::channel(None);
-        let (told, heard) = watch::channel(Told {
+        let (told, heard) = watch::channel(ClusterInfo {
             managers: managers.clone(),
             rival: config.aside,
-            ..Told::default()
+            ..ClusterInfo::default()
         });
         let dial = Arc::clone(&config.dial);
         let streams = StreamServer::new(exec.shared(), heard.clone(), sources);
@@ -219,18 +219,18 @@ impl Worker {
         })
     }
 
-    /// Where a node's store of images is below its data root.
+    /// Opens a node's image store below its data root.
     ///
     /// # Errors
-    /// When it cannot be opened, or another daemon has it.
+    /// Fails if it cannot be opened or another daemon is using it.
     pub fn open_store(data_root: &std::path::Path) -> Result<Store, WorkerError> {
         Ok(Store::open(&data_root.join("images"))?)
     }
 
-    /// Where a node's volumes are below its data root.
+    /// Opens a node's volumes below its data root.
     ///
     /// # Errors
-    /// When they cannot be opened.
+    /// Fails if they cannot be opened.
     pub fn open_volumes(data_root: &std::path::Path) -> Result<Volumes, WorkerError> {
         Ok(Volumes::open(&data_root.join("volumes"))?)
     }
@@ -252,10 +252,10 @@ impl Worker {
             .images(images.iter().map(|image| image.digest).collect());
     }
 
-    /// Makes the name of an image known in the cluster that this node holds.
+    /// Registers the name of an image that this node holds with the cluster.
     ///
     /// # Errors
-    /// `Unavailable` while there is no leader: then it may be repeated, with the same request.
+    /// `Unavailable` while there is no leader; retry with the same request id.
     pub async fn name_image(
         &self,
         request: RequestId,
@@ -274,34 +274,34 @@ impl Worker {
         Ok(client.name_image(message).await?.map(|_| ()))
     }
 
-    /// Gives this node's blobs to others: to be served with the node's other services.
+    /// Returns the service that sends this node's blobs to other nodes, to be served with the node's other services.
     pub fn blobs(&self) -> BlobServer {
         let members = Members::new(Arc::clone(&self.dial), self.connected.clone());
         BlobServer::new(self.store.clone(), members)
     }
 
-    /// Shows this node's containers to users and managers: to be served with the node's other services.
+    /// Returns the container service for users and managers, to be served with the node's other services.
     pub fn streams(&self) -> StreamServer {
         self.streams.clone()
     }
 
-    /// This node's containers, to be looked at.
+    /// Returns this node's containers, for inspection.
     pub fn containers(&self) -> containers::Containers {
         self.streams.containers().clone()
     }
 
-    /// The manager of the present session.
+    /// Watches the manager of the current session.
     pub fn connected(&self) -> watch::Receiver<Option<SocketAddr>> {
         self.connected.clone()
     }
 
-    /// Looks for a session with a manager that none of the others has told of, once.
+    /// Makes one session attempt with a manager that is not in the known list.
     pub fn point_at(&self, manager: SocketAddr) {
         self.pointing.send_replace(Some(manager));
     }
 
-    /// Where managers are, and what this node is in the cluster, as managers said last.
-    pub fn told(&self) -> watch::Receiver<Told> {
+    /// Watches the managers' addresses and this node's membership, as last reported.
+    pub fn told(&self) -> watch::Receiver<ClusterInfo> {
         self.told.clone()
     }
 
@@ -314,7 +314,7 @@ impl Worker {
         self.drills.stop().await;
         let containers = self.containers().all();
         let longest = containers.iter().map(|it| self.grace_of(it)).max();
-        let timeout = LEAVING.saturating_add(longest.unwrap_or_default());
+        let timeout = LEAVE_TIMEOUT.saturating_add(longest.unwrap_or_default());
         if !self.agent.give_up(timeout).await {
             tracing::warn!("some tasks did not end in {timeout:?}");
         }
@@ -331,11 +331,11 @@ impl Worker {
         Ok(Db::forget(&data_root)?)
     }
 
-    /// Says that the daemon stops in order to start again, and ends. Containers go on; another worker may be
-    /// started with the same directories afterwards.
+    /// Announces that the daemon is stopping in order to restart, and shuts down. Containers keep running, and another
+    /// worker may then be started with the same directories.
     pub async fn shutdown(mut self) {
         self.stopping.send_replace(true);
-        if tokio::time::timeout(FAREWELL, &mut self.session)
+        if tokio::time::timeout(SHUTDOWN_TIMEOUT, &mut self.session)
             .await
             .is_err()
         {
@@ -366,7 +366,7 @@ fn spawn_session(session: Session<Containers, LinuxKernel>, volumes: Volumes) ->
 async fn report_adopted(volumes: Volumes, outbox: Arc<Outbox>) {
     let mut seen = None;
     loop {
-        tokio::time::sleep(ADOPTING).await;
+        tokio::time::sleep(VOLUME_SCAN_INTERVAL).await;
         let volumes = volumes.clone();
         let changed = tokio::task::spawn_blocking(move || {
             let modified = volumes.modified().filter(|at| Some(*at) != seen)?;
@@ -379,7 +379,7 @@ async fn report_adopted(volumes: Volumes, outbox: Arc<Outbox>) {
     }
 }
 
-/// Managers that are remembered, and those to try besides.
+/// Returns the stored managers plus the additional ones.
 fn known_managers(db: &Db, further: &[SocketAddr]) -> Result<Vec<SocketAddr>, DbError> {
     let mut managers = db.managers()?;
     for one in further {
@@ -396,15 +396,15 @@ async fn open_netd(exec_root: &std::path::Path) -> Result<Netd<LinuxKernel>, Wor
     Ok(Netd::open(kernel, skep_netd::Config::new(records)).await?)
 }
 
-fn means(config: &Config) -> Means {
-    Means {
+fn fault_injectors(config: &Config) -> FaultInjectors {
+    FaultInjectors {
         again: Arc::clone(&config.again),
         cutter: drill::cutter(),
         data_root: config.data_root.clone(),
     }
 }
 
-/// What is told of containers besides what they are.
+/// Returns the sources of container details.
 fn sources(config: &Config, agent: &Agent<Containers, LinuxKernel>) -> Sources {
     Sources {
         node: config.node,
@@ -432,8 +432,9 @@ fn open_exec(config: &Config, store: Store, peers: Peers) -> Result<Containers, 
     )?)
 }
 
-/// Where containers have small files of their own. They write into some of them without a bound, and run the init that is among
-/// them: below the exec root they could fill /run, which the whole machine needs, and on many a system nothing runs there.
+/// Returns the directory of per-container files. It is not below the exec root: containers can write to some of these
+/// files without limit and could fill /run, which the whole machine needs, and the init among them must be executable,
+/// which /run often forbids.
 fn files(config: &Config) -> PathBuf {
     config.data_root.join(FILES)
 }

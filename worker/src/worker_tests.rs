@@ -1,4 +1,4 @@
-//! A whole worker with real containers and a real network stack, in namespaces of its own.
+//! Tests of a whole worker with real containers and a real network stack, in its own namespaces.
 
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sched::{CloneFlags, unshare};
@@ -57,7 +57,7 @@ fn a_worker_runs_what_it_is_assigned_and_a_new_daemon_goes_on() {
         let cgroup = PathBuf::from(format!("skep-test-{}-worker", std::process::id()));
         let mut manager = Manager::new().await;
         let config = Config {
-            registries: crate::exec::image::registry::Registries::default(),
+            registries: skep_image::registry::Registries::default(),
             node: ME,
             data_root: directory.path().join("data"),
             exec_root: directory.path().join("run"),
@@ -124,7 +124,7 @@ fn a_worker_runs_what_it_is_assigned_and_a_new_daemon_goes_on() {
 }
 
 fn remove_groups(parent: &std::path::Path) {
-    let hierarchies = crate::exec::cgroup::Hierarchies::detect().unwrap();
+    let hierarchies = skep_runtime::cgroup::Hierarchies::detect().unwrap();
     let roots = hierarchies
         .legacy
         .values()

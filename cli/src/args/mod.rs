@@ -1,32 +1,15 @@
-//! What can be typed: the command line's grammar, with Docker's names. Reads only, decides nothing.
+//! The command-line grammar, with Docker's names. Only parses; makes no decisions.
 
-pub mod check;
-pub mod context;
-pub mod door;
-pub mod drill;
-pub mod events;
-pub mod file;
-pub mod foreign;
-pub mod image;
-pub mod import;
-pub mod network;
+pub mod objects;
 pub mod read;
-pub mod service;
-pub mod shell;
 pub mod short;
-pub mod stack;
-pub mod streams;
-pub mod swarm;
 pub mod switch;
-pub mod system;
-pub mod token;
-pub mod volume;
-
-use std::path::PathBuf;
-use std::time::Duration;
+pub mod unsupported;
 
 use clap::{Args, Parser, Subcommand};
 
+#[doc(hidden)]
+pub use crate::compat::in_args::*;
 pub use crate::output::Format;
 
 /// A Swarm-style container scheduler in one binary.
@@ -46,191 +29,97 @@ pub struct Cli {
     /// Context to use; overrides SKEP_HOST, SKEP_CONTEXT and the current context.
     #[arg(long, value_name = "NAME")]
     pub context: Option<String>,
-    /// What to do.
+    /// The command to run.
     #[command(subcommand)]
     pub command: Command,
 }
 
-/// Where the daemon listens for its users by default.
+/// The daemon's default client socket.
 pub const DEFAULT_HOST: &str = "unix:///run/skep/skep.sock";
 
-/// What to do.
+/// The top-level commands.
 #[derive(Subcommand, Debug)]
 pub enum Command {
     /// Run the daemon.
-    Daemon(DaemonArgs),
+    Daemon(skep_daemon::config::DaemonArgs),
     /// Manage the cluster.
     #[command(subcommand)]
-    Swarm(swarm::SwarmCommand),
+    Swarm(crate::commands::swarm::args::SwarmCommand),
     /// Manage nodes.
     #[command(subcommand)]
-    Node(swarm::NodeCommand),
+    Node(crate::commands::swarm::args::NodeCommand),
     /// Manage services.
     #[command(subcommand)]
-    Service(service::ServiceCommand),
+    Service(crate::commands::service::args::ServiceCommand),
     /// Manage rolling updates.
     #[command(subcommand)]
-    Rollout(service::RolloutCommand),
+    Rollout(crate::commands::service::args::RolloutCommand),
     /// Inspect tasks.
     #[command(subcommand)]
-    Task(service::TaskCommand),
+    Task(crate::commands::service::args::TaskCommand),
     /// Manage the containers on this node.
     #[command(subcommand)]
-    Container(streams::ContainerCommand),
+    Container(crate::commands::container::args::ContainerCommand),
     /// Manage access tokens.
     #[command(subcommand)]
-    Token(token::TokenCommand),
+    Token(crate::commands::token::args::TokenCommand),
     /// Manage contexts for remote clusters.
     #[command(subcommand)]
-    Context(context::ContextCommand),
+    Context(crate::commands::context::args::ContextCommand),
     /// Manage networks.
     #[command(subcommand)]
-    Network(network::NetworkCommand),
+    Network(crate::commands::network::args::NetworkCommand),
     /// Manage secrets.
     #[command(subcommand)]
-    Secret(file::FileCommand),
+    Secret(crate::commands::file::args::FileCommand),
     /// Manage configs.
     #[command(subcommand)]
-    Config(file::FileCommand),
+    Config(crate::commands::file::args::FileCommand),
     /// Manage the volumes on this node.
     #[command(subcommand)]
-    Volume(volume::VolumeCommand),
+    Volume(crate::commands::volume::args::VolumeCommand),
     /// Manage images.
     #[command(subcommand)]
-    Image(image::ImageCommand),
+    Image(crate::commands::image::args::ImageCommand),
     /// Manage stacks from Compose files.
     #[command(subcommand)]
-    Stack(Box<stack::StackCommand>),
+    Stack(Box<crate::commands::stack::args::StackCommand>),
     /// Import from Docker.
     #[command(subcommand)]
-    Import(import::ImportCommand),
+    Import(crate::commands::import::args::ImportCommand),
     /// Log in to a registry.
-    Login(image::LoginArgs),
+    Login(crate::commands::image::args::LoginArgs),
     /// Log out from a registry.
-    Logout(image::LogoutArgs),
+    Logout(crate::commands::image::args::LogoutArgs),
     /// Stream cluster events.
-    Events(events::EventsArgs),
+    Events(crate::commands::events::args::EventsArgs),
     /// Show and clean up this node.
     #[command(subcommand)]
-    System(system::SystemCommand),
+    System(crate::commands::system::args::SystemCommand),
     /// Run failover drills.
     #[command(subcommand)]
-    Drill(drill::DrillCommand),
+    Drill(crate::commands::drill::args::DrillCommand),
     /// Manage a test cluster on this machine.
     Lab(crate::lab::LabArgs),
     /// Run a short demonstration on this machine.
     Demo(DemoArgs),
     /// Check that this machine meets the requirements.
-    Check(check::CheckArgs),
+    Check(crate::check::args::CheckArgs),
     /// Print a shell completion script.
-    Completion(shell::CompletionArgs),
+    Completion(crate::commands::shell::args::CompletionArgs),
     /// Generate manual pages.
-    Man(shell::ManArgs),
-    /// One of them by Docker's short form.
+    Man(crate::commands::shell::args::ManArgs),
+    /// Docker's top-level shortcuts for these commands.
     #[command(flatten)]
     Short(short::ShortForm),
 }
 
-/// How to show how a cluster works.
+/// Arguments of `skep demo`.
 #[derive(Args, Debug)]
 pub struct DemoArgs {
     /// Leave the cluster running afterwards.
     #[arg(long)]
     pub keep: bool,
-}
-
-/// How to run the daemon. What stands here wins over the configuration file.
-#[derive(Args, Debug, Default)]
-pub struct DaemonArgs {
-    /// Configuration file (TOML) [default: /etc/skep/skep.toml, if it exists].
-    #[arg(long, value_name = "FILE")]
-    pub config: Option<PathBuf>,
-    /// Socket to listen on for clients [default: unix:///run/skep/skep.sock].
-    #[arg(long, short = 'H', value_name = "ADDRESS")]
-    pub host: Option<String>,
-    /// Root directory of persistent state [default: /var/lib/skep].
-    #[arg(long, value_name = "DIR")]
-    pub data_root: Option<PathBuf>,
-    /// Root directory of runtime state [default: /run/skep].
-    #[arg(long, value_name = "DIR")]
-    pub exec_root: Option<PathBuf>,
-    /// Set an engine label, for constraints on engine.labels.NAME.
-    #[arg(long, value_name = "NAME=VALUE")]
-    pub label: Vec<String>,
-    /// Advertise a generic resource that tasks can reserve.
-    #[arg(long, value_name = "KIND=AMOUNT")]
-    pub node_generic_resource: Vec<String>,
-    /// Serve metrics for Prometheus at http://ADDRESS/metrics, such as 127.0.0.1:9323 [default: off].
-    #[arg(long, value_name = "ADDRESS")]
-    pub metrics_addr: Option<std::net::SocketAddr>,
-    /// Raft election timeout, from 100ms to 2s [default: 150ms]. Use the same value on all managers, at least four
-    /// times the longest round trip.
-    #[arg(long, value_name = "DURATION", value_parser = read::duration)]
-    pub election_timeout: Option<Duration>,
-    /// Log level: error, warn, info, debug or trace [default: info]. Levels per module may follow, as in
-    /// info,openraft=debug.
-    #[arg(long, value_name = "LEVEL", env = "SKEP_LOG_LEVEL")]
-    pub log_level: Option<String>,
-    /// Log to this file instead of standard error.
-    #[arg(long, value_name = "FILE")]
-    pub log_file: Option<PathBuf>,
-    /// Allow plain HTTP or an untrusted certificate for this registry or address range.
-    #[arg(long, value_name = "HOST[:PORT]|RANGE")]
-    pub insecure_registry: Vec<String>,
-    /// Mirror to try first, for docker.io or the named registry.
-    #[arg(long, value_name = "[REGISTRY=]URL")]
-    pub registry_mirror: Vec<String>,
-}
-
-/// How to print a list.
-#[derive(Args, Debug, Clone)]
-pub struct ListArgs {
-    /// `table`, `json` (one object per line), `array` (one JSON array with untruncated values), a template such as
-    /// `{{.Name}}`, or `table {{.ID}}\t{{.Name}}`.
-    #[arg(long, value_name = "FORMAT", default_value = "table")]
-    pub format: Format,
-    /// Filter, as in name=web or label=tier=front. Values of one key are alternatives; all keys must match.
-    #[arg(long, short, value_name = "KEY=VALUE")]
-    pub filter: Vec<String>,
-    /// Print only IDs.
-    #[arg(long, short, conflicts_with = "format")]
-    pub quiet: bool,
-    /// Do not truncate output.
-    #[arg(long)]
-    pub no_trunc: bool,
-}
-
-/// Objects to show in full.
-#[derive(Args, Debug)]
-pub struct InspectArgs {
-    /// IDs, ID prefixes or names.
-    #[arg(required = true, value_name = "OBJECT")]
-    pub objects: Vec<String>,
-    /// `json`, `table`, or a template such as `{{.Spec.Name}}`.
-    #[arg(long, short, value_name = "FORMAT", default_value = "json")]
-    pub format: Format,
-    /// Print in a human-readable format.
-    #[arg(long, conflicts_with = "format")]
-    pub pretty: bool,
-}
-
-impl InspectArgs {
-    /// The form that was asked for.
-    pub fn form(&self) -> Format {
-        if self.pretty {
-            Format::Table
-        } else {
-            self.format.clone()
-        }
-    }
-}
-
-/// Objects to remove.
-#[derive(Args, Debug)]
-pub struct RemoveArgs {
-    /// IDs, ID prefixes or names.
-    #[arg(required = true, value_name = "OBJECT")]
-    pub objects: Vec<String>,
 }
 
 /// Removes a refused mount from a usage error if it has volume options, which may hold a password.

@@ -1,4 +1,4 @@
-//! Reads single values as Docker's users write them: durations, sizes, ports.
+//! Parses flag values in Docker's syntax: durations, sizes, ports.
 
 pub mod container;
 pub mod file;
@@ -9,40 +9,41 @@ pub mod remove;
 mod streams;
 
 use skep_proto::constraint::Key;
-use skep_proto::port::{self, is_everywhere};
+use skep_proto::port::{self, is_wildcard_address};
 use skep_proto::spec::{PortSpec, Protocol, PublishMode};
 
 pub use streams::{Keys, Tail, keys, moment, tail, until};
 
+pub use skep_proto::pair::{generic, label};
 pub use skep_proto::unit::{bytes, cpus, duration, share, signal};
 
-/// A network named on the command line, not looked up yet.
+/// A network named on the command line, not yet resolved.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NetworkArg {
-    /// Its name or id.
+    /// The network name or ID.
     pub name: String,
-    /// Further names by which the service is found there.
+    /// Additional DNS names of the service on this network.
     pub aliases: Vec<String>,
 }
 
-/// What is published at once: a port, or a range of them.
+/// The ports of one `--publish` flag: a single port or a range.
 pub type Ports = Vec<PortSpec>;
 
-/// Reads published ports: in the short form, as in compose files, or one in the long form.
+/// Parses published ports: the short form, as in Compose files, or the long form.
 ///
 /// # Errors
-/// Says what is not understood.
+/// Fails if the syntax is invalid or names a specific host address.
 pub fn ports(text: &str) -> Result<Ports, String> {
     if text.contains('=') {
-        return long_port(text).map(|port| vec![port]);
+        return long_ports(text);
     }
     let written = port::ports(text).map_err(|reason| format!("\"{text}\" {reason}"))?;
     let each = written.into_iter().map(|port| {
-        let address = port.address.filter(|address| !is_everywhere(address));
+        let address = port.address.filter(|address| !is_wildcard_address(address));
         if let Some(address) = address {
             return Err(format!(
-                "\"{address}\": a service's port is open on every address of the nodes; leave the address out, or do \
-                 not publish the port"
+                "\"{address}\": a service's port is published on all addresses of the nodes; leave the address \
+                 out, or do not publish the port"
             ));
         }
         Ok(PortSpec {
@@ -55,6 +56,33 @@ pub fn ports(text: &str) -> Result<Ports, String> {
     each.collect()
 }
 
+/// The long form, whose `target` and `published` may be ranges.
+fn long_ports(text: &str) -> Result<Ports, String> {
+    let (mut target, mut published, mut rest) = (None, None, Vec::new());
+    for part in text.split(',') {
+        match part.split_once('=').map(|(key, value)| (key.trim(), value)) {
+            Some(("target" | "dst", value)) => target = Some(value),
+            Some(("published" | "src", value)) => published = Some(value),
+            _ => rest.push(part),
+        }
+    }
+    let is_range = |value: &str| value.contains('-') && !value.contains([':', '/', '=']);
+    let Some(target) = target.filter(|it| is_range(it) && published.is_none_or(is_range)) else {
+        return long_port(text).map(|port| vec![port]);
+    };
+    rest.push("target=1");
+    let PortSpec { protocol, mode, .. } = long_port(&rest.join(","))?;
+    let short = published.map_or(target.to_owned(), |it| format!("{it}:{target}"));
+    let each = ports(&short)?.into_iter();
+    Ok(each
+        .map(|it| PortSpec {
+            protocol,
+            mode,
+            ..it
+        })
+        .collect())
+}
+
 fn long_port(text: &str) -> Result<PortSpec, String> {
     let mut port = PortSpec {
         protocol: Protocol::Tcp,
@@ -64,7 +92,7 @@ fn long_port(text: &str) -> Result<PortSpec, String> {
     };
     let number = |value: &str| match value.contains('-') {
         true => Err(format!(
-            "\"{value}\": ranges are for the short form, such as 8081-8083:80-82"
+            "\"{value}\": target and published must both be ranges, such as target=80-82,published=8080-8082"
         )),
         false => port_number(value),
     };
@@ -91,22 +119,20 @@ fn long_port(text: &str) -> Result<PortSpec, String> {
         }
     }
     if port.target == 0 {
-        Err(format!("\"{text}\" names no target port"))
+        Err(format!("\"{text}\" has no target port"))
     } else {
         Ok(port)
     }
 }
 
-/// Reads a port inside the containers: `TARGET` or `TARGET/udp`.
+/// Parses a container port: `TARGET` or `TARGET/udp`.
 ///
 /// # Errors
-/// Says what is not understood.
+/// Fails if the port or protocol is invalid, or a published port is given.
 pub fn target_port(text: &str) -> Result<(u16, Protocol), String> {
     let (target, transport) = text.split_once('/').unwrap_or((text, "tcp"));
     if target.contains(':') {
-        return Err(format!(
-            "\"{text}\": name the port inside the containers only"
-        ));
+        return Err(format!("\"{text}\": specify only the target port"));
     }
     Ok((port_number(target)?, protocol(transport)?))
 }
@@ -126,10 +152,10 @@ fn protocol(text: &str) -> Result<Protocol, String> {
     }
 }
 
-/// Reads a network: `NAME`, or `name=NAME,alias=ALIAS`.
+/// Parses a network: `NAME`, or `name=NAME,alias=ALIAS`.
 ///
 /// # Errors
-/// Says what is not understood.
+/// Fails if a key is unknown or the name is missing.
 pub fn network(text: &str) -> Result<NetworkArg, String> {
     if !text.contains('=') {
         return Ok(NetworkArg {
@@ -149,16 +175,16 @@ pub fn network(text: &str) -> Result<NetworkArg, String> {
         }
     }
     if network.name.is_empty() {
-        Err(format!("\"{text}\" names no network"))
+        Err(format!("\"{text}\" has no network name"))
     } else {
         Ok(network)
     }
 }
 
-/// Reads `SERVICE=REPLICAS`.
+/// Parses `SERVICE=REPLICAS`.
 ///
 /// # Errors
-/// Says what is not understood.
+/// Fails if the syntax is invalid.
 pub fn scale(text: &str) -> Result<(String, u32), String> {
     let wrong = || format!("\"{text}\" is not SERVICE=REPLICAS");
     let (service, replicas) = text.split_once('=').ok_or_else(wrong)?;
@@ -171,37 +197,23 @@ pub fn scale(text: &str) -> Result<(String, u32), String> {
         .map_err(|_| format!("{service}: \"{replicas}\" is not a number of replicas"))
 }
 
-/// Reads `KIND=AMOUNT`; a name instead of an amount, as Docker has it, counts as one.
+/// Parses a task's reservation as `KIND=AMOUNT`. Named resources are valid only for nodes.
 ///
 /// # Errors
-/// Says what is not understood.
-pub fn generic(text: &str) -> Result<(String, u64), String> {
-    match text.split_once('=') {
-        Some((kind, amount)) if !kind.trim().is_empty() && !amount.trim().is_empty() => {
-            let amount = amount.trim().parse().unwrap_or(1);
-            Ok((kind.trim().to_owned(), amount))
-        }
-        _ => Err(format!("\"{text}\" is not KIND=AMOUNT, such as gpu=2")),
-    }
-}
-
-/// Reads `KIND=AMOUNT` of what a task reserves: names of single things are for nodes only.
-///
-/// # Errors
-/// Says what is not understood.
+/// Fails if the kind is missing or the amount is not a number.
 pub fn reserved(text: &str) -> Result<(String, u64), String> {
     let (kind, _) = generic(text)?;
     let amount = text.rsplit('=').next().unwrap_or_default().trim();
-    let amount = amount
-        .parse()
-        .map_err(|_| format!("\"{text}\": a task reserves a number of things, such as {kind}=2"))?;
+    let amount = amount.parse().map_err(|_| {
+        format!("\"{text}\": the amount to reserve must be a number, such as {kind}=2")
+    })?;
     Ok((kind, amount))
 }
 
-/// Reads `spread=KEY`.
+/// Parses `spread=KEY`.
 ///
 /// # Errors
-/// Says what is not understood.
+/// Fails if the prefix is missing or the key is invalid.
 pub fn preference(text: &str) -> Result<Key, String> {
     let key = text.strip_prefix("spread=").ok_or_else(|| {
         format!(
@@ -209,19 +221,6 @@ pub fn preference(text: &str) -> Result<Key, String> {
         )
     })?;
     key.parse()
-}
-
-/// Reads `NAME=VALUE`; the value may be empty.
-///
-/// # Errors
-/// Says what is not understood.
-pub fn label(text: &str) -> Result<(String, String), String> {
-    let (name, value) = text.split_once('=').unwrap_or((text, ""));
-    if name.is_empty() {
-        Err(format!("\"{text}\" is not NAME=VALUE"))
-    } else {
-        Ok((name.to_owned(), value.to_owned()))
-    }
 }
 
 #[cfg(test)]

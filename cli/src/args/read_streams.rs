@@ -1,4 +1,4 @@
-//! Reads how much of a log, from when, and which keys.
+//! Parses log tail lengths, times and detach keys.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -6,18 +6,18 @@ use jiff::Timestamp;
 use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
 
-/// How many lines at the end of a log; none for all.
+/// The number of lines from the end of a log; `None` means all.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Tail(pub Option<u64>);
 
-/// Bytes that a terminal sends for a sequence of keys; none where there is to be no such sequence.
+/// The bytes that a terminal sends for a key sequence; empty disables the sequence.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Keys(pub Vec<u8>);
 
-/// Reads a number of lines, or `all`.
+/// Parses a number of lines, or `all`.
 ///
 /// # Errors
-/// Says what is not understood.
+/// Fails on any other text.
 pub fn tail(text: &str) -> Result<Tail, String> {
     if text == "all" {
         return Ok(Tail(None));
@@ -27,11 +27,11 @@ pub fn tail(text: &str) -> Result<Tail, String> {
     Ok(Tail(Some(number)))
 }
 
-/// Reads a moment, in nanoseconds since 1970: a time (RFC 3339, or without a zone in the local one), seconds since
-/// 1970, or a duration ago.
+/// Parses a time into nanoseconds since the Unix epoch. Accepts RFC 3339 (local time if there is no zone), a Unix
+/// timestamp, or a duration before now.
 ///
 /// # Errors
-/// Says what is not understood.
+/// Fails if the syntax is invalid or the time is before 1970.
 pub fn moment(text: &str) -> Result<u64, String> {
     let now = SystemTime::now().duration_since(UNIX_EPOCH);
     moment_at(text, now.unwrap_or_default())
@@ -48,14 +48,14 @@ fn moment_at(text: &str, now: Duration) -> Result<u64, String> {
     let stamp = text.parse::<Timestamp>().or_else(|_| local(text));
     let stamp = stamp.map_err(|_| {
         format!(
-            "\"{text}\" is not a time such as 2026-03-01T12:00:00Z, seconds since 1970, or a duration such \
-             as 42m for \"42 minutes ago\""
+            "\"{text}\" is not a time such as 2026-03-01T12:00:00Z, a Unix timestamp, or a duration such as 42m \
+             for \"42 minutes ago\""
         )
     })?;
     u64::try_from(stamp.as_nanosecond()).map_err(|_| format!("\"{text}\" is before 1970"))
 }
 
-/// Seconds since 1970, with a fraction or without.
+/// Parses a Unix timestamp in seconds, with an optional fraction.
 fn seconds(text: &str) -> Option<Duration> {
     let (whole, fraction) = text.split_once('.').unwrap_or((text, ""));
     let digits = |text: &str| text.bytes().all(|byte| byte.is_ascii_digit());
@@ -75,21 +75,21 @@ fn local(text: &str) -> Result<Timestamp, jiff::Error> {
     Ok(zoned.timestamp())
 }
 
-/// Reads the filter of what is pruned: `until=WHEN`, as [`moment`] reads it; gives milliseconds since 1970.
+/// Parses the prune filter `until=WHEN`, with a time as in [`moment`], into milliseconds since the Unix epoch.
 ///
 /// # Errors
-/// Says what is not understood.
+/// Fails on another filter or an invalid time.
 pub fn until(text: &str) -> Result<u64, String> {
     let at = text.strip_prefix("until=").ok_or_else(|| {
-        format!("\"{text}\": images are pruned by age alone, as in until=24h or until=2026-03-01T12:00:00Z")
+        format!("\"{text}\": images can be filtered only by age, as in until=24h or until=2026-03-01T12:00:00Z")
     })?;
     Ok(moment(at)? / 1_000_000)
 }
 
-/// Reads keys such as `ctrl-p,ctrl-q` or `a,ctrl-[`.
+/// Parses a key sequence such as `ctrl-p,ctrl-q` or `a,ctrl-[`.
 ///
 /// # Errors
-/// Says what is not understood.
+/// Fails if a key is invalid.
 pub fn keys(text: &str) -> Result<Keys, String> {
     let key = |word: &str| -> Option<u8> {
         let mut bytes = word.strip_prefix("ctrl-").unwrap_or(word).bytes();
@@ -104,7 +104,8 @@ pub fn keys(text: &str) -> Result<Keys, String> {
         return Ok(Keys(Vec::new()));
     }
     let all: Option<Vec<u8>> = text.split(',').map(key).collect();
-    let all = all.ok_or_else(|| format!("\"{text}\" are no keys such as ctrl-p,ctrl-q or a,b"))?;
+    let all = all
+        .ok_or_else(|| format!("\"{text}\" is not a key sequence such as ctrl-p,ctrl-q or a,b"))?;
     Ok(Keys(all))
 }
 

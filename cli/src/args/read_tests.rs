@@ -84,7 +84,7 @@ fn a_range_is_as_many_ports_and_an_address_is_refused_as_one() {
         ("8081-8083:80", "both ranges must be equally long"),
         ("127.0.0.1:8081:80", "leave the address out"),
         ("[::1]:8081:80", "leave the address out"),
-        ("published=8081-8083,target=80", "the short form"),
+        ("published=8081-8083,target=80", "must both be ranges"),
         ("99999:80", "from 1 to 65535"),
     ] {
         let error = ports(text).expect_err(text);
@@ -100,4 +100,15 @@ fn signals_have_names_and_numbers() {
     for text in ["", "0", "65", "SIGNOT"] {
         assert!(signal(text).is_err(), "{text}");
     }
+}
+
+#[test]
+fn the_long_form_takes_ranges() {
+    let read = ports("mode=host,target=80-82,published=8000-8002,protocol=udp").unwrap();
+    let read = read
+        .iter()
+        .map(|it| (it.target, it.published, it.mode, it.protocol));
+    let expected = (0..3).map(|n| (80 + n, Some(8000 + n), PublishMode::Host, Protocol::Udp));
+    assert!(read.eq(expected));
+    assert!(ports("target=80-82,published=8000-8001").is_err());
 }

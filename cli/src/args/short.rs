@@ -1,17 +1,21 @@
-//! Docker's short forms of commands, which fingers and scripts know: `ps` is `container ls`.
+//! Docker's top-level shortcuts: `ps` is `container ls`.
 
 use clap::Subcommand;
 
 use super::Command;
-use super::image::{ImageCommand, LoadArgs, LsArgs, PullArgs, RmArgs, SaveArgs, TagArgs};
-use super::streams::{ContainerCommand, ContainerLsArgs, ExecArgs, LogsArgs, StatsArgs};
-use super::system::{AboutArgs, SystemCommand};
+use crate::commands::container::args::{
+    ContainerCommand, ContainerLsArgs, ExecArgs, LogsArgs, StatsArgs,
+};
+use crate::commands::image::args::{
+    ImageCommand, LoadArgs, LsArgs, PullArgs, RmArgs, SaveArgs, TagArgs,
+};
+use crate::commands::system::args::{InfoArgs, SystemCommand};
 
-/// What `skep --help` says of them.
+/// The note on shortcuts in `skep --help`.
 pub const SHORT_FORMS: &str = "Docker's shortcuts also work: exec, images, info, load, logs, ps, pull, rmi, \
                                save, stats, tag.";
 
-/// A command by its short form.
+/// A top-level shortcut for a command.
 #[derive(Subcommand, Debug)]
 pub enum ShortForm {
     /// Alias for container exec.
@@ -22,7 +26,7 @@ pub enum ShortForm {
     Images(LsArgs),
     /// Alias for system info.
     #[command(hide = true)]
-    Info(AboutArgs),
+    Info(InfoArgs),
     /// Alias for image load.
     #[command(hide = true)]
     Load(LoadArgs),
@@ -50,7 +54,7 @@ pub enum ShortForm {
 }
 
 impl ShortForm {
-    /// The command that is meant.
+    /// Returns the full command.
     pub fn meant(self) -> Command {
         match self {
             Self::Exec(args) => Command::Container(ContainerCommand::Exec(args)),

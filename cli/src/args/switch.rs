@@ -1,4 +1,4 @@
-//! Reads a command line whose switches may have a value, as Docker's may: `--detach=false`, `-d=false`.
+//! Parses a command line whose boolean flags may have a value, as in Docker: `--detach=false`, `-d=false`.
 
 use std::ffi::OsString;
 
@@ -7,29 +7,30 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 
 use super::Cli;
 
-/// Reads `words`, of which the program's name is the first.
+/// Parses `words`, starting with the program name.
 ///
 /// # Errors
-/// What is not understood, or the help that was asked for.
+/// Returns clap's usage error, or the requested help.
 pub fn read(mut words: Vec<OsString>) -> Result<Cli, clap::Error> {
     loop {
         let error = match Cli::try_parse_from(&words) {
             Ok(cli) => return Ok(cli),
             Err(error) => error,
         };
-        let Some((at, plain)) = valued(&error, &words) else {
+        let Some((at, plain)) = flag_with_value(&error, &words) else {
             return Err(error);
         };
         drop(words.splice(at..=at, plain));
     }
 }
 
-/// Where the switch stands that was refused for its value, and what says the same without one: nothing, for `false`.
-fn valued(error: &clap::Error, words: &[OsString]) -> Option<(usize, Option<OsString>)> {
+/// Returns the index of the boolean flag that clap rejected for having a value, and its equivalent without one (`None`
+/// for `false`).
+fn flag_with_value(error: &clap::Error, words: &[OsString]) -> Option<(usize, Option<OsString>)> {
     let at = match error.kind() {
         ErrorKind::TooManyValues => {
-            let name = said(error, ContextKind::InvalidArg)?;
-            let value = said(error, ContextKind::InvalidValue)?;
+            let name = error_context(error, ContextKind::InvalidArg)?;
+            let value = error_context(error, ContextKind::InvalidValue)?;
             let whole = OsString::from(format!("{name}={value}"));
             words.iter().position(|word| *word == whole)?
         }
@@ -40,7 +41,7 @@ fn valued(error: &clap::Error, words: &[OsString]) -> Option<(usize, Option<OsSt
     let plain = match value {
         "true" | "True" | "TRUE" | "t" | "T" | "1" => switches,
         "false" | "False" | "FALSE" | "f" | "F" | "0" if switches.starts_with("--") => "",
-        // The value is that of the last: `-qd=false` says `-q`.
+        // The value applies to the last flag: `-qd=false` means `-q`.
         "false" | "False" | "FALSE" | "f" | "F" | "0" => switches.get(..switches.len() - 1)?,
         _ => return None,
     };
@@ -48,9 +49,11 @@ fn valued(error: &clap::Error, words: &[OsString]) -> Option<(usize, Option<OsSt
     Some((at, plain.map(OsString::from)))
 }
 
-/// Where the short switch stands that was refused for its value: of `-d=false` only the sign is named.
+/// Returns the index of the short flag that clap rejected for having a value. For `-d=false`, the error names only
+/// `-=`.
 fn short(error: &clap::Error, words: &[OsString]) -> Option<usize> {
-    let names_the_sign = |error: &clap::Error| said(error, ContextKind::InvalidArg) == Some("-=");
+    let names_the_sign =
+        |error: &clap::Error| error_context(error, ContextKind::InvalidArg) == Some("-=");
     if !names_the_sign(error) {
         return None;
     }
@@ -58,7 +61,7 @@ fn short(error: &clap::Error, words: &[OsString]) -> Option<usize> {
         let word = word.to_str().and_then(|word| word.strip_prefix('-'));
         word.is_some_and(|word| !word.starts_with(['-', '=']) && word.contains('='))
     };
-    // Others may look the same, such as `-e=1`. What is refused is the last word that was read.
+    // Other words may look the same, such as `-e=1`. The rejected one ends the shortest prefix that fails to parse.
     let mut places = (0..words.len()).filter(|at| is_short(&words[*at]));
     places.find(|at| {
         let read = Cli::try_parse_from(&words[..=*at]);
@@ -66,7 +69,7 @@ fn short(error: &clap::Error, words: &[OsString]) -> Option<usize> {
     })
 }
 
-fn said(error: &clap::Error, kind: ContextKind) -> Option<&str> {
+fn error_context(error: &clap::Error, kind: ContextKind) -> Option<&str> {
     match error.get(kind) {
         Some(ContextValue::String(text)) => Some(text.as_str()),
         _ => None,
@@ -77,7 +80,7 @@ fn said(error: &clap::Error, kind: ContextKind) -> Option<&str> {
 mod tests {
     use super::*;
     use crate::args::Command;
-    use crate::args::service::ServiceCommand;
+    use crate::commands::service::args::ServiceCommand;
 
     /// Whether `skep service scale` is to wait, and to be quiet.
     fn typed(options: &str) -> Result<(bool, bool), clap::Error> {

@@ -1,22 +1,22 @@
-//! Control groups: the layout, the controllers, and whether a group can be made in each hierarchy.
+//! Checks cgroups: the layout, the controllers, and whether a cgroup can be created in each hierarchy.
 
 use std::collections::BTreeSet;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use skep_worker::exec::cgroup::{Hierarchies, Layout};
+use skep_runtime::cgroup::{Hierarchies, Layout};
 
 use super::Finding;
 
-/// Groups of probes are named so, and carry the process's number.
+/// The name prefix of probe cgroups, followed by the PID.
 const PREFIX: &str = "skep-check-";
-/// What containers are held with; without them no limit is kept.
-const NEEDED: [&str; 3] = ["memory", "cpu", "pids"];
-/// What single options need: version 2's name, version 1's, and the options.
-const WISHED: [(&str, &str, &str); 2] = [
+/// The controllers that are required to enforce container limits.
+const REQUIRED: [&str; 3] = ["memory", "cpu", "pids"];
+/// Controllers that only some options need: the v2 name, the v1 name, and those options.
+const OPTIONAL: [(&str, &str, &str); 2] = [
     ("cpuset", "cpuset", "--cpuset-cpus"),
-    ("io", "blkio", "block io weights and rates"),
+    ("io", "blkio", "block I/O weights and rates"),
 ];
 
 pub(super) fn findings() -> Vec<Finding> {
@@ -43,39 +43,39 @@ pub(super) fn of(found: &Hierarchies) -> Vec<Finding> {
         Layout::Hybrid => Finding::degraded(
             "cgroups",
             format!(
-                "version 1 beside version 2 (hybrid) with {}; containers start slower",
+                "versions 1 and 2 (hybrid) with {}; containers start more slowly",
                 names()
             ),
             "boot with systemd.unified_cgroup_hierarchy=1",
         ),
         Layout::Legacy => Finding::degraded(
             "cgroups",
-            format!("version 1 with {}; containers start slower", names()),
+            format!("version 1 with {}; containers start more slowly", names()),
             "boot with systemd.unified_cgroup_hierarchy=1",
         ),
     };
     let mut all = vec![layout];
-    for name in NEEDED.into_iter().filter(|name| !has(name, name)) {
+    for name in REQUIRED.into_iter().filter(|name| !has(name, name)) {
         all.push(Finding::missing(
             format!("{name} controller"),
-            "not there: such limits are not kept",
+            "not available: its limits are not enforced",
             format!("boot with cgroup_enable={name}, or a kernel that has it"),
         ));
     }
-    for (v2, v1, options) in WISHED.into_iter().filter(|(v2, v1, _)| !has(v2, v1)) {
+    for (v2, v1, options) in OPTIONAL.into_iter().filter(|(v2, v1, _)| !has(v2, v1)) {
         all.push(Finding::degraded(
             format!("{v2} controller"),
-            format!("not there: {options} are refused"),
+            format!("not available: {options} are rejected"),
             format!("boot with cgroup_enable={v1}, or a kernel that has it"),
         ));
     }
     let roots: BTreeSet<&PathBuf> = found.unified.iter().chain(found.legacy.values()).collect();
-    all.extend(roots.into_iter().filter_map(|root| cannot_make(root)));
+    all.extend(roots.into_iter().filter_map(|root| probe_create(root)));
     all
 }
 
-/// What keeps a group from being made there.
-fn cannot_make(root: &Path) -> Option<Finding> {
+/// Returns a finding if a cgroup cannot be created under `root`.
+fn probe_create(root: &Path) -> Option<Finding> {
     sweep(root);
     let path = root.join(format!("{PREFIX}{}", std::process::id()));
     let tried = fs::create_dir(&path).and_then(|()| {
@@ -84,18 +84,18 @@ fn cannot_make(root: &Path) -> Option<Finding> {
         if whole {
             Ok(())
         } else {
-            Err(io::Error::other("what was made there is no control group"))
+            Err(io::Error::other("the created directory is not a cgroup"))
         }
     });
     let error = tried.err()?;
     Some(Finding::missing(
         format!("groups in {}", root.display()),
-        format!("{error}: containers cannot be held"),
+        format!("{error}: cannot create cgroups for containers"),
         format!("mount -o remount,rw {}", root.display()),
     ))
 }
 
-/// Removes groups of checks that were killed.
+/// Removes the cgroups left by checks that were killed.
 fn sweep(root: &Path) {
     let entries = fs::read_dir(root).into_iter().flatten().flatten();
     for entry in entries {

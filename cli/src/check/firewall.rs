@@ -1,4 +1,4 @@
-//! A firewall that drops what is forwarded: containers would have no way out, and published ports no way in.
+//! Checks for a firewall that drops forwarded packets, which would block container egress and published ports.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -22,47 +22,47 @@ use netlink_sys::{Socket, SocketAddr};
 use super::{Finding, incoming};
 
 const CHECK: &str = "forwarding";
-/// Interfaces of ours in the node's namespace begin so.
-const OURS: &[u8] = b"skep";
-/// The largest part of an answer that the kernel gives at once.
-const ANSWER: usize = 64 * 1024;
-/// Parts of an answer at most: some 100,000 rules.
-const PARTS: usize = 10_000;
-/// Where old iptables says which tables it has.
+/// The name prefix of skep's interfaces in the host namespace.
+const INTERFACE_PREFIX: &[u8] = b"skep";
+/// The maximum size of one part of a netlink response.
+const RECV_BUFFER_SIZE: usize = 64 * 1024;
+/// The maximum number of parts in a response: about 100,000 rules.
+const MAX_PARTS: usize = 10_000;
+/// The file that lists the tables of legacy iptables.
 const LEGACY: &str = "/proc/net/ip_tables_names";
 /// The table of firewalld.
 pub(super) const FIREWALLD: &str = "firewalld";
-/// How the kernel names an expression that looks into a set.
+/// The kernel's name for the set lookup expression.
 const LOOKUP: &[u8] = b"lookup";
 /// NF_DROP.
 const DROP: u32 = 0;
-/// What iptables calls the target that sends away.
+/// The name of the iptables target that rejects packets.
 const REJECT: &[u8] = b"REJECT";
 
-/// A chain that sees what is forwarded, or what is for this machine.
+/// A base chain on the forward or input hook.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Chain {
     pub(super) family: &'static str,
     pub(super) table: String,
     pub(super) name: String,
-    /// What is not accepted by a rule is dropped.
+    /// Whether it drops packets that no rule accepts.
     pub(super) drops: bool,
 }
 
-/// What the rules of this network namespace do to what comes in.
+/// A summary of the nftables rules of this network namespace.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Rules {
-    /// Those that see what is forwarded.
+    /// The chains on the forward hook.
     pub(super) chains: Vec<Chain>,
-    /// Those that see what is for this machine.
+    /// The chains on the input hook.
     pub(super) incoming: Vec<Chain>,
-    /// All chains' names, by table.
+    /// The table and name of every chain.
     pub(super) names: Vec<(String, String)>,
-    /// Tables that have a rule for interfaces of ours.
+    /// The tables that have a rule for skep's interfaces.
     pub(super) ours: Vec<String>,
-    /// Ports that were asked for, with tables that have a rule which names them.
+    /// Pairs of a table and a queried port that one of its rules mentions.
     pub(super) named: Vec<(String, u16)>,
-    /// Tables that have a rule which looks into a set.
+    /// The tables that have a rule with a set lookup.
     pub(super) with_sets: Vec<String>,
 }
 
@@ -74,17 +74,17 @@ pub(super) fn findings(control: u16, data_path: u16) -> Vec<Finding> {
     vec![judge(rules, legacy), incoming]
 }
 
-/// `legacy` is whether old iptables has a filter.
+/// Evaluates the forward chains. `legacy` is whether legacy iptables has a filter table.
 pub(super) fn judge(rules: io::Result<Rules>, legacy: bool) -> Finding {
     let rules = match rules {
         Ok(rules) => rules,
         Err(error) => {
-            let found = format!("the rules of nftables cannot be read: {error}");
-            return Finding::degraded(CHECK, found, "look with: nft list ruleset");
+            let found = format!("cannot read the nftables rules: {error}");
+            return Finding::degraded(CHECK, found, "check with: nft list ruleset");
         }
     };
     let firewalld = |chain: &Chain| chain.table == FIREWALLD;
-    // firewalld rejects in its last rule, and has commands of its own.
+    // firewalld rejects in its last rule, and is configured with its own commands.
     let shut =
         |chain: &&Chain| chain.drops && !firewalld(chain) && !rules.ours.contains(&chain.table);
     if let Some(chain) = rules.chains.iter().find(shut) {
@@ -95,14 +95,15 @@ pub(super) fn judge(rules: io::Result<Rules>, legacy: bool) -> Finding {
             ..
         } = chain;
         let found = format!(
-            "chain {name} of table {family} {table} drops: no way out for containers, none in for published ports"
+            "chain {name} of table {family} {table} drops forwarded packets, which blocks container egress and \
+             published ports"
         );
         return Finding::missing(CHECK, found, accept(chain, &rules));
     }
     if rules.chains.iter().any(firewalld) && !rules.ours.iter().any(|it| it == FIREWALLD) {
         return Finding::missing(
             CHECK,
-            "firewalld rejects what no zone allows: no way out for containers, none in for published ports",
+            "firewalld rejects traffic that no zone allows, which blocks container egress and published ports",
             "firewall-cmd --permanent --zone=trusted --add-interface=skep0 --add-interface=skep-in0 && \
              firewall-cmd --reload",
         );
@@ -110,14 +111,14 @@ pub(super) fn judge(rules: io::Result<Rules>, legacy: bool) -> Finding {
     if legacy {
         return Finding::degraded(
             CHECK,
-            "old iptables has a filter, which cannot be read from here",
-            "look whether its policy drops: iptables-legacy -S FORWARD",
+            "legacy iptables has a filter table, which this check cannot read",
+            "check whether its policy is DROP: iptables-legacy -S FORWARD",
         );
     }
-    Finding::ok(CHECK, "nothing drops it")
+    Finding::ok(CHECK, "not blocked by a firewall")
 }
 
-/// The rules to add.
+/// Returns the commands that accept skep's traffic in `chain`.
 fn accept(chain: &Chain, rules: &Rules) -> String {
     let Chain {
         family,
@@ -126,7 +127,7 @@ fn accept(chain: &Chain, rules: &Rules) -> String {
         ..
     } = chain;
     if table == "filter" && name == "FORWARD" {
-        // Docker leaves rules in a chain of the user's alone.
+        // Docker preserves the rules in `DOCKER-USER`.
         let user = rules
             .names
             .contains(&(table.clone(), "DOCKER-USER".to_owned()));
@@ -146,7 +147,7 @@ fn accept(chain: &Chain, rules: &Rules) -> String {
     )
 }
 
-/// Asks the kernel for the chains and rules of this network namespace, and which of them name one of `ports`.
+/// Reads the chains and rules of this network namespace from the kernel, noting which mention one of `ports`.
 pub(super) fn read(ports: &[u16]) -> io::Result<Rules> {
     let mut rules = Rules::default();
     let chains = NfTablesMessage::GetChain(ChainMessage {
@@ -161,15 +162,16 @@ pub(super) fn read(ports: &[u16]) -> io::Result<Rules> {
     let all = NfTablesMessage::GetRule(RuleMessage {
         attributes: Vec::new(),
     });
-    // Whether the last rule of each chain lets nothing by: then it drops whatever its policy is.
+    // Whether the last rule of each chain drops everything, in which case the policy is irrelevant.
     let mut shut = BTreeMap::new();
     for (family, message) in dump(all)? {
         let NfTablesMessage::NewRule(rule) = message else {
             continue;
         };
         note_rule(&rule, ports, &mut rules);
-        if let (Some(family), Some((table, chain))) = (word(family), place(&rule)) {
-            shut.insert((family, table, chain), lets_nothing_by(&rule));
+        if let (Some(family), Some((table, chain))) = (family_name(family), table_and_chain(&rule))
+        {
+            shut.insert((family, table, chain), drops_all(&rule));
         }
     }
     for chain in rules.chains.iter_mut().chain(&mut rules.incoming) {
@@ -179,8 +181,8 @@ pub(super) fn read(ports: &[u16]) -> io::Result<Rules> {
     Ok(rules)
 }
 
-/// As the nft program has it, of those that matter here.
-fn word(family: NetfilterProtoFamily) -> Option<&'static str> {
+/// Returns the nft name of `family`, if it is one that this check considers.
+fn family_name(family: NetfilterProtoFamily) -> Option<&'static str> {
     match family {
         NetfilterProtoFamily::IPv4 => Some("ip"),
         NetfilterProtoFamily::IPv6 => Some("ip6"),
@@ -206,7 +208,9 @@ fn note_chain(family: NetfilterProtoFamily, chain: ChainMessage, rules: &mut Rul
         }
     }
     rules.names.push((table.clone(), name.clone()));
-    let Some(family) = word(family) else { return };
+    let Some(family) = family_name(family) else {
+        return;
+    };
     let chain = Chain {
         family,
         table,
@@ -216,12 +220,12 @@ fn note_chain(family: NetfilterProtoFamily, chain: ChainMessage, rules: &mut Rul
     if forward {
         rules.chains.push(chain);
     } else if incoming && family != "ip6" {
-        // Nodes speak IPv4 to each other.
+        // Nodes communicate over IPv4.
         rules.incoming.push(chain);
     }
 }
 
-/// A rule that names interfaces of ours was made for us, and one that names a port of ours too.
+/// Records what a rule mentions. A rule that mentions skep's interfaces or ports is assumed to allow them.
 fn note_rule(rule: &RuleMessage, ports: &[u16], rules: &mut Rules) {
     let table = rule
         .attributes
@@ -237,14 +241,14 @@ fn note_rule(rule: &RuleMessage, ports: &[u16], rules: &mut Rules) {
         };
         let bytes = bytes(expressions);
         let names = |what: &[u8]| bytes.windows(what.len()).any(|part| part == what);
-        if names(OURS) {
+        if names(INTERFACE_PREFIX) {
             rules.ours.push(table.clone());
         }
         if names(LOOKUP) {
             rules.with_sets.push(table.clone());
         }
         for port in ports {
-            // Matches of iptables have them in the machine's order.
+            // iptables matches store ports in host byte order.
             if names(&port.to_be_bytes()) || names(&port.to_ne_bytes()) {
                 rules.named.push((table.clone(), *port));
             }
@@ -252,7 +256,7 @@ fn note_rule(rule: &RuleMessage, ports: &[u16], rules: &mut Rules) {
     }
 }
 
-/// As they go to the kernel.
+/// Returns the netlink encoding of `attributes`.
 fn bytes<T: Nla>(attributes: &[T]) -> Vec<u8> {
     let mut bytes = vec![0; attributes.buffer_len()];
     attributes.emit(&mut bytes);
@@ -260,7 +264,7 @@ fn bytes<T: Nla>(attributes: &[T]) -> Vec<u8> {
 }
 
 /// The table and the chain of a rule.
-fn place(rule: &RuleMessage) -> Option<(String, String)> {
+fn table_and_chain(rule: &RuleMessage) -> Option<(String, String)> {
     let (mut table, mut chain) = (None, None);
     for attribute in &rule.attributes {
         match attribute {
@@ -272,8 +276,8 @@ fn place(rule: &RuleMessage) -> Option<(String, String)> {
     table.zip(chain)
 }
 
-/// Whether a rule drops or rejects all that comes to it. One that looks at a packet first does not.
-fn lets_nothing_by(rule: &RuleMessage) -> bool {
+/// Returns whether a rule drops or rejects every packet, without a match condition.
+fn drops_all(rule: &RuleMessage) -> bool {
     let mut refuses = false;
     for attribute in &rule.attributes {
         let RuleAttribute::Expressions(expressions) = attribute else {
@@ -314,7 +318,7 @@ fn is_drop(parts: &[ExpressionAttribute]) -> bool {
     })
 }
 
-/// All objects of a kind, with their families.
+/// Dumps all nftables objects of one kind, with their families.
 fn dump(what: NfTablesMessage) -> io::Result<Vec<(NetfilterProtoFamily, NfTablesMessage)>> {
     let mut socket = Socket::new(NETLINK_NETFILTER)?;
     socket.bind_auto()?;
@@ -329,8 +333,8 @@ fn dump(what: NfTablesMessage) -> io::Result<Vec<(NetfilterProtoFamily, NfTables
     socket.send(&bytes, 0)?;
     let bad = |_| io::Error::from(io::ErrorKind::InvalidData);
     let mut all = Vec::new();
-    for _ in 0..PARTS {
-        let mut part = BytesMut::with_capacity(ANSWER);
+    for _ in 0..MAX_PARTS {
+        let mut part = BytesMut::with_capacity(RECV_BUFFER_SIZE);
         socket.recv(&mut part, 0)?;
         let mut rest: &[u8] = &part;
         while !rest.is_empty() {
@@ -352,5 +356,5 @@ fn dump(what: NfTablesMessage) -> io::Result<Vec<(NetfilterProtoFamily, NfTables
             rest = rest.get(length..).unwrap_or_default();
         }
     }
-    Err(io::Error::other("there are too many rules"))
+    Err(io::Error::other("too many rules"))
 }

@@ -1,5 +1,4 @@
-//! A firewall that drops what comes for this machine: other nodes would not reach it. ufw and firewalld do so as they are
-//! installed.
+//! Checks for a firewall that drops incoming traffic from other nodes, as ufw and firewalld do by default.
 
 use std::io;
 
@@ -7,17 +6,17 @@ use super::Finding;
 use super::firewall::{Chain, FIREWALLD, Rules};
 
 const CHECK: &str = "from other nodes";
-/// A chain that ufw keeps for its user's rules.
+/// The chain in which ufw keeps user rules.
 const UFW: &str = "ufw-user-input";
 
-/// What commands mean by RANGE. Nothing is opened to everybody: who reaches the port for data is on the overlay
-/// networks.
+/// Explains `RANGE` in the suggested commands. They never open a port to all sources: access to the data path port is
+/// access to the overlay networks.
 const RANGE: &str = "(RANGE: addresses of the nodes, such as 10.0.0.0/24)";
 
-/// A port that other nodes come to, with its transport.
+/// A port that other nodes connect to, with its protocol.
 type Port = (&'static str, u16);
 
-/// Whether both ports are let in. `legacy` is whether old iptables has a filter.
+/// Checks that both ports accept incoming traffic. `legacy` is whether legacy iptables has a filter table.
 pub(super) fn judge(
     rules: &io::Result<Rules>,
     legacy: bool,
@@ -25,8 +24,8 @@ pub(super) fn judge(
     data_path: u16,
 ) -> Finding {
     let Ok(rules) = rules else {
-        let found = "the rules of nftables cannot be read";
-        return Finding::degraded(CHECK, found, "look with: nft list ruleset");
+        let found = "cannot read the nftables rules";
+        return Finding::degraded(CHECK, found, "check with: nft list ruleset");
     };
     let ports: [Port; 2] = [("tcp", control), ("udp", data_path)];
     let shut = |chain: &&Chain| chain.drops || chain.table == FIREWALLD;
@@ -43,11 +42,11 @@ pub(super) fn judge(
     if legacy {
         return Finding::degraded(
             CHECK,
-            "old iptables has a filter, which cannot be read from here",
-            "look whether it drops: iptables-legacy -S INPUT",
+            "legacy iptables has a filter table, which this check cannot read",
+            "check whether it drops packets: iptables-legacy -S INPUT",
         );
     }
-    Finding::ok(CHECK, "nothing drops it")
+    Finding::ok(CHECK, "not blocked by a firewall")
 }
 
 fn closed_to(chain: &Chain, closed: &[Port], rules: &Rules) -> Finding {
@@ -96,15 +95,15 @@ fn closed_to(chain: &Chain, closed: &[Port], rules: &Rules) -> Finding {
         )
     };
     let ports = ports.join(" and ");
-    // Ports may stand in sets, which are not read; firewalld has its own in rules.
+    // The ports may be in sets, which are not read; firewalld puts its ports in rules.
     let or_set = match rules.with_sets.contains(table) && table != FIREWALLD {
         true => ", or a set holds the ports",
         false => "",
     };
-    // A rule may let in all that comes from some address, whatever its port.
+    // A rule may accept all traffic from an address, regardless of the port.
     let found = format!(
-        "{who} drops what is not accepted, and no rule names {ports}: other nodes do not reach this one, unless a \
-         rule lets their addresses in{or_set}"
+        "{who} drops by default and has no rule for {ports}: other nodes cannot reach this one, unless a rule \
+         accepts their addresses{or_set}"
     );
     Finding::degraded(CHECK, found, format!("{mend} {RANGE}"))
 }

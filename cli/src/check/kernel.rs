@@ -1,16 +1,16 @@
-//! Questions to the kernel that no safe wrapper asks.
+//! Kernel probes that have no safe wrapper.
 
 #![expect(unsafe_code, reason = "system calls without a safe wrapper")]
 
 use std::io;
 
-/// A group's descriptor can be given to clone3 (Linux 5.7).
+/// The `clone3` flag that takes a cgroup file descriptor (Linux 5.7).
 const CLONE_INTO_CGROUP: u64 = 0x2_0000_0000;
-/// The kernel's clock is not disciplined (`STA_UNSYNC`).
+/// The status bit of an unsynchronized clock (`STA_UNSYNC`).
 const UNSYNCHRONISED: i32 = 0x40;
-/// What adjtimex answers then (`TIME_ERROR`).
-const WRONG_TIME: i32 = 5;
-/// A filter of one instruction: every call is allowed.
+/// The result of `adjtimex` for an unsynchronized clock (`TIME_ERROR`).
+const TIME_ERROR: i32 = 5;
+/// A one-instruction seccomp filter that allows every system call.
 static ALLOW: [libc::sock_filter; 1] = [libc::sock_filter {
     code: 0x06,
     jt: 0,
@@ -18,25 +18,25 @@ static ALLOW: [libc::sock_filter; 1] = [libc::sock_filter {
     k: libc::SECCOMP_RET_ALLOW,
 }];
 
-/// Whether someone keeps this machine's clock right, as the kernel has been told.
+/// Returns whether the kernel reports the system clock as synchronized.
 pub(super) fn is_synchronised() -> io::Result<bool> {
-    // SAFETY: all bytes zero is a timex, and its modes of 0 say that nothing is set.
+    // SAFETY: all zeroes is a valid `timex`, and with `modes` 0 the call sets nothing.
     let mut timex: libc::timex = unsafe { std::mem::zeroed() };
-    // SAFETY: the pointer is to a timex that lives through the call.
+    // SAFETY: the pointer refers to a `timex` that outlives the call.
     let state = unsafe { libc::adjtimex(&raw mut timex) };
     if state < 0 {
         return Err(io::Error::last_os_error());
     }
-    Ok(state != WRONG_TIME && timex.status & UNSYNCHRONISED == 0)
+    Ok(state != TIME_ERROR && timex.status & UNSYNCHRONISED == 0)
 }
 
-/// Puts a filter that allows everything on the calling thread, which should end soon.
-pub(super) fn filter_calls() -> io::Result<()> {
+/// Installs an allow-all seccomp filter on the calling thread, which should be short-lived.
+pub(super) fn install_seccomp_filter() -> io::Result<()> {
     let program = libc::sock_fprog {
         len: 1,
         filter: ALLOW.as_ptr().cast_mut(),
     };
-    // SAFETY: the program and its one instruction live through the call, and the kernel only reads them.
+    // SAFETY: the program and its one instruction outlive the call, and the kernel only reads them.
     let answer = unsafe {
         libc::syscall(
             libc::SYS_seccomp,
@@ -52,17 +52,17 @@ pub(super) fn filter_calls() -> io::Result<()> {
     }
 }
 
-/// Whether clone3 begins a process right in its control group. The group that is named does not exist, so that no
-/// process is ever begun.
-pub(super) fn clones_into_groups() -> io::Result<bool> {
-    // SAFETY: all bytes zero is a clone_args.
+/// Returns whether `clone3` supports `CLONE_INTO_CGROUP`. Passes an invalid cgroup descriptor, so no process is
+/// created.
+pub(super) fn has_clone_into_cgroup() -> io::Result<bool> {
+    // SAFETY: all zeroes is a valid `clone_args`.
     let mut args: libc::clone_args = unsafe { std::mem::zeroed() };
     args.flags = CLONE_INTO_CGROUP;
     args.exit_signal = 17;
-    // A descriptor that is never open: the limit is far below.
+    // This descriptor is never open: it is far above the limit.
     args.cgroup = 0x7fff_ffff;
-    // SAFETY: the arguments live through the call; as their descriptor is not open the kernel refuses before a
-    // child exists. Should one exist all the same it leaves at once, without touching memory that threads share.
+    // SAFETY: the arguments outlive the call. The descriptor is not open, so the kernel fails before it creates a
+    // child. If one were created anyway, it would exit at once, without touching memory that threads share.
     unsafe {
         let child = libc::syscall(
             libc::SYS_clone3,

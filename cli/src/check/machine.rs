@@ -1,4 +1,4 @@
-//! Rights, kernel, ports, clock, packet size and room.
+//! Checks privileges, the kernel version, ports, the clock, the MTU and free disk space.
 
 use std::fs::{self, File};
 use std::io;
@@ -11,19 +11,20 @@ use skep_proto::network::OVERLAY_MTU;
 
 use super::overlay::existing;
 use super::{Finding, kernel};
-use crate::daemon::address::{self, Candidate};
+use skep_daemon::address;
+use skep_daemon::address::Candidate;
 
 /// The oldest kernel that skep is tested on.
-const OLDEST: (u32, u32) = (6, 1);
-/// What a packet of an overlay network grows by in its tunnel (IPv4).
-const TUNNEL: u16 = 50;
-/// Below this nothing can be pulled, and managers write no more soon.
-const LEAST_ROOM: u64 = 1 << 30;
-/// Some images.
-const ROOM: u64 = 5 << 30;
+const MIN_KERNEL: (u32, u32) = (6, 1);
+/// The bytes that VXLAN encapsulation over IPv4 adds to a packet.
+const VXLAN_OVERHEAD: u16 = 50;
+/// With less free space, images cannot be pulled and managers soon stop writing.
+const MIN_FREE_BYTES: u64 = 1 << 30;
+/// Enough free space for several images.
+const RECOMMENDED_FREE_BYTES: u64 = 5 << 30;
 
-/// What the daemon itself needs, and Docker's set, which it hands to containers.
-const NEEDED: [(&str, CapabilitySet); 17] = [
+/// The capabilities that the daemon needs, plus Docker's default set, which it grants to containers.
+const REQUIRED_CAPS: [(&str, CapabilitySet); 17] = [
     ("CAP_SYS_ADMIN", CapabilitySet::SYS_ADMIN),
     ("CAP_NET_ADMIN", CapabilitySet::NET_ADMIN),
     ("CAP_SYS_PTRACE", CapabilitySet::SYS_PTRACE),
@@ -43,7 +44,7 @@ const NEEDED: [(&str, CapabilitySet); 17] = [
     ("CAP_SETFCAP", CapabilitySet::SETFCAP),
 ];
 
-pub(super) fn rights() -> Vec<Finding> {
+pub(super) fn privileges() -> Vec<Finding> {
     let root = if rustix::process::geteuid().is_root() {
         Finding::ok("root", "yes")
     } else {
@@ -54,21 +55,21 @@ pub(super) fn rights() -> Vec<Finding> {
 }
 
 pub(super) fn capabilities(held: CapabilitySet) -> Finding {
-    let lacking: Vec<&str> = NEEDED
+    let lacking: Vec<&str> = REQUIRED_CAPS
         .into_iter()
         .filter(|(_, capability)| !held.contains(*capability))
         .map(|(name, _)| name)
         .collect();
-    let outside = "run it as root, outside of a container or with all capabilities (--privileged)";
+    let outside = "run as root, outside of a container or with all capabilities (--privileged)";
     if !lacking.is_empty() {
         let found = format!("without {}", lacking.join(", "));
         return Finding::missing("capabilities", found, outside);
     }
     if !held.contains(CapabilitySet::SYS_RESOURCE) {
-        let found = "without CAP_SYS_RESOURCE: --ulimit above the machine's own limits is refused";
+        let found = "without CAP_SYS_RESOURCE: a --ulimit above the host's limits is rejected";
         return Finding::degraded("capabilities", found, outside);
     }
-    Finding::ok("capabilities", "all that are needed")
+    Finding::ok("capabilities", "all required ones are present")
 }
 
 pub(super) fn release() -> Finding {
@@ -80,14 +81,14 @@ pub(super) fn release_of(release: &str) -> Finding {
         .split(|c: char| !c.is_ascii_digit())
         .map(|number| number.parse().unwrap_or(0));
     let version = (numbers.next().unwrap_or(0), numbers.next().unwrap_or(0));
-    if version >= OLDEST {
+    if version >= MIN_KERNEL {
         return Finding::ok("kernel", release);
     }
-    let (major, minor) = OLDEST;
+    let (major, minor) = MIN_KERNEL;
     Finding::degraded(
         "kernel",
         format!(
-            "{release}: skep is tested on {major}.{minor} and newer; what it has is tried below"
+            "{release}: skep is tested on {major}.{minor} and newer; its features are checked below"
         ),
         format!("boot Linux {major}.{minor} or newer"),
     )
@@ -109,7 +110,7 @@ fn port(kind: &str, number: u16, option: &str, tried: io::Result<()>, ours: bool
     match tried {
         Ok(()) => Finding::ok(check, "free"),
         Err(error) if error.kind() == io::ErrorKind::AddrInUse && ours => {
-            Finding::ok(check, "taken, and a daemon of skep runs here")
+            Finding::ok(check, "in use, and a skep daemon is running here")
         }
         Err(error) => {
             let short = &kind[..1];
@@ -117,7 +118,8 @@ fn port(kind: &str, number: u16, option: &str, tried: io::Result<()>, ours: bool
                 check,
                 error.to_string(),
                 format!(
-                    "see who has it: ss -ln{short}p sport = :{number}; stop that, or: skep swarm init {option} OTHER"
+                    "find the process with: ss -ln{short}p sport = :{number}; stop it, or use: skep swarm init \
+                     {option} OTHER"
                 ),
             )
         }
@@ -141,10 +143,10 @@ pub(super) fn clock_of(told: io::Result<bool>) -> Finding {
         Ok(true) => Finding::ok("clock", "synchronised"),
         Ok(false) => Finding::degraded(
             "clock",
-            "nobody keeps it right: certificates of other nodes may seem too young or too old",
+            "not synchronised: certificates of other nodes may appear expired or not yet valid",
             "timedatectl set-ntp true, or: apt-get install chrony",
         ),
-        Err(error) => Finding::degraded("clock", error.to_string(), "look with: timedatectl"),
+        Err(error) => Finding::degraded("clock", error.to_string(), "check with: timedatectl"),
     }
 }
 
@@ -158,52 +160,63 @@ pub(super) fn mtu() -> Finding {
     mtu_of(&mtus.collect::<Vec<_>>())
 }
 
-/// `mtus` are those of the interfaces that lead to other machines.
+/// `mtus` are the MTUs of the interfaces that can reach other machines.
 pub(super) fn mtu_of(mtus: &[(String, u32)]) -> Finding {
-    let needed = u32::from(OVERLAY_MTU.saturating_add(TUNNEL));
+    let needed = u32::from(OVERLAY_MTU.saturating_add(VXLAN_OVERHEAD));
     match mtus.iter().min_by_key(|(_, mtu)| *mtu) {
         None => Finding::missing(
             "mtu",
-            "no interface leads to other machines",
-            "give this machine an address and set its interface up: ip link set DEVICE up",
+            "no interface can reach other machines",
+            "give this machine an address and bring its interface up: ip link set DEVICE up",
         ),
         Some((name, mtu)) if *mtu < needed => Finding::degraded(
             "mtu",
             format!(
-                "{name} takes packets of {mtu} bytes; those of overlay networks are {OVERLAY_MTU} and become {needed}"
+                "{name} has an MTU of {mtu}; overlay networks use {OVERLAY_MTU}, which is {needed} after encapsulation"
             ),
-            format!("ip link set {name} mtu {needed}, on all that lies between the nodes"),
+            format!(
+                "ip link set {name} mtu {needed}, and likewise on every link between the nodes"
+            ),
         ),
         Some((name, mtu)) => Finding::ok("mtu", format!("{mtu} on {name}")),
     }
 }
 
-pub(super) fn room(data_root: &Path) -> Finding {
+pub(super) fn disk_space(data_root: &Path) -> Finding {
     let place = existing(data_root);
     let free =
         rustix::fs::statvfs(place).map(|at| (at.f_bavail.saturating_mul(at.f_frsize), at.f_favail));
-    room_of(place, free.map_err(io::Error::from))
+    disk_space_of(place, free.map_err(io::Error::from))
 }
 
-/// `free` is in bytes and in files.
-pub(super) fn room_of(place: &Path, free: io::Result<(u64, u64)>) -> Finding {
+/// `free` is the available bytes and inodes.
+pub(super) fn disk_space_of(place: &Path, free: io::Result<(u64, u64)>) -> Finding {
     let at = place.display();
-    let mend =
-        format!("make room on {at}, or choose another --data-root; what takes it: du -xh -d1 {at}");
+    let mend = format!(
+        "free up space on {at}, or choose another --data-root; show the usage with: du -xh -d1 {at}"
+    );
     let (bytes, files) = match free {
         Ok(free) => free,
         Err(error) => return Finding::degraded("room", format!("{at}: {error}"), mend),
     };
     let mebibytes = bytes >> 20;
     let found = format!("{mebibytes} MiB on {at}");
-    // File systems without a bound on files say 0.
+    // File systems without an inode limit report 0.
     let few = (1..10_000).contains(&files);
-    if bytes < LEAST_ROOM {
+    if bytes < MIN_FREE_BYTES {
         Finding::missing("room", format!("{found}: images cannot be pulled"), mend)
     } else if few {
-        Finding::missing("room", format!("{found}, but for {files} files only"), mend)
-    } else if bytes < ROOM {
-        Finding::degraded("room", format!("{found}: enough for a few images"), mend)
+        Finding::missing(
+            "room",
+            format!("{found}, but only {files} free inodes"),
+            mend,
+        )
+    } else if bytes < RECOMMENDED_FREE_BYTES {
+        Finding::degraded(
+            "room",
+            format!("{found}: enough for only a few images"),
+            mend,
+        )
     } else {
         Finding::ok("room", found)
     }

@@ -1,9 +1,9 @@
-//! `skep check`: whether this machine has what a node needs, before it becomes one.
+//! `skep check`: checks that this machine meets the requirements of a node.
 //!
-//! A probe tries what it asks for, in threads with namespaces of their own or on descriptors that are closed again:
-//! nothing is left, whatever ends it. It never changes the machine; what mends a miss is told, not done.
+//! Each probe tries the real operation, on a thread with its own namespaces or on descriptors that are then closed, so
+//! nothing remains however it ends. The check never changes the machine: it prints fixes but does not apply them.
 
-mod calls;
+pub mod args;
 mod cgroups;
 mod firewall;
 mod incoming;
@@ -11,6 +11,7 @@ mod kernel;
 mod machine;
 mod network;
 mod overlay;
+mod syscalls;
 pub mod warning;
 
 use std::io;
@@ -20,40 +21,43 @@ use std::process::ExitCode;
 use nix::sched::{CloneFlags, unshare};
 use serde::Serialize;
 
-use crate::args::check::CheckArgs;
-use crate::args::{DaemonArgs, ListArgs};
-use crate::daemon::config;
+use crate::args::objects::ListArgs;
 use crate::output::{self, Column, Format};
+use args::CheckArgs;
+use skep_daemon::config;
+use skep_daemon::config::DaemonArgs;
 
-pub use calls::{ALONE, user_namespace_main};
+#[doc(hidden)]
+pub use crate::compat::in_check::*;
+pub use syscalls::{USERNS_PROBE_ARG, user_namespace_main};
 
-/// Columns of the table; what mends a miss stands below it.
+/// The table columns; fixes are printed below the table.
 const COLUMNS: &[Column<Finding>] = &[
     ("CHECK", |it, _| it.check.clone()),
     ("STATE", |it, _| it.state.word().to_owned()),
     ("FOUND", |it, _| it.found.clone()),
 ];
 
-/// What one probe found.
+/// The result of one check.
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
 pub struct Finding {
-    /// What was tried.
+    /// The name of the check.
     pub check: String,
-    /// How it is.
+    /// The outcome.
     pub state: State,
     /// What was found, and what does not work without it.
     pub found: String,
-    /// A command or a step that mends it.
+    /// A command or step that fixes the problem.
     pub mend: Option<String>,
 }
 
-/// How it is.
+/// The outcome of a check.
 #[derive(Serialize, Debug, Clone, Copy, PartialEq, Eq)]
 #[serde(rename_all = "lowercase")]
 pub enum State {
-    /// As it should be.
+    /// The requirement is met.
     Ok,
-    /// skep runs, with less or in another way.
+    /// skep runs, with fewer features or a fallback.
     Degraded,
     /// A node does not work without it.
     Missing,
@@ -106,10 +110,10 @@ impl Finding {
     }
 }
 
-/// Looks at this machine and shows what was found.
+/// Checks this machine and prints the findings.
 ///
 /// # Errors
-/// A configuration or a template that is wrong.
+/// Fails if the configuration or the template is invalid.
 pub fn run(args: CheckArgs) -> anyhow::Result<ExitCode> {
     let settings = DaemonArgs {
         config: args.config,
@@ -127,18 +131,18 @@ pub fn run(args: CheckArgs) -> anyhow::Result<ExitCode> {
     };
     output::list(&findings, COLUMNS, |it| &it.check, &form)?;
     if table {
-        for text in to_mend(&findings) {
+        for text in fix_lines(&findings) {
             output::line(&text)?;
         }
     }
     Ok(code(&findings))
 }
 
-/// Everything that is looked at.
+/// Runs all checks.
 fn findings(data_root: &Path, control: u16, data_path: u16) -> Vec<Finding> {
-    let mut all = machine::rights();
+    let mut all = machine::privileges();
     all.push(machine::release());
-    all.extend(calls::findings());
+    all.extend(syscalls::findings());
     all.push(overlay::finding(data_root, "overlay"));
     all.extend(cgroups::findings());
     all.extend(network::findings());
@@ -146,11 +150,11 @@ fn findings(data_root: &Path, control: u16, data_path: u16) -> Vec<Finding> {
     all.extend(machine::ports(data_root, control, data_path));
     all.push(machine::clock());
     all.push(machine::mtu());
-    all.push(machine::room(data_root));
+    all.push(machine::disk_space(data_root));
     all
 }
 
-fn to_mend(findings: &[Finding]) -> Vec<String> {
+fn fix_lines(findings: &[Finding]) -> Vec<String> {
     let misses = findings.iter().filter_map(|it| {
         let mend = it.mend.as_deref()?;
         Some(format!("{} is {}: {mend}", it.check, it.state.word()))
@@ -162,7 +166,7 @@ fn to_mend(findings: &[Finding]) -> Vec<String> {
     lines
 }
 
-/// 0 where all that is needed is there.
+/// Returns success unless a requirement is missing.
 fn code(findings: &[Finding]) -> ExitCode {
     if findings.iter().any(|it| it.state == State::Missing) {
         ExitCode::FAILURE
@@ -171,8 +175,11 @@ fn code(findings: &[Finding]) -> ExitCode {
     }
 }
 
-/// Does `work` on a thread in namespaces of its own, which end with it.
-fn apart<T: Send>(flags: CloneFlags, work: impl FnOnce() -> io::Result<T> + Send) -> io::Result<T> {
+/// Runs `work` on a new thread in new namespaces, which are destroyed when the thread exits.
+fn in_namespaces<T: Send>(
+    flags: CloneFlags,
+    work: impl FnOnce() -> io::Result<T> + Send,
+) -> io::Result<T> {
     std::thread::scope(|scope| {
         let thread = std::thread::Builder::new()
             .name("check".to_owned())
@@ -180,7 +187,7 @@ fn apart<T: Send>(flags: CloneFlags, work: impl FnOnce() -> io::Result<T> + Send
                 unshare(flags)?;
                 work()
             })?;
-        let ended_early = |_| io::Error::other("the thread of the probe ended early");
+        let ended_early = |_| io::Error::other("the probe thread panicked");
         thread.join().map_err(ended_early)?
     })
 }

@@ -1,4 +1,5 @@
-//! Bridges, tunnels and rules of nftables, made with the daemon's own code in a network that ends with the probe.
+//! Checks bridges, tunnels and nftables rules by creating them with the daemon's own code in a temporary network
+//! namespace.
 
 use std::io;
 use std::net::Ipv4Addr;
@@ -13,7 +14,7 @@ use skep_netd::nft::{
 use skep_netd::step::{Peer, Port, Step, Tunnel};
 use skep_netd::{Kernel, KernelError, LinuxKernel};
 
-use super::{Finding, apart};
+use super::{Finding, in_namespaces};
 
 const BRIDGE: &str = "check0";
 const MTU: u32 = 1400;
@@ -21,36 +22,36 @@ const IP: Table = Table {
     family: Family::Ip,
     name: "skep-check",
 };
-const FRAMES: Table = Table {
+const NETDEV_TABLE: Table = Table {
     family: Family::Netdev,
     name: "skep-check",
 };
-const SWITCH: Table = Table {
+const BRIDGE_TABLE: Table = Table {
     family: Family::Bridge,
     name: "skep-check",
 };
 const RULES: &str = "rules";
 
-/// What is tried: its name, the kernel's option, its module, and what does not work without it.
-type Subject = (&'static str, &'static str, &'static str, &'static str);
+/// A kernel feature: its name, its config option, its module, and what fails without it.
+type KernelFeature = (&'static str, &'static str, &'static str, &'static str);
 
 pub(super) fn findings() -> Vec<Finding> {
     let flags = CloneFlags::CLONE_NEWNET | CloneFlags::CLONE_NEWNS;
-    apart(flags, attempts).unwrap_or_else(|error| {
+    in_namespaces(flags, attempts).unwrap_or_else(|error| {
         vec![Finding::missing(
             "networks",
-            format!("{error}: nothing of them could be tried"),
-            "run it as root, outside of a container",
+            format!("{error}: no network feature could be checked"),
+            "run as root, outside of a container",
         )]
     })
 }
 
-/// Tries everything in the namespaces of this thread.
+/// Runs all network probes in this thread's namespaces.
 pub(super) fn attempts() -> io::Result<Vec<Finding>> {
     let nowhere = None::<&str>;
     let private = MsFlags::MS_REC | MsFlags::MS_PRIVATE;
     mount(nowhere, "/", nowhere, private, nowhere)?;
-    // Namespaces are pinned by mounts: here they are seen by nobody and end with this thread.
+    // Namespaces are pinned by mounts. These mounts are private and go away with this thread.
     let directory = PathBuf::from("/run");
     mount(
         Some("tmpfs"),
@@ -81,14 +82,14 @@ pub(super) fn attempts() -> io::Result<Vec<Finding>> {
     })
 }
 
-pub(super) fn finding(subject: Subject, tried: Result<(), KernelError>) -> Finding {
+pub(super) fn finding(subject: KernelFeature, tried: Result<(), KernelError>) -> Finding {
     let (name, option, module, without) = subject;
     match tried {
-        Ok(()) => Finding::ok(name, "can be made"),
+        Ok(()) => Finding::ok(name, "can be created"),
         Err(error) => {
             let denied = error.source.kind() == io::ErrorKind::PermissionDenied;
             let mend = if denied {
-                "run it as root, outside of a container".to_owned()
+                "run as root, outside of a container".to_owned()
             } else {
                 format!("modprobe {module}, or boot a kernel with {option}")
             };
@@ -98,7 +99,7 @@ pub(super) fn finding(subject: Subject, tried: Result<(), KernelError>) -> Findi
     }
 }
 
-fn links(far: &Ns) -> Vec<(Subject, Ns, Vec<Step>)> {
+fn links(far: &Ns) -> Vec<(KernelFeature, Ns, Vec<Step>)> {
     let mac = Mac::of_address(Ipv4Addr::new(10, 0, 0, 2));
     let bridge = Step::AddBridge {
         name: BRIDGE.to_owned(),
@@ -145,7 +146,7 @@ fn links(far: &Ns) -> Vec<(Subject, Ns, Vec<Step>)> {
                 "vxlan",
                 "CONFIG_VXLAN",
                 "vxlan",
-                "overlay networks end at the node",
+                "overlay networks cannot span nodes",
             ),
             far.clone(),
             vec![bridge, tunnel],
@@ -153,16 +154,16 @@ fn links(far: &Ns) -> Vec<(Subject, Ns, Vec<Step>)> {
     ]
 }
 
-/// Each part of nftables by itself, so that the one that is not there is named.
-fn rules() -> Vec<(Subject, Vec<Edit>)> {
+/// Returns one probe for each nftables feature, so that the missing one can be named.
+fn rules() -> Vec<(KernelFeature, Vec<Edit>)> {
     let mut all = of_services();
     all.extend(of_ports());
     all.push(of_bridges());
     all
 }
 
-/// What passes between containers of a network.
-fn of_bridges() -> (Subject, Vec<Edit>) {
+/// The probe for filtering between containers on a network.
+fn of_bridges() -> (KernelFeature, Vec<Edit>) {
     let subject = (
         "nftables on bridges",
         "CONFIG_NF_TABLES_BRIDGE",
@@ -170,13 +171,16 @@ fn of_bridges() -> (Subject, Vec<Edit>) {
         "containers have no network",
     );
     let forward = (Kind::Filter, Hook::Forward);
-    (subject, ruled(SWITCH, forward, vec![Expr::Accept]))
+    (
+        subject,
+        single_rule_table(BRIDGE_TABLE, forward, vec![Expr::Accept]),
+    )
 }
 
-/// What virtual addresses and the way out are made of.
-fn of_services() -> Vec<(Subject, Vec<Edit>)> {
-    let no_service = "services have no virtual address";
-    let no_way_out = "containers have no way out";
+/// The probes for VIPs and egress.
+fn of_services() -> Vec<(KernelFeature, Vec<Edit>)> {
+    let no_service = "services have no VIP";
+    let no_way_out = "containers have no external access";
     let forward = (Kind::Filter, Hook::Forward);
     let arriving = || (Kind::Nat, Hook::Prerouting);
     let leaving = (Kind::Nat, Hook::Postrouting);
@@ -200,11 +204,11 @@ fn of_services() -> Vec<(Subject, Vec<Edit>)> {
                 "nf_tables",
                 no_service,
             ),
-            ruled(IP, forward, vec![Expr::Accept]),
+            single_rule_table(IP, forward, vec![Expr::Accept]),
         ),
         (
             ("nftables nat", "CONFIG_NFT_NAT", "nft_nat", no_service),
-            ruled(IP, arriving(), vec![address, dnat]),
+            single_rule_table(IP, arriving(), vec![address, dnat]),
         ),
         (
             (
@@ -213,7 +217,7 @@ fn of_services() -> Vec<(Subject, Vec<Edit>)> {
                 "nft_masq",
                 no_way_out,
             ),
-            ruled(IP, leaving, vec![Expr::Masquerade]),
+            single_rule_table(IP, leaving, vec![Expr::Masquerade]),
         ),
         (
             (
@@ -222,7 +226,7 @@ fn of_services() -> Vec<(Subject, Vec<Edit>)> {
                 "nft_numgen",
                 no_service,
             ),
-            ruled(IP, arriving(), vec![numgen]),
+            single_rule_table(IP, arriving(), vec![numgen]),
         ),
         (
             ("nftables maps", "CONFIG_NF_TABLES", "nf_tables", no_service),
@@ -231,8 +235,8 @@ fn of_services() -> Vec<(Subject, Vec<Edit>)> {
     ]
 }
 
-/// What published ports need besides.
-fn of_ports() -> Vec<(Subject, Vec<Edit>)> {
+/// The additional probes for published ports.
+fn of_ports() -> Vec<(KernelFeature, Vec<Edit>)> {
     let no_port = "no port can be published";
     let fib = Expr::AddressKind {
         of: Side::Destination,
@@ -251,11 +255,11 @@ fn of_ports() -> Vec<(Subject, Vec<Edit>)> {
                 "nft_fib_ipv4",
                 no_port,
             ),
-            ruled(IP, (Kind::Nat, Hook::Prerouting), vec![fib]),
+            single_rule_table(IP, (Kind::Nat, Hook::Prerouting), vec![fib]),
         ),
         (
             ("connection tracking", "CONFIG_NFT_CT", "nft_ct", no_port),
-            ruled(IP, (Kind::Filter, Hook::Prerouting), vec![mark]),
+            single_rule_table(IP, (Kind::Filter, Hook::Prerouting), vec![mark]),
         ),
         (
             ("nftables egress", egress, "nf_tables", no_port),
@@ -264,8 +268,8 @@ fn of_ports() -> Vec<(Subject, Vec<Edit>)> {
     ]
 }
 
-/// A table with one chain and one rule, in place of the one before.
-fn ruled(table: Table, (kind, hook): (Kind, Hook), rule: Vec<Expr>) -> Vec<Edit> {
+/// Returns edits that replace `table` with one that has one chain and one rule.
+fn single_rule_table(table: Table, (kind, hook): (Kind, Hook), rule: Vec<Expr>) -> Vec<Edit> {
     let base = Base {
         kind,
         hook,
@@ -301,19 +305,19 @@ fn mapped() -> Vec<Edit> {
         map: MAP,
         key: Reg(0),
     };
-    let mut edits = ruled(IP, (Kind::Nat, Hook::Prerouting), vec![load, follow]);
+    let mut edits = single_rule_table(IP, (Kind::Nat, Hook::Prerouting), vec![load, follow]);
     let map = Edit::AddMap {
         table: IP,
         name: MAP,
         key: Key::Address,
         value: Value::Verdict,
     };
-    // Behind the table, before the rule that names it.
+    // After the table, and before the rule that refers to the map.
     edits.insert(3, map);
     edits
 }
 
-/// The way back of published ports is written into frames as they leave.
+/// The probe for the egress hook, where the return path of published ports is written into outgoing frames.
 fn on_egress() -> Vec<Edit> {
     let device = BRIDGE.to_owned();
     let store = Expr::Store {
@@ -326,8 +330,8 @@ fn on_egress() -> Vec<Edit> {
         to: Reg(0),
         bytes: vec![0; 4],
     };
-    ruled(
-        FRAMES,
+    single_rule_table(
+        NETDEV_TABLE,
         (Kind::Filter, Hook::Egress { device }),
         vec![bytes, store],
     )

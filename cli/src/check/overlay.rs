@@ -1,4 +1,4 @@
-//! Whether overlayfs works on the disk that images will be on: mounted on a descriptor, so that no mount is left.
+//! Checks that overlayfs works on the file system of the data root. Uses a detached mount, so no mount is left behind.
 
 use std::fs;
 use std::io::{self, Write};
@@ -13,45 +13,48 @@ use rustix::mount::{
 
 use super::Finding;
 
-/// Directories of probes are named so, and carry the process's number.
+/// The name prefix of probe directories, followed by the PID.
 const PREFIX: &str = ".skep-check-";
 
 pub(super) fn finding(data_root: &Path, kind: &str) -> Finding {
     let check = "overlay";
     let place = existing(data_root);
     match attempt(place, kind) {
-        Ok(()) => Finding::ok(check, format!("copies on write on {}", place.display())),
+        Ok(()) => Finding::ok(check, format!("copy-on-write works on {}", place.display())),
         Err((act, error)) => {
             let mend = match error.raw_os_error() {
                 Some(libc::ENODEV) => "modprobe overlay".to_owned(),
                 Some(libc::ENOSYS) => "boot Linux 5.2 or newer".to_owned(),
-                Some(libc::EPERM | libc::EACCES) => "run it as root".to_owned(),
+                Some(libc::EPERM | libc::EACCES) => "run as root".to_owned(),
                 _ => format!(
-                    "give skep a --data-root on ext4, xfs or btrfs; look with: findmnt -T {}",
+                    "use a --data-root on ext4, xfs or btrfs; check with: findmnt -T {}",
                     place.display()
                 ),
             };
-            let found = format!("{act} on {}: {error}; images need it", place.display());
+            let found = format!(
+                "{act} on {}: {error}; images need overlayfs",
+                place.display()
+            );
             Finding::missing(check, found, mend)
         }
     }
 }
 
-/// The path, or the nearest directory above it that is there.
+/// Returns `path`, or its nearest ancestor that exists.
 pub(super) fn existing(path: &Path) -> &Path {
     path.ancestors()
         .find(|each| each.is_dir())
         .unwrap_or(Path::new("/"))
 }
 
-type Tried<T> = Result<T, (&'static str, io::Error)>;
+type ProbeResult<T> = Result<T, (&'static str, io::Error)>;
 
-fn attempt(place: &Path, kind: &str) -> Tried<()> {
+fn attempt(place: &Path, kind: &str) -> ProbeResult<()> {
     sweep(place);
-    let made = Made(place.join(format!("{PREFIX}{}", std::process::id())));
+    let made = ProbeDir(place.join(format!("{PREFIX}{}", std::process::id())));
     let of = |act| move |error: io::Error| (act, error);
     for name in ["lower", "upper", "work"] {
-        fs::create_dir_all(made.0.join(name)).map_err(of("cannot make a directory"))?;
+        fs::create_dir_all(made.0.join(name)).map_err(of("cannot create a directory"))?;
     }
     fs::write(made.0.join("lower/file"), "below\n").map_err(of("cannot write"))?;
     let mount = mounted(&made.0, kind).map_err(of("cannot mount overlayfs"))?;
@@ -73,11 +76,14 @@ fn attempt(place: &Path, kind: &str) -> Tried<()> {
     if (above.as_str(), below.as_str()) == ("below\nabove\n", "below\n") {
         Ok(())
     } else {
-        Err(("wrong bytes", io::Error::from(io::ErrorKind::InvalidData)))
+        Err((
+            "wrong file content",
+            io::Error::from(io::ErrorKind::InvalidData),
+        ))
     }
 }
 
-/// A mount that is on no path: it ends with its descriptor.
+/// Creates a detached mount, which is unmounted when its descriptor is closed.
 fn mounted(directory: &Path, kind: &str) -> io::Result<OwnedFd> {
     let system = fsopen(kind, FsOpenFlags::FSOPEN_CLOEXEC)?;
     for (key, name) in [
@@ -95,17 +101,17 @@ fn mounted(directory: &Path, kind: &str) -> io::Result<OwnedFd> {
     )?)
 }
 
-/// A directory that goes with the value.
-struct Made(PathBuf);
+/// A directory that is removed on drop.
+struct ProbeDir(PathBuf);
 
-impl Drop for Made {
+impl Drop for ProbeDir {
     fn drop(&mut self) {
-        // What cannot be removed now is swept by the next check.
+        // If this fails, the next check removes it.
         drop(fs::remove_dir_all(&self.0));
     }
 }
 
-/// Removes directories of checks that were killed.
+/// Removes the directories left by checks that were killed.
 fn sweep(place: &Path) {
     let entries = fs::read_dir(place).into_iter().flatten().flatten();
     for entry in entries {

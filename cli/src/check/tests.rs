@@ -9,7 +9,7 @@ use skep_netd::names::Ns;
 use skep_netd::nft::{Base, Edit, Expr, Family, Hook, Kind, Policy, Table};
 use skep_netd::step::Step;
 use skep_netd::{Kernel, LinuxKernel};
-use skep_worker::exec::cgroup::Hierarchies;
+use skep_runtime::cgroup::Hierarchies;
 
 use super::*;
 
@@ -20,7 +20,7 @@ fn states(findings: &[Finding]) -> Vec<(&str, State)> {
         .collect()
 }
 
-/// Every miss says what mends it, and nothing else does.
+/// Asserts that exactly the findings that are not ok have a fix.
 fn all_can_be_mended(findings: &[Finding]) {
     for it in findings {
         assert_eq!(it.mend.is_some(), it.state != State::Ok, "{it:?}");
@@ -46,11 +46,11 @@ fn a_machine_that_runs_containers_passes_and_nothing_is_left() {
     let missing = directory.path().join("not/yet/made");
     // A network of its own: no mount is made meanwhile by other tests, no link, no rule.
     let flags = CloneFlags::CLONE_NEWNET | CloneFlags::CLONE_NEWNS;
-    let found = apart(flags, || {
+    let found = in_namespaces(flags, || {
         let (nowhere, private) = (None::<&str>, MsFlags::MS_REC | MsFlags::MS_PRIVATE);
         mount(nowhere, "/", nowhere, private, nowhere)?;
         let before = traces();
-        let mut found = calls::findings();
+        let mut found = syscalls::findings();
         found.push(overlay::finding(&missing, "overlay"));
         found.extend(network::findings());
         found.extend(firewall::findings(2377, 4789));
@@ -74,7 +74,7 @@ fn a_machine_that_runs_containers_passes_and_nothing_is_left() {
 #[test]
 fn without_rights_every_probe_of_the_network_says_so() {
     let flags = CloneFlags::CLONE_NEWNET | CloneFlags::CLONE_NEWNS;
-    let refused = apart(flags, || {
+    let refused = in_namespaces(flags, || {
         rustix::thread::set_capabilities(
             None,
             CapabilitySets {
@@ -88,15 +88,15 @@ fn without_rights_every_probe_of_the_network_says_so() {
     assert_eq!(refused.unwrap_err().raw_os_error(), Some(libc::EPERM));
 
     // Mounts are allowed, networks are not.
-    let found = apart(flags, || {
+    let found = in_namespaces(flags, || {
         let denied = io::Error::from_raw_os_error(libc::EPERM);
-        Ok(calls::namespace("network", "NET_NS", Err(denied)))
+        Ok(syscalls::namespace("network", "NET_NS", Err(denied)))
     });
     let found = found.unwrap();
     assert_eq!(found.state, State::Missing);
     assert!(found.mend.unwrap().contains("root"));
     let full = io::Error::from_raw_os_error(libc::ENOSPC);
-    let found = calls::namespace("network", "NET_NS", Err(full));
+    let found = syscalls::namespace("network", "NET_NS", Err(full));
     assert_eq!(
         found.mend.unwrap(),
         "sysctl -w user.max_net_namespaces=10000"
@@ -106,7 +106,7 @@ fn without_rights_every_probe_of_the_network_says_so() {
 #[test]
 fn a_device_that_is_there_already_is_a_miss_that_names_its_module() {
     let subject = ("veth", "CONFIG_VETH", "veth", "containers have no network");
-    let tried = apart(CloneFlags::CLONE_NEWNET | CloneFlags::CLONE_NEWNS, || {
+    let tried = in_namespaces(CloneFlags::CLONE_NEWNET | CloneFlags::CLONE_NEWNS, || {
         let directory = tempfile::tempdir()?;
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
@@ -150,17 +150,17 @@ fn a_file_system_that_is_not_there_is_a_miss_and_nothing_is_left() {
 fn calls_that_a_kernel_does_not_have_are_named() {
     let unknown = || io::Error::from_raw_os_error(libc::ENOSYS);
     let found = [
-        calls::seccomp(Err(unknown())),
-        calls::clone3(Err(unknown())),
-        calls::clone3(Ok(false)),
-        calls::user_namespace(OsStr::new("/bin/false")),
-        calls::user_namespace(OsStr::new("/no/such/program")),
+        syscalls::seccomp(Err(unknown())),
+        syscalls::clone3(Err(unknown())),
+        syscalls::clone3(Ok(false)),
+        syscalls::user_namespace(OsStr::new("/bin/false")),
+        syscalls::user_namespace(OsStr::new("/no/such/program")),
     ];
     all_can_be_mended(&found);
     let found: Vec<State> = found.iter().map(|it| it.state).collect();
     use State::{Degraded, Missing};
     assert_eq!(found, [Missing, Missing, Degraded, Degraded, Degraded]);
-    assert!(kernel::clones_into_groups().unwrap());
+    assert!(kernel::has_clone_into_cgroup().unwrap());
 }
 
 #[test]
@@ -210,7 +210,7 @@ fn ports_that_are_taken_are_misses() {
     assert!(found[0].mend.as_ref().unwrap().contains("--control-port"));
     assert!(found[1].mend.as_ref().unwrap().contains("ss -lnup"));
 
-    let _lock = crate::daemon::lock::take(directory.path()).unwrap();
+    let _lock = skep_daemon::lock::take(directory.path()).unwrap();
     let found = machine::ports(directory.path(), control, path);
     assert!(found.iter().all(|it| it.state == State::Ok), "{found:?}");
 }
@@ -257,7 +257,7 @@ fn forwarding(batches: Vec<Vec<Edit>>) -> Finding {
 
 /// What is found in a network where these rules are: of what is forwarded, and of what other nodes send.
 fn found_with(batches: Vec<Vec<Edit>>) -> Vec<Finding> {
-    let found = apart(CloneFlags::CLONE_NEWNET, || {
+    let found = in_namespaces(CloneFlags::CLONE_NEWNET, || {
         let directory = tempfile::tempdir()?;
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
@@ -379,7 +379,7 @@ fn a_chain_that_drops_what_is_forwarded_is_found_in_the_kernel() {
             .starts_with("nft insert rule ip other gate")
     );
 
-    // A rule for interfaces that begin with skep, as the mend adds it.
+    // A rule for interfaces that start with `skep`, as the suggested fix adds it.
     let ours = vec![
         Expr::Meta {
             what: skep_netd::nft::Meta::InterfaceIn,
@@ -449,11 +449,20 @@ fn what_a_machine_has_is_judged() {
             Degraded,
         ),
         (machine::mtu_of(&[]), Missing),
-        (machine::room_of(place, Ok((100 * gib, 1 << 20))), Good),
-        (machine::room_of(place, Ok((100 * gib, 0))), Good),
-        (machine::room_of(place, Ok((2 * gib, 1 << 20))), Degraded),
-        (machine::room_of(place, Ok((gib / 2, 1 << 20))), Missing),
-        (machine::room_of(place, Ok((100 * gib, 12))), Missing),
+        (
+            machine::disk_space_of(place, Ok((100 * gib, 1 << 20))),
+            Good,
+        ),
+        (machine::disk_space_of(place, Ok((100 * gib, 0))), Good),
+        (
+            machine::disk_space_of(place, Ok((2 * gib, 1 << 20))),
+            Degraded,
+        ),
+        (
+            machine::disk_space_of(place, Ok((gib / 2, 1 << 20))),
+            Missing,
+        ),
+        (machine::disk_space_of(place, Ok((100 * gib, 12))), Missing),
     ];
     for (it, state) in found {
         assert_eq!(it.state, state, "{it:?}");
@@ -469,9 +478,9 @@ fn only_what_is_missing_makes_it_fail() {
     let same = |left: ExitCode, right: ExitCode| format!("{left:?}") == format!("{right:?}");
     assert!(same(code(&[good.clone(), less.clone()]), ExitCode::SUCCESS));
     assert!(same(code(&[good.clone(), bad.clone()]), ExitCode::FAILURE));
-    assert!(to_mend(std::slice::from_ref(&good)).is_empty());
+    assert!(fix_lines(std::slice::from_ref(&good)).is_empty());
     assert_eq!(
-        to_mend(&[good, less, bad]),
+        fix_lines(&[good, less, bad]),
         ["", "c is degraded: e", "f is missing: h"]
     );
 }

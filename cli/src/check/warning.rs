@@ -1,24 +1,24 @@
-//! What the user of a new node is told of its machine's firewall. Nobody hears of what that drops: services run, and who
-//! calls their ports waits in vain.
+//! The firewall warning for a new node. Dropped packets cause no error: services run, and connections to their ports
+//! just hang.
 
 use std::io;
 
 use super::firewall::{self, Rules};
 use super::{State, incoming};
 
-/// Tells where this machine's firewall is in the way of a node; `None` where it is not, or cannot be read. `ports` are those
-/// for control traffic and for packets of overlay networks, where both are known.
+/// Returns a warning if the firewall blocks a node's traffic; `None` if it does not or cannot be read. `ports` are the
+/// control and data path ports, if both are known.
 pub fn of_firewall(ports: Option<(u16, u16)>) -> Option<String> {
     let asked: Vec<u16> = ports
         .into_iter()
         .flat_map(|(control, data_path)| [control, data_path])
         .collect();
-    said(firewall::read(&asked).ok()?, ports)
+    warning_for(firewall::read(&asked).ok()?, ports)
 }
 
-fn said(rules: Rules, ports: Option<(u16, u16)>) -> Option<String> {
+fn warning_for(rules: Rules, ports: Option<(u16, u16)>) -> Option<String> {
     let rules: io::Result<Rules> = Ok(rules);
-    // Of old iptables only `skep check` speaks: it cannot be read, and may drop nothing.
+    // Only `skep check` reports legacy iptables: it cannot be read, and may drop nothing.
     let incoming =
         ports.map(|(control, data_path)| incoming::judge(&rules, false, control, data_path));
     let forwarding = firewall::judge(rules, false);
@@ -30,7 +30,7 @@ fn said(rules: Rules, ports: Option<(u16, u16)>) -> Option<String> {
         .collect();
     (!lines.is_empty()).then(|| {
         format!(
-            "\nThis machine's firewall is in the way; what mends it is told by: skep check{}",
+            "\nThis machine's firewall blocks cluster traffic; for the fix, run: skep check{}",
             lines.concat()
         )
     })
@@ -53,17 +53,17 @@ mod tests {
             chains: vec![chain("FORWARD")],
             ..Rules::default()
         };
-        let text = said(docker(), Some((2377, 4789))).unwrap();
+        let text = warning_for(docker(), Some((2377, 4789))).unwrap();
         assert!(text.contains("chain FORWARD") && text.contains("skep check"));
         assert_eq!(text.lines().count(), 3, "{text}");
-        assert!(said(docker(), None).is_some());
+        assert!(warning_for(docker(), None).is_some());
         let shut = || Rules {
             incoming: vec![chain("INPUT")],
             ..Rules::default()
         };
-        let text = said(shut(), Some((2377, 4789))).unwrap();
+        let text = warning_for(shut(), Some((2377, 4789))).unwrap();
         assert!(text.contains("4789/udp"), "{text}");
-        assert_eq!(said(shut(), None), None);
-        assert_eq!(said(Rules::default(), Some((2377, 4789))), None);
+        assert_eq!(warning_for(shut(), None), None);
+        assert_eq!(warning_for(Rules::default(), Some((2377, 4789))), None);
     }
 }

@@ -1,13 +1,14 @@
-//! The connection to a daemon or, from outside, to a cluster, and how a call is repeated while a cluster has no leader.
+//! The connection to the local daemon or a remote cluster, and retries while the cluster has no leader.
 
 use std::error::Error as _;
 use std::future::Future;
 use std::process::ExitCode;
-use std::time::{Duration, Instant};
 
 use anyhow::Context;
-use skep_deploy::rollout::End;
-use skep_proto::channel::{self, ConnectError, Nobody, Outside};
+use skep_deploy::rollout::RolloutResult;
+pub use skep_proto::channel::repeats;
+use skep_proto::channel::retry;
+use skep_proto::channel::{self, ConnectError, NoManager, RemoteChannel};
 use skep_proto::ids::RequestId;
 use skep_proto::level::Feature;
 use skep_proto::wire::v1;
@@ -26,37 +27,35 @@ use tonic::transport::Channel;
 use tonic::{Code, Request, Response, Status, Streaming};
 use tower::util::Either;
 
-use crate::output::unread::unread;
-use crate::reach::{Reach, Said};
+#[doc(hidden)]
+pub use crate::compat::in_commands_client::*;
+use crate::endpoint::{Target, TargetOptions};
+use crate::output::hangup::stdout_closed;
 
-/// A cluster without a leader gets so long to find one.
-const PATIENCE: Duration = Duration::from_secs(15);
-/// From one try to the next.
-const PAUSE: Duration = Duration::from_millis(50);
-/// What is said where a call is not known at all.
-const OLDER: &str = "whoever answers runs an older release, which does not know this; upgrade it, the managers first";
+/// The error for an RPC that the server does not implement.
+const UNIMPLEMENTED_HINT: &str = "the server runs an older release, which does not support this request; upgrade it, managers first";
 
-/// Bytes of an answer at most: a list of 100,000 tasks takes 40 MB.
-const LARGEST_ANSWER: usize = 256 << 20;
+/// The maximum response size in bytes: a list of 100,000 tasks takes 40 MB.
+const MAX_RESPONSE_BYTES: usize = 256 << 20;
 
-/// A connection that shows a token where there is one.
-type Line = InterceptedService<Way, Shown>;
+/// A transport that adds the token, if any, to each call.
+type AuthTransport = InterceptedService<Transport, CallAuth>;
 
-/// To the daemon of this machine, or to a cluster from outside.
-type Way = Either<Channel, Outside>;
+/// A channel to the local daemon or to a remote cluster.
+type Transport = Either<Channel, RemoteChannel>;
 
-/// What goes with each call.
+/// The credentials sent with each call.
 #[derive(Clone)]
-pub enum Shown {
-    /// Nothing: the system says who connects to a socket.
+pub enum CallAuth {
+    /// None: on a Unix socket, the kernel identifies the peer.
     Nothing,
-    /// A token.
+    /// A bearer token.
     Token(MetadataValue<Ascii>),
-    /// It does not go: only a node's own daemon could answer.
+    /// The call is rejected: only a node's own daemon can serve it.
     NotFromHere,
 }
 
-impl Interceptor for Shown {
+impl Interceptor for CallAuth {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
         match self {
             Self::Nothing => Ok(request),
@@ -67,70 +66,71 @@ impl Interceptor for Shown {
                 Ok(request)
             }
             Self::NotFromHere => Err(Status::failed_precondition(
-                "this asks one node's own daemon (about itself, or its containers, images and volumes) and cannot be \
-                 asked from outside; run it on the node, or with: skep --context default",
+                "this command needs a node's own daemon (its status, containers, images or volumes) and is not \
+                 available remotely; run it on the node, or with: skep --context default",
             )),
         }
     }
 }
 
-/// The doors of a daemon on its socket, or of a cluster from outside.
+/// The gRPC clients for the local daemon or a remote cluster.
 #[derive(Clone)]
 pub struct Client {
-    /// The cluster.
-    pub control: ControlClient<Line>,
-    /// Who is let into it from outside.
-    pub tokens: TokensClient<Line>,
+    /// The cluster control API.
+    pub control: ControlClient<AuthTransport>,
+    /// Access tokens.
+    pub tokens: TokensClient<AuthTransport>,
     /// The daemon itself.
-    pub local: LocalClient<Line>,
+    pub local: LocalClient<AuthTransport>,
     /// Images of this node.
-    pub images: ImagesClient<Line>,
-    /// Its node's volumes.
-    pub volumes: VolumesClient<Line>,
+    pub images: ImagesClient<AuthTransport>,
+    /// Volumes of this node.
+    pub volumes: VolumesClient<AuthTransport>,
     /// The containers of this node.
-    pub containers: ContainersClient<Line>,
-    /// Failures that are made on purpose.
-    pub drills: DrillsClient<Line>,
-    /// Logs and terminals of the whole cluster.
-    pub streams: StreamsClient<Line>,
+    pub containers: ContainersClient<AuthTransport>,
+    /// Failover drills.
+    pub drills: DrillsClient<AuthTransport>,
+    /// Logs and exec sessions across the cluster.
+    pub streams: StreamsClient<AuthTransport>,
 }
 
 impl Client {
-    /// Connects to where `said` leads.
+    /// Connects to the target that `said` selects.
     ///
     /// # Errors
-    /// Names the context or address and says what is wrong with it.
-    pub async fn connect(said: &Said) -> anyhow::Result<Self> {
+    /// Fails if the context or address is invalid or unreachable.
+    pub async fn connect(said: &TargetOptions) -> anyhow::Result<Self> {
         match said.reach()? {
-            Reach::Socket(path) => {
+            Target::Socket(path) => {
                 let channel = channel::connect_unix(&path).await;
                 let channel = match (&said.token, &said.host) {
-                    (Some(_), None) => channel
-                        .context("SKEP_TOKEN is set, but no SKEP_HOST says where the cluster is")?,
+                    (Some(_), None) => channel.context(
+                        "SKEP_TOKEN is set, but no SKEP_HOST gives the cluster's address",
+                    )?,
                     _ => channel?,
                 };
                 let way = Either::Left(channel);
-                Ok(Self::over(&way, &Shown::Nothing, &Shown::Nothing))
+                Ok(Self::over(&way, &CallAuth::Nothing, &CallAuth::Nothing))
             }
-            Reach::Outside(managers, token) => {
-                let outside = channel::connect_outside(managers, token.root_digest).await?;
+            Target::Outside(managers, token) => {
+                let outside = channel::connect_remote(managers, token.root_digest).await?;
                 let mut shown = MetadataValue::try_from(format!("Bearer {token}"))?;
                 shown.set_sensitive(true);
-                let shown = Shown::Token(shown);
+                let shown = CallAuth::Token(shown);
                 Ok(Self::over(
                     &Either::Right(outside),
                     &shown,
-                    &Shown::NotFromHere,
+                    &CallAuth::NotFromHere,
                 ))
             }
         }
     }
 
-    /// `shown` goes with calls about the cluster, `own` with those about one node.
-    fn over(way: &Way, shown: &Shown, own: &Shown) -> Self {
-        let line = |shown: &Shown| InterceptedService::new(way.clone(), shown.clone());
+    /// `shown` is sent with cluster calls, `own` with node-local calls.
+    fn over(way: &Transport, shown: &CallAuth, own: &CallAuth) -> Self {
+        let line = |shown: &CallAuth| InterceptedService::new(way.clone(), shown.clone());
         Self {
-            control: ControlClient::new(line(shown)).max_decoding_message_size(LARGEST_ANSWER),
+            control: ControlClient::new(line(shown)).max_decoding_message_size(MAX_RESPONSE_BYTES),
             tokens: TokensClient::new(line(shown)),
             local: LocalClient::new(line(own)),
             images: ImagesClient::new(line(own)),
@@ -142,79 +142,69 @@ impl Client {
     }
 }
 
-/// A new request id, as the wire has it.
+/// Returns a new request ID in wire format.
 pub fn request() -> Vec<u8> {
     RequestId::new(rand::random()).bits().to_be_bytes().to_vec()
 }
 
-/// A refusal: the sentence for a person, without the protocol around it, and the code for programs.
+/// A failed call: the message for the user, without gRPC details, and the status code.
 #[derive(Clone, Debug)]
-pub struct Refusal {
-    /// The kind of refusal.
+pub struct RpcError {
+    /// The gRPC status code.
     pub code: Code,
     text: String,
 }
 
-impl std::fmt::Display for Refusal {
+impl std::fmt::Display for RpcError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(&self.text)
     }
 }
 
-impl std::error::Error for Refusal {}
+impl std::error::Error for RpcError {}
 
-/// What a refused call says.
+/// Converts the status of a failed call into an error.
 pub fn said(status: &Status) -> anyhow::Error {
-    anyhow::Error::new(Refusal {
+    anyhow::Error::new(RpcError {
         code: status.code(),
         text: text_of(status),
     })
 }
 
-/// The sentence of a refusal: of each manager that was tried, where none answers.
+/// Returns the message of a failed call. If no manager responded, lists the error of each one tried.
 pub fn text_of(status: &Status) -> String {
     if status.code() == Code::Unimplemented && status.message().is_empty() {
-        return OLDER.to_owned();
+        return UNIMPLEMENTED_HINT.to_owned();
     }
-    let nobody = status.source().and_then(Nobody::below);
+    let nobody = status.source().and_then(NoManager::below);
     nobody.map_or_else(|| status.message().to_owned(), |it| it.to_string())
 }
 
-/// Whether a call may go well when it is made again: there is no leader just now, or the connection broke. What
-/// broke here has a cause; what a manager says has none.
-pub fn repeats(status: &Status) -> bool {
-    let broke = matches!(
-        status.code(),
-        Code::Unknown | Code::Cancelled | Code::Internal
-    );
-    status.code() == Code::Unavailable || (broke && status.source().is_some())
-}
-
-/// Whether nobody can be reached, rather than something being wrong with what was said.
-pub fn reaches_nobody(error: &anyhow::Error) -> bool {
+/// Returns whether `error` means that no server is reachable, as opposed to an invalid request.
+pub fn is_unreachable(error: &anyhow::Error) -> bool {
     let mut causes = error.chain();
-    causes.any(|cause| match cause.downcast_ref::<Nobody>() {
+    causes.any(|cause| match cause.downcast_ref::<NoManager>() {
         Some(nobody) => !nobody.all_foreign(),
         None => cause.is::<ConnectError>(),
     })
 }
 
-/// Whether a manager said that there is no such thing.
+/// Returns whether a manager responded with `NotFound`.
 pub fn is_not_found(error: &anyhow::Error) -> bool {
-    let refusal = error.downcast_ref::<Refusal>();
+    let refusal = error.downcast_ref::<RpcError>();
     refusal.is_some_and(|refusal| refusal.code == Code::NotFound)
 }
 
-/// The exit code of a command that failed: 15 where a token does not do, 16 where no manager of a cluster answers.
+/// Returns the exit code for a failed command: 15 if the token is rejected, 16 if no manager responds.
 pub fn code_of(error: &anyhow::Error) -> ExitCode {
     for cause in error.chain() {
-        if let Some(end) = cause.downcast_ref::<End>() {
+        if let Some(end) = cause.downcast_ref::<RolloutResult>() {
             return ExitCode::from(end.code());
         }
-        if let Some(nobody) = cause.downcast_ref::<Nobody>() {
+        if let Some(nobody) = cause.downcast_ref::<NoManager>() {
             return ExitCode::from(if nobody.all_foreign() { 15 } else { 16 });
         }
-        let refused = cause.downcast_ref::<Refusal>().map(|refusal| refusal.code);
+        let refused = cause.downcast_ref::<RpcError>().map(|refusal| refusal.code);
         if matches!(
             refused,
             Some(Code::PermissionDenied | Code::Unauthenticated)
@@ -225,60 +215,52 @@ pub fn code_of(error: &anyhow::Error) -> ExitCode {
     ExitCode::FAILURE
 }
 
-/// Calls until there is an answer other than "no leader just now", for at most 15 s. The call must be one
-/// that can be repeated: a read, or a command with a request id.
+/// Retries `call` for up to 15 s while the cluster has no leader. The call must be idempotent: a read, or a command
+/// with a request ID.
 ///
 /// # Errors
-/// The sentence of the refusal.
-pub async fn persist<T, F, Fut>(mut call: F) -> anyhow::Result<T>
+/// Returns the error of the last attempt.
+pub async fn with_retries<T, F, Fut>(call: F) -> anyhow::Result<T>
 where
     F: FnMut() -> Fut,
     Fut: Future<Output = Result<Response<T>, Status>>,
 {
-    let begin = Instant::now();
-    loop {
-        match call().await {
-            Ok(answer) => return Ok(answer.into_inner()),
-            Err(status) if repeats(&status) && begin.elapsed() < PATIENCE => {
-                tokio::time::sleep(PAUSE).await;
-            }
-            Err(status) => return Err(said(&status)),
-        }
-    }
+    retry(call).await.map_err(|status| said(&status))
 }
 
-/// What comes next of a stream that may have no end of its own. It ends once nobody reads what is shown.
+/// Returns the next message of a possibly endless stream, or `None` once standard output has no reader.
 ///
 /// # Errors
-/// What broke it.
+/// Returns the stream's error.
 pub async fn next_shown<T>(stream: &mut Streaming<T>) -> Result<Option<T>, Status> {
     tokio::select! {
         next = stream.message() => next,
-        () = unread() => Ok(None),
+        () = stdout_closed() => Ok(None),
     }
 }
 
-/// A manager of an older release ignores what it does not know, and would do the rest of what was asked.
+/// Checks that all managers support `feature`. An older manager would ignore unknown fields and apply the rest of the
+/// request.
 ///
 /// # Errors
-/// When the cluster, which is at `level`, does not know the feature.
-pub fn all_know(feature: Feature, level: u32) -> anyhow::Result<()> {
+/// Fails if the cluster's feature level, `level`, is too low.
+pub fn require_feature(feature: Feature, level: u32) -> anyhow::Result<()> {
     anyhow::ensure!(
         level >= feature.level(),
-        "not all managers know {feature} yet: upgrade them first (skep node ls shows the release of each)"
+        "not all managers support {feature} yet: upgrade them first (skep node ls shows the release of each)"
     );
     Ok(())
 }
 
-/// As [`all_know`], where nothing at hand says the level.
+/// Like [`require_feature`], but fetches the feature level from the cluster.
 ///
 /// # Errors
-/// As there, and when the cluster cannot be asked.
-pub async fn cluster_knows(client: &Client, feature: Feature) -> anyhow::Result<()> {
-    let cluster = persist(|| {
+/// Fails if the level is too low or cannot be fetched.
+pub async fn require_cluster_feature(client: &Client, feature: Feature) -> anyhow::Result<()> {
+    let cluster = with_retries(|| {
         let mut control = client.control.clone();
         async move { control.get_cluster(v1::GetClusterRequest::default()).await }
     })
     .await?;
-    all_know(feature, cluster.feature_level)
+    require_feature(feature, cluster.feature_level)
 }

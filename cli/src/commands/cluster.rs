@@ -7,11 +7,11 @@ use skep_proto::task::Task;
 use skep_proto::wire::v1;
 use tonic::{Response, Status};
 
-use super::client::{Client, persist};
+use super::client::{Client, with_retries};
 
 /// All nodes, each with whether it is a manager that the leader reaches.
 pub(super) async fn nodes(client: &Client) -> anyhow::Result<Vec<(Node, bool)>> {
-    let answer = persist(|| {
+    let answer = with_retries(|| {
         let mut control = client.control.clone();
         async move { control.list_nodes(v1::ListNodesRequest::default()).await }
     })
@@ -27,7 +27,7 @@ pub(super) async fn nodes(client: &Client) -> anyhow::Result<Vec<(Node, bool)>> 
 
 /// All services.
 pub(super) async fn services(client: &Client) -> anyhow::Result<Vec<Service>> {
-    let answer = persist(|| service_pages(client, v1::ListServicesRequest::default())).await?;
+    let answer = with_retries(|| service_pages(client, v1::ListServicesRequest::default())).await?;
     let services = answer
         .services
         .into_iter()
@@ -54,7 +54,8 @@ pub(super) async fn service_pages(
 
 /// All tasks, with those that have ended.
 pub(super) async fn tasks(client: &Client) -> anyhow::Result<Vec<Task>> {
-    let answer = persist(|| super::task::fetch(client, v1::ListTasksRequest::default())).await?;
+    let answer =
+        with_retries(|| super::task::fetch(client, v1::ListTasksRequest::default())).await?;
     let tasks = answer.tasks.into_iter().filter_map(|entry| entry.task);
     tasks.map(|it| Ok(Task::try_from(it)?)).collect()
 }

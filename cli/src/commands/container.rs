@@ -1,5 +1,6 @@
 //! `skep container`: the containers of this node.
 
+pub mod args;
 mod stats;
 
 use std::collections::BTreeMap;
@@ -15,22 +16,22 @@ use skep_proto::wire::v1::container_act_request::What;
 use super::client::{Client, said};
 use super::rows::{self, ago, port, stamp};
 use super::{docker, exec, logs};
-use crate::args::InspectArgs;
-use crate::args::streams::{ContainerCommand, ContainerLsArgs};
+use crate::args::objects::InspectArgs;
 use crate::output::aligned::aligned;
 use crate::output::size::decimal;
-use crate::output::{self, Column, Shown, Width};
+use crate::output::{self, Column, ListLayout, Width};
+use args::{ContainerCommand, ContainerLsArgs};
 
-/// Does what `skep container …` says.
+/// Runs a `skep container` command.
 ///
 /// # Errors
-/// What the user is to read.
+/// Returns an error to show to the user.
 pub async fn run(client: &Client, command: ContainerCommand) -> anyhow::Result<ExitCode> {
     match command {
         ContainerCommand::Ls(args) => ls(client, args).await,
         ContainerCommand::Inspect(args) => inspect(client, args).await,
         ContainerCommand::Logs(args) => logs::of_containers(client, args).await,
-        ContainerCommand::Exec(args) => exec::run(client, args, exec::Place::Node).await,
+        ContainerCommand::Exec(args) => exec::run(client, args, exec::ExecScope::Node).await,
         ContainerCommand::Stats(args) => stats::run(client, args).await,
         ContainerCommand::Top { container } => top(client, container).await,
         ContainerCommand::Kill { signal, containers } => {
@@ -52,23 +53,23 @@ struct Row {
     image: String,
     command: Vec<String>,
     created: String,
-    /// When its program was started, RFC 3339; empty where that is not known.
+    /// When its process started, in RFC 3339; empty if unknown.
     started: String,
     state: &'static str,
     status: String,
-    /// `starting`, `healthy` or `unhealthy`; empty where nothing tests it.
+    /// `starting`, `healthy` or `unhealthy`; empty without a health check.
     health: &'static str,
     name: String,
     pid: Option<i32>,
     exit_code: Option<i32>,
     reason: String,
     log: String,
-    /// Published ports that are open on this node alone, as Docker writes them.
+    /// Ports published in host mode, in Docker's format.
     ports: Vec<String>,
     /// Volumes by name, other mounts by their source.
     mounts: Vec<String>,
     networks: Vec<String>,
-    /// Bytes that it wrote, and its log; known where they were asked for.
+    /// The size of its writable layer and log in bytes; set only if requested.
     size: Option<u64>,
     labels: BTreeMap<String, String>,
 }
@@ -78,7 +79,7 @@ impl Row {
         let ports = entry.ports.iter().cloned().map(PortBinding::try_from);
         let mounts = entry.mounts.iter().filter(|it| !it.source.is_empty());
         Ok(Self {
-            state: docker::word(entry.state()),
+            state: docker::state_name(entry.state()),
             status: status(&entry),
             health: entry.health.as_ref().map_or("", docker::condition),
             ports: ports
@@ -107,7 +108,7 @@ impl Row {
     }
 }
 
-/// As Docker says it: `Up 5 minutes (healthy)`.
+/// Returns the status in Docker's format: `Up 5 minutes (healthy)`.
 fn status(entry: &v1::ContainerEntry) -> String {
     let up = |what: &str| {
         let since = ago(&time(entry.started_ms));
@@ -133,7 +134,7 @@ fn status(entry: &v1::ContainerEntry) -> String {
     }
 }
 
-/// A time as RFC 3339; 0 is one that is not known.
+/// Formats a time as RFC 3339; 0 means unknown and gives an empty string.
 fn time(millis: u64) -> String {
     match millis {
         0 => String::new(),
@@ -174,14 +175,14 @@ async fn ls(client: &Client, args: ContainerLsArgs) -> anyhow::Result<ExitCode> 
     let mut rows = rows.collect::<anyhow::Result<Vec<_>>>()?;
     rows.retain(|row| args.all || matches!(row.state, "running" | "paused"));
     if args.list.format.asks_for(".Size") {
-        // All files of all containers are looked at for it.
+        // This walks all files of all containers.
         let stored = client.local.clone().stored(v1::StoredRequest {}).await;
         let bytes = stored.map_err(|status| said(&status))?.into_inner();
         for row in &mut rows {
             row.size = bytes.container_bytes.get(&row.id).copied();
         }
     }
-    let shown = Shown {
+    let shown = ListLayout {
         columns: COLUMNS,
         fields: FIELDS,
     };
@@ -189,13 +190,13 @@ async fn ls(client: &Client, args: ContainerLsArgs) -> anyhow::Result<ExitCode> 
     Ok(ExitCode::SUCCESS)
 }
 
-/// A container in full.
+/// The details of a container, for `inspect`.
 #[derive(Serialize, Debug)]
-struct Sheet {
-    /// What a list shows of it.
+struct ContainerDetails {
+    /// The fields that lists show.
     #[serde(flatten)]
     row: Row,
-    /// What its program found, as `NAME=value`.
+    /// The environment of its process, as `NAME=value`.
     env: Vec<String>,
     /// Working directory.
     workdir: String,
@@ -205,9 +206,9 @@ struct Sheet {
     addresses: BTreeMap<String, String>,
 }
 
-impl Sheet {
+impl ContainerDetails {
     fn read(answer: v1::InspectContainerAnswer) -> anyhow::Result<Self> {
-        let entry = answer.container.context("an answer without a container")?;
+        let entry = answer.container.context("the response has no container")?;
         let networks = entry.networks.iter();
         let addresses = networks.map(|it| (it.name.clone(), it.address.clone()));
         let addresses = addresses.collect();
@@ -229,7 +230,7 @@ async fn inspect(client: &Client, args: InspectArgs) -> anyhow::Result<ExitCode>
         let answer = client.containers.clone().inspect(request).await;
         let answer = answer.map_err(|status| said(&status))?.into_inner();
         sheets.push(docker::running(&answer)?);
-        found.push(Sheet::read(answer)?);
+        found.push(ContainerDetails::read(answer)?);
     }
     output::inspected(&found, &sheets, form)?;
     Ok(ExitCode::SUCCESS)

@@ -1,4 +1,6 @@
-//! `skep context`. Needs no cluster: it is about files of this user.
+//! `skep context`. Works on the user's files and needs no cluster.
+
+pub mod args;
 
 use std::io;
 use std::path::Path;
@@ -12,17 +14,17 @@ use skep_proto::channel::AccessToken;
 use skep_proto::limits::INPUT_LINE;
 
 use crate::args::DEFAULT_HOST;
-use crate::args::ListArgs;
-use crate::args::context::{ContextCommand, CreateArgs, InspectArgs, RemoveArgs};
-use crate::input;
-use crate::output::{self, Column, Shown};
-use crate::reach::{DEFAULT, Kept, Said, Store, addresses};
+use crate::args::objects::ListArgs;
+use crate::endpoint::{DEFAULT, Store, StoredContext, TargetOptions, addresses};
+use crate::output::{self, Column, ListLayout};
+use args::{ContextCommand, CreateArgs, InspectArgs, RemoveArgs};
+use skep_fs::input;
 
-/// Does what `skep context …` says.
+/// Runs a `skep context` command.
 ///
 /// # Errors
-/// What the user is to read.
-pub fn run(command: ContextCommand, said: &Said) -> anyhow::Result<ExitCode> {
+/// Returns an error to show to the user.
+pub fn run(command: ContextCommand, said: &TargetOptions) -> anyhow::Result<ExitCode> {
     match command {
         ContextCommand::Create(args) => create(args)?,
         ContextCommand::Ls(args) => ls(&args, said)?,
@@ -41,21 +43,21 @@ pub fn run(command: ContextCommand, said: &Said) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Says so where the environment counts before the context in use.
-fn overridden(said: &Said) {
+/// Warns if an environment variable overrides the current context.
+fn overridden(said: &TargetOptions) {
     let variable = match (&said.host, &said.usual) {
         (Some(_), _) => "SKEP_HOST",
         (None, Some(_)) => "SKEP_CONTEXT",
         (None, None) => return,
     };
     output::notice(&format!(
-        "Warning: {variable} is set and counts before the context in use"
+        "Warning: {variable} is set and overrides the current context"
     ));
 }
 
 fn create(args: CreateArgs) -> anyhow::Result<()> {
     addresses(&args.address)?;
-    let kept = Kept {
+    let kept = StoredContext {
         name: args.name,
         description: args.description,
         host: args.address,
@@ -72,7 +74,7 @@ fn create(args: CreateArgs) -> anyhow::Result<()> {
 
 fn token(path: &Path) -> anyhow::Result<AccessToken> {
     let text = if path == Path::new("-") {
-        input::text(io::stdin().lock(), INPUT_LINE).context("cannot read the standard input")?
+        input::text(io::stdin().lock(), INPUT_LINE).context("cannot read standard input")?
     } else {
         let read = input::text_file(path, INPUT_LINE);
         read.with_context(|| format!("cannot read {}", path.display()))?
@@ -87,7 +89,7 @@ struct ContextRow {
     description: String,
     host: String,
     current: bool,
-    /// Why it cannot be used; empty where it can.
+    /// Why the context is unusable; empty if it is usable.
     error: String,
 }
 
@@ -105,10 +107,10 @@ const FIELDS: &[Column<ContextRow>] = &[
     ("DOCKER ENDPOINT", |row, _| row.host.clone()),
 ];
 
-fn ls(args: &ListArgs, said: &Said) -> anyhow::Result<()> {
+fn ls(args: &ListArgs, said: &TargetOptions) -> anyhow::Result<()> {
     let store = Store::open()?;
     let current = said.context()?;
-    let (host, description) = default_place(said);
+    let (host, description) = default_endpoint(said);
     let mut rows = vec![ContextRow {
         name: DEFAULT.to_owned(),
         description: description.to_owned(),
@@ -121,8 +123,9 @@ fn ls(args: &ListArgs, said: &Said) -> anyhow::Result<()> {
         let error = read.as_ref().err();
         let error = error.map_or_else(String::new, |error| format!("{error:#}"));
         let kept = read.ok();
-        let text =
-            |part: fn(&Kept) -> &String| kept.as_ref().map(part).cloned().unwrap_or_default();
+        let text = |part: fn(&StoredContext) -> &String| {
+            kept.as_ref().map(part).cloned().unwrap_or_default()
+        };
         rows.push(ContextRow {
             description: text(|kept| &kept.description),
             host: text(|kept| &kept.host),
@@ -131,7 +134,7 @@ fn ls(args: &ListArgs, said: &Said) -> anyhow::Result<()> {
             error,
         });
     }
-    let shown = Shown {
+    let shown = ListLayout {
         columns: COLUMNS,
         fields: FIELDS,
     };
@@ -140,15 +143,15 @@ fn ls(args: &ListArgs, said: &Said) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Where the default context leads, and what is there. A host that is named takes its place, as in Docker.
-fn default_place(said: &Said) -> (&str, &'static str) {
+/// Returns the host and description of the default context. As in Docker, `--host` or `SKEP_HOST` replaces the host.
+fn default_endpoint(said: &TargetOptions) -> (&str, &'static str) {
     match &said.host {
-        Some(host) if said.context.is_none() => (host.as_str(), "What --host or SKEP_HOST names"),
+        Some(host) if said.context.is_none() => (host.as_str(), "Set by --host or SKEP_HOST"),
         _ => (DEFAULT_HOST, "The daemon of this machine"),
     }
 }
 
-fn inspect(args: &InspectArgs, said: &Said) -> anyhow::Result<()> {
+fn inspect(args: &InspectArgs, said: &TargetOptions) -> anyhow::Result<()> {
     let (mut rows, mut sheets) = (Vec::new(), Vec::new());
     let names = match args.names.is_empty() {
         false => args.names.clone(),
@@ -156,9 +159,9 @@ fn inspect(args: &InspectArgs, said: &Said) -> anyhow::Result<()> {
     };
     for name in names {
         let sheet = if name == DEFAULT {
-            json!({ "Name": DEFAULT, "Endpoints": { "skep": { "Host": default_place(said).0 } } })
+            json!({ "Name": DEFAULT, "Endpoints": { "skep": { "Host": default_endpoint(said).0 } } })
         } else {
-            sheet(&Store::open()?.read(&name)?)
+            details(&Store::open()?.read(&name)?)
         };
         sheets.push(sheet.clone());
         rows.push(sheet);
@@ -166,8 +169,8 @@ fn inspect(args: &InspectArgs, said: &Said) -> anyhow::Result<()> {
     output::inspected(&rows, &sheets, args.format.clone())
 }
 
-/// What proves the token is left out.
-fn sheet(kept: &Kept) -> Value {
+/// Returns the details of a context for `inspect`, without the token's secret.
+fn details(kept: &StoredContext) -> Value {
     json!({
         "Name": kept.name,
         "Metadata": { "Description": kept.description },
@@ -213,14 +216,18 @@ mod tests {
     #[test]
     fn the_default_context_is_called_what_it_leads_to() {
         let (outside, here) = ("tcp://m1", (DEFAULT_HOST, "The daemon of this machine"));
-        let mut said = Said::default();
-        assert_eq!(default_place(&said), here);
+        let mut said = TargetOptions::default();
+        assert_eq!(default_endpoint(&said), here);
         said.host = Some(outside.to_owned());
         assert_eq!(
-            default_place(&said),
-            (outside, "What --host or SKEP_HOST names")
+            default_endpoint(&said),
+            (outside, "Set by --host or SKEP_HOST")
         );
         said.context = Some(DEFAULT.to_owned());
-        assert_eq!(default_place(&said), here, "--context counts before a host");
+        assert_eq!(
+            default_endpoint(&said),
+            here,
+            "--context counts before a host"
+        );
     }
 }

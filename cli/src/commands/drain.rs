@@ -11,19 +11,19 @@ use skep_proto::task::{Slot, Task, TaskState};
 use skep_proto::wire::{self, v1};
 use tonic::{Code, Response};
 
-use super::client::{Client, persist, request};
+use super::client::{Client, request, with_retries};
+use super::swarm::args::DrainArgs;
 use super::{node, task};
-use crate::args::swarm::DrainArgs;
 use crate::output;
 
-/// The drain goes on, but time ran out: as `timeout` ends.
-const OUT_OF_TIME: u8 = 124;
-/// From one look to the next.
-const LOOK: Duration = Duration::from_millis(200);
+/// The exit code on timeout, as of timeout(1). The drain continues.
+const EXIT_TIMED_OUT: u8 = 124;
+/// The interval between polls.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 type Slots = BTreeSet<(ServiceId, Slot)>;
 
-/// Drains a node; where asked to, waits until nothing runs there and, without `--force`, until what did runs elsewhere.
+/// Drains a node. With `--wait`, waits until no task runs on it and, without `--force`, until the replacements run.
 pub(super) async fn run(client: &Client, args: DrainArgs) -> anyhow::Result<ExitCode> {
     let reference = node::reference(client, &args.node).await?;
     let mut moving = match args.wait && !args.force {
@@ -35,7 +35,7 @@ pub(super) async fn run(client: &Client, args: DrainArgs) -> anyhow::Result<Exit
         reference: reference.clone(),
         force: args.force,
     };
-    persist(|| {
+    with_retries(|| {
         let (mut control, message) = (client.control.clone(), message.clone());
         async move { control.drain_node(message).await }
     })
@@ -49,13 +49,14 @@ pub(super) async fn run(client: &Client, args: DrainArgs) -> anyhow::Result<Exit
     loop {
         let here = still_there(client, &reference).await?;
         let lagging = lagging(client, &(&moving - &here)).await?;
-        // The next attempt is made at once, even one that has to wait.
+        // A restart creates the next task at once, even with a delay, so a task still unreplaced a poll later has
+        // failed for good.
         let given_up = |it: &&Task| {
             it.status.state.ended() && it.desired == TaskState::Running && lagged.contains(*it)
         };
         if let Some(task) = lagging.iter().find(given_up) {
             bail!(
-                "a task of {} failed elsewhere and is not tried again; see: skep task why {}",
+                "the replacement for a task of {} failed and is not tried again; see: skep task why {}",
                 args.node,
                 task.id
             );
@@ -74,17 +75,17 @@ pub(super) async fn run(client: &Client, args: DrainArgs) -> anyhow::Result<Exit
         }
         if !args.timeout.is_zero() && begin.elapsed() >= args.timeout {
             output::notice(&format!(
-                "Error: {left} still to move from {} after {:?}; the drain goes on, see what it waits for with: skep \
-                 node ps {}, and skep service ls",
+                "Error: {left} still to move from {} after {:?}; the drain continues, see what it waits for with: \
+                 skep node ps {}, and skep service ls",
                 args.node, args.timeout, args.node
             ));
-            return Ok(ExitCode::from(OUT_OF_TIME));
+            return Ok(ExitCode::from(EXIT_TIMED_OUT));
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-/// Slots that run on the node; where it drains already, also those that were stopped there.
+/// Returns the slots that run on the node; if it is already draining, also those that were stopped on it.
 async fn to_move(client: &Client, reference: &str) -> anyhow::Result<Slots> {
     let node: Node = wire::message(node::get(client, reference).await?.node, "node")?;
     let moves = |task: &&Task| match (task.slot, task.status.state) {
@@ -96,12 +97,13 @@ async fn to_move(client: &Client, reference: &str) -> anyhow::Result<Slots> {
     Ok(there.iter().filter(moves).map(slot).collect())
 }
 
-/// Slots with a task on the node that has not ended. One that is down will not say so: there it is enough that it is to.
+/// Returns the slots with an unfinished task on the node. A down node reports nothing, so there the desired state
+/// decides.
 async fn still_there(client: &Client, reference: &str) -> anyhow::Result<Slots> {
     let node: Node = wire::message(node::get(client, reference).await?.node, "node")?;
     ensure!(
         node.spec.availability.drains(),
-        "the drain of {} was called off; see by whom with: skep events --since 1h --until 0s -f type=node",
+        "the drain of {} was cancelled; see by whom with: skep events --since 1h --until 0s -f type=node",
         node.description.hostname
     );
     let down = node.status.state == NodeState::Down;
@@ -111,7 +113,7 @@ async fn still_there(client: &Client, reference: &str) -> anyhow::Result<Slots> 
     Ok(there.iter().filter(|task| !gone(task)).map(slot).collect())
 }
 
-/// Tasks of these slots that are to run and do not.
+/// Returns the tasks of these slots that should be running but are not.
 async fn lagging(client: &Client, slots: &Slots) -> anyhow::Result<Vec<Task>> {
     let lags = |task: &Task| {
         let arrived = matches!(task.status.state, TaskState::Running | TaskState::Complete);
@@ -125,7 +127,7 @@ async fn lagging(client: &Client, slots: &Slots) -> anyhow::Result<Vec<Task>> {
     Ok(found)
 }
 
-/// What is not there, such as a service that was removed meanwhile, has none.
+/// Lists tasks. An object that does not exist, such as a service that was just removed, has none.
 async fn tasks(
     client: &Client,
     services: Vec<String>,
@@ -136,7 +138,7 @@ async fn tasks(
         nodes,
         ..Default::default()
     };
-    let answer = persist(|| {
+    let answer = with_retries(|| {
         let message = message.clone();
         async move {
             match task::fetch(client, message).await {

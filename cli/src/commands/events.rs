@@ -1,4 +1,6 @@
-//! `skep events`: shows what happens, and goes on where it was when a manager goes away.
+//! `skep events`: streams events, and resumes at the same position if a manager fails.
+
+pub mod args;
 
 use std::collections::BTreeMap;
 use std::process::ExitCode;
@@ -12,17 +14,17 @@ use skep_proto::wire::v1;
 use skep_proto::wire::v1::events_answer::Answer;
 use skep_proto::wire::v1::moment::{Moment as WireMoment, Revision};
 
-use super::client::{Client, next_shown, persist, repeats, said};
-use crate::args::events::{EventsArgs, Moment};
+use super::client::{Client, next_shown, repeats, said, with_retries};
 use crate::output::{self, Format};
+use args::{EventBound, EventsArgs};
 
-/// The template for which Docker prints what it prints for `json`.
-const WHOLE: &str = "{{json .}}";
+/// The template that Docker treats like `json`.
+const JSON_TEMPLATE: &str = "{{json .}}";
 
-/// Shows events until there are no more to come.
+/// Prints events until the stream ends.
 ///
 /// # Errors
-/// What the user is to read.
+/// Returns an error to show to the user.
 pub async fn run(client: &Client, args: EventsArgs) -> anyhow::Result<ExitCode> {
     let mut request = v1::EventsRequest {
         since: args.since.map(moment),
@@ -30,7 +32,7 @@ pub async fn run(client: &Client, args: EventsArgs) -> anyhow::Result<ExitCode> 
         filters: filters(&args.filter)?,
     };
     loop {
-        let mut stream = persist(|| {
+        let mut stream = with_retries(|| {
             let (mut control, request) = (client.control.clone(), request.clone());
             async move { control.events(request).await }
         })
@@ -45,7 +47,7 @@ pub async fn run(client: &Client, args: EventsArgs) -> anyhow::Result<ExitCode> 
                     }
                 }
                 Ok(None) => return Ok(ExitCode::SUCCESS),
-                // The manager that was asked went away: go on with whoever answers now.
+                // The manager is gone: resume with another one.
                 Err(status) if repeats(&status) => break,
                 Err(status) => return Err(said(&status)),
             }
@@ -53,10 +55,10 @@ pub async fn run(client: &Client, args: EventsArgs) -> anyhow::Result<ExitCode> 
     }
 }
 
-fn moment(moment: Moment) -> v1::Moment {
+fn moment(moment: EventBound) -> v1::Moment {
     let moment = match moment {
-        Moment::Wall(at) => WireMoment::WallMs(at.unix_millis()),
-        Moment::Revision(revision, position) => {
+        EventBound::Wall(at) => WireMoment::WallMs(at.unix_millis()),
+        EventBound::Revision(revision, position) => {
             WireMoment::Revision(Revision { revision, position })
         }
     };
@@ -76,9 +78,9 @@ fn filters(texts: &[String]) -> anyhow::Result<Vec<v1::EventFilter>> {
     Ok(pairs.collect())
 }
 
-/// Shows an answer; gives how far it went.
+/// Prints a response, and returns the position that it reached.
 fn show(answer: v1::EventsAnswer, format: Option<&Format>) -> anyhow::Result<Option<Revision>> {
-    match answer.answer.context("an answer without events")? {
+    match answer.answer.context("the response has no events")? {
         Answer::Gone(revision) => {
             output::notice(&format!(
                 "Some older events are gone: managers keep the last 16384, for 24 hours; none up to revision \
@@ -99,18 +101,18 @@ fn shown(event: &Event, format: Option<&Format>) -> anyhow::Result<String> {
     match format {
         None | Some(Format::Table) => Ok(output::escape::inline(&line(event)).into_owned()),
         Some(Format::Json) => Ok(json(event).to_string()),
-        Some(Format::Template(template)) if template.text().trim() == WHOLE => {
+        Some(Format::Template(template)) if template.text().trim() == JSON_TEMPLATE => {
             Ok(json(event).to_string())
         }
         Some(Format::Template(template)) => template.run(&fields(event)).context("--format"),
         Some(Format::Array | Format::TableOf(_)) => {
-            anyhow::bail!("--format: events are told line by line; it can be json or a template")
+            anyhow::bail!("--format: events are printed one per line; use json or a template")
         }
     }
 }
 
-/// What is told of an event: its attributes, who asked for it, and its revision.
-fn told(event: &Event) -> BTreeMap<String, String> {
+/// Returns an event's attributes, plus its caller and revision.
+fn all_attributes(event: &Event) -> BTreeMap<String, String> {
     let mut told = event.attributes.to_map();
     if !event.by.is_empty() {
         told.insert("by".into(), event.by.clone());
@@ -122,9 +124,9 @@ fn told(event: &Event) -> BTreeMap<String, String> {
     told
 }
 
-/// As Docker writes it: `TIME TYPE ACTION ID (name=value, …)`.
+/// Formats an event as Docker does: `TIME TYPE ACTION ID (name=value, …)`.
 fn line(event: &Event) -> String {
-    let told = told(event);
+    let told = all_attributes(event);
     let told: Vec<String> = told
         .iter()
         .map(|(name, value)| format!("{name}={value}"))
@@ -139,7 +141,7 @@ fn line(event: &Event) -> String {
     )
 }
 
-/// The local time, to the nanosecond as Docker writes it.
+/// Formats the event's local time with nanoseconds, as Docker does.
 fn clock(event: &Event) -> String {
     let millis = i64::try_from(event.at.unix_millis()).unwrap_or(i64::MAX);
     Timestamp::from_millisecond(millis).map_or_else(
@@ -156,7 +158,7 @@ fn nanos(event: &Event) -> u64 {
     event.at.unix_millis().saturating_mul(1_000_000)
 }
 
-/// One line of JSON, with Docker's keys; `revision`, `position` and `by` are ours.
+/// Returns the JSON form, with Docker's keys plus skep's `revision`, `position` and `by`.
 fn json(event: &Event) -> Value {
     json!({
         "Type": event.kind.to_string(),
@@ -171,7 +173,7 @@ fn json(event: &Event) -> Value {
     })
 }
 
-/// What templates find, by Docker's field names.
+/// Returns the template fields, with Docker's names.
 fn fields(event: &Event) -> Value {
     json!({
         "Type": event.kind.to_string(),
@@ -179,7 +181,7 @@ fn fields(event: &Event) -> Value {
         "Status": event.action.to_string(),
         "ID": event.id,
         "From": event.attributes.get("image").unwrap_or_default(),
-        "Actor": { "ID": event.id, "Attributes": told(event) },
+        "Actor": { "ID": event.id, "Attributes": all_attributes(event) },
         "Scope": "swarm",
         "Time": event.at.unix_millis() / 1000,
         "TimeNano": nanos(event),

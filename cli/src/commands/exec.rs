@@ -1,4 +1,4 @@
-//! `skep task exec` and `skep container exec`: a program elsewhere, as if it ran here.
+//! `skep task exec` and `skep container exec`: runs a command in a container, attached to this terminal.
 
 use std::io::{self, IsTerminal, Write};
 use std::process::ExitCode;
@@ -13,39 +13,41 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Response, Status, Streaming};
 
 use super::client::{Client, said};
-use crate::args::streams::ExecArgs;
+use super::container::args::ExecArgs;
+#[doc(hidden)]
+pub use crate::compat::in_commands_exec::*;
 use crate::output;
-use crate::terminal::{self, Raw};
+use crate::terminal::{self, RawMode};
 
-/// Messages that wait to be sent.
-const AHEAD: usize = 4;
+/// The capacity of the send queue.
+const SEND_QUEUE: usize = 4;
 
-/// Where the container is looked for.
+/// Where the container is looked up.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Place {
+pub enum ExecScope {
     /// In the whole cluster.
     Cluster,
     /// On this node.
     Node,
 }
 
-/// Runs it and gives its exit code.
+/// Runs the command and returns its exit code.
 ///
 /// # Errors
-/// What the user is to read.
-pub async fn run(client: &Client, args: ExecArgs, place: Place) -> anyhow::Result<ExitCode> {
+/// Returns an error to show to the user.
+pub async fn run(client: &Client, args: ExecArgs, place: ExecScope) -> anyhow::Result<ExitCode> {
     let (detach_keys, interactive) = (args.detach_keys.0.clone(), args.interactive);
     let (detach, tty) = (args.detach, args.tty);
     if tty && interactive && !io::stdin().is_terminal() {
-        anyhow::bail!("the standard input is no terminal; leave --tty (-t) out");
+        anyhow::bail!("standard input is not a TTY; remove --tty (-t)");
     }
-    let (sender, receiver) = mpsc::channel(AHEAD);
-    // There is room: nothing was sent before.
+    let (sender, receiver) = mpsc::channel(SEND_QUEUE);
+    // The queue is empty, so this cannot fail.
     let _ = sender.try_send(message(In::Start(start(args))));
     let input = ReceiverStream::new(receiver);
     let begun = match place {
-        Place::Cluster => client.streams.clone().exec(input).await,
-        Place::Node => client.containers.clone().exec(input).await,
+        ExecScope::Cluster => client.streams.clone().exec(input).await,
+        ExecScope::Node => client.containers.clone().exec(input).await,
     };
     let begun = begun.map(Response::into_inner);
     let mut outputs = begun.map_err(|status| said(&status))?;
@@ -59,14 +61,14 @@ pub async fn run(client: &Client, args: ExecArgs, place: Place) -> anyhow::Resul
             output::notice(&format!("Error: {}", failure.reason));
             return Ok(code(failure.code));
         }
-        Ok(_) => anyhow::bail!("the daemon gave an answer that is not understood"),
+        Ok(_) => anyhow::bail!("the daemon's response is not understood"),
         Err(status) => return Err(said(&status)),
     }
     if detach {
         return Ok(ExitCode::SUCCESS);
     }
-    // Dropped on every way out of here, which gives the terminal back.
-    let _raw = (tty && interactive).then(Raw::begin).transpose()?;
+    // The guard restores the terminal on every return path.
+    let _raw = (tty && interactive).then(RawMode::begin).transpose()?;
     let session = Session {
         sender,
         keys: if tty {
@@ -89,7 +91,7 @@ fn start(args: ExecArgs) -> v1::ExecStart {
         if entry.contains('=') {
             return Some(entry);
         }
-        // As Docker does: a bare name takes the value from here, and is left out where there is none.
+        // As in Docker, a bare name takes its value from this environment, and is omitted if unset.
         let value = std::env::var(&entry).ok()?;
         Some(format!("{entry}={value}"))
     });
@@ -114,14 +116,14 @@ fn code(number: i32) -> ExitCode {
     ExitCode::from(u8::try_from(number).unwrap_or(255))
 }
 
-/// A program that runs, seen from here.
+/// The client side of an exec session.
 struct Session {
     sender: mpsc::Sender<v1::ExecInput>,
     keys: Matcher,
     tty: bool,
 }
 
-/// The signals that mean something while it runs.
+/// The signals that are handled during a session.
 struct Signals {
     resized: Signal,
     interrupt: Signal,
@@ -148,7 +150,7 @@ impl Session {
         mut outputs: Streaming<v1::ExecOutput>,
         interactive: bool,
     ) -> anyhow::Result<ExitCode> {
-        let mut signals = Signals::new().context("cannot wait for signals")?;
+        let mut signals = Signals::new().context("cannot install signal handlers")?;
         let mut typed = interactive.then(terminal::input);
         if !interactive {
             self.send(In::End(v1::ExecNothing {})).await;
@@ -180,27 +182,27 @@ impl Session {
                     let (rows, columns) = (rows.into(), columns.into());
                     self.send(In::Resize(v1::TerminalSize { rows, columns })).await;
                 }
-                // On a raw terminal they are typed and arrive as bytes.
+                // On a raw terminal, these keys arrive as input bytes instead.
                 _ = signals.interrupt.recv() => self.signal(2),
                 _ = signals.terminate.recv() => self.signal(15),
                 _ = signals.quit.recv() => self.signal(3),
-                // With its terminal its user is gone.
+                // The terminal has hung up, so the user is gone.
                 _ = signals.hangup.recv() => return Ok(code(129)),
             }
         }
     }
 
-    /// The other side has ended, if this fails; then its output says how.
+    /// Sends input. A failure means that the session has ended; the output stream reports why.
     async fn send(&self, what: In) {
         drop(self.sender.send(message(what)).await);
     }
 
-    /// Does not wait for room: where there is none, another signal is on its way already.
+    /// Sends a signal without waiting: if the queue is full, another signal is already in it.
     fn signal(&self, number: i32) {
         drop(self.sender.try_send(message(In::Signal(number))));
     }
 
-    /// Lets the program go on by itself; its node says once more that it runs when it knows.
+    /// Detaches and leaves the process running. Its node acknowledges by sending `Started` again.
     async fn detach(&self, mut outputs: Streaming<v1::ExecOutput>) -> anyhow::Result<ExitCode> {
         self.send(In::Detach(v1::ExecNothing {})).await;
         let known = |output: &v1::ExecOutput| matches!(output.what, Some(Out::Started(_)));
@@ -209,14 +211,15 @@ impl Session {
                 break;
             }
         }
-        output::notice("\r\ndetached: the program goes on");
+        output::notice("\r\ndetached: the command keeps running");
         Ok(ExitCode::SUCCESS)
     }
 }
 
-/// What was typed, once there is room to send it and a signal; never, once it has ended.
+/// Returns the next input once the queue has capacity for it and for a signal. Never resolves after the input has
+/// ended.
 ///
-/// Who waited for room with it in hand would show nothing meanwhile, and a program that cannot write reads no more.
+/// Waiting for capacity after reading would stall the output, and a process that cannot write stops reading.
 async fn next(
     typed: &mut Option<mpsc::Receiver<Vec<u8>>>,
     to: &mpsc::Sender<v1::ExecInput>,
@@ -224,22 +227,22 @@ async fn next(
     let Some(typed) = typed else {
         return std::future::pending().await;
     };
-    // It fails once the program has ended, which its output tells.
+    // This fails once the process has exited, which the output stream reports.
     drop(to.reserve_many(2).await);
     typed.recv().await
 }
 
-/// Shows what the program wrote; its exit code if it has ended.
+/// Writes the process's output, and returns its exit code if it has exited.
 fn shown(output: Result<Option<v1::ExecOutput>, Status>) -> anyhow::Result<Option<ExitCode>> {
     let write = |mut to: Box<dyn Write>, bytes: &[u8]| {
         match to.write_all(bytes).and_then(|()| to.flush()) {
-            // Who reads no more still wants the exit code.
+            // A caller that has closed the pipe still needs the exit code.
             Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
             other => other,
         }
     };
     let output = output.map_err(|status| said(&status))?;
-    let output = output.context("the connection to the daemon ended before the program did")?;
+    let output = output.context("the connection to the daemon ended before the command exited")?;
     match output.what {
         Some(Out::Output(bytes)) => write(Box::new(io::stdout().lock()), &bytes)?,
         Some(Out::Errors(bytes)) => write(Box::new(io::stderr().lock()), &bytes)?,
@@ -250,10 +253,10 @@ fn shown(output: Result<Option<v1::ExecOutput>, Status>) -> anyhow::Result<Optio
     Ok(None)
 }
 
-/// Finds the keys for letting go among what is typed.
+/// Detects the detach key sequence in the input.
 struct Matcher {
     keys: Vec<u8>,
-    /// How many of them were typed and held back.
+    /// The number of keys matched so far and held back.
     matched: usize,
 }
 
@@ -262,7 +265,7 @@ impl Matcher {
         Self { keys, matched: 0 }
     }
 
-    /// What is to be passed on of it, and whether all keys have come.
+    /// Returns the bytes to forward, and whether the sequence is complete.
     fn pass(&mut self, typed: &[u8]) -> (Vec<u8>, bool) {
         if self.keys.is_empty() {
             return (typed.to_vec(), false);

@@ -1,5 +1,7 @@
 //! `skep secret` and `skep config`.
 
+pub mod args;
+
 use std::collections::BTreeMap;
 use std::fs::File as Opened;
 use std::io;
@@ -16,19 +18,19 @@ use skep_proto::wire::v1;
 use skep_proto::{limits, validate};
 use zeroize::Zeroizing;
 
-use super::client::{Client, cluster_knows, persist, request};
+use super::client::{Client, request, require_cluster_feature, with_retries};
 use super::docker::time as docker_time;
+use super::objects::{for_each, labels};
 use super::rows::{ago, time};
-use super::{for_each, labels};
-use crate::args::file::{CreateArgs, FileCommand, RotateArgs};
-use crate::args::{InspectArgs, ListArgs, RemoveArgs};
-use crate::input;
-use crate::output::{self, Column, Shown};
+use crate::args::objects::{InspectArgs, ListArgs, RemoveArgs};
+use crate::output::{self, Column, ListLayout};
+use args::{CreateArgs, FileCommand, RotateArgs};
+use skep_fs::input;
 
-/// Does what `skep secret …` or `skep config …` says.
+/// Runs a `skep secret` or `skep config` command.
 ///
 /// # Errors
-/// What the user is to read.
+/// Returns an error to show to the user.
 pub async fn run(
     client: &Client,
     kind: FileKind,
@@ -50,14 +52,14 @@ struct FileRow {
     name: String,
     created: String,
     updated: String,
-    /// The newest.
+    /// The newest revision.
     revision: u64,
-    /// Bytes of its content.
+    /// The size of the content in bytes.
     size: u64,
     /// Names of the services that use it.
     services: Vec<String>,
     labels: BTreeMap<String, String>,
-    /// It is filled for each task.
+    /// Whether the content is a template that is expanded for each task.
     template: bool,
 }
 
@@ -77,35 +79,35 @@ impl FileRow {
     }
 }
 
-/// A secret or config in full.
+/// The details of a secret or config, for `inspect`.
 #[derive(Serialize, Debug)]
-struct FileSheet {
+struct FileDetails {
     #[serde(flatten)]
     row: FileRow,
     revisions: Vec<RevisionRow>,
-    /// Of a config whose content is text.
+    /// Set only for a config whose content is text.
     #[serde(skip_serializing_if = "Option::is_none")]
     content: Option<String>,
 }
 
-/// One content that it has had.
+/// One revision of the content.
 #[derive(Serialize, Debug)]
 struct RevisionRow {
     number: u64,
     created: String,
-    /// Who made it.
+    /// The caller that created it.
     by: String,
     size: u64,
     /// `in-place` or `rolling`
     rotation: &'static str,
     signal: Option<i32>,
-    /// The content is gone from the cluster.
+    /// Whether the content has been deleted from the cluster.
     revoked: bool,
-    /// Tasks that are to run and have it.
+    /// The number of tasks with desired state running that use it.
     tasks: u32,
 }
 
-impl FileSheet {
+impl FileDetails {
     fn of(file: &File, entry: &v1::FileEntry) -> Self {
         let kept = |number: u64| entry.kept.iter().find(|kept| kept.revision == number);
         let revisions = file.revisions.iter().map(|it| RevisionRow {
@@ -148,10 +150,10 @@ const FIELDS: &[Column<FileRow>] = &[
     ("UPDATED AT", |row, _| ago(&row.updated)),
 ];
 
-/// Reads a file, or the standard input for `-`. No more is read than it may hold.
+/// Reads a file, or standard input for `-`, up to the size limit of `kind`.
 ///
 /// # Errors
-/// Names the file, what is wrong with it and how much there could be.
+/// Fails if the file cannot be read or its size is invalid; the error gives the limit.
 fn content(kind: FileKind, name: &str, path: &Path) -> anyhow::Result<Vec<u8>> {
     let mut bytes = Zeroizing::new(Vec::new());
     let limit = match kind {
@@ -188,7 +190,7 @@ async fn create(client: &Client, kind: FileKind, args: CreateArgs) -> anyhow::Re
     validate::file(&spec)?;
     let content = content(kind, &spec.name, &args.file)?;
     if spec.template {
-        cluster_knows(client, Feature::Templates).await?;
+        require_cluster_feature(client, Feature::Templates).await?;
     }
     let message = v1::CreateFileRequest {
         request: request(),
@@ -196,22 +198,22 @@ async fn create(client: &Client, kind: FileKind, args: CreateArgs) -> anyhow::Re
         spec: Some((&spec).into()),
         content,
     };
-    let answer = persist(|| {
+    let answer = with_retries(|| {
         let (mut control, message) = (client.control.clone(), message.clone());
         async move { control.create_file(message).await }
     })
     .await?;
-    let id = answer.id.context("an answer without an id")?;
+    let id = answer.id.context("the response has no ID")?;
     output::line(&FileId::try_from(id)?.to_string())?;
     Ok(ExitCode::SUCCESS)
 }
 
-/// All secrets or configs, ascending by name, with the services that use each.
+/// Returns all secrets or configs sorted by name, with the services that use each.
 ///
 /// # Errors
-/// When the cluster cannot be asked.
+/// Fails if the cluster cannot be queried.
 async fn all(client: &Client, kind: FileKind) -> anyhow::Result<Vec<(File, Vec<String>)>> {
-    let answer = persist(|| {
+    let answer = with_retries(|| {
         let mut control = client.control.clone();
         let (kind, stale) = (wire(kind), false);
         async move {
@@ -222,7 +224,7 @@ async fn all(client: &Client, kind: FileKind) -> anyhow::Result<Vec<(File, Vec<S
     })
     .await?;
     let file = |entry: v1::FileEntry| {
-        let file = File::try_from(entry.file.context("an answer without a file")?)?;
+        let file = File::try_from(entry.file.context("the response has no secret or config")?)?;
         anyhow::Ok((file, entry.services))
     };
     let files = answer.files.into_iter().map(file);
@@ -237,7 +239,7 @@ async fn ls(client: &Client, kind: FileKind, args: ListArgs) -> anyhow::Result<E
         .into_iter()
         .map(|(file, services)| FileRow::of(&file, services))
         .collect();
-    let shown = Shown {
+    let shown = ListLayout {
         columns: COLUMNS,
         fields: FIELDS,
     };
@@ -245,10 +247,10 @@ async fn ls(client: &Client, kind: FileKind, args: ListArgs) -> anyhow::Result<E
     Ok(ExitCode::SUCCESS)
 }
 
-/// The secret or config that a user names.
+/// Looks up a secret or config by reference.
 ///
 /// # Errors
-/// When there is none: with the names that are near.
+/// Fails if there is none; the error suggests similar names.
 pub async fn find(
     client: &Client,
     kind: FileKind,
@@ -258,7 +260,7 @@ pub async fn find(
         kind: wire(kind),
         reference: reference.to_owned(),
     };
-    persist(|| {
+    with_retries(|| {
         let (mut control, message) = (client.control.clone(), message.clone());
         async move { control.get_file(message).await }
     })
@@ -269,17 +271,20 @@ async fn inspect(client: &Client, kind: FileKind, args: InspectArgs) -> anyhow::
     let (form, mut rows, mut sheets) = (args.form(), Vec::new(), Vec::new());
     for reference in &args.objects {
         let entry = find(client, kind, reference).await?;
-        let file = entry.file.clone().context("an answer without a file")?;
+        let file = entry
+            .file
+            .clone()
+            .context("the response has no secret or config")?;
         let file = File::try_from(file)?;
-        sheets.push(sheet(&file, &entry));
-        rows.push(FileSheet::of(&file, &entry));
+        sheets.push(docker_json(&file, &entry));
+        rows.push(FileDetails::of(&file, &entry));
     }
     output::inspected(&rows, &sheets, form)?;
     Ok(ExitCode::SUCCESS)
 }
 
-/// As Docker's API gives it.
-fn sheet(file: &File, entry: &v1::FileEntry) -> Value {
+/// Returns it in the format of Docker's API.
+fn docker_json(file: &File, entry: &v1::FileEntry) -> Value {
     let mut spec = json!({ "Name": file.spec.name, "Labels": file.spec.labels });
     if let Some(fields) = spec.as_object_mut() {
         let content = entry.content.as_ref();
@@ -303,7 +308,7 @@ async fn rm(client: &Client, kind: FileKind, args: RemoveArgs) -> anyhow::Result
             kind: wire(kind),
             reference: reference.clone(),
         };
-        persist(|| {
+        with_retries(|| {
             let (mut control, message) = (client.control.clone(), message.clone());
             async move { control.remove_file(message).await }
         })
@@ -331,23 +336,23 @@ async fn rotate(client: &Client, kind: FileKind, args: RotateArgs) -> anyhow::Re
         only_try: false,
         changing: Vec::new(),
     };
-    let answer = persist(|| {
+    let answer = with_retries(|| {
         let (mut control, message) = (client.control.clone(), message.clone());
         async move { control.rotate_file(message).await }
     })
     .await?;
     output::line(&args.name)?;
-    output::notice(&told(&answer, rotation));
+    output::notice(&rotation_summary(&answer, rotation));
     if rotation != Rotation::Rolling && !answer.behind.is_empty() {
         output::notice(&format!(
-            "Warning: these went back from a rolling rotation and keep an older content: {}; repeat with --rolling",
+            "Warning: these services rolled back a rolling rotation and keep older content: {}; repeat with --rolling",
             answer.behind.join(", ")
         ));
     }
     Ok(ExitCode::SUCCESS)
 }
 
-fn told(answer: &v1::RotateFileAnswer, rotation: Rotation) -> String {
+fn rotation_summary(answer: &v1::RotateFileAnswer, rotation: Rotation) -> String {
     let reached = answer
         .services
         .iter()

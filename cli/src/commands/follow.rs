@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
-use skep_deploy::rollout::{End, Fallback, Picture};
+use skep_deploy::rollout::{Fallback, RolloutResult, RolloutSnapshot};
 use skep_proto::rollout::{Outcome, OutcomeState, Request, RequestKind};
 use skep_proto::service::Service;
 use skep_proto::spec::Mode;
@@ -11,7 +11,7 @@ use skep_proto::task::{Task, TaskState};
 use skep_proto::wire::v1;
 use tonic::Code;
 
-use super::client::{Client, is_not_found, persist, said};
+use super::client::{Client, is_not_found, said, with_retries};
 use crate::output::progress::SlotProgress;
 
 /// How often the outcome is worked out again for a manager that sends none.
@@ -25,9 +25,9 @@ pub struct Snapshot {
     pub service: Service,
     /// The progress of each slot's new task.
     pub slots: Vec<SlotProgress>,
-    /// Tasks that run.
+    /// The number of running tasks.
     pub running: u32,
-    /// Tasks that are to run.
+    /// The desired number of tasks.
     pub desired: u32,
     /// What keeps the service from being reached.
     pub problems: Vec<String>,
@@ -52,9 +52,9 @@ impl Snapshot {
         slot.map_or_else(String::new, |it| format!(" ({}: {})", it.slot, it.message))
     }
 
-    fn at_timeout(&self) -> End {
+    fn at_timeout(&self) -> RolloutResult {
         if self.outcome.state == OutcomeState::Stalled {
-            return End::Unschedulable(self.outcome.reason.clone());
+            return RolloutResult::Unschedulable(self.outcome.reason.clone());
         }
         let (done, wanted) = self.counts();
         let verb = if self.completed.is_some() {
@@ -64,7 +64,7 @@ impl Snapshot {
         };
         let update = self.service.unfinished();
         let update = update.map_or_else(String::new, |it| format!(": {}", it.message));
-        End::TimedOut(format!(
+        RolloutResult::TimedOut(format!(
             "{done} of {wanted} tasks {verb}{update}{}",
             self.waiting()
         ))
@@ -82,16 +82,16 @@ pub async fn follow(
     request: Request,
     deadline: Option<Instant>,
     show: &mut dyn FnMut(&Snapshot) -> anyhow::Result<()>,
-) -> anyhow::Result<End> {
+) -> anyhow::Result<RolloutResult> {
     let message = v1::WatchServiceRequest {
         reference: service.to_owned(),
         rollout: Some(request.into()),
     };
-    let removed = || End::Superseded("the service was removed".to_owned());
+    let removed = || RolloutResult::Superseded("the service was removed".to_owned());
     let (mut fallback, mut began) = (Fallback::new(request), None);
     let mut last: Option<(v1::ServiceProgress, Snapshot)> = None;
     loop {
-        let stream = persist(|| {
+        let stream = with_retries(|| {
             let (mut control, message) = (client.control.clone(), message.clone());
             async move { control.watch_service(message).await }
         });
@@ -121,21 +121,25 @@ pub async fn follow(
                 Ok(Err(status)) => return Err(said(&status)),
                 Err(_) => match last.take() {
                     Some((progress, _)) => (progress, false),
-                    None => return Ok(End::TimedOut("nothing is known of it yet".to_owned())),
+                    None => {
+                        return Ok(RolloutResult::TimedOut("no status received yet".to_owned()));
+                    }
                 },
             };
             let now = began.map_or(Duration::ZERO, |it: Instant| it.elapsed());
             began.get_or_insert_with(Instant::now);
             let snapshot = read(&progress, &mut fallback, now)?;
-            let end = End::of_outcome(&snapshot.outcome);
+            let end = RolloutResult::of_outcome(&snapshot.outcome);
             let decided = first && end.is_some() && request.kind == RequestKind::Repeat;
             if fresh && !decided {
                 show(&snapshot)?;
             }
             match end {
-                Some(End::Converged) if decided => return Ok(End::NothingToDo),
-                Some(End::Stuck(why)) if progress.outcome.is_none() => {
-                    return Ok(End::Stuck(with_last_error(client, service, why).await));
+                Some(RolloutResult::Converged) if decided => return Ok(RolloutResult::NothingToDo),
+                Some(RolloutResult::Stuck(why)) if progress.outcome.is_none() => {
+                    return Ok(RolloutResult::Stuck(
+                        with_last_error(client, service, why).await,
+                    ));
                 }
                 Some(end) => return Ok(end),
                 None if deadline.is_some_and(|it| Instant::now() >= it) => {
@@ -148,19 +152,19 @@ pub async fn follow(
 }
 
 /// Adds the error of the task that failed last: the snapshots of an older manager show only tasks that are to run.
-async fn with_last_error(client: &Client, service: &str, why: String) -> String {
+pub async fn with_last_error(client: &Client, service: &str, why: String) -> String {
     let message = v1::ListTasksRequest {
         services: vec![service.to_owned()],
         ..Default::default()
     };
-    let answer = persist(|| super::task::fetch(client, message.clone()));
+    let answer = with_retries(|| super::task::fetch(client, message.clone()));
     let Ok(answer) = answer.await else { return why };
     let tasks = answer.tasks.into_iter().filter_map(|entry| entry.task);
     let tasks = tasks.filter_map(|task| Task::try_from(task).ok());
     let failed = tasks.filter(|task| task.status.state.ended() && !task.status.error.is_empty());
     match failed.max_by_key(|task| task.version) {
         Some(task) if !why.contains(&task.status.error) => {
-            format!("{why}; the last: {}", task.status.error)
+            format!("{why}; last error: {}", task.status.error)
         }
         _ => why,
     }
@@ -172,11 +176,11 @@ fn read(
     now: Duration,
 ) -> anyhow::Result<Snapshot> {
     let service = progress.service.clone();
-    let service = Service::try_from(service.context("an answer without a service")?)?;
+    let service = Service::try_from(service.context("the response has no service")?)?;
     let (mut tasks, mut slots) = (Vec::new(), Vec::new());
     for entry in &progress.tasks {
-        let task = Task::try_from(entry.task.clone().context("an answer without a task")?)?;
-        // That of another service is the job which runs before the update.
+        let task = Task::try_from(entry.task.clone().context("the response has no task")?)?;
+        // A task of another service belongs to the `--before-update` job.
         let before = task.service != service.id;
         if before || task.template == service.template {
             let mut shown = slot(&task, progress.desired);
@@ -188,7 +192,7 @@ fn read(
         tasks.push(task);
     }
     slots.sort_by_key(|(slot, _)| *slot);
-    let picture = Picture {
+    let picture = RolloutSnapshot {
         service: &service,
         tasks: &tasks,
         running: progress.running,
@@ -210,7 +214,7 @@ fn read(
     })
 }
 
-/// A stream that ended because of who carried it.
+/// Returns whether a stream ended because the connection or the manager failed.
 fn broken(status: &tonic::Status) -> bool {
     matches!(
         status.code(),

@@ -11,30 +11,32 @@ use skep_proto::wire::{self, v1};
 use tonic::Response;
 
 use super::client::{Client, next_shown, said};
-use crate::args::streams::LogsArgs;
+use super::container::args::LogsArgs;
+#[doc(hidden)]
+pub use crate::compat::in_commands_logs::*;
 use crate::output;
 
-/// Characters of an id in front of a line.
+/// The length of the IDs in a line's prefix.
 const SHORT_ID: usize = 12;
 
-/// What is meant by the references.
+/// The kind of object that the references name.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Of {
-    /// Services, or else tasks.
+pub enum LogTarget {
+    /// Services, falling back to tasks.
     Services,
     /// Tasks.
     Tasks,
 }
 
-/// Shows logs of the cluster.
+/// Prints the logs of services or tasks across the cluster.
 ///
 /// # Errors
-/// What the user is to read.
-pub async fn run(client: &Client, args: LogsArgs, of: Of) -> anyhow::Result<ExitCode> {
+/// Returns an error to show to the user.
+pub async fn run(client: &Client, args: LogsArgs, of: LogTarget) -> anyhow::Result<ExitCode> {
     let request = v1::LogsRequest {
         references: args.objects.clone(),
         range: Some(range(&args)),
-        tasks: of == Of::Tasks,
+        tasks: of == LogTarget::Tasks,
     };
     let answers = client.streams.clone().logs(request).await;
     let mut answers = answers
@@ -48,7 +50,7 @@ pub async fn run(client: &Client, args: LogsArgs, of: Of) -> anyhow::Result<Exit
     {
         match answer.what {
             Some(What::Source(source)) => {
-                sources.insert(source.number, Front::new(&source, &args)?);
+                sources.insert(source.number, LinePrefix::new(&source, &args)?);
             }
             Some(What::Records(records)) => {
                 let mut out = Vec::new();
@@ -68,7 +70,7 @@ pub async fn run(client: &Client, args: LogsArgs, of: Of) -> anyhow::Result<Exit
             None => {}
         }
     }
-    // What could not be read was named; a script may want to know.
+    // Unreadable logs were reported as warnings; the exit code tells scripts.
     Ok(if complete {
         ExitCode::SUCCESS
     } else {
@@ -76,10 +78,10 @@ pub async fn run(client: &Client, args: LogsArgs, of: Of) -> anyhow::Result<Exit
     })
 }
 
-/// Shows logs of containers on this node, one after the other.
+/// Prints the logs of containers on this node, one container at a time.
 ///
 /// # Errors
-/// What the user is to read.
+/// Returns an error to show to the user.
 pub async fn of_containers(client: &Client, args: LogsArgs) -> anyhow::Result<ExitCode> {
     for reference in &args.objects {
         let request = v1::ContainerLogsRequest {
@@ -90,7 +92,7 @@ pub async fn of_containers(client: &Client, args: LogsArgs) -> anyhow::Result<Ex
         let mut answers = answers
             .map(Response::into_inner)
             .map_err(|status| said(&status))?;
-        let front = Front::default();
+        let front = LinePrefix::default();
         let (mut outputs, mut failures) = (Lines::default(), Lines::default());
         while let Some(answer) = next_shown(&mut answers)
             .await
@@ -120,7 +122,7 @@ fn range(args: &LogsArgs) -> v1::LogRange {
     }
 }
 
-/// False if nobody reads any more.
+/// Writes to standard output and standard error. Returns `false` on a broken pipe.
 fn written(out: &[u8], errors: &[u8]) -> io::Result<bool> {
     let write =
         |mut to: Box<dyn Write>, bytes: &[u8]| to.write_all(bytes).and_then(|()| to.flush());
@@ -133,14 +135,14 @@ fn written(out: &[u8], errors: &[u8]) -> io::Result<bool> {
     }
 }
 
-/// What stands in front of each line of a source.
+/// The prefix of each line from one source.
 #[derive(Default)]
-struct Front {
+struct LinePrefix {
     task: String,
     details: String,
 }
 
-impl Front {
+impl LinePrefix {
     fn new(source: &v1::LogSource, args: &LogsArgs) -> anyhow::Result<Self> {
         let cut = |id: String| -> String {
             let most = if args.no_trunc { id.len() } else { SHORT_ID };
@@ -168,15 +170,21 @@ impl Front {
     }
 }
 
-/// Lines of one output, of which pieces may come apart.
+/// Formats the lines of one output stream, which may arrive in pieces.
 #[derive(Default)]
 struct Lines {
-    /// The source whose line has not ended.
+    /// The source whose last line is incomplete.
     open: Option<u32>,
 }
 
 impl Lines {
-    fn show(&mut self, out: &mut Vec<u8>, record: &v1::LogRecord, front: &Front, args: &LogsArgs) {
+    fn show(
+        &mut self,
+        out: &mut Vec<u8>,
+        record: &v1::LogRecord,
+        front: &LinePrefix,
+        args: &LogsArgs,
+    ) {
         let goes_on = self.open == Some(record.source);
         if self.open.is_some() && !goes_on {
             out.push(b'\n');
@@ -198,7 +206,7 @@ impl Lines {
     }
 }
 
-/// A time such as `2026-03-01T12:00:00.000000001Z`, always as wide.
+/// Formats a time with a fixed width, such as `2026-03-01T12:00:00.000000001Z`.
 fn stamp(at_ns: u64) -> String {
     let found = Timestamp::from_nanosecond(at_ns.into());
     found.map_or_else(|_| at_ns.to_string(), |stamp| format!("{stamp:.9}"))
@@ -216,7 +224,7 @@ mod tests {
             .chain(options)
             .chain(&["web"]);
         match Cli::try_parse_from(words).unwrap().command {
-            Command::Service(crate::args::service::ServiceCommand::Logs(args)) => args,
+            Command::Service(crate::commands::service::args::ServiceCommand::Logs(args)) => args,
             other => panic!("{other:?}"),
         }
     }
@@ -243,7 +251,7 @@ mod tests {
 
     fn check(options: &[&str], expected: &str) {
         let args = args(options);
-        let front = Front::new(&source(), &args).unwrap();
+        let front = LinePrefix::new(&source(), &args).unwrap();
         let mut out = Vec::new();
         Lines::default().show(&mut out, &record(0, "hello\n"), &front, &args);
         assert_eq!(String::from_utf8(out).unwrap(), expected, "{options:?}");
@@ -268,7 +276,7 @@ mod tests {
     #[test]
     fn pieces_of_a_line_stay_together_and_apart_from_others() {
         let args = args(&["--no-task-ids"]);
-        let front = Front::new(&source(), &args).unwrap();
+        let front = LinePrefix::new(&source(), &args).unwrap();
         let (mut out, mut lines) = (Vec::new(), Lines::default());
         for (from, line) in [(0, "one "), (0, "line\n"), (0, "cut"), (1, "other\n")] {
             lines.show(&mut out, &record(from, line), &front, &args);

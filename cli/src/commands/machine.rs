@@ -1,4 +1,4 @@
-//! `skep system info` and `skep system df`: this machine, its place in the cluster, and what it stores.
+//! `skep system info` and `skep system df`: this machine, its cluster membership and its disk usage.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -10,25 +10,25 @@ use skep_proto::ids::{ClusterId, NodeId};
 use skep_proto::wire::{self, v1};
 
 use super::client::{Client, said};
+use super::system::args::{DfArgs, InfoArgs, PruneArgs};
 use super::{image, usage, volume};
-use crate::args::system::{AboutArgs, DfArgs, PruneArgs};
 use crate::output::size::{binary, decimal};
-use crate::output::{self, Column, Format, Shown};
+use crate::output::{self, Column, Format, ListLayout};
 
-/// What a daemon says of itself and its machine.
-struct About {
+/// The status of a daemon and the description of its machine.
+struct SystemInfo {
     status: v1::StatusAnswer,
     machine: v1::DescribeAnswer,
-    /// Managers and nodes, where this node is a manager that knows.
+    /// The numbers of managers and nodes, if this node is a manager that can list them.
     nodes: Option<(usize, usize)>,
 }
 
-async fn ask(client: &Client) -> anyhow::Result<About> {
+async fn fetch_info(client: &Client) -> anyhow::Result<SystemInfo> {
     let status = client.local.clone().status(v1::StatusRequest {}).await;
     let status = status.map_err(|status| said(&status))?.into_inner();
     let machine = client.local.clone().describe(v1::DescribeRequest {}).await;
     let machine = machine.map_err(|status| said(&status))?.into_inner();
-    // A manager without a quorum still says what it last knew.
+    // A stale read works on a manager without a quorum.
     let stale = v1::ListNodesRequest {
         read: Some(v1::Read { stale: true }),
         references: Vec::new(),
@@ -46,19 +46,19 @@ async fn ask(client: &Client) -> anyhow::Result<About> {
         };
         (nodes.iter().filter(manages).count(), nodes.len())
     });
-    Ok(About {
+    Ok(SystemInfo {
         status,
         machine,
         nodes,
     })
 }
 
-/// Shows what the daemon says of itself, its machine and its cluster.
+/// Runs `skep system info`.
 ///
 /// # Errors
-/// What the user is to read.
-pub async fn about(client: &Client, args: AboutArgs) -> anyhow::Result<ExitCode> {
-    let about = ask(client).await?;
+/// Returns an error to show to the user.
+pub async fn about(client: &Client, args: InfoArgs) -> anyhow::Result<ExitCode> {
+    let about = fetch_info(client).await?;
     let shown = fields(&about)?;
     match args.format {
         None | Some(Format::Table) => output::line(text(&shown).trim_end())?,
@@ -78,8 +78,8 @@ fn id<T: wire::WireId + ToString>(bytes: Option<&Vec<u8>>, field: &str) -> anyho
     }
 }
 
-/// By Docker's names, as far as skep has what they name.
-fn fields(about: &About) -> anyhow::Result<Value> {
+/// Returns the fields under Docker's names, where skep has an equivalent.
+fn fields(about: &SystemInfo) -> anyhow::Result<Value> {
     let (status, machine) = (&about.status, &about.machine);
     let containers = [machine.running, machine.paused, machine.stopped];
     let manager = status.role() == v1::Role::Manager;
@@ -141,7 +141,7 @@ fn fields(about: &About) -> anyhow::Result<Value> {
     }))
 }
 
-/// For people, in the order that Docker's users know.
+/// Formats the fields as text, in the order of `docker info`.
 fn text(about: &Value) -> String {
     let plain = |value: &Value| match value {
         Value::String(text) => text.clone(),
@@ -215,7 +215,7 @@ fn text(about: &Value) -> String {
     text
 }
 
-/// What is stored of one kind.
+/// The disk usage of one kind of object.
 #[derive(Serialize, Debug)]
 struct UsageRow {
     kind: &'static str,
@@ -246,17 +246,17 @@ fn reclaimable(row: &UsageRow) -> String {
     }
 }
 
-async fn look(client: &Client) -> anyhow::Result<v1::StoredAnswer> {
+async fn fetch_usage(client: &Client) -> anyhow::Result<v1::StoredAnswer> {
     let stored = client.local.clone().stored(v1::StoredRequest {}).await;
     Ok(stored.map_err(|status| said(&status))?.into_inner())
 }
 
-/// Shows what this node stores.
+/// Runs `skep system df`.
 ///
 /// # Errors
-/// What the user is to read.
+/// Returns an error to show to the user.
 pub async fn stored(client: &Client, args: DfArgs) -> anyhow::Result<ExitCode> {
-    let stored = look(client).await?;
+    let stored = fetch_usage(client).await?;
     if args.verbose {
         return usage::show(client, &stored, &args.list).await;
     }
@@ -275,7 +275,7 @@ pub async fn stored(client: &Client, args: DfArgs) -> anyhow::Result<ExitCode> {
         row("Containers", stored.containers),
         row("Local Volumes", stored.volumes),
     ];
-    let shown = Shown {
+    let shown = ListLayout {
         columns: COLUMNS,
         fields: FIELDS,
     };
@@ -283,28 +283,28 @@ pub async fn stored(client: &Client, args: DfArgs) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Removes what nothing uses on this node.
+/// Runs `skep system prune`.
 ///
 /// # Errors
-/// What the user is to read.
+/// Returns an error to show to the user.
 pub async fn prune(client: &Client, args: PruneArgs) -> anyhow::Result<ExitCode> {
     let images = if args.all {
-        "all images that no task uses"
+        "all unused images"
     } else {
-        "all images that have no name and that no task uses"
+        "all unused untagged images"
     };
     let volumes = if args.volumes {
-        ", and all anonymous volumes that nothing uses, with their content,"
+        ", and all unused anonymous volumes with their data,"
     } else {
         ""
     };
     let question = format!("This removes {images}{volumes} from this node. Are you sure? [y/N] ");
-    if !args.force && !image::local::sure(&question)? {
+    if !args.force && !image::local::confirm(&question)? {
         return Ok(ExitCode::SUCCESS);
     }
     let mut reclaimed = 0_u64;
     if args.volumes {
-        let sizes = look(client).await?.volume_bytes;
+        let sizes = fetch_usage(client).await?.volume_bytes;
         for name in volume::prune_anonymous(client).await? {
             reclaimed = reclaimed.saturating_add(sizes.get(&name).copied().unwrap_or(0));
         }
@@ -322,7 +322,7 @@ mod tests {
     #[test]
     fn scripts_find_where_the_node_and_its_managers_are() {
         let at = |text: &str| v1::Address::from(text.parse::<SocketAddr>().expect(text));
-        let about = About {
+        let about = SystemInfo {
             status: v1::StatusAnswer {
                 advertise: Some(at("192.0.2.7:2377")),
                 managers: vec![at("192.0.2.1:2377"), at("192.0.2.1:2377")],
@@ -341,7 +341,7 @@ mod tests {
 
     #[test]
     fn a_node_in_no_cluster_says_so_and_what_its_kernel_lacks() {
-        let about = About {
+        let about = SystemInfo {
             status: v1::StatusAnswer {
                 state: v1::LocalState::Inactive.into(),
                 hostname: "n1".into(),

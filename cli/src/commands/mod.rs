@@ -1,4 +1,4 @@
-//! Turns what was typed into calls of the daemon, and its answers into what is shown.
+//! The CLI commands: turns arguments into RPCs and prints the responses.
 
 pub mod client;
 mod cluster;
@@ -10,13 +10,14 @@ pub mod drill;
 pub mod events;
 pub mod exec;
 pub mod file;
-mod follow;
+pub(crate) mod follow;
 pub mod image;
 pub mod import;
 pub mod logs;
 pub mod machine;
 pub mod network;
 pub mod node;
+mod objects;
 pub mod rollout;
 pub mod rows;
 pub mod service;
@@ -31,22 +32,21 @@ pub mod volume;
 pub mod watch;
 mod why;
 
-use std::collections::BTreeMap;
 use std::process::ExitCode;
 
 use skep_proto::file::FileKind;
 
-use crate::args::service::{ServiceCommand, WaitArgs};
-use crate::args::{Command, read};
+use crate::args::Command;
+use crate::endpoint::TargetOptions;
 use crate::login;
-use crate::reach::Said;
 use client::Client;
+use service::args::{ServiceCommand, WaitArgs};
 
-/// Does what a command says that needs a running daemon.
+/// Runs a command that needs a running daemon.
 ///
 /// # Errors
-/// What the user is to read: thing, reason, way out.
-pub async fn run(command: Command, said: &Said) -> anyhow::Result<ExitCode> {
+/// Returns an error to show to the user, with the object, the cause and the next step.
+pub async fn run(command: Command, said: &TargetOptions) -> anyhow::Result<ExitCode> {
     let command = match command {
         Command::Short(short) => short.meant(),
         command => command,
@@ -59,13 +59,13 @@ pub async fn run(command: Command, said: &Said) -> anyhow::Result<ExitCode> {
     }
     let client = match Client::connect(said).await {
         Ok(client) => client,
-        Err(error) if tells_its_end(&command) => {
+        Err(error) if uses_rollout_exit_codes(&command) => {
             let text = format!("{error:#}");
-            let end = match client::reaches_nobody(&error) {
-                true => skep_deploy::rollout::End::NoAnswer(text),
-                false => skep_deploy::rollout::End::Refused(text),
+            let end = match client::is_unreachable(&error) {
+                true => skep_deploy::rollout::RolloutResult::NoAnswer(text),
+                false => skep_deploy::rollout::RolloutResult::Refused(text),
             };
-            return watch::tell("", &end, WaitArgs::default());
+            return watch::report("", &end, WaitArgs::default());
         }
         Err(error) => return Err(error),
     };
@@ -86,7 +86,7 @@ pub async fn run(command: Command, said: &Said) -> anyhow::Result<ExitCode> {
         Command::Drill(command) => drill::run(&client, command).await,
         Command::Events(args) => events::run(&client, args).await,
         Command::System(command) => system::run(&client, command).await,
-        // These need no daemon, or have been done.
+        // These need no daemon, or were handled above.
         Command::Short(_)
         | Command::Stack(_)
         | Command::Import(_)
@@ -101,36 +101,12 @@ pub async fn run(command: Command, said: &Said) -> anyhow::Result<ExitCode> {
     }
 }
 
-/// Whether the exit code of a command says how a rollout ended.
-fn tells_its_end(command: &Command) -> bool {
+/// Returns whether a command uses the rollout exit codes.
+fn uses_rollout_exit_codes(command: &Command) -> bool {
     matches!(
         command,
         Command::Rollout(_)
             | Command::Drill(_)
             | Command::Service(ServiceCommand::Update(_) | ServiceCommand::Rollback(_))
     )
-}
-
-/// `NAME=VALUE` options as a map; a later one wins.
-fn labels(texts: &[String]) -> anyhow::Result<BTreeMap<String, String>> {
-    texts
-        .iter()
-        .map(|text| read::label(text).map_err(anyhow::Error::msg))
-        .collect()
-}
-
-/// Does `each` for every object, goes on after an error, and fails at the end if one failed.
-async fn for_each<F, Fut>(objects: &[String], mut each: F) -> anyhow::Result<ExitCode>
-where
-    F: FnMut(String) -> Fut,
-    Fut: Future<Output = anyhow::Result<()>>,
-{
-    let mut code = ExitCode::SUCCESS;
-    for object in objects {
-        if let Err(error) = each(object.clone()).await {
-            crate::output::error(&error);
-            code = client::code_of(&error);
-        }
-    }
-    Ok(code)
 }

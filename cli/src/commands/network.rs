@@ -1,5 +1,7 @@
 //! `skep network`.
 
+pub mod args;
+
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
@@ -10,22 +12,23 @@ use skep_proto::validate;
 use skep_proto::wire::{self, v1};
 use tonic::Code;
 
-use super::client::{Client, Refusal, is_not_found, persist, request};
+use super::client::{Client, RpcError, is_not_found, request, with_retries};
+use super::objects::{for_each, labels};
 use super::rows::{NetworkRow, stamp};
-use super::{docker, for_each, image, labels};
-use crate::args::network::{CreateArgs, NetworkCommand, PruneArgs, RmArgs};
-use crate::args::{InspectArgs, ListArgs};
-use crate::output::{self, Column, Shown};
+use super::{docker, image};
+use crate::args::objects::{InspectArgs, ListArgs};
+use crate::output::{self, Column, ListLayout};
+use args::{CreateArgs, NetworkCommand, PruneArgs, RmArgs};
 
-/// Tasks of removed services get so long to end: the longest grace that is usual, and some more.
-const PATIENCE: Duration = Duration::from_secs(60);
-/// From one look to the next.
-const PAUSE: Duration = Duration::from_millis(100);
+/// How long to wait for the tasks of removed services to stop: a little more than the longest usual grace period.
+const REMOVE_TIMEOUT: Duration = Duration::from_secs(60);
+/// The interval between attempts.
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Does what `skep network …` says.
+/// Runs a `skep network` command.
 ///
 /// # Errors
-/// What the user is to read.
+/// Returns an error to show to the user.
 pub async fn run(client: &Client, command: NetworkCommand) -> anyhow::Result<ExitCode> {
     match command {
         NetworkCommand::Create(args) => create(client, args).await,
@@ -53,7 +56,7 @@ async fn create(client: &Client, args: CreateArgs) -> anyhow::Result<ExitCode> {
         request: request(),
         spec: Some(v1::NetworkSpec::from(&spec)),
     };
-    let answer = persist(|| {
+    let answer = with_retries(|| {
         let (mut control, message) = (client.control.clone(), message.clone());
         async move { control.create_network(message).await }
     })
@@ -77,7 +80,7 @@ const FIELDS: &[Column<NetworkRow>] = &[
 ];
 
 async fn all(client: &Client) -> anyhow::Result<Vec<NetworkRow>> {
-    let answer = persist(|| {
+    let answer = with_retries(|| {
         let mut control = client.control.clone();
         async move {
             control
@@ -97,7 +100,7 @@ async fn all(client: &Client) -> anyhow::Result<Vec<NetworkRow>> {
 
 async fn ls(client: &Client, args: ListArgs) -> anyhow::Result<ExitCode> {
     let rows = all(client).await?;
-    let shown = Shown {
+    let shown = ListLayout {
         columns: COLUMNS,
         fields: FIELDS,
     };
@@ -121,7 +124,7 @@ async fn get(client: &Client, reference: String) -> anyhow::Result<v1::NetworkEn
         reference,
         ..Default::default()
     };
-    persist(|| {
+    with_retries(|| {
         let (mut control, message) = (client.control.clone(), message.clone());
         async move { control.get_network(message).await }
     })
@@ -140,7 +143,8 @@ async fn rm(client: &Client, args: RmArgs) -> anyhow::Result<ExitCode> {
     .await
 }
 
-/// As in Docker, the services on it may have been removed just now: their tasks hold it until they have ended.
+/// Removes a network, waiting for the tasks of just-removed services, which use it until they have stopped, as in
+/// Docker.
 async fn remove_once_free(client: &Client, reference: &str) -> anyhow::Result<()> {
     let begin = Instant::now();
     loop {
@@ -150,10 +154,10 @@ async fn remove_once_free(client: &Client, reference: &str) -> anyhow::Result<()
         };
         let network = NetworkRow::read(get(client, reference.to_owned()).await?)?;
         let stays = network.ingress || !network.services.is_empty();
-        if stays || begin.elapsed() > PATIENCE {
+        if stays || begin.elapsed() > REMOVE_TIMEOUT {
             return Err(refused);
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(RETRY_INTERVAL).await;
     }
 }
 
@@ -162,7 +166,7 @@ async fn remove(client: &Client, reference: &str) -> anyhow::Result<()> {
         request: request(),
         reference: reference.to_owned(),
     };
-    let removed = persist(|| {
+    let removed = with_retries(|| {
         let (mut control, message) = (client.control.clone(), message.clone());
         async move { control.remove_network(message).await }
     });
@@ -172,7 +176,7 @@ async fn remove(client: &Client, reference: &str) -> anyhow::Result<()> {
 async fn prune(client: &Client, args: &PruneArgs) -> anyhow::Result<ExitCode> {
     let question =
         "This removes all networks of the cluster that no service uses. Are you sure? [y/N] ";
-    if !args.force && !image::local::sure(question)? {
+    if !args.force && !image::local::confirm(question)? {
         return Ok(ExitCode::SUCCESS);
     }
     let mut unused = all(client).await?;
@@ -180,9 +184,9 @@ async fn prune(client: &Client, args: &PruneArgs) -> anyhow::Result<ExitCode> {
     for network in unused {
         match remove(client, &network.id).await {
             Ok(()) => output::line(&network.name)?,
-            // A service took it meanwhile, or tasks of one that is gone have not ended yet.
+            // A service has attached meanwhile, or the tasks of a removed service have not stopped yet.
             Err(error) if is_refused(&error) => {
-                output::notice(&format!("{} stays: {error}", network.name));
+                output::notice(&format!("{} was not removed: {error}", network.name));
             }
             Err(error) => return Err(error),
         }
@@ -190,9 +194,9 @@ async fn prune(client: &Client, args: &PruneArgs) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Whether a manager said that it cannot be, as things are.
+/// Returns whether a manager rejected the request because of the cluster's current state.
 fn is_refused(error: &anyhow::Error) -> bool {
-    let said = error.downcast_ref::<Refusal>().map(|said| said.code);
+    let said = error.downcast_ref::<RpcError>().map(|said| said.code);
     matches!(
         said,
         Some(Code::FailedPrecondition | Code::NotFound | Code::Aborted)

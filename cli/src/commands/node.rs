@@ -10,21 +10,22 @@ use skep_proto::spec::MountSource;
 use skep_proto::wire::{self, v1};
 use tonic::Code;
 
-use super::client::{Client, Refusal, persist, request, said};
+use super::client::{Client, RpcError, request, said, with_retries};
+use super::objects::{for_each, labels};
 use super::rows::NodeRow;
+use super::swarm::args::{NodeCommand, NodePsArgs, NodeRmArgs, NodeUpdateArgs, RoleArg};
 use super::task::capital;
-use super::{cluster, docker, drain, for_each, labels, task};
-use crate::args::swarm::{NodeCommand, NodePsArgs, NodeRmArgs, NodeUpdateArgs, RoleArg};
-use crate::args::{InspectArgs, ListArgs};
-use crate::output::{self, Column, Shown};
+use super::{cluster, docker, drain, task};
+use crate::args::objects::{InspectArgs, ListArgs};
+use crate::output::{self, Column, ListLayout};
 
-/// A node that changes all the time is changed in so many tries.
-const TRIES: u32 = 5;
+/// The maximum number of attempts to update a node that keeps changing.
+const MAX_ATTEMPTS: u32 = 5;
 
-/// Does what `skep node …` says.
+/// Runs a `skep node` command.
 ///
 /// # Errors
-/// What the user is to read.
+/// Returns an error to show to the user.
 pub async fn run(client: &Client, command: NodeCommand) -> anyhow::Result<ExitCode> {
     match command {
         NodeCommand::Ls(args) => ls(client, args).await,
@@ -39,7 +40,7 @@ pub async fn run(client: &Client, command: NodeCommand) -> anyhow::Result<ExitCo
 }
 
 const COLUMNS: &[Column<NodeRow>] = &[
-    // As in Docker, the node that is asked has a star.
+    // As in Docker, an asterisk marks the local node.
     ("ID", |row, width| {
         let star = if row.own { " *" } else { "" };
         format!("{}{star}", width.id(&row.id))
@@ -65,7 +66,7 @@ const FIELDS: &[Column<NodeRow>] = &[
 ];
 
 async fn ls(client: &Client, args: ListArgs) -> anyhow::Result<ExitCode> {
-    let answer = persist(|| {
+    let answer = with_retries(|| {
         let mut control = client.control.clone();
         async move { control.list_nodes(v1::ListNodesRequest::default()).await }
     })
@@ -77,7 +78,7 @@ async fn ls(client: &Client, args: ListArgs) -> anyhow::Result<ExitCode> {
         .collect::<anyhow::Result<Vec<_>>>()?;
     find_own(client, &mut rows).await;
     rows.sort_by(|a, b| a.name.cmp(&b.name).then(a.id.cmp(&b.id)));
-    let shown = Shown {
+    let shown = ListLayout {
         columns: COLUMNS,
         fields: FIELDS,
     };
@@ -85,7 +86,7 @@ async fn ls(client: &Client, args: ListArgs) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Marks the node whose daemon is asked. From outside of the nodes none is one's own.
+/// Marks the local node. With a remote context, no node is marked.
 async fn find_own(client: &Client, rows: &mut [NodeRow]) {
     let own = reference(client, "self").await.ok();
     for row in rows {
@@ -93,14 +94,14 @@ async fn find_own(client: &Client, rows: &mut [NodeRow]) {
     }
 }
 
-/// `self` stands for the node whose daemon is asked.
+/// Resolves `self` to the ID of the local node; returns other references unchanged.
 pub(super) async fn reference(client: &Client, text: &str) -> anyhow::Result<String> {
     if text != "self" {
         return Ok(text.to_owned());
     }
     let status = client.local.clone().status(v1::StatusRequest {}).await;
     let node = status.map_err(|status| said(&status))?.into_inner().node;
-    let node = node.context("this node is in no cluster; make one with: skep swarm init")?;
+    let node = node.context("this node is not in a cluster; create one with: skep swarm init")?;
     Ok(wire::id::<NodeId>(&node, "node")?.to_string())
 }
 
@@ -109,7 +110,7 @@ pub(super) async fn get(client: &Client, text: &str) -> anyhow::Result<v1::NodeE
         reference: reference(client, text).await?,
         read: None,
     };
-    persist(|| {
+    with_retries(|| {
         let (mut control, message) = (client.control.clone(), message.clone());
         async move { control.get_node(message).await }
     })
@@ -168,17 +169,17 @@ fn edit(spec: &mut NodeSpec, args: &NodeUpdateArgs) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Changes what is wanted of a node; once more where it changed meanwhile, as a node does that has news of itself.
-/// Gives the node as it was.
+/// Updates a node's spec, retrying on a version conflict, such as from a status report. Returns the node before the
+/// update.
 async fn change(
     client: &Client,
     text: &str,
     edit: impl Fn(&mut NodeSpec) -> anyhow::Result<()>,
 ) -> anyhow::Result<Node> {
-    let mut tries = TRIES;
+    let mut tries = MAX_ATTEMPTS;
     loop {
         let entry = get(client, text).await?;
-        let node = Node::try_from(entry.node.context("an answer without a node")?)?;
+        let node = Node::try_from(entry.node.context("the response has no node")?)?;
         let mut spec = node.spec.clone();
         edit(&mut spec)?;
         if spec == node.spec {
@@ -190,14 +191,14 @@ async fn change(
             version: Some(node.version),
             spec: Some(v1::NodeSpec::from(&spec)),
         };
-        let changed = persist(|| {
+        let changed = with_retries(|| {
             let (mut control, message) = (client.control.clone(), message.clone());
             async move { control.update_node(message).await }
         })
         .await;
         tries -= 1;
         let stale = |error: &anyhow::Error| {
-            let said = error.downcast_ref::<Refusal>();
+            let said = error.downcast_ref::<RpcError>();
             said.is_some_and(|said| said.code == Code::Aborted)
         };
         match changed {
@@ -208,7 +209,7 @@ async fn change(
     }
 }
 
-/// Makes nodes managers or workers.
+/// Promotes or demotes nodes.
 async fn assign(client: &Client, nodes: &[String], role: Role) -> anyhow::Result<ExitCode> {
     for_each(nodes, |text| async move {
         let before = change(client, &text, |spec| {
@@ -235,7 +236,7 @@ async fn rm(client: &Client, args: NodeRmArgs) -> anyhow::Result<ExitCode> {
             reference: reference.clone(),
             force,
         };
-        persist(|| {
+        with_retries(|| {
             let (mut control, message) = (client.control.clone(), message.clone());
             async move { control.remove_node(message).await }
         })
@@ -257,7 +258,7 @@ async fn sticky_volumes(client: &Client, node: &str) -> anyhow::Result<Vec<(Stri
         get(client, node)
             .await?
             .node
-            .context("an answer without a node")?,
+            .context("the response has no node")?,
     )?;
     let mut only_here: BTreeSet<String> = node.description.volumes.into_iter().collect();
     if only_here.is_empty() {

@@ -1,26 +1,26 @@
-//! `skep rollout`: what becomes of services that are being updated.
+//! `skep rollout`: watches and controls service updates.
 
 use std::process::ExitCode;
 
 use serde::Serialize;
-use skep_deploy::rollout::End;
+use skep_deploy::rollout::RolloutResult;
 use skep_proto::rollout::{Request, RequestKind};
 use skep_proto::service::Service;
 use skep_proto::wire::v1;
 
-use super::client::{Client, persist, request};
+use super::client::{Client, request, with_retries};
 use super::rows::{ago, time};
-use super::service::{NetworkNames, differences, me, read, rollback};
-use super::watch;
-use crate::args::service::{
-    RolloutCommand, RolloutHistoryArgs, RolloutResumeArgs, RolloutTurnArgs, WaitArgs,
+use super::service::args::{
+    RolloutCommand, RolloutHistoryArgs, RolloutPauseArgs, RolloutResumeArgs, WaitArgs,
 };
+use super::service::{NetworkNames, current_user, differences, read, rollback};
+use super::watch;
 use crate::output::{self, Column};
 
-/// Does what `skep rollout …` says.
+/// Runs a `skep rollout` command.
 ///
 /// # Errors
-/// What the user is to read.
+/// Returns an error to show to the user.
 pub async fn run(client: &Client, command: RolloutCommand) -> anyhow::Result<ExitCode> {
     match command {
         RolloutCommand::Status(args) => {
@@ -39,40 +39,42 @@ pub async fn run(client: &Client, command: RolloutCommand) -> anyhow::Result<Exi
     }
 }
 
-async fn pause(client: &Client, args: RolloutTurnArgs) -> anyhow::Result<ExitCode> {
+async fn pause(client: &Client, args: RolloutPauseArgs) -> anyhow::Result<ExitCode> {
     let (service, wait) = (args.service, WaitArgs::default());
     let action = v1::RolloutAction::Pause;
-    match turn(client, &service, action, args.reason).await {
-        Ok(answer) if answer.unchanged => watch::tell(&service, &End::NothingToDo, wait),
+    match send_action(client, &service, action, args.reason).await {
+        Ok(answer) if answer.unchanged => {
+            watch::report(&service, &RolloutResult::NothingToDo, wait)
+        }
         Ok(_) => {
             output::line(&service)?;
             Ok(ExitCode::SUCCESS)
         }
-        Err(error) => watch::tell(&service, &watch::end_of(&error), wait),
+        Err(error) => watch::report(&service, &watch::end_of(&error), wait),
     }
 }
 
 async fn resume(client: &Client, args: RolloutResumeArgs) -> anyhow::Result<ExitCode> {
     let (service, wait) = (args.service, args.wait);
     let action = v1::RolloutAction::Resume;
-    match turn(client, &service, action, args.reason).await {
+    match send_action(client, &service, action, args.reason).await {
         Ok(_) if wait.detach => {
             output::line(&service)?;
             Ok(ExitCode::SUCCESS)
         }
         Ok(_) => watch::rollout(client, &service, Request::NEWEST, wait).await,
-        Err(error) => watch::tell(&service, &watch::end_of(&error), wait),
+        Err(error) => watch::report(&service, &watch::end_of(&error), wait),
     }
 }
 
-/// Says how a canary goes on, and follows the revision that this leads to.
+/// Promotes or aborts a canary, and follows the resulting revision.
 async fn decide(
     client: &Client,
     args: RolloutResumeArgs,
     action: v1::RolloutAction,
 ) -> anyhow::Result<ExitCode> {
     let (service, wait) = (args.service, args.wait);
-    match turn(client, &service, action, args.reason).await {
+    match send_action(client, &service, action, args.reason).await {
         Ok(_) if wait.detach => {
             output::line(&service)?;
             Ok(ExitCode::SUCCESS)
@@ -81,11 +83,11 @@ async fn decide(
             let request = Request::new(answer.revision, RequestKind::Change);
             watch::rollout(client, &service, request, wait).await
         }
-        Err(error) => watch::tell(&service, &watch::end_of(&error), wait),
+        Err(error) => watch::report(&service, &watch::end_of(&error), wait),
     }
 }
 
-async fn turn(
+async fn send_action(
     client: &Client,
     service: &str,
     action: v1::RolloutAction,
@@ -95,11 +97,11 @@ async fn turn(
         request: request(),
         reference: service.to_owned(),
         action: action.into(),
-        by: me(),
+        by: current_user(),
         why: reason.unwrap_or_default(),
         revision: None,
     };
-    persist(|| {
+    with_retries(|| {
         let (mut control, message) = (client.control.clone(), message.clone());
         async move { control.change_rollout(message).await }
     })
@@ -109,19 +111,19 @@ async fn turn(
 /// A revision in a list.
 #[derive(Serialize, Debug)]
 struct RevisionRow {
-    /// Its number.
+    /// The revision number.
     revision: String,
     /// `current`, `abandoned`, or where the update that leads there stands.
     state: String,
-    /// When, RFC 3339.
+    /// The creation time, in RFC 3339.
     at: String,
-    /// Who.
+    /// The caller that created it.
     by: String,
-    /// Why.
+    /// The recorded reason.
     why: String,
     /// Image.
     image: String,
-    /// What it changed.
+    /// The changes from the previous revision.
     changes: Vec<String>,
 }
 
@@ -148,7 +150,7 @@ async fn history(client: &Client, args: RolloutHistoryArgs) -> anyhow::Result<Ex
     let row = found.ok_or_else(|| {
         let name = &service.spec.name;
         anyhow::anyhow!(
-            "revision {wanted} of service \"{name}\" is not kept; see which are with: skep rollout history \
+            "revision {wanted} of service \"{name}\" is not kept; list the revisions with: skep rollout history \
              {name}"
         )
     })?;

@@ -1,4 +1,4 @@
-//! What lists and inspections show: flat objects with stable lower-case keys.
+//! The rows of `ls` and `inspect` output: flat objects with stable lower-case keys.
 
 use std::collections::BTreeMap;
 
@@ -15,8 +15,10 @@ use skep_proto::time::WallTime;
 use skep_proto::wire::v1;
 
 use super::service::{NetworkNames, typed};
+#[doc(hidden)]
+pub use crate::compat::in_commands_rows::*;
 
-/// A time as RFC 3339 in UTC.
+/// Formats a time as RFC 3339 in UTC.
 pub fn time(at: WallTime) -> String {
     i64::try_from(at.unix_millis())
         .ok()
@@ -24,7 +26,7 @@ pub fn time(at: WallTime) -> String {
         .map_or_else(String::new, |time| time.to_string())
 }
 
-/// A time as Docker's lists have it, by this machine's clock: `2026-01-31 12:00:00 +0000 UTC`.
+/// Formats a time as Docker's lists do, in the local time zone: `2026-01-31 12:00:00 +0000 UTC`.
 pub fn stamp(at: &str) -> String {
     let stamp = |at: Timestamp| {
         let at = at.to_zoned(TimeZone::system());
@@ -33,7 +35,7 @@ pub fn stamp(at: &str) -> String {
     at.parse().map_or_else(|_| String::new(), stamp)
 }
 
-/// How long ago a time was, in one unit: `5 seconds ago`.
+/// Formats a time relative to now, in one unit: `5 seconds ago`.
 pub fn ago(at: &str) -> String {
     let Ok(then) = at.parse::<Timestamp>() else {
         return String::new();
@@ -54,37 +56,37 @@ pub fn ago(at: &str) -> String {
 /// A service in a list.
 #[derive(Serialize, Debug)]
 pub struct ServiceRow {
-    /// Id.
+    /// ID.
     pub id: String,
     /// Name.
     pub name: String,
     /// `replicated`, `global`, `replicated-job` or `global-job`.
     pub mode: String,
-    /// Tasks that run.
+    /// The number of running tasks.
     pub running: u32,
-    /// Tasks that are to run.
+    /// The desired number of tasks.
     pub desired: u32,
-    /// Of a job: tasks that ended well.
+    /// For a job: the number of tasks that have succeeded.
     pub completed: Option<u32>,
-    /// Of a replicated job: tasks that are to end well.
+    /// For a replicated job: the number of tasks that must succeed.
     pub total: Option<u32>,
-    /// Where its update stands, such as `canary`; empty before the first.
+    /// The state of its update, such as `canary`; empty before the first update.
     pub update: String,
     /// Image.
     pub image: String,
-    /// Published ports as Docker writes them.
+    /// Published ports, in Docker's format.
     pub ports: Vec<String>,
     /// The user's labels.
     pub labels: BTreeMap<String, String>,
 }
 
 impl ServiceRow {
-    /// From what a manager answered.
+    /// Converts an entry from a manager.
     ///
     /// # Errors
-    /// When the answer is not understood.
+    /// Fails if the entry is malformed.
     pub fn read(entry: v1::ServiceEntry) -> anyhow::Result<Self> {
-        let service = Service::try_from(entry.service.context("an answer without a service")?)?;
+        let service = Service::try_from(entry.service.context("the response has no service")?)?;
         Ok(Self {
             id: service.id.to_string(),
             name: service.spec.name.clone(),
@@ -105,7 +107,7 @@ impl ServiceRow {
     }
 }
 
-/// A mode by Docker's name.
+/// Returns Docker's name for a service mode.
 pub fn mode(mode: Mode) -> &'static str {
     match mode {
         Mode::Replicated { .. } => "replicated",
@@ -135,7 +137,7 @@ pub fn port(binding: &PortBinding) -> String {
 /// A task in a list.
 #[derive(Serialize, Debug)]
 pub struct TaskRow {
-    /// Id, also of the container.
+    /// The ID of the task and of its container.
     pub id: String,
     /// SERVICE.SLOT
     pub name: String,
@@ -145,39 +147,39 @@ pub struct TaskRow {
     pub slot: String,
     /// Image.
     pub image: String,
-    /// Host name of the node; empty while there is none.
+    /// Host name of the node; empty until the task is scheduled.
     pub node: String,
-    /// Id of the node; empty while there is none.
+    /// ID of the node; empty until the task is scheduled.
     pub node_id: String,
-    /// Where it is to get to.
+    /// The desired state.
     pub desired: String,
-    /// Where it is.
+    /// The current state.
     pub state: String,
-    /// Since when, RFC 3339.
+    /// When it entered that state, in RFC 3339.
     pub since: String,
-    /// What it does or waits for.
+    /// The status message.
     pub message: String,
     /// Why it is not running.
     pub error: String,
-    /// Set once it has ended.
+    /// Set once it has exited.
     pub exit_code: Option<i32>,
-    /// Its first process on its node.
+    /// The PID of its main process on its node.
     pub pid: Option<i32>,
     /// Its addresses.
     pub addresses: Vec<String>,
-    /// It came first in an update that is not promoted yet.
+    /// Whether it is a canary of an update that is not yet promoted.
     pub canary: bool,
-    /// Published ports that are open on its node alone, as Docker writes them.
+    /// Ports published in host mode, in Docker's format.
     pub ports: Vec<String>,
 }
 
 impl TaskRow {
-    /// From what a manager answered.
+    /// Converts an entry from a manager.
     ///
     /// # Errors
-    /// When the answer is not understood.
+    /// Fails if the entry is malformed.
     pub fn read(entry: v1::TaskEntry) -> anyhow::Result<Self> {
-        let task = Task::try_from(entry.task.context("an answer without a task")?)?;
+        let task = Task::try_from(entry.task.context("the response has no task")?)?;
         let spec = entry.spec.map(TaskSpec::try_from).transpose()?;
         let ports = entry.ports.into_iter().map(PortBinding::try_from);
         Ok(Self {
@@ -213,18 +215,18 @@ impl TaskRow {
 /// A node in a list.
 #[derive(Serialize, Debug)]
 pub struct NodeRow {
-    /// Id.
+    /// ID.
     pub id: String,
     /// Host name.
     pub name: String,
-    /// It is the node whose daemon was asked.
+    /// Whether it is the local node.
     #[serde(rename = "self")]
     pub own: bool,
     /// `accepted`
     pub membership: String,
     /// `ready`, `down` or `unknown`.
     pub state: String,
-    /// Why it is so.
+    /// The reason for the state.
     pub message: String,
     /// `active`, `pause` or `drain`.
     pub availability: String,
@@ -232,33 +234,33 @@ pub struct NodeRow {
     pub role: String,
     /// `leader`, `reachable`, `unreachable`; empty for a worker.
     pub manager: String,
-    /// Where other nodes reach it.
+    /// The advertise address.
     pub address: String,
     /// Version of skep.
     pub engine: String,
-    /// Processor time in billionths of a core.
+    /// CPU capacity, in billionths of a core.
     pub nano_cpus: u64,
     /// Memory in bytes.
     pub memory: u64,
     /// Operating system and architecture.
     pub platform: String,
-    /// Tasks that run there.
+    /// The number of running tasks.
     pub running: u32,
-    /// Whether its certificate leads to the cluster's present root: `ready`, `needs rotation` or `unknown`.
+    /// Whether its certificate chains to the cluster's current root CA: `ready`, `needs rotation` or `unknown`.
     pub tls: &'static str,
     /// The user's labels.
     pub labels: BTreeMap<String, String>,
-    /// The daemon's labels.
+    /// The engine labels.
     pub engine_labels: BTreeMap<String, String>,
 }
 
 impl NodeRow {
-    /// From what a manager answered.
+    /// Converts an entry from a manager.
     ///
     /// # Errors
-    /// When the answer is not understood.
+    /// Fails if the entry is malformed.
     pub fn read(entry: v1::NodeEntry) -> anyhow::Result<Self> {
-        let node = Node::try_from(entry.node.context("an answer without a node")?)?;
+        let node = Node::try_from(entry.node.context("the response has no node")?)?;
         let manager = match (node.manages(), entry.leader, entry.reachable) {
             (false, ..) => "",
             (true, true, _) => "leader",
@@ -296,7 +298,7 @@ impl NodeRow {
 /// A network in a list.
 #[derive(Serialize, Debug)]
 pub struct NetworkRow {
-    /// Id.
+    /// ID.
     pub id: String,
     /// Name.
     pub name: String,
@@ -304,19 +306,19 @@ pub struct NetworkRow {
     pub driver: String,
     /// `swarm`
     pub scope: String,
-    /// Range.
+    /// The subnet, in CIDR format.
     pub subnet: String,
-    /// Address kept for the gateway.
+    /// The address reserved for the gateway.
     pub gateway: String,
     /// VXLAN network identifier.
     pub vni: u32,
-    /// When it was made, RFC 3339.
+    /// The creation time, in RFC 3339.
     pub created: String,
-    /// No way out through the host.
+    /// Whether external access is blocked.
     pub internal: bool,
-    /// The network of published ports.
+    /// Whether it is the ingress network, which carries published ports.
     pub ingress: bool,
-    /// Addresses in use.
+    /// The number of addresses in use.
     pub addresses: u32,
     /// Names of the services on it.
     pub services: Vec<String>,
@@ -325,12 +327,12 @@ pub struct NetworkRow {
 }
 
 impl NetworkRow {
-    /// From what a manager answered.
+    /// Converts an entry from a manager.
     ///
     /// # Errors
-    /// When the answer is not understood.
+    /// Fails if the entry is malformed.
     pub fn read(entry: v1::NetworkEntry) -> anyhow::Result<Self> {
-        let network = Network::try_from(entry.network.context("an answer without a network")?)?;
+        let network = Network::try_from(entry.network.context("the response has no network")?)?;
         Ok(Self {
             id: network.id.to_string(),
             name: network.spec.name,
@@ -349,43 +351,43 @@ impl NetworkRow {
     }
 }
 
-/// A service in full.
+/// The details of a service, for `inspect`.
 #[derive(Serialize, Debug)]
-pub struct ServiceSheet {
-    /// What a list shows of it.
+pub struct ServiceDetails {
+    /// The fields that lists show.
     #[serde(flatten)]
     pub row: ServiceRow,
-    /// Log index of its last change.
+    /// The Raft log index of its last change.
     pub version: u64,
-    /// Number of its spec.
+    /// The revision of its spec.
     pub revision: u64,
-    /// When it was made, RFC 3339.
+    /// The creation time, in RFC 3339.
     pub created: String,
     /// When its spec last changed, RFC 3339.
     pub updated: String,
-    /// What its last update does, or why it does not go on.
+    /// The status message of its last update.
     pub update_message: String,
-    /// How many tasks were asked for.
+    /// The requested number of replicas.
     pub replicas: u32,
     /// The digest that every replica runs.
     pub digest: Option<String>,
-    /// The options that make it, where they are not the default: `env A=1`.
+    /// Its non-default options, in command-line form: `env A=1`.
     pub options: Vec<String>,
-    /// Its virtual addresses by network.
+    /// Its VIPs by network.
     pub vips: BTreeMap<String, String>,
 }
 
-impl ServiceSheet {
-    /// From what a manager answered; networks are called by `names`.
+impl ServiceDetails {
+    /// Converts an entry from a manager, with network names from `names`.
     ///
     /// # Errors
-    /// When the answer is not understood.
+    /// Fails if the entry is malformed.
     pub fn read(entry: v1::ServiceEntry, names: &NetworkNames) -> anyhow::Result<Self> {
         let service = Service::try_from(
             entry
                 .service
                 .clone()
-                .context("an answer without a service")?,
+                .context("the response has no service")?,
         )?;
         let spec = &service.spec;
         Ok(Self {

@@ -1,4 +1,6 @@
-//! `skep completion` and `skep man`: what a shell and `man` know of skep, from the grammar that is parsed.
+//! `skep completion` and `skep man`: completion scripts and manual pages, generated from the clap grammar.
+
+pub mod args;
 
 use std::fs;
 use std::io::{self, Write};
@@ -10,23 +12,23 @@ use clap::CommandFactory;
 use clap_complete::{generate, shells};
 
 use crate::args::Cli;
-use crate::args::shell::{CompletionArgs, ManArgs, Shell};
+use args::{CompletionArgs, ManArgs, Shell};
 
-/// The program's name, as it is typed.
+/// The program name.
 const NAME: &str = "skep";
 
-/// Prints the script for a shell.
+/// Prints the completion script for a shell.
 ///
 /// # Errors
-/// What the system says when it cannot write.
+/// Fails if the output cannot be written.
 pub fn complete(args: CompletionArgs) -> anyhow::Result<ExitCode> {
     print(&script(args.shell))
 }
 
-/// Prints skep's manual page, or writes those of all commands.
+/// Prints skep's manual page, or writes the pages of all commands.
 ///
 /// # Errors
-/// Names the file that cannot be written.
+/// Fails if a page cannot be written.
 pub fn manual(args: &ManArgs) -> anyhow::Result<ExitCode> {
     let Some(directory) = &args.dir else {
         let mut page = Vec::new();
@@ -53,12 +55,12 @@ fn script(shell: Shell) -> Vec<u8> {
 /// Writes `skep.1`, `skep-service.1`, `skep-service-update.1` and so on.
 fn pages(directory: &Path) -> anyhow::Result<()> {
     fs::create_dir_all(directory)
-        .with_context(|| format!("cannot make {}", directory.display()))?;
+        .with_context(|| format!("cannot create {}", directory.display()))?;
     clap_mangen::generate_to(Cli::command(), directory)
         .with_context(|| format!("cannot write manual pages into {}", directory.display()))
 }
 
-/// A reader that has gone away is no error.
+/// Writes to standard output, ignoring a broken pipe.
 fn print(text: &[u8]) -> anyhow::Result<ExitCode> {
     match io::stdout().lock().write_all(text) {
         Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(error.into()),

@@ -1,8 +1,10 @@
 //! `skep swarm`.
 
+pub mod args;
 mod backup;
 mod ca;
-mod door;
+mod listen_addr;
+pub mod listen_args;
 mod unlock;
 
 use std::net::{IpAddr, SocketAddr};
@@ -15,20 +17,20 @@ use skep_proto::ids::NodeId;
 use skep_proto::node::Availability;
 use skep_proto::wire::{self, v1};
 
-use super::client::{Client, persist, request, said};
-use super::labels;
-use crate::args::swarm::{
+use super::client::{Client, request, said, with_retries};
+use super::objects::labels;
+use crate::check::warning;
+use crate::output;
+use args::{
     AvailabilityArg, ClusterArgs, InitArgs, JoinArgs, JoinTokenArgs, LeaveArgs, RoleArg,
     SwarmCommand,
 };
-use crate::check::warning;
-use crate::output;
-use door::CONTROL_PORT;
+use listen_addr::CONTROL_PORT;
 
-/// Does what `skep swarm …` says.
+/// Runs a `skep swarm` command.
 ///
 /// # Errors
-/// What the user is to read.
+/// Returns an error to show to the user.
 pub async fn run(client: &Client, command: SwarmCommand) -> anyhow::Result<ExitCode> {
     match command {
         SwarmCommand::Init(args) => init(client, args).await,
@@ -49,13 +51,13 @@ fn available(typed: AvailabilityArg) -> i32 {
     v1::Availability::from(Availability::from(typed)).into()
 }
 
-/// What a new cluster begins with.
+/// Returns the initial settings of a new cluster.
 fn settings(args: &InitArgs) -> ClusterSpec {
     let usual = ClusterSpec::default();
     let heartbeat = args.heartbeat_period.unwrap_or(usual.heartbeat);
     ClusterSpec {
         heartbeat,
-        // As in Docker, whose users say 5s and nothing of this.
+        // At least three heartbeats, as in Docker, whose users set only the period (such as 5s).
         down_after: usual.down_after.max(heartbeat.saturating_mul(3)),
         task_history: args.task_history_limit.unwrap_or(usual.task_history),
         certificate_expiry: args.cert_expiry.unwrap_or(usual.certificate_expiry),
@@ -67,8 +69,8 @@ fn settings(args: &InitArgs) -> ClusterSpec {
 }
 
 async fn init(client: &Client, args: InitArgs) -> anyhow::Result<ExitCode> {
-    let (advertise, listen) = door::read(&args.door)?;
-    // A manager that goes on alone listens where it did: only a port that was typed is held against that.
+    let (advertise, listen) = listen_addr::read(&args.door)?;
+    // With `--force-new-cluster` the manager keeps its listen address; only an explicit port is checked against it.
     let place = args.door.advertise_addr.as_ref();
     let is_typed = place.is_some_and(|place| place.port.is_some());
     let listen = Some(listen).filter(|_| is_typed || !args.force_new_cluster);
@@ -88,19 +90,18 @@ async fn init(client: &Client, args: InitArgs) -> anyhow::Result<ExitCode> {
         .map_err(|status| said(&status))?;
     let answer = answer.into_inner();
     if args.force_new_cluster {
-        return backup::alone(&answer);
+        return backup::report_recovered(&answer);
     }
     let node = wire::id::<NodeId>(&answer.node, "node")?;
     let manager = SocketAddr::try_from(answer.advertise.unwrap_or_default())?;
     output::line(&format!(
-        "Swarm initialized: this node ({node}) is now a manager.\n\n\
-         To add a worker to this swarm, run on another machine:\n\n    \
-         skep swarm join --token {} {manager}\n\n\
-         To add a manager, run 'skep swarm join-token manager' and follow what it prints.",
+        "Swarm initialized: this node ({node}) is now a manager.\n\nTo add a worker to this swarm, run on another \
+         machine:\n\n    skep swarm join --token {} {manager}\n\nTo add a manager, run 'skep swarm join-token \
+         manager' and follow the instructions.",
         answer.worker_token
     ))?;
     if args.autolock {
-        unlock::tell(&answer.unlock_key)?;
+        unlock::print_key(&answer.unlock_key)?;
     }
     warn_of_firewall(Some((manager.port(), args.data_path_port)));
     Ok(ExitCode::SUCCESS)
@@ -112,7 +113,7 @@ fn warn_of_firewall(ports: Option<(u16, u16)>) {
     }
 }
 
-/// Addresses of `text`, which is HOST or HOST:PORT.
+/// Resolves `HOST` or `HOST:PORT` to socket addresses.
 async fn resolve(text: &str) -> anyhow::Result<Vec<SocketAddr>> {
     let named = if let Ok(ip) = text.parse::<IpAddr>() {
         SocketAddr::new(ip, CONTROL_PORT).to_string()
@@ -135,7 +136,7 @@ async fn join(client: &Client, args: JoinArgs) -> anyhow::Result<ExitCode> {
     for remote in &args.remotes {
         managers.extend(resolve(remote).await?.into_iter().map(v1::Address::from));
     }
-    let (advertise, listen) = door::read(&args.door)?;
+    let (advertise, listen) = listen_addr::read(&args.door)?;
     let message = v1::JoinClusterRequest {
         token: args.token,
         managers,
@@ -155,7 +156,7 @@ async fn join(client: &Client, args: JoinArgs) -> anyhow::Result<ExitCode> {
         _ => "worker",
     };
     output::line(&format!("This node joined a swarm as a {role}."))?;
-    // The port for packets is the cluster's, which is not known here.
+    // The data path port is a cluster setting, which is not known here.
     warn_of_firewall(None);
     Ok(ExitCode::SUCCESS)
 }
@@ -174,7 +175,7 @@ async fn join_token(client: &Client, args: JoinTokenArgs) -> anyhow::Result<Exit
         request: request(),
         rotate,
     };
-    let answer = persist(|| {
+    let answer = with_retries(|| {
         let (mut control, message) = (client.control.clone(), message.clone());
         async move { control.join_tokens(message).await }
     })
@@ -189,7 +190,7 @@ async fn join_token(client: &Client, args: JoinTokenArgs) -> anyhow::Result<Exit
     }
     if args.rotate {
         output::line(&format!(
-            "The {name} token was made anew; the old one is worth nothing now.\n"
+            "The {name} token was rotated; the old one no longer works.\n"
         ))?;
     }
     let manager = answer.managers.into_iter().next().unwrap_or_default();
@@ -201,7 +202,7 @@ async fn join_token(client: &Client, args: JoinTokenArgs) -> anyhow::Result<Exit
     Ok(ExitCode::SUCCESS)
 }
 
-/// Changes settings of the whole cluster.
+/// Updates the cluster settings.
 async fn update(client: &Client, args: ClusterArgs) -> anyhow::Result<ExitCode> {
     let millis = |duration: Option<Duration>| {
         duration.map(|it| u64::try_from(it.as_millis()).unwrap_or(u64::MAX))
@@ -215,14 +216,14 @@ async fn update(client: &Client, args: ClusterArgs) -> anyhow::Result<ExitCode> 
         certificate_expiry_ms: millis(args.cert_expiry),
         autolock: args.autolock,
     };
-    let cluster = persist(|| {
+    let cluster = with_retries(|| {
         let (mut control, message) = (client.control.clone(), message.clone());
         async move { control.update_cluster(message).await }
     })
     .await?;
     output::line("Swarm updated.")?;
     if let Some(asked) = args.autolock {
-        unlock::turned(client, asked, cluster.autolock).await?;
+        unlock::report_autolock(client, asked, cluster.autolock).await?;
     }
     Ok(ExitCode::SUCCESS)
 }

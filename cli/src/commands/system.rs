@@ -1,15 +1,17 @@
 //! `skep system`.
 
+pub mod args;
+
 use std::process::ExitCode;
 
 use super::client::Client;
 use super::{events, machine};
-use crate::args::system::SystemCommand;
+use args::SystemCommand;
 
-/// Does what `skep system …` says.
+/// Runs a `skep system` command.
 ///
 /// # Errors
-/// What the user is to read.
+/// Returns an error to show to the user.
 pub async fn run(client: &Client, command: SystemCommand) -> anyhow::Result<ExitCode> {
     match command {
         SystemCommand::Events(args) => events::run(client, args).await,

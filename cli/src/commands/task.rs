@@ -7,23 +7,23 @@ use skep_proto::limits::TASK_PAGE;
 use skep_proto::wire::v1;
 use tonic::{Response, Status};
 
-use super::client::{Client, persist};
+use super::client::{Client, with_retries};
 use super::rows::{TaskRow, ago};
+use super::service::args::TaskCommand;
 use super::{docker, exec, logs, why};
-use crate::args::service::TaskCommand;
-use crate::args::{InspectArgs, ListArgs};
-use crate::output::{self, Column, Shown};
+use crate::args::objects::{InspectArgs, ListArgs};
+use crate::output::{self, Column, ListLayout};
 
-/// Does what `skep task …` says.
+/// Runs a `skep task` command.
 ///
 /// # Errors
-/// What the user is to read.
+/// Returns an error to show to the user.
 pub async fn run(client: &Client, command: TaskCommand) -> anyhow::Result<ExitCode> {
     match command {
         TaskCommand::Ls(args) => list(client, v1::ListTasksRequest::default(), &args).await,
         TaskCommand::Inspect(args) => inspect(client, args).await,
-        TaskCommand::Logs(args) => logs::run(client, args, logs::Of::Tasks).await,
-        TaskCommand::Exec(args) => exec::run(client, args, exec::Place::Cluster).await,
+        TaskCommand::Logs(args) => logs::run(client, args, logs::LogTarget::Tasks).await,
+        TaskCommand::Exec(args) => exec::run(client, args, exec::ExecScope::Cluster).await,
         TaskCommand::Why(args) => why::run(client, args).await,
     }
 }
@@ -42,10 +42,10 @@ const COLUMNS: &[Column<TaskRow>] = &[
     ("PORTS", |row, _| output::ports::joined(&row.ports)),
 ];
 
-/// To a program an error is an error alone.
+/// In templates, the error field holds only the error, never a note.
 const FIELDS: &[Column<TaskRow>] = &[("ERROR", |row, width| width.reason(&row.error))];
 
-/// Why it does not run, or what its user is to know while it does, such as that its volume is a new and empty one.
+/// Returns the task's error or, while it runs, its status message, such as that its volume is new and empty.
 fn note(row: &TaskRow) -> &str {
     let runs = row.state == "running" && row.desired == "running";
     match row.error.as_str() {
@@ -54,7 +54,7 @@ fn note(row: &TaskRow) -> &str {
     }
 }
 
-/// The word as lists show it.
+/// Capitalizes a word for a list.
 pub fn capital(word: &str) -> String {
     let mut letters = word.chars();
     letters.next().map_or_else(String::new, |first| {
@@ -107,22 +107,22 @@ fn rows(list: v1::ListTasksAnswer) -> anyhow::Result<Vec<TaskRow>> {
     rows.collect()
 }
 
-/// Prints the tasks that `filter` lets through, newest attempt of a slot first.
+/// Prints the tasks that match `filter`, with each slot's newest task first.
 ///
 /// # Errors
-/// What the user is to read.
+/// Returns an error to show to the user.
 pub async fn list(
     client: &Client,
     filter: v1::ListTasksRequest,
     args: &ListArgs,
 ) -> anyhow::Result<ExitCode> {
-    let mut rows = rows(persist(|| fetch(client, filter.clone())).await?)?;
+    let mut rows = rows(with_retries(|| fetch(client, filter.clone())).await?)?;
     rows.sort_by_cached_key(|row| {
         let number: u32 = row.slot.parse().unwrap_or(u32::MAX);
         let newest_first = std::cmp::Reverse(row.since.clone());
         (row.service.clone(), number, row.slot.clone(), newest_first)
     });
-    let shown = Shown {
+    let shown = ListLayout {
         columns: COLUMNS,
         fields: FIELDS,
     };
@@ -137,7 +137,7 @@ async fn inspect(client: &Client, args: InspectArgs) -> anyhow::Result<ExitCode>
             reference,
             read: None,
         };
-        let entry = persist(|| {
+        let entry = with_retries(|| {
             let (mut control, message) = (client.control.clone(), message.clone());
             async move { control.get_task(message).await }
         })

@@ -1,5 +1,7 @@
 //! `skep token`.
 
+pub mod args;
+
 use std::collections::BTreeSet;
 use std::fs::OpenOptions;
 use std::io::Write;
@@ -14,22 +16,22 @@ use skep_proto::channel::AccessToken;
 use skep_proto::ids::TokenId;
 use skep_proto::level::Feature;
 use skep_proto::time::WallTime;
-use skep_proto::token::{DeployBounds, Token, TokenRole, TokenSpec, secret_digest};
+use skep_proto::token::{DeployScope, Token, TokenRole, TokenSpec, secret_digest};
 use skep_proto::validate;
 use skep_proto::wire::{self, WireId, v1};
 
-use super::client::{Client, cluster_knows, persist, request};
+use super::client::{Client, request, require_cluster_feature, with_retries};
 use super::docker::time as docker_time;
-use super::for_each;
+use super::objects::for_each;
 use super::rows::{ago, time};
-use crate::args::token::{CreateArgs, Lasts, RoleWord, TokenCommand};
-use crate::args::{InspectArgs, ListArgs, RemoveArgs};
+use crate::args::objects::{InspectArgs, ListArgs, RemoveArgs};
 use crate::output::{self, Column};
+use args::{CreateArgs, TokenCommand, TokenLifetime, TokenRoleArg};
 
-/// Does what `skep token …` says.
+/// Runs a `skep token` command.
 ///
 /// # Errors
-/// What the user is to read.
+/// Returns an error to show to the user.
 pub async fn run(client: &Client, command: TokenCommand) -> anyhow::Result<ExitCode> {
     match command {
         TokenCommand::Create(args) => create(client, args).await,
@@ -40,21 +42,21 @@ pub async fn run(client: &Client, command: TokenCommand) -> anyhow::Result<ExitC
 }
 
 fn spec(args: &CreateArgs) -> anyhow::Result<TokenSpec> {
-    let bounds = DeployBounds {
+    let bounds = DeployScope {
         services: args.service.iter().cloned().collect::<BTreeSet<_>>(),
         images: args.image.clone(),
         replicas: args.replicas,
         jobs: args.before_update,
     };
     let role = match args.role {
-        RoleWord::Deploy => TokenRole::Deploy(bounds),
-        _ if bounds != DeployBounds::default() => {
+        TokenRoleArg::Deploy => TokenRole::Deploy(bounds),
+        _ if bounds != DeployScope::default() => {
             bail!(
-                "--service, --image, --replicas and --before-update say how far a deploy token goes; add --role deploy"
+                "--service, --image, --replicas and --before-update apply only to a deploy token; add --role deploy"
             )
         }
-        RoleWord::Admin => TokenRole::Admin,
-        RoleWord::Read => TokenRole::Read,
+        TokenRoleArg::Admin => TokenRole::Admin,
+        TokenRoleArg::Read => TokenRole::Read,
     };
     let name = args.name.clone();
     let spec = TokenSpec { name, role };
@@ -62,11 +64,11 @@ fn spec(args: &CreateArgs) -> anyhow::Result<TokenSpec> {
     Ok(spec)
 }
 
-/// The secret is drawn here and goes nowhere but to whoever asked: the cluster is told its digest.
+/// Creates a token. The secret is generated here and shown only to the user; the cluster gets its digest.
 async fn create(client: &Client, args: CreateArgs) -> anyhow::Result<ExitCode> {
     let spec = spec(&args)?;
     if args.before_update {
-        cluster_knows(client, Feature::JobsBefore).await?;
+        require_cluster_feature(client, Feature::JobsBefore).await?;
     }
     let (id, secret) = (TokenId::new(rand::random()), rand::random::<[u8; 32]>());
     let message = v1::CreateTokenRequest {
@@ -75,11 +77,11 @@ async fn create(client: &Client, args: CreateArgs) -> anyhow::Result<ExitCode> {
         digest: secret_digest(&secret).0.to_vec(),
         spec: Some((&spec).into()),
         lasts_ms: match args.expires.unwrap_or_default() {
-            Lasts::For(lasts) => Some(wire::millis(lasts)),
-            Lasts::Always => None,
+            TokenLifetime::For(lasts) => Some(wire::millis(lasts)),
+            TokenLifetime::Always => None,
         },
     };
-    let answer = persist(|| {
+    let answer = with_retries(|| {
         let (mut tokens, message) = (client.tokens.clone(), message.clone());
         async move { tokens.create_token(message).await }
     })
@@ -95,7 +97,7 @@ async fn create(client: &Client, args: CreateArgs) -> anyhow::Result<ExitCode> {
             "FILE".to_owned()
         }
         Some(path) => {
-            keep(path, &token)?;
+            write_token(path, &token)?;
             path.display().to_string()
         }
     };
@@ -104,15 +106,15 @@ async fn create(client: &Client, args: CreateArgs) -> anyhow::Result<ExitCode> {
         format!("until {}", time(at))
     });
     output::notice(&format!(
-        "Token \"{}\" is valid {until}. It is not shown again. Where it is to be used:\n\n    \
-         skep context create NAME --host tcp://{} --token {file}",
+        "Token \"{}\" is valid {until}. It is not shown again. To use it, run on the client machine:\n\n    skep \
+         context create NAME --host tcp://{} --token {file}",
         spec.name,
         answer.managers.join(",")
     ));
     Ok(ExitCode::SUCCESS)
 }
 
-fn keep(path: &Path, token: &AccessToken) -> anyhow::Result<()> {
+fn write_token(path: &Path, token: &AccessToken) -> anyhow::Result<()> {
     let mut options = OpenOptions::new();
     let file = options.write(true).create_new(true).mode(0o600).open(path);
     let written = file.and_then(|mut file| {
@@ -121,7 +123,7 @@ fn keep(path: &Path, token: &AccessToken) -> anyhow::Result<()> {
     });
     written.with_context(|| {
         format!(
-            "cannot write {}; the token was made and is lost: remove it with skep token rm",
+            "cannot write {}; the token was created but its secret is lost: remove it with skep token rm",
             path.display()
         )
     })
@@ -134,25 +136,25 @@ struct TokenRow {
     name: String,
     /// `admin`, `read` or `deploy`.
     role: &'static str,
-    /// Names of services; empty but for a deploy token.
+    /// The services that a deploy token may update; empty for other roles.
     services: Vec<String>,
-    /// Patterns.
+    /// The allowed image patterns.
     images: Vec<String>,
-    /// As MIN..MAX.
+    /// The allowed replica counts, as `MIN..MAX`.
     replicas: Option<String>,
-    /// Whether it may run jobs before updates.
+    /// Whether it may run `--before-update` jobs.
     before_update: bool,
     created: String,
-    /// Who made it.
+    /// The caller that created it.
     by: String,
-    /// Absent: never.
+    /// `None` if it never expires.
     expires: Option<String>,
     expired: bool,
 }
 
 impl TokenRow {
     fn of(token: &Token) -> Self {
-        let none = DeployBounds::default();
+        let none = DeployScope::default();
         let bounds = match &token.spec.role {
             TokenRole::Deploy(bounds) => bounds,
             TokenRole::Admin | TokenRole::Read => &none,
@@ -190,7 +192,7 @@ const COLUMNS: &[Column<TokenRow>] = &[
 ];
 
 async fn ls(client: &Client, args: ListArgs) -> anyhow::Result<ExitCode> {
-    let answer = persist(|| {
+    let answer = with_retries(|| {
         let mut tokens = client.tokens.clone();
         async move { tokens.list_tokens(v1::ListTokensRequest {}).await }
     })
@@ -210,21 +212,21 @@ async fn inspect(client: &Client, args: InspectArgs) -> anyhow::Result<ExitCode>
         let message = v1::GetTokenRequest {
             reference: reference.clone(),
         };
-        let token = persist(|| {
+        let token = with_retries(|| {
             let (mut tokens, message) = (client.tokens.clone(), message.clone());
             async move { tokens.get_token(message).await }
         })
         .await?;
         let token = Token::try_from(token)?;
         let row = TokenRow::of(&token);
-        sheets.push(sheet(&token, &row));
+        sheets.push(details(&token, &row));
         rows.push(row);
     }
     output::inspected(&rows, &sheets, form)?;
     Ok(ExitCode::SUCCESS)
 }
 
-fn sheet(token: &Token, row: &TokenRow) -> Value {
+fn details(token: &Token, row: &TokenRow) -> Value {
     json!({
         "ID": row.id,
         "Version": { "Index": token.version },
@@ -249,7 +251,7 @@ async fn rm(client: &Client, args: RemoveArgs) -> anyhow::Result<ExitCode> {
             request: request(),
             reference: reference.clone(),
         };
-        persist(|| {
+        with_retries(|| {
             let (mut tokens, message) = (client.tokens.clone(), message.clone());
             async move { tokens.remove_token(message).await }
         })

@@ -1,4 +1,4 @@
-//! `skep system df --verbose`: what each image, container and volume of this node takes.
+//! `skep system df --verbose`: the disk usage of each image, container and volume of this node.
 
 use std::process::ExitCode;
 
@@ -10,7 +10,7 @@ use skep_proto::wire::{self, v1};
 
 use super::client::{Client, said};
 use super::rows::{ago, time};
-use crate::args::ListArgs;
+use crate::args::objects::ListArgs;
 use crate::output::size::decimal;
 use crate::output::{self, Column, Format};
 
@@ -19,9 +19,9 @@ struct ImageUsage {
     name: String,
     id: String,
     created: String,
-    /// Bytes of its blobs; some may be of others too.
+    /// The size of its blobs in bytes; some may be shared with other images.
     size: u64,
-    /// Containers of it on this node.
+    /// The number of containers on this node that use it.
     containers: usize,
 }
 
@@ -37,7 +37,7 @@ const IMAGES: &[Column<ImageUsage>] = &[
 struct ContainerUsage {
     id: String,
     image: String,
-    /// Bytes that it wrote, and its log.
+    /// The size of its writable layer and log, in bytes.
     size: u64,
     created: String,
     name: String,
@@ -54,7 +54,7 @@ const CONTAINERS: &[Column<ContainerUsage>] = &[
 #[derive(Serialize, Debug)]
 struct VolumeUsage {
     name: String,
-    /// Tasks that use it.
+    /// The number of tasks that use it.
     links: usize,
     size: u64,
 }
@@ -65,17 +65,17 @@ const VOLUMES: &[Column<VolumeUsage>] = &[
     ("SIZE", |row, _| decimal(row.size)),
 ];
 
-/// Shows what each thing that this node stores takes.
+/// Prints the disk usage of each object on this node.
 ///
 /// # Errors
-/// What the user is to read.
+/// Returns an error to show to the user.
 pub(super) async fn show(
     client: &Client,
     stored: &v1::StoredAnswer,
     args: &ListArgs,
 ) -> anyhow::Result<ExitCode> {
     if args.quiet || !args.filter.is_empty() {
-        bail!("--verbose shows three tables: neither --quiet nor --filter goes with it");
+        bail!("--verbose shows three tables and cannot be combined with --quiet or --filter");
     }
     let containers = containers(client, stored).await?;
     let images = images(client, &containers).await?;
@@ -93,7 +93,7 @@ pub(super) async fn show(
             output::line("\nLocal Volumes space usage:\n")?;
             output::list(&volumes, VOLUMES, |row| &row.name, args)?;
         }
-        _ => bail!("--verbose shows three tables: --format can be table or json with it"),
+        _ => bail!("--verbose shows three tables: --format must be table or json"),
     }
     Ok(ExitCode::SUCCESS)
 }

@@ -1,5 +1,7 @@
 //! `skep volume`.
 
+pub mod args;
+
 use std::collections::BTreeMap;
 use std::io::{IsTerminal, Write};
 use std::process::ExitCode;
@@ -11,16 +13,16 @@ use skep_proto::validate;
 use skep_proto::wire::v1;
 
 use super::client::{Client, said};
+use super::objects::{for_each, labels};
 use super::rows::time;
-use super::{for_each, labels};
-use crate::args::volume::{CreateArgs, PruneArgs, RmArgs, VolumeCommand};
-use crate::args::{InspectArgs, ListArgs};
+use crate::args::objects::{InspectArgs, ListArgs};
 use crate::output::{self, Column};
+use args::{CreateArgs, PruneArgs, RmArgs, VolumeCommand};
 
-/// Does what `skep volume …` says.
+/// Runs a `skep volume` command.
 ///
 /// # Errors
-/// What the user is to read.
+/// Returns an error to show to the user.
 pub async fn run(client: &Client, command: VolumeCommand) -> anyhow::Result<ExitCode> {
     match command {
         VolumeCommand::Create(args) => create(client, args).await,
@@ -37,7 +39,7 @@ struct VolumeRow {
     name: String,
     /// `local`
     driver: String,
-    /// `local`: it is its node's.
+    /// `local`: a volume belongs to one node.
     scope: String,
     mountpoint: String,
     node: String,
@@ -46,7 +48,7 @@ struct VolumeRow {
     created: String,
     /// Names of the tasks that use it.
     users: Vec<String>,
-    /// Nothing uses it.
+    /// Whether it is unused.
     dangling: bool,
 }
 
@@ -66,7 +68,7 @@ impl VolumeRow {
         }
     }
 
-    /// As Docker shows it.
+    /// Returns it in the format of Docker's API.
     fn sheet(&self) -> Value {
         json!({
             "CreatedAt": self.created,
@@ -150,7 +152,7 @@ async fn rm(client: &Client, args: RmArgs) -> anyhow::Result<ExitCode> {
 async fn prune(client: &Client, args: PruneArgs) -> anyhow::Result<ExitCode> {
     let filters = args.filter.iter().map(|text| LabelFilter::read(text));
     let filters = filters.collect::<anyhow::Result<Vec<_>>>()?;
-    if !args.force && !agreed(args.all)? {
+    if !args.force && !confirm(args.all)? {
         return Ok(ExitCode::SUCCESS);
     }
     let which = |row: &VolumeRow| {
@@ -162,10 +164,10 @@ async fn prune(client: &Client, args: PruneArgs) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Removes the volumes without a name that nothing uses; gives the names of those that are gone.
+/// Removes unused anonymous volumes, and returns their names.
 ///
 /// # Errors
-/// What the user is to read.
+/// Returns an error to show to the user.
 pub async fn prune_anonymous(client: &Client) -> anyhow::Result<Vec<String>> {
     prune_those(client, |row| row.labels.contains_key(ANONYMOUS)).await
 }
@@ -184,29 +186,32 @@ async fn prune_those(
                 output::line(&row.name)?;
                 gone.push(row.name);
             }
-            // A task took it meanwhile, or it went with one.
-            Err(status) => output::notice(&format!("{} stays: {}", row.name, status.message())),
+            // A task has started to use it meanwhile, or it was removed with its task.
+            Err(status) => output::notice(&format!(
+                "{} was not removed: {}",
+                row.name,
+                status.message()
+            )),
         }
     }
     Ok(gone)
 }
 
-/// The label of a volume without a name; Docker's.
+/// Docker's label for an anonymous volume.
 const ANONYMOUS: &str = "com.docker.volume.anonymous";
 
-/// Asks a person; whoever is none has to say --force.
-fn agreed(every: bool) -> anyhow::Result<bool> {
+/// Prompts for confirmation. Fails without a terminal, where `--force` is required.
+fn confirm(every: bool) -> anyhow::Result<bool> {
     let stdin = std::io::stdin();
     anyhow::ensure!(
         stdin.is_terminal(),
-        "this removes volumes with their content; say --force where nobody can be asked"
+        "this removes volumes with their data; without a terminal to confirm on, use --force"
     );
     let which = if every { "all" } else { "all anonymous" };
     let mut prompt = std::io::stderr();
     write!(
         prompt,
-        "This removes {which} volumes of this node that nothing uses, with their content. \
-         Are you sure? [y/N] "
+        "This removes {which} volumes of this node that are unused, with their data. Are you sure? [y/N] "
     )?;
     prompt.flush()?;
     let mut answer = String::new();

@@ -5,13 +5,15 @@ use std::time::Instant;
 
 use anyhow::bail;
 use serde::Serialize;
-use skep_deploy::rollout::End;
+use skep_deploy::rollout::RolloutResult;
 use skep_proto::rollout::{OutcomeState, Request};
 use tonic::Code;
 
-use super::client::{Client, Refusal};
+use super::client::{Client, RpcError};
 use super::follow::{Snapshot, follow};
-use crate::args::service::{OutputArg, WaitArgs};
+use super::service::args::{OutputArg, WaitArgs};
+#[doc(hidden)]
+pub use crate::compat::in_commands_watch::*;
 use crate::output::progress::Progress;
 
 /// As [`rollout`], for a service that was created or scaled: it also fails when another program holds one of its ports.
@@ -28,7 +30,7 @@ pub async fn until_converged(
     let end = watch.run(client, service, request).await?;
     let problems = watch.problems.join("; ");
     watch.finish(service, &end)?;
-    if end == End::Converged && !problems.is_empty() {
+    if end == RolloutResult::Converged && !problems.is_empty() {
         bail!("{problems}");
     }
     Ok(ExitCode::from(end.code()))
@@ -51,14 +53,16 @@ pub async fn rollout(
     Ok(ExitCode::from(end.code()))
 }
 
-/// What a call that failed means for a rollout.
-pub fn end_of(error: &anyhow::Error) -> End {
+/// Converts the error of a failed call into a rollout result.
+pub fn end_of(error: &anyhow::Error) -> RolloutResult {
     let text = format!("{error:#}");
-    match error.downcast_ref::<Refusal>().map(|it| it.code) {
-        Some(Code::Unavailable | Code::DeadlineExceeded | Code::Unknown) => End::NoAnswer(text),
-        // Of two who changed the same revision, one came first.
-        Some(Code::Aborted) => End::Superseded(text),
-        _ => End::Refused(text),
+    match error.downcast_ref::<RpcError>().map(|it| it.code) {
+        Some(Code::Unavailable | Code::DeadlineExceeded | Code::Unknown) => {
+            RolloutResult::NoAnswer(text)
+        }
+        // A concurrent update of the same revision came first.
+        Some(Code::Aborted) => RolloutResult::Superseded(text),
+        _ => RolloutResult::Refused(text),
     }
 }
 
@@ -89,7 +93,7 @@ impl Watch {
         client: &Client,
         service: &str,
         request: Request,
-    ) -> anyhow::Result<End> {
+    ) -> anyhow::Result<RolloutResult> {
         let deadline = self
             .wait
             .timeout
@@ -106,22 +110,24 @@ impl Watch {
         self.progress
             .show(count(done), count(wanted), &snapshot.slots, verifies);
         if self.wait.output == Some(OutputArg::Json) && !self.wait.quiet {
-            say(&Event::of(snapshot))?;
+            print_json(&Event::of(snapshot))?;
         }
         Ok(())
     }
 
-    fn finish(self, service: &str, end: &End) -> anyhow::Result<()> {
+    fn finish(self, service: &str, end: &RolloutResult) -> anyhow::Result<()> {
         if self.wait.output == Some(OutputArg::Json) {
-            return tell_json(service, end);
+            return report_json(service, end);
         }
         let text = end.text();
         let text = match end {
-            End::Converged if self.problems.is_empty() => format!("verify: {text}"),
-            End::Converged => "verify: Service runs, but cannot be reached everywhere".to_owned(),
+            RolloutResult::Converged if self.problems.is_empty() => format!("verify: {text}"),
+            RolloutResult::Converged => {
+                "verify: Service runs, but cannot be reached everywhere".to_owned()
+            }
             _ => text,
         };
-        if self.wait.quiet && *end != End::Converged {
+        if self.wait.quiet && *end != RolloutResult::Converged {
             crate::output::notice(&text);
         }
         self.progress.finish(&text);
@@ -129,15 +135,15 @@ impl Watch {
     }
 }
 
-/// Says how it ended without having watched.
+/// Reports a result that is known without watching the rollout.
 ///
 /// # Errors
-/// When nothing can be written.
-pub fn tell(service: &str, end: &End, wait: WaitArgs) -> anyhow::Result<ExitCode> {
+/// Fails if the output cannot be written.
+pub fn report(service: &str, end: &RolloutResult, wait: WaitArgs) -> anyhow::Result<ExitCode> {
     if wait.output == Some(OutputArg::Json) {
-        tell_json(service, end)?;
+        report_json(service, end)?;
     } else {
-        let wrong = matches!(end, End::Refused(_) | End::NoAnswer(_));
+        let wrong = matches!(end, RolloutResult::Refused(_) | RolloutResult::NoAnswer(_));
         let text = end.text();
         crate::output::notice(&if wrong {
             format!("Error: {text}")
@@ -148,17 +154,17 @@ pub fn tell(service: &str, end: &End, wait: WaitArgs) -> anyhow::Result<ExitCode
     Ok(ExitCode::from(end.code()))
 }
 
-fn tell_json(service: &str, end: &End) -> anyhow::Result<()> {
+fn report_json(service: &str, end: &RolloutResult) -> anyhow::Result<()> {
     let last = serde_json::json!({
         "service": service,
         "end": end.word(),
         "code": end.code(),
         "message": end.text(),
     });
-    say(&last)
+    print_json(&last)
 }
 
-fn say<T: Serialize>(event: &T) -> anyhow::Result<()> {
+fn print_json<T: Serialize>(event: &T) -> anyhow::Result<()> {
     Ok(crate::output::line(&serde_json::to_string(event)?)?)
 }
 

@@ -6,26 +6,26 @@ use anyhow::Context;
 use serde::Serialize;
 use skep_proto::wire::v1;
 
-use super::client::{Client, persist};
+use super::client::{Client, with_retries};
 use super::rows::TaskRow;
-use crate::args::service::WhyArgs;
+use super::service::args::WhyArgs;
 use crate::output::{self, Column, Format, Width};
 
-/// Why a task does not run, as programs read it.
+/// The explanation of why a task is not running, for JSON output.
 #[derive(Serialize, Debug)]
-struct WhySheet {
+struct WhyOutput {
     /// The task.
     #[serde(flatten)]
     task: TaskRow,
-    /// One sentence.
+    /// The reason, in one sentence.
     reason: String,
-    /// Of a task that waits for a node: every node, with what refuses it there.
+    /// For a pending task: every node, with the reasons why it rejects the task.
     nodes: Vec<RefusalRow>,
-    /// All of these together would place it.
+    /// The changes that together would let it be scheduled.
     changes: Vec<String>,
 }
 
-/// A node and what refuses the task there.
+/// A node and the reasons why it rejects the task.
 #[derive(Serialize, Debug)]
 struct RefusalRow {
     node: String,
@@ -43,13 +43,13 @@ const COLUMNS: &[Column<RefusalRow>] = &[
     }),
 ];
 
-/// Says why a task does not run.
+/// Explains why a task is not running.
 pub(super) async fn run(client: &Client, args: WhyArgs) -> anyhow::Result<ExitCode> {
     let message = v1::GetRequest {
         reference: args.task,
         read: None,
     };
-    let answer = persist(|| {
+    let answer = with_retries(|| {
         let (mut control, message) = (client.control.clone(), message.clone());
         async move { control.why_task(message).await }
     })
@@ -58,8 +58,8 @@ pub(super) async fn run(client: &Client, args: WhyArgs) -> anyhow::Result<ExitCo
         node: node.name,
         refused_by: node.refused_by,
     });
-    let sheet = WhySheet {
-        task: TaskRow::read(answer.task.context("an answer without a task")?)?,
+    let sheet = WhyOutput {
+        task: TaskRow::read(answer.task.context("the response has no task")?)?,
         reason: answer.reason,
         nodes: nodes.collect(),
         changes: answer.changes,
@@ -72,7 +72,7 @@ pub(super) async fn run(client: &Client, args: WhyArgs) -> anyhow::Result<ExitCo
     Ok(ExitCode::SUCCESS)
 }
 
-fn show(sheet: &WhySheet) -> anyhow::Result<()> {
+fn show(sheet: &WhyOutput) -> anyhow::Result<()> {
     let (task, reason) = (&sheet.task, &sheet.reason);
     output::line(&format!("{} is {}: {reason}", task.name, task.state))?;
     if !sheet.nodes.is_empty() {

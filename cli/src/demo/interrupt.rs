@@ -1,25 +1,25 @@
-//! Takes the demo's lab down when the user interrupts it. It ends the program itself: whatever the
-//! demo is waiting for at that moment then needs not to know.
+//! Removes the demo's lab when the user interrupts it. The handler exits the process itself, so the code that the demo
+//! is blocked in needs no cancellation.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::Context;
-use skep_deploy::lab::{Lab, LabError, Roots};
+use skep_lab::{Lab, LabError, Roots};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use crate::output;
 
-/// 128 and the number of SIGINT, as shells count.
+/// 128 plus the number of SIGINT, by shell convention.
 const INTERRUPTED: i32 = 130;
 
-static SEEN: AtomicBool = AtomicBool::new(false);
+static SIGNALLED: AtomicBool = AtomicBool::new(false);
 static ARMED: OnceLock<()> = OnceLock::new();
 
-/// From now on SIGINT, SIGTERM and SIGHUP take the lab `name` down and end the program.
+/// Makes SIGINT, SIGTERM and SIGHUP remove the lab `name` and exit the process.
 ///
 /// # Errors
-/// When the system has no room for a thread or a signal handler.
+/// Fails if the thread or the signal handlers cannot be created.
 #[expect(
     clippy::disallowed_methods,
     reason = "the thread that would return the code may wait for what is being ended"
@@ -31,7 +31,7 @@ pub fn arm(name: &'static str) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
-        .context("listen for interrupts")?;
+        .context("cannot create the runtime for signal handling")?;
     let kinds = [
         SignalKind::interrupt(),
         SignalKind::terminate(),
@@ -42,7 +42,7 @@ pub fn arm(name: &'static str) -> anyhow::Result<()> {
         .map(signal)
         .into_iter()
         .collect::<Result<Vec<Signal>, _>>()
-        .context("listen for interrupts")?;
+        .context("cannot install the signal handlers")?;
     drop(entered);
     std::thread::Builder::new()
         .name("interrupt".into())
@@ -51,24 +51,24 @@ pub fn arm(name: &'static str) -> anyhow::Result<()> {
                 let all = signals.iter_mut().map(|signal| Box::pin(signal.recv()));
                 futures_util::future::select_all(all).await
             });
-            SEEN.store(true, Ordering::SeqCst);
+            SIGNALLED.store(true, Ordering::SeqCst);
             std::process::exit(end(name));
         })
-        .context("listen for interrupts")?;
+        .context("cannot start the signal handling thread")?;
     Ok(())
 }
 
-/// Does not come back if an interrupt was seen: what failed since failed because of it.
-pub fn give_way() {
-    while SEEN.load(Ordering::SeqCst) {
+/// Never returns after an interrupt, since any later failure was caused by it.
+pub fn park_if_interrupted() {
+    while SIGNALLED.load(Ordering::SeqCst) {
         std::thread::park();
     }
 }
 
 fn end(name: &str) -> i32 {
-    output::notice("\nInterrupted: taking the machines down…");
+    output::notice("\nInterrupted: removing the lab…");
     match Lab::down_in(&Roots::default(), name) {
-        Ok(()) | Err(LabError::NoLab { .. }) => output::notice("Nothing is left."),
+        Ok(()) | Err(LabError::NoLab { .. }) => output::notice("The lab has been removed."),
         Err(error) => output::notice(&format!("Error: {error}")),
     }
     INTERRUPTED

@@ -1,22 +1,23 @@
-//! Makes a cluster of a lab's machines, with the commands a user would type on them.
+//! Forms a cluster from a lab's machines, using ordinary `skep` commands.
 
 use std::os::unix::net::UnixStream;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
-use skep_deploy::lab::{DaemonStatus, Lab, NodeRole, NodeStatus};
+use skep_lab::{DaemonStatus, Lab, NodeRole, NodeStatus};
 
-/// A daemon listens some 50 ms after its start; a machine busy with a build takes longer.
-const DAEMON_WAIT: Duration = Duration::from_secs(30);
-/// A node is ready some 100 ms after it joined.
-const READY_WAIT: Duration = Duration::from_secs(30);
-/// How much of a daemon's log an error shows.
+/// A daemon listens about 50 ms after it starts; a machine busy with a build takes longer.
+const DAEMON_TIMEOUT: Duration = Duration::from_secs(30);
+/// A node is ready about 100 ms after it joins.
+const READY_TIMEOUT: Duration = Duration::from_secs(30);
+/// Number of daemon log lines included in an error.
 const LOG_LINES: usize = 12;
 
-/// Makes a cluster: the first manager begins it, the others join it one by one. `say` is told of each step.
+/// Forms a cluster: the first manager initializes it, and the other nodes join one by one. Each step is reported to
+/// `say`.
 ///
 /// # Errors
-/// What a command said, or the end of a daemon's log.
+/// Fails with a command's error output, or the last lines of a daemon's log.
 pub fn form(lab: &Lab, say: impl Fn(&str)) -> anyhow::Result<()> {
     let nodes: Vec<NodeStatus> = lab
         .nodes()?
@@ -30,7 +31,7 @@ pub fn form(lab: &Lab, say: impl Fn(&str)) -> anyhow::Result<()> {
         .iter()
         .find(|node| node.role == Some(NodeRole::Manager))
     else {
-        bail!("a cluster begins with a manager: ask for one with --managers 1");
+        bail!("a cluster needs a manager: use --managers 1 or more");
     };
     let address = first.address.to_string();
     skep(
@@ -38,7 +39,7 @@ pub fn form(lab: &Lab, say: impl Fn(&str)) -> anyhow::Result<()> {
         &first.name,
         &["swarm", "init", "--advertise-addr", &address],
     )?;
-    say(&format!("{} began a cluster", first.name));
+    say(&format!("{} created a cluster", first.name));
     for node in nodes.iter().filter(|node| node.name != first.name) {
         let role = if node.role == Some(NodeRole::Manager) {
             "manager"
@@ -62,36 +63,37 @@ pub fn form(lab: &Lab, say: impl Fn(&str)) -> anyhow::Result<()> {
     wait_until_ready(lab, &first.name, nodes.len())
 }
 
-/// What `node ls --format array` shows of a node, as far as it matters here.
+/// The fields of `node ls --format array` that are used here.
 #[derive(serde::Deserialize)]
-struct Seen {
+struct NodeRow {
     state: String,
     manager: String,
 }
 
-/// Waits until every node has a session and every manager is reached: tasks are placed on all of them then.
+/// Waits until every node is ready and every manager is reachable, so that tasks are placed on all of them.
 fn wait_until_ready(lab: &Lab, first: &str, count: usize) -> anyhow::Result<()> {
-    let end = Instant::now() + READY_WAIT;
+    let end = Instant::now() + READY_TIMEOUT;
     loop {
         let text = skep(lab, first, &["node", "ls", "--format", "array"])?;
-        let seen: Vec<Seen> = serde_json::from_str(&text).context("read the list of nodes")?;
-        let whole = |node: &&Seen| node.state == "ready" && node.manager != "unreachable";
+        let seen: Vec<NodeRow> =
+            serde_json::from_str(&text).context("cannot parse the node list")?;
+        let whole = |node: &&NodeRow| node.state == "ready" && node.manager != "unreachable";
         let ready = seen.iter().filter(whole).count();
         if ready == count {
             return Ok(());
         }
         if Instant::now() > end {
-            let seconds = READY_WAIT.as_secs();
+            let seconds = READY_TIMEOUT.as_secs();
             bail!("only {ready} of {count} nodes are ready after {seconds} s");
         }
         pause();
     }
 }
 
-/// Runs `skep` in a node and gives what it printed.
+/// Runs `skep` in a node and returns its standard output.
 ///
 /// # Errors
-/// What it said when its exit code was not 0.
+/// Fails with its error output if the exit code is not 0.
 pub fn skep(lab: &Lab, node: &str, args: &[&str]) -> anyhow::Result<String> {
     let program = lab.program()?;
     let mut argv = vec![
@@ -111,23 +113,23 @@ pub fn skep(lab: &Lab, node: &str, args: &[&str]) -> anyhow::Result<String> {
     )
 }
 
-/// Waits until a node's daemon takes connections.
+/// Waits until a node's daemon accepts connections.
 fn wait_for_daemon(lab: &Lab, node: &str) -> anyhow::Result<()> {
     let socket = lab.socket(node)?;
-    let end = Instant::now() + DAEMON_WAIT;
+    let end = Instant::now() + DAEMON_TIMEOUT;
     while UnixStream::connect(&socket).is_err() {
         let status = lab.nodes()?.into_iter().find(|other| other.name == node);
         match status.map(|status| status.daemon) {
             Some(DaemonStatus::Running(_)) if Instant::now() < end => pause(),
             Some(DaemonStatus::Running(_)) => {
-                let seconds = DAEMON_WAIT.as_secs();
+                let seconds = DAEMON_TIMEOUT.as_secs();
                 bail!(
-                    "the daemon of {node} does not listen after {seconds} s; it logged:\n{}",
+                    "the daemon of {node} is not listening after {seconds} s; it logged:\n{}",
                     tail(lab, node)
                 );
             }
             _ => bail!(
-                "the daemon of {node} has ended; it logged:\n{}",
+                "the daemon of {node} has exited; it logged:\n{}",
                 tail(lab, node)
             ),
         }
@@ -135,7 +137,7 @@ fn wait_for_daemon(lab: &Lab, node: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The last lines that a node's daemon logged.
+/// Returns the last lines of a node's daemon log.
 pub fn tail(lab: &Lab, node: &str) -> String {
     let text = lab.logs(node).unwrap_or_default();
     let text = String::from_utf8_lossy(&text);
@@ -146,7 +148,7 @@ pub fn tail(lab: &Lab, node: &str) -> String {
         .join("\n")
 }
 
-/// The step of a bounded wait for something that tells nobody when it is there.
+/// Sleeps for one polling interval, when waiting for something that has no notification.
 pub fn pause() {
     std::thread::park_timeout(Duration::from_millis(20));
 }

@@ -11,28 +11,28 @@ use tonic::{Code, Status};
 
 use super::file::Logins;
 use super::registry;
-use crate::args::image::{LoginArgs, LogoutArgs};
 use crate::commands::client::{Client, said};
-use crate::input;
+use crate::commands::image::args::{LoginArgs, LogoutArgs};
 use crate::output;
-use crate::terminal::Silent;
+use crate::terminal::NoEcho;
+use skep_fs::input;
 
-/// Shows a registry who we are, and keeps what it takes.
+/// Logs in to a registry and stores the credentials.
 ///
 /// # Errors
-/// When it refuses, or the login cannot be kept.
+/// Fails if the registry rejects them, or they cannot be stored.
 pub async fn log_in(client: &Client, args: LoginArgs) -> anyhow::Result<ExitCode> {
     let registry = registry(args.server.as_deref());
     let mut logins = Logins::open()?;
     let kept = logins.get(&registry)?;
     let taken = match kept.filter(|_| args.username.is_none() && args.password.is_none()) {
-        None => show(client, &registry, asked(&args)?).await,
-        // Without a name: is the one that is kept still good?
-        Some(kept) => match show(client, &registry, kept).await {
-            // Else whoever is told to log in anew would be refused with the old one again and again.
+        None => authenticate(client, &registry, read_credentials(&args)?).await,
+        // Without a user name, check whether the stored credentials are still valid.
+        Some(kept) => match authenticate(client, &registry, kept).await {
+            // Prompt for new ones; otherwise every `skep login` would retry the rejected credentials.
             Err(status) if status.code() == Code::FailedPrecondition && is_at_terminal() => {
                 output::notice(&said(&status).to_string());
-                show(client, &registry, asked(&args)?).await
+                authenticate(client, &registry, read_credentials(&args)?).await
             }
             other => other,
         },
@@ -40,14 +40,14 @@ pub async fn log_in(client: &Client, args: LoginArgs) -> anyhow::Result<ExitCode
     let auth = taken.map_err(|status| said(&status))?;
     logins.put(&registry, &auth)?;
     output::line(&format!(
-        "Login Succeeded: {registry}, kept in {}",
+        "Login Succeeded: {registry}, credentials stored in {}",
         logins.place(&registry)
     ))?;
     Ok(ExitCode::SUCCESS)
 }
 
-/// Shows a registry a login; gives what is to be kept of it.
-async fn show(
+/// Checks credentials against a registry, and returns the credentials to store.
+async fn authenticate(
     client: &Client,
     registry: &str,
     mut auth: RegistryAuth,
@@ -68,10 +68,10 @@ fn is_at_terminal() -> bool {
     std::io::stdin().is_terminal()
 }
 
-/// Forgets a login.
+/// Removes the stored credentials for a registry.
 ///
 /// # Errors
-/// When what keeps it cannot be changed.
+/// Fails if the credential store cannot be changed.
 pub fn log_out(args: &LogoutArgs) -> anyhow::Result<ExitCode> {
     let registry = registry(args.server.as_deref());
     let known = Logins::open()?.remove(&registry)?;
@@ -82,7 +82,7 @@ pub fn log_out(args: &LogoutArgs) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-fn asked(args: &LoginArgs) -> anyhow::Result<RegistryAuth> {
+fn read_credentials(args: &LoginArgs) -> anyhow::Result<RegistryAuth> {
     let username = match &args.username {
         Some(name) => name.clone(),
         None => prompt("Username: ")?,
@@ -90,7 +90,7 @@ fn asked(args: &LoginArgs) -> anyhow::Result<RegistryAuth> {
     let password = match &args.password {
         Some(password) => {
             output::notice(
-                "Warning: --password can be seen by others on this machine; use --password-stdin",
+                "Warning: --password is visible to other users of this machine; use --password-stdin",
             );
             password.clone()
         }
@@ -98,17 +98,17 @@ fn asked(args: &LoginArgs) -> anyhow::Result<RegistryAuth> {
         None => {
             if !is_at_terminal() {
                 bail!(
-                    "the standard input is no terminal to ask for a password: use --password-stdin"
+                    "cannot prompt for a password: the standard input is not a terminal; use --password-stdin"
                 );
             }
-            let _silent = Silent::begin()?;
+            let _silent = NoEcho::begin()?;
             let password = prompt("Password: ")?;
             output::notice("");
             password
         }
     };
     if username.is_empty() || password.is_empty() {
-        bail!("a login needs a name and a password");
+        bail!("a user name and a password are required");
     }
     Ok(RegistryAuth {
         username,

@@ -1,4 +1,4 @@
-//! Docker's `config.json`: what else is in it stays as it is.
+//! Credentials in Docker's `config.json`. All other content of the file is preserved.
 
 use std::ffi::OsString;
 use std::fs;
@@ -11,22 +11,22 @@ use serde_json::{Map, Value, json};
 use skep_proto::image::RegistryAuth;
 use skep_proto::limits::INPUT_FILE;
 
-use super::program::Program;
-use crate::input;
+use super::credential_helper::CredentialHelper;
+use skep_fs::input;
 
-/// Under which docker.io is kept.
+/// The key under which Docker stores credentials for docker.io.
 const DOCKER_IO: &str = "https://index.docker.io/v1/";
-/// A helper's user name for an identity token.
+/// The user name with which credential helpers mark an identity token.
 const TOKEN: &str = "<token>";
 
-/// Logins of this user.
+/// The current user's registry credentials.
 pub(super) struct Logins {
     path: PathBuf,
     file: Map<String, Value>,
 }
 
 impl Logins {
-    /// Reads `$DOCKER_CONFIG/config.json`, by default `~/.docker/config.json`; none is an empty one.
+    /// Reads `$DOCKER_CONFIG/config.json`, by default `~/.docker/config.json`. A missing file counts as empty.
     pub(super) fn open() -> anyhow::Result<Self> {
         let (named, home) = (std::env::var_os("DOCKER_CONFIG"), std::env::var_os("HOME"));
         let directory = directory(named, home)?;
@@ -40,8 +40,12 @@ impl Logins {
                 return Err(error).with_context(|| format!("cannot read {}", path.display()));
             }
             Ok(bytes) if bytes.trim_ascii().is_empty() => Map::new(),
-            Ok(bytes) => serde_json::from_slice(&bytes)
-                .with_context(|| format!("{} is not Docker's configuration", path.display()))?,
+            Ok(bytes) => serde_json::from_slice(&bytes).with_context(|| {
+                format!(
+                    "{} is not a valid Docker configuration file",
+                    path.display()
+                )
+            })?,
         };
         Ok(Self {
             path: path.to_owned(),
@@ -49,7 +53,7 @@ impl Logins {
         })
     }
 
-    /// Where they are kept, for a person.
+    /// Returns the helper or file that stores a registry's credentials, for display.
     pub(super) fn place(&self, registry: &str) -> String {
         match self.program(registry) {
             Some(program) => program.name().to_owned(),
@@ -57,7 +61,7 @@ impl Logins {
         }
     }
 
-    /// The login for a registry.
+    /// Returns the credentials for a registry.
     pub(super) fn get(&self, registry: &str) -> anyhow::Result<Option<RegistryAuth>> {
         if let Some(program) = self.program(registry) {
             let found = match program.get(key(registry))? {
@@ -110,7 +114,7 @@ impl Logins {
         }))
     }
 
-    /// Keeps a login.
+    /// Stores credentials for a registry.
     pub(super) fn put(&mut self, registry: &str, auth: &RegistryAuth) -> anyhow::Result<()> {
         if let Some(program) = self.program(registry) {
             let (name, secret) = match auth.identity_token.as_str() {
@@ -140,7 +144,7 @@ impl Logins {
         self.write()
     }
 
-    /// Forgets a login; says whether there was one.
+    /// Removes a registry's credentials, and returns whether there were any.
     pub(super) fn remove(&mut self, registry: &str) -> anyhow::Result<bool> {
         let mut known = false;
         if let Some(program) = self.program(registry) {
@@ -160,18 +164,21 @@ impl Logins {
         Ok(known)
     }
 
-    /// The program that keeps a registry's login, if the file names one.
-    fn program(&self, registry: &str) -> Option<Program> {
+    /// Returns the credential helper configured for a registry, if any.
+    fn program(&self, registry: &str) -> Option<CredentialHelper> {
         let own = self.file.get("credHelpers").and_then(Value::as_object);
         let own = own.and_then(|own| own.get(registry).or_else(|| own.get(key(registry))));
         let named = own.or_else(|| self.file.get("credsStore"))?.as_str()?;
-        (!named.is_empty()).then(|| Program::new(named))
+        (!named.is_empty()).then(|| CredentialHelper::new(named))
     }
 
-    /// Whole or not at all, and readable by this user alone.
+    /// Writes the file atomically, readable only by this user.
     fn write(&self) -> anyhow::Result<()> {
         let failed = || format!("cannot write {}", self.path.display());
-        let directory = self.path.parent().context("a file without a directory")?;
+        let directory = self
+            .path
+            .parent()
+            .context("the configuration file path has no parent directory")?;
         fs::create_dir_all(directory).with_context(failed)?;
         let fresh = directory.join(format!(".config.json.{:08x}", rand::random::<u32>()));
         let mut file = fs::OpenOptions::new()
@@ -193,8 +200,8 @@ impl Logins {
     }
 }
 
-/// Where Docker's configuration is, by the variables DOCKER_CONFIG and HOME. One that is empty says nothing, as in Docker:
-/// passwords would be written wherever the user happens to be.
+/// Returns Docker's configuration directory from `DOCKER_CONFIG` and `HOME`. As in Docker, an empty variable counts as
+/// unset; otherwise passwords would be written to the current directory.
 pub(super) fn directory(
     named: Option<OsString>,
     home: Option<OsString>,
@@ -203,9 +210,9 @@ pub(super) fn directory(
     if let Some(named) = named.filter(said) {
         return Ok(named.into());
     }
-    let home = home
-        .filter(said)
-        .context("HOME is not set: say with DOCKER_CONFIG in which directory logins are kept")?;
+    let home = home.filter(said).context(
+        "HOME is not set: set DOCKER_CONFIG to the directory that stores registry credentials",
+    )?;
     Ok(Path::new(&home).join(".docker"))
 }
 
@@ -223,9 +230,9 @@ fn auth(name: String, secret: String) -> RegistryAuth {
     }
 }
 
-/// What a registry is called with a program where it was written otherwise than we do, such as with a scheme. One that
-/// cannot list has none.
-fn written(program: &Program, registry: &str) -> Option<String> {
+/// Returns the key under which a helper stores a registry if it is spelled differently from ours, such as with a
+/// scheme. Returns `None` if the helper cannot list its keys.
+fn written(program: &CredentialHelper, registry: &str) -> Option<String> {
     let known = program.list().unwrap_or_default();
     let same = |it: &String| it != key(registry) && super::registry(Some(it)) == registry;
     known.into_iter().find(same)

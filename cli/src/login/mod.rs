@@ -1,34 +1,34 @@
-//! Logins to registries: kept in Docker's configuration file or by its credential helpers, so that both programs
-//! share them.
+//! Registry credentials, stored in Docker's configuration file or its credential helpers so that skep and Docker share
+//! them.
 
 mod command;
+mod credential_helper;
 mod file;
-mod program;
 
+use skep_image::registry::{Reference, normal};
 use skep_proto::image::RegistryAuth;
 use skep_proto::spec::PullPolicy;
 use skep_proto::wire::v1;
-use skep_worker::exec::image::registry::{Reference, normal};
 
-use crate::args::image::{OriginArgs, PullArg};
+use crate::commands::image::args::{OriginArgs, PullArg};
 
 pub use command::{log_in, log_out};
 use file::Logins;
 
-/// The login for the registry of an image, where there is one.
+/// Returns the credentials for an image's registry, if any.
 ///
 /// # Errors
-/// When the image's name is none, or the file or a helper cannot be read.
+/// Fails if the image name is invalid, or the file or helper cannot be read.
 pub fn of_image(image: &str) -> anyhow::Result<Option<RegistryAuth>> {
     let reference = Reference::parse(image)?;
     Logins::open()?.get(&reference.registry)
 }
 
-/// What goes with a service's image: for `service create` and `service update`. A registry without a login is asked
-/// without one, as in Docker.
+/// Returns the credentials to send with a service's image in `service create` and `service update`. As in Docker, a
+/// registry without stored credentials is accessed anonymously.
 ///
 /// # Errors
-/// When the image's name is none, or logins cannot be read.
+/// Fails if the image name is invalid, or the credentials cannot be read.
 pub fn for_image(image: &str, origin: &OriginArgs) -> anyhow::Result<Option<v1::RegistryAuth>> {
     if !origin.with_registry_auth {
         return Ok(None);
@@ -36,7 +36,7 @@ pub fn for_image(image: &str, origin: &OriginArgs) -> anyhow::Result<Option<v1::
     Ok(of_image(image)?.as_ref().map(v1::RegistryAuth::from))
 }
 
-/// When a node asks the registry; the default is Docker's.
+/// Converts `--pull` to a pull policy; the default is Docker's.
 pub fn policy(pull: Option<PullArg>) -> PullPolicy {
     match pull {
         None | Some(PullArg::Missing) => PullPolicy::Missing,
@@ -45,7 +45,7 @@ pub fn policy(pull: Option<PullArg>) -> PullPolicy {
     }
 }
 
-/// A registry as a user types it, without scheme and path.
+/// Normalizes a registry given by the user, removing the scheme and path.
 fn registry(typed: Option<&str>) -> String {
     let bare = typed.unwrap_or("docker.io");
     let bare = bare

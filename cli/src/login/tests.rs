@@ -1,10 +1,10 @@
-//! Logins in files and with helpers, as Docker writes them.
+//! Tests of credentials in files and helpers, in the formats that Docker writes.
 
 use std::os::unix::fs::PermissionsExt;
 use std::time::Duration;
 
+use super::credential_helper::CredentialHelper;
 use super::file::Logins;
-use super::program::Program;
 use super::*;
 
 /// Longer than any script of these tests takes.
@@ -84,11 +84,11 @@ fn what_is_no_login_is_named() {
 }
 
 /// A program of this shell script.
-fn script(directory: &tempfile::TempDir, text: &str, patience: Duration) -> Program {
+fn script(directory: &tempfile::TempDir, text: &str, patience: Duration) -> CredentialHelper {
     let path = directory.path().join("docker-credential-test");
     std::fs::write(&path, format!("#!/bin/sh\n{text}\n")).unwrap();
     std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o755)).unwrap();
-    Program::at(path.to_str().unwrap().to_owned(), patience)
+    CredentialHelper::at(path.to_str().unwrap().to_owned(), patience)
 }
 
 #[test]
@@ -127,14 +127,14 @@ fn what_a_program_says_is_shown_and_none_is_waited_for_without_end() {
         ),
         ("echo no such key >&2; exit 3", LONG, "no such key"),
         ("exit 7", LONG, "exit status: 7"),
-        ("echo nonsense", LONG, "something else than a login"),
+        ("echo nonsense", LONG, "not valid credentials"),
         ("yes", LONG, "more than 1048576 bytes"),
         ("yes >&2", LONG, "more than 1048576 bytes"),
-        ("exec sleep 1000", SHORT, "did not end within 100ms"),
+        ("exec sleep 1000", SHORT, "did not exit within 100ms"),
         (
             "exec sleep 1000 >&- 2>&-",
             SHORT,
-            "did not end within 100ms",
+            "did not exit within 100ms",
         ),
     ] {
         let error = format!("{:#}", got(text, patience).unwrap_err());

@@ -1,11 +1,11 @@
-//! Cells that stand under each other: what a template with tabs prints as a table. Pure.
+//! Aligns the tab-separated output of a template into table columns. Pure.
 
-/// Narrowest column, its space included.
-const NARROWEST: usize = 10;
-/// Space behind a column.
-const SPACE: usize = 3;
+/// Minimum column width, including padding.
+const MIN_WIDTH: usize = 10;
+/// Padding after a column.
+const PADDING: usize = 3;
 
-/// `lines`, cut at tabs, with equally wide columns; the last cell of a line is not widened.
+/// Splits `lines` at tabs and pads each column to a common width. The last cell of a line is not padded.
 pub fn aligned(lines: &[String]) -> String {
     let cells: Vec<Vec<&str>> = lines
         .iter()
@@ -17,8 +17,8 @@ pub fn aligned(lines: &[String]) -> String {
             .iter()
             .filter(|line| column + 1 < line.len())
             .filter_map(|line| line.get(column))
-            .map(|cell| cell.chars().count() + SPACE);
-        widths.max().unwrap_or(0).max(NARROWEST)
+            .map(|cell| cell.chars().count() + PADDING);
+        widths.max().unwrap_or(0).max(MIN_WIDTH)
     };
     let widths: Vec<usize> = (0..columns).map(width).collect();
     let mut out = Vec::new();

@@ -1,12 +1,14 @@
-//! What a template finds in a row: Docker's field names, made from a table's headings and the row's own keys.
+//! The fields available to a `--format` template: Docker's field names, derived from a table's headings and the row's
+//! own keys.
 
 use serde::Serialize;
 use serde_json::{Map, Value};
 use skep_proto::template::LABEL;
 
-use super::{Shown, Width};
+use super::{ListLayout, Width};
 
-/// A heading or key as a field: `DESIRED STATE` and `desired_state` are `DesiredState`, `ID` stays.
+/// Converts a heading or key to a field name: `DESIRED STATE` and `desired_state` become `DesiredState`; `ID` is
+/// unchanged.
 pub fn name(heading: &str) -> String {
     let words = heading
         .split([' ', '_', '-'])
@@ -28,7 +30,7 @@ fn word(word: &str) -> String {
     })
 }
 
-/// An object's own keys as fields.
+/// Returns an object's own keys as fields.
 fn own<T: Serialize>(object: &T) -> serde_json::Result<Map<String, Value>> {
     let Value::Object(own) = serde_json::to_value(object)? else {
         return Ok(Map::new());
@@ -37,14 +39,14 @@ fn own<T: Serialize>(object: &T) -> serde_json::Result<Map<String, Value>> {
     Ok(own.collect())
 }
 
-/// The fields of a list's `row`: what it shows of it, and the row's own keys where nothing shown has that name.
+/// Returns the fields of a list's `row`: its columns, plus the row's own keys that no column overrides.
 pub fn of<T: Serialize + 'static>(
     row: &T,
-    shown: &Shown<T>,
+    shown: &ListLayout<T>,
     width: Width,
 ) -> serde_json::Result<Value> {
     let mut fields = own(row)?;
-    // In a list Docker has all labels in one string; each is got by `.Label "NAME"`.
+    // In lists, Docker joins all labels into one string; `.Label "NAME"` returns a single label.
     if let Some(Value::Object(labels)) = fields.remove("Labels") {
         let pairs = labels.iter().map(|(name, value)| match value {
             Value::String(value) => format!("{name}={value}"),
@@ -59,14 +61,14 @@ pub fn of<T: Serialize + 'static>(
     Ok(Value::Object(fields))
 }
 
-/// The fields of a list without rows, as far as they are known.
-pub fn without_row<T: 'static>(shown: &Shown<T>) -> Value {
+/// Returns the fields that are known for an empty list.
+pub fn without_row<T: 'static>(shown: &ListLayout<T>) -> Value {
     let fields = shown.all();
     let fields = fields.map(|(heading, _)| (name(heading), Value::Null));
     Value::Object(fields.collect())
 }
 
-/// An object's own keys as they are, and beside them those of Docker's structure, if it has one.
+/// Returns an object's own keys unchanged, plus those of its Docker structure, if any.
 pub fn beside<T: Serialize>(docker: &Value, object: &T) -> serde_json::Result<Value> {
     let mut both = serde_json::to_value(object)?;
     if let (Value::Object(own), Value::Object(docker)) = (&mut both, docker) {
@@ -75,8 +77,8 @@ pub fn beside<T: Serialize>(docker: &Value, object: &T) -> serde_json::Result<Va
     Ok(both)
 }
 
-/// An object in Docker's structure, and its own keys as fields where Docker has none of that name. An object
-/// without such a structure has its own keys alone.
+/// Returns an object's Docker structure, plus its own keys as fields where Docker has none of that name. Without a
+/// Docker structure, returns only its own keys.
 pub fn with<T: Serialize>(docker: &Value, object: &T) -> serde_json::Result<Value> {
     let mut fields = own(object)?;
     if let Value::Object(docker) = docker {
@@ -85,8 +87,8 @@ pub fn with<T: Serialize>(docker: &Value, object: &T) -> serde_json::Result<Valu
     Ok(Value::Object(fields))
 }
 
-/// Each field's heading, for the first line of a table.
-pub fn headings<T: 'static>(fields: &Value, shown: &Shown<T>) -> Value {
+/// Returns each field's heading, for a table's header row.
+pub fn headings<T: 'static>(fields: &Value, shown: &ListLayout<T>) -> Value {
     let Value::Object(fields) = fields else {
         return Value::Null;
     };
@@ -99,7 +101,7 @@ pub fn headings<T: 'static>(fields: &Value, shown: &Shown<T>) -> Value {
     Value::Object(headings.collect())
 }
 
-/// `EngineLabels` is headed `ENGINE LABELS`.
+/// Converts a field name to a heading: `EngineLabels` becomes `ENGINE LABELS`.
 fn spaced(field: &str) -> String {
     let mut out = String::new();
     let mut before = 'A';

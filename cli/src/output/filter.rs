@@ -1,4 +1,4 @@
-//! `--filter` of lists: which rows pass. Several values of one key are alternatives, several keys must all hold.
+//! `--filter` for list commands. A row must match every key, and any one of the values given for a key.
 
 use std::collections::BTreeMap;
 
@@ -8,73 +8,73 @@ use serde_json::Value;
 use skep_proto::image::familiar;
 use skep_proto::token::ImagePattern;
 
-/// A key of Docker's and the row's own keys that it looks at.
-type Key = (&'static str, &'static [&'static str], How);
+/// A Docker filter key, the row fields that it examines, and how they are compared.
+type Key = (&'static str, &'static [&'static str], Comparison);
 
 /// How a value is compared.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum How {
-    /// It begins with it.
+enum Comparison {
+    /// The field starts with the value.
     Begins,
-    /// It, or one of several, is it, whatever the case; 1 and 0 are true and false.
+    /// The field, or one of its elements, equals the value, ignoring case; 1 and 0 mean true and false.
     Is,
-    /// It has it somewhere, or where ^ and $ say.
+    /// The field contains the value, optionally anchored with `^` and `$`.
     Holds,
-    /// It is an image of that repository, and of that tag where there is one; * stands for a part.
+    /// The field is an image of that repository, and of that tag if given; `*` is a wildcard.
     Fits,
-    /// It has that label: NAME, or NAME=VALUE.
+    /// The field has that label: `NAME` or `NAME=VALUE`.
     Has,
-    /// It was made from that image: a name, `latest` where there is no tag, or the beginning of a digest.
+    /// The field is that image: a name (the default tag is `latest`) or a digest prefix.
     Runs,
 }
 
-/// What can be filtered by, where a list's rows have it.
+/// All filter keys. A list supports those whose fields its rows have.
 const KEYS: [Key; 20] = [
-    ("id", &["id"], How::Begins),
-    ("name", &["name"], How::Begins),
-    ("label", &["engine_labels", "labels"], How::Has),
-    ("node.label", &["labels"], How::Has),
-    ("mode", &["mode"], How::Is),
-    ("node", &["node", "node_id"], How::Is),
-    ("desired-state", &["desired"], How::Is),
-    ("role", &["role"], How::Is),
-    ("membership", &["membership"], How::Is),
-    ("driver", &["driver"], How::Is),
-    ("scope", &["scope"], How::Is),
-    ("service", &["service"], How::Is),
-    ("status", &["state", "status"], How::Is),
-    ("reference", &["name"], How::Fits),
-    ("health", &["health"], How::Is),
-    ("dangling", &["dangling"], How::Is),
-    ("ancestor", &["image"], How::Runs),
-    ("volume", &["mounts"], How::Is),
-    ("network", &["networks"], How::Is),
-    ("exited", &["exit_code"], How::Is),
+    ("id", &["id"], Comparison::Begins),
+    ("name", &["name"], Comparison::Begins),
+    ("label", &["engine_labels", "labels"], Comparison::Has),
+    ("node.label", &["labels"], Comparison::Has),
+    ("mode", &["mode"], Comparison::Is),
+    ("node", &["node", "node_id"], Comparison::Is),
+    ("desired-state", &["desired"], Comparison::Is),
+    ("role", &["role"], Comparison::Is),
+    ("membership", &["membership"], Comparison::Is),
+    ("driver", &["driver"], Comparison::Is),
+    ("scope", &["scope"], Comparison::Is),
+    ("service", &["service"], Comparison::Is),
+    ("status", &["state", "status"], Comparison::Is),
+    ("reference", &["name"], Comparison::Fits),
+    ("health", &["health"], Comparison::Is),
+    ("dangling", &["dangling"], Comparison::Is),
+    ("ancestor", &["image"], Comparison::Runs),
+    ("volume", &["mounts"], Comparison::Is),
+    ("network", &["networks"], Comparison::Is),
+    ("exited", &["exit_code"], Comparison::Is),
 ];
 
-/// Of these keys other lists have fields of the same name, which mean something else there: a list has the key if its rows
-/// have this field too.
-const ONLY_WITH: [(&str, &str); 4] = [
+/// Other lists have same-named fields with a different meaning, so a list supports each of these keys only if its rows
+/// also have the second field.
+const REQUIRED_FIELDS: [(&str, &str); 4] = [
     ("node.label", "engine_labels"),
     ("desired-state", "slot"),
     ("reference", "here"),
     ("ancestor", "mounts"),
 ];
 
-/// Characters of a digest that no tag is taken for.
+/// Minimum length at which a bare value can match as a digest prefix.
 const SHORT_DIGEST: usize = 12;
 
-/// Containers, volumes and networks have one of these. Docker looks for a name anywhere in theirs, and at the beginning of
-/// all others.
-const KNOWN_BY_PART: [&str; 2] = ["mounts", "scope"];
+/// Rows of containers, volumes and networks have one of these fields. Docker matches their names by substring, and all
+/// other names by prefix.
+const SUBSTRING_NAME_FIELDS: [&str; 2] = ["mounts", "scope"];
 
 /// Filters of one list: values by key.
 pub type Filters = BTreeMap<String, Vec<String>>;
 
-/// Reads `KEY=VALUE` options.
+/// Parses `KEY=VALUE` options.
 ///
 /// # Errors
-/// Names the one that is not of that shape.
+/// Fails if an option does not have that form.
 pub fn read(texts: &[String]) -> anyhow::Result<Filters> {
     let mut filters = Filters::new();
     for text in texts {
@@ -89,16 +89,16 @@ pub fn read(texts: &[String]) -> anyhow::Result<Filters> {
     Ok(filters)
 }
 
-/// The rows that pass.
+/// Returns the rows that match the filters.
 ///
 /// # Errors
-/// Names a key that these rows do not have, and those they have.
+/// Fails if a key is not supported for these rows, listing the supported keys.
 pub fn pass<'a, T: Serialize>(rows: &'a [T], texts: &[String]) -> anyhow::Result<Vec<&'a T>> {
     let filters = read(texts)?;
-    // Which of them an empty list has is not known without a row.
+    // Without a row, the keys that this list supports are unknown.
     let unknown = |key: &&String| KEYS.iter().all(|(name, ..)| name != key);
     if let Some(key) = filters.keys().find(unknown).filter(|_| rows.is_empty()) {
-        bail!("--filter {key}=…: no list is filtered by that");
+        bail!("--filter {key}=…: unknown filter");
     }
     let mut passed = Vec::new();
     for row in rows {
@@ -114,10 +114,10 @@ pub fn pass<'a, T: Serialize>(rows: &'a [T], texts: &[String]) -> anyhow::Result
     Ok(passed)
 }
 
-/// Whether the list of a row has a key.
+/// Returns whether the list that `row` belongs to supports a key.
 fn has(row: &Value, (name, fields, _): &Key) -> bool {
     let there = |field: &str| row.get(field).is_some();
-    let besides = ONLY_WITH.iter().find(|(key, _)| key == name);
+    let besides = REQUIRED_FIELDS.iter().find(|(key, _)| key == name);
     fields.iter().any(|field| there(field)) && besides.is_none_or(|(_, field)| there(field))
 }
 
@@ -126,37 +126,40 @@ fn holds(row: &Value, key: &str, values: &[String]) -> anyhow::Result<bool> {
     let Some((_, fields, how)) = KEYS.iter().filter(has).find(|(name, ..)| *name == key) else {
         let known: Vec<&str> = KEYS.iter().filter(has).map(|(name, ..)| *name).collect();
         if known.is_empty() {
-            bail!("--filter {key}=…: this list is not filtered");
+            bail!("--filter {key}=…: this list does not support filters");
         }
         bail!(
-            "--filter {key}=…: this list is filtered by {}",
+            "--filter {key}=…: unsupported filter; this list can be filtered by {}",
             known.join(", ")
         );
     };
-    let by_part = key == "name" && KNOWN_BY_PART.iter().any(|field| row.get(field).is_some());
-    let how = if by_part { How::Holds } else { *how };
-    if by_part && let Some(value) = values.iter().find(|value| value.contains(PATTERN)) {
+    let by_part = key == "name"
+        && SUBSTRING_NAME_FIELDS
+            .iter()
+            .any(|field| row.get(field).is_some());
+    let how = if by_part { Comparison::Holds } else { *how };
+    if by_part && let Some(value) = values.iter().find(|value| value.contains(REGEX_CHARS)) {
         bail!(
-            "--filter name={value}: say a part of the name, with ^ before its beginning and $ behind its end; no other \
-             pattern is understood"
+            "--filter name={value}: give a part of the name, optionally anchored with ^ and $; other patterns are \
+             not supported"
         );
     }
-    if how == How::Fits {
-        // What is no pattern would let nothing pass, without a word.
+    if how == Comparison::Fits {
+        // An invalid pattern would silently match nothing.
         for value in values {
             value.parse::<ImagePattern>()?;
         }
     }
-    // A node has labels of its own beside the daemon's: `label` looks at the daemon's, as Docker does.
+    // A node has node labels as well as engine labels; as in Docker, `label` matches the engine labels.
     let labels = fields.iter().find(|field| row.get(field).is_some());
     let fields: Vec<&str> = match how {
-        How::Has => labels.into_iter().copied().collect(),
+        Comparison::Has => labels.into_iter().copied().collect(),
         _ => fields.to_vec(),
     };
     Ok(fields.iter().any(|field| {
-        // The beginning of an id stands for it.
+        // An id matches by prefix.
         let how = match field.ends_with("_id") {
-            true => How::Begins,
+            true => Comparison::Begins,
             false => how,
         };
         let found = row.get(field);
@@ -164,10 +167,10 @@ fn holds(row: &Value, key: &str, values: &[String]) -> anyhow::Result<bool> {
     }))
 }
 
-/// Signs of regular expressions that no name has.
-const PATTERN: [char; 8] = ['*', '+', '?', '|', '(', '[', '{', '\\'];
+/// Regular expression characters that cannot occur in a name.
+const REGEX_CHARS: [char; 8] = ['*', '+', '?', '|', '(', '[', '{', '\\'];
 
-/// Whether `name` has `part`, which may begin with ^ and end with $.
+/// Returns whether `name` contains `part`, which may be anchored with `^` and `$`.
 fn has_part(name: &str, part: &str) -> bool {
     let (first, part) = part
         .strip_prefix('^')
@@ -175,7 +178,7 @@ fn has_part(name: &str, part: &str) -> bool {
     let (last, part) = part
         .strip_suffix('$')
         .map_or((false, part), |part| (true, part));
-    // Docker's containers have a slash before their names.
+    // Docker's container names start with a slash.
     let part = part.trim_start_matches('/');
     match (first, last) {
         (true, true) => name == part,
@@ -185,7 +188,7 @@ fn has_part(name: &str, part: &str) -> bool {
     }
 }
 
-/// Whether an image, with its digest where that is known, is the one that was said.
+/// Returns whether `image`, which includes its digest if known, matches the filter value `said`.
 fn is_image(image: &str, said: &str) -> bool {
     let digest = image.split_once("@sha256:");
     let begins = |part: &str| digest.is_some_and(|(_, digest)| digest.starts_with(part));
@@ -195,20 +198,20 @@ fn is_image(image: &str, said: &str) -> bool {
     }
 }
 
-fn compares(found: &Value, value: &str, how: How) -> bool {
+fn compares(found: &Value, value: &str, how: Comparison) -> bool {
     match (how, found) {
-        (How::Is, Value::Array(all)) => all.iter().any(|one| compares(one, value, how)),
-        (How::Is, Value::Number(number)) => number.to_string() == value,
-        (How::Runs, Value::String(image)) => is_image(image, value),
-        (How::Begins, Value::String(text)) => text.starts_with(value),
-        (How::Is, Value::String(text)) => text.eq_ignore_ascii_case(value),
-        (How::Is, Value::Bool(true)) => value == "1" || value.eq_ignore_ascii_case("true"),
-        (How::Is, Value::Bool(false)) => value == "0" || value.eq_ignore_ascii_case("false"),
-        (How::Holds, Value::String(text)) => has_part(text, value),
-        (How::Fits, Value::String(text)) => value
+        (Comparison::Is, Value::Array(all)) => all.iter().any(|one| compares(one, value, how)),
+        (Comparison::Is, Value::Number(number)) => number.to_string() == value,
+        (Comparison::Runs, Value::String(image)) => is_image(image, value),
+        (Comparison::Begins, Value::String(text)) => text.starts_with(value),
+        (Comparison::Is, Value::String(text)) => text.eq_ignore_ascii_case(value),
+        (Comparison::Is, Value::Bool(true)) => value == "1" || value.eq_ignore_ascii_case("true"),
+        (Comparison::Is, Value::Bool(false)) => value == "0" || value.eq_ignore_ascii_case("false"),
+        (Comparison::Holds, Value::String(text)) => has_part(text, value),
+        (Comparison::Fits, Value::String(text)) => value
             .parse::<ImagePattern>()
             .is_ok_and(|pattern| pattern.fits(text)),
-        (How::Has, Value::Object(labels)) => {
+        (Comparison::Has, Value::Object(labels)) => {
             let (name, wanted) = match value.split_once('=') {
                 Some((name, wanted)) => (name, Some(wanted)),
                 None => (value, None),

@@ -1,27 +1,27 @@
-//! In which form a list or an object is printed: what `--format` takes.
+//! The values of `--format`.
 
 use std::str::FromStr;
 
 use skep_proto::template::{Template, TemplateError};
 
-/// In which form a list or an object is printed.
+/// The output format of a list or an object.
 #[derive(Clone, Debug, PartialEq, Default)]
 pub enum Format {
-    /// For people.
+    /// A human-readable table.
     #[default]
     Table,
-    /// In a list a line for each object, with the fields that a template finds: as Docker has it, `{{json .}}`.
+    /// In a list, one JSON line per object with the template fields, like Docker's `{{json .}}`.
     Json,
-    /// One array of objects with stable lower-case keys, in which nothing is cut or put into words.
+    /// One JSON array of objects with stable lower-case keys and raw, untruncated values.
     Array,
-    /// One line for each object, made by a template in the language of Go's.
+    /// One line per object, rendered by a Go template.
     Template(Template),
-    /// A table with headings, made by a template whose cells are cut by tabs.
+    /// A table with headings, rendered by a template whose cells are separated by tabs.
     TableOf(Template),
 }
 
 impl Format {
-    /// Whether a template names `.FIELD`, so that it is worth finding out.
+    /// Returns whether the template mentions `field`, so that unused fields need not be computed.
     pub fn asks_for(&self, field: &str) -> bool {
         match self {
             Self::Table | Self::Json | Self::Array => false,
@@ -33,7 +33,7 @@ impl Format {
 impl FromStr for Format {
     type Err = TemplateError;
 
-    /// Reads `table`, `json`, `array`, `table TEMPLATE` or a template.
+    /// Parses `table`, `json`, `array`, `table TEMPLATE` or a template.
     fn from_str(text: &str) -> Result<Self, TemplateError> {
         match text.trim() {
             "table" => return Ok(Self::Table),

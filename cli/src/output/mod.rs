@@ -1,15 +1,15 @@
-//! How things are shown: tables for people, JSON and templates for programs. Decides nothing.
+//! Output formatting: tables for people, JSON and templates for programs. Contains no command logic.
 
 pub mod aligned;
 pub mod escape;
 pub mod fields;
 pub mod filter;
 pub mod format;
+pub mod hangup;
 pub mod ports;
 pub mod progress;
 mod redact;
 pub mod size;
-pub mod unread;
 
 use std::io::{self, IsTerminal, Write};
 
@@ -19,77 +19,79 @@ use serde::Serialize;
 use serde_json::Value;
 use skep_proto::template::Template;
 
-use crate::args::ListArgs;
+use crate::args::objects::ListArgs;
+#[doc(hidden)]
+pub use crate::compat::in_output::*;
 use crate::terminal;
 pub use format::Format;
 
-/// Characters of an id in a table.
+/// Length of an id in a table.
 const SHORT_ID: usize = 12;
-/// Characters of a message in a table.
+/// Maximum length of a message in a table.
 const SHORT_TEXT: usize = 60;
-/// Characters of a reason in a table.
+/// Maximum length of a reason in a table.
 const SHORT_REASON: usize = 160;
-/// On a terminal at least so many, and at most half of its width: with the other columns a row takes two lines of it.
-const LEAST_REASON: usize = 40;
+/// On a terminal, a reason gets half of the width but at least this many characters, so that a row fits in two lines.
+const MIN_REASON: usize = 40;
 
-/// A column: its heading and what stands in it. The flag says whether to show it whole.
+/// A column: its heading and a function that renders a cell. The `Width` says whether to truncate.
 pub type Column<T> = (&'static str, fn(&T, Width) -> String);
 
-/// What a list shows of its rows.
-pub struct Shown<T: 'static> {
+/// The columns and template fields of a list.
+pub struct ListLayout<T: 'static> {
     /// The table's columns.
     pub columns: &'static [Column<T>],
-    /// What templates find besides, or instead of a column of the same name: Docker's other fields.
+    /// Docker's other fields, available to templates. They override columns of the same name.
     pub fields: &'static [Column<T>],
 }
 
-impl<T: 'static> Shown<T> {
-    /// All, in the order in which later ones count.
+impl<T: 'static> ListLayout<T> {
+    /// Returns the columns, then the fields; later entries take precedence.
     fn all(&self) -> impl Iterator<Item = &'static Column<T>> + use<T> {
         self.columns.iter().chain(self.fields)
     }
 }
 
-impl<T: 'static> From<&'static [Column<T>]> for Shown<T> {
+impl<T: 'static> From<&'static [Column<T>]> for ListLayout<T> {
     fn from(columns: &'static [Column<T>]) -> Self {
         let fields = &[];
         Self { columns, fields }
     }
 }
 
-/// Whether a cell is shown whole.
+/// How cells are truncated.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Width {
-    /// Ids and messages are cut.
+    /// Ids and messages are truncated.
     Short,
-    /// The same on a terminal with so many columns, where reasons are cut further.
+    /// Like `Short`, on a terminal with this many columns; reasons are truncated further.
     Terminal(u16),
-    /// Nothing is cut.
+    /// Nothing is truncated.
     Whole,
 }
 
 impl Width {
-    /// An id, cut where asked for.
+    /// Returns an id, shortened unless the width is `Whole`.
     pub fn id(self, id: &str) -> String {
         self.cut(id, SHORT_ID, "")
     }
 
-    /// An image, without the digest behind its name where less is asked for.
+    /// Returns an image name, without its digest unless the width is `Whole`.
     pub fn image(self, image: &str) -> String {
         let name = image.split_once('@').map(|(name, _)| name);
         let name = name.filter(|_| self != Self::Whole);
         name.unwrap_or(image).to_owned()
     }
 
-    /// A message on one line, cut where asked for.
+    /// Returns a message on one line, truncated unless the width is `Whole`.
     pub fn text(self, text: &str) -> String {
         self.cut(&text.replace('\n', " "), SHORT_TEXT, "…")
     }
 
-    /// Why something is not as it should be, on one line. What to do stands at its end, so more of it is shown.
+    /// Returns a failure reason on one line. Its limit is higher than a message's, because the next step is at its end.
     pub fn reason(self, text: &str) -> String {
         let most = match self {
-            Self::Terminal(columns) => usize::from(columns / 2).clamp(LEAST_REASON, SHORT_REASON),
+            Self::Terminal(columns) => usize::from(columns / 2).clamp(MIN_REASON, SHORT_REASON),
             Self::Short | Self::Whole => SHORT_REASON,
         };
         self.cut(&text.replace('\n', " "), most, "…")
@@ -124,24 +126,24 @@ fn raw_line(text: &str) -> io::Result<()> {
     }
 }
 
-/// Clears the terminal: what is written next stands at its top.
+/// Clears the terminal and moves the cursor to the top.
 ///
 /// # Errors
-/// What the system says when it cannot write.
+/// Fails if the write fails.
 pub fn clear() -> io::Result<()> {
     io::stdout().lock().write_all(b"\x1b[2J\x1b[H")
 }
 
-/// Writes `text` and a line's end to the standard error output.
+/// Writes `text` and a newline to the standard error.
 pub fn notice(text: &str) {
-    // Nobody is left to be told where even this cannot be written.
+    // If this write fails, there is nowhere left to report it.
     drop(writeln!(io::stderr().lock(), "{}", escape::lines(text)));
 }
 
-/// Asks at the terminal: no line ends behind the question.
+/// Writes a prompt to the standard error, without a newline.
 ///
 /// # Errors
-/// What the system says when it cannot write.
+/// Fails if the write fails.
 pub fn ask(question: &str) -> io::Result<()> {
     let mut err = io::stderr().lock();
     err.write_all(escape::lines(question).as_bytes())?;
@@ -153,13 +155,13 @@ pub fn error(error: &anyhow::Error) {
     notice(&format!("Error: {}", redact::redact(&format!("{error:#}"))));
 }
 
-/// Prints those rows of a list that pass its filters, in the form asked for. `id` gives what `--quiet` prints.
+/// Prints the rows that match the filters, in the requested format. `id` returns what `--quiet` prints.
 ///
 /// # Errors
-/// A filter or template that does not fit, and what the system says when it cannot write.
+/// Fails if a filter or template is invalid, or the write fails.
 pub fn list<T: Serialize + 'static>(
     rows: &[T],
-    shown: impl Into<Shown<T>>,
+    shown: impl Into<ListLayout<T>>,
     id: fn(&T) -> &str,
     args: &ListArgs,
 ) -> anyhow::Result<()> {
@@ -182,10 +184,10 @@ pub fn list<T: Serialize + 'static>(
     Ok(())
 }
 
-/// A list in the form asked for: what is printed, each with a line's end behind it.
+/// Renders a list in the requested format. Each returned string is printed with a newline.
 fn texts<T: Serialize + 'static>(
     rows: &[&T],
-    shown: &Shown<T>,
+    shown: &ListLayout<T>,
     format: &Format,
     width: Width,
 ) -> anyhow::Result<Vec<String>> {
@@ -202,14 +204,14 @@ fn texts<T: Serialize + 'static>(
     }
 }
 
-/// As [`list`], of rows that are known by a name. Unlike the beginning of an id, that of a name names nothing, or another
-/// thing: `--quiet` prints it whole.
+/// Like [`list`], for rows identified by name. `--quiet` prints the full name: unlike an id prefix, a name prefix
+/// identifies nothing, or another object.
 ///
 /// # Errors
-/// As there.
+/// Same as [`list`].
 pub fn named<T: Serialize + 'static>(
     rows: &[T],
-    shown: impl Into<Shown<T>>,
+    shown: impl Into<ListLayout<T>>,
     name: fn(&T) -> &str,
     args: &ListArgs,
 ) -> anyhow::Result<()> {
@@ -224,10 +226,10 @@ fn run(template: &Template, fields: &Value) -> anyhow::Result<String> {
     template.run(fields).context("--format")
 }
 
-/// The headings, then a line for each row.
+/// Renders the headings, then one line per row.
 fn lines_of<T: Serialize + 'static>(
     rows: &[&T],
-    shown: &Shown<T>,
+    shown: &ListLayout<T>,
     template: &Template,
     width: Width,
 ) -> anyhow::Result<Vec<String>> {
@@ -236,7 +238,7 @@ fn lines_of<T: Serialize + 'static>(
     fields.iter_mut().for_each(escape_cells);
     let headings = match fields.first() {
         Some(first) => run(template, &fields::headings(first, shown))?,
-        // Which keys a row has of its own is not known without one.
+        // Without a row, the rows' own keys are unknown.
         None => template
             .run(&fields::headings(&fields::without_row(shown), shown))
             .unwrap_or_default(),
@@ -255,7 +257,7 @@ fn escape_cells(value: &mut Value) {
     }
 }
 
-/// `rows` as a table without lines, as Docker shows it.
+/// Renders `rows` as a borderless table, as Docker does.
 pub fn table<'a, T: 'a>(
     rows: impl IntoIterator<Item = &'a T>,
     columns: &[Column<T>],
@@ -280,20 +282,20 @@ pub fn table<'a, T: 'a>(
     lines.join("\n")
 }
 
-/// Prints objects in full: JSON as it is, or as indented `key: value` lines.
+/// Prints objects in full, as JSON or as indented `key: value` lines.
 ///
 /// # Errors
-/// A template that does not fit, and what the system says when it cannot write.
+/// Fails if the template is invalid or the write fails.
 pub fn objects<T: Serialize>(objects: &[T], format: Format) -> anyhow::Result<()> {
     let none = vec![Value::Null; objects.len()];
     inspected(objects, &none, format)
 }
 
-/// Prints objects in full. As JSON each has its own keys and, beside them, Docker's; a template finds its fields in
-/// Docker's structure, and the object's own keys besides.
+/// Prints objects in full. JSON output has each object's own keys plus Docker's; templates see Docker's structure plus
+/// the object's own keys.
 ///
 /// # Errors
-/// A template that does not fit, and what the system says when it cannot write.
+/// Fails if the template is invalid or the write fails.
 pub fn inspected<T: Serialize>(
     objects: &[T],
     docker: &[Value],
@@ -323,12 +325,12 @@ pub fn inspected<T: Serialize>(
                 }
             }
         }
-        Format::TableOf(_) => bail!("--format: \"table TEMPLATE\" is for lists"),
+        Format::TableOf(_) => bail!("--format: \"table TEMPLATE\" is only supported for lists"),
     }
     Ok(())
 }
 
-/// Adds `value` to `text` as lines indented by its depth; empty things are left out.
+/// Appends `value` to `text` as lines indented by depth, omitting empty values.
 fn outline(value: &Value, depth: usize, text: &mut String) {
     let Value::Object(fields) = value else { return };
     for (key, value) in fields {

@@ -1,4 +1,4 @@
-//! Shows how a service gets to what was asked: bars on a terminal, a line for each change elsewhere.
+//! Shows a service's progress towards its desired state: progress bars on a terminal, otherwise one line per change.
 
 use std::io::IsTerminal;
 use std::time::Duration;
@@ -6,44 +6,44 @@ use std::time::Duration;
 use indicatif::{MultiProgress, ProgressBar, ProgressDrawTarget, ProgressStyle};
 use skep_proto::unit::duration_text;
 
-/// More slots than this are shown only in sum, as Docker does.
-const MOST_BARS: usize = 20;
-/// Rungs from nothing to running.
-const RUNGS: u64 = 8;
+/// With more slots than this, only the overall progress is shown, as in Docker.
+const MAX_BARS: usize = 20;
+/// Number of steps from no task to a running task.
+const STEPS: u64 = 8;
 
-/// Where a slot of a service stands.
+/// The progress of one slot of a service.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SlotProgress {
-    /// Number or node of the slot.
+    /// Slot number or node name.
     pub slot: String,
-    /// Rungs climbed, of eight.
+    /// Steps completed, out of eight.
     pub rung: u64,
-    /// State, and the reason if there is one to know.
+    /// The task's state, and the reason if there is one.
     pub message: String,
 }
 
-/// Shows how a service gets there.
+/// A display of a service's progress.
 pub enum Progress {
     /// Shows nothing.
     Quiet,
-    /// Redraws bars.
+    /// Redraws progress bars.
     Bars {
-        /// All of them.
+        /// The container of all bars.
         all: MultiProgress,
-        /// The sum.
+        /// The overall progress.
         overall: ProgressBar,
-        /// One for each slot, while there are few.
+        /// One bar per slot, up to the limit.
         slots: Vec<ProgressBar>,
     },
-    /// Prints what changed, for logs.
+    /// Prints each change, for logs.
     Lines {
-        /// What was printed last.
+        /// The text printed last.
         last: String,
     },
 }
 
 impl Progress {
-    /// Bars where the standard error output is a terminal, else lines; nothing if `quiet`.
+    /// Uses bars if the standard error is a terminal, otherwise lines; shows nothing if `quiet`.
     pub fn new(quiet: bool) -> Self {
         if quiet {
             return Self::Quiet;
@@ -55,14 +55,14 @@ impl Progress {
         }
     }
 
-    /// A line for each change.
+    /// Prints one line per change.
     pub fn lines() -> Self {
         Self::Lines {
             last: String::new(),
         }
     }
 
-    /// Bars, whatever the standard error output is.
+    /// Uses bars, even if the standard error is not a terminal.
     pub fn bars() -> Self {
         let all = MultiProgress::with_draw_target(ProgressDrawTarget::stderr());
         let overall =
@@ -74,8 +74,8 @@ impl Progress {
         }
     }
 
-    /// Shows that `running` of `wanted` tasks run, and where each slot stands; `verifies` is for how long they have to stay,
-    /// while that is looked at.
+    /// Shows that `running` of `wanted` tasks are running, and each slot's progress. During the stability check,
+    /// `verifies` is how long they must stay running.
     pub fn show(
         &mut self,
         running: usize,
@@ -91,7 +91,7 @@ impl Progress {
         match self {
             Self::Quiet => {}
             Self::Lines { last } => {
-                let waiting = standing.iter().find(|slot| slot.rung < RUNGS);
+                let waiting = standing.iter().find(|slot| slot.rung < STEPS);
                 let reason = waiting
                     .map(|slot| format!(" ({}: {})", slot.slot, slot.message))
                     .unwrap_or_default();
@@ -112,7 +112,7 @@ impl Progress {
         }
     }
 
-    /// Says how it ended and leaves the last picture standing.
+    /// Prints the outcome and leaves the final state of the bars on screen.
     pub fn finish(self, verdict: &str) {
         match self {
             Self::Quiet => {}
@@ -128,19 +128,19 @@ impl Progress {
     }
 }
 
-/// Makes `bars`, which stand below `sum`, one for each slot, while those are few.
+/// Updates `bars`, which are drawn below `sum`, to one per slot, or none if there are too many slots.
 pub fn show_slots(
     all: &MultiProgress,
     sum: &ProgressBar,
     bars: &mut Vec<ProgressBar>,
     slots: &[SlotProgress],
 ) {
-    let shown = if slots.len() > MOST_BARS { &[] } else { slots };
+    let shown = if slots.len() > MAX_BARS { &[] } else { slots };
     for bar in bars.drain(shown.len().min(bars.len())..) {
         bar.finish_and_clear();
     }
     while bars.len() < shown.len() {
-        let bar = ProgressBar::new(RUNGS).with_style(style("{prefix:>6}: [{bar:24}] {msg}"));
+        let bar = ProgressBar::new(STEPS).with_style(style("{prefix:>6}: [{bar:24}] {msg}"));
         bars.push(all.insert_after(bars.last().unwrap_or(sum), bar));
     }
     for (bar, slot) in bars.iter().zip(shown) {

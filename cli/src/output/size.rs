@@ -1,11 +1,11 @@
-//! Amounts of bytes, as Docker shows them.
+//! Formats byte counts as Docker does.
 
-/// As `12.5MiB`.
+/// Formats with binary units, such as `12.5MiB`.
 pub fn binary(bytes: u64) -> String {
     scaled(bytes, 1024.0, &["B", "KiB", "MiB", "GiB", "TiB"])
 }
 
-/// As `12.5MB`.
+/// Formats with decimal units, such as `12.5MB`.
 pub fn decimal(bytes: u64) -> String {
     scaled(bytes, 1000.0, &["B", "kB", "MB", "GB", "TB"])
 }

@@ -183,7 +183,7 @@ fn a_key_of_one_list_is_none_of_another_whose_rows_have_a_field_of_that_name() {
         "ancestor=web",
     ] {
         let error = filter::pass(&[&service], &[text.into()]).expect_err(text);
-        let words = "this list is filtered by name, label, mode";
+        let words = "this list can be filtered by name, label, mode";
         assert!(error.to_string().ends_with(words), "{error}");
     }
     let nodes = [serde_json::json!({"labels": labels, "engine_labels": {}})];
@@ -240,7 +240,7 @@ fn a_table_of_a_template_has_headings_and_columns() {
 
 #[test]
 fn a_label_is_got_by_its_name_and_other_fields_stand_in_for_columns() {
-    let shown = Shown {
+    let shown = ListLayout {
         columns: NODES,
         fields: &[
             ("ID", |row, _| format!("<{}>", row.id)),

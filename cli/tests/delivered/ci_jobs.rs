@@ -1,5 +1,5 @@
-//! The jobs in deploy/ci, run in a shell where `skep` writes down how it was called: every command line is one that
-//! skep understands, and a job ends as skep did.
+//! Runs the jobs in `deploy/ci` with a `skep` stub that records its arguments: every command line must parse, and a job
+//! must exit as `skep` did.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -11,8 +11,8 @@ use clap::Parser;
 use granit_parser::{Event, Parser as Yaml};
 use skep_cli::args::Cli;
 use skep_cli::args::Command as Typed;
-use skep_cli::args::service::ServiceCommand;
-use skep_deploy::rollout::End;
+use skep_cli::commands::service::args::ServiceCommand;
+use skep_deploy::rollout::RolloutResult;
 
 /// What a value of a YAML file is.
 #[derive(Debug, Clone)]
@@ -191,14 +191,17 @@ fn check(words: &[String]) -> bool {
 fn ends() -> Vec<(u8, &'static str)> {
     let why = String::new;
     let ends = [
-        (End::Converged, "web runs registry.example.com/web:1.2"),
-        (End::RolledBack(why()), "rolled back"),
-        (End::Paused(why()), "paused"),
-        (End::TimedOut(why()), "not in time"),
-        (End::Unschedulable(why()), "no node"),
-        (End::Superseded(why()), "superseded"),
-        (End::Refused(why()), "refused"),
-        (End::NoAnswer(why()), "does not answer"),
+        (
+            RolloutResult::Converged,
+            "web runs registry.example.com/web:1.2",
+        ),
+        (RolloutResult::RolledBack(why()), "rolled back"),
+        (RolloutResult::Paused(why()), "paused"),
+        (RolloutResult::TimedOut(why()), "not in time"),
+        (RolloutResult::Unschedulable(why()), "no node"),
+        (RolloutResult::Superseded(why()), "superseded"),
+        (RolloutResult::Refused(why()), "refused"),
+        (RolloutResult::NoAnswer(why()), "does not answer"),
     ];
     let mut ends: Vec<_> = ends
         .into_iter()

@@ -1,4 +1,4 @@
-//! The daemon under a service manager: what systemd hears from the real binary.
+//! Tests the notifications that the real daemon sends to systemd.
 
 use std::os::unix::net::UnixDatagram;
 use std::process::{Child, Command, Stdio};

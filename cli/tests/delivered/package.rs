@@ -1,4 +1,4 @@
-//! The Debian package: its settings are the daemon's defaults, and all that it names is there.
+//! Tests the Debian package: its settings match the daemon's defaults, and every file it lists exists.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -6,8 +6,9 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use skep_cli::args::DaemonArgs;
-use skep_cli::daemon::config::{self, Config};
+use skep_daemon::config;
+use skep_daemon::config::Config;
+use skep_daemon::config::DaemonArgs;
 
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..")

@@ -1,29 +1,29 @@
-//! What comes of a game day: several drills, one after another, told as one. Pure.
+//! The result of a game day: several drills run in sequence and reported together. Pure.
 
 use serde::{Deserialize, Serialize};
 
 use super::report::{Report, Verdict, seconds};
 use super::text::text;
 
-/// Version of the form.
+/// Version of the report format.
 pub const VERSION: u32 = 1;
 
-/// What became of a step.
+/// The outcome of a step.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum StepEnd {
     /// Its drill was within its budget.
     Passed,
-    /// Its drill was not.
+    /// Its drill was not within its budget.
     Failed,
-    /// It was not begun, and nothing was changed by it.
+    /// Its drill was refused, and nothing was changed.
     Refused,
-    /// It was not its turn any more.
+    /// The game day stopped before this step.
     Skipped,
 }
 
 impl StepEnd {
-    /// One word.
+    /// Returns the outcome as one word.
     pub fn word(self) -> &'static str {
         match self {
             Self::Passed => "passed",
@@ -34,25 +34,25 @@ impl StepEnd {
     }
 }
 
-/// A step, and what became of it.
+/// A step and its outcome.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct StepReport {
-    /// From 1.
+    /// Step number, starting at 1.
     pub number: usize,
-    /// Its drill's kind.
+    /// The kind of drill.
     pub drill: String,
-    /// Of what, as it was written.
+    /// The target, as written in the step.
     pub target: Option<String>,
-    /// What became of it.
+    /// The outcome.
     pub end: StepEnd,
-    /// Why it was not begun.
+    /// Why the drill was refused.
     pub refused: Option<String>,
-    /// Its drill, where it was begun.
+    /// The drill's report, if it was started.
     pub report: Option<Report>,
 }
 
 impl StepReport {
-    /// Its drill, of what it is or was.
+    /// Returns the drill's kind and target.
     pub fn title(&self) -> String {
         let taken = self.report.as_ref().map(|report| &report.drill.target);
         match taken.or(self.target.as_ref()) {
@@ -61,7 +61,7 @@ impl StepReport {
         }
     }
 
-    /// In a few words.
+    /// Returns a short summary of the outcome.
     pub fn told(&self) -> String {
         let Some(report) = &self.report else {
             return self.refused.clone().unwrap_or_default();
@@ -82,23 +82,23 @@ impl StepReport {
     }
 }
 
-/// All that is told of a game day.
+/// The report of a game day.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct GameDay {
-    /// Of its form.
+    /// Version of the report format.
     pub version: u32,
-    /// Its name; may be empty.
+    /// Name of the game day; may be empty.
     pub name: String,
-    /// When it began, as in RFC 3339.
+    /// Start time in RFC 3339 format.
     pub begun: String,
     /// Whether all of its steps passed.
     pub verdict: Verdict,
-    /// Its steps, in their order.
+    /// The steps, in order.
     pub steps: Vec<StepReport>,
 }
 
 impl GameDay {
-    /// What comes of these steps.
+    /// Builds the report and its verdict from the steps.
     pub fn new(name: String, begun: String, steps: Vec<StepReport>) -> Self {
         let passed = steps.iter().all(|step| step.end == StepEnd::Passed);
         Self {
@@ -113,7 +113,7 @@ impl GameDay {
         }
     }
 
-    /// For people.
+    /// Returns the title for display.
     pub fn title(&self) -> String {
         match self.name.as_str() {
             "" => "Game day".to_owned(),
@@ -121,7 +121,7 @@ impl GameDay {
         }
     }
 
-    /// What became of its steps, then each drill, as lines.
+    /// Renders a summary of the steps, then each drill's report, as text.
     pub fn text(&self) -> String {
         let mut parts = vec![format!("{}: {}", self.title(), self.verdict.word())];
         let longest = self.steps.iter().map(|step| step.title().len()).max();

@@ -1,4 +1,4 @@
-//! A report as one page that needs nothing else: no script, no font, no picture from elsewhere. Pure.
+//! Renders a report as a self-contained HTML page, without external scripts, fonts or images. Pure.
 
 use std::fmt::Write;
 
@@ -6,18 +6,18 @@ use super::game::GameDay;
 use super::report::{Report, Verdict};
 use super::text::{rows, signed};
 
-/// Width and height of the time line.
+/// Width and height of the timeline.
 const WIDTH: i64 = 900;
 const HEIGHT: i64 = 120;
-/// Bars that are drawn.
-const BARS: usize = 2400;
+/// Maximum number of bars drawn.
+const MAX_BARS: usize = 2400;
 
 const STYLE: &str = "body{font:15px/1.5 system-ui,sans-serif;max-width:960px;margin:2em auto;padding:0 1em;\
 color:#222}h1{font-size:1.4em}h2{font-size:1.2em;margin-top:2em}table{border-collapse:collapse;margin:1em 0}td,th{padding:.25em .8em .25em 0;\
 text-align:left;border-bottom:1px solid #ddd;vertical-align:top}.passed{color:#176b2c}.failed{color:#a3161c}\
 svg{width:100%;height:auto;background:#fafafa;border:1px solid #ddd}.num{font-variant-numeric:tabular-nums}";
 
-/// The page.
+/// Renders the page of a drill.
 pub fn html(report: &Report) -> String {
     let word = report.verdict.word();
     page(&format!("{}: {word}", title(report)), |out| {
@@ -25,13 +25,13 @@ pub fn html(report: &Report) -> String {
     })
 }
 
-/// The page of a whole game day: what became of its steps, then each drill.
+/// Renders the page of a game day: a summary of the steps, then each drill.
 pub fn game_html(day: &GameDay) -> String {
     let word = day.verdict.word();
     page(&format!("{}: {word}", day.title()), |out| {
         let title = escape(&day.title());
         headline(out, "h1", &title, word)?;
-        writeln!(out, "<p>Begun at {}.</p>", escape(&day.begun))?;
+        writeln!(out, "<p>Started at {}.</p>", escape(&day.begun))?;
         writeln!(out, "<table>")?;
         for step in &day.steps {
             let number = step.number.to_string();
@@ -75,7 +75,7 @@ fn drill(out: &mut String, report: &Report, level: &str) -> std::fmt::Result {
     headline(out, level, &escape(&title(report)), report.verdict.word())?;
     writeln!(
         out,
-        "<p>Begun by {} at {}; drill {}.</p>",
+        "<p>Started by {} at {}; drill {}.</p>",
         escape(&drill.by),
         escape(&drill.begun),
         escape(&drill.id)
@@ -94,7 +94,7 @@ fn drill(out: &mut String, report: &Report, level: &str) -> std::fmt::Result {
     writeln!(out, "</table>")?;
     line(out, report)?;
     services(out, report)?;
-    writeln!(out, "<h3>What happened</h3>\n<table>")?;
+    writeln!(out, "<h3>Timeline</h3>\n<table>")?;
     for moment in &report.moments {
         row(out, &[&signed(moment.at_ms), &moment.what])?;
     }
@@ -105,7 +105,10 @@ fn services(out: &mut String, report: &Report) -> std::fmt::Result {
     if !report.services.is_empty() {
         writeln!(out, "<h3>Services</h3>\n<table>")?;
         for service in &report.services {
-            let tasks = format!("{} of {} tasks at least", service.lowest, service.desired);
+            let tasks = format!(
+                "at least {} of {} tasks running",
+                service.lowest, service.desired
+            );
             row(out, &[&service.name, &tasks])?;
         }
         writeln!(out, "</table>")?;
@@ -115,8 +118,8 @@ fn services(out: &mut String, report: &Report) -> std::fmt::Result {
     }
     writeln!(
         out,
-        "<h3>Requests</h3>\n<table>\n<tr><th>Asked</th><th>Lost</th><th>Sent</th>\
-        <th>Longest gap</th><th>Slowest</th><th>First error</th></tr>"
+        "<h3>Requests</h3>\n<table>\n<tr><th>Endpoint</th><th>Lost</th><th>Sent</th><th>Longest \
+         gap</th><th>Slowest</th><th>First error</th></tr>"
     )?;
     for door in &report.requests.doors {
         row(
@@ -134,7 +137,7 @@ fn services(out: &mut String, report: &Report) -> std::fmt::Result {
     writeln!(out, "</table>")
 }
 
-/// The time line: requests as bars, those that were lost in red, and moments as marks.
+/// Draws the timeline: requests as bars, lost ones in red, and events as marks.
 fn line(out: &mut String, report: &Report) -> std::fmt::Result {
     let spans = &report.requests.spans;
     let times = spans.iter().map(|span| span.at_ms);
@@ -153,7 +156,7 @@ fn line(out: &mut String, report: &Report) -> std::fmt::Result {
     let most = spans.iter().map(|span| span.sent).max().unwrap_or(1).max(1);
     let tall = |count: u32| i64::from(count).saturating_mul(HEIGHT - 30) / i64::from(most);
     let wide = (WIDTH.saturating_mul(250) / length).max(1);
-    for span in spans.iter().take(BARS) {
+    for span in spans.iter().take(MAX_BARS) {
         let answered = tall(span.sent.saturating_sub(span.lost));
         let lost = tall(span.lost);
         let (x, top) = (place(span.at_ms), HEIGHT - 20);
@@ -206,7 +209,7 @@ fn row(out: &mut String, cells: &[&str]) -> std::fmt::Result {
     writeln!(out, "</tr>")
 }
 
-/// Text that no page takes for anything else.
+/// Escapes text for HTML.
 fn escape(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     for c in text.chars() {

@@ -1,35 +1,35 @@
-//! What comes of a drill: figures, a verdict, and why. Pure.
+//! The result of a drill: measurements, a verdict and its reasons. Pure.
 
 use serde::{Deserialize, Serialize};
-use skep_proto::drill::{DrillKind, REPORT_AT_MOST};
+use skep_proto::drill::{DrillKind, MAX_REPORT_BYTES};
 
 use super::requests::RequestReport;
 use super::watch::{Stage, Watch};
 
-/// Version of a report's form.
+/// Version of the report format.
 pub const VERSION: u32 = 1;
 
-/// What a drill may cost.
+/// The limits that a drill must stay within to pass.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Budget {
-    /// From the failure until all runs again and everybody knows where, in milliseconds.
+    /// Maximum time from the failure until all tasks run again and every node has their addresses, in milliseconds.
     pub max_recovery_ms: u64,
-    /// Requests that are not answered; nothing: they are counted and not judged.
+    /// Maximum number of lost requests; with `None` they are counted but do not affect the verdict.
     pub max_lost: Option<u64>,
 }
 
-/// Whether it cost no more.
+/// Whether a drill stayed within its budget.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Verdict {
-    /// All was within the budget, and all is as before.
+    /// It stayed within the budget, and the cluster is as it was before.
     Passed,
-    /// Something was not.
+    /// It exceeded the budget, or the cluster is not as it was before.
     Failed,
 }
 
 impl Verdict {
-    /// One word.
+    /// Returns the verdict as one word.
     pub fn word(self) -> &'static str {
         match self {
             Self::Passed => "passed",
@@ -38,89 +38,89 @@ impl Verdict {
     }
 }
 
-/// Times from the failure on, in milliseconds; nothing where it was not seen.
+/// Times since the failure, in milliseconds; `None` if the event was not observed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub struct Measured {
-    /// A manager saw it.
+pub struct Timings {
+    /// A manager detected the failure.
     pub detected_ms: Option<u64>,
-    /// Another manager leads.
+    /// Another manager became the leader.
     pub leader_ms: Option<u64>,
-    /// Everything that is to run runs.
+    /// All desired tasks are running.
     pub replaced_ms: Option<u64>,
-    /// All nodes have the names and addresses of then.
+    /// All nodes have the current DNS records and addresses.
     pub names_ms: Option<u64>,
-    /// All of these.
+    /// All of the above have happened.
     pub recovered_ms: Option<u64>,
-    /// The failure was undone, by its node's own clock.
+    /// The fault was undone, by the node's own clock.
     pub lasted_ms: Option<u64>,
-    /// Its node was back, and nothing was missing.
+    /// The node was back, and no task was missing.
     pub returned_ms: Option<u64>,
 }
 
-/// A service that was touched.
+/// A service affected by the drill.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct ServiceReport {
-    /// Its name.
+    /// Service name.
     pub name: String,
-    /// Tasks that are to run.
+    /// Desired number of tasks.
     pub desired: u32,
-    /// The fewest that ran.
+    /// Lowest number of running tasks.
     pub lowest: u32,
 }
 
-/// Something that happened.
+/// An event in a drill's timeline.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Moment {
-    /// From the failure on, in milliseconds.
+pub struct TimelineEvent {
+    /// Milliseconds since the failure.
     pub at_ms: i64,
-    /// For people.
+    /// Human-readable description.
     pub what: String,
 }
 
-/// Of which drill.
+/// Identifies a drill.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub struct Headline {
-    /// Its id.
+pub struct DrillInfo {
+    /// Drill id.
     pub id: String,
-    /// Its kind.
+    /// Drill kind.
     pub kind: String,
-    /// Of what, such as `web.2 on n3`.
+    /// The target, such as `web.2 on n3`.
     pub target: String,
-    /// Who began it.
+    /// Who started it.
     pub by: String,
-    /// When, as in RFC 3339.
+    /// Start time in RFC 3339 format.
     pub begun: String,
 }
 
-/// All that is told of a drill.
+/// The report of a drill.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct Report {
-    /// Of its form.
+    /// Version of the report format.
     pub version: u32,
-    /// Of which drill.
-    pub drill: Headline,
+    /// The drill that this report is about.
+    pub drill: DrillInfo,
     /// Whether it was within its budget.
     pub verdict: Verdict,
-    /// Why not; empty when it was.
+    /// Why it failed; empty if it passed.
     pub reasons: Vec<String>,
-    /// What it might cost.
+    /// The limits that it had to meet.
     pub budget: Budget,
-    /// When the failure was, by the watcher's wall clock; milliseconds since 1970.
+    /// Time of the failure by the watcher's wall clock, in Unix milliseconds.
     pub failed_at_ms: Option<u64>,
-    /// Times from then on.
-    pub measured: Measured,
-    /// Services that it touched.
+    /// Times since the failure.
+    pub measured: Timings,
+    /// The affected services.
     pub services: Vec<ServiceReport>,
-    /// Requests that were made meanwhile.
+    /// The requests sent during the drill.
     pub requests: RequestReport,
-    /// What happened, in its order.
-    pub moments: Vec<Moment>,
+    /// The timeline, in order.
+    pub moments: Vec<TimelineEvent>,
 }
 
 impl Report {
-    /// What comes of all that was seen.
+    /// Builds the report from the observations.
     pub fn new(
-        drill: Headline,
+        drill: DrillInfo,
         kind: DrillKind,
         budget: Budget,
         watch: &Watch,
@@ -145,18 +145,18 @@ impl Report {
         }
     }
 
-    /// The report as the cluster keeps it: what is left out where it is too long is the finest of its time line.
+    /// Serializes the report for storage in the cluster. If it is too large, timeline detail is dropped first.
     pub fn kept(&self) -> String {
         let write = |report: &Self| serde_json::to_string(report).unwrap_or_default();
         let whole = write(self);
-        if whole.len() <= REPORT_AT_MOST {
+        if whole.len() <= MAX_REPORT_BYTES {
             return whole;
         }
         let mut less = self.clone();
         less.requests.spans.retain(|span| span.lost > 0);
         less.requests.spans.truncate(200);
         let text = write(&less);
-        if text.len() <= REPORT_AT_MOST {
+        if text.len() <= MAX_REPORT_BYTES {
             return text;
         }
         less.requests.spans.clear();
@@ -164,7 +164,7 @@ impl Report {
         less.requests.doors.truncate(20);
         less.services.truncate(50);
         let text = write(&less);
-        if text.len() <= REPORT_AT_MOST {
+        if text.len() <= MAX_REPORT_BYTES {
             text
         } else {
             String::new()
@@ -181,18 +181,18 @@ fn reasons(
     let mut reasons = Vec::new();
     let measured = watch.measured();
     if let Some(error) = watch.refused() {
-        reasons.push(format!("its node says: {error}"));
+        reasons.push(format!("the node reported an error: {error}"));
         return reasons;
     }
     if watch.ended() {
-        reasons.push("somebody ended it before its time".to_owned());
+        reasons.push("the drill was stopped early".to_owned());
     }
     let limit = budget.max_recovery_ms;
     match (watch.stage(), measured.recovered_ms) {
         (Stage::Asked, _) => reasons.push("the node never accepted the drill".to_owned()),
         (Stage::Accepted, _) => reasons.push(match kind {
-            DrillKind::Task => "nobody saw the task end".to_owned(),
-            _ => "no manager saw the failure: it did not last long enough".to_owned(),
+            DrillKind::Task => "the task's exit was not observed".to_owned(),
+            _ => "no manager detected the failure: it did not last long enough".to_owned(),
         }),
         (_, Some(took)) if took > limit => reasons.push(format!(
             "it took {} to recover, and {} are allowed",
@@ -203,7 +203,8 @@ fn reasons(
         _ => {}
     }
     if watch.stage() == Stage::Recovered {
-        reasons.push("afterwards not everything came back in time; see: skep node ls".to_owned());
+        reasons
+            .push("not everything came back in time after the drill; see: skep node ls".to_owned());
     }
     reasons.extend_from_slice(watch.differences());
     if let Some(most) = budget.max_lost.filter(|most| requests.lost > *most) {
@@ -213,23 +214,23 @@ fn reasons(
         ));
     }
     if budget.max_lost.is_some() && requests.sent == 0 {
-        reasons.push("no requests were made, so nobody knows whether any would be lost".to_owned());
+        reasons.push("no requests were sent, so request loss could not be measured".to_owned());
     }
     reasons
 }
 
-/// What did not come.
-fn missing(kind: DrillKind, measured: &Measured) -> String {
+/// Describes the recovery step that did not complete.
+fn missing(kind: DrillKind, measured: &Timings) -> String {
     if measured.replaced_ms.is_none() {
-        return "not everything that is to run ran again".to_owned();
+        return "not all desired tasks were running again".to_owned();
     }
     if kind == DrillKind::Leader && measured.leader_ms.is_none() {
         return "no other manager became the leader".to_owned();
     }
-    "not all nodes got the new names and addresses".to_owned()
+    "not all nodes received the new DNS records and addresses".to_owned()
 }
 
-/// Milliseconds for people.
+/// Formats milliseconds for display.
 pub(super) fn seconds(millis: u64) -> String {
     if millis < 1000 {
         return format!("{millis} ms");

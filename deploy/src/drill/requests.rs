@@ -1,39 +1,39 @@
-//! Counts what services answered while a drill went on. Pure.
+//! Counts the requests sent to services during a drill, and their outcomes. Pure.
 
 use serde::{Deserialize, Serialize};
 
-/// Spans of the time line.
-const SPAN: u64 = 250;
-/// Spans that are kept: ten minutes.
-const SPANS: usize = 2400;
+/// Length of one timeline span, in milliseconds.
+const SPAN_MS: u64 = 250;
+/// Maximum number of spans kept: ten minutes.
+const MAX_SPANS: usize = 2400;
 
-/// One request that was made.
+/// One completed request.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Asked {
-    /// Which door, in the order of [`Requests::new`].
+pub struct RequestSample {
+    /// Index of the endpoint, in the order given to [`Requests::new`].
     pub door: usize,
-    /// When it was begun, in milliseconds of the watcher's clock.
+    /// Start time, in milliseconds of the watcher's clock.
     pub at: u64,
-    /// How long it took.
+    /// Duration in milliseconds.
     pub took: u64,
-    /// Why it is lost; nothing when it was answered.
+    /// Why it was lost; `None` if it was answered.
     pub error: Option<String>,
 }
 
-/// All that were made.
+/// Statistics of all requests.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Requests {
-    doors: Vec<DoorReport>,
-    /// Of each door: when its first lost one in a row was begun.
+    doors: Vec<EndpointReport>,
+    /// Per endpoint: the start time of the first request in the current run of losses.
     since: Vec<Option<u64>>,
     spans: Vec<(u64, u32, u32)>,
-    /// Of each door.
-    latest: Vec<Latest>,
+    /// Progress per endpoint.
+    latest: Vec<EndpointProgress>,
 }
 
 /// How far the requests to one place are.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-struct Latest {
+struct EndpointProgress {
     /// Every request that was sent before this time has ended.
     settled: u64,
     /// When the last lost request was sent.
@@ -42,65 +42,65 @@ struct Latest {
     stopped: bool,
 }
 
-/// What became of requests.
+/// Summary of the requests.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct RequestReport {
-    /// All.
+    /// Number of requests sent.
     pub sent: u64,
-    /// Those that were not answered.
+    /// Number of requests lost.
     pub lost: u64,
-    /// Each place that was asked.
-    pub doors: Vec<DoorReport>,
-    /// When how many were made and lost.
+    /// Statistics per endpoint.
+    pub doors: Vec<EndpointReport>,
+    /// Requests sent and lost over time.
     pub spans: Vec<Span>,
 }
 
-/// A place that was asked.
+/// Statistics of one endpoint.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub struct DoorReport {
-    /// For people, such as `web at http://10.0.0.2:8080/`.
+pub struct EndpointReport {
+    /// Display name, such as `web at http://10.0.0.2:8080/`.
     pub name: String,
-    /// Requests to it.
+    /// Number of requests sent.
     pub sent: u64,
-    /// Those that were not answered.
+    /// Number of requests lost.
     pub lost: u64,
-    /// From the first lost one in a row to the next that was answered, in milliseconds; the longest.
+    /// Longest time from the first of consecutive lost requests to the next answered one, in milliseconds.
     pub longest_gap_ms: u64,
-    /// The slowest answer, in milliseconds.
+    /// Longest response time, in milliseconds.
     pub slowest_ms: u64,
-    /// Why the first was lost.
+    /// The error of the first lost request.
     pub first_error: Option<String>,
 }
 
-/// A part of the time line.
+/// One interval of the timeline.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Span {
-    /// Its beginning, in milliseconds from the failure on.
+    /// Start of the interval, in milliseconds since the failure.
     pub at_ms: i64,
-    /// Requests that were begun in it.
+    /// Number of requests started in it.
     pub sent: u32,
-    /// Those that were not answered.
+    /// Number of those that were lost.
     pub lost: u32,
 }
 
 impl Requests {
-    /// None yet, of doors with these names.
+    /// Creates empty statistics for endpoints with these names.
     pub fn new(doors: impl IntoIterator<Item = String>) -> Self {
-        let doors = doors.into_iter().map(|name| DoorReport {
+        let doors = doors.into_iter().map(|name| EndpointReport {
             name,
-            ..DoorReport::default()
+            ..EndpointReport::default()
         });
         let doors: Vec<_> = doors.collect();
         Self {
             since: vec![None; doors.len()],
-            latest: vec![Latest::default(); doors.len()],
+            latest: vec![EndpointProgress::default(); doors.len()],
             doors,
             spans: Vec::new(),
         }
     }
 
-    /// Takes one. Requests of a door come in the order in which they were begun, or nearly so.
-    pub fn take(&mut self, asked: &Asked) {
+    /// Records a request. An endpoint's requests arrive roughly in the order in which they started.
+    pub fn take(&mut self, asked: &RequestSample) {
         let (Some(door), Some(since)) = (
             self.doors.get_mut(asked.door),
             self.since.get_mut(asked.door),
@@ -135,14 +135,14 @@ impl Requests {
         self.span(asked);
     }
 
-    /// Notes that every request sent to `door` before `time` has ended.
+    /// Records that every request sent to an endpoint before `time` has finished.
     pub fn settle(&mut self, door: usize, time: u64) {
         if let Some(latest) = self.latest.get_mut(door) {
             latest.settled = latest.settled.max(time);
         }
     }
 
-    /// Notes that `door` gets no more requests.
+    /// Records that an endpoint gets no more requests.
     pub fn stop(&mut self, door: usize) {
         if let Some(latest) = self.latest.get_mut(door) {
             latest.stopped = true;
@@ -169,10 +169,10 @@ impl Requests {
         silent.map(|(door, _)| door.name.as_str())
     }
 
-    fn span(&mut self, asked: &Asked) {
-        let begin = asked.at / SPAN * SPAN;
+    fn span(&mut self, asked: &RequestSample) {
+        let begin = asked.at / SPAN_MS * SPAN_MS;
         let lost = u32::from(asked.error.is_some());
-        let room = self.spans.len() < SPANS;
+        let room = self.spans.len() < MAX_SPANS;
         let found = self.spans.iter_mut().rev().find(|span| span.0 == begin);
         match found {
             Some(span) => {
@@ -184,12 +184,12 @@ impl Requests {
         }
     }
 
-    /// So many were not answered.
+    /// Returns the number of lost requests.
     pub fn lost(&self) -> u64 {
         self.doors.iter().map(|door| door.lost).sum()
     }
 
-    /// What became of them, with times from `zero` on.
+    /// Returns the summary, with times relative to `zero`.
     pub fn report(&self, zero: u64) -> RequestReport {
         let mut spans: Vec<Span> = self
             .spans
@@ -214,8 +214,8 @@ impl Requests {
 mod tests {
     use super::*;
 
-    fn asked(at: u64, error: Option<&str>) -> Asked {
-        Asked {
+    fn asked(at: u64, error: Option<&str>) -> RequestSample {
+        RequestSample {
             door: 0,
             at,
             took: 10,
@@ -254,13 +254,13 @@ mod tests {
     fn what_is_kept_is_bounded_and_strays_are_dropped() {
         let mut requests = Requests::new(["web".to_owned()]);
         for number in 0..10_000 {
-            requests.take(&asked(number * SPAN, None));
+            requests.take(&asked(number * SPAN_MS, None));
         }
-        requests.take(&Asked {
+        requests.take(&RequestSample {
             door: 7,
             ..asked(0, None)
         });
         let report = requests.report(0);
-        assert_eq!((report.sent, report.spans.len()), (10_000, SPANS));
+        assert_eq!((report.sent, report.spans.len()), (10_000, MAX_SPANS));
     }
 }

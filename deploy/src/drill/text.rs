@@ -1,13 +1,13 @@
-//! A report for people at a terminal. Pure.
+//! Renders a report as text for a terminal. Pure.
 
 use std::fmt::Write;
 
 use super::report::{Report, seconds};
 
-/// Moments that are shown; the page has all.
-const MOMENTS: usize = 30;
+/// Maximum number of timeline events shown; the HTML report has all of them.
+const MAX_EVENTS: usize = 30;
 
-/// The report as lines.
+/// Renders the report as text.
 pub fn text(report: &Report) -> String {
     let mut out = String::new();
     // Writing to a string cannot fail.
@@ -36,7 +36,7 @@ fn write(out: &mut String, report: &Report) -> std::fmt::Result {
     for service in &report.services {
         writeln!(
             out,
-            "  {:<width$} {} of {} tasks at least",
+            "  {:<width$} at least {} of {} tasks running",
             format!("service {}", service.name),
             service.lowest,
             service.desired
@@ -58,22 +58,22 @@ fn write(out: &mut String, report: &Report) -> std::fmt::Result {
         }
     }
     writeln!(out)?;
-    for moment in report.moments.iter().take(MOMENTS) {
+    for moment in report.moments.iter().take(MAX_EVENTS) {
         writeln!(out, "  {:>10}  {}", signed(moment.at_ms), moment.what)?;
     }
     Ok(())
 }
 
-/// Names of figures and the figures, as people read them.
+/// Returns the label and formatted value of each measurement.
 pub(super) fn rows(report: &Report) -> Vec<(&'static str, String)> {
-    let told = |value: Option<u64>| value.map_or_else(|| "not seen".to_owned(), seconds);
+    let told = |value: Option<u64>| value.map_or_else(|| "not observed".to_owned(), seconds);
     let measured = &report.measured;
-    let mut rows = vec![("seen by a manager", told(measured.detected_ms))];
+    let mut rows = vec![("detected by a manager", told(measured.detected_ms))];
     if measured.leader_ms.is_some() || report.drill.kind == "leader" {
-        rows.push(("another manager leads", told(measured.leader_ms)));
+        rows.push(("another manager elected", told(measured.leader_ms)));
     }
-    rows.push(("everything runs again", told(measured.replaced_ms)));
-    rows.push(("names right everywhere", told(measured.names_ms)));
+    rows.push(("all tasks running again", told(measured.replaced_ms)));
+    rows.push(("DNS updated on all nodes", told(measured.names_ms)));
     rows.push((
         "recovered",
         format!(
@@ -85,12 +85,12 @@ pub(super) fn rows(report: &Report) -> Vec<(&'static str, String)> {
     if measured.lasted_ms.is_some_and(|lasted| lasted > 0) {
         rows.push(("the failure lasted", told(measured.lasted_ms)));
     }
-    rows.push(("all is as before", told(measured.returned_ms)));
+    rows.push(("cluster fully restored", told(measured.returned_ms)));
     let requests = &report.requests;
     rows.push((
         "requests lost",
         match (requests.sent, report.budget.max_lost) {
-            (0, _) => "none were made".to_owned(),
+            (0, _) => "none were sent".to_owned(),
             (sent, Some(most)) => format!("{} of {sent} (allowed {most})", requests.lost),
             (sent, None) => format!("{} of {sent}", requests.lost),
         },
@@ -98,7 +98,7 @@ pub(super) fn rows(report: &Report) -> Vec<(&'static str, String)> {
     rows
 }
 
-/// A time before or after the failure.
+/// Formats a time relative to the failure.
 pub(super) fn signed(millis: i64) -> String {
     let sign = if millis < 0 { '-' } else { '+' };
     let millis = millis.unsigned_abs();

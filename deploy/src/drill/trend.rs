@@ -1,46 +1,46 @@
-//! How a drill compares with those of its kind before it. Pure.
+//! Compares a drill with earlier drills of the same kind. Pure.
 
 use serde::Serialize;
 
-/// So many must have recovered before, until one is called slower or faster than they were.
-const ENOUGH: usize = 3;
-/// Drills differ by so much, in milliseconds, without a cause worth a word.
+/// Minimum number of earlier recoveries needed to call a drill slower or faster.
+const MIN_SAMPLES: usize = 3;
+/// Differences up to this many milliseconds are noise.
 const NOISE_MS: u64 = 200;
-/// The same as a part of the median: a fifth.
-const NOISE_PART: u64 = 5;
+/// Differences up to a fifth of the median are noise too.
+const NOISE_DIVISOR: u64 = 5;
 
-/// A drill that was held.
+/// A finished drill.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Past {
-    /// Its kind.
+pub struct PastDrill {
+    /// Drill kind.
     pub kind: String,
-    /// From its failure until all was well; nothing where that did not come, or nobody measured it.
+    /// Time from the failure to recovery; `None` if it did not recover or was not measured.
     pub recovered_ms: Option<u64>,
 }
 
-/// How one compares.
+/// How a drill compares with earlier ones.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize)]
 pub struct Trend {
-    /// Median of the recoveries of its kind before it, in milliseconds; nothing where there is none.
+    /// Median recovery time of earlier drills of its kind, in milliseconds; `None` if there are none.
     pub median_ms: Option<u64>,
-    /// Against that median.
+    /// Its recovery time relative to that median.
     pub pace: Option<Pace>,
 }
 
-/// Against those before.
+/// A recovery time relative to the median of earlier drills.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Pace {
-    /// It took longer, by more than 0.2 s and a fifth.
+    /// Slower by more than both 0.2 s and a fifth.
     Slower,
-    /// It took about as long.
+    /// About the same.
     Usual,
-    /// It took less, by more than 0.2 s and a fifth.
+    /// Faster by more than both 0.2 s and a fifth.
     Faster,
 }
 
 impl Pace {
-    /// One word.
+    /// Returns the text for display.
     pub fn word(self) -> &'static str {
         match self {
             Self::Slower => "slower",
@@ -50,8 +50,8 @@ impl Pace {
     }
 }
 
-/// Compares each with those after it in the list, which is the newest first.
-pub fn trends(newest_first: &[Past]) -> Vec<Trend> {
+/// Compares each drill with the older ones, which follow it in the list.
+pub fn trends(newest_first: &[PastDrill]) -> Vec<Trend> {
     let each = newest_first.iter().enumerate();
     each.map(|(place, drill)| {
         let before = newest_first.iter().skip(place.saturating_add(1));
@@ -61,8 +61,8 @@ pub fn trends(newest_first: &[Past]) -> Vec<Trend> {
     .collect()
 }
 
-fn trend(drill: &Past, mut before: Vec<u64>) -> Trend {
-    let enough = before.len() >= ENOUGH;
+fn trend(drill: &PastDrill, mut before: Vec<u64>) -> Trend {
+    let enough = before.len() >= MIN_SAMPLES;
     let Some(median) = median(&mut before) else {
         return Trend::default();
     };
@@ -83,7 +83,7 @@ fn median(all: &mut [u64]) -> Option<u64> {
 }
 
 fn pace(took: u64, median: u64) -> Pace {
-    let noise = NOISE_MS.max(median / NOISE_PART);
+    let noise = NOISE_MS.max(median / NOISE_DIVISOR);
     if took > median.saturating_add(noise) {
         Pace::Slower
     } else if took < median.saturating_sub(noise) {

@@ -1,80 +1,80 @@
-//! Reads pictures of a cluster that suffers a drill. Pure.
+//! Interprets snapshots of a cluster during a drill. Pure.
 //!
-//! A picture is judged, not an event: some may be missed, as when the leader changes, and the next one says what
-//! became of it. Times are milliseconds of the watcher's own clock: a leader's clock is read by the picture that
-//! took the least time to arrive.
+//! It evaluates state, not events: snapshots can be missed, such as during a leader change, and the next one shows the
+//! result. Times are milliseconds of the watcher's clock; each leader's clock offset is estimated from the snapshot
+//! with the lowest latency.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use skep_proto::drill::{DrillKind, Obeyed};
+use skep_proto::drill::{DrillAck, DrillKind};
 
 use super::audit::Findings;
-use super::report::{Measured, Moment, ServiceReport};
+use super::report::{ServiceReport, TimelineEvent, Timings};
 
-/// Moments that are kept; later ones are counted only.
-const MOMENTS: usize = 120;
+/// Maximum number of timeline events kept; later ones are dropped.
+const MAX_EVENTS: usize = 120;
 
-/// The cluster at a moment.
+/// The state of the cluster at one moment of a drill.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Picture {
+pub struct DrillSnapshot {
     /// When it arrived.
     pub arrived: u64,
-    /// When it was made, by the clock of the leader that made it.
+    /// When it was taken, by the clock of the leader that took it.
     pub made: u64,
-    /// That leader.
+    /// The name of that leader.
     pub leader: String,
-    /// What the node said of the drill.
-    pub obeyed: Option<Obeyed>,
-    /// Somebody has ended the drill.
+    /// The drill status reported by the target node.
+    pub obeyed: Option<DrillAck>,
+    /// The drill has been stopped.
     pub ended: bool,
-    /// Its node counts as up.
+    /// The target node is considered up.
     pub node_up: bool,
-    /// Its session is open.
+    /// The target node's session is open.
     pub node_present: bool,
-    /// The task that is killed has ended.
+    /// The killed task has exited.
     pub task_ended: bool,
-    /// Services that it may touch.
-    pub services: Vec<ServicePicture>,
-    /// Nodes with names and addresses of before.
+    /// Services that the drill may affect.
+    pub services: Vec<ServiceSnapshot>,
+    /// Nodes whose DNS records and addresses are stale.
     pub behind: BTreeSet<String>,
 }
 
-/// A service at a moment.
+/// The state of a service at one moment.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct ServicePicture {
-    /// Its name.
+pub struct ServiceSnapshot {
+    /// Service name.
     pub name: String,
-    /// Tasks that run on nodes that are there.
+    /// Number of tasks running on reachable nodes.
     pub running: u32,
-    /// Tasks that are to run.
+    /// Desired number of tasks.
     pub desired: u32,
 }
 
-/// How far a drill is.
+/// The stage that a drill has reached.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Stage {
-    /// Its node has not accepted it.
+    /// The node has not accepted the drill yet.
     Asked,
-    /// It has, and nobody has seen a failure.
+    /// The node has accepted it, and no failure has been detected yet.
     Accepted,
-    /// The failure is seen.
+    /// The failure has been detected.
     Detected,
-    /// What was lost runs elsewhere, and all nodes know where.
+    /// The lost tasks are replaced, and all nodes have their addresses.
     Recovered,
-    /// The failure is undone besides, and everything is there.
+    /// The fault is also undone, and the node is back.
     Back,
 }
 
-/// All that was seen of one drill.
+/// The observations of one drill.
 #[derive(Clone, Debug)]
 pub struct Watch {
     kind: DrillKind,
-    /// From the acceptance to the failure, while its node has not said it exactly.
+    /// Expected delay from acceptance to failure, used until the node reports the exact one.
     fuse: u64,
-    /// Of each leader: how far its clock is behind the watcher's, at most.
+    /// Per leader: an upper bound on how far its clock is behind the watcher's.
     clocks: BTreeMap<String, i128>,
     first_leader: String,
-    last: Option<Picture>,
+    last: Option<DrillSnapshot>,
     accepted: Option<u64>,
     detected: Option<u64>,
     replaced: Option<u64>,
@@ -87,7 +87,7 @@ pub struct Watch {
 }
 
 impl Watch {
-    /// Begins before the failure, with the leader of then.
+    /// Starts watching before the failure; `leader` is the current leader.
     pub fn new(kind: DrillKind, fuse: u64, leader: &str) -> Self {
         Self {
             kind,
@@ -107,7 +107,7 @@ impl Watch {
         }
     }
 
-    /// How far it is.
+    /// Returns the current stage.
     pub fn stage(&self) -> Stage {
         match () {
             () if self.accepted.is_none() => Stage::Asked,
@@ -118,24 +118,25 @@ impl Watch {
         }
     }
 
-    /// Why the failure could not be made, if its node said so.
+    /// Returns the error that the node reported for the fault, if any.
     pub fn refused(&self) -> Option<&str> {
         let undone = self.last.as_ref()?.obeyed.as_ref()?.undone.as_ref()?;
         Some(undone.error.as_str()).filter(|error| !error.is_empty())
     }
 
-    /// Its node said that it could not make the failure: nothing was changed.
+    /// Returns whether the node reported that it could not inject the fault, so nothing was changed.
     pub fn never(&self) -> bool {
-        let lasted = |undone: &skep_proto::drill::Undone| undone.failed_after < undone.undone_after;
+        let lasted =
+            |undone: &skep_proto::drill::UndoReport| undone.failed_after < undone.undone_after;
         self.refused().is_some() && self.undone().is_some_and(|undone| !lasted(undone))
     }
 
-    /// Somebody else has ended the drill.
+    /// Returns whether the drill was stopped by another client.
     pub fn ended(&self) -> bool {
         self.last.as_ref().is_some_and(|last| last.ended)
     }
 
-    /// When the failure was, by the watcher's clock.
+    /// Returns the time of the failure, by the watcher's clock.
     pub fn failed_at(&self) -> Option<u64> {
         let after = self.undone().map_or(self.fuse, |undone| {
             u64::try_from(undone.failed_after.as_millis()).unwrap_or(u64::MAX)
@@ -163,16 +164,16 @@ impl Watch {
         &self.differences
     }
 
-    /// Somebody who asks by another way saw this manager lead at this time of the watcher's clock.
+    /// Records a leader observed outside the snapshots, at this time of the watcher's clock.
     pub fn led_by(&mut self, leader: &str, at: u64) {
         if leader != self.first_leader && self.leader.is_none() {
             self.leader = Some(at);
-            self.note(at, format!("{leader} leads"));
+            self.note(at, format!("{leader} is the leader"));
         }
     }
 
-    /// Takes the next picture.
-    pub fn see(&mut self, picture: Picture) {
+    /// Processes the next snapshot.
+    pub fn see(&mut self, picture: DrillSnapshot) {
         let at = self.clock(&picture);
         if let Some(obeyed) = picture.obeyed.as_ref().filter(|_| self.accepted.is_none()) {
             let accepted = self.by_first_clock(obeyed.accepted.unix_millis(), at);
@@ -214,13 +215,13 @@ impl Watch {
         let present = self.kind != DrillKind::RestartDaemon || now.node_present;
         if self.replaced.is_none() && whole && present {
             self.replaced = Some(at);
-            self.note(at, "everything that is to run runs".to_owned());
+            self.note(at, "all desired tasks are running".to_owned());
         }
         if self.replaced.is_some() && self.names.is_none() && now.behind.is_empty() && whole {
             self.names = Some(at);
             self.note(
                 at,
-                "all nodes have the names and addresses of now".to_owned(),
+                "all nodes have the current DNS records and addresses".to_owned(),
             );
         }
         let back = now.node_up && now.node_present && whole && now.behind.is_empty();
@@ -230,22 +231,22 @@ impl Watch {
         }
     }
 
-    /// It is over, and nobody saw it.
+    /// Handles a fault that was undone before it was detected.
     fn unseen(&mut self, at: u64) {
         match self.kind {
-            // A daemon may be back before anybody saw that it was away.
+            // A daemon can restart before its absence is noticed.
             DrillKind::RestartDaemon => self.detected = Some(at),
-            // A full disk need not harm anybody: then there was nothing to recover from.
+            // A full disk may affect nothing, in which case there is nothing to recover from.
             DrillKind::Disk => {
                 let failed = self.failed_at();
                 (self.detected, self.replaced, self.names) = (failed, failed, failed);
-                self.note(at, "nothing suffered from it".to_owned());
+                self.note(at, "nothing was affected".to_owned());
             }
             _ => {}
         }
     }
 
-    /// When all was well again but the node itself.
+    /// Returns when everything except the target node had recovered.
     fn recovered(&self) -> Option<u64> {
         let names = self.names?;
         match self.kind {
@@ -254,21 +255,21 @@ impl Watch {
         }
     }
 
-    fn undone(&self) -> Option<&skep_proto::drill::Undone> {
+    fn undone(&self) -> Option<&skep_proto::drill::UndoReport> {
         self.last.as_ref()?.obeyed.as_ref()?.undone.as_ref()
     }
 
-    /// What was measured, from the failure on.
-    pub fn measured(&self) -> Measured {
+    /// Returns the measured times since the failure.
+    pub fn measured(&self) -> Timings {
         let zero = self.failed_at();
         let since = |at: Option<u64>| Some(at?.saturating_sub(zero?));
-        // A task that was killed is not undone: it is replaced.
+        // Killing a task is not undone: the task is replaced.
         let lasts = self.kind != DrillKind::Task;
         let lasted = self.undone().filter(|_| lasts).map(|undone| {
             let lasted = undone.undone_after.saturating_sub(undone.failed_after);
             u64::try_from(lasted.as_millis()).unwrap_or(u64::MAX)
         });
-        Measured {
+        Timings {
             detected_ms: since(self.detected),
             leader_ms: since(self.leader),
             replaced_ms: since(self.replaced),
@@ -279,7 +280,7 @@ impl Watch {
         }
     }
 
-    /// Each service, with the fewest tasks that ran.
+    /// Returns each service with its lowest number of running tasks.
     pub fn services(&self) -> Vec<ServiceReport> {
         let all = self.lowest.iter();
         all.map(|(name, (lowest, desired))| ServiceReport {
@@ -290,8 +291,8 @@ impl Watch {
         .collect()
     }
 
-    /// What happened, in its order, from the failure on.
-    pub fn moments(&self) -> Vec<Moment> {
+    /// Returns the timeline in order, with times relative to the failure.
+    pub fn moments(&self) -> Vec<TimelineEvent> {
         let zero = i128::from(self.failed_at().unwrap_or_default());
         let mut all = self.moments.clone();
         if let Some(failed) = self.failed_at() {
@@ -304,14 +305,14 @@ impl Watch {
             }
         }
         all.sort_by_key(|(at, _)| *at);
-        let told = all.into_iter().map(|(at, what)| Moment {
+        let told = all.into_iter().map(|(at, what)| TimelineEvent {
             at_ms: i64::try_from(i128::from(at) - zero).unwrap_or(i64::MAX),
             what,
         });
         told.collect()
     }
 
-    fn note_turns(&mut self, now: &Picture, at: u64) {
+    fn note_turns(&mut self, now: &DrillSnapshot, at: u64) {
         let Some(before) = self.last.take() else {
             return;
         };
@@ -328,33 +329,33 @@ impl Watch {
             self.note(
                 at,
                 match now.node_up {
-                    true => "the node counts as up".to_owned(),
-                    false => "the node counts as down".to_owned(),
+                    true => "the node is marked up".to_owned(),
+                    false => "the node is marked down".to_owned(),
                 },
             );
         }
         if !before.task_ended && now.task_ended {
-            self.note(at, "the task has ended".to_owned());
+            self.note(at, "the task has exited".to_owned());
         }
         for service in &now.services {
-            let same = |it: &&ServicePicture| it.name == service.name;
+            let same = |it: &&ServiceSnapshot| it.name == service.name;
             let running = before.services.iter().find(same).map(|it| it.running);
             if running.is_some_and(|running| running != service.running) {
                 let (name, running, desired) = (&service.name, service.running, service.desired);
-                self.note(at, format!("{name}: {running} of {desired} tasks run"));
+                self.note(at, format!("{name}: {running} of {desired} tasks running"));
             }
         }
         self.last = Some(before);
     }
 
     fn note(&mut self, at: u64, what: String) {
-        if self.moments.len() < MOMENTS {
+        if self.moments.len() < MAX_EVENTS {
             self.moments.push((at, what));
         }
     }
 
-    /// When a picture was made, by the watcher's clock.
-    fn clock(&mut self, picture: &Picture) -> u64 {
+    /// Returns when a snapshot was taken, by the watcher's clock.
+    fn clock(&mut self, picture: &DrillSnapshot) -> u64 {
         let behind = i128::from(picture.arrived) - i128::from(picture.made);
         let least = self.clocks.entry(picture.leader.clone()).or_insert(behind);
         *least = (*least).min(behind);
@@ -362,7 +363,7 @@ impl Watch {
         u64::try_from(at).unwrap_or_default()
     }
 
-    /// A time of the leader that was there at the beginning; no later than `seen`.
+    /// Converts a time of the initial leader's clock to the watcher's, capped at `seen`.
     fn by_first_clock(&self, made: u64, seen: u64) -> u64 {
         let behind = self.clocks.get(&self.first_leader).copied();
         let at = i128::from(made).saturating_add(behind.unwrap_or_default());

@@ -1,16 +1,16 @@
-//! The container of a service. Pure.
+//! Imports a service's container spec. Pure.
 
 use skep_proto::file::FileKind;
 
 use super::draft::Draft;
+use super::fields::DockerFields;
 use super::keys::is_own_label;
 use super::mounts;
 use super::service::{duration, duration_or_zero};
 use super::shared::Shared;
-use super::taken::Taken;
 
-/// Puts the container into the service; `false` where it has no image that could run.
-pub fn container(draft: &mut Draft<'_>, mut spec: Taken, shared: &mut Shared<'_>) -> bool {
+/// Adds the container settings to the service. Returns `false` if it has no usable image.
+pub fn container(draft: &mut Draft<'_>, mut spec: DockerFields, shared: &mut Shared<'_>) -> bool {
     let image = spec.text("Image").unwrap_or_default();
     if !draft.put(&["image"], draft.text(image)) {
         return false;
@@ -65,7 +65,7 @@ pub fn container(draft: &mut Draft<'_>, mut spec: Taken, shared: &mut Shared<'_>
         .text("Isolation")
         .is_some_and(|isolation| isolation != "default")
     {
-        draft.lose("", "isolation is for containers of Windows");
+        draft.lose("", "isolation applies only to Windows containers");
     }
     draft.lose_rest("ContainerSpec.", spec);
     true
@@ -77,13 +77,13 @@ fn environment(draft: &mut Draft<'_>, variables: Vec<String>) {
             Some((name, value)) => {
                 draft.put(&["environment", name], draft.text(value));
             }
-            // It would take what is set where the file is deployed.
+            // In a compose file it would take its value from the deploying user's environment.
             None => draft.lose("environment", &format!("{variable} has no value")),
         }
     }
 }
 
-fn health(draft: &mut Draft<'_>, spec: &mut Taken) {
+fn health(draft: &mut Draft<'_>, spec: &mut DockerFields) {
     let Some(mut check) = spec.object("Healthcheck") else {
         return;
     };
@@ -103,7 +103,7 @@ fn health(draft: &mut Draft<'_>, spec: &mut Taken) {
     draft.lose_rest("Healthcheck.", check);
 }
 
-fn resolver(draft: &mut Draft<'_>, spec: &mut Taken) {
+fn resolver(draft: &mut Draft<'_>, spec: &mut DockerFields) {
     let mut dns = spec.below("DNSConfig");
     for (key, name) in [
         ("dns", "Nameservers"),
@@ -113,7 +113,7 @@ fn resolver(draft: &mut Draft<'_>, spec: &mut Taken) {
         draft.push_texts(&[key], dns.texts(name));
     }
     draft.lose_rest("DNSConfig.", dns);
-    // Lines of /etc/hosts: an address, then its names.
+    // Lines of `/etc/hosts`: an address followed by its names.
     for line in spec.texts("Hosts") {
         let mut words = line.split_whitespace();
         let address = words.next().unwrap_or_default();
@@ -123,7 +123,7 @@ fn resolver(draft: &mut Draft<'_>, spec: &mut Taken) {
     }
 }
 
-fn limits(draft: &mut Draft<'_>, spec: &mut Taken) {
+fn limits(draft: &mut Draft<'_>, spec: &mut DockerFields) {
     for mut limit in spec.items("Ulimits") {
         let name = limit.text("Name").unwrap_or_default();
         let mut bound = |which| draft.plain(limit.number(which).unwrap_or_default());
@@ -132,7 +132,7 @@ fn limits(draft: &mut Draft<'_>, spec: &mut Taken) {
     }
 }
 
-fn privileges(draft: &mut Draft<'_>, spec: &mut Taken) {
+fn privileges(draft: &mut Draft<'_>, spec: &mut DockerFields) {
     let mut privileges = spec.below("Privileges");
     let mut options = Vec::new();
     if privileges.flag("NoNewPrivileges") {
@@ -144,8 +144,7 @@ fn privileges(draft: &mut Draft<'_>, spec: &mut Taken) {
             None | Some("default") => {}
             Some("unconfined" | "disabled") => options.push(format!("{name}:unconfined")),
             Some(mode) => {
-                let reason =
-                    format!("{name} with a policy of its own ({mode}); the usual one holds");
+                let reason = format!("custom {name} profile ({mode}); the default applies instead");
                 draft.lose("security_opt", &reason);
                 policy.forget(&["Profile"]);
             }
@@ -156,17 +155,20 @@ fn privileges(draft: &mut Draft<'_>, spec: &mut Taken) {
     draft.lose_rest("Privileges.", privileges);
 }
 
-fn files(draft: &mut Draft<'_>, kind: FileKind, uses: Vec<Taken>, shared: &mut Shared<'_>) {
+fn files(draft: &mut Draft<'_>, kind: FileKind, uses: Vec<DockerFields>, shared: &mut Shared<'_>) {
     let (section, id, name) = match kind {
         FileKind::Secret => ("secrets", "SecretID", "SecretName"),
         FileKind::Config => ("configs", "ConfigID", "ConfigName"),
     };
     for mut used in uses {
-        // Names last as long as ids do.
+        // The name identifies it just as well as the id.
         used.forget(&[id]);
         let name = used.text(name).unwrap_or_default();
         let Some(mut file) = used.object("File") else {
-            draft.lose(section, &format!("{name} is no file in the container"));
+            draft.lose(
+                section,
+                &format!("{name} is not mounted as a file in the container"),
+            );
             continue;
         };
         let key = shared.file(kind, &name);

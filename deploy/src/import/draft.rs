@@ -1,4 +1,4 @@
-//! A part of the file as it is put together, one value after another, each tried by what reads the file later. Pure.
+//! Builds one entry of the compose file value by value, checking each against the `stack deploy` parser. Pure.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -6,64 +6,64 @@ use std::path::PathBuf;
 
 use skep_proto::validate;
 
+use super::fields::DockerFields;
 use super::notes::Notes;
-use super::taken::Taken;
-use crate::stack::{Entry, Map, Node, Place, Project, Surroundings, Value, convert};
+use crate::stack::{Entry, Map, Node, Project, ProjectEnv, SourceLocation, Value, convert};
 
-/// Stands for the stack where none is named: what is checked has a name.
-const ANY: &str = "x";
+/// Stack name used for validation if none is given.
+const PLACEHOLDER_STACK: &str = "x";
 
-/// A service or network that is being written.
+/// A service, network or other entry under construction.
 pub struct Draft<'a> {
     section: &'static str,
     key: String,
     stack: &'a str,
-    at: Place,
+    at: SourceLocation,
     node: Node,
-    /// What is told beside the file.
+    /// The notes that accompany the file.
     pub notes: &'a mut Notes,
 }
 
 impl<'a> Draft<'a> {
-    /// Nothing is said of it yet.
+    /// Creates an empty entry.
     pub fn new(
         section: &'static str,
         key: &str,
         stack: Option<&'a str>,
         notes: &'a mut Notes,
     ) -> Self {
-        let at = Place::whole("Swarm");
+        let at = SourceLocation::whole("Swarm");
         Self {
             section,
             key: key.to_owned(),
-            stack: stack.unwrap_or(ANY),
+            stack: stack.unwrap_or(PLACEHOLDER_STACK),
             node: Node::new(&at, Value::Map(Map::new())),
             at,
             notes,
         }
     }
 
-    /// A text.
+    /// Returns a string node.
     pub fn text(&self, text: impl Into<String>) -> Node {
         Node::text(&self.at, text)
     }
 
-    /// A number, `true` or `false`.
+    /// Returns a plain scalar node: a number, `true` or `false`.
     pub fn plain(&self, text: impl ToString) -> Node {
         Node::plain(&self.at, text)
     }
 
-    /// Keys with values.
+    /// Returns a mapping node.
     pub fn map<'k>(&self, entries: impl IntoIterator<Item = (&'k str, Node)>) -> Node {
         Node::map(&self.at, entries)
     }
 
-    /// A list of texts.
+    /// Returns a list node of strings.
     pub fn texts(&self, texts: Vec<String>) -> Node {
         Node::texts(&self.at, texts)
     }
 
-    /// Puts a value at a path. One that would be refused is left out and told; then it is `false`.
+    /// Sets the value at a path. If `stack deploy` would reject it, omits it, adds a note and returns `false`.
     pub fn put(&mut self, path: &[&str], value: Node) -> bool {
         let before = self.node.clone();
         if let Value::Map(map) = &mut self.node.value {
@@ -77,21 +77,21 @@ impl<'a> Draft<'a> {
         false
     }
 
-    /// Puts a text at a path, if there is one.
+    /// Sets the string at a path, if one is given.
     pub fn put_text(&mut self, path: &[&str], text: Option<String>) {
         if let Some(text) = text {
             self.put(path, self.text(text));
         }
     }
 
-    /// Puts a number at a path, if there is one.
+    /// Sets the number at a path, if one is given.
     pub fn put_plain(&mut self, path: &[&str], number: Option<impl ToString>) {
         if let Some(number) = number {
             self.put(path, self.plain(number));
         }
     }
 
-    /// Puts each of a table's texts below a path.
+    /// Sets each entry of a string map below a path.
     pub fn put_table(&mut self, path: &[&str], table: BTreeMap<String, String>) {
         for (name, text) in table {
             let path = [path, &[name.as_str()]].concat();
@@ -99,7 +99,7 @@ impl<'a> Draft<'a> {
         }
     }
 
-    /// Adds to the list at a path.
+    /// Appends to the list at a path.
     pub fn push(&mut self, path: &[&str], item: Node) -> bool {
         let found = path
             .iter()
@@ -110,17 +110,17 @@ impl<'a> Draft<'a> {
         self.put(path, Node::new(&self.at, Value::List(list)))
     }
 
-    /// Adds texts to the list at a path.
+    /// Appends strings to the list at a path.
     pub fn push_texts(&mut self, path: &[&str], texts: Vec<String>) {
         for text in texts {
             self.push(path, self.text(text));
         }
     }
 
-    /// Tells that something is not carried.
+    /// Notes that a setting is omitted.
     pub fn lose(&mut self, what: &str, reason: &str) {
         let place = format!("{}.{}", self.section, self.key);
-        // A reason that was found in the file names its place, down to the key.
+        // A validation error already starts with the full path of the key.
         if reason.starts_with(&place) {
             return self.notes.left_out(reason);
         }
@@ -130,8 +130,8 @@ impl<'a> Draft<'a> {
         });
     }
 
-    /// Tells what is left of an object of Docker's.
-    pub fn lose_rest(&mut self, what: &str, taken: Taken) {
+    /// Notes the unconsumed fields of a Docker object as omitted.
+    pub fn lose_rest(&mut self, what: &str, taken: DockerFields) {
         let place = format!("{}.{}", self.section, self.key);
         for (name, value) in taken.rest() {
             self.notes
@@ -139,16 +139,16 @@ impl<'a> Draft<'a> {
         }
     }
 
-    /// What has been put together.
+    /// Returns the finished node.
     pub fn finish(self) -> Node {
         self.node
     }
 
-    /// Whether `stack deploy` would take it.
+    /// Checks that `stack deploy` would accept the entry.
     fn check(&self) -> Result<(), String> {
         let this = self.map([(self.key.as_str(), self.node.clone())]);
         let project = Project::of(self.map([(self.section, this)]));
-        let around = Surroundings {
+        let around = ProjectEnv {
             read: &|_| Err(io::ErrorKind::NotFound.into()),
             variables: BTreeMap::new(),
             directory: PathBuf::new(),

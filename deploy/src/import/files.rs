@@ -1,32 +1,32 @@
-//! The secrets and configs of the file. Docker gives a secret's content to containers alone. Pure.
+//! Imports secrets and configs. Docker reveals a secret's content only to containers. Pure.
 
 use data_encoding::BASE64;
 use serde_json::Value;
 use skep_proto::file::FileKind;
 
 use super::draft::Draft;
+use super::fields::DockerFields;
 use super::keys::{Keys, is_own_label};
 use super::notes::Notes;
 use super::steps;
-use super::taken::Taken;
 use crate::stack::Node;
 
 /// A secret or config of the Swarm.
 pub struct File<'a> {
-    /// Which of the two.
+    /// Secret or config.
     pub kind: FileKind,
-    /// Its name there.
+    /// Its name in the Swarm.
     pub name: &'a str,
-    /// As the API gives it.
+    /// Its spec, as returned by the API.
     pub spec: &'a Value,
 }
 
-/// One that services are given.
+/// Returns the compose entry of a secret or config that services use.
 pub fn written(file: &File<'_>, section: &'static str, keys: &Keys<'_>, notes: &mut Notes) -> Node {
     let key = keys.shared(file.name);
     let mut draft = Draft::new(section, &key, keys.stack, notes);
     if let Some(name) = file.spec["Driver"]["Name"].as_str() {
-        let reason = format!("its driver {name}; it holds what it is given when it is made");
+        let reason = format!("its driver {name}; it holds the content that it is created with");
         draft.lose("", &reason);
     }
     let content = text_of(file).filter(|_| keys.owns(&file.spec["Labels"]));
@@ -43,28 +43,28 @@ pub fn written(file: &File<'_>, section: &'static str, keys: &Keys<'_>, notes: &
     if !keys.follows(&key, file.name) {
         draft.put(&["name"], draft.text(file.name));
     }
-    let mut labels = Taken::new(file.spec.clone()).table("Labels");
+    let mut labels = DockerFields::new(file.spec.clone()).table("Labels");
     labels.retain(|name, _| is_own_label(name));
     draft.put_table(&["labels"], labels);
     draft.finish()
 }
 
-/// A file has no place for what no service uses.
+/// Notes a secret or config that no service uses, since the compose file omits it.
 pub fn tell_unused(file: &File<'_>, notes: &mut Notes) {
     notes.left_out(format!("{}; no service uses it", steps::create_file(file)));
 }
 
-/// Who fills it in for each task, if it is a template.
+/// Returns the template driver, if it is a template.
 pub fn template(spec: &Value) -> Option<String> {
     spec["Templating"]["Name"].as_str().map(str::to_owned)
 }
 
-/// The content of a config, where it is a text: others cannot stand in a compose file.
+/// Returns a config's content if it is UTF-8; a compose file cannot hold binary content.
 fn text_of(file: &File<'_>) -> Option<String> {
     if file.kind == FileKind::Secret {
         return None;
     }
-    // Docker leaves an empty one out.
+    // Docker omits empty content.
     let encoded = file.spec["Data"].as_str().unwrap_or_default();
     let bytes = BASE64.decode(encoded.as_bytes()).ok()?;
     String::from_utf8(bytes).ok()

@@ -1,4 +1,4 @@
-//! What things of a Swarm are called in the file. Pure.
+//! Maps the names of Swarm objects to keys in the compose file. Pure.
 
 use std::collections::BTreeSet;
 
@@ -7,20 +7,20 @@ use serde_json::Value;
 use super::Swarm;
 use crate::stack::NAMESPACE;
 
-/// The label that keeps an image as its compose file named it.
+/// The label that records the image as written in the original compose file.
 const IMAGE: &str = "com.docker.stack.image";
 
-/// The stack that the labels name.
+/// Returns the stack named in the labels.
 pub fn namespace(labels: &Value) -> Option<String> {
     Some(labels[NAMESPACE].as_str()?.to_owned())
 }
 
-/// Whether a label is the user's own and not set by each deploy.
+/// Returns whether a label was set by the user rather than by `stack deploy`.
 pub fn is_own_label(name: &str) -> bool {
     name != NAMESPACE && name != IMAGE
 }
 
-/// Names of the volumes of a service. No list of a Swarm has them.
+/// Returns the names of a service's volumes. The Swarm API has no list of them.
 fn volumes(service: &Value) -> impl Iterator<Item = &Value> {
     let mounts = &service["Spec"]["TaskTemplate"]["ContainerSpec"]["Mounts"];
     let mounts = mounts.as_array().into_iter().flatten();
@@ -28,15 +28,15 @@ fn volumes(service: &Value) -> impl Iterator<Item = &Value> {
     volumes.map(|mount| &mount["Source"])
 }
 
-/// Finds keys: names without the stack's before them, unless something else has the short name.
+/// Derives keys by stripping the stack prefix from names, unless another object has the short name.
 pub struct Keys<'a> {
-    /// The stack that is written, if it is one.
+    /// The stack being imported, if any.
     pub stack: Option<&'a str>,
     taken: BTreeSet<String>,
 }
 
 impl<'a> Keys<'a> {
-    /// Keys for what belongs to `stack`, or to all of a Swarm.
+    /// Creates the keys for `stack`, or for the whole Swarm.
     pub fn new(stack: Option<&'a str>, swarm: &Swarm) -> Self {
         let networks = swarm.networks.iter().map(|network| &network["Name"]);
         let files = swarm.secrets.iter().chain(&swarm.configs);
@@ -54,24 +54,24 @@ impl<'a> Keys<'a> {
         Some(short).filter(|short| !short.is_empty())
     }
 
-    /// The key of a service.
+    /// Returns the key of a service.
     pub fn service(&self, name: &str) -> String {
         self.short(name).unwrap_or(name).to_owned()
     }
 
-    /// The key of a network, volume, secret or config.
+    /// Returns the key of a network, volume, secret or config.
     pub fn shared(&self, name: &str) -> String {
         let free = |short: &&str| !self.taken.contains(*short);
         self.short(name).filter(free).unwrap_or(name).to_owned()
     }
 
-    /// Whether a deploy gives the name by itself to what has the key.
+    /// Returns whether `stack deploy` derives `name` from `key` by default.
     pub fn follows(&self, key: &str, name: &str) -> bool {
         self.stack
             .is_some_and(|stack| format!("{stack}_{key}") == name)
     }
 
-    /// Whether it belongs to what is written; else it must be there before.
+    /// Returns whether an object belongs to what is imported; otherwise it is external and must already exist.
     pub fn owns(&self, labels: &Value) -> bool {
         self.stack.is_none() || namespace(labels).as_deref() == self.stack
     }

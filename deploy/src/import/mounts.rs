@@ -1,12 +1,12 @@
-//! The file systems of a service. Pure.
+//! Imports a service's mounts. Pure.
 
 use super::draft::Draft;
+use super::fields::DockerFields;
 use super::shared::Shared;
-use super::taken::Taken;
 use crate::stack::Node;
 
-/// Puts a mount into the service.
-pub fn mount(draft: &mut Draft<'_>, mut mount: Taken, shared: &mut Shared<'_>) {
+/// Adds a mount to the service.
+pub fn mount(draft: &mut Draft<'_>, mut mount: DockerFields, shared: &mut Shared<'_>) {
     let kind = mount.text("Type").unwrap_or_else(|| "bind".into());
     let target = mount.text("Target").unwrap_or_default();
     let mut entries = vec![
@@ -16,14 +16,15 @@ pub fn mount(draft: &mut Draft<'_>, mut mount: Taken, shared: &mut Shared<'_>) {
     if mount.flag("ReadOnly") {
         entries.push(("read_only", draft.plain(true)));
     }
-    // It speaks of Docker on other systems.
+    // It applies only to Docker on other operating systems.
     mount.forget(&["Consistency"]);
     match kind.as_str() {
         "bind" => entries.extend(bind(draft, &mut mount)),
         "volume" => entries.extend(volume(draft, &mut mount, shared)),
         "tmpfs" => entries.extend(tmpfs(draft, &mut mount)),
         _ => {
-            let reason = format!("there are no mounts of type {kind}; {target} is not mounted");
+            let reason =
+                format!("mounts of type {kind} are not supported; {target} is not mounted");
             return draft.lose("volumes", &reason);
         }
     }
@@ -31,7 +32,7 @@ pub fn mount(draft: &mut Draft<'_>, mut mount: Taken, shared: &mut Shared<'_>) {
     draft.lose_rest(&format!("mount at {target}: "), mount);
 }
 
-fn bind(draft: &mut Draft<'_>, mount: &mut Taken) -> Vec<(&'static str, Node)> {
+fn bind(draft: &mut Draft<'_>, mount: &mut DockerFields) -> Vec<(&'static str, Node)> {
     let source = mount.text("Source").unwrap_or_default();
     let mut entries = vec![("source", draft.text(source))];
     let Some(mut options) = mount.object("BindOptions") else {
@@ -44,7 +45,7 @@ fn bind(draft: &mut Draft<'_>, mount: &mut Taken) -> Vec<(&'static str, Node)> {
     if options.flag("NonRecursive") {
         said.push(("recursive", draft.text("disabled")));
     }
-    // A node makes a directory that is missing in any case.
+    // A node always creates a missing directory.
     options.forget(&["CreateMountpoint"]);
     draft.lose_rest("BindOptions.", options);
     if !said.is_empty() {
@@ -55,7 +56,7 @@ fn bind(draft: &mut Draft<'_>, mount: &mut Taken) -> Vec<(&'static str, Node)> {
 
 fn volume(
     draft: &mut Draft<'_>,
-    mount: &mut Taken,
+    mount: &mut DockerFields,
     shared: &mut Shared<'_>,
 ) -> Vec<(&'static str, Node)> {
     let mut entries = Vec::new();
@@ -78,7 +79,7 @@ fn volume(
     entries
 }
 
-fn tmpfs(draft: &mut Draft<'_>, mount: &mut Taken) -> Vec<(&'static str, Node)> {
+fn tmpfs(draft: &mut Draft<'_>, mount: &mut DockerFields) -> Vec<(&'static str, Node)> {
     let mut options = mount.below("TmpfsOptions");
     let mut said = Vec::new();
     if let Some(size) = options.positive("SizeBytes") {

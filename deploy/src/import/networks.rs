@@ -1,4 +1,4 @@
-//! The networks of the file. Pure.
+//! Imports networks. Pure.
 
 use std::collections::BTreeMap;
 
@@ -7,16 +7,16 @@ use serde_json::Value;
 use skep_proto::validate;
 
 use super::draft::Draft;
+use super::fields::DockerFields;
 use super::keys::{Keys, is_own_label};
 use super::notes::Notes;
 use super::steps;
-use super::taken::Taken;
 use crate::stack::Node;
 
-/// The number on the wire: each cluster finds its own.
+/// The driver option with the VXLAN id. Each cluster allocates its own.
 const VNI: &str = "com.docker.network.driver.overlay.vxlanid_list";
 
-/// A network that services are on.
+/// Returns the compose entry of a network that services use.
 pub fn written(name: &str, network: &Value, keys: &Keys<'_>, notes: &mut Notes) -> Node {
     let key = keys.shared(name);
     let mut taken = of(network, notes);
@@ -48,17 +48,19 @@ pub fn written(name: &str, network: &Value, keys: &Keys<'_>, notes: &mut Notes) 
     draft.finish()
 }
 
-/// A file has no place for a network that nothing is on.
+/// Notes a network that no service uses, since the compose file omits it.
 pub fn tell_unused(name: &str, network: &Value, notes: &mut Notes) {
     let made_by_users = network["Driver"] == "overlay" && network["Ingress"] != true;
     if made_by_users {
         let command = command(name, of(network, notes), notes);
-        notes.left_out(format!("network {name}, as no service is on it: {command}"));
+        notes.left_out(format!(
+            "network {name}, because no service is on it: {command}"
+        ));
     }
 }
 
-/// The command that makes such a network. What it cannot say is told.
-fn command(name: &str, mut network: Taken, notes: &mut Notes) -> String {
+/// Returns the command that creates this network, and notes the settings that it cannot express.
+fn command(name: &str, mut network: DockerFields, notes: &mut Notes) -> String {
     let mut ipam = network.below("IPAM");
     let mut ranges = ipam.items("Config");
     let mut options = network.table("Options");
@@ -67,13 +69,13 @@ fn command(name: &str, mut network: Taken, notes: &mut Notes) -> String {
         let taken = validate::network_options(&BTreeMap::from([(option.clone(), value.clone())]));
         if taken.is_err() {
             notes.left_out(format!(
-                "network {name}: its option {option}={value}, which skep network create does not have"
+                "network {name}: its option {option}={value}, which skep network create does not support"
             ));
         }
         taken.is_ok()
     });
     let command = steps::create_network(name, &mut network, ranges.first_mut(), &options);
-    // It is for containers that are no tasks, and there are none here.
+    // It applies only to standalone containers, which skep does not have.
     network.forget(&["Attachable"]);
     if let Some(driver) = ipam.text("Driver").filter(|driver| driver != "default") {
         notes.left_out(format!(
@@ -91,20 +93,20 @@ fn command(name: &str, mut network: Taken, notes: &mut Notes) -> String {
     command
 }
 
-/// Without what Docker tells of its state, and without a range that it chose by itself.
-fn of(network: &Value, notes: &mut Notes) -> Taken {
+/// Returns a network's settings without its runtime state and without subnets that Docker allocated automatically.
+fn of(network: &Value, notes: &mut Notes) -> DockerFields {
     let mut network = network.clone();
     let ranges = network.pointer_mut("/IPAM/Config");
     if let Some(ranges) = ranges.and_then(Value::as_array_mut) {
         let before = ranges.len();
-        ranges.retain(|range| !is_chosen(range));
+        ranges.retain(|range| !is_auto_allocated(range));
         if ranges.len() < before {
             notes.left_out(
-                "ranges of networks that Docker chose itself, 10.0.N.0/24: they are chosen anew",
+                "subnets that Docker allocated automatically (10.0.N.0/24): new ones are allocated",
             );
         }
     }
-    let mut taken = Taken::new(network);
+    let mut taken = DockerFields::new(network);
     taken.forget(&[
         "Name",
         "Id",
@@ -120,14 +122,15 @@ fn of(network: &Value, notes: &mut Notes) -> Taken {
     taken
 }
 
-/// Docker begins with these, and every cluster of ours has its ingress network there.
-fn is_chosen(range: &Value) -> bool {
+/// Returns whether a subnet is `10.0.N.0/24`. Docker allocates these first, and skep's ingress network is in that
+/// range.
+fn is_auto_allocated(range: &Value) -> bool {
     let subnet = range["Subnet"].as_str().unwrap_or_default();
     let subnet = subnet.parse::<Ipv4Net>().ok();
     subnet.is_some_and(|it| it.prefix_len() == 24 && it.network().octets().starts_with(&[10, 0]))
 }
 
-fn ranges(draft: &mut Draft<'_>, taken: &mut Taken) {
+fn ranges(draft: &mut Draft<'_>, taken: &mut DockerFields) {
     let mut ipam = taken.below("IPAM");
     let driver = ipam.text("Driver").filter(|driver| driver != "default");
     draft.put_text(&["ipam", "driver"], driver);

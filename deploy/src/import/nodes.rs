@@ -1,31 +1,31 @@
-//! The machines of the Swarm: they may be those of the new cluster, where they have other ids. Pure.
+//! The Swarm's nodes. The same machines may join the new cluster, where they get different ids. Pure.
 
 use std::collections::BTreeMap;
 
 use serde_json::Value;
 
+use super::fields::DockerFields;
 use super::notes::Notes;
 use super::steps::{labelled, quoted};
-use super::taken::Taken;
 
-/// The key of a constraint that means nothing in another cluster.
+/// The constraint key whose values are meaningless in another cluster.
 const ID: &str = "node.id";
 
 /// Host names and labels by id.
 pub struct Nodes(BTreeMap<String, (String, BTreeMap<String, String>)>);
 
 impl Nodes {
-    /// As the API lists them.
+    /// Reads the nodes as listed by the API.
     pub fn read(nodes: &[Value]) -> Self {
         let nodes = nodes.iter().filter_map(|node| {
             let host = node["Description"]["Hostname"].as_str()?.to_owned();
-            let labels = Taken::new(node["Spec"].clone()).table("Labels");
+            let labels = DockerFields::new(node["Spec"].clone()).table("Labels");
             Some((node["ID"].as_str()?.to_owned(), (host, labels)))
         });
         Self(nodes.collect())
     }
 
-    /// A constraint as it holds in another cluster: a node is named by its host name.
+    /// Rewrites a `node.id` constraint to use the host name, so that it works in another cluster.
     pub fn constraint(&self, text: &str) -> Result<String, String> {
         let operator = ["==", "!="].into_iter().find(|sign| text.contains(sign));
         let split = operator.and_then(|sign| Some((sign, text.split_once(sign)?)));
@@ -38,7 +38,7 @@ impl Nodes {
         }
     }
 
-    /// Labels of nodes are theirs, not the file's.
+    /// Notes the commands that set node labels, which a compose file cannot hold.
     pub fn tell_labels(&self, notes: &mut Notes) {
         for (host, labels) in self.0.values().filter(|(_, labels)| !labels.is_empty()) {
             let command = format!(

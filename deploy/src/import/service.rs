@@ -1,4 +1,4 @@
-//! A service: how many, where, with what, and how it is reached. Pure.
+//! Imports a service: mode, placement, resources, networks and ports. Pure.
 
 use std::time::Duration;
 
@@ -7,12 +7,12 @@ use skep_proto::unit;
 
 use super::container::container;
 use super::draft::Draft;
+use super::fields::DockerFields;
 use super::keys::is_own_label;
 use super::nodes::Nodes;
 use super::shared::Shared;
-use super::taken::Taken;
 
-/// Ids of the networks that a service is on.
+/// Returns the ids of the networks that a service is attached to.
 pub fn networks_of(service: &Value) -> Vec<String> {
     let spec = &service["Spec"];
     let lists = [&spec["TaskTemplate"]["Networks"], &spec["Networks"]];
@@ -21,10 +21,10 @@ pub fn networks_of(service: &Value) -> Vec<String> {
     ids.map(str::to_owned).collect()
 }
 
-/// Writes a service; `false` where nothing of it can run here.
+/// Imports a service. Returns `false` if skep cannot run it at all.
 pub fn service(
     draft: &mut Draft<'_>,
-    mut service: Taken,
+    mut service: DockerFields,
     shared: &mut Shared<'_>,
     nodes: &Nodes,
 ) -> bool {
@@ -34,7 +34,10 @@ pub fn service(
         .text("Runtime")
         .is_some_and(|runtime| runtime != "container")
     {
-        draft.lose("", "it runs no container; the whole service is left out");
+        draft.lose(
+            "",
+            "its runtime is not a container; the whole service is left out",
+        );
         return false;
     }
     if !container(draft, task.below("ContainerSpec"), shared) {
@@ -61,13 +64,13 @@ pub fn service(
     true
 }
 
-/// A duration, which Docker gives in billionths of a second.
-pub fn duration(taken: &mut Taken, key: &str) -> Option<String> {
+/// Takes a duration, which Docker gives in nanoseconds.
+pub fn duration(taken: &mut DockerFields, key: &str) -> Option<String> {
     taken.positive(key).map(duration_text)
 }
 
-/// The same where Docker says nothing of what nobody has set, so that zero is meant.
-pub fn duration_or_zero(taken: &mut Taken, key: &str) -> Option<String> {
+/// Like `duration`, for fields that Docker omits when unset, so that zero is an explicit value.
+pub fn duration_or_zero(taken: &mut DockerFields, key: &str) -> Option<String> {
     let nanos = taken.number(key).filter(|nanos| *nanos >= 0);
     nanos.map(duration_text)
 }
@@ -81,7 +84,7 @@ fn duration_text(nanos: i64) -> String {
     }
 }
 
-fn mode(draft: &mut Draft<'_>, spec: &mut Taken) {
+fn mode(draft: &mut Draft<'_>, spec: &mut DockerFields) {
     let mut mode = spec.below("Mode");
     if let Some(mut replicated) = mode.object("Replicated") {
         let replicas = replicated.number("Replicas").unwrap_or(1);
@@ -103,7 +106,7 @@ fn mode(draft: &mut Draft<'_>, spec: &mut Taken) {
         draft.put(&["deploy"], draft.map(entries));
         if at_once < total {
             let reason = format!(
-                "a file cannot bound how many of the {total} run at once; {at_once} did \
+                "a compose file cannot limit how many of the {total} tasks run at once; the limit was {at_once} \
                  (skep service update --max-concurrent {at_once})"
             );
             draft.lose("deploy", &reason);
@@ -113,7 +116,7 @@ fn mode(draft: &mut Draft<'_>, spec: &mut Taken) {
     draft.lose_rest("Mode.", mode);
 }
 
-fn resources(draft: &mut Draft<'_>, task: &mut Taken) {
+fn resources(draft: &mut Draft<'_>, task: &mut DockerFields) {
     let mut resources = task.below("Resources");
     for (name, key) in [("Limits", "limits"), ("Reservations", "reservations")] {
         let mut amounts = resources.below(name);
@@ -144,7 +147,7 @@ fn resources(draft: &mut Draft<'_>, task: &mut Taken) {
     draft.lose_rest("Resources.", resources);
 }
 
-fn restart(draft: &mut Draft<'_>, task: &mut Taken) {
+fn restart(draft: &mut Draft<'_>, task: &mut DockerFields) {
     let mut policy = task.below("RestartPolicy");
     let path = |key| ["deploy", "restart_policy", key];
     draft.put_text(&path("condition"), policy.text("Condition"));
@@ -154,7 +157,7 @@ fn restart(draft: &mut Draft<'_>, task: &mut Taken) {
     draft.lose_rest("RestartPolicy.", policy);
 }
 
-fn placement(draft: &mut Draft<'_>, task: &mut Taken, nodes: &Nodes) {
+fn placement(draft: &mut Draft<'_>, task: &mut DockerFields, nodes: &Nodes) {
     let mut placement = task.below("Placement");
     let path = |key| ["deploy", "placement", key];
     for constraint in placement.texts("Constraints") {
@@ -175,12 +178,12 @@ fn placement(draft: &mut Draft<'_>, task: &mut Taken, nodes: &Nodes) {
         &path("max_replicas_per_node"),
         placement.positive("MaxReplicas"),
     );
-    // They follow from the image.
+    // Platforms are derived from the image.
     placement.forget(&["Platforms"]);
     draft.lose_rest("Placement.", placement);
 }
 
-fn updates(draft: &mut Draft<'_>, spec: &mut Taken) {
+fn updates(draft: &mut Draft<'_>, spec: &mut DockerFields) {
     for (name, key) in [
         ("UpdateConfig", "update_config"),
         ("RollbackConfig", "rollback_config"),
@@ -202,7 +205,7 @@ fn updates(draft: &mut Draft<'_>, spec: &mut Taken) {
     }
 }
 
-fn logging(draft: &mut Draft<'_>, task: &mut Taken) {
+fn logging(draft: &mut Draft<'_>, task: &mut DockerFields) {
     let Some(mut log) = task.object("LogDriver") else {
         return;
     };
@@ -216,8 +219,8 @@ fn logging(draft: &mut Draft<'_>, task: &mut Taken) {
     draft.lose_rest("LogDriver.", log);
 }
 
-fn networks(draft: &mut Draft<'_>, used: Vec<Taken>, shared: &mut Shared<'_>) {
-    // Without this a file puts the service on a network of the stack.
+fn networks(draft: &mut Draft<'_>, used: Vec<DockerFields>, shared: &mut Shared<'_>) {
+    // Without this key, the service would be attached to the stack's default network.
     draft.put(&["networks"], draft.map([]));
     for mut network in used {
         let target = network.text("Target").unwrap_or_default();
@@ -238,7 +241,7 @@ fn networks(draft: &mut Draft<'_>, used: Vec<Taken>, shared: &mut Shared<'_>) {
     }
 }
 
-fn endpoint(draft: &mut Draft<'_>, spec: &mut Taken) {
+fn endpoint(draft: &mut Draft<'_>, spec: &mut DockerFields) {
     let mut endpoint = spec.below("EndpointSpec");
     let mode = endpoint.text("Mode").filter(|mode| mode != "vip");
     draft.put_text(&["deploy", "endpoint_mode"], mode);

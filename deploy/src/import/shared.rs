@@ -1,4 +1,4 @@
-//! What services share, as they name it, and of that what ends up in the file. Pure.
+//! Tracks the networks, volumes, secrets and configs that imported services use, and writes their sections. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,13 +8,13 @@ use skep_proto::validate;
 
 use super::Swarm;
 use super::draft::Draft;
+use super::fields::DockerFields;
 use super::keys::{Keys, is_own_label};
 use super::notes::Notes;
-use super::taken::Taken;
 use super::{files, networks};
-use crate::stack::{Node, Place};
+use crate::stack::{Node, SourceLocation};
 
-/// What the Swarm has, and what of it the written services use.
+/// The Swarm's shared objects, and which of them the imported services use.
 pub struct Shared<'a> {
     keys: &'a Keys<'a>,
     swarm: &'a Swarm,
@@ -24,7 +24,7 @@ pub struct Shared<'a> {
 }
 
 impl<'a> Shared<'a> {
-    /// Nothing of it is used yet.
+    /// Starts with no object in use.
     pub fn new(swarm: &'a Swarm, keys: &'a Keys<'a>) -> Self {
         Self {
             keys,
@@ -35,7 +35,7 @@ impl<'a> Shared<'a> {
         }
     }
 
-    /// The key of a network that a service is on.
+    /// Marks a network as used and returns its key.
     pub fn network(&mut self, target: &str) -> Result<String, String> {
         let mut networks = self.swarm.networks.iter();
         let named = |network: &&Value| network["Id"] == *target || network["Name"] == *target;
@@ -49,19 +49,19 @@ impl<'a> Shared<'a> {
                 Ok(self.keys.shared(name))
             }
             driver => Err(format!(
-                "{name} is of driver {driver}; services are on overlay networks only"
+                "{name} uses the driver {driver}; services can only attach to overlay networks"
             )),
         }
     }
 
-    /// The key of a secret or config that a service is given.
+    /// Marks a secret or config as used and returns its key.
     pub fn file(&mut self, kind: FileKind, name: &str) -> String {
         self.files.insert((kind, name.to_owned()));
         self.keys.shared(name)
     }
 
-    /// The key of a volume; the first service that uses it says what it is.
-    pub fn volume(&mut self, name: &str, options: &mut Taken, notes: &mut Notes) -> String {
+    /// Returns a volume's key. The first service that uses the volume defines it.
+    pub fn volume(&mut self, name: &str, options: &mut DockerFields, notes: &mut Notes) -> String {
         let key = self.keys.shared(name);
         let mut labels = options.table("Labels");
         labels.retain(|name, _| is_own_label(name));
@@ -81,21 +81,21 @@ impl<'a> Shared<'a> {
                 draft.put_table(&["driver_opts"], settings);
             }
             Err(invalid) => {
-                let reason = format!("{}; here it is a directory of its node", invalid.reason);
+                let reason = format!("{}; it becomes a directory on its node", invalid.reason);
                 draft.lose("driver", &reason);
             }
         }
         draft.put_table(&["labels"], labels);
         if !elsewhere {
             let reason =
-                "what it holds; see /var/lib/docker/volumes on the nodes that ran its tasks";
+                "the data it holds; see /var/lib/docker/volumes on the nodes that ran its tasks";
             draft.lose("", reason);
         }
         self.volumes.insert(key.clone(), draft.finish());
         key
     }
 
-    /// The sections of the file besides the services.
+    /// Returns the top-level sections other than `services`.
     pub fn sections(self, notes: &mut Notes) -> Vec<(&'static str, Node)> {
         let mut written = BTreeMap::new();
         for network in &self.swarm.networks {
@@ -126,7 +126,7 @@ impl<'a> Shared<'a> {
             }
             sections.push((section, written));
         }
-        let at = Place::whole("Swarm");
+        let at = SourceLocation::whole("Swarm");
         let filled = sections.into_iter().filter(|(_, found)| !found.is_empty());
         filled
             .map(|(name, found)| {

@@ -1,36 +1,36 @@
-//! Commands that a user is told to give. Pure.
+//! Builds the commands that the notes tell the user to run. Pure.
 
 use std::collections::BTreeMap;
 
 use skep_proto::file::FileKind;
 
+use super::fields::DockerFields;
 use super::files::{File, template};
 use super::keys::is_own_label;
-use super::taken::Taken;
 
-/// A word as a shell reads it.
+/// Quotes a word for a shell.
 pub fn quoted(word: &str) -> String {
     let plain = |c: char| c.is_ascii_alphanumeric() || "_-./:=@,+%".contains(c);
     if !word.is_empty() && word.chars().all(plain) {
         return word.to_owned();
     }
-    // Only a zero byte cannot be quoted, and no name holds one.
+    // Only a NUL byte cannot be quoted, and no name contains one.
     shlex::try_quote(word).map_or_else(|_| String::new(), |word| word.into_owned())
 }
 
-/// ` OPTION NAME=VALUE` for each label of the user's.
+/// Returns ` OPTION NAME=VALUE` for each user-defined label.
 pub fn labelled(option: &str, labels: &BTreeMap<String, String>) -> String {
     let own = labels.iter().filter(|(name, _)| is_own_label(name));
     own.map(|(name, value)| format!(" {option} {}", quoted(&format!("{name}={value}"))))
         .collect()
 }
 
-/// How to make such a network with this range and these options of its driver. What is not taken from the first two the
-/// command cannot say.
+/// Returns the command that creates a network with this subnet and these driver options. Fields left in `network` and
+/// `range` are those that it cannot express.
 pub fn create_network(
     name: &str,
-    network: &mut Taken,
-    range: Option<&mut Taken>,
+    network: &mut DockerFields,
+    range: Option<&mut DockerFields>,
     options: &BTreeMap<String, String>,
 ) -> String {
     let mut command = "skep network create".to_owned();
@@ -49,9 +49,9 @@ pub fn create_network(
     format!("{command} {}", quoted(name))
 }
 
-/// How to make such a secret or config.
+/// Returns the instructions for creating a secret or config.
 pub fn create_file(file: &File<'_>) -> String {
-    let labels = Taken::new(file.spec.clone()).table("Labels");
+    let labels = DockerFields::new(file.spec.clone()).table("Labels");
     let mut options = labelled("--label", &labels);
     if let Some(driver) = template(file.spec) {
         options.push_str(&format!(" --template-driver {}", quoted(&driver)));
@@ -59,7 +59,7 @@ pub fn create_file(file: &File<'_>) -> String {
     let name = quoted(file.name);
     match file.kind {
         FileKind::Secret => format!(
-            "secret {}, whose content Docker gives to containers alone: skep secret create{options} {name} FILE",
+            "secret {}, whose content Docker reveals only to containers: skep secret create{options} {name} FILE",
             file.name
         ),
         FileKind::Config => format!(

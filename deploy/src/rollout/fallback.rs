@@ -20,14 +20,14 @@ const ATTEMPTS: usize = 6;
 
 /// A snapshot of a service.
 #[derive(Clone, Copy, Debug)]
-pub struct Picture<'a> {
+pub struct RolloutSnapshot<'a> {
     /// The service.
     pub service: &'a Service,
-    /// Its tasks that are to run.
+    /// Its tasks whose desired state is running.
     pub tasks: &'a [Task],
-    /// How many run.
+    /// Number of running tasks.
     pub running: u32,
-    /// How many are to run.
+    /// Desired number of tasks.
     pub desired: u32,
     /// The manager has nothing left to start or stop.
     pub converged: bool,
@@ -35,7 +35,7 @@ pub struct Picture<'a> {
 
 /// How long a task may lack a node and still get one. In an update it may need the port or memory of the task before it,
 /// which may use up its grace period.
-pub fn finds_place_within(service: &Service) -> Duration {
+pub fn placement_timeout(service: &Service) -> Duration {
     let specs = service.updating().map(|_| service.templates.values());
     let graces = specs
         .into_iter()
@@ -63,9 +63,9 @@ impl Fallback {
         }
     }
 
-    /// The outcome at `now`, with `picture` as the newest snapshot. Call it again as time passes.
-    pub fn outcome(&mut self, picture: Picture<'_>, now: Duration) -> Outcome {
-        let Picture { service, .. } = picture;
+    /// Returns the outcome at `now`, given the newest snapshot. Call it again as time passes.
+    pub fn outcome(&mut self, picture: RolloutSnapshot<'_>, now: Duration) -> Outcome {
+        let RolloutSnapshot { service, .. } = picture;
         let mut slots = BTreeMap::new();
         let mut tasks: Vec<&Task> = picture.tasks.iter().collect();
         // Of several in a slot the last one counts. That of another service is the job before the update.
@@ -92,7 +92,7 @@ impl Fallback {
         outcome(self.request, service, &tasks)
     }
 
-    fn slot(&mut self, picture: Picture<'_>, task: &Task, now: Duration) -> SlotState {
+    fn slot(&mut self, picture: RolloutSnapshot<'_>, task: &Task, now: Duration) -> SlotState {
         let (service, status) = (picture.service, &task.status);
         let name = format!("{}.{}", service.spec.name, task.slot);
         let since = self.since.entry(task.id).or_insert((status.state, now));
@@ -126,7 +126,7 @@ impl Fallback {
             || !failed && update.is_some_and(|it| it.state.finished() && it.to == service.revision);
         match status.state {
             _ if task.node.is_none() && !status.error.is_empty() => {
-                match lasted < finds_place_within(service) {
+                match lasted < placement_timeout(service) {
                     true => SlotState::Unplaced(format!("{name}: {}", status.error)),
                     false => SlotState::Unschedulable(format!("{name}: {}", status.error)),
                 }

@@ -11,7 +11,7 @@ use skep_proto::task::TaskStatus;
 use skep_proto::time::{ClusterTime, WallTime};
 
 use super::*;
-use crate::rollout::End;
+use crate::rollout::RolloutResult;
 
 /// A service at `revision`, all of whose revisions are by `by`, with an update from one revision to another.
 fn service(revision: u64, by: &str, update: Option<(UpdateState, u64, u64)>) -> Service {
@@ -83,14 +83,14 @@ fn code(request: Request, service: &Service, seen: &[(u64, u128, TaskState)]) ->
             state == TaskState::Running,
             service.spec.mode.is_job() && state.ended(),
         );
-        let picture = Picture {
+        let picture = RolloutSnapshot {
             service,
             tasks: &[task],
             running: runs.into(),
             desired: (!done).into(),
             converged: runs || done,
         };
-        End::of_outcome(&fallback.outcome(picture, Duration::from_secs(seconds)))
+        RolloutResult::of_outcome(&fallback.outcome(picture, Duration::from_secs(seconds)))
     });
     ends.flatten().next().map(|end| end.code())
 }

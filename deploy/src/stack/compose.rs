@@ -1,8 +1,8 @@
 //! Reads compose files: schema 3.x and the Compose Specification.
 //!
-//! A file goes `parse` → `keys` (known ones only) → `interpolate` → `canonical` (long forms) → `extend` →
-//! `merge` with the other files → `project` (profiles, variables of services, references, order) → `write`.
-//! Every value keeps its place all the way, so that whatever is wrong is named by file, line and column.
+//! A file goes through `parse` → `keys` (rejects unknown ones) → `interpolate` → `canonical` (long forms) → `extend` →
+//! `merge` with the other files → `project` (profiles, service environment, references, order) → `write`. Every value
+//! keeps its source location, so errors name the file, line and column.
 
 mod budget;
 mod canonical;
@@ -18,6 +18,6 @@ pub mod tree;
 mod variables;
 mod write;
 
-pub use load::{Project, Request, Surroundings};
+pub use load::{Project, ProjectEnv, Request};
 pub use order::order;
 pub use variables::parse_variables;

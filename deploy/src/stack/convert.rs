@@ -1,5 +1,5 @@
-//! From a project in its long form to what a cluster is asked for: names get the stack's before them, things
-//! its label. Names and defaults are those of `docker stack deploy`. Pure.
+//! Converts a normalized project to cluster specs: names get the stack prefix, and objects the stack label. Names and
+//! defaults are those of `docker stack deploy`. Pure.
 
 mod container;
 mod deploy;
@@ -11,40 +11,41 @@ mod shared;
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use super::compose::{Project, Surroundings};
-use super::place::{Place, Trouble};
-use super::wanted::Wanted;
+use super::compose::{Project, ProjectEnv};
+use super::desired::DesiredStack;
+use super::location::{ComposeError, SourceLocation};
 use fields::Fields;
 use skep_proto::file::FileKind;
 use skep_proto::validate;
 
-/// What the parts of a stack are called in the cluster.
+/// The cluster names of a stack's objects.
 pub(in crate::stack) struct Names<'a> {
     stack: &'a str,
     networks: BTreeMap<String, String>,
-    volumes: BTreeMap<String, shared::VolumeDefined>,
+    volumes: BTreeMap<String, shared::VolumeDefinition>,
     secrets: BTreeMap<String, String>,
     configs: BTreeMap<String, String>,
 }
 
 impl Names<'_> {
-    /// `STACK_NAME`
+    /// Returns `STACK_NAME`.
     fn prefixed(&self, name: &str) -> String {
         format!("{}_{name}", self.stack)
     }
 }
 
-/// What `project` asks of a cluster as stack `stack`.
+/// Returns the specs that `project` needs as the stack `stack`.
 ///
 /// # Errors
-/// The first value that is wrong, with its place, or a name that cannot be a stack's.
+/// Fails with the first invalid value and its location, or if the stack name is invalid.
 pub fn convert(
     stack: &str,
     project: &Project,
-    around: &Surroundings<'_>,
-) -> Result<Wanted, Trouble> {
-    validate::name("STACK", stack)
-        .map_err(|error| Trouble::new(&Place::whole("the stack's name"), error.reason))?;
+    around: &ProjectEnv<'_>,
+) -> Result<DesiredStack, ComposeError> {
+    validate::name("STACK", stack).map_err(|error| {
+        ComposeError::new(&SourceLocation::whole("the stack's name"), error.reason)
+    })?;
     let root = Fields::new(&project.root, "")?;
     let mut names = Names {
         stack,
@@ -68,7 +69,7 @@ pub fn convert(
     let read = |file: &str| (around.read)(Path::new(file));
     let (mut secrets, mut configs) = (Vec::new(), Vec::new());
     for (key, fields) in root.named("secrets")? {
-        let secret = shared::filed(
+        let secret = shared::secret_or_config(
             FileKind::Secret,
             key,
             &fields,
@@ -80,7 +81,7 @@ pub fn convert(
         secrets.push(secret);
     }
     for (key, fields) in root.named("configs")? {
-        let config = shared::filed(
+        let config = shared::secret_or_config(
             FileKind::Config,
             key,
             &fields,
@@ -91,7 +92,7 @@ pub fn convert(
         names.configs.insert(key.to_owned(), config.name.clone());
         configs.push(config);
     }
-    Ok(Wanted {
+    Ok(DesiredStack {
         stack: stack.to_owned(),
         networks,
         secrets,

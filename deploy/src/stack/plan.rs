@@ -1,6 +1,6 @@
-//! Compares what a stack asks for with what a cluster has. Pure.
+//! Compares a stack's desired state with the cluster's current state. Pure.
 //!
-//! A service that is as it should be is left alone: to deploy the same files again writes nothing.
+//! A service that is up to date is left alone, so deploying the same files again writes nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -11,24 +11,30 @@ use skep_proto::network::{Network, NetworkSpec};
 use skep_proto::spec::{FileUse, NetworkUse, ServiceSpec};
 use skep_proto::time::WallTime;
 
-use super::place::Trouble;
-use super::wanted::{Dependency, FileWanted, NAMESPACE, NetworkWanted, ServiceWanted, Wanted};
+use super::desired::{
+    Dependency, DesiredFile, DesiredNetwork, DesiredService, DesiredStack, NAMESPACE,
+};
+use super::location::ComposeError;
 
-/// What a cluster has.
+/// The objects that exist in a cluster.
 #[derive(Clone, Debug, Default)]
-pub struct Present {
+pub struct ExistingObjects {
     /// All networks.
     pub networks: Vec<Network>,
     /// All secrets and configs.
     pub files: Vec<File>,
     /// All services that are not being removed.
-    pub services: Vec<ServicePresent>,
+    pub services: Vec<ExistingService>,
 }
 
-impl Present {
-    /// What somebody sees who may look at these services of a stack and the networks they are on, and at nothing else. A
-    /// secret or config that they use is taken for the stack's own.
-    pub fn of_services(stack: &str, services: Vec<ServicePresent>, networks: Vec<Network>) -> Self {
+impl ExistingObjects {
+    /// Builds the view of a caller who may read only these services of a stack and their networks. Secrets and configs
+    /// that they use are assumed to belong to the stack.
+    pub fn of_services(
+        stack: &str,
+        services: Vec<ExistingService>,
+        networks: Vec<Network>,
+    ) -> Self {
         let mut files = BTreeMap::new();
         for there in &services {
             let container = &there.spec.task.container;
@@ -63,69 +69,69 @@ impl Present {
     }
 }
 
-/// A service that a cluster has.
+/// A service that exists in the cluster.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct ServicePresent {
-    /// Which.
+pub struct ExistingService {
+    /// Service id.
     pub id: ServiceId,
     /// Log index of its last change.
     pub version: u64,
-    /// Number of its spec.
+    /// Revision number of its spec.
     pub revision: u64,
-    /// What was asked for last.
+    /// Its most recent spec.
     pub spec: Arc<ServiceSpec>,
-    /// Its tasks are on their way there, or an update of it waits for somebody.
+    /// Its tasks have not converged yet, or its update is waiting for a user's decision.
     pub unsettled: bool,
-    /// It has a canary on which nobody has decided.
+    /// It has a canary that is neither promoted nor aborted.
     pub canary: bool,
 }
 
-/// What is to be done, in this order.
+/// The changes to make, in this order.
 #[derive(Clone, Debug)]
 pub struct Plan {
-    /// Networks to make.
+    /// Networks to create.
     pub networks: Vec<NetworkSpec>,
-    /// Secrets and configs of the files that are ours.
+    /// The secrets and configs that are not external.
     pub files: Vec<FileStep>,
-    /// Every service of the files, each behind all it waits for.
+    /// Every service in the files, each after its dependencies.
     pub services: Vec<Step>,
-    /// Services of the stack that the files do not name.
-    pub left_over: Vec<ServicePresent>,
-    /// Networks by name, those included that are to be made once they have an id.
+    /// Services of the stack that are not in the files.
+    pub left_over: Vec<ExistingService>,
+    /// Network ids by name; new networks are added once they are created.
     known: BTreeMap<String, NetworkId>,
-    /// Secrets and configs by kind and name, as networks.
+    /// Secret and config ids by kind and name; new ones are added likewise.
     known_files: BTreeMap<(FileKind, String), FileId>,
 }
 
-/// What is to be done with a secret or config.
+/// The planned change to a secret or config.
 #[derive(Clone, Debug)]
 pub struct FileStep {
-    /// Which of the two it is.
+    /// Secret or config.
     pub kind: FileKind,
-    /// What the files say.
-    pub wanted: FileWanted,
-    /// It is there.
+    /// The desired state.
+    pub wanted: DesiredFile,
+    /// Whether it exists.
     pub present: bool,
-    /// It is as the files say. What is in a secret only managers know: who plans asks them.
+    /// Whether it is up to date. Only managers know a secret's content, so the caller asks them and sets this.
     pub same: bool,
 }
 
-/// What is to be done with a service.
+/// The planned change to a service.
 #[derive(Clone, Debug)]
 pub struct Step {
-    /// What the files say.
-    pub wanted: ServiceWanted,
-    /// What the cluster has.
-    pub present: Option<ServicePresent>,
-    /// It is as the files say.
+    /// The desired state.
+    pub wanted: DesiredService,
+    /// The existing service, if any.
+    pub present: Option<ExistingService>,
+    /// Whether it is up to date.
     pub same: bool,
 }
 
-/// What takes `present` to `wanted`.
+/// Returns the changes that take the cluster from `present` to `wanted`.
 ///
 /// # Errors
-/// Where something that must be there is not, or something else bears its name.
-pub fn plan(wanted: &Wanted, present: &Present) -> Result<Plan, Trouble> {
+/// Fails if an external object is missing, or a name is taken by a conflicting object.
+pub fn plan(wanted: &DesiredStack, present: &ExistingObjects) -> Result<Plan, ComposeError> {
     let by_name: BTreeMap<&str, &Network> = present
         .networks
         .iter()
@@ -146,11 +152,10 @@ pub fn plan(wanted: &Wanted, present: &Present) -> Result<Plan, Trouble> {
                 plan.known.insert(network.spec.name.clone(), there.id);
             }
             None if network.external => {
-                return Err(Trouble::new(
+                return Err(ComposeError::new(
                     &network.at,
                     format!(
-                        "network \"{0}\" is external and does not exist; make it with: \
-                         skep network create {0}",
+                        "network \"{0}\" is external and does not exist; create it with: skep network create {0}",
                         network.spec.name
                     ),
                 ));
@@ -195,16 +200,16 @@ pub fn plan(wanted: &Wanted, present: &Present) -> Result<Plan, Trouble> {
 }
 
 impl Plan {
-    /// Services that are there and get another spec.
+    /// Returns the existing services whose spec changes.
     pub fn changing(&self) -> Vec<ServiceId> {
         let steps = self.services.iter().filter(|step| !step.same);
         let there = steps.filter_map(|step| step.present.as_ref());
         there.map(|there| there.id).collect()
     }
 
-    /// Services that get a new content of a secret or config when it is their turn, and not with all others: those
-    /// that get another spec, and those that depend on others. Not one with a canary: for that the new content is
-    /// refused, before anybody has it.
+    /// Returns the services that get new secret or config content at their own step rather than all at once: those
+    /// whose spec changes, and those with dependencies. An unchanged service with a canary is excluded, so that the new
+    /// content is rejected before any service has it.
     pub fn in_turn(&self) -> Vec<ServiceId> {
         let waits = |step: &Step| {
             let there = step.present.as_ref()?;
@@ -214,7 +219,7 @@ impl Plan {
         self.services.iter().filter_map(waits).collect()
     }
 
-    /// What a service depends on, also by way of others; the farthest first.
+    /// Returns a service's direct and transitive dependencies, the most distant first.
     pub fn needed_by(&self, service: &str) -> Vec<&Dependency> {
         let mut needed: Vec<&Dependency> = Vec::new();
         for wanted in self.services.iter().rev().map(|step| &step.wanted) {
@@ -228,23 +233,23 @@ impl Plan {
         needed
     }
 
-    /// A network that was to be made is there.
+    /// Records the id of a newly created network.
     pub fn made(&mut self, name: &str, id: NetworkId) {
         self.known.insert(name.to_owned(), id);
     }
 
-    /// A secret or config that was to be made is there.
+    /// Records the id of an existing or newly created secret or config.
     pub fn kept(&mut self, name: &str, id: FileId) {
         self.known_files.insert((id.kind(), name.to_owned()), id);
     }
 
     fn look_at_file(
         &mut self,
-        wanted: &Wanted,
+        wanted: &DesiredStack,
         kind: FileKind,
-        file: &FileWanted,
-        present: &Present,
-    ) -> Result<(), Trouble> {
+        file: &DesiredFile,
+        present: &ExistingObjects,
+    ) -> Result<(), ComposeError> {
         let name = &file.name;
         let mut there = present.files.iter();
         let there = there.find(|it| it.id.kind() == kind && it.spec.name == *name);
@@ -253,11 +258,10 @@ impl Plan {
         }
         match (there, &file.content) {
             (Some(_), None) => Ok(()),
-            (None, None) => Err(Trouble::new(
+            (None, None) => Err(ComposeError::new(
                 &file.at,
                 format!(
-                    "{kind} \"{name}\" is external and does not exist; make it with: skep {kind} create \
-                     {name} FILE"
+                    "{kind} \"{name}\" is external and does not exist; create it with: skep {kind} create {name} FILE"
                 ),
             )),
             (Some(there), Some(_)) if there.spec.labels.get(NAMESPACE) != Some(&wanted.stack) => {
@@ -265,11 +269,11 @@ impl Plan {
                     Some(owner) => format!("belongs to stack \"{owner}\""),
                     None => "belongs to no stack".to_owned(),
                 };
-                Err(Trouble::new(
+                Err(ComposeError::new(
                     &file.at,
                     format!(
-                        "a {kind} called \"{name}\" is there already and {whose}; say external: true to use it, \
-                         or choose another name"
+                        "a {kind} named \"{name}\" already exists and {whose}; set external: true to use it, or \
+                         choose another name"
                     ),
                 ))
             }
@@ -277,14 +281,14 @@ impl Plan {
                 if there.spec.template != file.template && !there.revisions.is_empty() =>
             {
                 let (is, way) = match there.spec.template {
-                    true => ("a template", "say template_driver: golang"),
-                    false => ("no template", "leave template_driver out"),
+                    true => ("a template", "set template_driver: golang"),
+                    false => ("not a template", "remove template_driver"),
                 };
-                Err(Trouble::new(
+                Err(ComposeError::new(
                     &file.at,
                     format!(
-                        "{kind} \"{name}\" is there and {is}, which cannot be changed; {way}, or give \
-                         it another name"
+                        "{kind} \"{name}\" already exists and is {is}, which cannot be changed; {way}, or give it \
+                         another name"
                     ),
                 ))
             }
@@ -300,7 +304,7 @@ impl Plan {
         }
     }
 
-    /// A use with the id of what is used, pinned as it is in `old`.
+    /// Resolves a secret or config reference to its id, keeping the revision pinned in `old`.
     fn used<I>(
         &self,
         kind: FileKind,
@@ -324,15 +328,15 @@ impl Plan {
         })
     }
 
-    /// The spec of a service with the ids of its networks, secrets and configs; `None` while one of them is not
-    /// there.
+    /// Returns a service's spec with the ids of its networks, secrets and configs, or `None` while one of them does not
+    /// exist.
     ///
-    /// What a manager has put into the spec that runs is kept where the files do not say otherwise: the
-    /// digest of an image that is still called the same, what it runs on, and how often it was forced.
+    /// Values that a manager added to the current spec are kept unless the files override them: the digest of an image
+    /// whose name is unchanged, the platforms, and the force-update counter.
     pub fn bind(
         &self,
-        wanted: &ServiceWanted,
-        present: Option<&ServicePresent>,
+        wanted: &DesiredService,
+        present: Option<&ExistingService>,
     ) -> Option<ServiceSpec> {
         let mut spec = wanted.spec.clone();
         for (name, aliases) in &wanted.networks {
@@ -371,7 +375,7 @@ impl Plan {
             if unpinned && image.name == old.container.image.name {
                 image.digest = old.container.image.digest;
             }
-            // Those of another image are found anew by the manager that looks it up.
+            // If the image changed, the manager that resolves it replaces the platforms.
             if spec.task.platforms.is_empty() {
                 spec.task.platforms.clone_from(&old.platforms);
             }
@@ -381,8 +385,8 @@ impl Plan {
         Some(spec)
     }
 
-    /// The first thing that is to be made, as a sentence goes on after "makes"; nothing where services that are there are
-    /// changed only.
+    /// Describes one object that the plan creates, such as `service "web"`, or returns `None` if it only updates
+    /// existing objects.
     pub fn makes(&self) -> Option<String> {
         let network = self.networks.first();
         let file = self.files.iter().find(|step| !step.present);
@@ -393,7 +397,7 @@ impl Plan {
         service.or(network).or(file)
     }
 
-    /// Nothing has to be made or changed.
+    /// Returns whether there is nothing to create or change.
     pub fn is_empty(&self) -> bool {
         self.networks.is_empty()
             && self.files.iter().all(|step| step.same)
@@ -401,7 +405,7 @@ impl Plan {
     }
 }
 
-/// The name with `:latest` where it has neither tag nor digest, as a manager keeps it.
+/// Appends `:latest` to a name with neither tag nor digest, as a manager does.
 fn tagged(name: &str, pinned: bool) -> String {
     let last = name.rsplit('/').next().unwrap_or(name);
     if last.contains(':') || pinned {
@@ -411,12 +415,12 @@ fn tagged(name: &str, pinned: bool) -> String {
     }
 }
 
-/// A network that is there must be what the files ask for: it cannot be changed.
-fn fits(wanted: &NetworkWanted, there: &Network) -> Result<(), Trouble> {
+/// Checks that an existing network matches the files, since networks cannot be changed.
+fn fits(wanted: &DesiredNetwork, there: &Network) -> Result<(), ComposeError> {
     let name = &wanted.spec.name;
     if there.spec.ingress {
-        let text = format!("network \"{name}\" is the one of published ports; use ports instead");
-        return Err(Trouble::new(&wanted.at, text));
+        let text = format!("network \"{name}\" is the ingress network; use ports instead");
+        return Err(ComposeError::new(&wanted.at, text));
     }
     if wanted.external {
         return Ok(());
@@ -435,20 +439,20 @@ fn fits(wanted: &NetworkWanted, there: &Network) -> Result<(), Trouble> {
     } else {
         return Ok(());
     };
-    Err(Trouble::new(
+    Err(ComposeError::new(
         &wanted.at,
         format!(
-            "network \"{name}\" is there and {differs} is another; a network cannot be changed: remove what \
-             uses it and then it with: skep network rm {name}"
+            "network \"{name}\" already exists and {differs} differs; a network cannot be changed: remove the \
+             services that use it, then run: skep network rm {name}"
         ),
     ))
 }
 
 fn belongs(
-    wanted: &Wanted,
-    service: &ServiceWanted,
-    there: &ServicePresent,
-) -> Result<(), Trouble> {
+    wanted: &DesiredStack,
+    service: &DesiredService,
+    there: &ExistingService,
+) -> Result<(), ComposeError> {
     let owner = there.spec.labels.get(NAMESPACE);
     if owner == Some(&wanted.stack) {
         return Ok(());
@@ -457,11 +461,11 @@ fn belongs(
         Some(owner) => format!("belongs to stack \"{owner}\""),
         None => "belongs to no stack".to_owned(),
     };
-    Err(Trouble::new(
+    Err(ComposeError::new(
         &service.at,
         format!(
-            "a service called \"{0}\" is there already and {whose}; remove it with: skep service rm {0}, or \
-             choose another name for the stack",
+            "a service named \"{0}\" already exists and {whose}; remove it with: skep service rm {0}, or choose \
+             another name for the stack",
             service.spec.name
         ),
     ))

@@ -1,17 +1,17 @@
-//! Files and variables that exist only in a test.
+//! In-memory files and environment variables for tests.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 
-use skep_deploy::stack::{Project, Request, ServiceWanted, Surroundings, Wanted, convert};
+use skep_deploy::stack::{DesiredService, DesiredStack, Project, ProjectEnv, Request, convert};
 
 /// Where the files of tests lie.
 pub const DIRECTORY: &str = "/project";
 
 /// Files by their path below [`DIRECTORY`], and variables.
 #[derive(Default, Clone)]
-pub struct Desk {
+pub struct Fixture {
     pub files: BTreeMap<PathBuf, String>,
     pub variables: BTreeMap<String, String>,
     pub profiles: BTreeSet<String>,
@@ -19,7 +19,7 @@ pub struct Desk {
     pub named: Vec<PathBuf>,
 }
 
-impl Desk {
+impl Fixture {
     /// With one compose file.
     pub fn new(compose: &str) -> Self {
         let mut desk = Self::default();
@@ -52,13 +52,13 @@ impl Desk {
         self
     }
 
-    fn with<T>(&self, act: impl FnOnce(&Surroundings<'_>) -> T) -> T {
+    fn with<T>(&self, act: impl FnOnce(&ProjectEnv<'_>) -> T) -> T {
         let read = |path: &Path| {
             let text = self.files.get(path);
             let bytes = text.map(|text| text.clone().into_bytes());
             bytes.ok_or_else(|| io::Error::from(io::ErrorKind::NotFound))
         };
-        act(&Surroundings {
+        act(&ProjectEnv {
             read: &read,
             variables: self.variables.clone(),
             directory: DIRECTORY.into(),
@@ -76,7 +76,7 @@ impl Desk {
     }
 
     /// What it asks of a cluster as stack `shop`.
-    pub fn wanted(&self) -> Result<Wanted, String> {
+    pub fn wanted(&self) -> Result<DesiredStack, String> {
         let project = self.project()?;
         self.with(|around| convert("shop", &project, around).map_err(|trouble| trouble.to_string()))
     }
@@ -99,13 +99,13 @@ impl Desk {
 }
 
 /// The one service of a file in which it is called `web` and has these lines.
-pub fn service(lines: &str) -> ServiceWanted {
+pub fn service(lines: &str) -> DesiredService {
     try_service(lines).unwrap()
 }
 
 /// As [`service`], or what is wrong.
-pub fn try_service(lines: &str) -> Result<ServiceWanted, String> {
-    let mut wanted = Desk::new(&web(lines)).wanted()?;
+pub fn try_service(lines: &str) -> Result<DesiredService, String> {
+    let mut wanted = Fixture::new(&web(lines)).wanted()?;
     Ok(wanted.services.remove(0))
 }
 

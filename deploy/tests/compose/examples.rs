@@ -1,11 +1,11 @@
-//! Files in the shape of the Compose Specification's own examples, our five, and whatever else can be written.
+//! Tests with files modelled on the Compose Specification's examples, our five example stacks, and arbitrary input.
 
 use std::path::Path;
 
 use proptest::prelude::*;
-use skep_deploy::stack::{Project, Request, Surroundings, convert};
+use skep_deploy::stack::{Project, ProjectEnv, Request, convert};
 
-use crate::desk::Desk;
+use crate::desk::Fixture;
 
 /// Stacks in the shape of those that the specification shows.
 const SPECIFICATION: [&str; 4] = [
@@ -22,7 +22,7 @@ const SPECIFICATION: [&str; 4] = [
 #[test]
 fn the_specification_s_examples_are_read() {
     for text in SPECIFICATION {
-        let desk = Desk::new(text);
+        let desk = Fixture::new(text);
         desk.wanted().unwrap();
         desk.config();
     }
@@ -60,7 +60,7 @@ const POPULAR: [(&str, usize); 5] = [
 #[test]
 fn popular_stacks_are_read_and_printed_the_same_again() {
     for (text, services) in POPULAR {
-        let desk = Desk::new(text).file("db.env", "MYSQL_PASSWORD=x\n");
+        let desk = Fixture::new(text).file("db.env", "MYSQL_PASSWORD=x\n");
         let wanted = desk
             .wanted()
             .unwrap_or_else(|error| panic!("{error}\n{text}"));
@@ -78,7 +78,7 @@ fn our_examples_are_read() {
         if !directory.join("compose.yaml").exists() {
             continue;
         }
-        let around = Surroundings {
+        let around = ProjectEnv {
             read: &|path| std::fs::read(path),
             variables: Default::default(),
             directory,
@@ -123,7 +123,7 @@ proptest! {
             .enumerate()
             .map(|(number, text)| format!("      k{number}: {text}\n"))
             .collect();
-        let desk = Desk::new(&format!(
+        let desk = Fixture::new(&format!(
             "services:\n  a:\n    image: x\n    command: [{}]\n    ports: [{port}]\n    deploy: {{replicas: {replicas}}}\n    labels:\n{}",
             quoted.join(", "),
             labels.concat()
@@ -137,6 +137,6 @@ proptest! {
     #[test]
     fn nothing_that_can_be_written_breaks_the_reader(text in "[a-z:{}\\[\\]&*!#'\"$ \n|>-]{0,80}") {
         // Refused or read, it comes back.
-        drop(Desk::new(&text).wanted());
+        drop(Fixture::new(&text).wanted());
     }
 }

@@ -1,14 +1,14 @@
-//! A Swarm of Docker 20.10, as its API gave it, is written as a file that is read here.
+//! Imports API responses from a Docker 20.10 Swarm, and loads the resulting compose file.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde_json::{Value, json};
 use skep_deploy::import::{Imported, Swarm};
-use skep_deploy::stack::{ServiceWanted, Wanted};
+use skep_deploy::stack::{DesiredService, DesiredStack};
 use skep_proto::spec::{EndpointMode, FailureAction, Mode, MountSource, PublishMode, UpdateOrder};
 
-use crate::desk::Desk;
+use crate::desk::Fixture;
 
 fn recorded() -> Swarm {
     let mut whole: BTreeMap<String, Vec<Value>> =
@@ -47,8 +47,8 @@ fn of_shop(container: Value) -> Swarm {
 }
 
 /// What the written file asks of a cluster as stack `shop`. It has to stand in its long form already.
-fn wanted(imported: &Imported) -> Wanted {
-    let desk = Desk::new(&imported.file);
+fn wanted(imported: &Imported) -> DesiredStack {
+    let desk = Fixture::new(&imported.file);
     let comments = |line: &&str| !line.starts_with('#') && !line.is_empty();
     let lines: Vec<&str> = imported.file.lines().filter(comments).collect();
     assert_eq!(desk.config().trim_end(), lines.join("\n"));
@@ -57,7 +57,7 @@ fn wanted(imported: &Imported) -> Wanted {
     desk.wanted().unwrap()
 }
 
-fn service<'a>(wanted: &'a Wanted, name: &str) -> &'a ServiceWanted {
+fn service<'a>(wanted: &'a DesiredStack, name: &str) -> &'a DesiredService {
     let mut services = wanted.services.iter();
     services.find(|service| service.spec.name == name).unwrap()
 }

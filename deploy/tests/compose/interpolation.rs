@@ -1,10 +1,10 @@
-//! Variables in files.
+//! Tests of variable interpolation.
 
-use crate::desk::Desk;
+use crate::desk::Fixture;
 
 fn image(text: &str) -> Result<String, String> {
     let compose = format!("services: {{a: {{image: '{text}'}}}}");
-    let desk = Desk::new(&compose)
+    let desk = Fixture::new(&compose)
         .variable("SET", "v")
         .variable("EMPTY", "")
         .variable("OTHER", "o");
@@ -52,11 +52,11 @@ fn what_is_written_wrongly_is_named_with_its_place() {
         ),
         ("${ABSENT?}", "variable ABSENT: it must have a value"),
         ("${SET", "has no closing"),
-        ("$", "no variable's name"),
-        ("$1", "no variable's name"),
-        ("${SET:=x}", "behind SET there may be"),
+        ("$", "expected a variable name"),
+        ("$1", "expected a variable name"),
+        ("${SET:=x}", "closing brace after SET"),
         ("${ABSENT:-${SET}", "has no closing"),
-        ("${}", "no variable's name"),
+        ("${}", "expected a variable name"),
     ] {
         let error = image(text).unwrap_err();
         assert!(error.contains(expected), "{text}: {error}");
@@ -66,10 +66,10 @@ fn what_is_written_wrongly_is_named_with_its_place() {
 #[test]
 fn variables_come_from_a_file_beside_the_first_one() {
     let compose = "services: {a: {image: '$A-$B-$C'}}";
-    let desk = Desk::new(compose)
+    let desk = Fixture::new(compose)
         .file(".env", "A=file\nB=file\nC=${A}${B}\n")
         .variable("B", "outside");
-    let image = |desk: &Desk| {
+    let image = |desk: &Fixture| {
         let wanted = desk.wanted().unwrap();
         wanted.services[0].spec.task.container.image.name.clone()
     };
@@ -82,17 +82,17 @@ fn variables_come_from_a_file_beside_the_first_one() {
 #[test]
 fn a_variable_without_a_value_is_said_once() {
     let compose = "services: {a: {image: 'x$NO', hostname: 'h$NO'}}";
-    let warnings = Desk::new(compose).project().unwrap().warnings;
+    let warnings = Fixture::new(compose).project().unwrap().warnings;
     assert_eq!(
         warnings,
-        ["variable NO is not set; an empty text stands for it"]
+        ["variable NO is not set; defaulting to an empty string"]
     );
 }
 
 #[test]
 fn what_a_value_of_a_file_loses_is_told_once() {
     let compose = "services: {a: {image: x, env_file: a.env}, b: {image: x, env_file: a.env}}";
-    let desk = Desk::new(compose)
+    let desk = Fixture::new(compose)
         .file(".env", "# mine\nP=ab$cd\n")
         .file("a.env", "Q=\"e$fg\"\nR='h$ij'\nS=k$$l\n");
     let warnings = desk.project().unwrap().warnings;
@@ -112,15 +112,18 @@ fn what_a_value_of_a_file_loses_is_told_once() {
 #[test]
 fn a_file_of_variables_says_where_it_is_wrong() {
     for (text, expected) in [
-        ("A=1\n1B=2\n", "/project/.env:2:1: \"1B\" is not the name"),
+        (
+            "A=1\n1B=2\n",
+            "/project/.env:2:1: \"1B\" is not a valid variable name",
+        ),
         (
             "A='x\ny\n",
             "/project/.env:1:1: a value begins with ' and never ends",
         ),
-        ("A='x' y\n", "stands behind the closing '"),
+        ("A='x' y\n", "after the closing '"),
         ("A=${B\n", "has no closing"),
     ] {
-        let desk = Desk::new("services: {a: {image: x}}").file(".env", text);
+        let desk = Fixture::new("services: {a: {image: x}}").file(".env", text);
         let error = desk.project().unwrap_err();
         assert!(error.contains(expected), "{text}: {error}");
     }

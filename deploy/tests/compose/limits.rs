@@ -1,6 +1,6 @@
 //! Short files that stand for gigabytes are refused, and text survives `stack config`.
 
-use crate::desk::{Desk, web};
+use crate::desk::{Fixture, web};
 
 const EXPANDED: &str = "size of a stack after expansion is over the limit";
 
@@ -18,34 +18,34 @@ fn expansion_is_bounded() {
     let copies = lines(500, |n| format!("  s{n}: {{extends: web}}"));
     let chain = lines(100, |n| format!("  s{n}: {{extends: s{}}}", n + 1));
     let nested = lines(100, |n| format!("x-{n}: &a{n} [*a{}]", n - 1));
-    let fan_out = (0..12).fold(Desk::new(&(web("") + "include: [0]")), |desk, n| {
+    let fan_out = (0..12).fold(Fixture::new(&(web("") + "include: [0]")), |desk, n| {
         let next = format!("{},", n + 1).repeat(10);
         desk.file(&n.to_string(), &format!("include: [{next}]"))
     });
     for (desk, expected) in [
         (
-            Desk::new(&format!("{}x-0: &a0 {long}\n{aliases}", web(""))),
+            Fixture::new(&format!("{}x-0: &a0 {long}\n{aliases}", web(""))),
             EXPANDED,
         ),
         (
-            Desk::new(&web("")).file(".env", &format!("V0={long}\n{doubling}")),
+            Fixture::new(&web("")).file(".env", &format!("V0={long}\n{doubling}")),
             EXPANDED,
         ),
         (
-            Desk::new(&web(&format!("user: {}", "$A".repeat(500)))).variable("A", &long),
+            Fixture::new(&web(&format!("user: {}", "$A".repeat(500)))).variable("A", &long),
             EXPANDED,
         ),
         (
-            Desk::new(&(web(&format!("user: {long}")) + &copies)),
+            Fixture::new(&(web(&format!("user: {long}")) + &copies)),
             EXPANDED,
         ),
         (
-            Desk::new(&web(&format!("ports: [{}]", "1-65535,".repeat(100)))),
+            Fixture::new(&web(&format!("ports: [{}]", "1-65535,".repeat(100)))),
             EXPANDED,
         ),
-        (Desk::new(&(web("") + &chain)), "nesting depth"),
+        (Fixture::new(&(web("") + &chain)), "nesting depth"),
         (
-            Desk::new(&format!("{}x-0: &a0 a\n{nested}", web(""))),
+            Fixture::new(&format!("{}x-0: &a0 a\n{nested}", web(""))),
             "nesting depth",
         ),
         (fan_out.file("12", "services: {}"), "number of files read"),
@@ -59,7 +59,7 @@ fn expansion_is_bounded() {
 fn config_keeps_text_as_text() {
     let key = "k".repeat(2000);
     let variables = r#"{AT: "2024-05-01T10:00:00Z", HEX: "0X1F", ODD: "a\uFFFEb"}"#;
-    let config = Desk::new(&web(&format!(
+    let config = Fixture::new(&web(&format!(
         "environment: {variables}\nlabels: [{key}=1]"
     )))
     .config();

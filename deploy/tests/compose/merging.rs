@@ -1,11 +1,11 @@
-//! Several files, includes, extensions, profiles, and what `config` prints.
+//! Tests of multiple files, `include`, `extends`, profiles and the output of `config`.
 
 use skep_proto::spec::FileUse;
 
-use crate::desk::Desk;
+use crate::desk::Fixture;
 
 fn config(base: &str, over: &str) -> String {
-    Desk::new(base).over("over.yaml", over).config()
+    Fixture::new(base).over("over.yaml", over).config()
 }
 
 /// The lines of the service `a` that begin with one of `keys`, and what is below them.
@@ -115,7 +115,7 @@ fn a_later_file_goes_over_an_earlier_one() {
 fn a_later_file_puts_another_config_where_the_first_one_showed() {
     let base = "services: {a: {image: x, configs: [{source: one, target: /etc/a.conf}], secrets: [key]}}\nconfigs: {one: {external: true}}\nsecrets: {key: {external: true}}";
     let over = "services: {a: {configs: [{source: two, target: /etc/a.conf}], secrets: [{source: other, target: key}]}}\nconfigs: {two: {external: true}}\nsecrets: {other: {external: true}}";
-    let wanted = Desk::new(base).over("over.yaml", over).wanted().unwrap();
+    let wanted = Fixture::new(base).over("over.yaml", over).wanted().unwrap();
     let service = &wanted.services[0];
     let used = |all: &[FileUse<String>]| all.iter().map(|it| it.name.clone()).collect::<Vec<_>>();
     assert_eq!(used(&service.configs), ["two"]);
@@ -124,7 +124,7 @@ fn a_later_file_puts_another_config_where_the_first_one_showed() {
 
 #[test]
 fn a_service_extends_another_one() {
-    let desk = Desk::new(
+    let desk = Fixture::new(
         "services:\n  a: {extends: {service: base, file: lib/base.yaml}, environment: {B: 2}}\n  b: {extends: a, hostname: b}\n",
     )
     .file(
@@ -140,7 +140,7 @@ fn a_service_extends_another_one() {
 
 #[test]
 fn files_are_included_with_their_own_directory_and_variables() {
-    let desk = Desk::new("include: [db/compose.yaml, {path: more.yaml}]\nservices: {a: {image: x, depends_on: [db]}}")
+    let desk = Fixture::new("include: [db/compose.yaml, {path: more.yaml}]\nservices: {a: {image: x, depends_on: [db]}}")
         .file("db/compose.yaml", "services: {db: {image: 'pg:$V', volumes: ['./d:/d']}}")
         .file("db/.env", "V=16\n")
         .file("more.yaml", "services: {c: {image: y}}");
@@ -150,7 +150,7 @@ fn files_are_included_with_their_own_directory_and_variables() {
         "{text}"
     );
     assert!(text.contains("image: y"), "{text}");
-    let twice = Desk::new("include: [one.yaml]\nservices: {a: {image: x}}")
+    let twice = Fixture::new("include: [one.yaml]\nservices: {a: {image: x}}")
         .file("one.yaml", "services: {a: {image: other}}");
     let error = twice.project().unwrap_err();
     assert!(
@@ -162,32 +162,33 @@ fn files_are_included_with_their_own_directory_and_variables() {
 #[test]
 fn profiles_choose_services() {
     let text = "services:\n  a: {image: x}\n  b: {image: x, profiles: [debug]}\n  c: {image: x, profiles: [other], depends_on: {b: {condition: service_started, required: false}}}\n";
-    let names = |desk: Desk| {
+    let names = |desk: Fixture| {
         let wanted = desk.wanted().unwrap();
         let names = wanted.services.into_iter().map(|service| service.spec.name);
         names.collect::<Vec<_>>()
     };
-    assert_eq!(names(Desk::new(text)), ["shop_a"]);
+    assert_eq!(names(Fixture::new(text)), ["shop_a"]);
     assert_eq!(
-        names(Desk::new(text).profile("debug")),
+        names(Fixture::new(text).profile("debug")),
         ["shop_a", "shop_b"]
     );
     assert_eq!(
-        names(Desk::new(text).variable("COMPOSE_PROFILES", "other, x")),
+        names(Fixture::new(text).variable("COMPOSE_PROFILES", "other, x")),
         ["shop_a", "shop_c"]
     );
-    assert_eq!(names(Desk::new(text).profile("*")).len(), 3);
+    assert_eq!(names(Fixture::new(text).profile("*")).len(), 3);
 }
 
 #[test]
 fn documents_of_one_file_are_merged() {
-    let text = Desk::new("services: {a: {image: x}}\n---\nservices: {a: {hostname: h}}\n").config();
+    let text =
+        Fixture::new("services: {a: {image: x}}\n---\nservices: {a: {hostname: h}}\n").config();
     assert!(text.contains("hostname: h") && text.contains("image: x"));
 }
 
 #[test]
 fn config_keeps_what_yaml_would_take_for_something_else() {
-    let text = Desk::new(
+    let text = Fixture::new(
         "services:\n  a:\n    image: x\n    command: ['true', '1', 22:22, 'a: b', ' lead', '', '#x', '- y', \"tab\\t\", 'q\"', 'null', '$$HOME', \"two\\nlines\", 'ä', '*', '1e3', '0x1f']\n",
     )
     .config();

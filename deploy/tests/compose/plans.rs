@@ -1,17 +1,17 @@
-//! What has to be done to get from what a cluster has to what files say.
+//! Tests of plans from the cluster's current state to the state in the files.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
-use skep_deploy::stack::{Plan, Present, ServicePresent, plan};
+use skep_deploy::stack::{ExistingObjects, ExistingService, Plan, plan};
 use skep_proto::file::{File, FileId, FileKind, FileSpec};
 use skep_proto::ids::{ConfigId, NetworkId, SecretId, ServiceId};
 use skep_proto::image::Digest;
 use skep_proto::network::Network;
 use skep_proto::spec::{FileUse, Mode, NetworkUse, Platform, ServiceSpec};
 
-use crate::desk::Desk;
+use crate::desk::Fixture;
 
 const FILES: &str = "services:\n  a: {image: x, networks: [n], depends_on: [b]}\n  b: {image: 'y:1'}\nnetworks: {n: {}}\n";
 
@@ -23,9 +23,9 @@ fn amd64() -> Platform {
 }
 
 /// A cluster in which `text` was deployed, as a manager keeps it.
-fn deployed(text: &str) -> Present {
-    let wanted = Desk::new(text).wanted().unwrap();
-    let mut present = Present::default();
+fn deployed(text: &str) -> ExistingObjects {
+    let wanted = Fixture::new(text).wanted().unwrap();
+    let mut present = ExistingObjects::default();
     let mut plan = plan(&wanted, &present).unwrap();
     for (number, spec) in (1..).zip(plan.networks.clone()) {
         let id = NetworkId::new(number);
@@ -46,7 +46,7 @@ fn deployed(text: &str) -> Present {
         spec.task.container.image.digest = Some(Digest([7; 32]));
         // As its registry says.
         spec.task.platforms = vec![amd64()];
-        present.services.push(ServicePresent {
+        present.services.push(ExistingService {
             id: ServiceId::new(number),
             version: 5,
             revision: 1,
@@ -58,8 +58,8 @@ fn deployed(text: &str) -> Present {
     present
 }
 
-fn planned(text: &str, present: &Present) -> Plan {
-    plan(&Desk::new(text).wanted().unwrap(), present).unwrap()
+fn planned(text: &str, present: &ExistingObjects) -> Plan {
+    plan(&Fixture::new(text).wanted().unwrap(), present).unwrap()
 }
 
 fn changed(plan: &Plan) -> Vec<(&str, bool)> {
@@ -71,7 +71,7 @@ fn changed(plan: &Plan) -> Vec<(&str, bool)> {
 
 #[test]
 fn on_an_empty_cluster_all_is_made_in_order() {
-    let plan = planned(FILES, &Present::default());
+    let plan = planned(FILES, &ExistingObjects::default());
     let networks: Vec<&str> = plan
         .networks
         .iter()
@@ -129,7 +129,7 @@ fn only_what_differs_is_changed() {
 #[test]
 fn what_was_forced_or_scaled_by_hand() {
     let mut present = deployed(FILES);
-    let by_hand = |present: &mut Present, at: usize, change: &dyn Fn(&mut ServiceSpec)| {
+    let by_hand = |present: &mut ExistingObjects, at: usize, change: &dyn Fn(&mut ServiceSpec)| {
         let mut spec = (*present.services[at].spec).clone();
         change(&mut spec);
         present.services[at].spec = Arc::new(spec);
@@ -161,19 +161,19 @@ fn services_that_files_no_longer_name_are_left_over() {
 
 #[test]
 fn what_must_be_there_and_is_not_is_refused() {
-    let refused = |text: &str, present: &Present| {
-        let wanted = Desk::new(text).wanted().unwrap();
+    let refused = |text: &str, present: &ExistingObjects| {
+        let wanted = Fixture::new(text).wanted().unwrap();
         plan(&wanted, present).unwrap_err().to_string()
     };
     let external = "services: {a: {image: x, networks: [n]}}\nnetworks: {n: {external: true}}";
-    let error = refused(external, &Present::default());
+    let error = refused(external, &ExistingObjects::default());
     assert_eq!(
         error,
-        "compose.yaml:2:15: network \"n\" is external and does not exist; make it with: skep network create n"
+        "compose.yaml:2:15: network \"n\" is external and does not exist; create it with: skep network create n"
     );
     let present = deployed(FILES);
     let other = FILES.replace("{n: {}}", "{n: {internal: true}}");
-    assert!(refused(&other, &present).contains("internal is another"));
+    assert!(refused(&other, &present).contains("internal differs"));
     let mut foreign = deployed(FILES);
     let mut spec = (*foreign.services[0].spec).clone();
     spec.labels = BTreeMap::new();
@@ -201,7 +201,7 @@ fn stored(kind: FileKind, number: u128, name: &str, stack: Option<&str>) -> File
 
 #[test]
 fn secrets_and_configs_are_made_first_and_services_keep_the_revision_they_have() {
-    let mut plan = planned(FILED, &Present::default());
+    let mut plan = planned(FILED, &ExistingObjects::default());
     let names: Vec<_> = plan
         .files
         .iter()
@@ -223,7 +223,7 @@ fn secrets_and_configs_are_made_first_and_services_keep_the_revision_they_have()
     let mut spec = plan.bind(&wanted, None).unwrap();
     assert_eq!(spec.task.container.secrets[0].revision, None);
     spec.task.container.secrets[0].revision = Some(7);
-    let there = ServicePresent {
+    let there = ExistingService {
         id: ServiceId::new(1),
         version: 1,
         revision: 1,
@@ -236,22 +236,22 @@ fn secrets_and_configs_are_made_first_and_services_keep_the_revision_they_have()
 
 #[test]
 fn a_secret_of_that_name_must_be_the_stacks_own_or_external() {
-    let with = |stack: Option<&str>| Present {
+    let with = |stack: Option<&str>| ExistingObjects {
         files: vec![
             stored(FileKind::Secret, 1, "shop_s", stack),
             stored(FileKind::Config, 1, "shop_s", None),
             stored(FileKind::Config, 2, "shop_c", Some("shop")),
         ],
-        ..Present::default()
+        ..ExistingObjects::default()
     };
     let known = planned(FILED, &with(Some("shop")));
     assert!(known.files.iter().all(|it| it.present));
-    let refused = |text: &str, present: &Present| {
-        let wanted = Desk::new(text).wanted().unwrap();
+    let refused = |text: &str, present: &ExistingObjects| {
+        let wanted = Fixture::new(text).wanted().unwrap();
         plan(&wanted, present).unwrap_err().to_string()
     };
     assert!(
-        refused(FILED, &with(None)).contains("\"shop_s\" is there already and belongs to no stack")
+        refused(FILED, &with(None)).contains("\"shop_s\" already exists and belongs to no stack")
     );
     let external = FILED.replace("{content: one}", "{external: true, name: key}");
     assert!(refused(&external, &with(None)).contains("skep secret create key FILE"));
@@ -271,7 +271,7 @@ fn used<I>(id: I, name: &str) -> FileUse<I> {
 
 #[test]
 fn who_sees_services_alone_compares_them_and_makes_nothing() {
-    let whole = planned(FILED, &Present::default());
+    let whole = planned(FILED, &ExistingObjects::default());
     assert_eq!(whole.makes().as_deref(), Some("service \"shop_a\""));
     let mut spec = whole.services[0].wanted.spec.clone();
     spec.task.container.secrets = vec![used(SecretId::new(1), "shop_s")];
@@ -280,7 +280,7 @@ fn who_sees_services_alone_compares_them_and_makes_nothing() {
         network: NetworkId::new(1),
         aliases: Vec::new(),
     }];
-    let there = ServicePresent {
+    let there = ExistingService {
         id: ServiceId::new(1),
         version: 1,
         revision: 1,
@@ -288,7 +288,7 @@ fn who_sees_services_alone_compares_them_and_makes_nothing() {
         unsettled: false,
         canary: false,
     };
-    let blind = Present::of_services("shop", vec![there.clone()], Vec::new());
+    let blind = ExistingObjects::of_services("shop", vec![there.clone()], Vec::new());
     let plan = planned(FILED, &blind);
     assert_eq!(plan.makes().as_deref(), Some("network \"shop_default\""));
     assert!(plan.files.iter().all(|it| it.present) && plan.services[0].present.is_some());

@@ -1,6 +1,6 @@
-//! What is wrong is refused with file, line, column and the way out.
+//! Tests that invalid files are rejected with file, line, column and the next step.
 
-use crate::desk::{Desk, try_service, web};
+use crate::desk::{Fixture, try_service, web};
 
 #[test]
 fn keys_that_nobody_knows() {
@@ -26,7 +26,7 @@ fn keys_that_nobody_knows() {
     ] {
         refused(lines, expected);
     }
-    let error = Desk::new("service: {}").project().unwrap_err();
+    let error = Fixture::new("service: {}").project().unwrap_err();
     assert_eq!(
         error,
         "compose.yaml:1:1: unknown key \"service\"; did you mean \"services\"?"
@@ -100,7 +100,7 @@ const VALUES: &[(&str, &str)] = &[
     ),
     (
         "ports: ['99999:80']",
-        "compose.yaml:4:13: services.web.ports: \"99999:80\" is no port",
+        "compose.yaml:4:13: services.web.ports: \"99999:80\" is not a valid port",
     ),
     ("ports: ['80/icmp']", "\"icmp\" is none of tcp, udp"),
     ("ports: ['127.0.0.1:80:80']", "leave the address out"),
@@ -125,8 +125,8 @@ const VALUES: &[(&str, &str)] = &[
         "mounted at /b",
     ),
     ("tmpfs: '/x:color=red'", "unknown option \"color=red\""),
-    ("command: \"a 'b\"", "a quote that never ends"),
-    ("command: {a: b}", "a text or a list of texts"),
+    ("command: \"a 'b\"", "an unterminated quote"),
+    ("command: {a: b}", "a string or a list of strings"),
     ("environment: [=x]", "expected NAME=VALUE"),
     ("environment: {A: [1]}", "services.web.environment.A"),
     (
@@ -185,7 +185,7 @@ const VALUES: &[(&str, &str)] = &[
     ),
     (
         "image: y",
-        "\"image\" stands here twice, first at compose.yaml:3:5; remove one",
+        "duplicate key \"image\", first defined at compose.yaml:3:5; remove one",
     ),
     ("labels: !odd {}", "unknown tag !odd"),
 ];
@@ -223,14 +223,14 @@ fn files_that_cannot_be() {
         ),
         (
             "services:\n  a: {image: x, depends_on: [b]}\n  b: {image: x, profiles: [p]}".into(),
-            "has a profile that is not asked for",
+            "has a profile that is not enabled",
         ),
         ("services: {a: {extends: b}, b: {extends: a, image: x}}".into(), "services extend each other: a → b → a"),
         ("services: {a: {extends: bb, image: x}, b: {image: x}}".into(), "compose.yaml:1:16: extends: there is no service \"bb\" to extend; did you mean \"b\"?"),
         ("services: {a: {extends: {service: b, file: gone.yaml}}}".into(), "gone.yaml does not exist"),
         ("include: [gone.yaml]\nservices: {a: {image: x}}".into(), "gone.yaml does not exist"),
         ("include: [compose.yaml]\nservices: {a: {image: x}}".into(), "is there a cycle?"),
-        ("a: &a [*a]".into(), "compose.yaml:1:8: this alias stands within its own anchor"),
+        ("a: &a [*a]".into(), "compose.yaml:1:8: this alias is inside its own anchor"),
         ("services: {a: {image: *gone}}".into(), "compose.yaml:1:23"),
         (shared("networks", "{driver: bridge}"), "the networks of a stack are overlays"),
         (shared("networks", "{external: true, name: host}"), "host networking is not offered"),
@@ -239,16 +239,16 @@ fn files_that_cannot_be() {
         (shared("networks", "{ipam: {config: [{subnet: 10.1.2.3/24}]}}"), "did you mean 10.1.2.0/24?"),
         (shared("networks", "{ipam: {config: [{subnet: ten}]}}"), "is not a range"),
         (shared("networks", "{externl: true}"), "did you mean \"external\"?"),
-        (shared("secrets", "{}"), "where its content comes from is missing"),
+        (shared("secrets", "{}"), "no content source"),
         (shared("secrets", "{file: gone}"), "secrets.s.file: /project/gone does not exist"),
         (shared("secrets", "{environment: GONE}"), "variable GONE is not set"),
         (shared("secrets", "{file: a, content: b}"), "its content comes from file already"),
         (shared("configs", "{external: true, file: a}"), "it is external"),
         (shared("configs", "{content: ''}"), "would be empty"),
-        (shared("secrets", &format!("{{content: {}}}", "x".repeat(512_001))), "512001 bytes; it can have 512000"),
+        (shared("secrets", &format!("{{content: {}}}", "x".repeat(512_001))), "512001 bytes; it can have at most 512000"),
         (shared("volumes", "{drivr: x}"), "did you mean \"driver\"?"),
     ] {
-        let error = Desk::new(&text).wanted().unwrap_err();
+        let error = Fixture::new(&text).wanted().unwrap_err();
         assert!(error.contains(expected), "{text}\nsays {error}\nand not {expected}");
     }
 }
@@ -260,13 +260,13 @@ fn aliases_of_aliases_do_not_grow_without_bound() {
         let aliases = vec![format!("*a{}", level - 1); 10].join(", ");
         text.push_str(&format!("a{level}: &a{level} [{aliases}]\n"));
     }
-    let error = Desk::new(&text).project().unwrap_err();
+    let error = Fixture::new(&text).project().unwrap_err();
     assert!(error.contains("aliases make more than"), "{error}");
 }
 
 #[test]
 fn without_a_file_the_names_that_are_looked_for_are_told() {
-    let mut desk = Desk::new("services: {a: {image: x}}");
+    let mut desk = Fixture::new("services: {a: {image: x}}");
     desk.named.clear();
     assert!(desk.project().is_ok(), "compose.yaml is found");
     desk.files.clear();

@@ -2,11 +2,11 @@
 
 use skep_deploy::stack::NAMESPACE;
 
-use crate::desk::{Desk, service};
+use crate::desk::{Fixture, service};
 
 #[test]
 fn a_service_without_networks_is_on_the_stack_s_own() {
-    let wanted = Desk::new("services: {a: {image: x}}").wanted().unwrap();
+    let wanted = Fixture::new("services: {a: {image: x}}").wanted().unwrap();
     assert_eq!(wanted.networks.len(), 1);
     assert_eq!(wanted.networks[0].spec.name, "shop_default");
     assert_eq!(wanted.networks[0].spec.labels[NAMESPACE], "shop");
@@ -19,7 +19,7 @@ fn a_service_without_networks_is_on_the_stack_s_own() {
 #[test]
 fn networks_keep_what_is_said_of_them() {
     let text = "services:\n  a:\n    image: x\n    networks:\n      back: {aliases: [db, a]}\n      front: {priority: 10}\n      old:\nnetworks:\n  back:\n    internal: true\n    attachable: true\n    driver: overlay\n    driver_opts: {com.docker.network.driver.mtu: 1400}\n    ipam: {config: [{subnet: 10.9.0.0/24, gateway: 10.9.0.254}]}\n    labels: [k=v]\n  front: {name: edge}\n  old: {external: true}\n  unused: {}\n";
-    let wanted = Desk::new(text).wanted().unwrap();
+    let wanted = Fixture::new(text).wanted().unwrap();
     let shown: Vec<_> = wanted
         .networks
         .iter()
@@ -50,7 +50,7 @@ fn networks_keep_what_is_said_of_them() {
 #[test]
 fn secrets_and_configs_carry_their_content() {
     let text = "services:\n  a:\n    image: x\n    secrets:\n      - cert\n      - {source: key, target: /etc/key, uid: '103', gid: '104', mode: 0440}\n    configs: [site, {source: conf, target: app.conf, mode: '0400'}]\nsecrets:\n  cert: {file: ./cert.pem}\n  key: {environment: KEY, name: the-key}\nconfigs:\n  site: {external: true}\n  conf: {content: \"port=${PORT}\\n\"}\n";
-    let wanted = Desk::new(text)
+    let wanted = Fixture::new(text)
         .file("cert.pem", "PEM")
         .variable("KEY", "secret")
         .variable("PORT", "80")
@@ -103,7 +103,7 @@ fn secrets_and_configs_carry_their_content() {
 #[test]
 fn a_secret_comes_from_a_variable_of_the_file_beside_too_and_is_not_shown() {
     let text = "services: {a: {image: x, secrets: [s, t]}}\nsecrets: {s: {environment: S}, t: {environment: T}}";
-    let desk = Desk::new(text)
+    let desk = Fixture::new(text)
         .file(".env", "S=from-file\nT=from-file\n")
         .variable("T", "outside");
     let wanted = desk.wanted().unwrap();
@@ -122,7 +122,7 @@ fn a_mode_is_octal_however_it_is_written() {
         let text = format!(
             "services: {{a: {{image: x, secrets: [{{source: s, mode: {mode}}}]}}}}\nsecrets: {{s: {{external: true}}}}"
         );
-        let wanted = Desk::new(&text).wanted().unwrap();
+        let wanted = Fixture::new(&text).wanted().unwrap();
         assert_eq!(wanted.services[0].secrets[0].mode, 0o440, "{mode}");
     }
 }
@@ -130,7 +130,7 @@ fn a_mode_is_octal_however_it_is_written() {
 #[test]
 fn an_external_name_may_stand_below_it() {
     let text = "services: {a: {image: x, networks: [n]}}\nnetworks: {n: {external: {name: other}}}";
-    let wanted = Desk::new(text).wanted().unwrap();
+    let wanted = Fixture::new(text).wanted().unwrap();
     assert_eq!(
         (
             wanted.networks[0].spec.name.as_str(),
@@ -143,7 +143,7 @@ fn an_external_name_may_stand_below_it() {
 #[test]
 fn anchors_merge_keys_and_extensions_are_known() {
     let text = "x-logs: &logs\n  driver: local\n  options: {max-size: 1m}\nx-more: &more {tty: true, init: true}\nservices:\n  a:\n    <<: [*more, {read_only: true, tty: false}]\n    image: x\n    init: false\n    logging: *logs\n    x-own: 1\n  b: {image: x, logging: {<<: *logs, driver: none}}\n";
-    let wanted = Desk::new(text).wanted().unwrap();
+    let wanted = Fixture::new(text).wanted().unwrap();
     let container = &wanted.services[0].spec.task.container;
     assert!(container.tty && container.read_only && !container.init);
     let driver = |at: usize| wanted.services[at].spec.task.log.clone().unwrap().name;
@@ -153,7 +153,7 @@ fn anchors_merge_keys_and_extensions_are_known() {
 #[test]
 fn what_does_not_apply_is_named_in_one_warning() {
     let text = "services:\n  a:\n    image: x\n    build: .\n    container_name: c\n    expose: [80]\n    networks: {n: {ipv4_address: 10.0.0.9}}\n  b: {image: x, links: [a]}\nnetworks: {n: {enable_ipv6: true}}\n";
-    let project = Desk::new(text).project().unwrap();
+    let project = Fixture::new(text).project().unwrap();
     assert_eq!(
         project.warnings,
         [
@@ -172,10 +172,10 @@ fn a_template_is_read_and_a_wrong_one_told_with_its_line() {
              template_driver: {driver}\n"
         )
     };
-    let of = |driver, content| Desk::new(&text(driver, content)).wanted();
+    let of = |driver, content| Fixture::new(&text(driver, content)).wanted();
     assert!(of("golang", "{{.Task.Slot}}").unwrap().configs[0].template);
     for (driver, content, words) in [
-        ("jinja", "x", "there is only golang"),
+        ("jinja", "x", "the only supported driver is golang"),
         ("golang", "{{.Task.Slto}}", "did you mean .Slot?"),
     ] {
         let error = of(driver, content).unwrap_err().to_string();

@@ -1,4 +1,4 @@
-//! The channel under a real authority: mutual TLS over loopback, from the handshake to the handler.
+//! Tests of the channel with a real CA: mutual TLS over loopback, from the handshake to the handler.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::{Duration, Instant, SystemTime};
@@ -52,10 +52,10 @@ fn identity(authority: &Authority, peer: Peer) -> Identity {
 }
 
 /// `root` is for everybody, `renew` for nodes, `join` for managers; `renew` says who called.
-struct Door;
+struct TestCaService;
 
 #[tonic::async_trait]
-impl Ca for Door {
+impl Ca for TestCaService {
     async fn root(
         &self,
         _request: Request<v1::RootRequest>,
@@ -98,7 +98,7 @@ async fn serve_at(address: SocketAddr, identity: &Identity) -> Running {
     let incoming = accept(listener, identity).unwrap();
     let (stop, stopped) = oneshot::channel();
     let serving = server()
-        .add_service(CaServer::new(Door))
+        .add_service(CaServer::new(TestCaService))
         .serve_with_incoming_shutdown(incoming, async move { drop(stopped.await) });
     Running {
         address,
@@ -261,7 +261,7 @@ async fn a_token_of_another_cluster_meets_no_server() {
     assert!(
         error
             .to_string()
-            .contains("its cluster is another one than the token's"),
+            .contains("a different cluster than the token"),
         "{error}"
     );
 }
@@ -326,7 +326,7 @@ async fn a_channel_finds_a_server_that_came_back() {
     }
 }
 
-/// Passes bytes on to `to` until it is told to keep them: whoever is behind it is as silent as a machine without power.
+/// Proxies bytes to `to` until it is told to withhold them, which makes the server look like a machine without power.
 async fn wire(to: SocketAddr) -> (SocketAddr, watch::Sender<bool>) {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
     let address = listener.local_addr().unwrap();
@@ -368,12 +368,12 @@ async fn a_peer_that_lost_power_is_noticed_and_found_again() {
 }
 
 /// A root that takes the place of another, and its certificate as that one signed it.
-struct Next {
+struct NextRoot {
     authority: Authority,
     cross: Vec<u8>,
 }
 
-impl Next {
+impl NextRoot {
     fn after(present: &Authority) -> Self {
         let (authority, cross) = make_next_root(present, CLUSTER, SystemTime::now()).unwrap();
         Self { authority, cross }
@@ -392,7 +392,7 @@ impl Next {
 #[tokio::test]
 async fn every_pair_of_nodes_meets_at_every_point_of_a_rotation() {
     let old = root();
-    let next = Next::after(&old);
+    let next = NextRoot::after(&old);
     let points = |id, role| {
         let peer = node(id, role);
         [
@@ -419,7 +419,8 @@ async fn every_pair_of_nodes_meets_at_every_point_of_a_rotation() {
         for (client, credentials) in points(2, Role::Worker).iter().enumerate() {
             let ours = Identity::new(credentials).unwrap();
             let met = connect(running.address, Some(Role::Manager), &ours).await;
-            // One point apart at most: nobody trusts the next root alone before all have what it signed.
+            // Peers are at most one rotation stage apart: no node trusts only the new root before all have certificates
+            // signed by it.
             assert_eq!(
                 met.is_ok(),
                 at.abs_diff(client) < 2,
@@ -441,7 +442,7 @@ async fn every_pair_of_nodes_meets_at_every_point_of_a_rotation() {
 #[tokio::test]
 async fn what_another_root_crossed_is_not_trusted() {
     let (ours, theirs) = (root(), root());
-    let next = Next::after(&theirs);
+    let next = NextRoot::after(&theirs);
     let running = serve(&identity(&ours, node(1, Role::Manager))).await;
     let stranger = next.signed(node(2, Role::Manager), &theirs, &next.authority);
     let stranger = Identity::new(&stranger).unwrap();

@@ -1,4 +1,4 @@
-//! Certificates as the cluster gives them to its nodes: signed by whoever signs now, with what leads there.
+//! Issues node certificates: signed by the current issuer, with the chain to the trusted root.
 
 use std::time::{Duration, SystemTime};
 
@@ -9,8 +9,8 @@ use skep_proto::node::{Node, Role};
 use super::sign::{CaError, sign};
 use crate::state::State;
 
-/// The certificate of `node` in `role` for the key of `csr`, made from `state`, and what goes behind it. It holds for `life`
-/// from `now` on.
+/// Issues the certificate chain of `node` in `role` for the key in `csr`, based on `state`. It is valid for `life` from
+/// `now`.
 pub(super) fn issue(
     state: &State,
     cluster: &Cluster,

@@ -1,4 +1,4 @@
-//! Decides whether a node may join, and in which role. Pure: secrets and ids are drawn by the caller.
+//! Decides whether a node may join, and in which role. Pure: the caller generates secrets and ids.
 
 use std::sync::Arc;
 use std::time::SystemTime;
@@ -11,44 +11,44 @@ use subtle::{Choice, ConstantTimeEq};
 
 use crate::state::State;
 
-/// A node may not join.
+/// Why a node may not join.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum JoinRefused {
-    /// Its token is an old one.
+    /// Its join token is outdated or wrong.
     #[error(
-        "the join token is not valid any more; get the present one with \"skep swarm join-token worker\" \
-         (or \"manager\") on a manager"
+        "the join token is not valid any more; get the current one with \"skep swarm join-token worker\" (or \
+         \"manager\") on a manager"
     )]
     Secret,
-    /// What is to prove that the node is of the cluster does not.
+    /// Its certificate and key do not prove that it is a member of the cluster.
     #[error(
-        "what this node shows does not prove that it was of this cluster; if it is to join it as another node: skep swarm \
-         leave --force, then skep swarm join"
+        "this node's certificate does not prove that it was a member of this cluster; to join as a new node: skep \
+         swarm leave --force, then skep swarm join"
     )]
     Proof,
-    /// It is not of the cluster any more.
+    /// It was removed from the cluster.
     #[error(
-        "node {0} was removed from the cluster; to join it as another node: skep swarm leave --force, then skep swarm join"
+        "node {0} was removed from the cluster; to join as a new node: skep swarm leave --force, then skep swarm join"
     )]
     Removed(NodeId),
-    /// It needs no way back.
+    /// Its certificate is still valid, so it does not need to rejoin.
     #[error(
-        "by this manager's clock the certificate of this node has not run out; compare the clocks of both machines"
+        "by this manager's clock, this node's certificate has not expired; compare the clocks of both machines"
     )]
     Holds,
-    /// Somebody is this node already.
+    /// A machine with this node id is already up.
     #[error(
-        "node {0} is up: another machine may be a copy of it. Where it went off only now, ask again in a moment"
+        "node {0} is up: another machine may be a copy of it. If it has only just gone down, try again in a moment"
     )]
     Up(NodeId),
-    /// It is in the other role.
+    /// The token is for the other role.
     #[error(
-        "this node is a {0} of the cluster, so it comes back by the token for {0}s: skep swarm join-token {0}"
+        "this node is a {0} of the cluster, so it must rejoin with the {0} token: skep swarm join-token {0}"
     )]
     Role(Role),
 }
 
-/// The role that `secret` stands for. It takes the same time whatever is wrong with it.
+/// Returns the role that `secret` grants. The comparison takes constant time.
 pub fn role_of(secrets: &JoinSecrets, secret: &[u8]) -> Option<Role> {
     let manager: Choice = secrets.manager.ct_eq(secret);
     let worker: Choice = secrets.worker.ct_eq(secret);
@@ -61,10 +61,10 @@ pub fn role_of(secrets: &JoinSecrets, secret: &[u8]) -> Option<Role> {
     }
 }
 
-/// Who a node with this secret is in `cluster`, as `node`, an id that was never used.
+/// Returns the identity that this secret grants in `cluster`; `node` is a new, unused id.
 ///
 /// # Errors
-/// When the secret is none of the cluster's.
+/// Fails if the secret is not one of the cluster's.
 pub fn grant(cluster: &Cluster, secret: &[u8], node: NodeId) -> Result<Peer, JoinRefused> {
     let role = role_of(&cluster.tokens, secret).ok_or(JoinRefused::Secret)?;
     Ok(Peer {
@@ -74,13 +74,13 @@ pub fn grant(cluster: &Cluster, secret: &[u8], node: NodeId) -> Result<Peer, Joi
     })
 }
 
-/// The node of `state` that comes back at `now`, after its certificate, `former`, ran out. The secret of its role gives it the right, and the
-/// key of that certificate, for which `csr` asks and with which it is signed (whoever answers it checks that), proves who
-/// it is.
+/// Returns the node in `state` that rejoins at `now` after its certificate `former` expired. The secret for its role
+/// authorizes it. Its identity is proven by `csr`, which must be for the key of that certificate and signed with it;
+/// the signer verifies that signature.
 ///
 /// # Errors
-/// When one of these is not so.
-pub fn returned(
+/// Fails if any of these checks fails.
+pub fn authorize_rejoin(
     state: &State,
     cluster: &Cluster,
     (secret, former, csr): (&[u8], &[u8], &[u8]),
@@ -91,8 +91,8 @@ pub fn returned(
     if !csr::is_for_key_of(csr, former) {
         return Err(JoinRefused::Proof);
     }
-    // Every key that a node ever had would do otherwise, for as long as the token holds.
-    // One that begins later was signed by a clock that was ahead, and holds no more than one that has run out.
+    // Otherwise any key that a node ever had would work for as long as the token is valid. A certificate that is not
+    // valid yet was signed by a clock that was ahead, and counts as expired.
     if !validity(former).is_ok_and(|(begins, ends)| ends <= now || now < begins) {
         return Err(JoinRefused::Holds);
     }
@@ -107,8 +107,8 @@ pub fn returned(
     Ok(node)
 }
 
-/// Whom `cluster` gave `former` to, a certificate (DER) that may have run out; `None` where that was another one, or before
-/// its root changed.
+/// Returns the peer to which `cluster` issued `former`, a DER certificate that may have expired. Returns `None` if it
+/// is from another cluster or predates a root rotation.
 pub(super) fn former_peer(cluster: &Cluster, former: &[u8]) -> Option<Peer> {
     let mut roots = [&cluster.authority, cluster.issuer()].into_iter();
     let ours = roots.any(|root| was_signed_by(former, &root.certificate));
@@ -116,7 +116,7 @@ pub(super) fn former_peer(cluster: &Cluster, former: &[u8]) -> Option<Peer> {
     (peer.cluster == cluster.id).then_some(peer)
 }
 
-/// The token by which a node joins `cluster` in `role`.
+/// Returns the token for joining `cluster` in `role`.
 pub fn token(cluster: &Cluster, role: Role) -> JoinToken {
     let secret = match role {
         Role::Worker => cluster.tokens.worker,
@@ -125,7 +125,7 @@ pub fn token(cluster: &Cluster, role: Role) -> JoinToken {
     JoinToken::new(&cluster.authority.certificate, secret)
 }
 
-/// Secrets from 32 random bytes.
+/// Creates the join secrets from 32 random bytes.
 pub fn new_secrets(random: [u8; 32]) -> JoinSecrets {
     let mut secrets = JoinSecrets {
         worker: [0; 16],

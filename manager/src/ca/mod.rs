@@ -1,22 +1,24 @@
-//! The cluster's certificate authority: makes the root, decides who joins in which role, signs.
+//! The cluster's certificate authority: creates the root, decides who joins in which role, and signs certificates.
 //!
-//! It keeps nothing: root and secrets are in State, given by the caller. What a request asks for in names is
-//! never looked at; a certificate says what the cluster decided. It never sends anything.
+//! It is stateless: the root and secrets are in `State`, supplied by the caller. Names in a signing request are
+//! ignored; a certificate contains what the cluster decided. It never initiates a call.
 
 #[cfg(test)]
 mod channel_tests;
-mod door;
 mod issue;
-mod itself;
 mod join;
-mod newcomers;
+mod join_limit;
+mod rpc;
+mod self_renewal;
 mod sign;
 #[cfg(test)]
 mod tests;
 
-pub use door::CaDoor;
-pub use itself::{NotItself, sign_itself};
-pub use join::{JoinRefused, grant, new_secrets, returned, role_of, token};
-pub use newcomers::{LONGEST_REQUEST, Newcomers};
+#[doc(hidden)]
+pub use crate::compat::in_ca::*;
+pub use join::{JoinRefused, authorize_rejoin, grant, new_secrets, role_of, token};
+pub use join_limit::{JoinLimiter, MAX_JOIN_REQUEST_BYTES};
+pub use rpc::CaService;
+pub use self_renewal::{SelfRenewalError, renew_own_certificate};
 pub use sign::{CaError, make_next_root, make_root, sign};
 pub use skep_proto::channel::{BACKDATED, renewal};

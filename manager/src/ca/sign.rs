@@ -1,4 +1,4 @@
-//! Makes the root and signs node certificates with it.
+//! Creates the root CA and signs node certificates with it.
 
 use std::time::{Duration, SystemTime};
 
@@ -13,37 +13,37 @@ use skep_proto::cluster::Authority;
 use skep_proto::ids::ClusterId;
 use time::OffsetDateTime;
 
-/// A root lasts 20 years, as Docker's does.
-const ROOT_LIFE: Duration = Duration::from_secs(20 * 365 * 24 * 60 * 60);
-/// The most that a node certificate may last; a longer one would outlive every rotation.
-pub(super) const LONGEST_LIFE: Duration = Duration::from_secs(5 * 365 * 24 * 60 * 60);
+/// A root is valid for 20 years, as in Docker.
+const ROOT_LIFETIME: Duration = Duration::from_secs(20 * 365 * 24 * 60 * 60);
+/// Maximum lifetime of a node certificate; a longer one would outlive every rotation.
+pub(super) const MAX_LIFETIME: Duration = Duration::from_secs(5 * 365 * 24 * 60 * 60);
 
-/// Why the authority could not do its work.
+/// Why a CA operation failed.
 #[derive(Debug, thiserror::Error)]
 pub enum CaError {
-    /// No root.
-    #[error("cannot make the cluster's root certificate: {0}")]
+    /// The root certificate could not be created.
+    #[error("cannot create the cluster's root certificate: {0}")]
     Root(#[source] rcgen::Error),
-    /// What is in State cannot be used.
+    /// The root certificate or key in `State` is unusable.
     #[error("cannot use the cluster's root certificate and key: {0}")]
     Authority(#[source] rcgen::Error),
-    /// The request is not one, or it was not signed with its own key.
+    /// The signing request is malformed, or not signed with its own key.
     #[error("cannot read the certificate request: {0}")]
     Request(#[source] rcgen::Error),
     /// Signing failed.
     #[error("cannot sign the certificate of {peer}: {source}")]
     Sign {
-        /// Whose certificate.
+        /// The subject of the certificate.
         peer: Peer,
-        /// Why.
+        /// The underlying error.
         source: rcgen::Error,
     },
 }
 
-/// Makes the authority of a new cluster: a P-256 key and a root that signs node certificates and nothing below.
+/// Creates the CA of a new cluster: a P-256 key and a root that can sign node certificates but no intermediate CAs.
 ///
 /// # Errors
-/// When the system gives no randomness.
+/// Fails if the system provides no randomness.
 pub fn make_root(cluster: ClusterId, now: SystemTime) -> Result<Authority, CaError> {
     let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(CaError::Root)?;
     let certificate = root_params(cluster, &key, now).self_signed(&key);
@@ -53,11 +53,11 @@ pub fn make_root(cluster: ClusterId, now: SystemTime) -> Result<Authority, CaErr
     })
 }
 
-/// Makes the authority that takes the place of `present`, and its certificate as `present` signs it (DER): who trusts
-/// the one before finds the way to what the new one signs.
+/// Creates the CA that replaces `present`, and its certificate cross-signed by `present` (DER), so that nodes that
+/// trust the old root accept what the new one signs.
 ///
 /// # Errors
-/// When the system gives no randomness, or what is in State cannot be used.
+/// Fails if the system provides no randomness, or `present` is unusable.
 pub fn make_next_root(
     present: &Authority,
     cluster: ClusterId,
@@ -81,7 +81,8 @@ fn key_of(authority: &Authority) -> Result<KeyPair, CaError> {
     .map_err(CaError::Authority)
 }
 
-/// What a root says of itself. Each has a name of its own, so that one of a cluster is not taken for another.
+/// Returns the parameters of a root certificate. Each root has a unique name, so that a cluster's roots are not
+/// confused.
 fn root_params(cluster: ClusterId, key: &KeyPair, now: SystemTime) -> CertificateParams {
     let digest = root_digest(&key.subject_public_key_info());
     let [a, b, c, d, ..] = digest;
@@ -97,16 +98,16 @@ fn root_params(cluster: ClusterId, key: &KeyPair, now: SystemTime) -> Certificat
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     params.not_before = OffsetDateTime::from(now - BACKDATED);
-    params.not_after = OffsetDateTime::from(now + ROOT_LIFE);
+    params.not_after = OffsetDateTime::from(now + ROOT_LIFETIME);
     params
 }
 
-/// Signs the certificate of `peer` for the key of `csr` (DER) and gives it back as DER. Of the request only the
-/// key is used. The certificate holds from an hour before `now` until `expiry` after it, and `stamp` says what the
-/// cluster knew.
+/// Signs a certificate for `peer` with the key in `csr` (DER), and returns it as DER. Only the request's key is used.
+/// The certificate is valid from an hour before `now` until `expiry` after it; `stamp` records the cluster state it was
+/// issued from.
 ///
 /// # Errors
-/// When the authority or the request cannot be read.
+/// Fails if the CA or the request cannot be parsed.
 pub fn sign(
     authority: &Authority,
     csr: &[u8],
@@ -118,7 +119,7 @@ pub fn sign(
     let issuer = Issuer::from_ca_cert_der(&root, key_of(authority)?).map_err(CaError::Authority)?;
     let csr = CertificateSigningRequestDer::from(csr);
     let mut request = CertificateSigningRequestParams::from_der(&csr).map_err(CaError::Request)?;
-    request.params = decided(peer, stamp, expiry, now).map_err(|source| CaError::Sign {
+    request.params = node_params(peer, stamp, expiry, now).map_err(|source| CaError::Sign {
         peer: *peer,
         source,
     })?;
@@ -129,9 +130,9 @@ pub fn sign(
     Ok(certificate.der().to_vec())
 }
 
-/// All that a node certificate says. Every node serves others, at least content of images, so that each is
-/// good for both ends of a connection.
-fn decided(
+/// Returns the parameters of a node certificate. Every node serves others, at least image blobs, so each certificate is
+/// valid for both server and client authentication.
+fn node_params(
     peer: &Peer,
     stamp: Option<Stamp>,
     expiry: Duration,
@@ -156,6 +157,6 @@ fn decided(
         .into_iter()
         .collect();
     params.not_before = OffsetDateTime::from(now - BACKDATED);
-    params.not_after = OffsetDateTime::from(now + expiry.min(LONGEST_LIFE));
+    params.not_after = OffsetDateTime::from(now + expiry.min(MAX_LIFETIME));
     Ok(params)
 }

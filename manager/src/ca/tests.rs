@@ -1,4 +1,4 @@
-//! What a certificate says is what the cluster decided, and who holds no secret gets none.
+//! Tests that a certificate contains what the cluster decided, and that none is issued without a valid secret.
 
 use std::time::{Duration, SystemTime};
 
@@ -108,7 +108,7 @@ fn a_certificate_of_another_root_is_no_identity() {
     });
     let error = refused.unwrap_err().to_string();
     assert!(
-        error.contains("does not lead to the cluster's root"),
+        error.contains("does not chain to the cluster's root"),
         "{error}"
     );
 }

@@ -1,5 +1,5 @@
-//! Drains a node without a gap: what runs there is ended only once its replacement runs. Only what writes to
-//! volumes or directories of the node ends before.
+//! Drains a node without downtime: a task is stopped only once its replacement is running. Only tasks that write to the
+//! node's volumes or directories are stopped first.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -9,15 +9,15 @@ use skep_proto::node::{Availability, Node};
 use tonic::Status;
 
 use super::{Control, resolve};
-use crate::plan::drain::left_without_place;
+use crate::plan::drain::unschedulable_after_drain;
 use crate::state::{Answer, Change, State};
 
-/// Tasks without a place that a refusal names.
-const NAMED: usize = 3;
+/// Maximum number of unschedulable tasks named in the error.
+const MAX_NAMED_TASKS: usize = 3;
 
 impl Control {
-    /// Begins to drain a node. It is refused where tasks would be left without a place, unless `force`: then
-    /// all of them end at once.
+    /// Starts draining a node. Fails if tasks could not be rescheduled, unless `force` is set, which stops all of them
+    /// at once.
     pub(super) async fn drain_nod(
         &self,
         request: RequestId,
@@ -51,18 +51,22 @@ impl Control {
 
     fn all_find_a_place(&self, state: &State, node: &Node) -> Result<(), Status> {
         let seen = self.live.seen(Instant::now(), state.meta().looked);
-        let left = left_without_place(state, &seen, self.ring.now(), node.id);
+        let left = unschedulable_after_drain(state, &seen, self.ring.now(), node.id);
         let Some((_, why)) = left.first() else {
             return Ok(());
         };
-        let names: Vec<&str> = left.iter().take(NAMED).map(|it| it.0.as_str()).collect();
-        let more = match left.len().saturating_sub(NAMED) {
+        let names: Vec<&str> = left
+            .iter()
+            .take(MAX_NAMED_TASKS)
+            .map(|it| it.0.as_str())
+            .collect();
+        let more = match left.len().saturating_sub(MAX_NAMED_TASKS) {
             0 => String::new(),
             more => format!(" and {more} more"),
         };
         Err(Status::failed_precondition(format!(
-            "node {} is not drained: {}{more} would find no other place, {why}; make room, or use --force to \
-             end them all the same",
+            "cannot drain node {}: {}{more} could not be rescheduled, {why}; add capacity, or use --force to stop \
+             them anyway",
             node.description.hostname,
             names.join(", ")
         )))

@@ -1,34 +1,34 @@
-//! Commands about drills: looked at first, begun as a fact with a bound, ended with what was found.
+//! Drill commands: plan a drill, start it as a record with a deadline, and end it with its report.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use skep_proto::drill::{
-    Drill, DrillEnd, DrillKind, FUSE, Fill, LASTS_AT_MOST, LEASE_AT_MOST, LEASE_MARGIN,
-    REPORT_AT_MOST,
+    Drill, DrillEnd, DrillKind, Fill, LEASE_MARGIN, MAX_DURATION, MAX_LEASE, MAX_REPORT_BYTES,
+    START_DELAY,
 };
 use skep_proto::ids::{DrillId, NodeId, RequestId};
 use skep_proto::level::Feature;
-use skep_proto::near::near;
+use skep_proto::suggest::similar_names;
 use skep_proto::time::ClusterTime;
 use tonic::{Code, Status};
 
 use super::{Control, resolve};
-use crate::by;
-use crate::plan::drill::{Drilled, Target, Wish, drilled};
-use crate::ring::wall_time;
+use crate::actor;
+use crate::plan::drill::{DrillImpact, DrillOptions, Target, assess_drill};
+use crate::raft_store::wall_time;
 use crate::state::{Answer, Change, State};
 
-/// An end that meets another change of the same drill is tried so often.
-const TRIES: usize = 10;
-/// Bytes that stay free where the system itself is on the file system that is filled.
-const RESERVE_AT_LEAST: u64 = 64 << 20;
-/// How a drill can end.
+/// Attempts to end a drill while it is being updated concurrently.
+const MAX_ATTEMPTS: usize = 10;
+/// Minimum bytes left free if the file system being filled also holds the operating system.
+const MIN_RESERVE: u64 = 64 << 20;
+/// The possible verdicts of a drill.
 const VERDICTS: [&str; 3] = ["passed", "failed", "stopped"];
 
-/// What is asked for, as it was typed.
-pub(super) struct Asked {
+/// The arguments of a drill, as given by the user.
+pub(super) struct DrillArgs {
     pub(super) kind: DrillKind,
     pub(super) target: Option<String>,
     pub(super) fill: Option<Fill>,
@@ -38,15 +38,15 @@ pub(super) struct Asked {
 }
 
 impl Control {
-    /// What a drill would take, and the state it was looked up in.
+    /// Returns what a drill would affect, and the state that this was computed from.
     pub(super) async fn look_at_drill(
         &self,
-        asked: &Asked,
-    ) -> Result<(State, Wish, Drilled), Status> {
-        bounded(asked)?;
+        asked: &DrillArgs,
+    ) -> Result<(State, DrillOptions, DrillImpact), Status> {
+        check_limits(asked)?;
         let state = self.read().await?;
         self.known(&state, Feature::Drills)?;
-        let wish = Wish {
+        let wish = DrillOptions {
             kind: asked.kind,
             target: match &asked.target {
                 Some(text) => Some(target(&state, asked.kind, text)?),
@@ -60,24 +60,21 @@ impl Control {
         };
         let found = self.drilled(&state, &wish).ok_or_else(|| {
             Status::failed_precondition(match wish.target {
-                Some(Target::Service(_)) => "no task of this service runs".to_owned(),
-                _ => format!(
-                    "there is nothing that a drill of kind {} could take",
-                    wish.kind
-                ),
+                Some(Target::Service(_)) => "no task of this service is running".to_owned(),
+                _ => format!("there is no target for a drill of kind {}", wish.kind),
             })
         })?;
         Ok((state, wish, found))
     }
 
-    fn drilled(&self, state: &State, wish: &Wish) -> Option<Drilled> {
+    fn drilled(&self, state: &State, wish: &DrillOptions) -> Option<DrillImpact> {
         let seen = self.live.seen(Instant::now(), state.meta().looked);
-        drilled(state, &seen, self.ring.now(), wish)
+        assess_drill(state, &seen, self.ring.now(), wish)
     }
 
-    /// What a drill took that was begun already.
-    fn taken(&self, state: &State, drill: &Drill) -> (Wish, Drilled) {
-        let wish = Wish {
+    /// Returns what a drill that has already started affects.
+    fn taken(&self, state: &State, drill: &Drill) -> (DrillOptions, DrillImpact) {
+        let wish = DrillOptions {
             kind: drill.kind,
             target: Some(drill.task.map_or(Target::Node(drill.node), Target::Task)),
             fill: drill.fill.unwrap_or_default(),
@@ -86,7 +83,7 @@ impl Control {
             leader: drill.node,
             voters: self.ring.voters(state),
         };
-        let gone = || Drilled {
+        let gone = || DrillImpact {
             node: drill.node,
             task: drill.task,
             target: String::new(),
@@ -94,7 +91,7 @@ impl Control {
             services: Vec::new(),
             refusals: Vec::new(),
         };
-        let found = Drilled {
+        let found = DrillImpact {
             target: drill.target.clone(),
             refusals: Vec::new(),
             ..self.drilled(state, &wish).unwrap_or_else(gone)
@@ -102,15 +99,15 @@ impl Control {
         (wish, found)
     }
 
-    /// Begins a drill, or refuses it with every reason. A repeat of the request gets the same one.
+    /// Starts a drill, or rejects it with all reasons. A repeated request returns the same drill.
     pub(super) async fn drill_begun(
         &self,
         request: RequestId,
-        asked: &Asked,
-    ) -> Result<(Arc<Drill>, State, Wish, Drilled), Status> {
+        asked: &DrillArgs,
+    ) -> Result<(Arc<Drill>, State, DrillOptions, DrillImpact), Status> {
         let state = self.read().await?;
         if let Some(drill) = answered(&state, request)? {
-            // What it took may be gone by now, as a task is that was killed.
+            // Its target may be gone by now, such as a killed task.
             let (wish, found) = self.taken(&state, &drill);
             return Ok((drill, state, wish, found));
         }
@@ -118,7 +115,7 @@ impl Control {
         if !found.refusals.is_empty() {
             let target = &found.target;
             return Err(Status::failed_precondition(format!(
-                "the drill {} of {target} is not begun: {}",
+                "cannot start the drill {} of {target}: {}",
                 wish.kind,
                 found.refusals.join("; ")
             )));
@@ -132,10 +129,10 @@ impl Control {
             task: found.task,
             fill: (wish.kind == DrillKind::Disk).then_some(wish.fill),
             target: found.target.clone(),
-            by: by::asked(),
+            by: actor::current_actor(),
             begun: wall_time(),
             begun_at: self.ring.now(),
-            fuse: FUSE,
+            fuse: START_DELAY,
             lasts: match wish.kind.lasts() {
                 true => asked.lasts,
                 false => Duration::ZERO,
@@ -149,12 +146,13 @@ impl Control {
         self.commit(request, Answer::Drill(id), vec![change])
             .await?;
         let now = self.ring.stale();
-        let drill = answered(&now, request)?
-            .ok_or_else(|| Status::unavailable("the answer is not known here yet; repeat"))?;
+        let drill = answered(&now, request)?.ok_or_else(|| {
+            Status::unavailable("the result is not known to this manager yet; try again")
+        })?;
         Ok((drill, now, wish, found))
     }
 
-    /// Ends a drill. One that has ended stays as it is.
+    /// Ends a drill. One that has already ended is unchanged.
     pub(super) async fn drill_ended(
         &self,
         request: RequestId,
@@ -168,13 +166,13 @@ impl Control {
                 VERDICTS.join(", ")
             )));
         }
-        if report.len() > REPORT_AT_MOST {
+        if report.len() > MAX_REPORT_BYTES {
             return Err(Status::invalid_argument(format!(
-                "report: has {} bytes; at most {REPORT_AT_MOST} are kept",
+                "report: {} bytes exceeds the limit of {MAX_REPORT_BYTES}",
                 report.len()
             )));
         }
-        for _ in 0..TRIES {
+        for _ in 0..MAX_ATTEMPTS {
             let state = self.read().await?;
             if let Some(drill) = answered(&state, request)? {
                 return Ok(drill);
@@ -202,11 +200,11 @@ impl Control {
             return Ok(now.drill(drill.id).cloned().unwrap_or(drill));
         }
         Err(Status::aborted(
-            "the drill changes too fast just now; repeat",
+            "the drill is being updated concurrently; try again",
         ))
     }
 
-    /// Drills that are kept, the newest first; one alone where it is named.
+    /// Returns the retained drills, newest first, or only the one that `reference` names.
     pub(super) async fn drills_kept(
         &self,
         reference: Option<&str>,
@@ -221,7 +219,7 @@ impl Control {
     }
 }
 
-/// What has become of a drill, in one word.
+/// Returns a drill's state as one word.
 pub(super) fn standing(drill: &Drill, now: ClusterTime) -> &'static str {
     match &drill.end {
         Some(_) => "ended",
@@ -230,33 +228,33 @@ pub(super) fn standing(drill: &Drill, now: ClusterTime) -> &'static str {
     }
 }
 
-fn bounded(asked: &Asked) -> Result<(), Status> {
+fn check_limits(asked: &DrillArgs) -> Result<(), Status> {
     let invalid = |text: String| Err(Status::invalid_argument(text));
-    if asked.kind.lasts() && !(Duration::from_secs(1)..=LASTS_AT_MOST).contains(&asked.lasts) {
+    if asked.kind.lasts() && !(Duration::from_secs(1)..=MAX_DURATION).contains(&asked.lasts) {
         return invalid(format!(
-            "--for {:?}: a failure lasts between 1 s and {} s",
+            "--for {:?}: the duration must be between 1 s and {} s",
             asked.lasts,
-            LASTS_AT_MOST.as_secs()
+            MAX_DURATION.as_secs()
         ));
     }
     let fill = asked.fill.unwrap_or_default();
-    if asked.kind == DrillKind::Disk && fill.shared && fill.reserve < RESERVE_AT_LEAST {
+    if asked.kind == DrillKind::Disk && fill.shared && fill.reserve < MIN_RESERVE {
         return invalid(format!(
-            "--allow-shared: leave the system itself at least {} MiB free, with --reserve",
-            RESERVE_AT_LEAST >> 20
+            "--allow-shared: use --reserve to leave at least {} MiB free for the system",
+            MIN_RESERVE >> 20
         ));
     }
     let least = asked
         .lasts
-        .saturating_add(FUSE)
+        .saturating_add(START_DELAY)
         .saturating_add(LEASE_MARGIN);
-    if !(least..=LEASE_AT_MOST).contains(&asked.lease) {
+    if !(least..=MAX_LEASE).contains(&asked.lease) {
         return invalid(format!(
-            "a drill that lasts for {:?} cannot be watched for {:?}: watch it for {least:?} at least and {} s at most \
-             (--max-recovery)",
+            "a drill that lasts for {:?} cannot be watched for {:?}: watch it for at least {least:?} and at most \
+             {} s (--max-recovery)",
             asked.lasts,
             asked.lease,
-            LEASE_AT_MOST.as_secs()
+            MAX_LEASE.as_secs()
         ));
     }
     Ok(())
@@ -265,7 +263,7 @@ fn bounded(asked: &Asked) -> Result<(), Status> {
 fn target(state: &State, kind: DrillKind, text: &str) -> Result<Target, Status> {
     match kind {
         DrillKind::Leader => Err(Status::invalid_argument(
-            "a drill of the leader takes no target: whoever leads is taken",
+            "a leader drill takes no target: it always targets the current leader",
         )),
         DrillKind::Task => of_task(state, text),
         DrillKind::Node | DrillKind::Link | DrillKind::RestartDaemon | DrillKind::Disk => {
@@ -274,7 +272,7 @@ fn target(state: &State, kind: DrillKind, text: &str) -> Result<Target, Status> 
     }
 }
 
-/// A service, `NAME.SLOT`, or a task's id.
+/// Resolves a service, `NAME.SLOT` or a task id.
 fn of_task(state: &State, text: &str) -> Result<Target, Status> {
     if let Ok(service) = resolve::service(state, text) {
         return Ok(Target::Service(service.id));
@@ -287,7 +285,7 @@ fn of_task(state: &State, text: &str) -> Result<Target, Status> {
         return match own.next() {
             Some(task) => Ok(Target::Task(task.id)),
             None => Err(Status::not_found(format!(
-                "service \"{name}\" has no task {slot} that runs; see which it has with: skep service ps {name}"
+                "service \"{name}\" has no running task {slot}; list its tasks with: skep service ps {name}"
             ))),
         };
     }
@@ -295,17 +293,17 @@ fn of_task(state: &State, text: &str) -> Result<Target, Status> {
         return Ok(Target::Task(task.id));
     }
     let names: BTreeSet<&str> = state.services().map(|it| it.spec.name.as_str()).collect();
-    let near = near(text, names.into_iter());
+    let near = similar_names(text, names.into_iter());
     let hint = match near.first() {
-        Some(name) => format!("; near it is \"{name}\""),
+        Some(name) => format!("; the closest match is \"{name}\""),
         None => String::new(),
     };
     Err(Status::not_found(format!(
-        "there is no service and no task \"{text}\"{hint}; see what there is with: skep service ls"
+        "there is no service or task \"{text}\"{hint}; list services with: skep service ls"
     )))
 }
 
-/// The drill with this id, or the only one whose id begins so.
+/// Finds a drill by id or unique id prefix.
 fn one(state: &State, reference: &str) -> Result<Arc<Drill>, Status> {
     let begins =
         |it: &&Arc<Drill>| !reference.is_empty() && it.id.to_string().starts_with(reference);
@@ -313,20 +311,20 @@ fn one(state: &State, reference: &str) -> Result<Arc<Drill>, Status> {
     match (found.next(), found.next()) {
         (Some(only), None) => Ok(only.clone()),
         (None, _) => Err(Status::not_found(format!(
-            "there is no drill \"{reference}\"; see which are kept with: skep drill ls"
+            "there is no drill \"{reference}\"; list drills with: skep drill ls"
         ))),
         (Some(_), Some(_)) => Err(Status::failed_precondition(format!(
-            "more than one drill has an id that begins with \"{reference}\"; give more of it"
+            "more than one drill has an id that starts with \"{reference}\"; use a longer prefix"
         ))),
     }
 }
 
 fn running(state: &State, now: ClusterTime) -> Result<Arc<Drill>, Status> {
     let found = state.drill_at(now).cloned();
-    found.ok_or_else(|| Status::not_found("no drill goes on"))
+    found.ok_or_else(|| Status::not_found("no drill is running"))
 }
 
-/// The drill that a repeated request got.
+/// Returns the drill from an earlier attempt of the same request.
 fn answered(state: &State, request: RequestId) -> Result<Option<Arc<Drill>>, Status> {
     match state.answered(request).map(|it| &it.answer) {
         None => Ok(None),

@@ -1,34 +1,34 @@
-//! Which events pass. Pure.
+//! Event filters. Pure.
 //!
-//! Of one key any value may fit, of several keys all must.
+//! An event must match every key, and any one of the values given for a key.
 
 use std::collections::BTreeMap;
 
 use skep_proto::event::{Action, Event, EventKind};
 
-/// What can be filtered by.
+/// The supported filter keys.
 const KEYS: [&str; 13] = [
     "type", "event", "service", "node", "task", "network", "volume", "secret", "config", "image",
     "label", "scope", "by",
 ];
 
-/// What passes.
+/// A filter for events.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct EventFilter {
     values: BTreeMap<&'static str, Vec<String>>,
 }
 
 impl EventFilter {
-    /// Reads keys and values.
+    /// Parses keys and values.
     ///
     /// # Errors
-    /// Names a key or value that there is not, and what there is.
+    /// Fails on an unknown key or value, listing the valid ones.
     pub fn read(pairs: impl IntoIterator<Item = (String, String)>) -> Result<Self, String> {
         let mut filter = Self::default();
         for (key, value) in pairs {
             let Some(known) = KEYS.iter().find(|known| **known == key) else {
                 return Err(format!(
-                    "--filter {key}={value}: events are filtered by {}",
+                    "--filter {key}={value}: unknown filter; events can be filtered by {}",
                     KEYS.join(", ")
                 ));
             };
@@ -45,7 +45,7 @@ impl EventFilter {
         Ok(filter)
     }
 
-    /// Whether `event` passes.
+    /// Returns whether `event` matches.
     pub fn passes(&self, event: &Event) -> bool {
         self.values
             .iter()
@@ -55,7 +55,7 @@ impl EventFilter {
 
 fn fits(event: &Event, key: &str, value: &str) -> bool {
     let told = |name: &str| &event.attributes[name];
-    // Of its own kind an object is named by id and name; of others by what is told of them.
+    // Events of the object's own kind match by id or name; other events match by their attributes.
     let named = |kind: EventKind, name: &str| {
         if event.kind == kind {
             return event.id.starts_with(value) || told("name") == value;
@@ -84,14 +84,14 @@ fn fits(event: &Event, key: &str, value: &str) -> bool {
             Some((name, wanted)) => event.labels.get(name).is_some_and(|has| has == wanted),
             None => event.labels.get(value).is_some(),
         },
-        // What happens on one node alone is no event of the cluster.
+        // Only cluster events are recorded, so the `local` scope matches nothing.
         "scope" => value == "swarm",
         "by" => event.by == value || event.by.split('@').next() == Some(value),
         _ => false,
     }
 }
 
-/// Docker knows fewer words for what happens to a node: `create`, `update` and `remove` find ours too.
+/// Docker has fewer actions for nodes, so `create`, `update` and `remove` also match ours.
 fn acted(action: Action, word: &str) -> bool {
     let wider = match action {
         Action::Join => "create",

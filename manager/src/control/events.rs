@@ -1,8 +1,8 @@
-//! Tells what happened and what happens, from what this manager has applied. Converts too.
+//! Streams past and live events from the state that this manager has applied, and converts them to wire types.
 //!
-//! Every manager answers this itself: a leader's death does not break the stream of another manager, and who
-//! is cut off goes on at the revision where it was, with any manager. A reader that is slow is waited for; what
-//! leaves the ring meanwhile is said to be gone.
+//! Every manager serves this call itself: losing the leader does not break a stream on another manager, and a
+//! disconnected client can resume at its last revision on any manager. A slow reader is waited for; events that leave
+//! the ring buffer meanwhile are reported as gone.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -19,44 +19,44 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
 use super::event_filter::EventFilter;
-use super::{Control, refuse};
-use crate::ring::wall_time;
-use crate::state::{EventPlace, State};
+use super::{Control, errors};
+use crate::raft_store::wall_time;
+use crate::state::{EventPosition, State};
 
-/// Answers that wait for a slow reader.
-const BEHIND: usize = 4;
-/// Events that are looked at for one answer.
+/// Number of responses buffered for a slow reader.
+const SEND_BUFFER: usize = 4;
+/// Maximum number of events scanned for one response.
 const BATCH: usize = 512;
-/// A quiet stream asks so often whether this manager still reaches a majority.
-const DOUBT: Duration = Duration::from_secs(15);
+/// Interval at which an idle stream checks that this manager still reaches a quorum.
+const QUORUM_CHECK_INTERVAL: Duration = Duration::from_secs(15);
 
 /// A stream of events.
-pub(super) type Told = Pin<Box<dyn Stream<Item = Result<v1::EventsAnswer, Status>> + Send>>;
+pub(super) type EventStream = Pin<Box<dyn Stream<Item = Result<v1::EventsAnswer, Status>> + Send>>;
 
 /// A point in the cluster's history.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Moment {
     Wall(WallTime),
-    Place(EventPlace),
+    Place(EventPosition),
 }
 
-/// What one reader wants, and how far it is.
+/// The filter and cursor of one reader.
 struct Reader {
-    /// Up to here all has been looked at.
-    place: EventPlace,
-    /// Up to here the answer has said so; at first it has said nothing.
-    said: Option<EventPlace>,
-    /// Of what had happened when the reader came, only what is not older.
-    not_before: Option<(WallTime, EventPlace)>,
+    /// Events up to this position have been scanned.
+    place: EventPosition,
+    /// The last position reported to the reader; `None` before the first response.
+    said: Option<EventPosition>,
+    /// Skips events older than this time, among those that existed when the reader connected.
+    not_before: Option<(WallTime, EventPosition)>,
     until: Option<Moment>,
     filter: EventFilter,
 }
 
-/// Why the events end.
-enum Ending {
-    /// All that was wanted was told, or the reader has gone.
+/// Why the event stream ends.
+enum StreamEnd {
+    /// All requested events were sent, or the reader disconnected.
     Done,
-    /// Something to be said.
+    /// The stream ends with an error status.
     With(Status),
 }
 
@@ -72,13 +72,13 @@ fn moment(message: Option<v1::Moment>) -> Option<Moment> {
 }
 
 impl Control {
-    /// Events as the request wants them.
-    pub(super) async fn tell(&self, request: v1::EventsRequest) -> Result<Told, Status> {
+    /// Starts a stream of the events that the request selects.
+    pub(super) async fn tell(&self, request: v1::EventsRequest) -> Result<EventStream, Status> {
         super::limits::filters("--filter", request.filters.iter().map(|it| &it.key))?;
         super::limits::filters("--filter", request.filters.iter().map(|it| &it.value))?;
         let pairs = request.filters.into_iter().map(|it| (it.key, it.value));
         let filter = EventFilter::read(pairs).map_err(Status::invalid_argument)?;
-        // All that was acknowledged before is known here from now on.
+        // Linearizable read: every write acknowledged earlier is now applied here.
         let state = self.read().await?;
         let now = (state.applied(), u32::MAX);
         let (since, until) = (moment(request.since), moment(request.until));
@@ -87,7 +87,8 @@ impl Control {
             None => (now, None),
             Some(Moment::Place((revision, _))) if revision > state.applied() => {
                 return Err(Status::out_of_range(format!(
-                    "revision {revision} has not happened: this cluster is at {}; was it restored from a backup?",
+                    "revision {revision} has not happened yet: this cluster is at revision {}; was it restored \
+                     from a backup?",
                     state.applied()
                 )));
             }
@@ -99,7 +100,7 @@ impl Control {
             }
             Some(Moment::Place(place)) => (place, None),
             Some(Moment::Wall(at)) => {
-                // Who is cut off asks for what came after a place, and no longer for a time.
+                // Turn the time into a position: a disconnected client resumes by position, not by time.
                 let older = state
                     .events_after((0, 0))
                     .take_while(|it| it.at < at)
@@ -118,15 +119,15 @@ impl Control {
             until,
             filter,
         };
-        let (sender, receiver) = mpsc::channel(BEHIND);
+        let (sender, receiver) = mpsc::channel(SEND_BUFFER);
         let control = self.clone();
         tokio::spawn(async move {
             let ending = tokio::select! {
                 ending = control.follow(reader, gone, &sender) => ending,
-                () = sender.closed() => Ending::Done,
+                () = sender.closed() => StreamEnd::Done,
             };
-            if let Ending::With(status) = ending {
-                // A reader that has gone needs no reason.
+            if let StreamEnd::With(status) = ending {
+                // Sending fails only if the reader has disconnected.
                 drop(sender.send(Err(status)).await);
             }
         });
@@ -138,7 +139,7 @@ impl Control {
         mut reader: Reader,
         gone: Option<u64>,
         sender: &mpsc::Sender<Result<v1::EventsAnswer, Status>>,
-    ) -> Ending {
+    ) -> StreamEnd {
         let mut changes = self.ring.watch();
         let mut gone = gone;
         loop {
@@ -150,11 +151,11 @@ impl Control {
                     answer: Some(answer),
                 };
                 if sender.send(Ok(answer)).await.is_err() {
-                    return Ending::Done;
+                    return StreamEnd::Done;
                 }
             }
             if more {
-                // The ring may have lost, while the reader was waited for, what comes next.
+                // The next events may have left the ring buffer while waiting for the reader.
                 gone = missed(
                     &changes.borrow().state,
                     Some(Moment::Place(reader.place)),
@@ -163,15 +164,15 @@ impl Control {
                 continue;
             }
             let Some(pause) = reader.pause(&state) else {
-                return Ending::Done;
+                return StreamEnd::Done;
             };
             tokio::select! {
                 changed = changes.changed() => if changed.is_err() {
-                    return Ending::With(Status::unavailable("this node is a manager no more"));
+                    return StreamEnd::With(Status::unavailable("this node is no longer a manager"));
                 },
                 () = tokio::time::sleep(pause) => {
-                    if pause == DOUBT && let Err(error) = self.ring.read().await {
-                        return Ending::With(refuse::not_read(&error));
+                    if pause == QUORUM_CHECK_INTERVAL && let Err(error) = self.ring.read().await {
+                        return StreamEnd::With(errors::not_read(&error));
                     }
                 }
             }
@@ -184,8 +185,8 @@ impl Control {
     }
 }
 
-/// The revision of the last event that is gone, if some after `place` are.
-fn missed(state: &State, since: Option<Moment>, place: EventPlace) -> Option<u64> {
+/// Returns the revision of the last discarded event, if any event after `place` was discarded.
+fn missed(state: &State, since: Option<Moment>, place: EventPosition) -> Option<u64> {
     let gone = state.events_gone();
     let missed = match since {
         None => false,
@@ -199,7 +200,7 @@ fn missed(state: &State, since: Option<Moment>, place: EventPlace) -> Option<u64
 }
 
 impl Reader {
-    /// Looks at the next events; `true` where there are more than fit into an answer.
+    /// Scans the next batch of events. Returns `true` if more remain than fit into one response.
     fn look(&mut self, state: &State, answers: &mut Vec<Answer>) -> bool {
         let next: Vec<Arc<Event>> = state
             .events_after(self.place)
@@ -212,9 +213,9 @@ impl Reader {
         }
         let wanted = next.iter().filter(|event| self.wants(event));
         let events: Vec<v1::Event> = wanted.map(|event| v1::Event::from(&**event)).collect();
-        // A reader whom nothing concerns is told now and then how far it is, or the ring would pass it; and at once
-        // where it begins: cut off before anything happened, it would begin later than it did.
-        let far = |said: EventPlace| self.place.0.saturating_sub(said.0) > BATCH as u64;
+        // Report the position periodically even if no event matches, or the ring buffer would overtake the reader.
+        // Report it at the start too: a reader disconnected before the first event would otherwise resume too late.
+        let far = |said: EventPosition| self.place.0.saturating_sub(said.0) > BATCH as u64;
         let far = self.said.is_none_or(far);
         if !events.is_empty() || far || more {
             self.said = Some(self.place);
@@ -244,16 +245,18 @@ impl Reader {
         !late && !early && self.filter.passes(event)
     }
 
-    /// How long nothing is to be done if nothing happens; `None` at the end.
+    /// Returns how long to wait for a state change, or `None` when the stream is complete.
     fn pause(&self, state: &State) -> Option<Duration> {
         match self.until {
-            None => Some(DOUBT),
-            Some(Moment::Place((revision, _))) => (state.applied() < revision).then_some(DOUBT),
+            None => Some(QUORUM_CHECK_INTERVAL),
+            Some(Moment::Place((revision, _))) => {
+                (state.applied() < revision).then_some(QUORUM_CHECK_INTERVAL)
+            }
             Some(Moment::Wall(until)) => {
                 let left = until
                     .unix_millis()
                     .saturating_sub(wall_time().unix_millis());
-                (left > 0).then(|| Duration::from_millis(left).min(DOUBT))
+                (left > 0).then(|| Duration::from_millis(left).min(QUORUM_CHECK_INTERVAL))
             }
         }
     }

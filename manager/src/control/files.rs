@@ -1,57 +1,57 @@
-//! Commands about secrets and configs.
+//! Commands for secrets and configs.
 //!
-//! A service's use of one is pinned to a revision when the service asks for it first; rotating with `rolling` pins
-//! it anew, service by service, so a rotation that was cut off goes on when it is repeated.
+//! A service's reference to one is pinned to a revision when it is first added. A `rolling` rotation re-pins it one
+//! service at a time, so repeating an interrupted rotation resumes it.
 
 use std::sync::Arc;
 
-use skep_proto::expand::{self, Filling};
+use skep_proto::expand::{self, TemplateContext};
 use skep_proto::file::{
-    Content, FILE_REVISIONS_TOLD, File, FileId, FileKind, FileRevision, FileSpec, Rotation,
+    Content, FILE_REVISIONS_KEPT, File, FileId, FileKind, FileRevision, FileSpec, Rotation,
 };
 use skep_proto::ids::{RequestId, ServiceId};
 use skep_proto::level::Feature;
 use skep_proto::service::{Service, Update, UpdateState};
-use skep_proto::spec::{FileUse, STACK, ServiceSpec};
+use skep_proto::spec::{FileUse, STACK_LABEL, ServiceSpec};
 use skep_proto::template::TemplateError;
 use skep_proto::validate;
 use tonic::{Code, Status};
 
-use super::rollout::Run;
-use super::{Control, before, refuse, resolve};
-use crate::by;
+use super::rollout::RunMode;
+use super::{Control, errors, pre_update, resolve};
+use crate::actor;
 use crate::plan::{Author, level, revised};
-use crate::ring::wall_time;
+use crate::raft_store::wall_time;
 use crate::state::{Answer, Change, Entry, State, uses};
 
-/// A change that meets another one is tried so often.
-const TRIES: usize = 10;
+/// Maximum number of attempts for a change that conflicts with another.
+const MAX_ATTEMPTS: usize = 10;
 
-/// A rotation that is asked for.
-pub(super) struct Rotate {
+/// The parameters of a rotation.
+pub(super) struct RotateOptions {
     pub(super) request: RequestId,
     pub(super) kind: FileKind,
     pub(super) reference: String,
     pub(super) content: Content,
     pub(super) rotation: Rotation,
-    /// In place of those it has.
+    /// Replaces the current labels.
     pub(super) labels: Option<std::collections::BTreeMap<String, String>>,
-    pub(super) run: Run,
-    /// Services that are changed next, to fit it.
+    pub(super) run: RunMode,
+    /// Services that the caller updates next to match the new content.
     pub(super) changing: Vec<ServiceId>,
 }
 
-/// What came of one.
-pub(super) struct Rotated {
+/// The result of a rotation.
+pub(super) struct RotateOutcome {
     pub(super) file: Arc<File>,
-    /// Nothing was to be done.
+    /// Nothing needed to change.
     pub(super) unchanged: bool,
     /// Names of the services that use it.
     pub(super) services: Vec<String>,
 }
 
 impl Control {
-    /// Makes a secret or config. A repeat of the request gets the same id.
+    /// Creates a secret or config. A repeated request returns the same id.
     pub(super) async fn create_stored(
         &self,
         request: RequestId,
@@ -64,7 +64,7 @@ impl Control {
             return Ok(id);
         }
         self.known(&state, Feature::Files)?;
-        validate::file(&spec).map_err(|error| refuse::invalid(&error))?;
+        validate::file(&spec).map_err(|error| errors::invalid(&error))?;
         fits(kind, &spec.name, &content)?;
         if spec.template {
             self.known(&state, Feature::Templates)?;
@@ -72,8 +72,8 @@ impl Control {
         }
         if state.file_named(kind, &spec.name).is_some() {
             return Err(Status::already_exists(format!(
-                "a {kind} called \"{0}\" exists already; choose another name, or give it a new content with: \
-                 skep {kind} rotate {0} FILE",
+                "a {kind} named \"{0}\" exists already; choose another name, or replace its content with: skep \
+                 {kind} rotate {0} FILE",
                 spec.name
             )));
         }
@@ -92,8 +92,9 @@ impl Control {
             content: Some(content),
         };
         self.commit(request, Answer::File(id), vec![change]).await?;
-        answered(&self.ring.stale(), request)?
-            .ok_or_else(|| Status::unavailable("the answer is not known here yet; repeat"))
+        answered(&self.ring.stale(), request)?.ok_or_else(|| {
+            Status::unavailable("the result is not known on this manager yet; try again")
+        })
     }
 
     /// Removes a secret or config that no service uses.
@@ -117,10 +118,10 @@ impl Control {
         Ok(file.id)
     }
 
-    /// Gives a secret or config a new content. The same content again changes nothing, save that a rolling rotation
-    /// takes up the services that have not got it.
-    pub(super) async fn rotate(&self, asked: Rotate) -> Result<Rotated, Status> {
-        for _ in 0..TRIES {
+    /// Replaces the content of a secret or config. Identical content changes nothing, except that a rolling rotation
+    /// updates the services that do not have it yet.
+    pub(super) async fn rotate(&self, asked: RotateOptions) -> Result<RotateOutcome, Status> {
+        for _ in 0..MAX_ATTEMPTS {
             let state = self.read().await?;
             let file = match answered(&state, asked.request)? {
                 Some(id) => state.file(id).cloned(),
@@ -134,13 +135,13 @@ impl Control {
             fits(asked.kind, &file.spec.name, &asked.content)?;
             if let Some(labels) = &asked.labels {
                 validate::file_labels(labels, Some(&file.spec.labels))
-                    .map_err(|error| refuse::invalid(&error))?;
+                    .map_err(|error| errors::invalid(&error))?;
             }
             if file.spec.template {
                 readable(asked.kind, &file.spec.name, &asked.content)?;
             }
             if !known {
-                fills_its_users(&state, file.id, &asked)?;
+                check_user_templates(&state, file.id, &asked)?;
             }
             let same = state.content(file.id, file.newest()) == Some(&asked.content);
             let labelled = asked
@@ -149,16 +150,16 @@ impl Control {
                 .is_none_or(|it| *it == file.spec.labels);
             let as_asked = same && labelled;
             let rolls = asked.rotation == Rotation::Rolling;
-            if asked.run == Run::Try {
+            if asked.run == RunMode::Try {
                 let rolled = rolls && !behind(&state, file.id, &asked.changing).is_empty();
-                return Ok(Rotated {
+                return Ok(RotateOutcome {
                     unchanged: as_asked && !rolled,
                     services: users(&state, file.id),
                     file,
                 });
             }
             if rolls && !known {
-                promotes_none(&state, file.id, &asked)?;
+                check_no_held_update(&state, file.id, &asked)?;
             }
             if !known && !as_asked {
                 let change = renewed(&state, &file, &asked, same);
@@ -174,24 +175,24 @@ impl Control {
             };
             let now = self.ring.stale();
             let file = now.file(file.id).cloned().unwrap_or(file);
-            return Ok(Rotated {
+            return Ok(RotateOutcome {
                 unchanged: !known && as_asked && rolled == 0,
                 services: users(&now, file.id),
                 file,
             });
         }
         Err(Status::aborted(format!(
-            "{} \"{}\" changes too fast just now; repeat",
+            "{} \"{}\" is being changed concurrently; try again",
             asked.kind, asked.reference
         )))
     }
 
-    /// Gives every service that uses the file its newest revision, save those that are `changing`; says how many had
-    /// another.
+    /// Updates every service that uses the file to its newest revision, except those in `changing`. Returns the number
+    /// of services updated.
     async fn roll_out(&self, id: FileId, changing: &[ServiceId]) -> Result<usize, Status> {
         let mut rolled = 0;
         for service in behind(&self.ring.stale(), id, changing) {
-            for tried in 1..=TRIES {
+            for tried in 1..=MAX_ATTEMPTS {
                 let state = self.read().await?.at(self.ring.now());
                 let old = state.service(service).filter(|it| it.removed.is_none());
                 let Some(new) = old.and_then(|old| repinned(&state, old, id)) else {
@@ -199,14 +200,16 @@ impl Control {
                 };
                 let entry = Entry {
                     atomic: true,
-                    by: by::asked(),
+                    by: actor::current_actor(),
                     changes: vec![Change::PutService(Arc::new(new))],
                     ..Entry::default()
                 };
                 let outcome = self.ring.propose(entry).await;
-                let outcome = outcome.map_err(|error| refuse::not_committed(&error))?;
-                match refuse::check(&outcome) {
-                    Err(status) if status.code() == Code::Aborted && tried < TRIES => continue,
+                let outcome = outcome.map_err(|error| errors::not_committed(&error))?;
+                match errors::check(&outcome) {
+                    Err(status) if status.code() == Code::Aborted && tried < MAX_ATTEMPTS => {
+                        continue;
+                    }
                     other => other?,
                 }
                 rolled += 1;
@@ -217,8 +220,8 @@ impl Control {
     }
 }
 
-/// The file with another content, or with other labels only.
-fn renewed(state: &State, old: &File, asked: &Rotate, same: bool) -> Change {
+/// Returns the change that gives the file new content, or only new labels.
+fn renewed(state: &State, old: &File, asked: &RotateOptions, same: bool) -> Change {
     let mut file = File {
         updated: wall_time(),
         ..File::clone(old)
@@ -234,7 +237,7 @@ fn renewed(state: &State, old: &File, asked: &Rotate, same: bool) -> Change {
             keeps_previous: deploys && level::reached(state, Feature::RollbackTargets).is_ok(),
             ..revision(number, &asked.content, asked.rotation)
         });
-        while file.revisions.len() > FILE_REVISIONS_TOLD {
+        while file.revisions.len() > FILE_REVISIONS_KEPT {
             let oldest = file.revisions.first().map_or(0, |it| it.number);
             if state.content(old.id, oldest).is_some() {
                 break;
@@ -252,7 +255,7 @@ fn revision(number: u64, content: &Content, rotation: Rotation) -> FileRevision 
     FileRevision {
         number,
         at: wall_time(),
-        by: by::asked(),
+        by: actor::current_actor(),
         size: u64::try_from(content.bytes().len()).unwrap_or(u64::MAX),
         rotation,
         keeps_previous: false,
@@ -260,11 +263,11 @@ fn revision(number: u64, content: &Content, rotation: Rotation) -> FileRevision 
 }
 
 fn fits(kind: FileKind, name: &str, content: &Content) -> Result<(), Status> {
-    validate::content(kind, name, content.bytes().len()).map_err(|error| refuse::invalid(&error))
+    validate::content(kind, name, content.bytes().len()).map_err(|error| errors::invalid(&error))
 }
 
 fn readable(kind: FileKind, name: &str, content: &Content) -> Result<(), Status> {
-    expand::readable(content).map_err(|error| wrong_template(kind, name, &error))
+    expand::check_file_template(content).map_err(|error| wrong_template(kind, name, &error))
 }
 
 fn wrong_template(kind: FileKind, name: &str, error: &TemplateError) -> Status {
@@ -272,25 +275,27 @@ fn wrong_template(kind: FileKind, name: &str, error: &TemplateError) -> Status {
     Status::invalid_argument(format!("{kind} \"{name}\": {error}"))
 }
 
-/// Secrets and configs that are templates can be filled for tasks of this service.
-pub(super) fn filled(state: &State, spec: &ServiceSpec) -> Result<(), Status> {
-    filled_with(state, spec, None)
+/// Checks that the templated secrets and configs of this service can be rendered for its tasks.
+pub(super) fn check_templates(state: &State, spec: &ServiceSpec) -> Result<(), Status> {
+    check_templates_with(state, spec, None)
 }
 
-/// Templates of each service that uses a file can be filled when it has the new content, save of those that are
-/// changed next, and of their jobs.
-fn fills_its_users(state: &State, id: FileId, asked: &Rotate) -> Result<(), Status> {
+/// Checks that the templates of every service that uses a file still render with the new content. Skips the services
+/// that are updated next, and their jobs.
+fn check_user_templates(state: &State, id: FileId, asked: &RotateOptions) -> Result<(), Status> {
     let users = state.users_of_file(id);
     let mut users = users.filter(|it| !changes_next(state, it, &asked.changing));
     users.try_for_each(|service| {
-        filled_with(state, &service.spec, Some((id, &asked.content))).map_err(|status| {
+        check_templates_with(state, &service.spec, Some((id, &asked.content))).map_err(|status| {
             let (name, reason) = (&service.spec.name, status.message());
-            Status::invalid_argument(format!("service \"{name}\" could not have it: {reason}"))
+            Status::invalid_argument(format!(
+                "service \"{name}\" cannot use the new content: {reason}"
+            ))
         })
     })
 }
 
-fn filled_with(
+fn check_templates_with(
     state: &State,
     spec: &ServiceSpec,
     new: Option<(FileId, &Content)>,
@@ -299,9 +304,9 @@ fn filled_with(
     if !given.iter().any(|it| it.template) {
         return Ok(());
     }
-    let filling = Filling::sample(spec);
+    let filling = TemplateContext::sample(spec);
     let container = filling.container(&spec.task.container);
-    let container = container.map_err(|error| refuse::invalid(&error))?;
+    let container = container.map_err(|error| errors::invalid(&error))?;
     let content = |id: FileId| {
         if let Some((_, content)) = new.filter(|(new, _)| *new == id) {
             return Some(content.clone());
@@ -319,7 +324,7 @@ fn filled_with(
     Ok(())
 }
 
-/// Names of the services that use a file, ascending.
+/// Returns the sorted names of the services that use a file.
 pub(super) fn users(state: &State, id: FileId) -> Vec<String> {
     let users = state.users_of_file(id);
     let mut names: Vec<String> = users.map(|service| service.spec.name.clone()).collect();
@@ -327,15 +332,15 @@ pub(super) fn users(state: &State, id: FileId) -> Vec<String> {
     names
 }
 
-/// Whether a service, or the one that it is a job of, is among those that are `changing`.
+/// Whether a service, or the service that this job belongs to, is in `changing`.
 fn changes_next(state: &State, service: &Service, changing: &[ServiceId]) -> bool {
     let of = state.updated_after(service).map_or(service.id, |it| it.id);
     changing.contains(&of)
 }
 
-/// Who gets a new content task by task gets all else of its newest spec so too. That would promote a canary on which
-/// nobody has decided, or resume what somebody has paused.
-fn promotes_none(state: &State, id: FileId, asked: &Rotate) -> Result<(), Status> {
+/// A rolling rotation also rolls out the rest of a service's newest spec. Rejects it if that would promote an undecided
+/// canary or resume an update that a user paused.
+fn check_no_held_update(state: &State, id: FileId, asked: &RotateOptions) -> Result<(), Status> {
     let newest = state.file(id).map_or(0, |file| file.newest());
     let same = state.content(id, newest) == Some(&asked.content);
     for service in rolled(state, id, &asked.changing).filter(|it| !same || lags(state, it, id)) {
@@ -348,7 +353,7 @@ fn promotes_none(state: &State, id: FileId, asked: &Rotate) -> Result<(), Status
             _ => continue,
         };
         return Err(Status::failed_precondition(format!(
-            "service \"{0}\" has {has}, and a rolling rotation would bring its version to all tasks; decide first: \
+            "service \"{0}\" has {has}, and a rolling rotation would deploy that version to all tasks; first run: \
              skep rollout {on} {0}, or skep rollout {back} {0}; or rotate in place, without --rolling",
             service.spec.name
         )));
@@ -356,48 +361,49 @@ fn promotes_none(state: &State, id: FileId, asked: &Rotate) -> Result<(), Status
     Ok(())
 }
 
-/// Services that a rolling rotation of a file concerns; none that is `changing`.
+/// Returns the services that a rolling rotation of a file affects, except those in `changing`.
 fn rolled<'a>(
     state: &'a State,
     id: FileId,
     changing: &'a [ServiceId],
 ) -> impl Iterator<Item = &'a Arc<Service>> {
     let users = state.users_of_file(id);
-    users.filter(move |it| !before::rests(state, it) && !changes_next(state, it, changing))
+    users
+        .filter(move |it| !pre_update::is_idle_job(state, it) && !changes_next(state, it, changing))
 }
 
-/// Whether a service has an older content of a file, and has not gone back to it.
+/// Whether a service uses an older revision of a file, other than through a rollback.
 fn lags(state: &State, service: &Service, id: FileId) -> bool {
     !went_back(state, service, id)
         && take_newest(state, &mut ServiceSpec::clone(&service.spec), Some(id))
 }
 
-/// Services that have an older content of a file, in the order in which they get the newest; none that is `changing`.
+/// Returns the services that use an older revision of a file, in update order, except those in `changing`.
 fn behind(state: &State, id: FileId, changing: &[ServiceId]) -> Vec<ServiceId> {
     let users = rolled(state, id, changing).filter(|it| lags(state, it, id));
     let mut users: Vec<_> = users.collect();
-    // What waits for a job that has failed waits on once that runs again.
+    // Jobs come first: a service that waits for a failed job keeps waiting once the job runs again.
     users.sort_by_key(|it| !it.spec.mode.is_job());
     users.iter().map(|service| service.id).collect()
 }
 
-/// Whether a service of another stack had the newest content and went back from it: a rotation that is repeated is not
-/// for it.
+/// Whether a service of another stack had the newest content and was rolled back. A repeated rotation skips such a
+/// service.
 fn went_back(state: &State, service: &Service, id: FileId) -> bool {
     let Some(file) = state.file(id) else {
         return false;
     };
-    // Not what it would be given now: that is the newest wherever its own content is gone since.
+    // Ignore which contents are still stored: a pin whose content was deleted would resolve to the newest.
     let had_newest = |pinned| file.resolve(pinned, |_| true) == file.newest();
     let had = |spec: &ServiceSpec| {
         let mut uses = uses(&spec.task);
         uses.any(|(used, pinned)| used == id && had_newest(pinned))
     };
-    service.spec.labels.get(STACK) != file.spec.labels.get(STACK)
+    service.spec.labels.get(STACK_LABEL) != file.spec.labels.get(STACK_LABEL)
         && service.history.iter().any(|revision| had(&revision.spec))
 }
 
-/// Gives the uses of a file, or of all, the newest content; says whether one had another.
+/// Pins the references to one file, or to all, to the newest revision. Returns whether any changed.
 pub(super) fn take_newest(state: &State, spec: &mut ServiceSpec, only: Option<FileId>) -> bool {
     let mut behind = false;
     let mut renew = |id: FileId, pinned: &mut Option<u64>| {
@@ -417,26 +423,26 @@ pub(super) fn take_newest(state: &State, spec: &mut ServiceSpec, only: Option<Fi
     behind
 }
 
-/// The service with its uses of the file at the newest revision; `None` if they have it.
+/// Returns the service with its references to the file pinned to the newest revision, or `None` if they already are.
 fn repinned(state: &State, old: &Service, id: FileId) -> Option<Service> {
     let file = state.file(id)?;
     let mut spec = ServiceSpec::clone(&old.spec);
     let behind = take_newest(state, &mut spec, Some(id));
     let author = Author {
-        by: by::asked(),
+        by: actor::current_actor(),
         why: format!("{} \"{}\" was rotated", id.kind(), file.spec.name),
         at: wall_time(),
     };
     behind.then(|| revised(state, old, spec, author))
 }
 
-/// Pins each use of a file to what the service had before, or to the newest revision.
+/// Pins each file reference to the revision that the service had before, or else to the newest.
 pub(super) fn pin(
     state: &State,
     spec: &mut ServiceSpec,
     old: Option<&ServiceSpec>,
 ) -> Result<(), Status> {
-    there(state, spec)?;
+    check_exist(state, spec)?;
     let pinned = |id: FileId| {
         let before = old.and_then(|old| uses(&old.task).find(|(used, _)| *used == id));
         let before = before.and_then(|(_, revision)| revision);
@@ -462,8 +468,8 @@ fn pin_each<I: Copy + Into<FileId>>(
     }
 }
 
-/// All that a spec uses is there.
-pub(super) fn there(state: &State, spec: &ServiceSpec) -> Result<(), Status> {
+/// Checks that every secret and config that a spec references exists.
+pub(super) fn check_exist(state: &State, spec: &ServiceSpec) -> Result<(), Status> {
     let secrets = spec.task.container.secrets.iter();
     let secrets = secrets.map(|used| (FileId::from(used.id), &used.name));
     let configs = spec.task.container.configs.iter();
@@ -472,8 +478,8 @@ pub(super) fn there(state: &State, spec: &ServiceSpec) -> Result<(), Status> {
         if state.file(id).is_none() {
             let kind = id.kind();
             return Err(Status::not_found(format!(
-                "--{kind}: {kind} \"{name}\" ({id}) does not exist (any more); see what there is with: skep \
-                 {kind} ls, or leave it out with: --{kind}-rm {name}"
+                "--{kind}: {kind} \"{name}\" ({id}) does not exist; list the existing ones with: skep {kind} ls, \
+                 or remove the reference with: --{kind}-rm {name}"
             )));
         }
     }

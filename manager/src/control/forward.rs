@@ -1,7 +1,7 @@
-//! Sends what only the leader can answer to the leader, whichever manager was asked.
+//! Forwards leader-only calls from any manager to the leader.
 //!
-//! A call is passed on as it is, with its streams. It is never passed on twice: a manager that is asked by
-//! another and does not lead says so, and whoever asked tries again.
+//! A call is forwarded unchanged, including its streams, and at most once: a follower rejects a forwarded call, and the
+//! client retries.
 
 use std::convert::Infallible;
 use std::future::Future;
@@ -18,32 +18,32 @@ use tonic::codegen::Service;
 use tonic::codegen::http::{HeaderValue, Request, Response};
 use tonic::server::NamedService;
 
-use crate::by;
-use crate::leader::Standing;
+use crate::actor;
+use crate::leader::LeaderState;
 use crate::peers::Peers;
 
-/// A call waits so long for an election to end.
-const PATIENCE: Duration = Duration::from_secs(2);
-/// What any manager answers itself.
-const EVERYWHERE: [&str; 1] = ["/skep.v1.Control/Events"];
-/// Marks a call that another manager passed on.
+/// How long a call waits for an election to finish.
+const ELECTION_WAIT: Duration = Duration::from_secs(2);
+/// Methods that every manager serves itself.
+const LOCAL_METHODS: [&str; 1] = ["/skep.v1.Control/Events"];
+/// Header that marks a call forwarded by another manager.
 pub const FORWARDED: &str = "skep-forwarded";
-/// Where the call first came from.
+/// Header with the address of the original caller.
 pub const FORWARDED_FOR: &str = "skep-forwarded-for";
-/// The node that called first, as its certificate says.
+/// Header with the original caller's node id, from its certificate.
 pub const FORWARDED_NODE: &str = "skep-forwarded-node";
 
-/// A service whose calls are answered by the leader.
+/// Wraps a gRPC service so that the leader handles its calls.
 #[derive(Clone)]
 pub struct Forward<S> {
     inner: S,
-    standing: watch::Receiver<Standing>,
+    standing: watch::Receiver<LeaderState>,
     peers: Peers,
 }
 
 impl<S> Forward<S> {
-    /// Answers by `inner` while this manager leads, else by the one that does.
-    pub fn new(inner: S, standing: watch::Receiver<Standing>, peers: Peers) -> Self {
+    /// Serves calls with `inner` while this manager is the leader, and forwards them otherwise.
+    pub fn new(inner: S, standing: watch::Receiver<LeaderState>, peers: Peers) -> Self {
         Self {
             inner,
             standing,
@@ -73,46 +73,47 @@ where
     }
 
     fn call(&mut self, request: Request<Body>) -> Self::Future {
-        // The clone takes the place of the one that is ready.
+        // Take the service that was polled ready and leave the clone in its place.
         let clone = self.inner.clone();
         let mut inner = std::mem::replace(&mut self.inner, clone);
         let (mut standing, peers) = (self.standing.clone(), self.peers.clone());
-        if EVERYWHERE.contains(&request.uri().path()) {
+        if LOCAL_METHODS.contains(&request.uri().path()) {
             return Box::pin(inner.call(request));
         }
         Box::pin(async move {
             match settled(&mut standing).await {
-                Standing::Leading { .. } => {
+                LeaderState::Leading { .. } => {
                     let headers = request.headers().clone();
-                    by::remembered(&headers, inner.call(request)).await
+                    actor::with_actor(&headers, inner.call(request)).await
                 }
-                Standing::Following { .. } | Standing::Unknown
+                LeaderState::Following { .. } | LeaderState::Unknown
                     if request.headers().contains_key(FORWARDED) =>
                 {
                     Ok(leader_changed().into_http())
                 }
-                Standing::Following { leader } => {
+                LeaderState::Following { leader } => {
                     let changed = standing.wait_for(
-                        |now| !matches!(now, Standing::Following { leader: now } if *now == leader),
+                        |now| !matches!(now, LeaderState::Following { leader: now } if *now == leader),
                     );
-                    // A leader that died says nothing. Whoever asked tries again with the next.
+                    // A dead leader never responds: fail on a leader change, so that the client retries with the new
+                    // one.
                     tokio::select! {
                         answer = pass_on(request, leader, &peers) => Ok(answer),
                         _ = changed => Ok(leader_changed().into_http()),
                     }
                 }
-                Standing::Unknown => Ok(no_leader().into_http()),
+                LeaderState::Unknown => Ok(no_leader().into_http()),
             }
         })
     }
 }
 
-/// Waits until it is known who leads, for a bounded time.
-async fn settled(standing: &mut watch::Receiver<Standing>) -> Standing {
-    let known = standing.wait_for(|standing| !matches!(standing, Standing::Unknown));
-    match tokio::time::timeout(PATIENCE, known).await {
+/// Waits until the leader is known, or until the timeout.
+async fn settled(standing: &mut watch::Receiver<LeaderState>) -> LeaderState {
+    let known = standing.wait_for(|standing| !matches!(standing, LeaderState::Unknown));
+    match tokio::time::timeout(ELECTION_WAIT, known).await {
         Ok(Ok(standing)) => standing.clone(),
-        Ok(Err(_)) | Err(_) => Standing::Unknown,
+        Ok(Err(_)) | Err(_) => LeaderState::Unknown,
     }
 }
 
@@ -120,11 +121,11 @@ fn leader_changed() -> Status {
     Status::unavailable("the leader has just changed; try again")
 }
 
-/// What a user reads when no manager leads.
+/// Returns the error that a user sees when there is no leader.
 pub fn no_leader() -> Status {
     Status::unavailable(
-        "the cluster has no leader just now: more than half of its managers must be up and reach each \
-         other; see which are with: skep node ls",
+        "the cluster has no leader: more than half of its managers must be up and able to reach each other; check \
+         them with: skep node ls",
     )
 }
 

@@ -1,4 +1,5 @@
-//! What an image's name means: asked once, when a service is made or changed, and the same for all its tasks.
+//! Resolves an image name to a digest once, when a service is created or updated, so that all its tasks run the same
+//! image.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,34 +13,35 @@ use tonic::Status;
 use super::Control;
 use crate::state::{Answer, Change, State};
 
-/// For a registry to say what a name means.
-const PATIENCE: Duration = Duration::from_secs(40);
-/// The same where a worker has said it: without a way out of the cluster, each service would wait for nobody.
-const BRIEFLY: Duration = Duration::from_secs(5);
+/// Timeout for a registry to resolve a name.
+const RESOLVE_TIMEOUT: Duration = Duration::from_secs(40);
+/// Shorter timeout for a name that a worker has reported: in a cluster without egress, every service would wait out the
+/// full timeout.
+const SHORT_RESOLVE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What a registry says of a name.
+/// The result of resolving a name at a registry.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ResolvedImage {
-    /// Of the index, or of the manifest where there is none.
+    /// The digest of the index, or of the manifest if there is no index.
     pub digest: Digest,
-    /// Machines it has an image for; empty where that is not said.
+    /// The platforms that the image supports; empty if unspecified.
     pub platforms: Vec<Platform>,
 }
 
-/// Why no registry says what a name means: a sentence for the user, with whose fault it is and the way out.
+/// Why a name could not be resolved: a message for the user with the cause and the next step.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Unresolved {
-    /// There is no such image in its registry, or no registry that answers. A worker may know it.
+    /// The image is not in its registry, or the registry does not respond. A worker may know the image.
     #[error("{0}")]
     Nowhere(String),
-    /// There may be one: the registry wants another login, or has no time.
+    /// The image may exist, but the registry requires other credentials or is busy.
     #[error("{0}")]
     Withheld(String),
 }
 
-/// Asks registries. A manager has no way to them of its own: who starts it gives it one.
+/// Queries registries. The manager has no registry client of its own: its caller supplies one.
 pub trait ImageResolver: Send + Sync + 'static {
-    /// What a familiar name with its tag, or `NAME@DIGEST`, means now.
+    /// Resolves a familiar name with its tag, or `NAME@DIGEST`.
     fn resolve<'a>(
         &'a self,
         image: &'a str,
@@ -47,7 +49,7 @@ pub trait ImageResolver: Send + Sync + 'static {
     ) -> BoxFuture<'a, Result<ResolvedImage, Unresolved>>;
 }
 
-/// Asks nobody: only images that the cluster was given are known.
+/// A resolver that queries no registry: only images loaded into the cluster are known.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct NoRegistry;
 
@@ -57,53 +59,53 @@ impl ImageResolver for NoRegistry {
         _: &'a str,
         _: Option<&'a RegistryAuth>,
     ) -> BoxFuture<'a, Result<ResolvedImage, Unresolved>> {
-        let nobody = "this manager asks no registry".to_owned();
+        let nobody = "this manager does not query registries".to_owned();
         async { Err(Unresolved::Nowhere(nobody)) }.boxed()
     }
 }
 
-/// How the image of a service is found, as the user said.
+/// The user's options for resolving the image of a service.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct ImageWish {
-    /// Shown to the registry, and kept with the service.
+pub struct ImageOptions {
+    /// Credentials sent to the registry and stored with the service.
     pub auth: Option<RegistryAuth>,
-    /// Whose is shown where none is given.
-    pub kept: KeptLogin,
-    /// Who says what the tag means.
+    /// Which stored credentials to use if none are given.
+    pub kept: StoredLogin,
+    /// Where the tag is resolved.
     pub by: ResolvedBy,
 }
 
-/// A login that a service has already.
+/// Selects among the registry credentials that a service already has.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub enum KeptLogin {
-    /// The one that it has; the default.
+pub enum StoredLogin {
+    /// The current credentials; the default.
     #[default]
     Now,
-    /// The one that it had before that.
+    /// The previous credentials.
     Before,
 }
 
-/// Who says what an image's tag means.
+/// Where an image tag is resolved to a digest.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum ResolvedBy {
-    /// A manager, once for all tasks; the default.
+    /// On a manager, once for all tasks; the default.
     #[default]
     Manager,
-    /// Each node for itself.
+    /// On each node separately.
     Nodes,
 }
 
 impl Control {
-    /// Fills in what the image of a spec means. A name that was brought to a manager counts before what a registry
-    /// says: it is here for that. One that a worker gave comes last: whoever has taken over a worker would say what
-    /// `postgres:17` is for everybody. Says whether a registry was asked, which takes its time.
+    /// Resolves the image of a spec to a digest. An image loaded on a manager takes precedence over the registry, which
+    /// is the point of loading it. A name reported by a worker comes last: otherwise a compromised worker could define
+    /// `postgres:17` for the whole cluster. Returns whether a registry was queried, which can be slow.
     pub(super) async fn resolve_image(
         &self,
         state: &State,
         spec: &mut ServiceSpec,
-        wish: &ImageWish,
+        wish: &ImageOptions,
     ) -> Result<bool, Status> {
-        // Those of the image before say nothing of this one.
+        // The platforms of the previous image do not apply to this one.
         spec.task.platforms.clear();
         let container = &mut spec.task.container;
         let asked = &container.image;
@@ -121,14 +123,14 @@ impl Control {
             return Ok(false);
         }
         if wish.by == ResolvedBy::Nodes || container.pull == PullPolicy::Never {
-            // A node may hold it by a name of its own.
+            // A node may have the image under a local name.
             container.image = ImageRef {
                 name,
                 digest: named,
             };
             return Ok(false);
         }
-        // Whoever names a digest wants what its registry has there.
+        // An explicit digest is resolved by the registry only.
         let said = state.image(&name).filter(|_| named.is_none());
         let text = named.map_or_else(|| name.clone(), |digest| format!("{name}@{digest}"));
         let found = self.ask(&text, wish, said).await?;
@@ -140,14 +142,19 @@ impl Control {
         Ok(true)
     }
 
-    /// What an image's registry says, or what a worker `said` where there is none to hear.
+    /// Resolves an image at its registry. Falls back to `said`, a worker's report, if the registry is unreachable or
+    /// lacks the image.
     async fn ask(
         &self,
         image: &str,
-        wish: &ImageWish,
+        wish: &ImageOptions,
         said: Option<&Arc<Image>>,
     ) -> Result<ResolvedImage, Status> {
-        let patience = if said.is_some() { BRIEFLY } else { PATIENCE };
+        let patience = if said.is_some() {
+            SHORT_RESOLVE_TIMEOUT
+        } else {
+            RESOLVE_TIMEOUT
+        };
         let resolving = self.resolver.resolve(image, wish.auth.as_ref());
         let found = tokio::time::timeout(patience, resolving).await;
         let silence = || format!("no answer within {patience:?}");
@@ -155,7 +162,12 @@ impl Control {
         let known = match (&found, said) {
             (Err(Unresolved::Nowhere(reason)), Some(said)) => {
                 let node = said.named_by.map(tracing::field::display);
-                tracing::warn!(image, node.id = node, reason, "it is what this worker says");
+                tracing::warn!(
+                    image,
+                    node.id = node,
+                    reason,
+                    "cannot resolve the image at its registry; using the digest reported by a worker"
+                );
                 return Ok(ResolvedImage {
                     digest: said.digest,
                     platforms: Vec::new(),
@@ -166,13 +178,13 @@ impl Control {
         };
         found.map_err(|reason| {
             Status::failed_precondition(format!(
-                "image \"{image}\" {known}, and {reason}; an archive of it is loaded on a manager with: skep image \
-                 load; to leave the name to each node: --no-resolve-image"
+                "image \"{image}\" {known}, and {reason}; load an archive of it on a manager with: skep image \
+                 load, or let each node resolve the name with: --no-resolve-image"
             ))
         })
     }
 
-    /// Forgets what a name means in the cluster; says whether it was known.
+    /// Removes an image name from the cluster. Returns whether it was known.
     pub(super) async fn forget_img(&self, request: RequestId, name: &str) -> Result<bool, Status> {
         let state = self.read().await?;
         let name = familiar(name);
@@ -181,7 +193,7 @@ impl Control {
         };
         if name == skep_proto::image::BUILT_IN {
             return Err(Status::failed_precondition(format!(
-                "{name} is built into every node and stays"
+                "{name} is built into every node and cannot be removed"
             )));
         }
         let answer = Answer::Image(image.digest);
@@ -191,7 +203,7 @@ impl Control {
     }
 }
 
-/// The familiar name with its tag, and the digest that was named.
+/// Splits a reference into the familiar name with its tag, and the digest if one was given.
 fn split(image: &ImageRef) -> Result<(String, Option<Digest>), Status> {
     let written = match image.name.split_once('@') {
         None => None,
@@ -202,5 +214,5 @@ fn split(image: &ImageRef) -> Result<(String, Option<Digest>), Status> {
     Ok((familiar(&image.name), image.digest.or(written)))
 }
 
-/// The way to registries that was given, or none.
+/// A shared handle to the image resolver.
 pub type SharedResolver = Arc<dyn ImageResolver>;

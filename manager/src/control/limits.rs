@@ -8,12 +8,12 @@ use skep_proto::validate;
 use skep_proto::wire::v1;
 use tonic::Status;
 
-use super::refuse;
+use super::errors;
 use crate::state::State;
 
 /// Checks one measure of a field.
 pub(crate) fn check(limit: Limit, field: &'static str, value: usize) -> Result<(), Status> {
-    limit.check(field, value).map_err(|it| refuse::invalid(&it))
+    limit.check(field, value).map_err(|it| errors::invalid(&it))
 }
 
 /// Checks a list of references or filters.
@@ -36,7 +36,7 @@ pub(super) fn images(spec: &ServiceSpec, job: Option<&v1::JobBefore>) -> Result<
     check(limits::NAME, "--name", spec.name.len())?;
     check(limits::IMAGE, "IMAGE", spec.task.container.image.name.len())?;
     let job = job.map(|job| validate::image("--before-update", &job.image));
-    job.unwrap_or(Ok(())).map_err(|it| refuse::invalid(&it))
+    job.unwrap_or(Ok(())).map_err(|it| errors::invalid(&it))
 }
 
 /// Checks that a service can hold one more task spec. Each stays until the last task that runs it has ended.

@@ -1,28 +1,28 @@
-//! The door for users: reads what was committed and proposes what they ask for. Decides nothing that `plan`
-//! decides, and never writes.
+//! The control API for users: reads committed state and proposes the requested changes. It leaves planning decisions to
+//! `plan` and never writes the state directly.
 //!
-//! All calls are answered by the leader (`forward`). A command carries a request id; a repeat gets the first
-//! answer. What would change nothing is answered at once, without an entry.
+//! The leader handles all calls (`forward`). A command carries a request id, and a repeat gets the first response. A
+//! command that changes nothing returns immediately, without a log entry.
 
-mod before;
-mod door;
 mod drain;
 mod drills;
-mod drills_door;
+mod drills_rpc;
+mod errors;
 mod event_filter;
 mod events;
 mod files;
-mod files_door;
+mod files_rpc;
 pub mod forward;
 mod images;
 pub(crate) mod limits;
 mod networks;
 mod nodes;
-mod refuse;
+mod pre_update;
 pub(crate) mod resolve;
 mod roles;
 mod rollout;
 mod root;
+mod rpc;
 mod service_list;
 mod services;
 mod settings;
@@ -40,39 +40,41 @@ use skep_proto::level::Feature;
 use tokio::sync::Mutex;
 use tonic::{Code, Status};
 
-use crate::leader::Live;
+use crate::leader::LiveState;
 use crate::plan::level;
 use crate::raft::Consensus;
-use crate::ring::Ring;
+use crate::raft_store::RaftStore;
 use crate::state::{Answer, Change, State};
 
+#[doc(hidden)]
+pub use crate::compat::in_control::*;
 pub use forward::Forward;
 pub use images::{ImageResolver, NoRegistry, ResolvedImage, SharedResolver, Unresolved};
-pub use settings::fit_to_begin;
+pub use settings::validate_init_spec;
 
-/// A change that meets another one is tried so often.
-const TRIES: usize = 10;
+/// Maximum number of attempts for a change that conflicts with another.
+const MAX_ATTEMPTS: usize = 10;
 
-/// Answers users.
+/// The control API service.
 #[derive(Clone)]
 pub struct Control {
-    ring: Ring,
+    ring: RaftStore,
     consensus: Consensus<State>,
-    live: Live,
+    live: LiveState,
     me: NodeId,
     resolver: SharedResolver,
-    /// One manager goes at a time: what is checked has to hold until it is out.
+    /// Serializes manager removals: the quorum check must hold until the manager has left.
     departures: Arc<Mutex<()>>,
-    /// One network is made at a time: two would find the same range and the same number free.
+    /// Serializes network creation: concurrent calls would pick the same free subnet and network number.
     networks: Arc<Mutex<()>>,
 }
 
 impl Control {
-    /// Answers from `ring`, on node `me`, and asks registries by `resolver`.
+    /// Creates the service on node `me`. It reads from `ring` and queries registries through `resolver`.
     pub fn new(
-        ring: Ring,
+        ring: RaftStore,
         consensus: Consensus<State>,
-        live: Live,
+        live: LiveState,
         me: NodeId,
         resolver: SharedResolver,
     ) -> Self {
@@ -87,15 +89,15 @@ impl Control {
         }
     }
 
-    /// All that was acknowledged before this call.
+    /// Linearizable read: includes every write acknowledged before this call.
     async fn read(&self) -> Result<State, Status> {
         self.ring
             .read()
             .await
-            .map_err(|error| refuse::not_read(&error))
+            .map_err(|error| errors::not_read(&error))
     }
 
-    /// What was committed, or, where the user said that old will do, what is known here.
+    /// Returns the committed state, or the local state if the user allowed a stale read.
     async fn read_as(&self, stale: bool) -> Result<State, Status> {
         if stale {
             Ok(self.ring.stale())
@@ -104,7 +106,7 @@ impl Control {
         }
     }
 
-    /// Commits all of `changes` or refuses; gives the log index.
+    /// Commits all of `changes` or none. Returns the log index.
     async fn commit(
         &self,
         request: RequestId,
@@ -115,31 +117,31 @@ impl Control {
             .ring
             .command(request, answer, changes)
             .await
-            .map_err(|error| refuse::not_committed(&error))?;
-        refuse::check(&outcome)?;
+            .map_err(|error| errors::not_committed(&error))?;
+        errors::check(&outcome)?;
         Ok(outcome.index)
     }
 
-    /// Refuses what not all managers know yet.
+    /// Rejects a feature that not all managers support yet.
     fn known(&self, state: &State, feature: Feature) -> Result<(), Status> {
-        level::reached(state, feature).map_err(|below| refuse::below(&below))
+        level::reached(state, feature).map_err(|below| errors::below(&below))
     }
 
     fn cluster(&self, state: &State) -> Result<Arc<skep_proto::cluster::Cluster>, Status> {
         state
             .cluster()
             .cloned()
-            .ok_or_else(|| Status::unavailable("the cluster is being made; repeat"))
+            .ok_or_else(|| Status::unavailable("the cluster is still being initialized; try again"))
     }
 }
 
-/// Tries a command again that met another change, which is none of its user's: he named no version, and the plan
-/// touches services and nodes at any time.
-async fn again<T, F>(attempt: impl Fn() -> F) -> Result<T, Status>
+/// Retries a command that conflicted with another change. The user gave no version, and the planner may modify services
+/// and nodes at any time, so the conflict is not the user's concern.
+async fn retry_on_conflict<T, F>(attempt: impl Fn() -> F) -> Result<T, Status>
 where
     F: Future<Output = Result<T, Status>>,
 {
-    for _ in 1..TRIES {
+    for _ in 1..MAX_ATTEMPTS {
         match attempt().await {
             Err(status) if status.code() == Code::Aborted => {}
             ended => return ended,
@@ -154,12 +156,12 @@ mod tests {
 
     use tonic::{Code, Status};
 
-    use super::{TRIES, again};
+    use super::{MAX_ATTEMPTS, retry_on_conflict};
 
     /// How often a command was tried that meets another change so many times, and whether it got through.
     async fn tried(meets: usize) -> (usize, Result<usize, Code>) {
         let tries = Cell::new(0);
-        let ended = again(|| async {
+        let ended = retry_on_conflict(|| async {
             tries.set(tries.get() + 1);
             if tries.get() > meets {
                 return Ok(meets);
@@ -173,10 +175,16 @@ mod tests {
     #[tokio::test]
     async fn what_meets_another_change_is_tried_again_so_often_and_no_more() {
         assert_eq!(tried(0).await, (1, Ok(0)));
-        assert_eq!(tried(TRIES - 1).await, (TRIES, Ok(TRIES - 1)));
-        assert_eq!(tried(TRIES).await, (TRIES, Err(Code::Aborted)));
+        assert_eq!(
+            tried(MAX_ATTEMPTS - 1).await,
+            (MAX_ATTEMPTS, Ok(MAX_ATTEMPTS - 1))
+        );
+        assert_eq!(
+            tried(MAX_ATTEMPTS).await,
+            (MAX_ATTEMPTS, Err(Code::Aborted))
+        );
         let tries = Cell::new(0);
-        let refused: Result<(), Status> = again(|| async {
+        let refused: Result<(), Status> = retry_on_conflict(|| async {
             tries.set(tries.get() + 1);
             Err(Status::not_found("there is none"))
         })

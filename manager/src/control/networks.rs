@@ -1,4 +1,4 @@
-//! Commands about networks and images.
+//! Commands for networks and images.
 
 use std::sync::Arc;
 
@@ -8,20 +8,20 @@ use skep_proto::network::NetworkSpec;
 use skep_proto::validate;
 use tonic::Status;
 
-use super::{Control, again, refuse, resolve};
+use super::{Control, errors, resolve, retry_on_conflict};
 use crate::plan;
-use crate::ring::wall_time;
+use crate::raft_store::wall_time;
 use crate::state::{Answer, Change, State};
 
 impl Control {
-    /// Makes a network. A repeat of the request gets the same id.
+    /// Creates a network. A repeated request returns the same id.
     pub(super) async fn create_net(
         &self,
         request: RequestId,
         spec: NetworkSpec,
     ) -> Result<NetworkId, Status> {
-        // The plan makes one too: that of published ports, right after the cluster has begun.
-        again(|| self.make_net(request, &spec)).await
+        // Can conflict with the planner, which creates the ingress network right after cluster initialization.
+        retry_on_conflict(|| self.make_net(request, &spec)).await
     }
 
     async fn make_net(&self, request: RequestId, spec: &NetworkSpec) -> Result<NetworkId, Status> {
@@ -30,15 +30,15 @@ impl Control {
         if let Some(id) = answered(&state, request)? {
             return Ok(id);
         }
-        validate::network(spec).map_err(|error| refuse::invalid(&error))?;
+        validate::network(spec).map_err(|error| errors::invalid(&error))?;
         if spec.ingress {
             return Err(Status::failed_precondition(
-                "a cluster has one ingress network already",
+                "a cluster can have only one ingress network, and it already exists",
             ));
         }
         if state.network_named(&spec.name).is_some() {
             return Err(Status::already_exists(format!(
-                "a network called \"{}\" exists already; choose another name",
+                "a network named \"{}\" exists already; choose another name",
                 spec.name
             )));
         }
@@ -51,8 +51,9 @@ impl Control {
             vec![Change::PutNetwork(Arc::new(network))],
         )
         .await?;
-        answered(&self.ring.stale(), request)?
-            .ok_or_else(|| Status::unavailable("the answer is not known here yet; repeat"))
+        answered(&self.ring.stale(), request)?.ok_or_else(|| {
+            Status::unavailable("the result is not known on this manager yet; try again")
+        })
     }
 
     /// Removes a network that nothing uses.
@@ -80,9 +81,9 @@ impl Control {
         Ok(network.id)
     }
 
-    /// Makes an image known by name in the whole cluster.
+    /// Registers an image name for the whole cluster.
     pub(super) async fn put_img(&self, request: RequestId, image: Image) -> Result<(), Status> {
-        validate::image("IMAGE", &image.name).map_err(|error| refuse::invalid(&error))?;
+        validate::image("IMAGE", &image.name).map_err(|error| errors::invalid(&error))?;
         let image = Image {
             named_by: None,
             ..image

@@ -1,4 +1,4 @@
-//! Commands about nodes, managers and join tokens.
+//! Commands for nodes, managers and join tokens.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use skep_proto::node::{ManagerStatus, Node, NodeSpec, NodeState, Role};
 use skep_proto::validate;
 use tonic::Status;
 
-use super::{Control, refuse, resolve};
+use super::{Control, errors, resolve};
 use crate::plan::level;
 use crate::raft::Voting;
 use crate::state::{Answer, Change, State};
@@ -32,14 +32,14 @@ impl Control {
             return Ok(old.id);
         }
         validate::labels("--label-add", &spec.labels, Some(&old.spec.labels))
-            .map_err(|error| refuse::invalid(&error))?;
+            .map_err(|error| errors::invalid(&error))?;
         if (old.spec.role, spec.role) == (Role::Manager, Role::Worker) {
             return self.demote(request, old.id, version, spec).await;
         }
         if old.spec.role != spec.role && old.status.state == NodeState::Down {
             return Err(Status::failed_precondition(format!(
-                "node {0} is down, and a manager that does not answer is no help to the others; start its daemon and \
-                 wait until skep node ls shows it as Ready, then repeat: skep node promote {0}",
+                "cannot promote node {0}: it is down, and a manager that does not answer cannot vote; start its \
+                 daemon, wait until skep node ls shows it as Ready, then retry: skep node promote {0}",
                 old.description.hostname
             )));
         }
@@ -62,7 +62,7 @@ impl Control {
         Ok(old.id)
     }
 
-    /// Removes a node that is down, or any but the last manager if `force`. It is refused from then on.
+    /// Removes a worker that is down, or with `force` any worker. The node's connections are rejected afterwards.
     pub(super) async fn remove_nod(
         &self,
         request: RequestId,
@@ -77,18 +77,18 @@ impl Control {
         let name = &node.description.hostname;
         if node.spec.role == Role::Worker && node.manager.is_some() {
             return Err(Status::unavailable(format!(
-                "node {name} was a manager, and the others have not agreed yet to go on without it; repeat"
+                "node {name} was a manager and has not been removed from the Raft group yet; try again"
             )));
         }
         if node.spec.role == Role::Manager {
             return Err(Status::failed_precondition(format!(
-                "node {name} is a manager; make it a worker first (skep node demote {name}), or let it leave (skep \
-                 swarm leave on that machine)"
+                "node {name} is a manager; demote it first (skep node demote {name}), or run skep swarm leave on \
+                 that node"
             )));
         }
         if node.status.state == NodeState::Up && !force {
             return Err(Status::failed_precondition(format!(
-                "node {name} is up; let it leave first (skep swarm leave on that machine), or use --force"
+                "node {name} is up; run skep swarm leave on that node first, or use --force"
             )));
         }
         let change = Change::DeleteNode {
@@ -112,7 +112,7 @@ impl Control {
         manager.is_some_and(|manager| votes(manager) && answers(manager))
     }
 
-    /// The cluster with the secrets of `rotate` made anew.
+    /// Regenerates the join secrets of the roles in `rotate` and returns the cluster.
     pub(super) async fn tokens(
         &self,
         request: RequestId,

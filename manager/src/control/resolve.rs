@@ -1,14 +1,14 @@
-//! Finds what a user refers to: an id, a name, or the beginning of an id that only one object has.
+//! Resolves a user's reference to an object: an id, a name, or a unique id prefix.
 
 use std::fmt::Display;
 use std::sync::Arc;
 
 use skep_proto::file::{File, FileKind};
 use skep_proto::limits::REFERENCE;
-use skep_proto::near::near;
-use skep_proto::network::{Network, not_offered};
+use skep_proto::network::{Network, unsupported_reason};
 use skep_proto::node::Node;
 use skep_proto::service::Service;
+use skep_proto::suggest::similar_names;
 use skep_proto::task::{Task, TaskState};
 use skep_proto::token::StoredToken;
 use tonic::{Code, Status};
@@ -16,10 +16,10 @@ use tonic::{Code, Status};
 use super::limits;
 use crate::state::State;
 
-/// The service that `reference` means; one that is being removed is not found.
+/// Resolves `reference` to a service, ignoring services that are being removed.
 ///
 /// # Errors
-/// When there is none, or more than one.
+/// Fails if no service matches, or more than one.
 pub fn service(state: &State, reference: &str) -> Result<Arc<Service>, Status> {
     if let Some(named) = state.service_named(reference) {
         return Ok(named.clone());
@@ -34,15 +34,15 @@ pub fn service(state: &State, reference: &str) -> Result<Arc<Service>, Status> {
     )
 }
 
-/// The network that `reference` means.
+/// Resolves `reference` to a network.
 ///
 /// # Errors
-/// When there is none, with the reason where none can be made, or more than one.
+/// Fails if no network matches, or more than one. Gives the reason if the name is that of an unsupported network.
 pub fn network(state: &State, reference: &str) -> Result<Arc<Network>, Status> {
     if let Some(named) = state.network_named(reference) {
         return Ok(named.clone());
     }
-    if let Some(reason) = not_offered(reference) {
+    if let Some(reason) = unsupported_reason(reference) {
         let refusal = format!("there is no network \"{reference}\": {reason}");
         return Err(Status::not_found(refusal));
     }
@@ -55,10 +55,10 @@ pub fn network(state: &State, reference: &str) -> Result<Arc<Network>, Status> {
     )
 }
 
-/// The secret or config that `reference` means.
+/// Resolves `reference` to a secret or config.
 ///
 /// # Errors
-/// When there is none, with the names that are near, or more than one.
+/// Fails if none matches, suggesting similar names, or if more than one does.
 pub fn file(state: &State, kind: FileKind, reference: &str) -> Result<Arc<File>, Status> {
     if let Some(named) = state.file_named(kind, reference) {
         return Ok(named.clone());
@@ -66,22 +66,22 @@ pub fn file(state: &State, kind: FileKind, reference: &str) -> Result<Arc<File>,
     let all = || state.files().filter(|file| file.id.kind() == kind);
     let (word, list) = (kind.to_string(), format!("skep {kind} ls"));
     one(&word, reference, all(), |file| file.id, &list).map_err(|status| {
-        let close = near(reference, all().map(|file| file.spec.name.as_str()));
+        let close = similar_names(reference, all().map(|file| file.spec.name.as_str()));
         if status.code() != Code::NotFound || close.is_empty() {
             return status;
         }
         let close: Vec<String> = close.iter().map(|name| format!("\"{name}\"")).collect();
         Status::not_found(format!(
-            "there is no {kind} \"{reference}\"; near it is {}; see what there is with: {list}",
+            "there is no {kind} \"{reference}\"; similar names: {}; list them all with: {list}",
             close.join(", ")
         ))
     })
 }
 
-/// The node that `reference` means; host names are not unique.
+/// Resolves `reference` to a node. Hostnames are not unique.
 ///
 /// # Errors
-/// When there is none, or more than one.
+/// Fails if no node matches, or more than one.
 pub fn node(state: &State, reference: &str) -> Result<Arc<Node>, Status> {
     let mut named = state
         .nodes()
@@ -89,7 +89,7 @@ pub fn node(state: &State, reference: &str) -> Result<Arc<Node>, Status> {
     match (named.next(), named.next()) {
         (Some(only), None) => Ok(only.clone()),
         (Some(_), Some(_)) => Err(Status::failed_precondition(format!(
-            "several nodes are called \"{reference}\"; name one by its id: skep node ls"
+            "several nodes are named \"{reference}\"; use a node id from: skep node ls"
         ))),
         (None, _) => one(
             "node",
@@ -101,10 +101,10 @@ pub fn node(state: &State, reference: &str) -> Result<Arc<Node>, Status> {
     }
 }
 
-/// The task that `reference` means; a name such as `web.1` means the present one in its place.
+/// Resolves `reference` to a task. A name such as `web.1` selects the current task of that slot.
 ///
 /// # Errors
-/// When there is none, or more than one.
+/// Fails if no task matches, or more than one.
 pub fn task(state: &State, reference: &str) -> Result<Arc<Task>, Status> {
     if let Some(present) = present(state, reference) {
         return Ok(present);
@@ -118,8 +118,8 @@ pub fn task(state: &State, reference: &str) -> Result<Arc<Task>, Status> {
     )
 }
 
-/// The task in the place that `SERVICE.SLOT` names. While one replaces the other it is the one that runs; where none is to
-/// run any more, the last one.
+/// Returns the current task of the slot `SERVICE.SLOT`: during a replacement the running task, and the newest task if
+/// none is desired to run.
 fn present(state: &State, name: &str) -> Option<Arc<Task>> {
     let (service, slot) = name.rsplit_once('.')?;
     let service = state.service_named(service)?;
@@ -133,10 +133,10 @@ fn present(state: &State, name: &str) -> Option<Arc<Task>> {
     here.max_by_key(rank).cloned()
 }
 
-/// The token that `reference` means.
+/// Resolves `reference` to a token.
 ///
 /// # Errors
-/// When there is none, or more than one.
+/// Fails if no token matches, or more than one.
 pub fn token(state: &State, reference: &str) -> Result<Arc<StoredToken>, Status> {
     if let Some(named) = state.token_named(reference) {
         return Ok(named.clone());
@@ -164,10 +164,10 @@ fn one<'a, T: 'a, I: Display>(
     match (found.next(), found.next()) {
         (Some(only), None) => Ok(only.clone()),
         (None, _) => Err(Status::not_found(format!(
-            "there is no {kind} \"{reference}\"; see what there is with: {list}"
+            "there is no {kind} \"{reference}\"; list the existing ones with: {list}"
         ))),
         (Some(_), Some(_)) => Err(Status::failed_precondition(format!(
-            "more than one {kind} has an id that begins with \"{reference}\"; give more of it"
+            "more than one {kind} has an id that begins with \"{reference}\"; use a longer prefix"
         ))),
     }
 }

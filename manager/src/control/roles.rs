@@ -1,8 +1,8 @@
-//! Managers that become workers or leave the cluster.
+//! Demotion and removal of managers.
 //!
-//! What would cost the cluster its quorum is refused before anything is written. A leader that is to go hands over
-//! first: who leads then sees its departure through. That a node has become a worker stands in State at once; the
-//! leader's keeper of members takes it out of the Raft group, and the next leader goes on where this one died.
+//! A change that would lose the quorum is rejected before anything is written. A departing leader first transfers
+//! leadership, and the new leader completes the removal. A demotion is recorded in `State` immediately; the leader's
+//! membership loop then removes the node from the Raft group, and the next leader continues if this one fails.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -17,24 +17,25 @@ use super::{Control, resolve};
 use crate::raft::{MembershipError, Voting};
 use crate::state::{Answer, Change, State};
 
-/// The other managers agree within this to go on without one.
-const DEPARTURE: Duration = Duration::from_secs(15);
-/// From one look to the next.
-const LOOK: Duration = Duration::from_millis(20);
+/// Timeout for the Raft membership change that removes a manager.
+const DEPARTURE_TIMEOUT: Duration = Duration::from_secs(15);
+/// Interval between membership checks.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// How a manager goes.
+/// How a manager leaves the Raft group.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Departure {
     /// It becomes a worker.
     Demoted,
     /// It leaves the cluster.
     Left,
-    /// It leaves although too few may remain.
+    /// It leaves even if the quorum may be lost.
     LeftByForce,
 }
 
 impl Control {
-    /// Makes a manager a worker. It is refused as a manager from then on, and out of the Raft group when this returns.
+    /// Demotes a manager to a worker. It is rejected as a manager from then on, and has left the Raft group when this
+    /// returns.
     pub(super) async fn demote(
         &self,
         request: RequestId,
@@ -57,7 +58,8 @@ impl Control {
             .await
     }
 
-    /// For a repeat of a node's change: the leader that was asked first may have died before a demoted one was out.
+    /// Waits for a demoted node to leave the Raft group on a repeated request: the first leader may have failed before
+    /// that.
     pub(super) async fn until_worker(&self, state: &State, id: NodeId) -> Result<NodeId, Status> {
         let goes = state.node(id).filter(|node| !node.manages());
         self.until_out(|raft| goes.is_some_and(|it| has_number(it, raft)))
@@ -65,7 +67,7 @@ impl Control {
         Ok(id)
     }
 
-    /// Takes a manager out of the Raft group and out of the cluster.
+    /// Removes a manager from the Raft group and from the cluster.
     pub(super) async fn remove_mgr(
         &self,
         request: RequestId,
@@ -75,7 +77,8 @@ impl Control {
         let _alone = self.departures.lock().await;
         let state = self.read().await?;
         if let Some(id) = answered(&state, request)? {
-            // The leader that was asked first may have died before the group went on without it. Its number is gone with it.
+            // The first leader may have failed before the membership change. The node's Raft id was deleted with the
+            // node.
             let goes = |raft| !self.ring.stale().managers().any(|it| has_number(it, raft));
             return self.until_out(goes).await.map(|()| id);
         }
@@ -110,10 +113,10 @@ impl Control {
             self.may_go(state, node, departure).await?;
         }
         if node.manager.is_some() && node.id == self.me {
-            // Who leads next takes this one out: a leader cannot see its own departure through.
+            // A leader cannot complete its own removal, so the next leader does it.
             let handed = self.consensus.transfer_leader(None).await;
             handed.map_err(|error| Status::unavailable(error.to_string()))?;
-            return Err(Status::unavailable("leadership was handed over; repeat"));
+            return Err(Status::unavailable("leadership was transferred; try again"));
         }
         self.commit(request, Answer::Node(node.id), vec![change])
             .await?;
@@ -121,7 +124,7 @@ impl Control {
         Ok(node.id)
     }
 
-    /// Refuses a manager's departure that would leave the cluster without a majority.
+    /// Rejects a manager's removal if the cluster would lose its quorum.
     async fn may_go(&self, state: &State, node: &Node, departure: Departure) -> Result<(), Status> {
         let name = &node.description.hostname;
         let others = state.managers().filter(|other| other.id != node.id);
@@ -133,12 +136,12 @@ impl Control {
         if !voters.any(|(it, _)| stays(it.id)) {
             return Err(Status::failed_precondition(match departure {
                 Departure::Demoted => format!(
-                    "node {name} is the last manager that votes; make another node a manager first (skep node promote \
-                     NODE), and wait until skep node ls shows it as Reachable"
+                    "node {name} is the last manager that votes; first promote another node to a manager (skep \
+                     node promote NODE) and wait until skep node ls shows it as Reachable"
                 ),
                 Departure::Left | Departure::LeftByForce => {
-                    "this is the last manager: with it the cluster and all it knows are gone; if that is meant, \
-                     use: skep swarm leave --force"
+                    "this is the last manager: leaving deletes the cluster and all of its state; to do that, use: \
+                     skep swarm leave --force"
                         .to_owned()
                 }
             }));
@@ -157,7 +160,7 @@ impl Control {
         })
     }
 
-    /// Waits until those that go have no vote any more: only then may they stop.
+    /// Waits until the departing managers have left the Raft group; only then may they stop.
     async fn until_out(&self, goes: impl Fn(RaftId) -> bool) -> Result<(), Status> {
         let begin = Instant::now();
         while self
@@ -166,13 +169,14 @@ impl Control {
             .iter()
             .any(|(it, _)| goes(RaftId(it.id)))
         {
-            if begin.elapsed() > DEPARTURE {
+            if begin.elapsed() > DEPARTURE_TIMEOUT {
                 return Err(Status::deadline_exceeded(
-                    "the node is no manager any more, but the managers have not agreed yet to go on without it; wait \
-                     until skep node ls shows the others; where the node is to leave, use then: skep swarm leave --force",
+                    "the node is no longer a manager, but has not been removed from the Raft group yet; wait until \
+                     skep node ls shows the other managers; then, if the node should leave, use: skep swarm leave \
+                     --force",
                 ));
             }
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         Ok(())
     }

@@ -1,7 +1,7 @@
-//! Commands that change what a service is to be: update, rollback, pause and resume of an update.
+//! Commands that change a service's spec or its update: update, rollback, pause and resume.
 //!
-//! What a spec was made from is named by its revision: one that was made from an older revision is refused,
-//! never merged. The plan touches a service while it replaces tasks; that is no conflict and is tried again.
+//! A request names the revision that its spec is based on. A spec based on an older revision is rejected, never merged.
+//! The planner also modifies a service while it replaces tasks; that is not a conflict, and the command is retried.
 
 use std::sync::Arc;
 
@@ -14,92 +14,92 @@ use skep_proto::spec::{FailureAction, Mode, ServiceSpec};
 use skep_proto::wire::v1;
 use tonic::{Code, Status};
 
-use super::before::{self, JobWish, Made};
-use super::images::{ImageWish, KeptLogin};
-use super::services::{answered, fitting};
-use super::{Control, TRIES, files, resolve, warnings};
+use super::images::{ImageOptions, StoredLogin};
+use super::pre_update::{self, PreUpdateJob, ServiceWrite};
+use super::services::{answered, validate_spec};
+use super::{Control, MAX_ATTEMPTS, files, resolve, warnings};
 use crate::plan::level::reached;
 use crate::plan::{
-    Author, CanaryError, aborted, comes_first, forgiven, nowhere, paused, promoted, resumed,
-    revised, rolled_back,
+    Author, CanaryError, aborted, no_suitable_node, paused, promoted, resumed, revised,
+    rolled_back, stop_failed_tasks, with_canary,
 };
-use crate::raft::{ENTRY_MOST, Replicated};
+use crate::raft::{MAX_ENTRY_LEN, Replicated};
 use crate::state::{Answer, Change, Entry, State};
 
-/// What all these commands name.
-pub(super) struct Asked {
+/// The parameters common to these commands.
+pub(super) struct ChangeRequest {
     pub(super) request: RequestId,
-    /// Of the service.
+    /// The name or id of the service.
     pub(super) reference: String,
-    /// The revision that was read; `None` takes any.
+    /// The revision that the client read; `None` accepts any.
     pub(super) revision: Option<u64>,
     pub(super) author: Author,
-    pub(super) run: Run,
+    pub(super) run: RunMode,
 }
 
-/// Whether something is to happen.
+/// Whether a command is applied or is a dry run.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Run {
-    /// It is to happen.
+pub(super) enum RunMode {
+    /// Apply the change.
     Change,
-    /// Say what would happen.
+    /// Dry run: report what would change.
     Try,
 }
 
-/// What becomes of the update of a service.
+/// An action on the update of a service.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Turn {
-    /// It stops where it is.
+pub(super) enum UpdateAction {
+    /// Pause the update.
     Pause,
-    /// It goes on.
+    /// Resume the update.
     Resume,
-    /// Its canary goes on with the rest.
+    /// Promote the canary to the remaining slots.
     Promote,
-    /// Its canary is undone.
+    /// Roll back the canary.
     Abort,
 }
 
-/// How a new spec gets to the tasks, besides what it says itself.
-pub(super) struct Gently {
-    /// So many slots come first.
+/// Rollout options that are not part of the spec.
+pub(super) struct RolloutOptions {
+    /// Number of canary slots, which are updated first.
     canary: Option<u32>,
-    /// Ends well before any does.
-    job: Option<JobWish>,
-    /// Tasks get what is in secrets and configs now.
+    /// A job that must succeed before any slot is updated.
+    job: Option<PreUpdateJob>,
+    /// Pin secrets and configs to their newest revisions.
     newest_files: bool,
 }
 
-impl Gently {
+impl RolloutOptions {
     pub(super) fn of(canary: Option<u32>, job: Option<v1::JobBefore>, newest_files: bool) -> Self {
         Self {
             canary,
-            job: job.map(JobWish::from),
+            job: job.map(PreUpdateJob::from),
             newest_files,
         }
     }
 }
 
-/// Whether a command makes a revision.
+/// Whether a command creates a revision.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Makes {
+enum CommandEffect {
     Revision,
-    /// It says how an update goes on.
+    /// The command only controls an update in progress.
     Nothing,
 }
 
-/// What came of a command.
-pub(super) struct Changed {
-    /// As it is now, or would be.
+/// The result of a command.
+pub(super) struct ChangeOutcome {
+    /// The service as it is now, or as it would be for a dry run.
     pub(super) service: Arc<Service>,
-    /// The revision that the command made. The service may have another one by now.
+    /// The revision that the command created. The service may have a newer one by now.
     pub(super) revision: u64,
-    /// The service was as asked for.
+    /// The service already matched the request.
     pub(super) unchanged: bool,
     /// What the user should know about it.
     pub(super) warnings: Vec<String>,
 }
 
-impl Changed {
+impl ChangeOutcome {
     fn of(service: Arc<Service>, revision: u64) -> Self {
         Self {
             service,
@@ -111,65 +111,70 @@ impl Changed {
 }
 
 impl Control {
-    /// Gives a service another spec. An image that was named anew is resolved anew.
+    /// Updates the spec of a service. Resolves the image again if its reference changed.
     pub(super) async fn update(
         &self,
-        asked: Asked,
+        asked: ChangeRequest,
         mut spec: ServiceSpec,
-        image: ImageWish,
-        mut how: Gently,
-    ) -> Result<Changed, Status> {
+        image: ImageOptions,
+        mut how: RolloutOptions,
+    ) -> Result<ChangeOutcome, Status> {
         let read = self
             .resolve_changed(&asked, &mut spec, &image, &mut how)
             .await?;
-        self.change(asked, Makes::Revision, read, |state, old, author| {
-            if spec.name != old.spec.name {
-                return Err(Status::invalid_argument(format!(
-                    "service \"{}\" cannot be renamed; create \"{}\" and remove the old one",
-                    old.spec.name, spec.name
-                )));
-            }
-            same_kind(old, &spec)?;
-            let mut spec = spec.clone();
-            files::pin(state, &mut spec, Some(&old.spec))?;
-            if how.newest_files {
-                files::take_newest(state, &mut spec, None);
-            }
-            fitting(state, &spec, Some(&old.spec))?;
-            keeps_a_node(state, old, &spec)?;
-            let logins = logins(old, &spec, &image)?;
-            let mut new = match (spec == *old.spec, how.canary) {
-                (true, _) => old.clone(),
-                (false, None) => revised(state, old, spec, author.clone()),
-                (false, Some(first)) => {
-                    self.known(state, Feature::Canaries)?;
-                    let new = revised(state, old, spec, author.clone());
-                    comes_first(state, old, new, first).map_err(no_canary)?
+        self.change(
+            asked,
+            CommandEffect::Revision,
+            read,
+            |state, old, author| {
+                if spec.name != old.spec.name {
+                    return Err(Status::invalid_argument(format!(
+                        "service \"{}\" cannot be renamed; create \"{}\" and remove the old one",
+                        old.spec.name, spec.name
+                    )));
                 }
-            };
-            new.logins = logins;
-            let kept = new.history.iter().map(|revision| &*revision.spec);
-            let kept = kept.chain([&*new.spec]);
-            let images = kept.map(|spec| &*spec.task.container.image.name);
-            new.logins.keep_for(images);
-            let made = match &how.job {
-                Some(job) => before::first(state, old, new, job.clone(), author)?,
-                None => new.into(),
-            };
-            // One that waits for another command of the same job is itself as it was.
-            let differs = made.job.is_some() || made.service != *old;
-            Ok(differs.then_some(made))
-        })
+                same_kind(old, &spec)?;
+                let mut spec = spec.clone();
+                files::pin(state, &mut spec, Some(&old.spec))?;
+                if how.newest_files {
+                    files::take_newest(state, &mut spec, None);
+                }
+                validate_spec(state, &spec, Some(&old.spec))?;
+                keeps_a_node(state, old, &spec)?;
+                let logins = logins(old, &spec, &image)?;
+                let mut new = match (spec == *old.spec, how.canary) {
+                    (true, _) => old.clone(),
+                    (false, None) => revised(state, old, spec, author.clone()),
+                    (false, Some(first)) => {
+                        self.known(state, Feature::Canaries)?;
+                        let new = revised(state, old, spec, author.clone());
+                        with_canary(state, old, new, first).map_err(no_canary)?
+                    }
+                };
+                new.logins = logins;
+                let kept = new.history.iter().map(|revision| &*revision.spec);
+                let kept = kept.chain([&*new.spec]);
+                let images = kept.map(|spec| &*spec.task.container.image.name);
+                new.logins.keep_for(images);
+                let made = match &how.job {
+                    Some(job) => pre_update::first(state, old, new, job.clone(), author)?,
+                    None => new.into(),
+                };
+                // If only the job's command changed, the waiting service itself is unchanged.
+                let differs = made.job.is_some() || made.service != *old;
+                Ok(differs.then_some(made))
+            },
+        )
         .await
     }
 
-    /// Gives what it read, unless a registry was asked: that takes its time.
+    /// Resolves the changed images. Returns the state that it read, unless a registry was queried, which can be slow.
     async fn resolve_changed(
         &self,
-        asked: &Asked,
+        asked: &ChangeRequest,
         spec: &mut ServiceSpec,
-        image: &ImageWish,
-        how: &mut Gently,
+        image: &ImageOptions,
+        how: &mut RolloutOptions,
     ) -> Result<Option<State>, Status> {
         let state = self.read().await?;
         if answered(&state, asked.request)?.is_some() {
@@ -177,7 +182,7 @@ impl Control {
         }
         let old = resolve::service(&state, &asked.reference)?;
         let logins = logins(&old, spec, image)?;
-        let wish = |name: &str| ImageWish {
+        let wish = |name: &str| ImageOptions {
             auth: logins.of(name).map(|auth| auth.as_ref().clone()),
             ..*image
         };
@@ -189,69 +194,83 @@ impl Control {
             return Ok(how.job.is_none().then_some(state));
         }
         let wish = wish(&spec.task.container.image.name);
-        // Clients that keep no digests name the image that is there anew with each change.
+        // Clients that drop digests send the current image as a new reference with every update.
         let registry = self.resolve_image(&state, spec, &wish).await?;
         Ok((how.job.is_none() && !registry).then_some(state))
     }
 
     /// Gives a service the spec of an earlier revision, by default the last one that ran.
-    pub(super) async fn roll_back(&self, asked: Asked, to: Option<u64>) -> Result<Changed, Status> {
-        self.change(asked, Makes::Revision, None, |state, old, author| {
-            let new = rolled_back(state, old, to, author)
-                .map_err(|error| Status::failed_precondition(error.to_string()))?;
-            files::there(state, &new.spec)?;
-            Ok((new.spec != old.spec).then(|| new.into()))
-        })
+    pub(super) async fn roll_back(
+        &self,
+        asked: ChangeRequest,
+        to: Option<u64>,
+    ) -> Result<ChangeOutcome, Status> {
+        self.change(
+            asked,
+            CommandEffect::Revision,
+            None,
+            |state, old, author| {
+                let new = rolled_back(state, old, to, author)
+                    .map_err(|error| Status::failed_precondition(error.to_string()))?;
+                files::check_exist(state, &new.spec)?;
+                Ok((new.spec != old.spec).then(|| new.into()))
+            },
+        )
         .await
     }
 
-    /// Pauses or resumes the update of a service, or says how its canary goes on.
-    pub(super) async fn turn(&self, asked: Asked, turn: Turn) -> Result<Changed, Status> {
+    /// Pauses or resumes the update of a service, or promotes or aborts its canary.
+    pub(super) async fn turn(
+        &self,
+        asked: ChangeRequest,
+        turn: UpdateAction,
+    ) -> Result<ChangeOutcome, Status> {
         let makes = match turn {
-            Turn::Abort => Makes::Revision,
-            Turn::Pause | Turn::Resume | Turn::Promote => Makes::Nothing,
+            UpdateAction::Abort => CommandEffect::Revision,
+            UpdateAction::Pause | UpdateAction::Resume | UpdateAction::Promote => {
+                CommandEffect::Nothing
+            }
         };
         self.change(asked, makes, None, |state, old, author| {
             let (new, said) = match turn {
-                Turn::Pause => (paused(old, said("paused", &author)), "going on"),
-                Turn::Resume => (resumed(old, said("resumed", &author)), "paused"),
-                Turn::Promote => {
+                UpdateAction::Pause => (paused(old, said("paused", &author)), "in progress"),
+                UpdateAction::Resume => (resumed(old, said("resumed", &author)), "paused"),
+                UpdateAction::Promote => {
                     let new = promoted(old, said("promoted", &author)).map_err(no_canary)?;
                     return Ok(Some(new.into()));
                 }
-                Turn::Abort => {
+                UpdateAction::Abort => {
                     let new = aborted(state, old, author).map_err(no_canary)?;
                     if let Some(new) = &new {
-                        files::there(state, &new.spec)?;
+                        files::check_exist(state, &new.spec)?;
                     }
-                    return Ok(new.map(Made::from));
+                    return Ok(new.map(ServiceWrite::from));
                 }
             };
             let there = old.unfinished().is_some();
             if new.is_none() && !there {
                 return Err(Status::failed_precondition(format!(
-                    "service \"{0}\" has no update that is {said}; see what it does with: skep rollout \
-                     status {0}",
+                    "service \"{0}\" has no update that is {said}; check its status with: skep rollout status {0}",
                     old.spec.name
                 )));
             }
             Ok(new.map(|new| match turn {
-                Turn::Resume => before::again(state, old, new, author),
+                UpdateAction::Resume => pre_update::again(state, old, new, author),
                 _ => new.into(),
             }))
         })
         .await
     }
 
-    /// Tries first with what the same command has `read` already.
+    /// Applies a change, retrying on conflict. The first attempt reuses the state in `read`.
     async fn change(
         &self,
-        asked: Asked,
-        makes: Makes,
+        asked: ChangeRequest,
+        makes: CommandEffect,
         mut read: Option<State>,
-        make: impl Fn(&State, &Service, Author) -> Result<Option<Made>, Status>,
-    ) -> Result<Changed, Status> {
-        for _ in 0..TRIES {
+        make: impl Fn(&State, &Service, Author) -> Result<Option<ServiceWrite>, Status>,
+    ) -> Result<ChangeOutcome, Status> {
+        for _ in 0..MAX_ATTEMPTS {
             let state = match read.take() {
                 Some(state) => state,
                 None => self.read().await?,
@@ -263,36 +282,37 @@ impl Control {
                 None => None,
             };
             if let Some(service) = found {
-                // What came of it meanwhile, a rollback for instance, is another revision.
-                let made = asked.revision.filter(|_| makes == Makes::Revision);
+                // The service may have a later revision by now, for example from a rollback.
+                let made = asked.revision.filter(|_| makes == CommandEffect::Revision);
                 let made = made.map(|from| from.saturating_add(1).min(service.revision));
                 let revision = made.unwrap_or_else(|| service.asked_for_last());
-                return Ok(Changed::of(service, revision));
+                return Ok(ChangeOutcome::of(service, revision));
             }
             let old = resolve::service(&state, &asked.reference)?;
             check_revision(&old, asked.revision)?;
             let Some(made) = make(&state, &old, asked.author.clone())? else {
                 let revision = old.revision;
                 let unchanged = true;
-                return Ok(Changed {
+                return Ok(ChangeOutcome {
                     unchanged,
-                    ..Changed::of(old, revision)
+                    ..ChangeOutcome::of(old, revision)
                 });
             };
             let revision = made.service.revision;
             let warnings = warnings::of_change(&state, &old, &made.service);
-            let changed = |service| Changed {
+            let changed = |service| ChangeOutcome {
                 warnings,
-                ..Changed::of(service, revision)
+                ..ChangeOutcome::of(service, revision)
             };
-            if asked.run == Run::Try {
+            if asked.run == RunMode::Try {
                 return Ok(changed(Arc::new(made.service)));
             }
             let paused = old.unfinished().is_some_and(|it| it.state.paused());
-            let resumes = makes == Makes::Nothing && paused && made.service.updating().is_some();
+            let resumes =
+                makes == CommandEffect::Nothing && paused && made.service.updating().is_some();
             let mut changes = written(&state, &old, made);
             if resumes {
-                changes.extend(forgiven(&state, &old, self.ring.now()));
+                changes.extend(stop_failed_tasks(&state, &old, self.ring.now()));
             }
             let answer = Answer::Service(old.id);
             match self.commit(asked.request, answer, changes).await {
@@ -301,21 +321,24 @@ impl Control {
                 Err(status) => return Err(status),
             }
             let service = known.and_then(|id| self.ring.stale().service(id).cloned());
-            let service = service.ok_or_else(|| Status::unavailable("it changed; repeat"))?;
+            let service = service.ok_or_else(|| {
+                Status::unavailable("the service was changed concurrently; try again")
+            })?;
             return Ok(changed(service));
         }
         Err(Status::aborted(format!(
-            "service \"{}\" changes too fast just now; repeat",
+            "service \"{}\" is being changed concurrently; try again",
             asked.reference
         )))
     }
 }
 
-/// The changes from `old` to what was `made`, without the revisions that stay where all managers know how to read that:
-/// they are most of a service.
+/// Returns the changes from `old` to `made`. Omits unchanged history revisions, the bulk of a service, if all managers
+/// support that.
 ///
-/// A large one is put whole, and refused where it does not fit in an entry: so does the plan write it, and who removes it.
-fn written(state: &State, old: &Service, made: Made) -> Vec<Change> {
+/// A large service is written whole, and rejected if it exceeds the entry size: the planner and the remove command also
+/// write it whole.
+fn written(state: &State, old: &Service, made: ServiceWrite) -> Vec<Change> {
     let (job, mut new) = (made.job, made.service);
     let job = job.map(|job| Change::PutService(Arc::new(job)));
     let put = Change::PutService(Arc::new(new.clone()));
@@ -327,7 +350,7 @@ fn written(state: &State, old: &Service, made: Made) -> Vec<Change> {
         // It is proposed as a patch.
         return whole.changes;
     }
-    let is_large = State::encode_entry(&whole).is_ok_and(|it| it.len() > ENTRY_MOST / 2);
+    let is_large = State::encode_entry(&whole).is_ok_and(|it| it.len() > MAX_ENTRY_LEN / 2);
     if is_large || reached(state, Feature::Revisions).is_err() {
         return whole.changes;
     }
@@ -341,17 +364,17 @@ fn written(state: &State, old: &Service, made: Made) -> Vec<Change> {
     job.into_iter().chain([revised]).collect()
 }
 
-/// What a service shows registries once it has this spec: the login that came with it, else one that it has.
-fn logins(old: &Service, spec: &ServiceSpec, wish: &ImageWish) -> Result<Logins, Status> {
+/// Returns the registry credentials for this spec: those in the request, or else ones that the service already has.
+fn logins(old: &Service, spec: &ServiceSpec, wish: &ImageOptions) -> Result<Logins, Status> {
     let image = &*spec.task.container.image.name;
     let mut logins = old.logins.clone();
     match (&wish.auth, wish.kept) {
         (Some(auth), _) => logins.give(image, auth.clone()),
-        (None, KeptLogin::Now) => {}
-        (None, KeptLogin::Before) if logins.turn_back(image) => {}
-        (None, KeptLogin::Before) => {
+        (None, StoredLogin::Now) => {}
+        (None, StoredLogin::Before) if logins.turn_back(image) => {}
+        (None, StoredLogin::Before) => {
             return Err(Status::failed_precondition(format!(
-                "service \"{}\" had no other login for {} before; give it one with --with-registry-auth",
+                "service \"{}\" has no previous credentials for {}; pass them with --with-registry-auth",
                 old.spec.name,
                 split_registry(image).0
             )));
@@ -370,26 +393,29 @@ fn no_canary(error: CanaryError) -> Status {
     }
 }
 
-/// Slots of one mode mean nothing to another.
+/// Rejects a change of service mode: slots do not carry over between modes.
 fn same_kind(old: &Service, new: &ServiceSpec) -> Result<(), Status> {
     if std::mem::discriminant(&old.spec.mode) == std::mem::discriminant(&new.mode) {
         return Ok(());
     }
     Err(Status::invalid_argument(format!(
-        "--mode: service \"{0}\" cannot become another kind of service; remove it and create it anew",
+        "--mode: cannot change the mode of service \"{0}\"; remove the service and create it again",
         old.spec.name
     )))
 }
 
-/// A global service leaves at once every node that its spec is not for. Where that is all of them no new task could fail,
-/// and a slip in a constraint would end the service as an update that went well.
+/// A global service stops immediately on every node that its spec excludes. If that is all nodes, no new task can fail,
+/// so a typo in a constraint would take the service down as a successful update.
 fn keeps_a_node(state: &State, old: &Service, new: &ServiceSpec) -> Result<(), Status> {
     if new.mode != Mode::Global || new.update.failure_action == FailureAction::Continue {
         return Ok(());
     }
-    match (nowhere(state, &old.spec.task), nowhere(state, &new.task)) {
+    match (
+        no_suitable_node(state, &old.spec.task),
+        no_suitable_node(state, &new.task),
+    ) {
         (None, Some(why)) => Err(Status::failed_precondition(format!(
-            "global service \"{}\" would end on all nodes at once: {why}; if that is meant, add \
+            "global service \"{}\" would end on all nodes at once: {why}; if that is intended, add \
              --update-failure-action continue",
             new.name
         ))),
@@ -400,8 +426,8 @@ fn keeps_a_node(state: &State, old: &Service, new: &ServiceSpec) -> Result<(), S
 fn check_revision(service: &Service, made_from: Option<u64>) -> Result<(), Status> {
     match made_from {
         Some(revision) if revision != service.revision => Err(Status::aborted(format!(
-            "service \"{}\" was changed meanwhile: it is at revision {}, and this was made from revision \
-             {revision}; look at it again and repeat",
+            "service \"{}\" was changed meanwhile: it is at revision {}, but this change is based on revision \
+             {revision}; inspect it and try again",
             service.spec.name, service.revision
         ))),
         _ => Ok(()),

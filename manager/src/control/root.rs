@@ -1,4 +1,4 @@
-//! The root of the cluster's certificates, and how another takes its place.
+//! The cluster's root CA and its rotation.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -9,17 +9,17 @@ use skep_proto::node::{Node, NodeState, Roots};
 use skep_proto::wire::v1;
 use tonic::Status;
 
-use super::door::request_id;
-use super::{Control, again, settings};
+use super::rpc::request_id;
+use super::{Control, retry_on_conflict, settings};
 use crate::ca::{make_next_root, new_secrets};
 use crate::plan::rotation::is_settled;
 use crate::state::{Answer, Change, State};
 
-/// Most nodes that an answer or a refusal names.
-const NAMED: usize = 10;
+/// Maximum number of nodes listed in a response or an error.
+const MAX_LISTED_NODES: usize = 10;
 
 impl Control {
-    /// How far every node has come, after a rotation has begun if that is asked for.
+    /// Starts a root CA rotation if requested, and returns the progress of the nodes.
     pub(super) async fn root(
         &self,
         message: v1::SwarmRootRequest,
@@ -27,7 +27,7 @@ impl Control {
         if message.rotate {
             let request = request_id(&message.request)?;
             let expiry = message.certificate_expiry_ms.map(Duration::from_millis);
-            again(|| async {
+            retry_on_conflict(|| async {
                 let state = self.read().await?;
                 if state.answered(request).is_some() {
                     return Ok(());
@@ -48,7 +48,7 @@ impl Control {
     }
 }
 
-/// Refuses where nodes could not follow.
+/// Rejects a rotation that some nodes could not follow.
 fn ready(state: &State, cluster: &Cluster) -> Result<(), Status> {
     let refused = |why: String| Err(Status::failed_precondition(why));
     let old = state
@@ -57,26 +57,26 @@ fn ready(state: &State, cluster: &Cluster) -> Result<(), Status> {
     let old = names(old);
     if !old.is_empty() {
         return refused(format!(
-            "these nodes run a release that knows no rotation of the root, or were not heard of yet: {old}; install this \
-             release there, or remove them with: skep node rm --force"
+            "these nodes run a release without root CA rotation, or have not reported yet: {old}; upgrade them to \
+             this release, or remove them with: skep node rm --force"
         ));
     }
     let wanted = Some(cluster.roots());
     let behind = names(state.nodes().filter(|it| it.description.roots != wanted));
     match &cluster.rotation {
         Some(Rotation::Begun { .. }) => refused(format!(
-            "a rotation of the root is under way and waits for: {behind}; it is over when each has a new certificate: let \
-             those that are down come back, or remove them with: skep node rm"
+            "a rotation of the root CA is in progress and is waiting for: {behind}; it completes when each has a \
+             new certificate: restart the nodes that are down, or remove them with: skep node rm"
         )),
         Some(Rotation::Over { .. }) if !is_settled(state, cluster) => refused(format!(
-            "these nodes do not trust the present root alone yet, and would be lost by another rotation: {behind}; let \
-             those that are down come back, or remove them with: skep node rm"
+            "these nodes do not yet trust only the current root CA, and another rotation would lock them out: \
+             {behind}; restart the nodes that are down, or remove them with: skep node rm"
         )),
         Some(Rotation::Over { .. }) | None => Ok(()),
     }
 }
 
-/// The cluster with a root to come.
+/// Returns the cluster with a rotation to a new root CA started.
 fn begun(old: &Cluster, expiry: Option<Duration>) -> Result<Cluster, Status> {
     let spec = ClusterSpec {
         certificate_expiry: expiry.unwrap_or(old.spec.certificate_expiry),
@@ -98,7 +98,7 @@ fn begun(old: &Cluster, expiry: Option<Duration>) -> Result<Cluster, Status> {
     })
 }
 
-/// How far every node has come towards the newest root.
+/// Returns the progress of the nodes towards the newest root CA.
 fn progress(state: &State, cluster: &Cluster) -> v1::SwarmRootAnswer {
     let newest = cluster.roots().issuer;
     let count = |holds: fn(&Roots) -> &[u8; 32]| {
@@ -125,13 +125,21 @@ fn progress(state: &State, cluster: &Cluster) -> v1::SwarmRootAnswer {
         issued: count(|roots| &roots.issuer),
         trusting: count(|roots| &roots.trusted),
         settled: behind.is_empty(),
-        waiting: behind.into_iter().take(NAMED).map(|it| name(it)).collect(),
+        waiting: behind
+            .into_iter()
+            .take(MAX_LISTED_NODES)
+            .map(|it| name(it))
+            .collect(),
     }
 }
 
 fn names<'a>(nodes: impl Iterator<Item = &'a Arc<Node>>) -> String {
     let mut nodes = nodes.peekable();
-    let named: Vec<String> = nodes.by_ref().take(NAMED).map(|it| name(it)).collect();
+    let named: Vec<String> = nodes
+        .by_ref()
+        .take(MAX_LISTED_NODES)
+        .map(|it| name(it))
+        .collect();
     let more = nodes.count();
     let more = if more > 0 {
         format!(" and {more} more")

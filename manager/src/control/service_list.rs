@@ -10,7 +10,7 @@ use skep_proto::wire::{self, WireId, v1};
 use tonic::Status;
 
 use super::tasks::PAGE_BYTES;
-use super::{limits, refuse, show};
+use super::{errors, limits, show};
 use crate::state::State;
 
 /// The services that `request` selects, ascending by ID: one page, or all of them for a client that asks for no pages.
@@ -22,7 +22,7 @@ pub(super) fn list(
     limits::filters("references", &request.references)?;
     let token = Some(&request.page_token).filter(|it| !it.is_empty());
     let after = token.map(|it| wire::id::<ServiceId>(it, "page_token"));
-    let mut last = after.transpose().map_err(|it| refuse::malformed(&it))?;
+    let mut last = after.transpose().map_err(|it| errors::malformed(&it))?;
     let size = usize::try_from(request.page_size).unwrap_or(usize::MAX);
     let (mut page, mut bytes) = (v1::ListServicesAnswer::default(), 0);
     for service in state.services() {

@@ -1,4 +1,4 @@
-//! Commands about services.
+//! Commands for services.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,20 +13,20 @@ use skep_proto::validate;
 use skep_proto::wire::{WireId, v1};
 use tonic::Status;
 
-use super::images::ImageWish;
-use super::{Control, before, files, limits, refuse, resolve};
-use crate::plan::drill::cut_ports;
+use super::images::ImageOptions;
+use super::{Control, errors, files, limits, pre_update, resolve};
+use crate::plan::drill::cluster_ports;
 use crate::plan::level::reached;
 use crate::plan::{Author, first_revision, templated};
 use crate::state::{Answer, Change, State};
 
 impl Control {
-    /// Makes a service. A repeat of the request gets the same id.
+    /// Creates a service. A repeated request returns the same id.
     pub(super) async fn create(
         &self,
         request: RequestId,
         mut spec: ServiceSpec,
-        image: ImageWish,
+        image: ImageOptions,
         author: Author,
     ) -> Result<ServiceId, Status> {
         let state = self.read().await?;
@@ -34,7 +34,7 @@ impl Control {
             return Ok(id);
         }
         // The next step repeats names in its errors.
-        validate::service_sizes(&spec, None).map_err(|error| refuse::invalid(&error))?;
+        validate::service_sizes(&spec, None).map_err(|error| errors::invalid(&error))?;
         files::pin(&state, &mut spec, None)?;
         checked(&state, &spec)?;
         self.resolve_image(&state, &mut spec, &image).await?;
@@ -43,13 +43,13 @@ impl Control {
             logins.give(&spec.task.container.image.name, auth);
         }
         let id = ServiceId::new(rand::random());
-        let service = made(id, Arc::new(spec), logins, author);
+        let service = new_service(id, Arc::new(spec), logins, author);
         let changes = vec![Change::PutService(Arc::new(service))];
         self.commit(request, Answer::Service(id), changes).await?;
         self.answer_of(request).await
     }
 
-    /// Removes a service; its tasks end, then it goes.
+    /// Marks a service as removed. It is deleted once its tasks have stopped.
     pub(super) async fn remove(
         &self,
         request: RequestId,
@@ -60,7 +60,7 @@ impl Control {
             return Ok(removed(&state, id));
         }
         let old = resolve::service(&state, reference)?;
-        let gone = [Some(&old), before::of(&state, &old)];
+        let gone = [Some(&old), pre_update::of(&state, &old)];
         let gone = gone.into_iter().flatten().map(|service| Service {
             removed: Some(self.ring.now()),
             ..Service::clone(service)
@@ -72,13 +72,15 @@ impl Control {
     }
 
     async fn answer_of(&self, request: RequestId) -> Result<ServiceId, Status> {
-        // Of two repeats that raced, both get what the first one made.
-        answered(&self.ring.stale(), request)?
-            .ok_or_else(|| Status::unavailable("the answer is not known here yet; repeat"))
+        // If two repeats of a request raced, both get the result of the first.
+        answered(&self.ring.stale(), request)?.ok_or_else(|| {
+            Status::unavailable("the result is not known on this manager yet; try again")
+        })
     }
 }
 
-/// Says that a service is removed, and its job with it. A repeat is told the same while anything of both is left.
+/// Builds the response for the removal of a service and its job. A repeated request gets the same response while they
+/// still exist.
 fn removed(state: &State, id: ServiceId) -> v1::RemoveServiceAnswer {
     let service = state.service(id);
     let before = service.and_then(|it| it.update.as_ref()?.before);
@@ -90,8 +92,8 @@ fn removed(state: &State, id: ServiceId) -> v1::RemoveServiceAnswer {
     }
 }
 
-/// A new service.
-pub(super) fn made(
+/// Builds a new service.
+pub(super) fn new_service(
     id: ServiceId,
     spec: Arc<ServiceSpec>,
     logins: Logins,
@@ -126,21 +128,20 @@ pub(super) fn answered(state: &State, request: RequestId) -> Result<Option<Servi
     }
 }
 
-/// The first thing that is wrong with a new service.
+/// Validates a new service, returning the first error.
 fn checked(state: &State, spec: &ServiceSpec) -> Result<(), Status> {
-    fitting(state, spec, None)?;
+    validate_spec(state, spec, None)?;
     if state.service_named(&spec.name).is_some() {
         return Err(Status::already_exists(format!(
-            "a service called \"{0}\" exists already; choose another --name, or remove it with: \
-             skep service rm {0}",
+            "a service named \"{0}\" exists already; choose another --name, or remove it with: skep service rm {0}",
             spec.name
         )));
     }
     Ok(())
 }
 
-/// The first thing that is wrong with a spec that takes the place of another, whoever else bears its name.
-pub(super) fn fitting(
+/// Validates a spec that may replace `old`, returning the first error. Does not check that the name is unique.
+pub(super) fn validate_spec(
     state: &State,
     spec: &ServiceSpec,
     old: Option<&ServiceSpec>,
@@ -149,8 +150,8 @@ pub(super) fn fitting(
         .map_err(|error| Status::invalid_argument(format!("service {:?}: {error}", spec.name)))?;
     limits::specs_in_use(state, spec)?;
     if templated(state, &spec.task) {
-        reached(state, Feature::Templates).map_err(|below| refuse::below(&below))?;
-        files::filled(state, spec)?;
+        reached(state, Feature::Templates).map_err(|below| errors::below(&below))?;
+        files::check_templates(state, spec)?;
     }
     if spec
         .task
@@ -159,56 +160,57 @@ pub(super) fn fitting(
         .iter()
         .any(|it| it.has_tmpfs_options())
     {
-        reached(state, Feature::TmpfsOptions).map_err(|below| refuse::below(&below))?;
+        reached(state, Feature::TmpfsOptions).map_err(|below| errors::below(&below))?;
     }
     let new = |it: &&Constraint| old.is_none_or(|old| !old.task.constraints.contains(it));
     if spec.task.constraints.iter().filter(new).any(names_range) {
-        reached(state, Feature::Ranges).map_err(|below| refuse::below(&below))?;
+        reached(state, Feature::Ranges).map_err(|below| errors::below(&below))?;
     }
-    patient_enough(state, spec)?;
-    leaves_the_cluster_its_ports(state, spec, old)?;
+    check_lost_after(state, spec)?;
+    check_reserved_ports(state, spec, old)?;
     for used in &spec.task.networks {
         let Some(network) = state.network(used.network) else {
             return Err(Status::not_found(format!(
-                "network {} does not exist; see what there is with: skep network ls",
+                "network {} does not exist; list networks with: skep network ls",
                 used.network
             )));
         };
         if network.spec.ingress {
             return Err(Status::invalid_argument(
-                "--network: the ingress network is used by --publish and cannot be named",
+                "--network: the ingress network is reserved for --publish and cannot be named here",
             ));
         }
     }
     Ok(())
 }
 
-/// A leader that compares it as text would end the tasks.
+/// Whether a constraint uses a CIDR range. An older leader would compare it as text and stop the tasks.
 fn names_range(constraint: &Constraint) -> bool {
     (constraint.key == Key::Ip && constraint.value.contains('/'))
         || constraint.or.iter().any(names_range)
 }
 
-/// A node is not known to be silent before it is down: no service can lose its tasks earlier.
-fn patient_enough(state: &State, spec: &ServiceSpec) -> Result<(), Status> {
+/// Rejects a `lost_after` below the cluster's `down_after`: tasks cannot be considered lost before their node is marked
+/// down.
+fn check_lost_after(state: &State, spec: &ServiceSpec) -> Result<(), Status> {
     let least = state.cluster().map(|cluster| cluster.spec.down_after);
     match (spec.lost_after, least) {
         (Some(wanted), Some(least)) if wanted < least => Err(Status::invalid_argument(format!(
-            "--lost-after: {wanted:?} is less than {least:?}, after which the cluster takes a node for down; \
-             use more, or lower that first: skep swarm update --down-after"
+            "--lost-after: {wanted:?} is less than {least:?}, the time after which the cluster marks a node as \
+             down; use a larger value, or first lower that with: skep swarm update --down-after"
         ))),
         _ => Ok(()),
     }
 }
 
-/// What comes to a published port goes to tasks, on every node. With the port of the managers nothing could be decided any
-/// more, not even that the service is removed.
-fn leaves_the_cluster_its_ports(
+/// Rejects publishing a port that the cluster itself uses. Every node routes a published port to tasks, so with the
+/// managers' port nothing could be committed any more, not even the removal of the service.
+fn check_reserved_ports(
     state: &State,
     spec: &ServiceSpec,
     old: Option<&ServiceSpec>,
 ) -> Result<(), Status> {
-    let own = cut_ports(state);
+    let own = cluster_ports(state);
     let taken = |port: &PortSpec| {
         let own = match port.protocol {
             Protocol::Tcp => &own.tcp,
@@ -219,13 +221,13 @@ fn leaves_the_cluster_its_ports(
     };
     spec.ports.iter().find_map(taken).map_or(Ok(()), |port| {
         Err(Status::invalid_argument(format!(
-            "--publish: port {port} is where nodes of this cluster reach each other, and would lead them to a task; publish \
-             another port"
+            "--publish: port {port} is used for traffic between the nodes of this cluster, which would be routed \
+             to a task; publish another port"
         )))
     })
 }
 
-/// The ports the user named; a manager gives the others.
+/// Returns the ports that the user published explicitly; the manager allocates the others.
 fn named_ports(spec: &ServiceSpec) -> Vec<PortBinding> {
     let named = spec.ports.iter().filter_map(|port| {
         Some(PortBinding {

@@ -1,4 +1,4 @@
-//! Settings of the whole cluster.
+//! Cluster-wide settings.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,17 +14,16 @@ use tonic::Status;
 use super::Control;
 use crate::state::{Answer, Change};
 
-/// A worker beats no faster than this, and no slower: what it sends must be heard several times before it is
-/// taken for lost.
-const HEARTBEATS: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(60));
-/// So many beats must be missed, at least, before a node is down.
-const MISSED: u32 = 3;
-/// Certificates last at least so long, as in Docker.
-const LEAST_EXPIRY: Duration = Duration::from_secs(3600);
-/// Prefix of the smallest networks, as for --subnet.
-const SMALLEST: u8 = 29;
+/// Minimum and maximum heartbeat period. Several heartbeats must fit into the time after which a node is marked down.
+const HEARTBEAT_RANGE: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(60));
+/// Minimum number of missed heartbeats before a node is marked down.
+const MIN_MISSED_HEARTBEATS: u32 = 3;
+/// Minimum certificate lifetime, as in Docker.
+const MIN_CERT_EXPIRY: Duration = Duration::from_secs(3600);
+/// Prefix length of the smallest network, as for `--subnet`.
+const MAX_PREFIX_LEN: u8 = 29;
 
-/// What is to be changed; what is absent stays.
+/// The settings to change; `None` keeps the current value.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Settings {
     pub(super) heartbeat: Option<Duration>,
@@ -32,12 +31,12 @@ pub(super) struct Settings {
     pub(super) orphan_after: Option<Duration>,
     pub(super) task_history: Option<u32>,
     pub(super) certificate_expiry: Option<Duration>,
-    /// Whether managers are locked when they start; a key is drawn when that begins.
+    /// Whether managers start locked. Enabling this generates an unlock key.
     pub(super) autolock: Option<bool>,
 }
 
 impl Control {
-    /// Changes settings of the cluster.
+    /// Updates the cluster settings.
     pub(super) async fn update_clu(
         &self,
         request: RequestId,
@@ -73,7 +72,7 @@ impl Control {
         self.commit(request, Answer::Cluster(old.id), changes)
             .await?;
         if paced {
-            // A session tells its worker how often to beat when it opens.
+            // Workers learn the heartbeat period when their session opens, so reopen all sessions.
             self.live.open_anew();
         }
         self.cluster(&self.ring.stale())
@@ -81,7 +80,7 @@ impl Control {
 }
 
 impl Control {
-    /// What unlocks managers, made anew first if `rotate`.
+    /// Returns the unlock key, after generating a new one if `rotate` is set.
     pub(super) async fn unlock_with(
         &self,
         request: RequestId,
@@ -92,7 +91,7 @@ impl Control {
         if rotate && state.answered(request).is_none() {
             if old.unlock.is_none() {
                 return Err(Status::failed_precondition(
-                    "managers are not locked, so there is no unlock key to make anew; turn autolock on with: skep swarm \
+                    "autolock is off, so there is no unlock key to rotate; turn autolock on with: skep swarm \
                      update --autolock=true",
                 ));
             }
@@ -132,24 +131,24 @@ fn changed(old: &ClusterSpec, settings: &Settings) -> ClusterSpec {
     }
 }
 
-/// Refuses settings with which no cluster can begin. Those of its pool cannot be changed later: it would never have a
-/// network, nor publish a port.
+/// Validates the settings of a new cluster. The address pool cannot be changed later, and with a bad one the cluster
+/// could never create a network or publish a port.
 ///
 /// # Errors
-/// Names the option and what it can be.
-pub fn fit_to_begin(spec: &ClusterSpec) -> Result<(), Status> {
+/// Names the invalid option and its allowed values.
+pub fn validate_init_spec(spec: &ClusterSpec) -> Result<(), Status> {
     let (pool, prefix) = (spec.pool, spec.pool_prefix);
-    if prefix < pool.prefix_len() || prefix > SMALLEST {
+    if prefix < pool.prefix_len() || prefix > MAX_PREFIX_LEN {
         return Err(Status::invalid_argument(format!(
-            "--default-addr-pool-mask-length: networks are cut from {pool}, and a /{prefix} cannot be: it must be within the \
-             pool, and at most a /{SMALLEST}"
+            "--default-addr-pool-mask-length: cannot allocate /{prefix} networks from {pool}: a network must fit \
+             in the pool, and the mask length must be at most /{MAX_PREFIX_LEN}"
         )));
     }
     checked(spec)
 }
 
 pub(super) fn checked(spec: &ClusterSpec) -> Result<(), Status> {
-    let (least, most) = HEARTBEATS;
+    let (least, most) = HEARTBEAT_RANGE;
     if spec.heartbeat < least || spec.heartbeat > most {
         return Err(Status::invalid_argument(format!(
             "--heartbeat-period: {:?} must be from {least:?} to {most:?}",
@@ -162,13 +161,13 @@ pub(super) fn checked(spec: &ClusterSpec) -> Result<(), Status> {
         ("--cert-expiry", spec.certificate_expiry),
     ] {
         skep_proto::validate::duration(field, duration)
-            .map_err(|it| super::refuse::invalid(&it))?;
+            .map_err(|it| super::errors::invalid(&it))?;
     }
-    let missed = spec.heartbeat.saturating_mul(MISSED);
+    let missed = spec.heartbeat.saturating_mul(MIN_MISSED_HEARTBEATS);
     if spec.down_after < missed {
         return Err(Status::invalid_argument(format!(
-            "--down-after: {:?} is less than {MISSED} heartbeats of {:?}, so that one lost packet would bring a \
-             node down; use at least {missed:?}, or a shorter --heartbeat-period",
+            "--down-after: {:?} is less than {MIN_MISSED_HEARTBEATS} heartbeats of {:?}, so one lost packet would mark a node \
+             down; use at least {missed:?}, or a shorter --heartbeat-period",
             spec.down_after, spec.heartbeat
         )));
     }
@@ -178,9 +177,9 @@ pub(super) fn checked(spec: &ClusterSpec) -> Result<(), Status> {
             spec.orphan_after, spec.down_after
         )));
     }
-    if spec.certificate_expiry < LEAST_EXPIRY {
+    if spec.certificate_expiry < MIN_CERT_EXPIRY {
         return Err(Status::invalid_argument(format!(
-            "--cert-expiry: {:?} is less than an hour, the least that can be set",
+            "--cert-expiry: {:?} is less than the minimum of an hour",
             spec.certificate_expiry
         )));
     }
@@ -204,7 +203,11 @@ mod tests {
                 pool_prefix,
                 ..ClusterSpec::default()
             };
-            assert_eq!(fit_to_begin(&spec).is_ok(), fits, "{pool} /{pool_prefix}");
+            assert_eq!(
+                validate_init_spec(&spec).is_ok(),
+                fits,
+                "{pool} /{pool_prefix}"
+            );
         }
     }
 

@@ -1,4 +1,4 @@
-//! Objects as the door shows them: with the names that people want beside the ids.
+//! Converts objects to API responses, adding names next to the ids.
 
 use std::sync::Arc;
 
@@ -15,17 +15,17 @@ use skep_proto::wire::WireId;
 use skep_proto::wire::v1;
 
 use super::Control;
-use super::rollout::Changed;
-use crate::leader::Live;
-use crate::plan::{Standing, standing, why};
+use super::rollout::ChangeOutcome;
+use crate::leader::LiveState;
+use crate::plan::{ServiceSummary, service_summary, why};
 use crate::state::State;
 
 /// A range of taken ports is reported by its first ones.
 const MAX_PROBLEMS: usize = 100;
 
-/// A service with its counts.
+/// Returns a service with its task counts.
 pub(super) fn service(state: &State, service: &Service) -> v1::ServiceEntry {
-    let standing = standing(state, service);
+    let standing = service_summary(state, service);
     v1::ServiceEntry {
         service: Some(v1::Service::from(service)),
         running: standing.running,
@@ -35,7 +35,7 @@ pub(super) fn service(state: &State, service: &Service) -> v1::ServiceEntry {
     }
 }
 
-/// A list does not carry what services were before.
+/// Drops the revision history, which lists omit.
 pub(super) fn without_history(mut entry: v1::ServiceEntry) -> v1::ServiceEntry {
     if let Some(service) = &mut entry.service {
         service.history.clear();
@@ -43,8 +43,8 @@ pub(super) fn without_history(mut entry: v1::ServiceEntry) -> v1::ServiceEntry {
     entry
 }
 
-/// What came of a change.
-pub(super) fn changed(changed: &Changed) -> v1::UpdateServiceAnswer {
+/// Builds the response to a service update.
+pub(super) fn changed(changed: &ChangeOutcome) -> v1::UpdateServiceAnswer {
     let service = &changed.service;
     v1::UpdateServiceAnswer {
         id: service.id.to_bytes(),
@@ -56,7 +56,7 @@ pub(super) fn changed(changed: &Changed) -> v1::UpdateServiceAnswer {
     }
 }
 
-/// A task with what it runs and the names of its service and node.
+/// Returns a task with its spec and the names of its service and node.
 pub(super) fn task(state: &State, task: &Task) -> v1::TaskEntry {
     let spec = state.template(task.service, task.template);
     v1::TaskEntry {
@@ -65,7 +65,8 @@ pub(super) fn task(state: &State, task: &Task) -> v1::TaskEntry {
     }
 }
 
-/// A task as pictures show it: many follow each other in a second, and the same spec would be in each for every task.
+/// Returns a task without its spec, for progress snapshots: many are sent per second, and each would repeat the spec
+/// for every task.
 pub(super) fn watched(state: &State, task: &Task) -> v1::TaskEntry {
     let node = task.node.and_then(|id| state.node(id));
     let mut shown = v1::Task::from(task);
@@ -73,12 +74,12 @@ pub(super) fn watched(state: &State, task: &Task) -> v1::TaskEntry {
     if let (Some(node), Some(status)) = (silent, shown.status.as_mut())
         && !task.status.state.ended()
     {
-        // What is known of it is old, whatever it said last: that is the reason why it may not run.
+        // The task's last status is stale, so report the node failure as the reason why it may not be running.
         status.error = format!("its node is down: {}", node.status.message);
     }
     let service = state.service(task.service);
     v1::TaskEntry {
-        canary: service.is_some_and(|service| came_first(service, task)),
+        canary: service.is_some_and(|service| is_canary(service, task)),
         task: Some(shown),
         service_name: service.map_or_else(String::new, |it| it.spec.name.clone()),
         node_name: node.map_or_else(String::new, |node| node.description.hostname.clone()),
@@ -87,7 +88,7 @@ pub(super) fn watched(state: &State, task: &Task) -> v1::TaskEntry {
     }
 }
 
-/// Ports of a running task that are open on its node alone.
+/// Returns the host-mode ports of a running task.
 fn own_ports(service: Option<&Arc<Service>>, task: &Task) -> Vec<v1::PortBinding> {
     if task.status.state != TaskState::Running {
         return Vec::new();
@@ -97,15 +98,15 @@ fn own_ports(service: Option<&Arc<Service>>, task: &Task) -> Vec<v1::PortBinding
     own.map(v1::PortBinding::from).collect()
 }
 
-/// Whether a task is of a canary.
-fn came_first(service: &Service, task: &Task) -> bool {
+/// Whether a task is a canary.
+fn is_canary(service: &Service, task: &Task) -> bool {
     let update = service.unfinished();
     update.is_some_and(|update| update.canary_of().is_some())
         && task.template == service.template
         && task.desired <= TaskState::Running
 }
 
-/// Why a task does not run.
+/// Explains why a task is not running.
 pub(super) fn why(state: &State, it: &Task, now: ClusterTime) -> v1::WhyTaskAnswer {
     let told = why::why(state, it, now);
     let nodes = told.nodes.into_iter().map(|refused| v1::RefusingNode {
@@ -123,7 +124,7 @@ pub(super) fn why(state: &State, it: &Task, now: ClusterTime) -> v1::WhyTaskAnsw
     }
 }
 
-/// A network with its services, or `alone`.
+/// Returns a network with its services, or without them if `alone` is set.
 pub(super) fn network(state: &State, network: &Network, alone: bool) -> v1::NetworkEntry {
     let services = state
         .users_of_network(network.id)
@@ -135,9 +136,9 @@ pub(super) fn network(state: &State, network: &Network, alone: bool) -> v1::Netw
     }
 }
 
-/// A service and its tasks, as a watcher sees them.
-pub(super) fn progress(state: &State, live: &Live, it: &Service) -> v1::ServiceProgress {
-    let standing = standing(state, it);
+/// Builds a progress snapshot of a service and its tasks.
+pub(super) fn progress(state: &State, live: &LiveState, it: &Service) -> v1::ServiceProgress {
+    let standing = service_summary(state, it);
     let mut problems = problems(state, live, it);
     problems.extend(given_up(it, &standing));
     let first = it.unfinished().and_then(Update::waits_for);
@@ -145,7 +146,7 @@ pub(super) fn progress(state: &State, live: &Live, it: &Service) -> v1::ServiceP
     let tasks = state.tasks_of(it.id).chain(first);
     let tasks = tasks.filter(|task| task.desired <= TaskState::Running);
     let mut service = v1::Service::from(it);
-    // Of what it was before, a watcher sees only who asked for what it is now.
+    // A watcher gets only the history entries of the current revision and of the update's target.
     let to = it.update.as_ref().map(|update| update.to);
     let of_now = |number: u64| number == it.revision || Some(number) == to;
     service.history.retain(|revision| of_now(revision.number));
@@ -161,8 +162,8 @@ pub(super) fn progress(state: &State, live: &Live, it: &Service) -> v1::ServiceP
     }
 }
 
-/// Tasks of a job that failed and are not tried again.
-fn given_up(it: &Service, standing: &Standing) -> Option<String> {
+/// Describes the tasks of a job that failed and will not be retried.
+fn given_up(it: &Service, standing: &ServiceSummary) -> Option<String> {
     let first = standing.given_up.first()?;
     let why = if first.status.error.is_empty() {
         first.status.state.to_string()
@@ -177,8 +178,8 @@ fn given_up(it: &Service, standing: &Standing) -> Option<String> {
     ))
 }
 
-/// What keeps a service from being reached: published ports that other programs hold.
-fn problems(state: &State, live: &Live, it: &Service) -> Vec<String> {
+/// Lists the problems that make a service unreachable: published ports in use by other programs.
+fn problems(state: &State, live: &LiveState, it: &Service) -> Vec<String> {
     let mut problems = Vec::new();
     // A node reports the first port of a range for which it lacks file descriptors.
     let or_limit = match it.ports.len() {
@@ -208,7 +209,7 @@ fn problems(state: &State, live: &Live, it: &Service) -> Vec<String> {
     problems
 }
 
-/// What machines join with, and the managers to join at: those that are not known to be down.
+/// Returns the join tokens and the addresses of the managers that are not known to be down.
 pub(super) fn join_tokens(state: &State, cluster: &Cluster) -> v1::JoinTokensAnswer {
     let reachable = state
         .nodes()
@@ -225,7 +226,7 @@ pub(super) fn join_tokens(state: &State, cluster: &Cluster) -> v1::JoinTokensAns
 }
 
 impl Control {
-    /// The cluster without its secrets.
+    /// Returns the cluster without its secrets.
     pub(super) fn show_cluster(&self, cluster: &Cluster) -> v1::ClusterEntry {
         v1::ClusterEntry {
             id: cluster.id.to_bytes(),
@@ -240,7 +241,7 @@ impl Control {
         }
     }
 
-    /// A node with its place among the managers.
+    /// Returns a node with its manager status.
     pub(super) fn show_node(&self, state: &State, node: &Node) -> v1::NodeEntry {
         let running = state
             .tasks_on(node.id)
@@ -255,7 +256,7 @@ impl Control {
         }
     }
 
-    /// An image with the nodes that hold it.
+    /// Returns an image with the nodes that have it.
     pub(super) fn show_image(&self, image: &Arc<Image>) -> v1::ImageEntry {
         let holders = self.live.holders(image.digest);
         v1::ImageEntry {
@@ -289,7 +290,7 @@ mod tests {
         };
         assert!(state.apply(1, &entry).fits());
         assert!(task(&state, &one).spec.is_some());
-        let picture = progress(&state, &Live::default(), &service);
+        let picture = progress(&state, &LiveState::default(), &service);
         let shown: Vec<_> = picture.tasks.iter().map(|it| &it.service_name).collect();
         assert_eq!(shown, ["web"]);
         assert!(picture.tasks.iter().all(|it| it.spec.is_none()));

@@ -10,7 +10,7 @@ use skep_proto::task::{Task, TaskState};
 use skep_proto::wire::{self, WireId, v1};
 use tonic::Status;
 
-use super::{limits, refuse, resolve, show};
+use super::{errors, limits, resolve, show};
 use crate::state::State;
 
 /// A page ends at this size. With its last task and spec it still fits the default message limit of gRPC clients.
@@ -44,7 +44,7 @@ fn selected<'a>(
     }
     let token = Some(&request.page_token).filter(|it| !it.is_empty());
     let after = token.map(|it| wire::id::<TaskId>(it, "page_token"));
-    let after = after.transpose().map_err(|it| refuse::malformed(&it))?;
+    let after = after.transpose().map_err(|it| errors::malformed(&it))?;
     let mut tasks: Vec<&Arc<Task>> = if !services.is_empty() {
         services.iter().flat_map(|id| state.tasks_of(*id)).collect()
     } else if !nodes.is_empty() {

@@ -1,4 +1,4 @@
-//! Converts calls about tokens, and answers them.
+//! RPC handlers for access tokens.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,16 +12,16 @@ use skep_proto::wire::{self, WireError, WireId, v1};
 use skep_proto::{image, validate};
 use tonic::{Request, Response, Status};
 
-use super::{Control, refuse, resolve};
-use crate::by;
-use crate::ring::wall_time;
+use super::{Control, errors, resolve};
+use crate::actor;
+use crate::raft_store::wall_time;
 use crate::state::{Answer, Change};
 
-/// A token lasts for so long at least: a shorter one is a mistake.
-const SHORTEST: Duration = Duration::from_secs(1);
+/// Minimum lifetime of a token: anything shorter is a mistake.
+const MIN_LIFETIME: Duration = Duration::from_secs(1);
 
 fn known<T>(read: Result<T, WireError>) -> Result<T, Status> {
-    read.map_err(|error| refuse::malformed(&error))
+    read.map_err(|error| errors::malformed(&error))
 }
 
 #[tonic::async_trait]
@@ -35,21 +35,22 @@ impl v1::tokens_server::Tokens for Control {
         let id: TokenId = known(wire::id(&message.id, "id"))?;
         let digest: image::Digest = known(wire::digest(&message.digest, "digest"))?;
         let spec: TokenSpec = known(wire::message(message.spec, "spec"))?;
-        validate::token(&spec).map_err(|error| refuse::invalid(&error))?;
+        validate::token(&spec).map_err(|error| errors::invalid(&error))?;
         let state = self.read().await?;
         let cluster = self.cluster(&state)?;
         let expires = ends(message.lasts_ms)?;
         if state.answered(request).is_none() {
             self.known(&state, Feature::Tokens)?;
             if matches!(&spec.role, TokenRole::Deploy(bounds) if bounds.jobs) {
-                // An older manager would keep the token without that right: each would let its bearer do something else.
+                // An older manager would store the token without that permission, so managers would disagree on what it
+                // allows.
                 self.known(&state, Feature::JobsBefore)?;
             }
             let token = Token {
                 id,
                 version: 0,
                 created: wall_time(),
-                by: by::asked(),
+                by: actor::current_actor(),
                 expires,
                 spec,
             };
@@ -58,8 +59,9 @@ impl v1::tokens_server::Tokens for Control {
                 .await?;
         }
         let made = self.ring.stale().token(id).cloned();
-        let made =
-            made.ok_or_else(|| Status::unavailable("the token is not known here yet; repeat"))?;
+        let made = made.ok_or_else(|| {
+            Status::unavailable("the token is not known on this manager yet; try again")
+        })?;
         let managers = state.nodes().filter_map(|it| it.manager.as_ref());
         Ok(Response::new(v1::CreateTokenAnswer {
             root_digest: root_digest(&cluster.authority.certificate).to_vec(),
@@ -107,14 +109,14 @@ impl v1::tokens_server::Tokens for Control {
     }
 }
 
-/// When a token that lasts for so long is over.
+/// Returns the expiry time of a token with this lifetime.
 fn ends(lasts_ms: Option<u64>) -> Result<Option<WallTime>, Status> {
     let Some(lasts) = lasts_ms else {
         return Ok(None);
     };
-    if Duration::from_millis(lasts) < SHORTEST {
+    if Duration::from_millis(lasts) < MIN_LIFETIME {
         return Err(Status::invalid_argument(format!(
-            "--expires: a token lasts for {SHORTEST:?} at least"
+            "--expires: a token must be valid for at least {MIN_LIFETIME:?}"
         )));
     }
     let ends = wall_time().unix_millis().saturating_add(lasts);

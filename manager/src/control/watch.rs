@@ -1,4 +1,4 @@
-//! Shows what becomes of a service: the present first, then each change.
+//! Streams the progress of a service: its current state first, then each change.
 
 use std::pin::Pin;
 use std::time::Duration;
@@ -11,28 +11,29 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
-use super::{Control, refuse, resolve, show};
+use super::{Control, errors, resolve, show};
 use crate::plan::outcome;
 
-/// Pictures that a slow watcher may be behind; what comes between is left out, never queued.
-const BEHIND: usize = 1;
-/// Pictures follow each other no faster than this: fast enough for an eye, and a thousand watchers cost little.
-const PACE: Duration = Duration::from_millis(20);
+/// Number of snapshots buffered for a slow watcher. Intermediate states are skipped, never queued.
+const SEND_BUFFER: usize = 1;
+/// Minimum interval between snapshots: short enough to look live, long enough to make a thousand watchers cheap.
+const MIN_INTERVAL: Duration = Duration::from_millis(20);
 
-/// A stream of pictures.
-pub(super) type Pictures = Pin<Box<dyn Stream<Item = Result<v1::ServiceProgress, Status>> + Send>>;
+/// A stream of progress snapshots.
+pub(super) type ProgressStream =
+    Pin<Box<dyn Stream<Item = Result<v1::ServiceProgress, Status>> + Send>>;
 
 impl Control {
-    /// Pictures of the service, each different from the one before. It ends when the watcher goes, when the
-    /// service is gone, or when this manager stops leading.
+    /// Streams snapshots of a service, each different from the previous one. The stream ends when the watcher
+    /// disconnects, the service is removed, or this manager loses leadership.
     pub(super) async fn pictures(
         &self,
         asked: v1::WatchServiceRequest,
-    ) -> Result<Pictures, Status> {
+    ) -> Result<ProgressStream, Status> {
         let request = wire::optional(asked.rollout, "rollout");
-        let request: Option<Request> = request.map_err(|error| refuse::malformed(&error))?;
+        let request: Option<Request> = request.map_err(|error| errors::malformed(&error))?;
         let service = resolve::service(&self.read().await?, &asked.reference)?.id;
-        let (sender, receiver) = mpsc::channel(BEHIND);
+        let (sender, receiver) = mpsc::channel(SEND_BUFFER);
         let control = self.clone();
         tokio::spawn(async move {
             let ended = tokio::select! {
@@ -41,7 +42,7 @@ impl Control {
                 () = sender.closed() => None,
             };
             if let Some(status) = ended {
-                // A watcher that is gone needs no reason.
+                // Sending fails only if the watcher has disconnected.
                 drop(sender.send(Err(status)).await);
             }
         });
@@ -71,7 +72,7 @@ impl Control {
                 sender.send(Ok(picture.clone())).await.ok()?;
                 last = Some(picture);
             }
-            tokio::time::sleep(PACE).await;
+            tokio::time::sleep(MIN_INTERVAL).await;
             match wake_at.flatten().map(|at| at.since(self.ring.now())) {
                 Some(left) => {
                     if let Ok(changed) = tokio::time::timeout(left, changes.changed()).await {

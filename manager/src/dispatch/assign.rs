@@ -1,7 +1,7 @@
-//! What a node is to do, from the state alone. Pure.
+//! Computes a node's assignment from the state alone. Pure.
 //!
-//! The worker obeys this and nothing else: what is not in an assignment is not to be on the node. Nothing is
-//! remembered between calls; dispatch compares two results to find a difference.
+//! The assignment is the worker's only source of desired state: anything not in it must not be on the node. Nothing is
+//! cached between calls; the dispatcher compares two results to get a difference.
 
 #![warn(clippy::indexing_slicing, clippy::arithmetic_side_effects)]
 
@@ -11,7 +11,7 @@ use std::sync::Arc;
 use skep_proto::assignment::{
     AssignedAttachment, AssignedFile, AssignedTask, Assignment, Generation,
 };
-use skep_proto::expand::{Filling, Surroundings, has_templates};
+use skep_proto::expand::{TemplateContext, TemplateInputs, has_templates};
 use skep_proto::ids::{NetworkId, NodeId};
 use skep_proto::network::{Network, OVERLAY_MTU};
 use skep_proto::node::NodeState;
@@ -20,17 +20,19 @@ use skep_proto::spec::{ContainerSpec, NetworkUse, PublishMode, TaskSpec};
 use skep_proto::task::{Task, TaskState};
 use skep_proto::view::{EndpointView, NetworkView, NodeView, PortView, ServiceView, View};
 
-use crate::state::{Holder, State, endpoint_at_home};
+#[doc(hidden)]
+pub use crate::compat::in_dispatch_assign::*;
+use crate::state::{Holder, State, local_endpoint};
 
-/// VXLAN's own port, for a state that has no cluster object.
+/// The standard VXLAN port, used if the state has no cluster object.
 const DATA_PATH_PORT: u16 = 4789;
 
-/// All that `node` is to do, as a leader of this term says it.
+/// Returns the complete assignment of `node`, as issued by the leader of this term.
 pub fn assign(state: &State, node: NodeId, term: u64) -> Assignment {
-    assign_by(state, node, term, &|network| shown_alike(state, network))
+    assign_by(state, node, term, &|network| shared_view(state, network))
 }
 
-/// As [`assign`], for who has at hand what [`shown_alike`] gives.
+/// Like [`assign`], for a caller that has cached the results of [`shared_view`].
 pub fn assign_by(
     state: &State,
     node: NodeId,
@@ -43,12 +45,12 @@ pub fn assign_by(
     Assignment {
         tasks: tasks.collect(),
         view: Arc::new(view_by(state, node, alike)),
-        ..nothing(state, term)
+        ..empty_assignment(state, term)
     }
 }
 
-/// What a node is to do that is no longer of the cluster.
-pub fn nothing(state: &State, term: u64) -> Assignment {
+/// Returns the empty assignment, for a node that was removed from the cluster.
+pub fn empty_assignment(state: &State, term: u64) -> Assignment {
     Assignment {
         generation: Generation {
             incarnation: state.cluster().map_or(0, |cluster| cluster.incarnation),
@@ -59,7 +61,7 @@ pub fn nothing(state: &State, term: u64) -> Assignment {
     }
 }
 
-/// `None` for a task of which the node is to keep nothing: it ended and is to be removed.
+/// Returns `None` for a task that the node should delete: it has terminated and is marked for removal.
 fn assigned(state: &State, task: &Task) -> Option<Arc<AssignedTask>> {
     let ended = task.status.state.ended();
     if ended && task.desired == TaskState::Remove {
@@ -67,7 +69,7 @@ fn assigned(state: &State, task: &Task) -> Option<Arc<AssignedTask>> {
     }
     let service = state.service(task.service)?;
     let spec = service.templates.get(&task.template)?;
-    // What ended is not begun again, even by a worker that has forgotten it.
+    // A terminated task must not start again, even on a worker that has forgotten it.
     let desired = if ended {
         task.desired.max(TaskState::Shutdown)
     } else {
@@ -100,23 +102,24 @@ fn assigned(state: &State, task: &Task) -> Option<Arc<AssignedTask>> {
     }))
 }
 
-/// Only tasks with templates are told: of the others a label that changes concerns no worker.
+/// Returns the template context, only for tasks that use templates: otherwise a label change does not affect the
+/// worker.
 fn surroundings(
     state: &State,
     task: &Task,
     service: &Service,
     spec: &TaskSpec,
     files: &[AssignedFile],
-) -> Option<Arc<Surroundings>> {
+) -> Option<Arc<TemplateInputs>> {
     if !has_templates(&spec.container) && !files.iter().any(|it| it.template) {
         return None;
     }
     let node = state.node(task.node?)?;
-    // One that is made from what was before has the labels of then.
+    // A task created from an earlier revision gets the labels of that revision.
     let mut before = service.history.iter().rev();
     let before = before.find(|it| task.template != service.template && it.spec.task == *spec);
     let labels = before.map_or(&service.spec.labels, |it| &it.spec.labels);
-    Some(Arc::new(Surroundings {
+    Some(Arc::new(TemplateInputs {
         node: node.id,
         hostname: node.description.hostname.clone(),
         os: node.description.os.clone(),
@@ -134,9 +137,9 @@ fn aliases(spec: &TaskSpec, network: NetworkId) -> Vec<String> {
         .unwrap_or_default()
 }
 
-/// What the networks of `node` must look like.
+/// Returns the desired network state of `node`.
 pub fn view(state: &State, node: NodeId) -> View {
-    view_by(state, node, &|network| shown_alike(state, network))
+    view_by(state, node, &|network| shared_view(state, network))
 }
 
 fn view_by(state: &State, node: NodeId, alike: &dyn Fn(&Network) -> NetworkView) -> View {
@@ -174,8 +177,9 @@ fn is_up(state: &State, node: NodeId) -> bool {
     node.is_some_and(|it| it.status.state == NodeState::Up)
 }
 
-/// What every node that is up is shown of a network. One that is not sees its own tasks otherwise.
-pub fn shown_alike(state: &State, network: &Network) -> NetworkView {
+/// Returns the view of a network that all nodes that are up share. Any other node gets a different view of its own
+/// tasks.
+pub fn shared_view(state: &State, network: &Network) -> NetworkView {
     network_view(state, network, None)
 }
 
@@ -190,7 +194,7 @@ fn network_view(state: &State, network: &Network, viewer: Option<NodeId>) -> Net
         let service = state.service(task.service)?;
         let node = task.node?;
         let shown = match viewer == Some(node) && !is_up(state, node) {
-            true => endpoint_at_home(task),
+            true => local_endpoint(task),
             false => state.endpoint(task),
         };
         Some(EndpointView {
@@ -220,7 +224,7 @@ fn network_view(state: &State, network: &Network, viewer: Option<NodeId>) -> Net
     }
 }
 
-/// The host name that a service gives its task. A template is filled as the task's worker fills it.
+/// Returns the hostname that a service gives its task. Templates are expanded as on the task's worker.
 fn hostname(state: &State, task: &Task, service: &Service) -> Option<String> {
     let spec = service.templates.get(&task.template)?;
     let written = spec.container.hostname.clone()?;
@@ -228,7 +232,7 @@ fn hostname(state: &State, task: &Task, service: &Service) -> Option<String> {
         return Some(written);
     }
     let assigned = assigned(state, task)?;
-    let filling = Filling::of(&assigned)?;
+    let filling = TemplateContext::of(&assigned)?;
     let alone = ContainerSpec {
         hostname: Some(written),
         ..ContainerSpec::new("")
@@ -236,7 +240,8 @@ fn hostname(state: &State, task: &Task, service: &Service) -> Option<String> {
     filling.container(&alone).ok()?.hostname
 }
 
-/// Services that are found on a network: those that are to be there, and those that have tasks there yet.
+/// Returns the services that are discoverable on a network: those whose spec attaches them, and those that still have
+/// tasks there.
 fn services(state: &State, network: &Network, there: &[EndpointView]) -> Vec<ServiceView> {
     let publishing = state
         .ports()
@@ -270,7 +275,7 @@ fn services(state: &State, network: &Network, there: &[EndpointView]) -> Vec<Ser
     views.collect()
 }
 
-/// Nodes that carry an endpoint, and on ingress all that accept.
+/// Returns the nodes that have an endpoint; with the ingress network, all nodes.
 fn nodes(state: &State, networks: &[NetworkView]) -> Vec<NodeView> {
     let carrying = networks.iter().flat_map(|network| network.endpoints.iter());
     let mut found: BTreeSet<NodeId> = carrying.map(|endpoint| endpoint.node).collect();
@@ -289,7 +294,7 @@ fn nodes(state: &State, networks: &[NetworkView]) -> Vec<NodeView> {
     views.collect()
 }
 
-/// Ports open on every node, and those of the tasks that this node has.
+/// Returns the ingress ports, and the host-mode ports of this node's tasks.
 fn ports(state: &State, here: &[&Arc<Task>]) -> Vec<PortView> {
     let local: BTreeSet<_> = here.iter().map(|task| task.service).collect();
     let mut found = BTreeSet::new();

@@ -1,4 +1,4 @@
-//! Keeps what nodes say of themselves.
+//! Stores the descriptions that nodes report.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -9,11 +9,11 @@ use skep_proto::node::{Node, NodeDescription, Roots};
 use super::Dispatch;
 use crate::state::{Change, Entry};
 
-/// Tries to commit what a node says of itself, against others who change it at the same time.
-const DESCRIPTIONS: usize = 5;
+/// Maximum number of attempts to commit a description while others modify the node.
+const MAX_ATTEMPTS: usize = 5;
 
-/// Commits what a node says of itself, where it is not known yet. `false` if it could not be. What volumes it has it
-/// says later, in a report. `moved` is where it is now, if its machine got another address since it joined.
+/// Commits a node's description if it has changed. Returns `false` on failure. Volumes arrive later, in a report.
+/// `moved` is the node's new address, if it has changed since the node joined.
 pub async fn describe(
     dispatch: &Dispatch,
     node: NodeId,
@@ -25,7 +25,7 @@ pub async fn describe(
             volumes: known.description.volumes.clone(),
             ..description.clone()
         },
-        // Managers know each other by the address that each of them joined with.
+        // Managers identify each other by the address that each joined with.
         address: moved
             .filter(|_| known.manager.is_none())
             .unwrap_or(known.address),
@@ -34,7 +34,7 @@ pub async fn describe(
     rewrite(dispatch, node, said).await
 }
 
-/// Commits which volumes a node has.
+/// Commits the list of a node's volumes.
 pub async fn keep_volumes(dispatch: &Dispatch, node: NodeId, volumes: &[String]) -> bool {
     // Nodes create no volumes past the limit, but an operator can copy some in. The node's task reports must go on.
     if let Err(error) = skep_proto::validate::node_volumes(volumes) {
@@ -48,7 +48,7 @@ pub async fn keep_volumes(dispatch: &Dispatch, node: NodeId, volumes: &[String])
     redescribe(dispatch, node, said).await
 }
 
-/// Commits what a node's identity leads to.
+/// Commits the root CAs that a node's certificate chains to and that it trusts.
 pub async fn keep_roots(dispatch: &Dispatch, node: NodeId, roots: Roots) -> bool {
     let said = |known: &NodeDescription| NodeDescription {
         roots: Some(roots),
@@ -70,7 +70,7 @@ async fn redescribe(
 }
 
 async fn rewrite(dispatch: &Dispatch, node: NodeId, said: impl Fn(&Node) -> Node) -> bool {
-    for _ in 0..DESCRIPTIONS {
+    for _ in 0..MAX_ATTEMPTS {
         let Some(known) = dispatch.ring.stale().node(node).cloned() else {
             return false;
         };
@@ -84,7 +84,7 @@ async fn rewrite(dispatch: &Dispatch, node: NodeId, said: impl Fn(&Node) -> Node
         };
         match dispatch.ring.propose(entry).await {
             Ok(outcome) if outcome.fits() => return true,
-            // Somebody changed the node meanwhile: once more, with what it is now.
+            // The node was modified concurrently: retry with the current version.
             Ok(_) => {}
             Err(_) => return false,
         }

@@ -1,19 +1,21 @@
-//! Tells a node what it is to suffer, and keeps what it says of it.
+//! Sends a node the fault to inject for a drill, and stores what the node reports about it.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use skep_proto::drill::{Drill, DrillKind, ERROR_AT_MOST, Failing, Fault, Obeyed, Undone};
+use skep_proto::drill::{
+    Drill, DrillAck, DrillKind, Fault, FaultTarget, MAX_ERROR_CHARS, UndoReport,
+};
 use skep_proto::ids::{DrillId, NodeId};
 use skep_proto::time::ClusterTime;
 
 use super::Dispatch;
-use crate::plan::drill::{cut_ports, recheck};
-use crate::ring::wall_time;
+use crate::plan::drill::{cluster_ports, recheck};
+use crate::raft_store::wall_time;
 use crate::state::{Change, Entry, State};
 
-/// Tries to keep what a node says, against others who change the drill at the same time.
-const TRIES: usize = 5;
+/// Maximum number of attempts to commit a node's report while others modify the drill.
+const MAX_ATTEMPTS: usize = 5;
 
 /// The guards are checked this often until the fault is due.
 pub const RECHECK: Duration = Duration::from_millis(50);
@@ -58,7 +60,7 @@ impl Guard {
         {
             return None;
         }
-        let waited = |it: &Obeyed| {
+        let waited = |it: &DrillAck| {
             wall_time()
                 .unix_millis()
                 .saturating_sub(it.accepted.unix_millis())
@@ -81,19 +83,24 @@ impl Guard {
         );
         tracing::warn!(drill.id = %drill.id, "{error}");
         if ordered != Some(drill.id) && drill.obeyed.is_none() {
-            let never = Undone {
+            let never = UndoReport {
                 failed_after: Duration::ZERO,
                 undone_after: Duration::ZERO,
                 error: error.clone(),
             };
-            tokio::spawn(heard(self.dispatch.clone(), node, drill.id, Some(never)));
+            tokio::spawn(commit_report(
+                self.dispatch.clone(),
+                node,
+                drill.id,
+                Some(never),
+            ));
         }
         self.withdrawn = Some((drill.id, error));
         None
     }
 
     /// Adds the reason to a node's report that a withdrawn fault did not happen.
-    pub fn explain(&self, id: DrillId, mut undone: Undone) -> Undone {
+    pub fn explain(&self, id: DrillId, mut undone: UndoReport) -> UndoReport {
         if let Some((_, error)) = self.withdrawn.as_ref().filter(|(it, _)| *it == id)
             && !undone.error.is_empty()
         {
@@ -109,20 +116,25 @@ fn fault(state: &State, drill: &Drill) -> Option<Fault> {
         fuse: drill.fuse,
         lasts: drill.lasts,
         what: match drill.kind {
-            DrillKind::Task => Failing::Task(drill.task?),
-            DrillKind::RestartDaemon => Failing::Daemon,
-            DrillKind::Node => Failing::Node(cut_ports(state)),
-            DrillKind::Disk => Failing::Disk(drill.fill?),
-            DrillKind::Link | DrillKind::Leader => Failing::Link(cut_ports(state)),
+            DrillKind::Task => FaultTarget::Task(drill.task?),
+            DrillKind::RestartDaemon => FaultTarget::Daemon,
+            DrillKind::Node => FaultTarget::Node(cluster_ports(state)),
+            DrillKind::Disk => FaultTarget::Disk(drill.fill?),
+            DrillKind::Link | DrillKind::Leader => FaultTarget::Link(cluster_ports(state)),
         },
     })
 }
 
-/// Keeps what a node says of a drill: that its fuse burns, and later that it is undone. What is known already, or
-/// not of this node, changes nothing; it is said anew in the next session if it cannot be kept now.
-pub async fn heard(dispatch: Dispatch, node: NodeId, id: DrillId, undone: Option<Undone>) {
-    for _ in 0..TRIES {
-        let Some(new) = obeyed(&dispatch.ring.stale(), node, id, undone.as_ref()) else {
+/// Commits a node's report on a drill: first that the fault is scheduled, later that it is undone. Ignores duplicates
+/// and drills of other nodes. If the commit fails, the node reports again in its next session.
+pub async fn commit_report(
+    dispatch: Dispatch,
+    node: NodeId,
+    id: DrillId,
+    undone: Option<UndoReport>,
+) {
+    for _ in 0..MAX_ATTEMPTS {
+        let Some(new) = with_report(&dispatch.ring.stale(), node, id, undone.as_ref()) else {
             return;
         };
         let entry = Entry {
@@ -131,27 +143,32 @@ pub async fn heard(dispatch: Dispatch, node: NodeId, id: DrillId, undone: Option
         };
         match dispatch.ring.propose(entry).await {
             Ok(outcome) if outcome.fits() => return,
-            // Somebody changed it meanwhile: once more, as it is now.
+            // The drill was modified concurrently: retry with the current version.
             Ok(_) => {}
             Err(error) => {
-                tracing::debug!(node.id = %node, %error, "what it says of a drill is not kept");
+                tracing::debug!(node.id = %node, %error, "cannot commit the node's drill report");
                 return;
             }
         }
     }
 }
 
-fn obeyed(state: &State, node: NodeId, id: DrillId, undone: Option<&Undone>) -> Option<Drill> {
+fn with_report(
+    state: &State,
+    node: NodeId,
+    id: DrillId,
+    undone: Option<&UndoReport>,
+) -> Option<Drill> {
     let drill = state.drill(id).filter(|drill| drill.node == node)?;
     let known = drill.obeyed.as_ref();
     if drill.undone() || (known.is_some() && undone.is_none()) {
         return None;
     }
     let mut new = Drill::clone(drill);
-    new.obeyed = Some(Obeyed {
+    new.obeyed = Some(DrillAck {
         accepted: known.map_or_else(wall_time, |known| known.accepted),
-        undone: undone.map(|undone| Undone {
-            error: undone.error.chars().take(ERROR_AT_MOST).collect(),
+        undone: undone.map(|undone| UndoReport {
+            error: undone.error.chars().take(MAX_ERROR_CHARS).collect(),
             ..undone.clone()
         }),
     });

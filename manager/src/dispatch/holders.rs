@@ -1,4 +1,4 @@
-//! Who holds an image, from the state and what the leader has seen. Pure.
+//! Finds the nodes that have an image, from the state and the leader's liveness data. Pure.
 
 use std::net::SocketAddr;
 
@@ -6,38 +6,38 @@ use skep_proto::ids::NodeId;
 use skep_proto::image::Digest;
 use skep_proto::node::NodeState;
 
-use crate::plan::Seen;
+use crate::plan::Liveness;
 use crate::state::State;
 
-/// A node that holds an image, or may.
+/// A node that has, or may have, an image.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Holder {
-    /// Its host name.
+    /// Its hostname.
     pub name: String,
-    /// Its door for other nodes, where that is known.
+    /// The address of its server for other nodes, if known.
     pub door: Option<SocketAddr>,
-    /// What is known of it.
+    /// Its availability.
     pub state: HolderState,
 }
 
-/// What is known of a holder.
+/// The availability of a node that may have an image.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum HolderState {
-    /// It is up and holds the image.
+    /// The node is up and has the image.
     Up,
-    /// It held the image when it was last heard.
+    /// The node is down, and had the image when it last reported.
     Down,
-    /// It is down, and this leader has never heard what it holds.
+    /// The node is down and has never reported its images to this leader.
     Unheard,
 }
 
-/// Who holds `image`, besides the node that asks.
-pub fn holders(state: &State, seen: &Seen, image: Digest, asking: NodeId) -> Vec<Holder> {
+/// Returns the nodes that have `image`, except the requesting node.
+pub fn holders(state: &State, seen: &Liveness, image: Digest, asking: NodeId) -> Vec<Holder> {
     let others = state.nodes().filter(|node| node.id != asking);
     let found = others.filter_map(|node| {
         let heard = seen.nodes.get(&node.id);
         let holds = heard.is_some_and(|heard| heard.images.contains(&image));
-        // Who has spoken holds the built-in image at least.
+        // A node that has reported has at least the built-in image.
         let unheard = heard.is_none_or(|heard| heard.images.is_empty());
         let state = match node.status.state {
             NodeState::Down if holds => HolderState::Down,

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use skep_proto::node::{Availability, Node, NodeDescription, NodeSpec, NodeStatus, Role};
 
 use super::*;
-use crate::plan::SeenNode;
+use crate::plan::NodeLiveness;
 use crate::state::{Change, Entry};
 
 const IMAGE: Digest = Digest([1; 32]);
@@ -46,10 +46,10 @@ fn check(third: NodeState, images: Option<BTreeSet<Digest>>, expected: Option<Ho
         ..Entry::default()
     };
     state.apply(1, &entry);
-    let mut seen = Seen::default();
-    let entry = |images| SeenNode {
+    let mut seen = Liveness::default();
+    let entry = |images| NodeLiveness {
         images: Arc::new(images),
-        ..SeenNode::default()
+        ..NodeLiveness::default()
     };
     let mine = BTreeSet::from([IMAGE, BUILT_IN]);
     seen.nodes.insert(NodeId::new(1), entry(mine));

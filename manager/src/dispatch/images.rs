@@ -1,5 +1,5 @@
-//! Makes names known of images that a worker was given. It never changes what a name means, nor says what one of a
-//! registry's means; where a registry says what such a name means, that counts (`control/images`).
+//! Registers the names of images loaded on a worker. A worker can neither redefine a name nor define one that belongs
+//! to a registry; if a registry resolves such a name, the registry wins (`control/images`).
 
 use std::sync::Arc;
 
@@ -10,21 +10,21 @@ use tonic::Status;
 
 use super::Dispatch;
 use crate::plan::level::reached;
-use crate::state::{Answer, Change, Misfit, State};
+use crate::state::{Answer, ApplyError, Change, State};
 
-/// Bytes of the longest name: a registry's host, a path and a tag have less together.
-const LONGEST: usize = 1024;
+/// Maximum length of a name in bytes: more than a registry host, path and tag together.
+const MAX_NAME_LEN: usize = 1024;
 
-/// Commits the name of an image that the node of `worker` holds.
+/// Commits the name of an image that the node `worker` has.
 pub async fn name_image(
     dispatch: &Dispatch,
     request: RequestId,
     image: Image,
     worker: NodeId,
 ) -> Result<(), Status> {
-    if image.name.len() > LONGEST {
+    if image.name.len() > MAX_NAME_LEN {
         return Err(Status::invalid_argument(format!(
-            "the name of an image has {LONGEST} bytes at most"
+            "an image name can have at most {MAX_NAME_LEN} bytes"
         )));
     }
     let read = dispatch.ring.read().await;
@@ -36,22 +36,22 @@ pub async fn name_image(
         Some(known) if known.digest == image.digest => return Ok(()),
         Some(_) => {
             return Err(Status::already_exists(format!(
-                "{} is the name of another image already, and a worker does not change what a name means: use \
-                 another name, or load it on a manager",
+                "{} is already the name of another image, and a worker cannot reassign a name: use another name, \
+                 or load it on a manager",
                 image.name
             )));
         }
         None if is_of_registry(&state, &image.name) => {
             return Err(Status::permission_denied(format!(
-                "services run {} from its registry, and a worker does not say what further tags of it mean: load \
-                 {} on a manager, or use another name",
+                "services run {} from its registry, and a worker cannot define other tags of it: load {} on a \
+                 manager, or use another name",
                 repository(&image.name),
                 image.name
             )));
         }
         None => {}
     }
-    // A manager that does not know the worker's part would keep another state than the others.
+    // An older manager would drop `named_by`, and its state would diverge from the others.
     let known = reached(&state, Feature::WorkersNames).is_ok();
     let image = Image {
         named_by: known.then_some(worker),
@@ -65,20 +65,22 @@ pub async fn name_image(
         .map_err(|error| Status::unavailable(error.to_string()))?;
     match outcome.dropped.first().map(|dropped| &dropped.reason) {
         None => Ok(()),
-        Some(full @ Misfit::TooMany { .. }) => Err(Status::resource_exhausted(format!(
+        Some(full @ ApplyError::TooMany { .. }) => Err(Status::resource_exhausted(format!(
             "{full}, on a manager: skep image rm NAME"
         ))),
-        Some(_) => Err(Status::unavailable("the cluster changed meanwhile; repeat")),
+        Some(_) => Err(Status::unavailable(
+            "the cluster state changed concurrently; try again",
+        )),
     }
 }
 
-/// Whether services run another tag of it, of which a registry said what it means. Whoever has taken over a worker would
-/// name the next one before it is there, and the whole cluster would run that worker's image.
+/// Whether services run another tag of this repository that a registry resolved. A compromised worker could otherwise
+/// register the next tag before it is published, and the whole cluster would run that worker's image.
 fn is_of_registry(state: &State, name: &str) -> bool {
     state.services().any(|service| {
         let image = &service.spec.task.container.image;
         let here = state.image(&image.name);
-        // Of a name that a worker gave, the registry may have said something else.
+        // The registry may have resolved a worker's name to a different digest.
         let is_it = |it: &Arc<Image>| it.named_by.is_none() || image.digest == Some(it.digest);
         repository(&image.name) == repository(name)
             && image.digest.is_some()
@@ -86,7 +88,7 @@ fn is_of_registry(state: &State, name: &str) -> bool {
     })
 }
 
-/// A familiar name without its tag.
+/// Returns a familiar name without its tag.
 fn repository(name: &str) -> &str {
     name.rsplit_once(':')
         .map_or(name, |(repository, _)| repository)
@@ -100,7 +102,7 @@ mod tests {
 
     use super::*;
     use crate::builders;
-    use crate::state::{Entry, NAMES_MOST};
+    use crate::state::{Entry, MAX_IMAGE_NAMES};
 
     const IMAGE: Digest = Digest([1; 32]);
     const WORKER: NodeId = NodeId::new(1);
@@ -159,7 +161,7 @@ mod tests {
             };
             state.apply(1, &entry).fits()
         };
-        for number in 0..NAMES_MOST {
+        for number in 0..MAX_IMAGE_NAMES {
             assert!(fits(&format!("app:{number}"), Some(WORKER)));
         }
         let another = Some(NodeId::new(2));

@@ -1,49 +1,51 @@
-//! The door for workers: one stream each. Tells a worker what it is to do and gathers what it reports.
+//! The dispatcher: one stream per worker, which carries assignments to it and reports from it.
 //!
-//! `assign` is a function of what was committed; the session sends what changed in it, one message
-//! unacknowledged at a time. This room decides nothing and remembers nothing but what is on its way.
+//! `assign` is a function of the committed state; a session sends the changes in its result, with one unacknowledged
+//! message at a time. This module makes no decisions and holds no state except messages in flight.
 
 pub mod assign;
 mod describe;
-mod door;
 mod drills;
 mod holders;
 mod images;
-mod news;
+mod notify;
 pub mod reports;
+mod rpc;
 mod session;
 mod views;
 
 use tokio::sync::watch;
 
-use crate::leader::{Live, Standing};
-use crate::ring::Ring;
+use crate::leader::{LeaderState, LiveState};
+use crate::raft_store::RaftStore;
 use reports::Reports;
 use views::Views;
 
+#[doc(hidden)]
+pub use crate::compat::in_dispatch::*;
 pub use assign::assign;
-pub use news::News;
+pub use notify::Notifier;
 pub use session::full_deadline as session_deadline;
 
-/// Answers workers. Cheap to clone.
+/// The gRPC service for workers. Cheap to clone.
 #[derive(Clone)]
 pub struct Dispatch {
-    ring: Ring,
-    live: Live,
+    ring: RaftStore,
+    live: LiveState,
     reports: Reports,
-    leadership: watch::Receiver<Standing>,
+    leadership: watch::Receiver<LeaderState>,
     views: Views,
-    news: News,
+    news: Notifier,
 }
 
 impl Dispatch {
-    /// Answers from `ring`.
+    /// Creates a dispatcher that reads from `ring`.
     pub fn new(
-        ring: Ring,
-        live: Live,
+        ring: RaftStore,
+        live: LiveState,
         reports: Reports,
-        leadership: watch::Receiver<Standing>,
-        news: News,
+        leadership: watch::Receiver<LeaderState>,
+        news: Notifier,
     ) -> Self {
         Self {
             ring,

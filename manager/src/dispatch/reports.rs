@@ -1,4 +1,4 @@
-//! Gathers what all workers report into one entry at a time: only the last state of each task.
+//! Batches the reports of all workers into one log entry at a time, keeping only the latest status of each task.
 
 use std::collections::BTreeMap;
 
@@ -6,48 +6,50 @@ use skep_proto::ids::{NodeId, TaskId};
 use skep_proto::task::TaskStatus;
 use tokio::sync::{mpsc, oneshot};
 
-use crate::ring::Ring;
+#[doc(hidden)]
+pub use crate::compat::in_dispatch_reports::*;
+use crate::raft_store::RaftStore;
 use crate::state::{Change, Entry, State};
 
-/// Reports that may wait; a session that has more to say waits itself.
-const WAITING: usize = 1024;
-/// Bytes of the facts of one entry, which has 1 MiB at most.
-const ROOM: usize = 768 << 10;
-/// Bytes of a fact beside the texts of its status.
-const FACT: usize = 100;
+/// Capacity of the report queue; a session blocks while it is full.
+const QUEUE_CAPACITY: usize = 1024;
+/// Maximum bytes of status changes per entry, which is limited to 1 MiB.
+const MAX_BATCH_BYTES: usize = 768 << 10;
+/// Size of a status change in bytes, excluding its message and error texts.
+const STATUS_OVERHEAD: usize = 100;
 
-/// A report on its way into the log.
-struct Waiting {
+/// A report waiting to be committed.
+struct PendingReport {
     node: NodeId,
     tasks: Vec<(TaskId, TaskStatus)>,
     committed: oneshot::Sender<()>,
 }
 
-/// Hands reports in. Cheap to clone.
+/// Submits reports. Cheap to clone.
 #[derive(Clone)]
 pub struct Reports {
-    sender: mpsc::Sender<Waiting>,
+    sender: mpsc::Sender<PendingReport>,
 }
 
-/// Gathers what is handed in.
-pub struct Gatherer {
-    receiver: mpsc::Receiver<Waiting>,
+/// Batches and commits the submitted reports.
+pub struct ReportBatcher {
+    receiver: mpsc::Receiver<PendingReport>,
 }
 
-/// Both ends.
-pub fn channel() -> (Reports, Gatherer) {
-    let (sender, receiver) = mpsc::channel(WAITING);
-    (Reports { sender }, Gatherer { receiver })
+/// Creates the report queue and returns both ends.
+pub fn channel() -> (Reports, ReportBatcher) {
+    let (sender, receiver) = mpsc::channel(QUEUE_CAPACITY);
+    (Reports { sender }, ReportBatcher { receiver })
 }
 
 impl Reports {
-    /// Hands in what `node` reports and waits until it is committed. `false` if it is not known to be: the
-    /// worker reports again.
+    /// Submits a report of `node` and waits until it is committed. Returns `false` if the commit is not confirmed; the
+    /// worker then reports again.
     pub async fn commit(&self, node: NodeId, tasks: Vec<(TaskId, TaskStatus)>) -> bool {
         let (committed, done) = oneshot::channel();
-        // Nobody else's report is to wait for one that no entry has room for, whatever a worker says.
+        // Truncate the texts: a status too large for any entry would block the reports of all other workers.
         let tasks = tasks.into_iter();
-        let waiting = Waiting {
+        let waiting = PendingReport {
             node,
             tasks: tasks.map(|(task, it)| (task, it.shortened())).collect(),
             committed,
@@ -56,25 +58,23 @@ impl Reports {
     }
 }
 
-impl Gatherer {
-    /// Proposes entry after entry until the last sender is gone. One entry is in flight at a time; what
-    /// comes meanwhile goes into the next.
-    pub async fn run(mut self, ring: Ring) {
+impl ReportBatcher {
+    /// Proposes entries until the last sender is dropped. One entry is in flight at a time; reports that arrive
+    /// meanwhile go into the next.
+    pub async fn run(mut self, ring: RaftStore) {
         let mut batch = Vec::new();
-        while self.receiver.recv_many(&mut batch, WAITING).await > 0 {
+        while self.receiver.recv_many(&mut batch, QUEUE_CAPACITY).await > 0 {
             let mut left = std::mem::take(&mut batch);
             while !left.is_empty() {
                 let (entry, told) = gather(&ring.stale(), &mut left);
                 let committed = entry.changes.is_empty() || ring.propose(entry).await.is_ok();
                 if !committed {
-                    // Dropping the senders tells the sessions.
+                    // Dropping the senders signals the failure to the sessions.
                     break;
                 }
                 for teller in told {
                     if teller.send(()).is_err() {
-                        tracing::debug!(
-                            "a session ended before it heard that its report is committed"
-                        );
+                        tracing::debug!("a session ended before its report was acknowledged");
                     }
                 }
             }
@@ -82,11 +82,11 @@ impl Gatherer {
     }
 }
 
-/// Takes reports from `left` until the entry is full; what is left of the last one goes into the next. A status of a task that
-/// is not its node's, or that would say nothing new, is left out.
-fn gather(state: &State, left: &mut Vec<Waiting>) -> (Entry, Vec<oneshot::Sender<()>>) {
+/// Takes reports from `left` until the entry is full; the rest of the last one goes into the next entry. Skips a status
+/// that is not new, or whose task belongs to another node.
+fn gather(state: &State, left: &mut Vec<PendingReport>) -> (Entry, Vec<oneshot::Sender<()>>) {
     let mut last: BTreeMap<TaskId, TaskStatus> = BTreeMap::new();
-    let (mut whole, mut room) = (0, ROOM);
+    let (mut whole, mut room) = (0, MAX_BATCH_BYTES);
     for report in left.iter_mut() {
         while let Some((task, status)) = report.tasks.pop_if(|(_, it)| size(it) <= room) {
             let known = state
@@ -122,7 +122,7 @@ fn gather(state: &State, left: &mut Vec<Waiting>) -> (Entry, Vec<oneshot::Sender
 }
 
 fn size(status: &TaskStatus) -> usize {
-    FACT + status.message.len() + status.error.len()
+    STATUS_OVERHEAD + status.message.len() + status.error.len()
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! What of many reports goes into one entry.
+//! Tests of how reports are batched into one entry.
 
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use skep_proto::task::{Slot, Task, TaskState};
 use skep_proto::time::WallTime;
 
 use super::*;
-use crate::raft::ENTRY_MOST;
+use crate::raft::MAX_ENTRY_LEN;
 use crate::{builders, record};
 
 const WEB: ServiceId = ServiceId::new(1);
@@ -39,13 +39,13 @@ fn of(changes: Vec<Change>) -> Entry {
 }
 
 /// All these tasks were rejected, with as much to say of each as there may be.
-fn report(numbers: std::ops::Range<u32>) -> (Waiting, oneshot::Receiver<()>) {
+fn report(numbers: std::ops::Range<u32>) -> (PendingReport, oneshot::Receiver<()>) {
     let (committed, told) = oneshot::channel();
     let mut status = TaskStatus::of(TaskState::Rejected, WallTime::default());
     status.error = "no such user ".repeat(1000);
     let status = status.shortened();
     let tasks = numbers.map(|number| (TaskId::new(number.into()), status.clone()));
-    let waiting = Waiting {
+    let waiting = PendingReport {
         node: NODE,
         tasks: tasks.collect(),
         committed,
@@ -65,7 +65,7 @@ fn what_no_entry_has_room_for_goes_into_several() {
         index += 1;
         assert!(index < 10, "it never ends");
         let (entry, told) = gather(&state, &mut left);
-        assert!(record::encode_entry(&entry).len() <= ENTRY_MOST);
+        assert!(record::encode_entry(&entry).len() <= MAX_ENTRY_LEN);
         assert!(state.apply(index, &entry).dropped.is_empty());
         for teller in told {
             teller.send(()).unwrap();

@@ -1,7 +1,7 @@
-//! One worker's session: what it is told, and when it counts as up.
+//! One worker's session: what is sent to it, and when it counts as up.
 //!
-//! The worker is told the whole assignment first, then differences, one unacknowledged at a time; what
-//! changes meanwhile goes into the next. It counts as up once it has acknowledged its first.
+//! The worker first gets the full assignment, then differences, with one unacknowledged at a time; changes made
+//! meanwhile go into the next. It counts as up once it has acknowledged the first.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -10,10 +10,10 @@ use std::time::{Duration, Instant};
 
 use skep_proto::assignment::{Assignment, Report};
 use skep_proto::difference::{Difference, difference};
-use skep_proto::drill::{Fault, Undone};
+use skep_proto::drill::{Fault, UndoReport};
 use skep_proto::file::{Content, FileId};
 use skep_proto::ids::{DrillId, NodeId, TaskId};
-use skep_proto::node::{Place, Roots};
+use skep_proto::node::{NodeMembership, Roots};
 use skep_proto::task::TaskStatus;
 use skep_proto::time::ClusterTime;
 use tokio::sync::mpsc;
@@ -24,98 +24,98 @@ use super::{Dispatch, assign, drills};
 use crate::leader::{RESTART_GRACE, Session};
 use crate::state::State;
 
-/// Differences follow each other no faster than this, so that a burst of changes goes out as one.
-const PACE: Duration = Duration::from_millis(2);
-/// A worker that does not acknowledge for so long is given up; it comes back and begins anew.
-const PATIENCE: Duration = Duration::from_secs(30);
-/// Until a worker that refused all is sent it again.
-const AFTER_REFUSALS: Duration = Duration::from_secs(1);
-/// A session ends so long after something of it could not be committed: its worker comes back at once and says it again, and a
-/// disk that is full stays so for a while.
-const AFTER_FAILURE: Duration = Duration::from_secs(1);
+/// Minimum interval between differences, so that a burst of changes is sent as one.
+const MIN_INTERVAL: Duration = Duration::from_millis(2);
+/// Timeout for an acknowledgement. The session then ends, and the worker reconnects and starts over.
+const ACK_TIMEOUT: Duration = Duration::from_secs(30);
+/// Delay before resending a full assignment that the worker rejected.
+const RESEND_DELAY: Duration = Duration::from_secs(1);
+/// Delay before a session ends after a failed commit: the worker reconnects and reports again immediately, and a full
+/// disk stays full for a while.
+const COMMIT_FAILURE_DELAY: Duration = Duration::from_secs(1);
 
-/// What a worker says.
-pub enum Said {
-    /// It is there.
+/// A message from a worker.
+pub enum FromWorker {
+    /// A heartbeat.
     Beat,
-    /// It has news, with the number of the report.
+    /// A report, with its number.
     Report(u64, Report),
-    /// It has stored the message of this number, or refuses it for a reason.
+    /// The worker stored the message with this sequence number, or rejected it for the given reason.
     Acknowledged(u64, Option<String>),
-    /// Of a drill: its fuse burns, or it is undone.
-    Drill(DrillId, Option<Undone>),
-    /// Its identity leads to these roots now, on its disk too.
+    /// A drill's fault is scheduled, or has been undone.
+    Drill(DrillId, Option<UndoReport>),
+    /// The worker now uses these root CAs, and has persisted them.
     Roots(Roots),
-    /// Its daemon stops in order to start again.
+    /// The worker's daemon is stopping for a restart.
     Stopping,
 }
 
-/// What a worker is told.
-pub enum Told {
-    /// All that it is to do.
+/// A message to a worker.
+pub enum ToWorker {
+    /// The full assignment.
     Whole(u64, Arc<Assignment>),
-    /// What changed in it.
+    /// The changes to the assignment.
     Difference(u64, Box<Difference>),
-    /// What is in a secret or config that a task of what is told next needs.
+    /// The content of a secret or config that a task in the next assignment needs.
     Content(FileId, u64, Content),
     /// All reports up to this number are committed.
     Committed(u64),
-    /// What the node is to suffer; nothing: no more.
+    /// The fault to inject; `None` cancels it.
     Drill(Option<Fault>),
-    /// Who the managers are, after that has changed.
+    /// The list of managers, sent when it changes.
     Managers(Managers),
-    /// What the node is in the cluster.
-    Place(Place),
-    /// What its identity should lead to.
+    /// The node's role and Raft id.
+    Place(NodeMembership),
+    /// The root CAs that the worker should use.
     Roots(Roots),
 }
 
-/// Who the managers are.
+/// The managers of the cluster.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Managers {
-    /// Their nodes, ascending.
+    /// Their node ids, ascending.
     pub nodes: Vec<NodeId>,
-    /// Where they are, in the same order.
+    /// Their addresses, in the same order.
     pub addresses: Vec<SocketAddr>,
     /// The feature level that all of them know.
     pub feature_level: u32,
 }
 
-/// What a session has sent.
-struct Sent {
+/// The last assignment that a session sent.
+struct SentAssignment {
     sequence: u64,
     assignment: Arc<Assignment>,
     at: Instant,
     acknowledged: bool,
 }
 
-/// Runs a session until it ends. Returns why, for the log.
+/// Runs a session until it ends. Returns the reason, for the log.
 pub async fn run(
     dispatch: Dispatch,
     session: Session,
     term: u64,
-    said: mpsc::Receiver<Said>,
-    told: mpsc::Sender<Told>,
+    said: mpsc::Receiver<FromWorker>,
+    told: mpsc::Sender<ToWorker>,
 ) -> &'static str {
     let (node, ring, last) = (session.node, dispatch.ring.clone(), told.clone());
-    let reason = converse(dispatch, session, term, said, told).await;
+    let reason = session_loop(dispatch, session, term, said, told).await;
     let state = ring.stale();
     if state.node(node).is_none() {
-        // It is refused from now on: what it has would go on for ever, beside what takes its place.
-        let nothing = Told::Whole(0, Arc::new(assign::nothing(&state, term)));
+        // The node cannot reconnect, so its tasks would otherwise run forever alongside their replacements.
+        let nothing = ToWorker::Whole(0, Arc::new(assign::empty_assignment(&state, term)));
         if last.try_send(nothing).is_err() {
-            tracing::warn!(node.id = %node, "a removed node could not be told to end its tasks");
+            tracing::warn!(node.id = %node, "cannot tell a removed node to stop its tasks");
         }
     }
     reason
 }
 
-async fn converse(
+async fn session_loop(
     dispatch: Dispatch,
     session: Session,
     term: u64,
-    mut said: mpsc::Receiver<Said>,
-    told: mpsc::Sender<Told>,
+    mut said: mpsc::Receiver<FromWorker>,
+    told: mpsc::Sender<ToWorker>,
 ) -> &'static str {
     let full = full_deadline(&dispatch.ring.stale());
     let mut stopping = false;
@@ -127,10 +127,10 @@ async fn converse(
         told.clone(),
     ));
     let known = managers(&dispatch.ring.stale());
-    let mut teller = Teller::new(&session, term, &told, known, &dispatch);
+    let mut teller = SessionSender::new(&session, term, &told, known, &dispatch);
     let mut news = dispatch.news.of(session.node);
     let reason = loop {
-        // Before the state is looked at: what comes after it is told by the next news.
+        // Read before the state, so that any later change triggers another notification.
         let latest = *news.borrow_and_update();
         if teller.is_due(latest) {
             let state = dispatch.ring.stale();
@@ -139,34 +139,34 @@ async fn converse(
             }
         }
         tokio::select! {
-            () = session.ended.cancelled() => break "another session took its place, or the leader changed",
-            // Its worker says nothing new before that is committed.
-            _ = &mut committer => break "what it said could not be committed",
-            () = tokio::time::sleep(teller.until_late()) => break "it was silent, or acknowledged nothing, for too long",
+            () = session.ended.cancelled() => break "replaced by another session, or the leader changed",
+            // The worker sends no new report until the last one is committed.
+            _ = &mut committer => break "cannot commit the worker's report",
+            () = tokio::time::sleep(teller.until_late()) => break "no heartbeat or acknowledgement within the timeout",
             () = tokio::time::sleep(drills::RECHECK), if teller.guard.is_armed() => {}
-            // Changes that follow each other go out as one.
-            Ok(()) = news.changed() => tokio::time::sleep(PACE).await,
+            // Send consecutive changes as one.
+            Ok(()) = news.changed() => tokio::time::sleep(MIN_INTERVAL).await,
             heard = said.recv() => {
                 let Some(heard) = heard else { break "the connection closed" };
                 dispatch.live.heard(&session, Instant::now(), full);
                 match heard {
-                    Said::Beat => {}
-                    Said::Drill(id, undone) => {
+                    FromWorker::Beat => {}
+                    FromWorker::Drill(id, undone) => {
                         if undone.is_none() { teller.drill = Some(id); }
                         let undone = undone.map(|it| teller.guard.explain(id, it));
-                        tokio::spawn(drills::heard(dispatch.clone(), session.node, id, undone));
+                        tokio::spawn(drills::commit_report(dispatch.clone(), session.node, id, undone));
                     }
-                    Said::Roots(roots) => {
+                    FromWorker::Roots(roots) => {
                         if report_sender.send(Durable::Roots(roots)).await.is_err() {
-                            break "what its identity leads to could not be committed";
+                            break "cannot commit the worker's root CA status";
                         }
                     }
-                    Said::Stopping => { stopping = true; break "its daemon stops" }
-                    Said::Acknowledged(sequence, refused) => {
+                    FromWorker::Stopping => { stopping = true; break "the worker's daemon is stopping" }
+                    FromWorker::Acknowledged(sequence, refused) => {
                         teller.acknowledged(sequence, refused.is_some());
                         if refused.is_none() { dispatch.live.ready(&session); }
                     }
-                    Said::Report(number, report) => {
+                    FromWorker::Report(number, report) => {
                         dispatch.live.acknowledged(&session, &report.networks);
                         if let Some(images) = report.images {
                             dispatch.live.images(&session, images.into_iter().collect());
@@ -176,7 +176,7 @@ async fn converse(
                         }
                         let durable = Durable::Report { number, tasks: report.tasks, volumes: report.volumes };
                         if report_sender.send(durable).await.is_err() {
-                            break "its reports could not be committed";
+                            break "cannot commit the worker's reports";
                         }
                     }
                 }
@@ -190,7 +190,7 @@ async fn converse(
     reason
 }
 
-/// The managers of a state.
+/// Returns the managers in `state`.
 pub fn managers(state: &State) -> Managers {
     let managers = state.managers();
     let found = managers.filter_map(|node| Some((node.id, node.manager.as_ref()?.address)));
@@ -202,32 +202,32 @@ pub fn managers(state: &State) -> Managers {
     }
 }
 
-/// Silence for so long means down.
+/// Returns how long a node may be silent before it is marked down.
 pub fn full_deadline(state: &State) -> Duration {
     state
         .cluster()
         .map_or(Duration::from_secs(3), |cluster| cluster.spec.down_after)
 }
 
-/// What is kept in State of what a worker says.
+/// The parts of a worker's messages that are stored in `State`.
 enum Durable {
-    /// Of a report.
+    /// From a report.
     Report {
         number: u64,
         tasks: Vec<(TaskId, TaskStatus)>,
         volumes: Option<Vec<String>>,
     },
-    /// Of its identity.
+    /// The root CAs that the worker uses.
     Roots(Roots),
 }
 
-/// Commits what is to be kept in its order and tells the worker which are. Ends at the first that is not committed:
-/// the session ends with it, and the worker reports again.
+/// Commits the worker's reports in order and acknowledges each. Returns on the first failed commit: the session then
+/// ends, and the worker reports again.
 async fn commit_reports(
     dispatch: Dispatch,
     session: Session,
     mut reports: mpsc::Receiver<Durable>,
-    told: mpsc::Sender<Told>,
+    told: mpsc::Sender<ToWorker>,
 ) {
     while let Some(durable) = reports.recv().await {
         let (number, tasks, volumes) = match durable {
@@ -249,45 +249,44 @@ async fn commit_reports(
         };
         let committed =
             kept && (tasks.is_empty() || dispatch.reports.commit(session.node, tasks).await);
-        if !committed || told.send(Told::Committed(number)).await.is_err() {
+        if !committed || told.send(ToWorker::Committed(number)).await.is_err() {
             break;
         }
     }
-    tokio::time::sleep(AFTER_FAILURE).await;
+    tokio::time::sleep(COMMIT_FAILURE_DELAY).await;
 }
 
-struct Teller<'a> {
+struct SessionSender<'a> {
     session: &'a Session,
     term: u64,
-    told: &'a mpsc::Sender<Told>,
+    told: &'a mpsc::Sender<ToWorker>,
     views: &'a Views,
-    sent: Option<Sent>,
-    /// The latest news in what was sent.
+    sent: Option<SentAssignment>,
+    /// The latest notification covered by the sent assignment.
     told_news: u64,
-    /// Contents that the worker holds.
+    /// The secret and config contents that the worker has.
     contents: BTreeSet<(FileId, u64)>,
-    /// As the worker knows them.
+    /// The managers last sent to the worker.
     managers: Managers,
-    /// As the worker was told.
-    place: Option<Place>,
-    /// Version of the cluster object whose roots the worker was told last: they are two digests, and a session looks at
-    /// every change of the state.
+    /// The role and Raft id last sent to the worker.
+    place: Option<NodeMembership>,
+    /// Version of the cluster object whose roots were last sent. Avoids computing two digests on every state change.
     cluster: Option<u64>,
-    /// As the worker was told.
+    /// The root CAs last sent to the worker.
     roots: Option<Roots>,
-    /// The drill that it knows of.
+    /// The drill that the worker knows of.
     drill: Option<DrillId>,
     guard: drills::Guard,
-    /// How often in a row it refused what it was sent, and when it did so last.
+    /// The number of consecutive rejections by the worker, and the time of the last.
     refused: (u32, Instant),
 }
 
-impl<'a> Teller<'a> {
-    /// Of a session that begins, whose worker was greeted with these managers.
+impl<'a> SessionSender<'a> {
+    /// Creates the sender of a new session, whose welcome message listed `managers`.
     fn new(
         session: &'a Session,
         term: u64,
-        told: &'a mpsc::Sender<Told>,
+        told: &'a mpsc::Sender<ToWorker>,
         managers: Managers,
         dispatch: &'a Dispatch,
     ) -> Self {
@@ -309,14 +308,14 @@ impl<'a> Teller<'a> {
         }
     }
 
-    /// Whether there is something to tell, or may be: a drill ends with its time. Most of what is heard are beats, of which
-    /// nothing follows.
+    /// Whether there may be something to send; a drill can expire without a state change. Most incoming messages are
+    /// heartbeats, which need no response.
     fn is_due(&self, news: u64) -> bool {
         self.told_news != news || self.sent.is_none() || self.drill.is_some()
     }
 
-    /// Sends what is new in the node's assignment, unless something is unacknowledged. `news` is the latest that concerned the
-    /// node before `state` was looked at.
+    /// Sends the changes to the node's assignment, unless a message is unacknowledged. `news` is the node's latest
+    /// notification from before `state` was read.
     async fn tell(
         &mut self,
         state: &State,
@@ -327,7 +326,7 @@ impl<'a> Teller<'a> {
         let place = node.ok_or("the node was removed")?.place();
         if self.place != Some(place) {
             self.place = Some(place);
-            let told = self.told.send(Told::Place(place)).await;
+            let told = self.told.send(ToWorker::Place(place)).await;
             told.map_err(|_| "the connection closed")?;
         }
         let cluster = state.cluster();
@@ -335,14 +334,14 @@ impl<'a> Teller<'a> {
             self.cluster = Some(cluster.version);
             let roots = cluster.roots();
             if self.roots.replace(roots) != Some(roots) {
-                let told = self.told.send(Told::Roots(roots)).await;
+                let told = self.told.send(ToWorker::Roots(roots)).await;
                 told.map_err(|_| "the connection closed")?;
             }
         }
         let managers = managers(state);
         if managers != self.managers && !managers.nodes.is_empty() {
             self.managers.clone_from(&managers);
-            let told = self.told.send(Told::Managers(managers)).await;
+            let told = self.told.send(ToWorker::Managers(managers)).await;
             told.map_err(|_| "the connection closed")?;
         }
         self.tell_drill(state, now).await?;
@@ -356,19 +355,19 @@ impl<'a> Teller<'a> {
         let assignment = Arc::new(assignment);
         let sequence = self.sent.as_ref().map_or(1, |sent| sent.sequence + 1);
         let message = match &self.sent {
-            None => Told::Whole(sequence, assignment.clone()),
+            None => ToWorker::Whole(sequence, assignment.clone()),
             Some(sent) if same(&sent.assignment, &assignment) => {
                 self.told_news = news;
                 return Ok(());
             }
-            Some(sent) => Told::Difference(
+            Some(sent) => ToWorker::Difference(
                 sequence,
                 Box::new(difference(&sent.assignment, &assignment)),
             ),
         };
         self.tell_contents(state, &assignment).await?;
         self.told_news = news;
-        self.sent = Some(Sent {
+        self.sent = Some(SentAssignment {
             sequence,
             assignment,
             at: Instant::now(),
@@ -380,7 +379,7 @@ impl<'a> Teller<'a> {
             .map_err(|_| "the connection closed")
     }
 
-    /// Says what the node is to suffer, where it knows of something else.
+    /// Sends the node's current fault, if it differs from the one last sent.
     async fn tell_drill(&mut self, state: &State, now: ClusterTime) -> Result<(), &'static str> {
         let fault = self.guard.order(state, self.session.node, self.drill, now);
         let id = fault.as_ref().map(|fault| fault.id);
@@ -388,12 +387,12 @@ impl<'a> Teller<'a> {
             return Ok(());
         }
         self.drill = id;
-        let told = self.told.send(Told::Drill(fault)).await;
+        let told = self.told.send(ToWorker::Drill(fault)).await;
         told.map_err(|_| "the connection closed")
     }
 
-    /// Sends what is in the secrets and configs that `assignment` needs and the one before did not: the worker lets
-    /// go of what none of its tasks needs.
+    /// Sends the secret and config contents that `assignment` needs and the previous one did not: the worker drops
+    /// contents that none of its tasks needs.
     async fn tell_contents(
         &mut self,
         state: &State,
@@ -404,7 +403,7 @@ impl<'a> Teller<'a> {
             let Some(content) = state.content(*id, *revision) else {
                 continue;
             };
-            let told = Told::Content(*id, *revision, content.clone());
+            let told = ToWorker::Content(*id, *revision, content.clone());
             let told = self.told.send(told).await;
             told.map_err(|_| "the connection closed")?;
         }
@@ -412,14 +411,14 @@ impl<'a> Teller<'a> {
         Ok(())
     }
 
-    /// A worker that refused a difference is sent the whole at once; one that refuses that too, as its disk is full for
-    /// instance, after a while. Its next beat wakes the session.
+    /// Whether to delay the next message. After a rejected difference the full assignment is sent immediately; if that
+    /// is rejected too, for example on a full disk, it is resent after a delay. The next heartbeat wakes the session.
     fn waits(&self) -> bool {
         let (times, last) = self.refused;
-        times > 1 && last.elapsed() < AFTER_REFUSALS
+        times > 1 && last.elapsed() < RESEND_DELAY
     }
 
-    /// Takes an acknowledgement; after a refusal the next message is whole again.
+    /// Handles an acknowledgement. After a rejection, the next message is a full assignment.
     fn acknowledged(&mut self, sequence: u64, refused: bool) {
         match &mut self.sent {
             Some(sent) if sent.sequence == sequence && !refused => {
@@ -437,13 +436,13 @@ impl<'a> Teller<'a> {
 
     fn until_late(&self) -> Duration {
         match &self.sent {
-            Some(sent) if !sent.acknowledged => PATIENCE.saturating_sub(sent.at.elapsed()),
-            _ => PATIENCE,
+            Some(sent) if !sent.acknowledged => ACK_TIMEOUT.saturating_sub(sent.at.elapsed()),
+            _ => ACK_TIMEOUT,
         }
     }
 }
 
-/// Whether two assignments say the same, whatever state they were made from.
+/// Whether two assignments have the same content, ignoring their generation.
 fn same(a: &Assignment, b: &Assignment) -> bool {
     a.tasks == b.tasks && a.view == b.view
 }

@@ -1,7 +1,7 @@
-//! What networks look like, made once for all sessions that look at the same state.
+//! Caches network views for all sessions that read the same state.
 //!
-//! It remembers what follows from a state and nothing else. Each node with a task on a network is shown all of it: made anew for each
-//! node, a change would cost nodes times tasks.
+//! The cache holds only data derived from one state. Every node with a task on a network gets the full view, so
+//! computing it per node would cost nodes times tasks for each change.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -11,22 +11,22 @@ use skep_proto::ids::{NetworkId, NodeId};
 use skep_proto::network::Network;
 use skep_proto::view::NetworkView;
 
-use super::assign::{assign_by, shown_alike};
+use super::assign::{assign_by, shared_view};
 use crate::state::State;
 
-/// The networks of the latest state that a session looked at. Cheap to clone; all clones are one.
+/// The network views of the latest state that a session read. Cheap to clone; clones share state.
 #[derive(Clone, Default)]
-pub struct Views(Arc<Mutex<Made>>);
+pub struct Views(Arc<Mutex<CachedViews>>);
 
 #[derive(Default)]
-struct Made {
+struct CachedViews {
     /// Log index of the state.
     index: u64,
     networks: BTreeMap<NetworkId, Arc<NetworkView>>,
 }
 
 impl Views {
-    /// All that `node` is to do, as a leader of this term says it.
+    /// Returns the complete assignment of `node`, as issued by the leader of this term.
     pub fn assign(&self, state: &State, node: NodeId, term: u64) -> Assignment {
         assign_by(state, node, term, &|network| self.of(state, network))
     }
@@ -36,13 +36,13 @@ impl Views {
         if let Some(known) = self.known(index, network.id) {
             return NetworkView::clone(&known);
         }
-        // Without the lock: sessions with other networks go on meanwhile.
-        let view = shown_alike(state, network);
+        // Compute without the lock, so that sessions with other networks are not blocked.
+        let view = shared_view(state, network);
         self.keep(index, view.clone());
         view
     }
 
-    fn made(&self) -> MutexGuard<'_, Made> {
+    fn made(&self) -> MutexGuard<'_, CachedViews> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -52,13 +52,13 @@ impl Views {
         known.filter(|_| made.index == index).cloned()
     }
 
-    /// A session that is behind the others keeps nothing.
+    /// Caches a view, unless it is from an older state than the cache.
     fn keep(&self, index: u64, view: NetworkView) {
         let mut made = self.made();
         if made.index < index {
-            *made = Made {
+            *made = CachedViews {
                 index,
-                ..Made::default()
+                ..CachedViews::default()
             };
         }
         if made.index == index {
@@ -110,14 +110,14 @@ mod tests {
         let (views, network) = (Views::default(), network());
         let known = |index| views.known(index, network.id);
         let (first, second) = (at(1), at(2));
-        assert_eq!(views.of(&first, &network), shown_alike(&first, &network));
+        assert_eq!(views.of(&first, &network), shared_view(&first, &network));
         let made = known(1).unwrap();
         views.of(&first, &network);
         assert!(Arc::ptr_eq(&made, &known(1).unwrap()));
         views.of(&second, &network);
         assert!(known(1).is_none() && known(2).is_some());
         // One that is behind makes its own.
-        assert_eq!(views.of(&first, &network), shown_alike(&first, &network));
+        assert_eq!(views.of(&first, &network), shared_view(&first, &network));
         assert!(known(1).is_none() && known(2).is_some());
     }
 }

@@ -1,5 +1,5 @@
-//! What the leader remembers of what is live: sessions, deadlines, acknowledgements, images. Told again
-//! whenever a session opens; nothing here is decided on, `plan` only waits on it.
+//! The leader's in-memory liveness data: sessions, deadlines, acknowledgements and images. Workers report it again
+//! whenever a session opens. No decision is based on it; `plan` only uses it to wait.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -13,82 +13,84 @@ use skep_proto::spec::Protocol;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use crate::plan::{self, Seen, SeenNode};
+#[doc(hidden)]
+pub use crate::compat::in_leader_live::*;
+use crate::plan::{self, Liveness, NodeLiveness};
 use crate::state::State;
 
-/// Whoever is there is heard of within so many beats.
-const BEATS: u32 = 3;
-/// A daemon that stops to restart gets so long to come back.
+/// A live machine is heard from within this many heartbeat periods.
+const CLAIM_HEARTBEATS: u32 = 3;
+/// Time allowed for a restarting daemon to reconnect.
 pub const RESTART_GRACE: Duration = Duration::from_secs(60);
 
-/// Who asks for another machine's place asks again within this, or begins anew.
-const ASKS_AGAIN: Duration = Duration::from_secs(15);
-/// So many machines are held against one node at a time.
-const CLAIMS: usize = 64;
+/// A claim to another machine's session expires unless it is repeated within this time.
+const CLAIM_TIMEOUT: Duration = Duration::from_secs(15);
+/// Maximum number of machines with a pending claim to one node.
+const MAX_CLAIMS: usize = 64;
 
-/// A manager that did not run for longer than this, beyond what it sleeps, stood still.
-const STOOD_STILL: Duration = Duration::from_millis(500);
+/// A delay longer than this, beyond the manager's own sleep, counts as a stall.
+const STALL_THRESHOLD: Duration = Duration::from_millis(500);
 
-/// The live memory. Cheap to clone; all clones are one.
+/// The leader's liveness data. Cheap to clone; clones share state.
 #[derive(Clone)]
-pub struct Live {
+pub struct LiveState {
     inner: Arc<Mutex<Inner>>,
     changed: watch::Sender<u64>,
 }
 
 #[derive(Default)]
 struct Inner {
-    /// Ends when this manager stops leading; absent while it does not lead.
+    /// Cancelled when this manager loses leadership; `None` while it is not the leader.
     scope: Option<CancellationToken>,
     sessions_opened: u64,
-    /// When this manager was last known to run.
+    /// When this manager was last known to be running.
     ran: Option<Instant>,
     nodes: BTreeMap<NodeId, NodeLive>,
 }
 
 struct NodeLive {
-    session: Option<Open>,
-    /// It has acknowledged a whole assignment in this session.
+    session: Option<OpenSession>,
+    /// The node has acknowledged a full assignment in this session.
     ready: bool,
-    /// It said that it leaves for good.
+    /// The node announced that it is leaving the cluster.
     left: bool,
-    /// Silent from then on.
+    /// The node counts as silent from this time on.
     deadline: Instant,
-    /// Revisions that are programmed.
+    /// The network revisions that the node has programmed.
     networks: BTreeMap<NetworkId, u64>,
     images: Arc<BTreeSet<Digest>>,
-    /// Published ports that another program on the node holds.
+    /// Published ports in use by another program on the node.
     taken_ports: BTreeSet<(Protocol, u16)>,
-    /// Machines that ask to be this node while another one has its session.
+    /// Machines that claim to be this node while another one holds its session.
     claims: BTreeMap<IpAddr, Claim>,
 }
 
-/// What is known of a machine that asks for the place of another.
+/// A machine's claim to the session of another.
 #[derive(Clone, Copy)]
 struct Claim {
     since: Instant,
     asked: Instant,
 }
 
-/// What is known of an open session.
-struct Open {
+/// The record of an open session.
+struct OpenSession {
     number: u64,
-    /// Ends it.
+    /// Cancels the session.
     ended: CancellationToken,
-    /// Where its node called from; unknown in a process of tests.
+    /// The address that the node connected from; `None` in in-process tests.
     from: Option<IpAddr>,
-    /// When something was heard in it last.
+    /// When the last message arrived.
     heard: Instant,
 }
 
-/// Whether a machine may have a node's session.
+/// Whether a machine may take a node's session.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Alone {
-    /// No other machine has it, or only what is left of a node that moved.
+pub enum ClaimVerdict {
+    /// No other machine holds it, or only a stale session from the node's previous address.
     Yes,
-    /// The one there is up: two machines are this node.
+    /// The machine at this address is up: two machines have the same node id.
     No(IpAddr),
-    /// It is not known yet whether the one there is up.
+    /// It is not known yet whether the other machine is up.
     Unknown,
 }
 
@@ -97,13 +99,13 @@ pub enum Alone {
 pub struct Session {
     /// Its node.
     pub node: NodeId,
-    /// Its number, never used again while this manager leads.
+    /// The session number, unique while this manager is the leader.
     pub number: u64,
-    /// Ends when another session of the node takes its place, or the manager stops leading.
+    /// Cancelled when another session of the node replaces this one, or the manager loses leadership.
     pub ended: CancellationToken,
 }
 
-impl Default for Live {
+impl Default for LiveState {
     fn default() -> Self {
         Self {
             inner: Arc::default(),
@@ -112,7 +114,7 @@ impl Default for Live {
     }
 }
 
-impl Live {
+impl LiveState {
     fn inner(&self) -> MutexGuard<'_, Inner> {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -122,7 +124,7 @@ impl Live {
             .send_modify(|count| *count = count.wrapping_add(1));
     }
 
-    /// Begins anew, as a leader does: every node that is not down gets a full deadline.
+    /// Resets the data for a new leader: every node that is not down gets a full deadline.
     pub fn begin(&self, state: &State, scope: CancellationToken, now: Instant, full: Duration) {
         let mut inner = self.inner();
         inner.scope = Some(scope);
@@ -140,28 +142,28 @@ impl Live {
         self.wake();
     }
 
-    /// This manager runs. What it did not hear while it stood still itself (it was stopped, or its machine had no time for
-    /// it) is nobody's silence: every node gets that time on top. To be called at least every [`Live::RUNS`], and before a
-    /// deadline counts.
+    /// Records that this manager is running. If it stalled (it was suspended, or starved of CPU), missed heartbeats are
+    /// not the nodes' fault, so every deadline is extended by the stall. Call at least every [`LiveState::RUNS`], and before
+    /// evaluating a deadline.
     pub fn ran(&self, now: Instant) {
         let mut inner = self.inner();
         let since = inner.ran.replace(now).unwrap_or(now);
         let still = now.saturating_duration_since(since);
-        if still < Self::RUNS + STOOD_STILL {
+        if still < Self::RUNS + STALL_THRESHOLD {
             return;
         }
         for node in inner.nodes.values_mut() {
             node.deadline += still;
         }
         drop(inner);
-        tracing::warn!(for = ?still, "this manager stood still; nodes get as much more time");
+        tracing::warn!(for = ?still, "this manager stalled; extending the node deadlines by the same time");
         self.wake();
     }
 
-    /// How often a leader says that it runs.
+    /// Interval at which a leader records that it is running.
     pub const RUNS: Duration = Duration::from_millis(100);
 
-    /// Forgets everything: this manager leads no more.
+    /// Clears all data when this manager loses leadership.
     pub fn end(&self) {
         let mut inner = self.inner();
         inner.scope = None;
@@ -171,7 +173,7 @@ impl Live {
         self.wake();
     }
 
-    /// Waits until this manager stops leading; at once if it does not lead.
+    /// Waits until this manager loses leadership. Returns immediately if it is not the leader.
     pub async fn ended(&self) {
         let scope = self.inner().scope.clone();
         if let Some(scope) = scope {
@@ -179,28 +181,33 @@ impl Live {
         }
     }
 
-    /// Wakes whenever anything here changed.
+    /// Subscribes to changes of the liveness data.
     pub fn watch(&self) -> watch::Receiver<u64> {
         self.changed.subscribe()
     }
 
-    /// Whether the machine at `from` may have a session of `node` at `now`, where who is up says so every `beat`. It is to ask
-    /// until that is known. What it is asked for is kept by the node and not by its session, which may end and come back
+    /// Whether the machine at `from` may open a session of `node` at `now`, given the heartbeat period `beat`. The
+    /// caller polls until the result is known. Claims are stored per node, because the session may close and reopen
     /// meanwhile.
-    pub fn is_alone(&self, (node, from): (NodeId, IpAddr), now: Instant, beat: Duration) -> Alone {
+    pub fn is_alone(
+        &self,
+        (node, from): (NodeId, IpAddr),
+        now: Instant,
+        beat: Duration,
+    ) -> ClaimVerdict {
         let mut inner = self.inner();
         let Some(entry) = inner.nodes.get_mut(&node) else {
-            return Alone::Yes;
+            return ClaimVerdict::Yes;
         };
         let claims = &mut entry.claims;
-        claims.retain(|_, claim| now.saturating_duration_since(claim.asked) < ASKS_AGAIN);
+        claims.retain(|_, claim| now.saturating_duration_since(claim.asked) < CLAIM_TIMEOUT);
         let open = entry.session.as_ref();
         let rival = open.and_then(|open| Some((open.from.filter(|it| *it != from)?, open.heard)));
         if rival.is_none() && !claims.contains_key(&from) {
-            return Alone::Yes;
+            return ClaimVerdict::Yes;
         }
-        if claims.len() >= CLAIMS && !claims.contains_key(&from) {
-            return Alone::Unknown;
+        if claims.len() >= MAX_CLAIMS && !claims.contains_key(&from) {
+            return ClaimVerdict::Unknown;
         }
         let first = Claim {
             since: now,
@@ -209,14 +216,15 @@ impl Live {
         let claim = claims.entry(from).or_insert(first);
         claim.asked = now;
         match rival {
-            // What was under way when it was asked for says nothing.
-            Some((at, heard)) if heard >= claim.since + beat => Alone::No(at),
-            _ if now >= claim.since + beat * BEATS => Alone::Yes,
-            _ => Alone::Unknown,
+            // A heartbeat that was already in flight when the claim began proves nothing.
+            Some((at, heard)) if heard >= claim.since + beat => ClaimVerdict::No(at),
+            _ if now >= claim.since + beat * CLAIM_HEARTBEATS => ClaimVerdict::Yes,
+            _ => ClaimVerdict::Unknown,
         }
     }
 
-    /// Opens a session of `node`, which calls from there, in place of an older one; `None` if this manager does not lead.
+    /// Opens a session for `node`, connecting from `from`, and replaces any older one. Returns `None` if this manager
+    /// is not the leader.
     pub fn open(
         &self,
         (node, from): (NodeId, Option<IpAddr>),
@@ -231,7 +239,7 @@ impl Live {
             .nodes
             .entry(node)
             .or_insert_with(|| NodeLive::silent_after(now + full));
-        let open = Open {
+        let open = OpenSession {
             number,
             ended: ended.clone(),
             from,
@@ -254,7 +262,7 @@ impl Live {
         })
     }
 
-    /// Something was heard in a session: its node is there for another `full`.
+    /// Records a message in a session and resets the node's deadline to `full`.
     pub fn heard(&self, session: &Session, now: Instant, full: Duration) {
         self.in_session(session, |entry| {
             entry.deadline = now + full;
@@ -265,8 +273,7 @@ impl Live {
         });
     }
 
-    /// The session is over; its node keeps what is left of its deadline, or gets `grace` if it stopped in
-    /// order to start again.
+    /// Closes a session. The node keeps its remaining deadline, or gets `grace` if it stopped for a restart.
     pub fn close(&self, session: &Session, now: Instant, grace: Option<Duration>) {
         self.in_session(session, |entry| {
             entry.session = None;
@@ -277,17 +284,17 @@ impl Live {
         });
     }
 
-    /// The node has acknowledged a whole assignment: it may count as up.
+    /// Records that the node has acknowledged a full assignment, so it may count as up.
     pub fn ready(&self, session: &Session) {
         self.in_session(session, |entry| !std::mem::replace(&mut entry.ready, true));
     }
 
-    /// The node leaves for good: it is down at once.
+    /// Records that the node is leaving the cluster, so it is down immediately.
     pub fn left(&self, session: &Session) {
         self.in_session(session, |entry| !std::mem::replace(&mut entry.left, true));
     }
 
-    /// The node has programmed these revisions.
+    /// Records the network revisions that the node has programmed.
     pub fn acknowledged(&self, session: &Session, networks: &[(NetworkId, u64)]) {
         self.in_session(session, |entry| {
             let mut news = false;
@@ -298,7 +305,7 @@ impl Live {
         });
     }
 
-    /// The node holds these images whole.
+    /// Records the complete images that the node has.
     pub fn images(&self, session: &Session, images: BTreeSet<Digest>) {
         self.in_session(session, |entry| {
             let news = *entry.images != images;
@@ -307,7 +314,7 @@ impl Live {
         });
     }
 
-    /// Another program on the node holds these published ports.
+    /// Records the published ports that another program on the node uses.
     pub fn taken_ports(&self, session: &Session, ports: Vec<(Protocol, u16)>) {
         self.in_session(session, |entry| {
             entry.taken_ports = ports.into_iter().collect();
@@ -315,7 +322,7 @@ impl Live {
         });
     }
 
-    /// Nodes on which another program holds a published port.
+    /// Returns the nodes on which another program uses a published port.
     pub fn port_taken_on(&self, protocol: Protocol, port: u16) -> Vec<NodeId> {
         let inner = self.inner();
         let taken =
@@ -328,7 +335,7 @@ impl Live {
             .collect()
     }
 
-    /// Does `act` if the session is still its node's own; wakes watchers if it says so.
+    /// Runs `act` if this is still the node's current session, and wakes watchers if it returns `true`.
     fn in_session(&self, session: &Session, act: impl FnOnce(&mut NodeLive) -> bool) {
         let mut inner = self.inner();
         let entry = inner.nodes.get_mut(&session.node);
@@ -345,7 +352,7 @@ impl Live {
         }
     }
 
-    /// Ends the session of a node that is no longer of the cluster, and forgets the node.
+    /// Closes the session of a removed node and drops its data.
     pub fn forget(&self, node: NodeId) {
         let gone = self.inner().nodes.remove(&node);
         if let Some(open) = gone.and_then(|gone| gone.session) {
@@ -353,7 +360,7 @@ impl Live {
         }
     }
 
-    /// Ends every session: workers open new ones at once and are told the settings of now.
+    /// Closes every session. Workers reconnect immediately and receive the current settings.
     pub fn open_anew(&self) {
         for entry in self.inner().nodes.values() {
             if let Some(open) = &entry.session {
@@ -370,19 +377,19 @@ impl Live {
             .is_some_and(|entry| entry.session.is_some())
     }
 
-    /// Sessions that are open.
+    /// Returns the number of open sessions.
     pub fn sessions(&self) -> usize {
         let inner = self.inner();
         let open = inner.nodes.values().filter(|entry| entry.session.is_some());
         open.count()
     }
 
-    /// Nodes that have a live memory here.
+    /// Returns the nodes that have liveness data.
     pub fn known(&self) -> Vec<NodeId> {
         self.inner().nodes.keys().copied().collect()
     }
 
-    /// When the next node falls silent, if nothing is heard.
+    /// Returns the next node deadline after `now`.
     pub fn next_deadline(&self, now: Instant) -> Option<Instant> {
         let inner = self.inner();
         inner
@@ -393,18 +400,19 @@ impl Live {
             .min()
     }
 
-    /// What `plan` may wait on, as of `now`. `looked` is the index up to which this leader's plans have looked.
-    pub fn seen(&self, now: Instant, looked: u64) -> Seen {
+    /// Returns the liveness snapshot for `plan` as of `now`. `looked` is the log index up to which this leader has
+    /// planned.
+    pub fn seen(&self, now: Instant, looked: u64) -> Liveness {
         let inner = self.inner();
         let nodes = inner
             .nodes
             .iter()
             .map(|(node, entry)| (*node, entry.seen(now)))
             .collect();
-        Seen { nodes, looked }
+        Liveness { nodes, looked }
     }
 
-    /// Nodes that hold an image whole.
+    /// Returns the nodes that have the complete image.
     pub fn holders(&self, digest: Digest) -> Vec<NodeId> {
         let inner = self.inner();
         let holds = |(_, entry): &(&NodeId, &NodeLive)| entry.images.contains(&digest);
@@ -431,15 +439,15 @@ impl NodeLive {
         }
     }
 
-    fn seen(&self, now: Instant) -> SeenNode {
+    fn seen(&self, now: Instant) -> NodeLiveness {
         let session = match (&self.session, self.ready) {
-            _ if self.left => plan::Session::Left,
-            _ if self.deadline <= now => plan::Session::Silent,
-            (Some(_), true) => plan::Session::Open,
-            (Some(_), false) => plan::Session::Opening,
-            (None, _) => plan::Session::Away,
+            _ if self.left => plan::SessionState::Left,
+            _ if self.deadline <= now => plan::SessionState::Silent,
+            (Some(_), true) => plan::SessionState::Open,
+            (Some(_), false) => plan::SessionState::Opening,
+            (None, _) => plan::SessionState::Away,
         };
-        SeenNode {
+        NodeLiveness {
             session,
             acknowledged: self.networks.clone(),
             images: self.images.clone(),

@@ -1,8 +1,8 @@
-//! Keeps the Raft group equal to the managers in State: who joined or was promoted becomes a member, who was removed
-//! or is to be a worker goes.
+//! Reconciles the Raft membership with the managers in `State`: adds nodes that joined or were promoted, and removes
+//! nodes that were removed or demoted.
 //!
-//! Everything is in State: a leader that dies in between leaves the next one the same to do. One that cannot be taken
-//! in or out just now holds up nobody else.
+//! All progress is in `State`, so if the leader fails, the next one continues. A node that cannot be added or removed
+//! right now does not block the others.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,22 +12,22 @@ use skep_proto::node::{Node, Role};
 use tokio_util::sync::CancellationToken;
 
 use crate::raft::{Consensus, MembershipError, Target, Voting};
-use crate::ring::Ring;
+use crate::raft_store::RaftStore;
 use crate::state::{Change, Entry, State};
 
-/// After a change that failed, the next try.
-const AGAIN: Duration = Duration::from_secs(1);
-/// A newcomer is waited for so long at a time; it catches up meanwhile, and others have their turn.
-const TURN: Duration = Duration::from_secs(3);
+/// Delay before retrying a failed change.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// How long one attempt waits for a learner to catch up. It keeps replicating while other changes take their turn.
+const PROMOTE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Looks whenever something was applied; one change of membership is under way at a time.
-pub async fn run(ring: Ring, consensus: Consensus<State>, scope: CancellationToken) {
+/// Reconciles whenever an entry is applied, with one membership change at a time.
+pub async fn run(ring: RaftStore, consensus: Consensus<State>, scope: CancellationToken) {
     let mut changes = ring.watch();
     while !scope.is_cancelled() {
         let state = changes.borrow_and_update().state.clone();
         let settled = settle(&state, &ring, &consensus).await;
         drop(state);
-        let again = tokio::time::sleep(AGAIN);
+        let again = tokio::time::sleep(RETRY_DELAY);
         tokio::select! {
             changed = changes.changed() => if changed.is_err() { return },
             () = again, if !settled => {}
@@ -36,20 +36,20 @@ pub async fn run(ring: Ring, consensus: Consensus<State>, scope: CancellationTok
     }
 }
 
-/// Takes out the members that State does not know as managers, takes their numbers from those that are to be
-/// workers, then adds the managers that have no vote. `false` if not all of it worked.
-async fn settle(state: &State, ring: &Ring, consensus: &Consensus<State>) -> bool {
+/// Removes members that are not managers in `State`, clears the Raft ids of demoted nodes, then adds the managers that
+/// are not voters. Returns `false` if any step failed.
+async fn settle(state: &State, ring: &RaftStore, consensus: &Consensus<State>) -> bool {
     if state.cluster().is_none() {
-        // The cluster is just being made.
+        // The cluster is still being initialized.
         return true;
     }
     if let Err(error) = consensus.finish().await {
-        tracing::warn!(%error, "cannot see a change of managers through yet");
+        tracing::warn!(%error, "cannot complete the pending membership change yet");
         return false;
     }
-    let out = take_out(state, consensus).await;
+    let out = remove_members(state, consensus).await;
     let released = release(state, ring, consensus).await;
-    let added = take_in(state, consensus).await;
+    let added = add_members(state, consensus).await;
     out && released && added
 }
 
@@ -57,7 +57,7 @@ fn number(node: &Node) -> Option<RaftId> {
     node.manager.as_ref().map(|manager| manager.raft)
 }
 
-async fn take_out(state: &State, consensus: &Consensus<State>) -> bool {
+async fn remove_members(state: &State, consensus: &Consensus<State>) -> bool {
     let stays = |id: u64| {
         state
             .managers()
@@ -67,9 +67,12 @@ async fn take_out(state: &State, consensus: &Consensus<State>) -> bool {
     let mut done = true;
     for (gone, _) in members.filter(|(member, _)| !stays(member.id)) {
         match consensus.remove(gone.id).await {
-            Ok(()) => tracing::info!(raft.id = gone.id, "a former manager is no member any more"),
+            Ok(()) => tracing::info!(
+                raft.id = gone.id,
+                "removed a former manager from the Raft group"
+            ),
             Err(error) => {
-                tracing::warn!(raft.id = gone.id, %error, "cannot go on without a former manager yet");
+                tracing::warn!(raft.id = gone.id, %error, "cannot remove a former manager from the Raft group yet");
                 done = false;
             }
         }
@@ -77,8 +80,8 @@ async fn take_out(state: &State, consensus: &Consensus<State>) -> bool {
     done
 }
 
-/// Who is to be a worker and is no member any more, knows it by having no number: only then may it stop voting.
-async fn release(state: &State, ring: &Ring, consensus: &Consensus<State>) -> bool {
+/// Clears the Raft id of demoted nodes that have left the group. That is their signal that they may stop voting.
+async fn release(state: &State, ring: &RaftStore, consensus: &Consensus<State>) -> bool {
     let is_member = |raft: RaftId| consensus.members().iter().any(|(it, _)| it.id == raft.0);
     let leaving = |node: &&Arc<Node>| node.spec.role == Role::Worker;
     let mut done = true;
@@ -99,14 +102,14 @@ async fn release(state: &State, ring: &Ring, consensus: &Consensus<State>) -> bo
             changes: vec![Change::PutNode(Arc::new(new))],
             ..Entry::default()
         };
-        // Where the node changed meanwhile, the change that was applied wakes this again.
+        // If the node was modified concurrently, that change wakes this loop again.
         let proposed = ring.propose(entry).await;
         done &= proposed.is_ok_and(|outcome| outcome.fits());
     }
     done
 }
 
-async fn take_in(state: &State, consensus: &Consensus<State>) -> bool {
+async fn add_members(state: &State, consensus: &Consensus<State>) -> bool {
     let votes = |raft: RaftId| {
         let members = consensus.members();
         let mut voters = members.iter().filter(|(_, voting)| *voting == Voting::Yes);
@@ -122,9 +125,9 @@ async fn take_in(state: &State, consensus: &Consensus<State>) -> bool {
             address: manager.address.to_string(),
         };
         match admit(consensus, &target).await {
-            Ok(()) => tracing::info!(node.id = %node.id, "the node is a member now"),
+            Ok(()) => tracing::info!(node.id = %node.id, "added the node to the Raft group"),
             Err(error) => {
-                tracing::warn!(node.id = %node.id, %error, "cannot make the node a member yet");
+                tracing::warn!(node.id = %node.id, %error, "cannot add the node to the Raft group yet");
                 done = false;
             }
         }
@@ -133,9 +136,9 @@ async fn take_in(state: &State, consensus: &Consensus<State>) -> bool {
 }
 
 async fn admit(consensus: &Consensus<State>, target: &Target) -> Result<(), MembershipError> {
-    // Each change is an entry: one that is there already is not written again for one that does not come up.
+    // Each change is a log entry: do not add an existing learner again while it fails to come up.
     if !consensus.members().iter().any(|(it, _)| it == target) {
         consensus.add_learner(target).await?;
     }
-    consensus.promote_within(target.id, TURN).await
+    consensus.promote_within(target.id, PROMOTE_TIMEOUT).await
 }

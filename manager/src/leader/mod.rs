@@ -1,8 +1,8 @@
-//! One scope for all that only a leader runs: it starts together and ends together.
+//! One scope for all leader-only tasks, which start and stop together.
 //!
-//! The scope holds the planning loop, the gatherer of reports, the waker of sessions and the keeper of members. When leadership
-//! ends, all of it ends at once; what it proposed is either committed or not, and the next leader begins from
-//! what was.
+//! The scope holds the planning loop, the report batcher, the session notifier and the membership loop. When leadership
+//! is lost, all of them stop immediately; each proposal is either committed or not, and the next leader starts from the
+//! committed state.
 
 pub mod live;
 mod members;
@@ -14,45 +14,47 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use crate::dispatch::reports::Gatherer;
-use crate::dispatch::{News, session_deadline};
+use crate::dispatch::reports::ReportBatcher;
+use crate::dispatch::{Notifier, session_deadline};
 use crate::raft::Consensus;
+use crate::raft_store::RaftStore;
 use crate::reconcile;
-use crate::ring::Ring;
 use crate::state::State;
 
-pub use live::{Live, RESTART_GRACE, Session};
+#[doc(hidden)]
+pub use crate::compat::in_leader::*;
+pub use live::{LiveState, RESTART_GRACE, Session};
 
-/// Who leads, as this manager knows it.
+/// The current leader, as known to this manager.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Standing {
-    /// This manager, in this term.
+pub enum LeaderState {
+    /// This manager is the leader.
     Leading {
         /// Raft term.
         term: u64,
     },
-    /// Another, that is reached there.
+    /// Another manager is the leader.
     Following {
-        /// Its managers' door.
+        /// The address of the leader's manager endpoint.
         leader: SocketAddr,
     },
-    /// Nobody, or nobody knows.
+    /// There is no leader, or it is not known.
     Unknown,
 }
 
-/// Runs the scope whenever this manager leads, until `stop`.
+/// Runs the scope whenever this manager is the leader, until `stop` is cancelled.
 pub async fn run(
-    ring: Ring,
+    ring: RaftStore,
     consensus: Consensus<State>,
-    live: Live,
-    (gatherer, news): (Gatherer, News),
-    mut standing: watch::Receiver<Standing>,
+    live: LiveState,
+    (gatherer, news): (ReportBatcher, Notifier),
+    mut standing: watch::Receiver<LeaderState>,
     stop: CancellationToken,
 ) {
     let gatherer = tokio::spawn(gatherer.run(ring.clone()));
     loop {
         let led = tokio::select! {
-            led = standing.wait_for(|it| matches!(it, Standing::Leading { .. })) => led.is_ok(),
+            led = standing.wait_for(|it| matches!(it, LeaderState::Leading { .. })) => led.is_ok(),
             () = stop.cancelled() => false,
         };
         if !led {
@@ -61,7 +63,7 @@ pub async fn run(
         let term = standing.borrow_and_update().clone();
         tracing::info!(standing = ?term, "this manager leads");
         let scope = stop.child_token();
-        // Everything that was committed before is applied before the scope looks at it.
+        // Apply everything committed earlier before the scope reads the state.
         if ring.read().await.is_ok() {
             let full = session_deadline(&ring.stale());
             live.begin(&ring.stale(), scope.clone(), Instant::now(), full);
@@ -75,26 +77,26 @@ pub async fn run(
             ));
             parts.spawn(news.clone().run(ring.clone(), cut));
             parts.spawn(members::run(ring.clone(), consensus.clone(), scope.clone()));
-            parts.spawn(runs(live.clone()));
+            parts.spawn(detect_stalls(live.clone()));
             tokio::select! {
                 _ = standing.wait_for(|it| *it != term) => {}
                 () = stop.cancelled() => {}
-                // A part that ends by itself takes the scope with it; it begins again below.
+                // If one task exits, the whole scope stops; the loop then restarts it.
                 _ = parts.join_next() => {}
             }
             scope.cancel();
             parts.shutdown().await;
             live.end();
         }
-        tracing::info!("the leader's scope has ended");
+        tracing::info!("leader tasks stopped");
     }
     gatherer.abort();
 }
 
-/// Says again and again that this manager runs.
-async fn runs(live: Live) {
+/// Periodically records that this manager is running, to detect stalls.
+async fn detect_stalls(live: LiveState) {
     loop {
-        tokio::time::sleep(Live::RUNS).await;
+        tokio::time::sleep(LiveState::RUNS).await;
         live.ran(Instant::now());
     }
 }

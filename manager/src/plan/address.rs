@@ -1,4 +1,4 @@
-//! Finds a free address on a network, longest unused first. Pure.
+//! Finds a free address on a network, least recently used first. Pure.
 
 use std::net::Ipv4Addr;
 
@@ -7,12 +7,12 @@ use skep_proto::network::Network;
 
 use crate::state::State;
 
-/// The next free address behind the one given last; `None` when all are held.
+/// Returns the next free address after the one allocated last, or `None` if all are in use.
 pub(super) fn free(state: &State, network: NetworkId) -> Option<Ipv4Addr> {
     free_beside(state, network, &[])
 }
 
-/// As [`free`], and none of `chosen`.
+/// Like [`free`], but also excludes `chosen`.
 pub(super) fn free_beside(
     state: &State,
     network: NetworkId,
@@ -32,8 +32,8 @@ pub(super) fn free_beside(
     })
 }
 
-/// The first free address from one to another. It goes along what is held: to ask for each address by itself takes
-/// many times as long on a large network that is nearly full.
+/// Returns the first free address in a range. Iterates over the allocated addresses, because looking up each address is
+/// many times slower on a large, nearly full network.
 fn gap(
     state: &State,
     network: &Network,
@@ -49,7 +49,7 @@ fn gap(
     })
 }
 
-/// First and last address that a host may have.
+/// Returns the first and last usable host address.
 fn ends(network: &Network) -> Option<(u32, u32)> {
     let first = u32::from(network.subnet.network()).checked_add(1)?;
     let last = u32::from(network.subnet.broadcast()).checked_sub(1)?;

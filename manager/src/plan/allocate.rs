@@ -1,6 +1,6 @@
-//! Gives numbers, addresses and ports to what has none yet. Pure.
+//! Allocates node numbers, addresses and ports to objects that lack them. Pure.
 //!
-//! Nothing is taken back here: what no object names any more is free by that alone.
+//! Nothing is released here: a resource is free as soon as no object references it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -15,26 +15,26 @@ use skep_proto::task::{Attachment, Task, TaskState, TaskStatus};
 
 use super::draft::Draft;
 use super::{address, pool, ports};
-use crate::state::{Change, Misfit};
+use crate::state::{ApplyError, Change};
 
-/// Name of the network of published ports.
+/// Name of the network that carries published ports.
 const INGRESS: &str = "ingress";
 
-pub(super) fn give_numbers(draft: &mut Draft<'_>) {
+pub(super) fn allocate_all(draft: &mut Draft<'_>) {
     make_ingress(draft);
     number_nodes(draft);
-    // Networks that have no free address: who comes next need not search them.
+    // Networks without a free address, so that later allocations need not search them.
     let mut used_up: BTreeSet<NetworkId> = BTreeSet::new();
-    // What others give back marks nobody who lacks it.
+    // Releasing a resource does not mark the services that wait for it.
     let mut services: BTreeSet<ServiceId> = draft.services().into_keys().collect();
     services.extend(draft.state.lacking());
     let mut blocked = BTreeMap::new();
     for id in services {
-        if let Err(reason) = give_to_service(draft, id, &mut used_up) {
+        if let Err(reason) = allocate_service(draft, id, &mut used_up) {
             blocked.insert(id, reason);
         }
     }
-    give_to_tasks(draft, &blocked, &mut used_up);
+    allocate_tasks(draft, &blocked, &mut used_up);
 }
 
 fn make_ingress(draft: &mut Draft<'_>) {
@@ -52,13 +52,13 @@ fn make_ingress(draft: &mut Draft<'_>) {
         mtu: None,
     };
     let id = draft.ids.network();
-    // Where no range is free, each pass looks again.
+    // If no subnet is free, every pass tries again.
     if let Ok(network) = pool::new_network(&draft.state, id, spec, draft.wall) {
         draft.change(Change::PutNetwork(Arc::new(network)));
     }
 }
 
-/// Every node has a small number and an address on ingress.
+/// Gives every node a small number and an address on the ingress network.
 fn number_nodes(draft: &mut Draft<'_>) {
     let bare: Vec<NodeId> = draft.state.unnumbered_nodes().map(|node| node.id).collect();
     for id in bare {
@@ -89,7 +89,7 @@ fn free_number(draft: &Draft<'_>) -> Option<u16> {
 }
 
 /// Fails with the reason why the service's new tasks have to wait.
-fn give_to_service(
+fn allocate_service(
     draft: &mut Draft<'_>,
     id: ServiceId,
     used_up: &mut BTreeSet<NetworkId>,
@@ -103,11 +103,12 @@ fn give_to_service(
         return Ok(());
     };
     let mut service = Service::clone(&old);
-    // By dnsrr a name leads to the tasks. An address from before goes with the service's next revision, not here.
+    // With `dnsrr`, the name resolves to the tasks. An earlier VIP is released by the service's next revision, not
+    // here.
     let has_one = old.spec.endpoint == EndpointMode::Vip;
     if let Some(spec) = old.templates.get(&old.template).filter(|_| has_one) {
         for used in &spec.networks {
-            // A finished job before updates may outlive its networks.
+            // A finished pre-update job may outlive its networks.
             let there = draft.state.network(used.network).is_some();
             let given = service.vips.contains_key(&used.network);
             if !there || given || used_up.contains(&used.network) {
@@ -129,7 +130,7 @@ fn give_to_service(
     }
     match draft.attempt(Change::PutService(Arc::new(service))) {
         Ok(()) => Ok(()),
-        Err(Misfit::TooLong { most, .. }) => Err(format!(
+        Err(ApplyError::TooLong { most, .. }) => Err(format!(
             "cannot save the ports and VIPs of the service: it would be larger than {most} bytes; make it smaller, \
              or upgrade all managers"
         )),
@@ -140,7 +141,7 @@ fn give_to_service(
     }
 }
 
-fn give_to_tasks(
+fn allocate_tasks(
     draft: &mut Draft<'_>,
     blocked: &BTreeMap<ServiceId, String>,
     used_up: &mut BTreeSet<NetworkId>,
@@ -198,8 +199,8 @@ fn hold(draft: &mut Draft<'_>, task: &Task, reason: &str) {
     }
 }
 
-/// Networks of the task's spec, then ingress if its service publishes there. `None` while something of them
-/// is missing.
+/// Returns the networks of the task's spec, plus ingress if its service publishes a port there. Returns `None` while
+/// the service, its template or the ingress network is missing.
 fn networks_of(draft: &Draft<'_>, task: &Task) -> Option<Vec<NetworkId>> {
     let service = draft.state.service(task.service)?;
     let spec = service.templates.get(&task.template)?;
@@ -215,7 +216,7 @@ fn networks_of(draft: &Draft<'_>, task: &Task) -> Option<Vec<NetworkId>> {
     Some(networks)
 }
 
-/// An address on each network, or the one that has none.
+/// Picks an address on each network, or returns the network that has none free.
 fn addresses(
     draft: &Draft<'_>,
     networks: &[NetworkId],

@@ -1,7 +1,7 @@
-//! From an edited draft to the facts that make the base equal to it. Pure.
+//! Computes the changes that turn the base state into the edited draft. Pure.
 //!
-//! However often a pass touched an object, it proposes one state of it, made from the version in the base.
-//! Where a finer fact says the same it is preferred: it still fits when a worker reported meanwhile.
+//! However often a pass modified an object, it proposes one final state, based on the version in the base. A
+//! fine-grained change is preferred where it is equivalent, because it still applies after a concurrent worker report.
 
 use std::sync::Arc;
 
@@ -16,7 +16,7 @@ use super::{MAX_CHANGES_SIZE, Plan};
 use crate::record::change_size;
 use crate::state::{Change, State};
 
-/// What the draft differs in, at most one entry of it.
+/// Returns the draft's differences from the base, limited to what fits in one entry.
 pub(super) fn finish(draft: Draft<'_>) -> Plan {
     let mut plan = Plan {
         wake_at: draft.wake_at,
@@ -26,7 +26,7 @@ pub(super) fn finish(draft: Draft<'_>) -> Plan {
     let mut size = 0usize;
     let mut incomplete = draft.incomplete;
     let mut touched = draft.touched.clone();
-    touched.sort_by_key(|key| turn(&draft.state, *key));
+    touched.sort_by_key(|key| apply_order(&draft.state, *key));
     for key in &touched {
         let changes = differ(&draft, *key);
         let more: usize = changes.iter().map(weight).fold(0, usize::saturating_add);
@@ -42,8 +42,8 @@ pub(super) fn finish(draft: Draft<'_>) -> Plan {
     plan
 }
 
-/// What others stand on comes first; a service goes after its tasks. Within a turn, as they were touched.
-fn turn(state: &State, key: Key) -> u8 {
+/// Sort key: dependencies come first, and a service is deleted after its tasks. Ties keep the order of modification.
+fn apply_order(state: &State, key: Key) -> u8 {
     match key {
         Key::Cluster | Key::Network(_) => 0,
         Key::Node(_) => 1,

@@ -1,4 +1,4 @@
-//! The state that a pass edits, and where it has to look. Pure.
+//! The state that a pass edits, and the parts that it must examine. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,31 +7,31 @@ use skep_proto::ids::{NetworkId, NodeId, ServiceId, TaskId};
 use skep_proto::task::{Slot, TaskState};
 use skep_proto::time::{ClusterTime, WallTime};
 
-use super::{Ids, LARGEST_PASS, MAX_CHANGES_SIZE, Scope, Seen};
+use super::{Ids, Liveness, MAX_CHANGES_SIZE, MAX_PASS_OBJECTS, Scope};
 use crate::record::change_size;
-use crate::state::{Change, Mark, Misfit, State};
+use crate::state::{ApplyError, Change, Mark, State};
 
-/// A state that is edited through `apply`, and what was touched.
+/// A copy of the state that is edited through `apply`, with a record of the modified objects.
 pub(super) struct Draft<'a> {
     pub(super) base: &'a State,
     pub(super) state: State,
-    pub(super) seen: &'a Seen,
+    pub(super) seen: &'a Liveness,
     pub(super) now: ClusterTime,
     pub(super) wall: WallTime,
     pub(super) ids: &'a mut Ids,
     pub(super) touched: Vec<Key>,
     pub(super) wake_at: Option<ClusterTime>,
-    /// Tasks that are stopped though these nodes have not said that they lead nobody to them.
+    /// Tasks being stopped although these nodes have not confirmed that they no longer route to them.
     pub(super) late: Vec<(TaskId, BTreeSet<NodeId>)>,
-    /// Something was left undone that no mark will bring back: the marks have to stay.
+    /// Some work was left undone that no new mark would trigger again, so the marks must be kept.
     pub(super) incomplete: bool,
-    /// Tasks that an update gives up, with the revision it leads to.
+    /// Tasks that an update replaces, with its target revision.
     pub(super) replaced: BTreeMap<TaskId, u64>,
     known: BTreeSet<Key>,
     scope: Scope,
 }
 
-/// What a change is about.
+/// The object that a change modifies.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum Key {
     Cluster,
@@ -40,11 +40,11 @@ pub(super) enum Key {
     Service(ServiceId),
     Task(TaskId),
     Network(NetworkId),
-    /// An old content of a file.
+    /// An old revision of a file's content.
     Content(FileId, u64),
 }
 
-/// Which slots of a service have to be looked at.
+/// The slots of a service that must be examined.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Slots {
     All,
@@ -55,7 +55,7 @@ impl<'a> Draft<'a> {
     pub(super) fn new(
         scope: Scope,
         base: &'a State,
-        seen: &'a Seen,
+        seen: &'a Liveness,
         (now, wall): (ClusterTime, WallTime),
         ids: &'a mut Ids,
     ) -> Self {
@@ -76,17 +76,17 @@ impl<'a> Draft<'a> {
         }
     }
 
-    /// Applies a change to the draft. What does not fit is left out: the next pass sees why.
+    /// Applies a change to the draft. A rejected change is skipped, and the next pass sees the cause.
     pub(super) fn change(&mut self, change: Change) {
         match self.attempt(change) {
             // Looking again does not make it smaller.
-            Ok(()) | Err(Misfit::TooLong { .. }) => {}
+            Ok(()) | Err(ApplyError::TooLong { .. }) => {}
             Err(_) => self.incomplete = true,
         }
     }
 
-    /// Applies a change to the draft, or says why it does not fit, for who knows what to do then.
-    pub(super) fn attempt(&mut self, change: Change) -> Result<(), Misfit> {
+    /// Applies a change to the draft, or returns why it was rejected, for callers that handle that.
+    pub(super) fn attempt(&mut self, change: Change) -> Result<(), ApplyError> {
         let Some(key) = key_of(&change) else {
             return Ok(());
         };
@@ -102,10 +102,10 @@ impl<'a> Draft<'a> {
     }
 
     /// A change that fits no entry would keep the whole plan, and so every other service, from being committed.
-    fn check_size(&self, id: ServiceId, change: &Change) -> Result<(), Misfit> {
+    fn check_size(&self, id: ServiceId, change: &Change) -> Result<(), ApplyError> {
         let bytes = change_size(&self.base.compacted(change.clone()));
         match self.base.service(id) {
-            Some(service) if bytes > MAX_CHANGES_SIZE => Err(Misfit::TooLong {
+            Some(service) if bytes > MAX_CHANGES_SIZE => Err(ApplyError::TooLong {
                 object: format!("service \"{}\"", service.spec.name),
                 bytes,
                 most: MAX_CHANGES_SIZE,
@@ -114,20 +114,20 @@ impl<'a> Draft<'a> {
         }
     }
 
-    /// An update to `revision` gives a task's slot to another.
+    /// Marks a task as replaced by the update to `revision`.
     pub(super) fn replace(&mut self, task: TaskId, revision: u64) {
         self.replaced.insert(task, revision);
         self.change(Change::Replaced { task, revision });
     }
 
-    /// Looks again at `at`, or earlier.
+    /// Schedules another pass at `at` or earlier.
     pub(super) fn wake(&mut self, at: ClusterTime) {
         self.wake_at = Some(self.wake_at.map_or(at, |known| known.min(at)));
     }
 
-    /// Whether the pass has done enough: it is cut here and goes again.
+    /// Whether the pass has reached its size limit. If so, it is truncated and another pass is scheduled.
     pub(super) fn full(&mut self) -> bool {
-        let full = self.touched.len() >= LARGEST_PASS;
+        let full = self.touched.len() >= MAX_PASS_OBJECTS;
         if full {
             self.incomplete = true;
             self.wake(self.now);
@@ -135,7 +135,7 @@ impl<'a> Draft<'a> {
         full
     }
 
-    /// As [`Draft::full`], for a change of a task: one that this pass has touched already costs nothing more.
+    /// Like [`Draft::full`], for a task change: a task that this pass has already modified does not count again.
     pub(super) fn full_for(&mut self, task: TaskId) -> bool {
         !self.known.contains(&Key::Task(task)) && self.full()
     }
@@ -144,7 +144,7 @@ impl<'a> Draft<'a> {
         self.scope == Scope::Full
     }
 
-    /// Marks that no plan of this leader has looked at, the draft's own too.
+    /// Returns the marks that no plan of this leader has processed, including the draft's own.
     fn marks(&self) -> impl Iterator<Item = Mark> + '_ {
         let looked = self.seen.looked;
         self.state
@@ -153,7 +153,7 @@ impl<'a> Draft<'a> {
             .map(|(mark, _)| mark)
     }
 
-    /// Nodes to look at, also such as are no longer there.
+    /// Returns the nodes to examine, including deleted ones.
     pub(super) fn nodes(&self) -> BTreeSet<NodeId> {
         if self.everywhere() {
             let there = self.state.nodes().map(|node| node.id);
@@ -168,7 +168,7 @@ impl<'a> Draft<'a> {
         nodes.collect()
     }
 
-    /// Services to look at and which of their slots, ascending.
+    /// Returns the services and slots to examine, in ascending order.
     pub(super) fn services(&self) -> BTreeMap<ServiceId, Slots> {
         if self.everywhere() {
             return self
@@ -179,14 +179,15 @@ impl<'a> Draft<'a> {
         }
         let mut found = BTreeMap::new();
         let mut last = None;
-        // Marks of slots stand after those of services: where all slots are looked at, theirs are passed over.
+        // Slot marks sort after service marks: skip those of a service whose slots are all examined anyway.
         while let Some(all) = self.gather(last, &mut found) {
             last = Some(State::last_slot_mark(all));
         }
         found
     }
 
-    /// Adds what is marked after `last`; stops at the slots of a service all of which are looked at.
+    /// Adds the marks after `last`. Stops at the slot marks of a service whose slots are all examined, and returns that
+    /// service.
     fn gather(
         &self,
         last: Option<Mark>,
@@ -220,7 +221,8 @@ impl<'a> Draft<'a> {
         None
     }
 
-    /// Slots that a change of a node may concern: its own in every global service, and those of its tasks.
+    /// Adds the slots that a node change may affect: the node's slot in every global service, and the slots of its
+    /// tasks.
     fn slots_by_node(&self, id: NodeId, found: &mut BTreeMap<ServiceId, Slots>) {
         let own = self.state.global_services();
         let own = own.map(|service| (service.id, Slot::Node(id)));
@@ -237,9 +239,9 @@ impl<'a> Draft<'a> {
         }
     }
 
-    /// Slots of the services to look at that have tasks of a kind, ascending. Where a service is not looked at
-    /// as a whole, all of its slots that are.
-    pub(super) fn slots(&self, with: With) -> BTreeSet<(ServiceId, Slot)> {
+    /// Returns the slots with the given kind of task among the services to examine, in ascending order. For a partly
+    /// examined service, returns all of its marked slots.
+    pub(super) fn slots(&self, with: SlotFilter) -> BTreeSet<(ServiceId, Slot)> {
         let mut found = BTreeSet::new();
         for (id, slots) in self.services() {
             let state = &self.state;
@@ -248,14 +250,14 @@ impl<'a> Draft<'a> {
             };
             match slots {
                 Slots::These(slots) => slots.into_iter().for_each(add),
-                // The oracle trusts no index.
+                // The full pass is the test oracle, so it uses no index.
                 Slots::All if self.everywhere() => {
                     state.tasks_of(id).for_each(|task| add(task.slot));
                 }
                 Slots::All => match with {
-                    With::Several => state.doubled(id).for_each(add),
-                    With::Over => state.over(id).for_each(add),
-                    With::Leaving => state.leaving(id).for_each(add),
+                    SlotFilter::Several => state.doubled(id).for_each(add),
+                    SlotFilter::Over => state.over(id).for_each(add),
+                    SlotFilter::Leaving => state.leaving(id).for_each(add),
                 },
             }
         }
@@ -263,14 +265,14 @@ impl<'a> Draft<'a> {
     }
 }
 
-/// Of which slots a step has something to say.
+/// Selects the slots that a step handles.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum With {
-    /// Several tasks that are to run.
+pub(super) enum SlotFilter {
+    /// Several tasks that are desired to run.
     Several,
-    /// A task that is to run and has ended.
+    /// A task that is desired to run but has terminated.
     Over,
-    /// A task that has been told to end.
+    /// A task that has been told to stop.
     Leaving,
 }
 

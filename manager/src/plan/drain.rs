@@ -1,4 +1,4 @@
-//! Asks what a drain would leave without a place, before it begins. Pure.
+//! Predicts which tasks a drain would leave unschedulable. Pure.
 
 use std::sync::Arc;
 
@@ -7,17 +7,19 @@ use skep_proto::node::{Availability, Node};
 use skep_proto::task::{Slot, Task, TaskState};
 use skep_proto::time::{ClusterTime, WallTime};
 
-use super::{Ids, Seen, plan};
+use super::{Ids, Liveness, plan};
+#[doc(hidden)]
+pub use crate::compat::in_plan_drain::*;
 use crate::state::{Change, Entry, State};
 
-/// So many passes are enough for a node's tasks; what is not placed then is called without a place.
-const PASSES: usize = 64;
+/// Enough passes to move a node's tasks; any task still unplaced after them counts as unschedulable.
+const MAX_PASSES: usize = 64;
 
-/// Tasks of `node` that would find no other node if it were drained now: their names with the reason. It
-/// drains a copy and plans there; nothing of it is kept.
-pub fn left_without_place(
+/// Returns the tasks of `node` that no other node could take if it were drained now, as names with reasons. Simulates
+/// the drain on a copy of the state.
+pub fn unschedulable_after_drain(
     state: &State,
-    seen: &Seen,
+    seen: &Liveness,
     now: ClusterTime,
     node: NodeId,
 ) -> Vec<(String, String)> {
@@ -35,7 +37,7 @@ pub fn left_without_place(
     let mut copy = state.clone();
     apply(&mut copy, now, vec![Change::PutNode(Arc::new(drained))]);
     let mut ids = Ids::new(0);
-    for _ in 0..PASSES {
+    for _ in 0..MAX_PASSES {
         let pass = plan(&copy, seen, now, WallTime::default(), &mut ids);
         if pass.changes.is_empty() {
             break;

@@ -1,10 +1,10 @@
-//! Looks at a drill before it begins: what it takes, what it touches, and what speaks against it. Pure.
+//! Plans a drill before it starts: its target, what it affects, and the reasons to refuse it. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use skep_proto::drill::{CutPorts, DrillKind, FUSE, Fill};
+use skep_proto::drill::{DrillKind, Fill, PartitionPorts, START_DELAY};
 use skep_proto::ids::{NetworkId, NodeId, ServiceId, TaskId};
 use skep_proto::node::{Node, NodeState};
 use skep_proto::service::Service;
@@ -12,30 +12,32 @@ use skep_proto::task::{Task, TaskState};
 use skep_proto::time::ClusterTime;
 
 use super::release::waited_for;
-use super::{Seen, standing};
+use super::{Liveness, service_summary};
 use crate::state::State;
 
 mod guards;
 
+#[doc(hidden)]
+pub use crate::compat::in_plan_drill::*;
 pub use guards::recheck;
 
-/// So many targets are looked at where nobody named one.
-const LOOKED_AT: usize = 16;
+/// Maximum number of candidates considered if no target was named.
+const MAX_CANDIDATES: usize = 16;
 
-/// What is asked for.
+/// The parameters of a requested drill.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Wish {
-    /// Which kind of failure.
+pub struct DrillOptions {
+    /// The kind of failure.
     pub kind: DrillKind,
-    /// Of what; nothing: one is chosen.
+    /// The target; `None` selects one automatically.
     pub target: Option<Target>,
-    /// How full a disk is to be.
+    /// How far to fill the disk.
     pub fill: Fill,
-    /// How long it lasts.
+    /// The duration of the fault.
     pub lasts: Duration,
-    /// The node from which it is asked for: it must go on hearing managers.
+    /// The node that the request came through, which must stay connected to the managers.
     pub asked_on: Option<NodeId>,
-    /// The node that leads.
+    /// The leader's node.
     pub leader: NodeId,
     /// The managers that vote.
     pub voters: Voters,
@@ -46,14 +48,14 @@ pub struct Wish {
 pub struct Voters {
     /// How many managers vote.
     pub count: usize,
-    /// Those of them that answer.
+    /// The voters that are reachable.
     pub reachable: BTreeSet<NodeId>,
 }
 
-/// What fails.
+/// The target of a drill.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Target {
-    /// This node, or something of it.
+    /// This node, or a part of it.
     Node(NodeId),
     /// This task.
     Task(TaskId),
@@ -61,49 +63,54 @@ pub enum Target {
     Service(ServiceId),
 }
 
-/// What a drill takes.
+/// The target and impact of a drill.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Drilled {
-    /// Where it happens.
+pub struct DrillImpact {
+    /// The node on which the fault is injected.
     pub node: NodeId,
     /// The task that is killed.
     pub task: Option<TaskId>,
-    /// Both, for people.
+    /// The task and node, for display.
     pub target: String,
-    /// Names of the tasks that end or fall silent, or go on without their daemon.
+    /// Names of the tasks that are killed, become unreachable, or keep running without their daemon.
     pub tasks: Vec<String>,
     /// Their services.
-    pub services: Vec<Touched>,
-    /// Why it is refused; empty when it may begin.
+    pub services: Vec<AffectedService>,
+    /// The reasons to refuse the drill; empty if it may start.
     pub refusals: Vec<String>,
 }
 
-/// A service that a drill touches.
+/// A service that a drill affects.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Touched {
-    /// Which.
+pub struct AffectedService {
+    /// Its id.
     pub id: ServiceId,
     /// Its name.
     pub name: String,
-    /// Tasks that are to run.
+    /// Number of desired tasks.
     pub desired: u32,
-    /// Tasks that run.
+    /// Number of running tasks.
     pub running: u32,
     /// Running tasks of it that are touched.
     pub touched: u32,
 }
 
-/// All that is looked at.
-struct Look<'a> {
+/// The inputs for planning a drill.
+struct DrillPlanner<'a> {
     state: &'a State,
-    seen: &'a Seen,
+    seen: &'a Liveness,
     now: ClusterTime,
-    wish: &'a Wish,
+    wish: &'a DrillOptions,
 }
 
-/// What this wish takes. `None` where there is nothing it could take.
-pub fn drilled(state: &State, seen: &Seen, now: ClusterTime, wish: &Wish) -> Option<Drilled> {
-    let look = Look {
+/// Selects the target for `wish` and computes its impact. Returns `None` if there is no candidate.
+pub fn assess_drill(
+    state: &State,
+    seen: &Liveness,
+    now: ClusterTime,
+    wish: &DrillOptions,
+) -> Option<DrillImpact> {
+    let look = DrillPlanner {
         state,
         seen,
         now,
@@ -120,19 +127,19 @@ pub fn drilled(state: &State, seen: &Seen, now: ClusterTime, wish: &Wish) -> Opt
     first
 }
 
-/// Ports by which nodes of this state speak with each other.
-pub fn cut_ports(state: &State) -> CutPorts {
+/// Returns the ports that the nodes use to communicate with each other.
+pub fn cluster_ports(state: &State) -> PartitionPorts {
     let doors = state.nodes().filter_map(|node| Some(node.door()?.port()));
     let doors: BTreeSet<u16> = doors.collect();
     let overlay = state.cluster().map(|cluster| cluster.spec.data_path_port);
-    CutPorts {
+    PartitionPorts {
         tcp: doors.into_iter().collect(),
         udp: overlay.into_iter().collect(),
     }
 }
 
-/// Nodes that have not said yet that what they show of these networks is of now.
-pub fn behind(state: &State, seen: &Seen, networks: &BTreeSet<NetworkId>) -> BTreeSet<NodeId> {
+/// Returns the nodes that have not acknowledged the current revision of these networks.
+pub fn behind(state: &State, seen: &Liveness, networks: &BTreeSet<NetworkId>) -> BTreeSet<NodeId> {
     let mut found = BTreeSet::new();
     for network in networks {
         let revision = state.revision(*network);
@@ -145,28 +152,28 @@ pub fn behind(state: &State, seen: &Seen, networks: &BTreeSet<NetworkId>) -> BTr
     found
 }
 
-/// What a drill will do, for people.
-pub fn steps(state: &State, wish: &Wish, drilled: &Drilled) -> Vec<String> {
+/// Describes the steps of a drill for the user.
+pub fn steps(state: &State, wish: &DrillOptions, drilled: &DrillImpact) -> Vec<String> {
     let node = name(state, drilled.node);
-    let ports = cut_ports(state);
+    let ports = cluster_ports(state);
     let list = |ports: &[u16]| {
         let ports: Vec<String> = ports.iter().map(u16::to_string).collect();
         ports.join(", ")
     };
     let cut = format!(
-        "{node} drops what passes between it and other nodes: TCP {} and UDP {}",
+        "{node} drops its traffic to and from other nodes: TCP {} and UDP {}",
         list(&ports.tcp),
         list(&ports.udp)
     );
     let mut steps = vec![format!(
-        "{node} accepts the drill and writes that down; {:?} later it begins",
-        FUSE
+        "{node} accepts the drill and records it on disk; {:?} later it begins",
+        START_DELAY
     )];
     let lasts = wish.lasts;
     match wish.kind {
-        DrillKind::Task => steps.push(format!("all programs of {} are killed", drilled.target)),
+        DrillKind::Task => steps.push(format!("all processes of {} are killed", drilled.target)),
         DrillKind::RestartDaemon => steps.push(format!(
-            "the daemon of {node} starts again without a farewell; its containers go on"
+            "the daemon of {node} restarts without notifying the managers; its containers keep running"
         )),
         DrillKind::Node | DrillKind::Link | DrillKind::Leader => steps.push(cut),
         DrillKind::Disk => steps.extend(fills(&node, wish)),
@@ -178,37 +185,37 @@ pub fn steps(state: &State, wish: &Wish, drilled: &Drilled) -> Vec<String> {
         let down = state.cluster().map(|cluster| cluster.spec.down_after);
         let down = down.unwrap_or_default();
         steps.push(format!(
-            "managers see it down after about {down:?} and replace its tasks elsewhere"
+            "managers mark it as down after about {down:?} and reschedule its tasks on other nodes"
         ));
         steps.push(format!(
-            "after {lasts:?} {node} lets everything pass again, whatever became of whoever began this; so it \
-             does when its daemon ends before"
+            "after {lasts:?} {node} restores the traffic, even if the client has disconnected; it also does so if \
+             its daemon exits earlier"
         ));
     }
     steps
 }
 
-fn fills(node: &str, wish: &Wish) -> [String; 3] {
+fn fills(node: &str, wish: &DrillOptions) -> [String; 3] {
     let (Fill { reserve, shared }, lasts) = (wish.fill, wish.lasts);
     [
         format!(
-            "{node} fills the file system of its data but for {reserve} bytes, with a file that has no name, and goes \
-             on taking what becomes free"
+            "{node} fills the file system of its data directory with an unnamed file, leaving {reserve} bytes, and \
+             keeps filling any space that becomes free"
         ),
         match shared {
-            true => "it does so also where the system itself is on that file system".to_owned(),
+            true => "it does so even if the operating system is on that file system".to_owned(),
             false => format!(
-                "where the system itself is on that file system, {node} refuses the drill before it begins"
+                "if the operating system is on that file system, {node} refuses the drill before it begins"
             ),
         },
         format!(
-            "after {lasts:?} {node} gives all of it back, whatever became of whoever began this; the kernel does so \
-             when its daemon ends before"
+            "after {lasts:?} {node} frees the space, even if the client has disconnected; the kernel frees it if \
+             the daemon exits earlier"
         ),
     ]
 }
 
-impl Look<'_> {
+impl DrillPlanner<'_> {
     fn candidates(&self) -> Vec<(NodeId, Option<TaskId>)> {
         let of_task = |task: &Task| task.node.map(|node| (node, Some(task.id)));
         match (self.wish.kind, self.wish.target) {
@@ -230,7 +237,7 @@ impl Look<'_> {
                 let running = tasks.filter(|task| runs(task));
                 running
                     .filter_map(|task| of_task(task))
-                    .take(LOOKED_AT)
+                    .take(MAX_CANDIDATES)
                     .collect()
             }
             (_, Some(Target::Node(node))) => vec![(node, None)],
@@ -239,7 +246,7 @@ impl Look<'_> {
         }
     }
 
-    /// Nodes that are there, those with the most tasks first.
+    /// Returns the nodes that are up, those with the most tasks first.
     fn nodes(&self) -> Vec<(NodeId, Option<TaskId>)> {
         let up = self.state.nodes().filter(|node| is_up(node));
         let mut up: Vec<_> = up
@@ -250,11 +257,11 @@ impl Look<'_> {
             })
             .collect();
         up.sort_unstable();
-        let nodes = up.into_iter().take(LOOKED_AT);
+        let nodes = up.into_iter().take(MAX_CANDIDATES);
         nodes.map(|(_, _, node)| (node, None)).collect()
     }
 
-    fn at(&self, node: NodeId, task: Option<TaskId>) -> Drilled {
+    fn at(&self, node: NodeId, task: Option<TaskId>) -> DrillImpact {
         let tasks: Vec<&Arc<Task>> = match task {
             Some(id) => self.state.task(id).into_iter().collect(),
             None => self
@@ -271,8 +278,8 @@ impl Look<'_> {
         let names = tasks.iter().map(|task| self.task_name(task)).collect();
         let services = touched.into_iter().filter_map(|(id, touched)| {
             let service = self.state.service(id)?;
-            let standing = standing(self.state, service);
-            Some(Touched {
+            let standing = service_summary(self.state, service);
+            Some(AffectedService {
                 id,
                 name: service.spec.name.clone(),
                 desired: standing.desired,
@@ -285,7 +292,7 @@ impl Look<'_> {
             Some(task) => format!("{} on {host}", self.task_name(task)),
             None => host,
         };
-        let mut drilled = Drilled {
+        let mut drilled = DrillImpact {
             node,
             task,
             target,

@@ -3,7 +3,7 @@
 use super::draft::Draft;
 use crate::state::Change;
 
-pub(super) fn let_go(draft: &mut Draft<'_>) {
+pub(super) fn drop_unused(draft: &mut Draft<'_>) {
     let unused: Vec<_> = draft
         .state
         .superseded()
@@ -12,7 +12,7 @@ pub(super) fn let_go(draft: &mut Draft<'_>) {
                 .state
                 .file(*file)
                 .is_some_and(|it| it.restorable(*revision));
-            // What a pass ends is committed first: a task that is told to end now still has its content.
+            // Check the base too: a task that this pass stops keeps its content until that is committed.
             !restorable
                 && !draft.base.content_used(*file, *revision)
                 && !draft.state.content_used(*file, *revision)

@@ -1,7 +1,7 @@
-//! Says whether a node may have a task, and if not, why. Pure.
+//! Scheduler filters: whether a node can take a task, and if not, why. Pure.
 //!
-//! Some filters look at the machine only and hold for as long as the node is as it is; the others look at
-//! what runs there and are asked again after each placement.
+//! Some filters depend only on the node and hold until it changes; the others depend on what runs there and are
+//! evaluated again after each placement.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,42 +16,42 @@ use skep_proto::task::{Task, TaskState};
 
 use crate::state::{State, uses};
 
-/// Why a node may not have a task; in the order in which filters are asked.
+/// Why a node cannot take a task, in the order in which the filters run.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Unfit {
     /// It is not up.
     NotUp,
     /// It is paused or drained.
     NotActive,
-    /// Its release does not know what the task needs.
+    /// Its release lacks a feature that the task needs.
     Release(Feature),
-    /// A constraint, as written.
+    /// This constraint is not met.
     Constraint(String),
-    /// The image is built for none of what the node runs: its platforms.
+    /// The node runs none of the image's platforms, which are listed here.
     Platform(String),
-    /// Too little processor time is free.
+    /// Not enough CPU is free.
     Cpu,
-    /// Too little memory is free.
+    /// Not enough memory is free.
     Memory,
-    /// Too little of another thing is free: its kind.
+    /// Not enough of this generic resource is free.
     Generic(String),
-    /// It has as many tasks of the service as it may have.
+    /// It has reached the service's maximum number of replicas per node.
     MaxPerNode(u32),
     /// A published port is in use there.
     Port(u16),
-    /// Another node has the volume that the task is to stay with.
+    /// The task's sticky volume is on another node.
     Volume(String),
-    /// The task that it replaces came back with this node and is still to end.
+    /// The task being replaced came back with this node and has not stopped yet.
     Former,
 }
 
 impl Unfit {
-    /// As it stands in a sentence about nodes.
+    /// Returns the reason as a phrase, to be followed by "on N nodes".
     pub fn text(&self) -> String {
         match self {
             Self::NotUp => "not up".to_owned(),
             Self::NotActive => "paused or drained".to_owned(),
-            Self::Release(feature) => format!("of a release without {feature}"),
+            Self::Release(feature) => format!("release lacks {feature}"),
             Self::Constraint(text) => format!("{text} not met"),
             Self::Platform(wanted) => format!("cannot run {wanted}"),
             Self::Cpu => "insufficient cpu".to_owned(),
@@ -59,13 +59,13 @@ impl Unfit {
             Self::Generic(kind) => format!("insufficient {kind}"),
             Self::MaxPerNode(most) => format!("max replicas per node ({most}) reached"),
             Self::Port(port) => format!("port {port} in use"),
-            Self::Volume(volume) => format!("sticky volume {volume} not there"),
-            Self::Former => "the task before it still to end".to_owned(),
+            Self::Volume(volume) => format!("sticky volume {volume} missing"),
+            Self::Former => "previous task not stopped yet".to_owned(),
         }
     }
 }
 
-/// The first filter that keeps tasks of this spec from `node`.
+/// Returns the first filter that excludes `node` for this spec.
 pub(super) fn unfit(
     state: &State,
     service: &Service,
@@ -80,7 +80,7 @@ pub(super) fn unfit(
         .or_else(|| lacks_volume(state, service, spec, node))
 }
 
-/// Every filter that keeps tasks of this spec from `node`.
+/// Returns every filter that excludes `node` for this spec.
 pub(super) fn all_unfit(
     state: &State,
     service: &Service,
@@ -98,7 +98,7 @@ pub(super) fn all_unfit(
     found
 }
 
-/// A node that takes no task at all now.
+/// Returns the reasons why a node takes no tasks at all right now.
 fn unready(node: &Node) -> impl Iterator<Item = Unfit> {
     let down = (node.status.state != NodeState::Up).then_some(Unfit::NotUp);
     let idle = (node.spec.availability != Availability::Active).then_some(Unfit::NotActive);
@@ -119,20 +119,20 @@ fn too_old(state: &State, spec: &TaskSpec, node: &Node) -> Option<Unfit> {
     missing.map(Unfit::Release)
 }
 
-/// Whether tasks of this spec have something that is filled for each of them.
+/// Whether this spec uses templates that are expanded for each task.
 pub fn templated(state: &State, spec: &TaskSpec) -> bool {
     let mut files = uses(spec).filter_map(|(id, _)| state.file(id));
     has_templates(&spec.container) || files.any(|file| file.spec.template)
 }
 
-/// A machine on which this spec is not to run, however empty it is.
+/// Checks constraints and platform, which exclude a node regardless of its load.
 pub(super) fn unsuitable(spec: &TaskSpec, node: &Node) -> Option<Unfit> {
     let constraint = unmet(spec, node).next().map(Unfit::Constraint);
     constraint.or_else(|| wrong_platform(spec, node))
 }
 
-/// Why no machine that is there is one for this spec, however empty; `None` if there is one.
-pub fn nowhere(state: &State, spec: &TaskSpec) -> Option<String> {
+/// Explains why no available node suits this spec, regardless of load. Returns `None` if one does.
+pub fn no_suitable_node(state: &State, spec: &TaskSpec) -> Option<String> {
     let mut turned_away = BTreeMap::new();
     for node in state.nodes() {
         let down = state.is_down(node.id).then_some(Unfit::NotUp);
@@ -141,7 +141,7 @@ pub fn nowhere(state: &State, spec: &TaskSpec) -> Option<String> {
     Some(explain(&turned_away))
 }
 
-/// What of the node is taken by other tasks.
+/// Checks the filters that depend on the node's other tasks.
 pub(super) fn occupied(
     state: &State,
     service: &Service,
@@ -188,8 +188,8 @@ fn too_many(state: &State, service: &Service, spec: &TaskSpec, node: &Node) -> O
     (state.spread_of(service.id, node.id) >= most).then_some(Unfit::MaxPerNode(most))
 }
 
-/// A sticky volume is waited for once some node has it, be that node up or down. A task that belongs to its
-/// node has no other place to stay with.
+/// Once any node has a sticky volume, the task waits for that node, even if it is down. Tasks of global services are
+/// exempt, because they are bound to their node.
 fn lacks_volume(state: &State, service: &Service, spec: &TaskSpec, node: &Node) -> Option<Unfit> {
     if service.spec.mode.is_global() {
         return None;
@@ -226,8 +226,8 @@ pub(super) fn former(state: &State, task: &Task, node: NodeId) -> Option<Unfit> 
     slot.any(still_there).then_some(Unfit::Former)
 }
 
-/// Whether a task writes to files that outlive it. The next one of its slot may have the same, also on another node:
-/// managers do not know which volumes and directories nodes share.
+/// Whether a task writes to files that outlive it. The next task of its slot may use the same files, even on another
+/// node: managers do not know which volumes and directories nodes share.
 pub(super) fn writes(state: &State, task: &Task) -> bool {
     let outlives = |mount: &Mount| match &mount.source {
         MountSource::Bind { .. } => true,
@@ -262,13 +262,13 @@ fn ports_in_use(state: &State, service: &Service, node: &Node) -> impl Iterator<
     in_use.map(|port| port.published)
 }
 
-/// One more node was turned away for this.
+/// Counts one more node as excluded for this reason.
 pub(super) fn count(turned_away: &mut BTreeMap<Unfit, usize>, unfit: Unfit) {
     let count = turned_away.entry(unfit).or_default();
     *count = count.saturating_add(1);
 }
 
-/// One sentence that names every filter and how many nodes it turned away.
+/// Returns a message that lists each filter and the number of nodes that it excluded.
 pub(super) fn explain(turned_away: &BTreeMap<Unfit, usize>) -> String {
     if turned_away.is_empty() {
         return "no suitable node (the cluster has no nodes)".to_owned();

@@ -1,7 +1,7 @@
-//! Brings a replicated job forward: so many tasks that end well, so many of them at the same time. Pure.
+//! Orchestrates a replicated job: runs tasks until enough have succeeded, with limited concurrency. Pure.
 //!
-//! A slot is done when a task of the newest spec has completed in it. A new spec begins anew: what was made
-//! from an older one ends and counts no more.
+//! A slot is done when a task of the newest spec has completed in it. A new spec starts the job over: tasks of an older
+//! spec are stopped and no longer count.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -44,7 +44,7 @@ pub(super) fn advance(draft: &mut Draft<'_>, service: &Service) {
         if active >= max_concurrent || draft.full() {
             return;
         }
-        if !held.contains(&slot) && orchestrate::run_anew(draft, service, slot) {
+        if !held.contains(&slot) && orchestrate::start_new_task(draft, service, slot) {
             active = active.saturating_add(1);
         }
     }

@@ -1,4 +1,5 @@
-//! Raises the cluster's feature level once all managers know the next one, and says what is refused below. Pure.
+//! Raises the cluster's feature level once all managers support a higher one, and rejects features above the current
+//! level. Pure.
 
 use std::sync::Arc;
 
@@ -7,36 +8,40 @@ use skep_proto::level::{FIRST, Feature, KNOWN};
 use skep_proto::node::Node;
 
 use super::draft::Draft;
+#[doc(hidden)]
+pub use crate::compat::in_plan_level::*;
 use crate::state::{Change, State};
 
-/// Why something cannot be had yet.
+/// Why a feature is not available yet.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum Below {
-    /// Managers do not know it.
+pub enum FeatureUnavailable {
+    /// Some managers do not support it.
     #[error(
         "{feature} need feature level {level}, and the cluster is at {at}: {managers} run a release that does not \
-         know it; install this release there, and repeat"
+         support it; upgrade them to this release and try again"
     )]
     Managers {
-        /// What.
+        /// The feature.
         feature: Feature,
-        /// From which level on it is known.
+        /// The level that it requires.
         level: u32,
-        /// Where the cluster is.
+        /// The cluster's current level.
         at: u32,
-        /// Which managers, with their releases.
+        /// The outdated managers, with their releases.
         managers: String,
     },
-    /// All managers know it, and the level is about to be raised.
-    #[error("{0} can be had in a moment, when the cluster's feature level has been raised; repeat")]
+    /// All managers support it, and the level is about to be raised.
+    #[error(
+        "{0} will be available in a moment, once the cluster's feature level has been raised; try again"
+    )]
     Soon(Feature),
 }
 
-/// Whether `state` has got to the level of `feature`.
+/// Checks that `state` has reached the level of `feature`.
 ///
 /// # Errors
-/// What is in the way.
-pub fn reached(state: &State, feature: Feature) -> Result<(), Below> {
+/// Fails with the reason why it has not.
+pub fn reached(state: &State, feature: Feature) -> Result<(), FeatureUnavailable> {
     let at = state.cluster().map_or(FIRST, |it| it.feature_level);
     let level = feature.level();
     if at >= level {
@@ -47,9 +52,9 @@ pub fn reached(state: &State, feature: Feature) -> Result<(), Below> {
         .filter(|node| !node.description.knows(feature));
     let old: Vec<String> = old.map(|node| name(node)).collect();
     if old.is_empty() {
-        return Err(Below::Soon(feature));
+        return Err(FeatureUnavailable::Soon(feature));
     }
-    Err(Below::Managers {
+    Err(FeatureUnavailable::Managers {
         feature,
         level,
         at,
@@ -57,20 +62,20 @@ pub fn reached(state: &State, feature: Feature) -> Result<(), Below> {
     })
 }
 
-/// Why a node whose release knows `level` may not become a manager of `cluster`, if it may not: it would stop at the
-/// first change that it does not know.
+/// Returns why a node that supports only `level` cannot become a manager of `cluster`, if so: it would halt at the
+/// first change that it does not understand.
 pub fn too_old_to_manage(cluster: &Cluster, level: u32) -> Option<String> {
     let at = cluster.feature_level;
     (level.max(FIRST) < at).then(|| {
         format!(
-            "the cluster is at feature level {at}, and the release of skep on that node knows {} at most: it can be \
-             a worker; to be a manager, install the release of the other managers there first",
+            "the cluster is at feature level {at}, but the skep release on that node supports at most {}: it can \
+             be a worker; to make it a manager, first upgrade it to the release of the other managers",
             level.max(FIRST)
         )
     })
 }
 
-/// Once raised the level stays: a manager that knows less cannot join any more.
+/// The level never goes down: once it is raised, a manager with a lower level cannot join.
 pub(super) fn raise(draft: &mut Draft<'_>) {
     let Some(cluster) = draft.state.cluster().cloned() else {
         return;

@@ -1,8 +1,8 @@
-//! What is to be changed about a state. Pure.
+//! The planner: computes the changes to make to a state. Pure.
 //!
-//! `plan` is a function: the same state, memory, time and seed give the same changes. It edits a draft in a
-//! fixed order through the same `apply` that replicas use, then says what differs. It never asks a clock,
-//! never waits (a delay is `wake_at`) and remembers nothing from one call to the next.
+//! `plan` is a function: the same state, liveness data, time and seed give the same changes. It edits a draft in a
+//! fixed order through the same `apply` that replicas use, then returns the differences. It never reads a clock, never
+//! waits (a delay is returned as `wake_at`) and keeps nothing between calls.
 
 #![warn(clippy::indexing_slicing, clippy::arithmetic_side_effects)]
 
@@ -18,6 +18,8 @@ mod filter;
 mod ids;
 mod job;
 pub mod level;
+mod liveness;
+mod node_loss;
 mod nodes;
 mod orchestrate;
 mod outcome;
@@ -29,10 +31,8 @@ mod restart;
 pub mod rotation;
 mod scale_down;
 mod schedule;
-mod seen;
 mod spread;
-mod standing;
-mod storm;
+mod summary;
 mod update;
 pub mod why;
 
@@ -44,41 +44,43 @@ use skep_proto::time::{ClusterTime, WallTime};
 use crate::state::{Change, Entry, Mark, State};
 use draft::Draft;
 
-pub use filter::{nowhere, templated};
+#[doc(hidden)]
+pub use crate::compat::in_plan::*;
+pub use filter::{no_suitable_node, templated};
 pub use ids::Ids;
+pub use liveness::{Liveness, NodeLiveness, SessionState};
 pub use outcome::outcome;
 pub use pool::{NetworkError, new_network};
-pub use seen::{Seen, SeenNode, Session};
-pub use standing::{Standing, standing};
+pub use summary::{ServiceSummary, service_summary};
 pub use update::{
-    Author, BeforeError, CanaryError, RollbackError, aborted, comes_first, earlier, first_revision,
-    forgiven, job_before, paused, promoted, resumed, revised, revoked, rolled_back, run_again,
-    stuck, waits_again, waits_for,
+    Author, BeforeError, CanaryError, RollbackError, aborted, earlier, first_revision, job_before,
+    paused, promoted, resumed, revised, revoked, rolled_back, run_again, stop_failed_tasks, stuck,
+    waits_again, waits_for, with_canary,
 };
 
-/// An entry is at most so large, in bytes; a pass cuts there and goes again.
-pub const LARGEST_ENTRY: usize = skep_proto::limits::CHANGE.max;
+/// Maximum size of an entry in bytes. A pass is truncated there and another follows.
+pub const MAX_ENTRY_BYTES: usize = skep_proto::limits::CHANGE.max;
 /// Bytes of the changes of one entry; the rest is for its header.
-const MAX_CHANGES_SIZE: usize = LARGEST_ENTRY - 256;
-/// A pass changes at most so many objects and goes again.
-pub const LARGEST_PASS: usize = 4096;
+const MAX_CHANGES_SIZE: usize = MAX_ENTRY_BYTES - 256;
+/// Maximum number of objects that one pass changes; another pass follows.
+pub const MAX_PASS_OBJECTS: usize = 4096;
 
-/// What is to be proposed, and when to look again.
+/// The changes to propose, and when to plan again.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Plan {
-    /// In the order in which they are to be applied.
+    /// The changes, in the order in which they must be applied.
     pub changes: Vec<Change>,
-    /// All changes up to this index have been looked at; `None` if the pass was cut or a step made a change that
-    /// did not fit: then the marks stay.
+    /// All changes up to this index have been processed. `None` if the pass was truncated or one of its changes was
+    /// rejected; the marks are then kept.
     pub looked: Option<u64>,
-    /// Look again then, even if nothing happens; it may be past already.
+    /// When to plan again even if nothing changes; may be in the past.
     pub wake_at: Option<ClusterTime>,
-    /// Tasks that are stopped though these nodes have not said that they lead nobody to them: for the log.
+    /// Tasks being stopped although these nodes have not confirmed that they no longer route to them; for logging.
     pub late: Vec<(TaskId, BTreeSet<NodeId>)>,
 }
 
 impl Plan {
-    /// The entry that carries this plan.
+    /// Returns the log entry for this plan.
     pub fn into_entry(self, time: ClusterTime, wall: WallTime) -> Entry {
         Entry {
             time,
@@ -90,25 +92,31 @@ impl Plan {
     }
 }
 
-/// Where a pass looks.
+/// The part of the state that a pass examines.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Scope {
-    /// Everywhere: a new leader's first pass, and the oracle.
+    /// Everything: used for a new leader's first pass, and as the test oracle.
     Full,
-    /// Where something changed since a plan looked last.
+    /// Only what has changed since the last plan.
     Marked,
 }
 
-/// Plans what changed since the last look. The result is that of [`plan_within`] with [`Scope::Full`].
-pub fn plan(state: &State, seen: &Seen, now: ClusterTime, wall: WallTime, ids: &mut Ids) -> Plan {
+/// Plans for what has changed since the last plan. The result equals that of [`plan_within`] with [`Scope::Full`].
+pub fn plan(
+    state: &State,
+    seen: &Liveness,
+    now: ClusterTime,
+    wall: WallTime,
+    ids: &mut Ids,
+) -> Plan {
     plan_within(Scope::Marked, state, seen, (now, wall), ids)
 }
 
-/// Plans within a scope, at a cluster time with its wall time.
+/// Plans within a scope, at the given cluster time and wall time.
 pub fn plan_within(
     scope: Scope,
     state: &State,
-    seen: &Seen,
+    seen: &Liveness,
     (now, wall): (ClusterTime, WallTime),
     ids: &mut Ids,
 ) -> Plan {
@@ -119,18 +127,18 @@ pub fn plan_within(
     let mut draft = Draft::new(scope, state, seen, (now, wall), ids);
     level::raise(&mut draft);
     rotation::end(&mut draft);
-    nodes::turn_and_evict(&mut draft);
+    nodes::update_and_evict(&mut draft);
     scale_down::prepare(&mut draft);
     orchestrate::fill_slots(&mut draft);
-    update::go_on(&mut draft);
+    update::advance_all(&mut draft);
     restart::make_new_attempts(&mut draft);
-    allocate::give_numbers(&mut draft);
+    allocate::allocate_all(&mut draft);
     schedule::place(&mut draft);
     scale_down::end_moves(&mut draft);
-    release::let_go(&mut draft);
-    reap::clear_away(&mut draft);
-    files::let_go(&mut draft);
-    // A pass that came to its limit goes again, whichever step noticed.
+    release::release_unused(&mut draft);
+    reap::collect_garbage(&mut draft);
+    files::drop_unused(&mut draft);
+    // Schedule another pass if this one reached its limit, in whichever step.
     draft.full();
     difference::finish(draft)
 }

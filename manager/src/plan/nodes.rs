@@ -1,4 +1,4 @@
-//! Turns nodes up and down, and takes their tasks from those that are not to have any. Pure.
+//! Marks nodes as up or down, and evicts tasks from nodes that must not run them. Pure.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,27 +11,27 @@ use skep_proto::task::{Slot, Task, TaskState, TaskStatus};
 use skep_proto::time::ClusterTime;
 
 use super::draft::Draft;
-use super::seen::Session;
-use super::{attempt, filter, orchestrate, storm};
+use super::liveness::SessionState;
+use super::{attempt, filter, node_loss, orchestrate};
 use crate::state::Change;
 
 /// A task that is never restarted stays wanted for this long on a node that is down. Nothing takes its place, so giving it
 /// up earlier would only stop its work when the node returns from a short cut.
 const RUN_ONCE_GRACE: Duration = Duration::from_secs(20);
 
-pub(super) fn turn_and_evict(draft: &mut Draft<'_>) {
-    turn(draft);
-    let turns = storm::turns(&draft.state);
-    let help = helped_since(draft);
-    // A node that is down is looked at in every pass: its tasks may be lost only later. All have one order, so that
-    // the full pass says the same.
+pub(super) fn update_and_evict(draft: &mut Draft<'_>) {
+    update_statuses(draft);
+    let turns = node_loss::eviction_times(&draft.state);
+    let help = schedulable_since(draft);
+    // Every pass examines the nodes that are down, because their tasks may become lost later. One sorted set keeps the
+    // order equal to that of a full pass.
     let mut nodes = draft.nodes();
     nodes.extend(draft.state.down_nodes().map(|node| node.id));
     for id in nodes {
         match draft.state.node(id).cloned() {
             None => give_up_all(draft, id, "its node is no longer in the cluster"),
             Some(node) if node.status.state == NodeState::Down => {
-                lose(draft, &node, turns.get(&id).copied(), help);
+                evict_from_down_node(draft, &node, turns.get(&id).copied(), help);
             }
             Some(node) if node.spec.availability.drains() => drain(draft, &node),
             Some(node) => enforce(draft, &node),
@@ -40,27 +40,27 @@ pub(super) fn turn_and_evict(draft: &mut Draft<'_>) {
     orphan(draft);
 }
 
-/// Since when there is a node that takes the tasks of others.
-fn helped_since(draft: &Draft<'_>) -> Option<ClusterTime> {
+/// Returns since when some node has been available to take over tasks.
+fn schedulable_since(draft: &Draft<'_>) -> Option<ClusterTime> {
     let takes_tasks = |node: &&Arc<Node>| {
         node.status.state == NodeState::Up && node.spec.availability == Availability::Active
     };
-    // Nearly always none is down: then the others need not be looked at.
+    // Usually no node is down, and the others need not be scanned.
     draft.state.down_nodes().next()?;
     let able = draft.state.nodes().filter(takes_tasks);
     able.map(|node| node.status.since).min()
 }
 
-fn turn(draft: &mut Draft<'_>) {
-    for (node, status) in turned(draft) {
+fn update_statuses(draft: &mut Draft<'_>) {
+    for (node, status) in status_changes(draft) {
         draft.change(Change::Turned { node, status });
     }
 }
 
-/// Nodes whose session says something else of them than their state.
-fn turned(draft: &Draft<'_>) -> Vec<(NodeId, NodeStatus)> {
+/// Returns the nodes whose session state contradicts their stored state, with the new status.
+fn status_changes(draft: &Draft<'_>) -> Vec<(NodeId, NodeStatus)> {
     let mut found: Vec<(NodeId, NodeStatus)> = Vec::new();
-    // Both go by id: side by side they are much cheaper than a search for each.
+    // Both are sorted by id: a merge is much cheaper than one lookup per node.
     let mut nodes = draft.state.nodes().peekable();
     for (id, live) in &draft.seen.nodes {
         while nodes.next_if(|node| node.id < *id).is_some() {}
@@ -68,13 +68,13 @@ fn turned(draft: &Draft<'_>) -> Vec<(NodeId, NodeStatus)> {
             continue;
         };
         let (state, message) = match live.session {
-            Session::Open => (NodeState::Up, String::new()),
-            Session::Silent => {
-                let deadline = storm::period(&draft.state);
-                (NodeState::Down, format!("nothing heard for {deadline:?}"))
+            SessionState::Open => (NodeState::Up, String::new()),
+            SessionState::Silent => {
+                let deadline = node_loss::period(&draft.state);
+                (NodeState::Down, format!("no heartbeat for {deadline:?}"))
             }
-            Session::Left => (NodeState::Down, "it left".to_owned()),
-            Session::Away | Session::Opening => continue,
+            SessionState::Left => (NodeState::Down, "it left".to_owned()),
+            SessionState::Away | SessionState::Opening => continue,
         };
         if node.status.state != state {
             let status = NodeStatus {
@@ -95,8 +95,8 @@ fn live_on(draft: &Draft<'_>, id: NodeId) -> Vec<Arc<Task>> {
     live.cloned().collect()
 }
 
-/// A drained node's tasks end and their slots get new ones at once; where it surges, a task that runs waits
-/// for its replacement, unless both would write to the same files.
+/// Stops the tasks of a drained node; their slots get new tasks immediately. In a surge drain, a running task waits for
+/// its replacement, unless both would write to the same files.
 fn drain(draft: &mut Draft<'_>, node: &Node) {
     for task in live_on(draft, node.id) {
         let state = &draft.state;
@@ -110,11 +110,16 @@ fn drain(draft: &mut Draft<'_>, node: &Node) {
     }
 }
 
-/// Tasks of a node that is down are replaced elsewhere: at once, or when their service and a storm say so.
-/// What belongs to the node itself has no other place and stays; so does all while no other node could take it. One that
-/// came back a moment ago is not taken for such: the rest may follow.
-fn lose(draft: &mut Draft<'_>, node: &Node, turn: Option<ClusterTime>, help: Option<ClusterTime>) {
-    let period = storm::period(&draft.state);
+/// Reschedules the tasks of a node that is down: immediately, or after the service's `lost_after` and the pacing for
+/// mass node loss. Global tasks stay, and so do all tasks while no other node could take them. A node that has only
+/// just come back does not count yet, because the others may follow.
+fn evict_from_down_node(
+    draft: &mut Draft<'_>,
+    node: &Node,
+    turn: Option<ClusterTime>,
+    help: Option<ClusterTime>,
+) {
+    let period = node_loss::period(&draft.state);
     let drains = node.spec.availability.drains();
     let helped = match help {
         Some(since) if since > node.status.since => since.after(period),
@@ -147,7 +152,11 @@ fn lose(draft: &mut Draft<'_>, node: &Node, turn: Option<ClusterTime>, help: Opt
     }
     if waits && !node.status.paced {
         let status = NodeStatus {
-            message: format!("{}; {}", node.status.message, storm::reason(&draft.state)),
+            message: format!(
+                "{}; {}",
+                node.status.message,
+                node_loss::reason(&draft.state)
+            ),
             paced: true,
             ..node.status.clone()
         };
@@ -158,8 +167,8 @@ fn lose(draft: &mut Draft<'_>, node: &Node, turn: Option<ClusterTime>, help: Opt
     }
 }
 
-/// What a spec demands of its node holds as long as the task runs: a node that no longer meets it gives the
-/// task away. Where a node has less than its tasks reserve, the youngest go.
+/// Enforces placement requirements while tasks run: a node that no longer meets them has the task evicted. If a node
+/// has fewer resources than its tasks reserve, the newest tasks are evicted.
 fn enforce(draft: &mut Draft<'_>, node: &Node) {
     let mut tasks = live_on(draft, node.id);
     tasks.retain(|task| task.desired <= TaskState::Running);
@@ -189,7 +198,7 @@ fn enforce(draft: &mut Draft<'_>, node: &Node) {
     }
 }
 
-/// Tasks of a node that was down for too long are given up: their addresses may be used again.
+/// Orphans the tasks of a node that has been down for too long, so that their addresses can be reused.
 fn orphan(draft: &mut Draft<'_>) {
     let Some(cluster) = draft.state.cluster() else {
         return;

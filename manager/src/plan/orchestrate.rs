@@ -1,4 +1,4 @@
-//! Gives each service the slots it is to have, and each slot one task that is to run. Pure.
+//! Reconciles the slots of each service, and keeps one task desired to run in each slot. Pure.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use skep_proto::task::{Slot, Task, TaskState, TaskStatus};
 use skep_proto::time::ClusterTime;
 
 use super::draft::{Draft, Slots};
-use super::{LARGEST_PASS, attempt, filter, job, update};
+use super::{MAX_PASS_OBJECTS, attempt, filter, job, update};
 use crate::state::{Change, State};
 
 pub(super) fn fill_slots(draft: &mut Draft<'_>) {
@@ -29,7 +29,7 @@ pub(super) fn fill_slots(draft: &mut Draft<'_>) {
                 Mode::Replicated { replicas } if !draft.everywhere() => {
                     open_slots(&draft.state, &service, replicas)
                 }
-                // The oracle trusts no index.
+                // The full pass is the test oracle, so it uses no index.
                 _ => all_slots(&draft.state, &service),
             },
         };
@@ -46,18 +46,18 @@ pub(super) fn fill_slots(draft: &mut Draft<'_>) {
     }
 }
 
-/// What a service wants of a slot.
+/// The desired state of a slot.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Claim {
-    /// A task that is to run, or has run to its end.
+    /// One task that is desired to run, or has run to completion.
     Fill,
-    /// What is there stays, and nothing new comes: the slot's node is paused, drained or not up.
+    /// Existing tasks stay and no new ones are created: the slot's node is paused, drained or not up.
     Keep,
-    /// Nothing.
+    /// No tasks.
     Empty,
 }
 
-/// What the service wants of this slot.
+/// Returns the desired state of a slot of the service.
 pub(super) fn claim(state: &State, service: &Service, slot: Slot) -> Claim {
     let (Mode::Replicated { replicas: wanted } | Mode::ReplicatedJob { total: wanted, .. }) =
         service.spec.mode
@@ -75,8 +75,8 @@ pub(super) fn claim(state: &State, service: &Service, slot: Slot) -> Claim {
     }
 }
 
-/// A global service has a place on every node that meets what its newest spec demands of the machine. Room
-/// and ports are no matter here: a task that finds none is pending and says so.
+/// A global service has a slot on every node that meets the constraints and platform of its newest spec. Resources and
+/// ports are ignored here: a task that lacks them stays pending with that reason.
 fn claim_on(state: &State, service: &Service, id: NodeId) -> Claim {
     let (Some(node), Some(spec)) = (state.node(id), service.templates.get(&service.template))
     else {
@@ -92,7 +92,7 @@ fn claim_on(state: &State, service: &Service, id: NodeId) -> Claim {
     }
 }
 
-/// Slots the service is to have and slots it has, ascending.
+/// Returns the desired and the existing slots of the service, in ascending order.
 pub(super) fn all_slots(state: &State, service: &Service) -> Vec<Slot> {
     let mut slots: Vec<Slot> = match service.spec.mode {
         _ if service.removed.is_some() => Vec::new(),
@@ -112,8 +112,8 @@ pub(super) fn all_slots(state: &State, service: &Service) -> Vec<Slot> {
     slots
 }
 
-/// Slots of a replicated service where something is to be done, ascending: those that lack a task, that have
-/// several or one that gives way, and that it is not to have. Of those that lack one, no more than a pass fills.
+/// Returns the slots of a replicated service that need work, in ascending order: those with no task, with several, or
+/// with one that is being displaced, and surplus slots. Empty slots are limited to what one pass can fill.
 fn open_slots(state: &State, service: &Service, replicas: u32) -> Vec<Slot> {
     let wanted = if service.removed.is_some() {
         0
@@ -124,7 +124,7 @@ fn open_slots(state: &State, service: &Service, replicas: u32) -> Vec<Slot> {
     let lacking = (1..=wanted)
         .map(Slot::Replica)
         .filter(|slot| filled.next_if_eq(slot).is_none());
-    let mut slots: Vec<Slot> = lacking.take(LARGEST_PASS.saturating_add(1)).collect();
+    let mut slots: Vec<Slot> = lacking.take(MAX_PASS_OBJECTS.saturating_add(1)).collect();
     slots.extend(state.doubled(service.id));
     slots.extend(state.giving_way(service.id));
     let first = Slot::Replica(wanted.saturating_add(1));
@@ -145,20 +145,19 @@ fn fill(draft: &mut Draft<'_>, service: &Service, slot: Slot) {
     let (leaving, steady): (Vec<Arc<Task>>, Vec<Arc<Task>>) =
         tasks.cloned().partition(|task| draft.state.gives_way(task));
     if steady.is_empty() {
-        run_anew(draft, service, slot);
+        start_new_task(draft, service, slot);
     } else if steady
         .iter()
         .any(|task| task.status.state == TaskState::Running)
     {
         for task in leaving {
-            draft.replace(task.id, update::leads_to(service));
+            draft.replace(task.id, update::target_revision(service));
         }
     }
 }
 
-/// A node that took no tasks while its service was updated still has one of an older spec: it gets the newest,
-/// which is made ready and held until the old one has ended. What an update left there since the new one
-/// failed stays.
+/// Updates the task of a node that was unavailable during the service's update. The new task is prepared and held until
+/// the old one has stopped. An old task that the update kept because its replacement failed stays.
 fn catch_up(draft: &mut Draft<'_>, service: &Service, slot: Slot) {
     let failed = |update: &Update| update.failed.contains(&slot);
     if service.update.as_ref().is_some_and(failed) {
@@ -182,7 +181,7 @@ fn catch_up(draft: &mut Draft<'_>, service: &Service, slot: Slot) {
     put_new(draft, service, slot, (TaskState::Ready, None));
 }
 
-/// Of a job, only what was made from its newest spec counts; the rest ends.
+/// Stops the tasks of a job that are not of its newest spec.
 fn end_older(draft: &mut Draft<'_>, service: &Service, slot: Slot) {
     let older = draft
         .state
@@ -215,8 +214,8 @@ pub(super) fn empty(draft: &mut Draft<'_>, service: ServiceId, slot: Slot) {
     }
 }
 
-/// A new task; one with `start_at` is a new attempt after a task that ended by itself.
-pub(super) fn make(
+/// Creates a task. One with `start_at` is a restart of a task that exited by itself.
+pub(super) fn create_task(
     draft: &mut Draft<'_>,
     service: &Service,
     slot: Slot,
@@ -236,7 +235,7 @@ pub(super) fn make(
 ///
 /// A slot whose task was interrupted and is never restarted stays empty until the service has another spec; says whether
 /// there is a new task.
-pub(super) fn run_anew(draft: &mut Draft<'_>, service: &Service, slot: Slot) -> bool {
+pub(super) fn start_new_task(draft: &mut Draft<'_>, service: &Service, slot: Slot) -> bool {
     if let Some(last) = attempt::interrupted(&draft.state, service, slot) {
         let waits = service
             .unfinished()
@@ -269,7 +268,7 @@ pub(super) fn run_anew(draft: &mut Draft<'_>, service: &Service, slot: Slot) -> 
     if in_the_way {
         put_new(draft, service, slot, (TaskState::Ready, None));
     } else {
-        make(draft, service, slot, None);
+        create_task(draft, service, slot, None);
     }
     true
 }

@@ -1,7 +1,7 @@
-//! Cuts ranges and VXLAN identifiers for networks. Pure.
+//! Allocates subnets and VXLAN ids for networks. Pure.
 //!
-//! A range of the pool is skipped when a network has it or when any node's routes use it. The search goes on
-//! behind the one given last, so that a range rests for as long as it can.
+//! A subnet of the pool is skipped if a network has it or any node has a route to it. The search continues after the
+//! subnet allocated last, so that a subnet is reused as late as possible.
 
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -14,57 +14,58 @@ use crate::state::State;
 
 /// Lowest and highest VXLAN identifier.
 const VNIS: (u32, u32) = (4096, (1 << 24) - 1);
-/// Ingress holds every node and every published task: its range is so many bits larger than others'.
+/// The ingress network holds every node and every published task, so its subnet is this many bits larger than the
+/// others.
 const INGRESS_BITS: u8 = 4;
-/// But of a small pool it takes a quarter, or one range as others have: with all of it, there would be no other network.
+/// In a small pool, ingress takes at most a quarter, or one normal subnet, so that other networks still fit.
 const POOL_BITS: u8 = 2;
-/// Length of the largest networks that clouds give. Who joins later may be in another part of the first node's, which no
-/// route of that node shows.
-const NEIGHBOURHOOD: u8 = 16;
+/// Prefix length of the largest networks that cloud providers assign. A node that joins later may be in a part of the
+/// first node's network that none of its routes shows.
+const CLOUD_PREFIX_LEN: u8 = 16;
 
-/// Why a network cannot be made.
+/// Why a network cannot be created.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum NetworkError {
-    /// Another network has part of the range.
+    /// The subnet overlaps that of another network.
     #[error("{subnet} overlaps {other} of network \"{network}\"; choose another --subnet")]
     Overlaps {
-        /// The range asked for.
+        /// The requested subnet.
         subnet: Ipv4Net,
-        /// The range that is there.
+        /// The existing subnet.
         other: Ipv4Net,
         /// Name of its network.
         network: String,
     },
-    /// A node routes part of the range.
+    /// The subnet overlaps a route of a node.
     #[error("{subnet} overlaps the route {route} of node \"{node}\"; choose another --subnet")]
     Routed {
-        /// The range asked for.
+        /// The requested subnet.
         subnet: Ipv4Net,
         /// The node's route.
         route: Ipv4Net,
-        /// Host name of the node.
+        /// Hostname of the node.
         node: String,
     },
-    /// The pool has no range left.
-    #[error("no /{prefix} of the pool {pool} is free; remove a network or name a --subnet")]
+    /// The pool has no free subnet.
+    #[error("no /{prefix} of the pool {pool} is free; remove a network or specify a --subnet")]
     PoolEmpty {
         /// The cluster's pool.
         pool: Ipv4Net,
-        /// Length asked for.
+        /// The requested prefix length.
         prefix: u8,
     },
-    /// All identifiers are held.
-    #[error("all VXLAN identifiers are held; remove a network")]
+    /// All VXLAN identifiers are in use.
+    #[error("all VXLAN identifiers are in use; remove a network")]
     NoIdentifier,
-    /// There is no cluster to take a pool from.
-    #[error("this node is not in a cluster; make one with \"skep swarm init\"")]
+    /// There is no cluster, and so no pool.
+    #[error("this node is not in a cluster; create one with \"skep swarm init\"")]
     NoCluster,
 }
 
-/// A network that follows `spec`, with range, gateway and identifier that are free in `state`.
+/// Builds a network from `spec`, with a subnet, gateway and VXLAN id that are free in `state`.
 ///
 /// # Errors
-/// Says which range is in the way, or what has run out.
+/// Names the conflicting subnet, or the resource that is exhausted.
 pub fn new_network(
     state: &State,
     id: NetworkId,
@@ -73,7 +74,7 @@ pub fn new_network(
 ) -> Result<Network, NetworkError> {
     let subnet = match spec.subnet {
         Some(subnet) => free_of_others(state, subnet)?,
-        None => cut(state, &spec)?,
+        None => allocate_subnet(state, &spec)?,
     };
     let first = u32::from(subnet.network()).saturating_add(1);
     let gateway = spec.gateway.unwrap_or_else(|| Ipv4Addr::from(first));
@@ -117,20 +118,20 @@ fn free_of_networks(state: &State, subnet: Ipv4Net) -> Result<(), NetworkError> 
     })
 }
 
-/// Whether some node is in the range, or in the same network of a cloud, or a single machine that some node needs, such as
-/// its resolver.
+/// Whether the subnet overlaps a node's address, the cloud network around it, or a host route that a node needs, such
+/// as that to its resolver.
 fn beside_nodes(state: &State, range: Ipv4Net) -> bool {
     let needed = |route: &Ipv4Net| route.prefix_len() == 32 && overlap(range, *route);
     state.nodes().any(|node| {
         let near = match node.address {
-            IpAddr::V4(address) => Ipv4Net::new(address, NEIGHBOURHOOD).ok(),
+            IpAddr::V4(address) => Ipv4Net::new(address, CLOUD_PREFIX_LEN).ok(),
             IpAddr::V6(_) => None,
         };
         near.is_some_and(|near| overlap(range, near)) || node.description.routes.iter().any(needed)
     })
 }
 
-fn cut(state: &State, spec: &NetworkSpec) -> Result<Ipv4Net, NetworkError> {
+fn allocate_subnet(state: &State, spec: &NetworkSpec) -> Result<Ipv4Net, NetworkError> {
     let cluster = state.cluster().ok_or(NetworkError::NoCluster)?;
     let (pool, usual) = (cluster.spec.pool, cluster.spec.pool_prefix);
     let prefix = if spec.ingress {
@@ -152,8 +153,8 @@ fn cut(state: &State, spec: &NetworkSpec) -> Result<Ipv4Net, NetworkError> {
     if !spec.ingress {
         return in_order().find(free).ok_or(empty);
     }
-    // Every node gets a route to this range, and must not lose its way to others by that. Where a node routes the whole
-    // pool, as by a VPN, ports are published nevertheless.
+    // Every node gets a route to this subnet, which must not cut it off from other hosts. If a node routes the whole
+    // pool, for example through a VPN, ports are published anyway.
     let unheld = |range: &Ipv4Net| free_of_networks(state, *range).is_ok();
     let apart = |range: &Ipv4Net| !beside_nodes(state, *range);
     in_order()
@@ -176,8 +177,8 @@ fn free_vni(state: &State) -> Option<u32> {
     (begin..=highest).chain(lowest..begin).find(free)
 }
 
-/// A default route covers everything and is no use of a range. Nor is a half of it: a VPN puts two of them before the
-/// one that is there. No network is as large.
+/// Whether two subnets overlap. A default route does not count, and neither does a /1: VPNs override the default route
+/// with two of them, and no network is that large.
 fn overlap(one: Ipv4Net, other: Ipv4Net) -> bool {
     let both_real = one.prefix_len() > 1 && other.prefix_len() > 1;
     both_real && (one.contains(&other.network()) || other.contains(&one.network()))

@@ -8,7 +8,7 @@ use skep_proto::spec::{Protocol, PublishMode};
 
 use crate::state::State;
 
-/// Ports that a manager chooses from, as in Docker.
+/// The range from which a manager allocates published ports, as in Docker.
 const DYNAMIC: RangeInclusive<u16> = 30_000..=32_767;
 
 /// A binding for each port of the spec, while there are free ones. A port that was chosen before stays.

@@ -1,4 +1,4 @@
-//! Clears away what nothing needs any more. Pure.
+//! Deletes tasks, task specs and services that are no longer needed. Pure.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -8,17 +8,17 @@ use skep_proto::limits::{TASK_HISTORY, task_size};
 use skep_proto::service::Service;
 use skep_proto::task::{Slot, Task, TaskState};
 
-use super::draft::{Draft, With};
+use super::draft::{Draft, SlotFilter};
 use super::release::Acknowledged;
 use super::{attempt, update};
 use crate::state::{Change, State};
 
-/// Ended tasks kept for each slot when there is no cluster object to say how many.
+/// Number of terminated tasks kept per slot if the state has no cluster object.
 const HISTORY: u32 = 5;
 
-pub(super) fn clear_away(draft: &mut Draft<'_>) {
+pub(super) fn collect_garbage(draft: &mut Draft<'_>) {
     let mut services: BTreeSet<ServiceId> = BTreeSet::new();
-    for (service, slot) in draft.slots(With::Leaving) {
+    for (service, slot) in draft.slots(SlotFilter::Leaving) {
         if draft.full() {
             break;
         }
@@ -86,7 +86,7 @@ fn still_needed(state: &State, service: ServiceId, slot: Slot) -> Option<TaskId>
         .map(|it| it.id)
 }
 
-/// Whether its end is committed: what ends in this pass is cleared away in the next.
+/// Whether the task's termination is committed: a task that terminates in this pass is deleted in the next.
 fn ended_before(draft: &Draft<'_>, task: &Task) -> bool {
     draft
         .base
@@ -129,7 +129,8 @@ fn trim_history(draft: &mut Draft<'_>, id: ServiceId) {
     }
 }
 
-/// Task specs that no task names go, save the one in force, and virtual addresses on networks that none names.
+/// Drops the task specs that no task references, except the current one, and the VIPs on networks that no remaining
+/// spec uses.
 fn drop_templates(draft: &mut Draft<'_>, id: ServiceId) {
     let Some(service) = draft.state.service(id).cloned() else {
         return;
@@ -137,7 +138,7 @@ fn drop_templates(draft: &mut Draft<'_>, id: ServiceId) {
     if service.templates.len() <= 1 {
         return;
     }
-    // A task that goes in this pass still names its spec in the state that the entry is applied to.
+    // A task deleted in this pass still references its spec in the state that the entry is applied to.
     let before = draft.base.tasks_of(id).chain(draft.state.tasks_of(id));
     let mut named: BTreeSet<u64> = before.map(|task| task.template).collect();
     named.insert(service.template);
@@ -152,7 +153,7 @@ fn drop_templates(draft: &mut Draft<'_>, id: ServiceId) {
     }
 }
 
-/// A removed service goes when its tasks have gone and everybody knows that its virtual addresses have.
+/// Deletes a removed service once its tasks are gone and all nodes have acknowledged the removal of its VIPs.
 fn finish_removed(draft: &mut Draft<'_>) {
     let mut acknowledged = Acknowledged::default();
     let removed: Vec<Arc<Service>> = draft.state.removed_services().cloned().collect();

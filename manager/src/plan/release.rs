@@ -1,7 +1,7 @@
-//! Lets go of what everybody knows is no longer used: backends that drained, addresses of ended tasks. Pure.
+//! Releases what all nodes know to be unused: drained backends, and the addresses of terminated tasks. Pure.
 //!
-//! Only nodes that are up and hold an endpoint are waited for. A backend waits ten seconds at most, an
-//! address for as long as it takes: giving it again too early would send one task's traffic to another.
+//! Only nodes that are up and have an endpoint are waited for. A backend waits at most ten seconds, an address as long
+//! as necessary: reusing it too early would send one task's traffic to another.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -15,16 +15,16 @@ use skep_proto::time::ClusterTime;
 use super::draft::Draft;
 use crate::state::{Change, Holder, State};
 
-/// So long a task that is to stop waits for nodes to take it out of names and virtual addresses. Docker's grace for a stop
-/// too. A node that is up and busy was seen to take three; one that is not up is not waited for.
-const DRAIN_AT_MOST: Duration = Duration::from_secs(10);
+/// How long a stopping task waits for nodes to remove it from DNS records and VIPs; the same as Docker's stop grace
+/// period. A busy node can take three seconds, and nodes that are not up are not waited for.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Lowest revision acknowledged by all that are waited for, by network; found once per pass.
+/// For each network, the lowest revision acknowledged by the nodes that are waited for. Computed once per pass.
 #[derive(Default)]
 pub(super) struct Acknowledged(BTreeMap<NetworkId, u64>);
 
 impl Acknowledged {
-    /// Whether everybody knows of a change to `network` that was made at `index`.
+    /// Whether all those nodes have acknowledged the change to `network` made at `index`.
     pub(super) fn knows(&mut self, draft: &Draft<'_>, network: NetworkId, index: u64) -> bool {
         let lowest = self
             .0
@@ -34,8 +34,8 @@ impl Acknowledged {
     }
 }
 
-pub(super) fn let_go(draft: &mut Draft<'_>) {
-    // What found no place may say so since before this pass was cut.
+pub(super) fn release_unused(draft: &mut Draft<'_>) {
+    // If the pass was truncated, an unplaced task's error may be left over from an earlier pass.
     if draft.full() {
         return;
     }
@@ -65,7 +65,7 @@ fn may_stop(draft: &mut Draft<'_>, acknowledged: &mut Acknowledged, task: &Task)
     if times.lost && !drains && is_needed(&draft.state, task) {
         return false;
     }
-    // What came back served until another one ran.
+    // A task that came back with its node kept serving until its replacement ran.
     let replaced = times
         .lost
         .then(|| replaced_at(&draft.state, task))
@@ -76,7 +76,7 @@ fn may_stop(draft: &mut Draft<'_>, acknowledged: &mut Acknowledged, task: &Task)
     }
     let told = match times.lost {
         true => Some(u64::MAX),
-        false => told_at(draft, task),
+        false => published_at(draft, task),
     };
     if task
         .attachments
@@ -85,8 +85,8 @@ fn may_stop(draft: &mut Draft<'_>, acknowledged: &mut Acknowledged, task: &Task)
     {
         return true;
     }
-    // A node that is back has first to program what it leads clients to, however long it was away.
-    let until = since.max(up_since).after(DRAIN_AT_MOST);
+    // A node that is back must first program its routes to the backends, however long it was away.
+    let until = since.max(up_since).after(DRAIN_TIMEOUT);
     if draft.now < until {
         draft.wake(until);
         return false;
@@ -96,7 +96,7 @@ fn may_stop(draft: &mut Draft<'_>, acknowledged: &mut Acknowledged, task: &Task)
     true
 }
 
-/// Nodes that may still lead clients to the task.
+/// Returns the nodes that may still route clients to the task.
 fn late(draft: &Draft<'_>, task: &Task, told: Option<u64>) -> BTreeSet<NodeId> {
     let mut found = BTreeSet::new();
     for at in &task.attachments {
@@ -108,15 +108,15 @@ fn late(draft: &Draft<'_>, task: &Task, told: Option<u64>) -> BTreeSet<NodeId> {
     found
 }
 
-/// The log index from which views show the task as it is; `None` if that is still to be committed.
-fn told_at(draft: &Draft<'_>, task: &Task) -> Option<u64> {
+/// Returns the log index from which views show the task as stopping, or `None` if that is not committed yet.
+fn published_at(draft: &Draft<'_>, task: &Task) -> Option<u64> {
     let committed = draft.base.task(task.id)?;
     (committed.desired > TaskState::Running).then_some(committed.version)
 }
 
-/// Whether a task that came back with its node runs on: another one of its slot is on its way, and none runs yet. One
-/// that finds no place is not waited for, as it may need what this one holds: room, a port, a volume, an address. Nor
-/// is one of an update that is ready and held until nothing else of its slot runs.
+/// Whether a task that came back with its node keeps running, because its replacement is starting but not running yet.
+/// An unschedulable replacement is not waited for, as it may need this task's resources, port, volume or address.
+/// Neither is an update's task that is ready and held until the rest of its slot has stopped.
 fn is_needed(state: &State, lost: &Task) -> bool {
     let mut on_its_way = false;
     for task in state.tasks_in(lost.service, lost.slot) {
@@ -137,7 +137,7 @@ fn is_needed(state: &State, lost: &Task) -> bool {
     on_its_way
 }
 
-/// When the one began to run that takes a task's place.
+/// Returns when the task's replacement started running.
 fn replaced_at(state: &State, lost: &Task) -> Option<ClusterTime> {
     let others = state.tasks_in(lost.service, lost.slot);
     let later = others.filter(|task| (task.created, task.id) > (lost.created, lost.id));
@@ -161,7 +161,7 @@ fn lowest(draft: &Draft<'_>, network: NetworkId) -> u64 {
     revisions.min().unwrap_or(u64::MAX)
 }
 
-/// Nodes that are up and show something of the network: those with an endpoint, on ingress all.
+/// Returns the nodes that are up and program the network: those with an endpoint on it, or all for ingress.
 pub(super) fn waited_for(state: &State, network: NetworkId) -> BTreeSet<NodeId> {
     if state
         .network(network)

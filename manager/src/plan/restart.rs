@@ -1,7 +1,7 @@
-//! New attempts after tasks that ended by themselves. Pure.
+//! Restarts tasks that exited by themselves. Pure.
 //!
-//! A task lost with its node, drained or evicted is no concern of this file: `orchestrate` replaces it at
-//! once, since no policy of the user asked for a delay there.
+//! Tasks that were lost with their node, drained or evicted are not handled here: `orchestrate` replaces them
+//! immediately, because no restart policy asks for a delay in those cases.
 
 use std::time::Duration;
 
@@ -11,22 +11,22 @@ use skep_proto::spec::{RestartCondition, RestartPolicy};
 use skep_proto::task::{Slot, Task, TaskState};
 use skep_proto::time::ClusterTime;
 
-use super::draft::{Draft, With};
+use super::draft::{Draft, SlotFilter};
 use super::orchestrate::{self, Claim};
 use super::update;
 use crate::state::{Change, Restarts, State};
 
-/// So many failures in a row wait as long as the policy says; then each waits twice as long as the one before.
-const PATIENT_FOR: u32 = 3;
-/// As [`PATIENT_FOR`], where the policy wants no delay: a user who says so means it for a while.
-const EAGER_FOR: u32 = 5;
-/// Half of the first delay after those, where the policy wants none.
-const LEAST_DOUBLED: Duration = Duration::from_millis(500);
-/// Doubling ends here, unless the policy itself waits longer.
-const LONGEST_DELAY: Duration = Duration::from_secs(300);
+/// Number of consecutive failures that use the policy's delay; after that, each delay is twice the previous one.
+const BACKOFF_AFTER: u32 = 3;
+/// Like [`BACKOFF_AFTER`], for a policy without a delay: an explicit zero is honoured for longer.
+const ZERO_DELAY_BACKOFF_AFTER: u32 = 5;
+/// Half of the first backoff delay, for a policy without a delay.
+const BACKOFF_BASE: Duration = Duration::from_millis(500);
+/// Upper limit of the backoff, unless the policy's own delay is longer.
+const MAX_BACKOFF: Duration = Duration::from_secs(300);
 
 pub(super) fn make_new_attempts(draft: &mut Draft<'_>) {
-    let mut slots = draft.slots(With::Over);
+    let mut slots = draft.slots(SlotFilter::Over);
     slots.extend(ended_early(draft));
     for (id, slot) in slots {
         let Some(service) = draft.state.service(id).cloned() else {
@@ -44,8 +44,8 @@ pub(super) fn make_new_attempts(draft: &mut Draft<'_>) {
         if orchestrate::claim(&draft.state, &service, slot) != Claim::Fill {
             continue;
         }
-        // What failed while it was made ready, such as without room for its image, waits for the delay before it: the
-        // next attempt is made ready at once as well, and attempts would follow each other without any.
+        // A task that failed while preparing, for example without disk space for its image, still waits out its delay:
+        // the next attempt is prepared immediately too, so attempts would otherwise follow without any delay.
         if is_delayed(&task) && task.start_at.is_some_and(|at| at > draft.now) {
             continue;
         }
@@ -69,23 +69,23 @@ fn try_again(draft: &mut Draft<'_>, service: &Service, task: &Task) {
     let ended = draft.state.times(task.id).ended.unwrap_or(draft.now);
     let failed = draft.state.failures_in_row(task);
     orchestrate::end(draft, task.id);
-    // One that ended before its time is counted from that.
+    // If the task ended before its start time, the delay counts from that time.
     let from = task.start_at.map_or(ended, |start| start.max(ended));
     let start_at = from.after(delay(&spec, failed));
-    orchestrate::make(draft, service, task.slot, Some(start_at));
+    orchestrate::create_task(draft, service, task.slot, Some(start_at));
 }
 
-/// Whether a task that is to run does so, or will be tried again; not if it ended for good.
+/// Whether a task is still active or will be restarted, rather than terminated for good.
 pub(super) fn still_counts(state: &State, service: &Service, task: &Task) -> bool {
     !task.status.state.ended() || tries_again(state, service, task)
 }
 
-/// Whether a task that ended by itself gets a new attempt.
+/// Whether a task that exited by itself is restarted.
 pub(super) fn tries_again(state: &State, service: &Service, task: &Task) -> bool {
     policy(state, service, task).is_some()
 }
 
-/// The policy by which a task that ended gets a new attempt; `None` if it gets none.
+/// Returns the policy under which a terminated task is restarted, or `None` if it is not.
 fn policy(state: &State, service: &Service, task: &Task) -> Option<RestartPolicy> {
     if service.spec.mode.is_job() && task.status.state == TaskState::Complete {
         return None;
@@ -100,8 +100,9 @@ fn policy(state: &State, service: &Service, task: &Task) -> Option<RestartPolicy
     again.then(|| spec.restart.clone())
 }
 
-/// The policy by which a task is tried again for which another one waits in order to give way to a drain. After which ends
-/// and how often there are new attempts is said of what ran: here the old one does, and the drain would never end.
+/// Returns the policy for restarting a replacement that a draining task waits for. The restart condition and attempt
+/// limit are ignored: they apply to the running task, which is still the old one, and the drain would otherwise never
+/// finish.
 fn policy_of_drain(state: &State, service: &Service, task: &Task) -> Option<RestartPolicy> {
     let mut others = state.tasks_in(service.id, task.slot);
     let waits = others.any(|it| it.desired <= TaskState::Running && state.gives_way(it));
@@ -121,8 +122,8 @@ fn asked_for(condition: RestartCondition, ended: TaskState) -> bool {
     }
 }
 
-/// Whether no attempt is left for a task that ended then. The window is looked at from the end of the task,
-/// not from now: the answer does not change by waiting.
+/// Whether the restart attempts are exhausted for a task that terminated at `ended`. The window is measured from then,
+/// not from now, so waiting does not change the result.
 fn used_up(policy: &RestartPolicy, before: Option<&Restarts>, ended: ClusterTime) -> bool {
     let (Some(most), Some(before)) = (policy.max_attempts, before) else {
         return policy.max_attempts == Some(0);
@@ -139,32 +140,36 @@ fn used_up(policy: &RestartPolicy, before: Option<&Restarts>, ended: ClusterTime
     attempts >= u64::from(most)
 }
 
-/// From the end of a task to the next attempt, after so many failures in a row, this one too.
+/// Returns the restart delay after `failed` consecutive failures, including this one.
 fn delay(policy: &RestartPolicy, failed: u32) -> Duration {
     let bare = policy.delay.is_zero();
-    let patient = if bare { EAGER_FOR } else { PATIENT_FOR };
+    let patient = if bare {
+        ZERO_DELAY_BACKOFF_AFTER
+    } else {
+        BACKOFF_AFTER
+    };
     let Some(more) = failed.checked_sub(patient).filter(|more| *more > 0) else {
         return policy.delay;
     };
-    let first = if bare { LEAST_DOUBLED } else { policy.delay };
+    let first = if bare { BACKOFF_BASE } else { policy.delay };
     let factor = 1u32.checked_shl(more).unwrap_or(u32::MAX);
-    let most = policy.delay.max(LONGEST_DELAY);
+    let most = policy.delay.max(MAX_BACKOFF);
     first.saturating_mul(factor).min(most)
 }
 
-/// Whether the task is still to be started at a time.
+/// Whether the task is waiting for its start time.
 fn is_delayed(task: &Task) -> bool {
     task.desired == TaskState::Ready && task.start_at.is_some()
 }
 
-/// Slots whose attempt ended before its time, which has come now.
+/// Returns the slots whose task terminated before its start time, which has now come.
 fn ended_early(draft: &Draft<'_>) -> Vec<(ServiceId, Slot)> {
     let due = draft.state.delayed().take_while(|(at, _)| *at <= draft.now);
     let ended = due.filter(|(_, task)| task.status.state.ended());
     ended.map(|(_, task)| (task.service, task.slot)).collect()
 }
 
-/// Attempts whose time has come are to run.
+/// Starts the delayed tasks that are due.
 fn start_delayed(draft: &mut Draft<'_>) {
     let mut due: Vec<TaskId> = Vec::new();
     let mut next = None;

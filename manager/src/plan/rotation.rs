@@ -1,8 +1,9 @@
-//! Ends a rotation of the root once no node needs the one before any more. Pure.
+//! Completes a root CA rotation once no node needs the old root. Pure.
 //!
-//! Until then everybody trusts the present root, and what the next one signs leads to it through the certificate that
-//! the present one made for it. From then on what any node has is signed by the next one, so that each may trust that
-//! alone as soon as it likes. A node that is down may come back with what it had: it is waited for, until it is removed.
+//! Until then all nodes trust the current root, and certificates signed by the new root chain to it through a
+//! cross-signed certificate. Afterwards every node's certificate is signed by the new root, so each node can switch to
+//! trusting only that at any time. A node that is down may return with its old certificate, so it is waited for until
+//! it is removed.
 
 use std::sync::Arc;
 
@@ -37,7 +38,7 @@ pub(super) fn end(draft: &mut Draft<'_>) {
     })));
 }
 
-/// Whether every node has what it should have by now.
+/// Whether every node has the roots that the current phase requires.
 pub fn is_settled(state: &State, cluster: &Cluster) -> bool {
     let wanted = Some(cluster.roots());
     state.nodes().all(|node| node.description.roots == wanted)

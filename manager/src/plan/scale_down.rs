@@ -48,9 +48,14 @@ pub(super) fn prepare(draft: &mut Draft<'_>) {
     }
 }
 
+/// Whether an update waits for a decision. Its old tasks may be the only ones that work.
+fn is_paused(service: &Service) -> bool {
+    service.unfinished().is_some_and(|it| it.state.paused())
+}
+
 fn runs(state: &State, service: &Service, task: &Task) -> bool {
     (task.status.state, task.desired) == (TaskState::Running, TaskState::Running)
-        && task.template == service.template
+        && (task.template == service.template || is_paused(service))
         && task.node.is_some_and(|id| !state.is_down(id))
 }
 
@@ -93,12 +98,19 @@ fn depends_on_slot(state: &State, spec: &TaskSpec) -> bool {
 fn keep_running(draft: &mut Draft<'_>, service: &Service, replicas: u32, surplus: &[Arc<Task>]) {
     let state = &draft.state;
     let holds_back = service.unfinished().is_some_and(|it| it.holds_back());
-    if holds_back || depends_on_slot(state, &service.spec.task) {
+    let templates: BTreeSet<u64> = surplus.iter().map(|it| it.template).collect();
+    let mut specs = templates.iter().filter_map(|it| service.templates.get(it));
+    if holds_back || specs.any(|it| depends_on_slot(state, it)) {
         return;
     }
     let local = has_local_data(&service.spec.task);
     let stays = |task: &&Arc<Task>| {
-        task.status.state == TaskState::Running
+        // A new task in a failed slot may run for a moment between two crashes.
+        let failed = service
+            .unfinished()
+            .is_some_and(|it| it.failed.contains(&task.slot));
+        let crashes = failed && is_paused(service) && task.template == service.template;
+        task.status.state == TaskState::Running && !crashes
             || attempt::has_done_its_work(state, service, task)
             || local && task.node.is_some()
     };

@@ -1,8 +1,7 @@
-//! Finds a node for each task that waits for one. Pure.
+//! The scheduler: finds a node for each pending task. Pure.
 //!
-//! Spread preferences choose the part of the cluster; in it nodes are ranked: those with five failures of the
-//! service within five minutes last, then fewest tasks of the service, then least reserved, then fewest
-//! tasks, then by id.
+//! Spread preferences select a group of nodes. Within it, nodes with five failures of the service in five minutes rank
+//! last; then nodes rank by fewest tasks of the service, least reserved resources, fewest tasks, and id.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,8 +19,8 @@ use super::filter::{self, Unfit, count};
 use super::spread::{Candidates, Leaf, Rank};
 use crate::state::{Change, FAILURES_KEPT, State};
 
-/// Failures of a service on a node count for so long.
-const FAILURES_COUNT_FOR: Duration = Duration::from_secs(300);
+/// How long a service's failures on a node count against it.
+const FAILURE_WINDOW: Duration = Duration::from_secs(300);
 
 pub(super) fn place(draft: &mut Draft<'_>) {
     let mut groups: BTreeMap<(ServiceId, u64), Vec<(Slot, TaskId)>> = BTreeMap::new();
@@ -44,15 +43,16 @@ pub(super) fn place(draft: &mut Draft<'_>) {
             continue;
         }
         if service.spec.mode.is_global() {
-            place_at_home(draft, &service, &spec, &tasks);
+            place_global(draft, &service, &spec, &tasks);
         } else {
             place_group(draft, &service, &spec, &tasks);
         }
     }
 }
 
-/// The lowest slots first, since scaling down takes the highest: what goes then is what found no place, and what stays is
-/// still spread. But a place that an update made free is for the slot that gave it up, or the update would not go on.
+/// Orders tasks by lowest slot, because scaling down removes the highest: it then removes the unplaced tasks, and the
+/// rest stay spread. But a slot that an update is replacing comes first and gets the capacity that it freed, or the
+/// update would stall.
 fn in_turn(service: &Service, mut tasks: Vec<(Slot, TaskId)>) -> Vec<TaskId> {
     let gave_up = |slot| {
         service
@@ -63,8 +63,8 @@ fn in_turn(service: &Service, mut tasks: Vec<(Slot, TaskId)>) -> Vec<TaskId> {
     tasks.into_iter().map(|(_, id)| id).collect()
 }
 
-/// Places tasks that belong to a node each: there or nowhere.
-fn place_at_home(draft: &mut Draft<'_>, service: &Service, spec: &TaskSpec, tasks: &[TaskId]) {
+/// Places global tasks, each on its own node or not at all.
+fn place_global(draft: &mut Draft<'_>, service: &Service, spec: &TaskSpec, tasks: &[TaskId]) {
     for id in tasks {
         if draft.full_for(*id) {
             continue;
@@ -82,13 +82,13 @@ fn place_at_home(draft: &mut Draft<'_>, service: &Service, spec: &TaskSpec, task
             None => assign(draft, &task, home.id),
             Some(unfit) => {
                 let reason = filter::explain(&BTreeMap::from([(unfit, 1)]));
-                say_why(draft, &task, &reason);
+                set_pending_reason(draft, &task, &reason);
             }
         }
     }
 }
 
-/// Places tasks that are alike: once one of them finds no node, none does, unless the task before it was in the way.
+/// Places tasks with the same spec: if one finds no node, none does, unless only its predecessor was blocking it.
 fn place_group(draft: &mut Draft<'_>, service: &Service, spec: &TaskSpec, tasks: &[TaskId]) {
     let leaving = replaced_soon(&draft.state, service.id);
     let (mut found, mut turned_away) = candidates(draft, (service, spec), &leaving);
@@ -112,19 +112,19 @@ fn place_group(draft: &mut Draft<'_>, service: &Service, spec: &TaskSpec, tasks:
             }
             Err(0) => {
                 let reason = reason.get_or_insert_with(|| filter::explain(&turned_away));
-                say_why(draft, &task, reason);
+                set_pending_reason(draft, &task, reason);
             }
             Err(formers) => {
                 let mut turned_away = turned_away.clone();
                 turned_away.insert(Unfit::Former, formers);
-                say_why(draft, &task, &filter::explain(&turned_away));
+                set_pending_reason(draft, &task, &filter::explain(&turned_away));
             }
         }
     }
 }
 
-/// Tasks of a service by node that end once a later one of their slot runs. They count no more where it is spread: beside
-/// them a node would look full that is about to be empty, and the new ones would gather on others.
+/// Counts, per node, the tasks of a service that stop once their replacement runs. They are ignored for spreading:
+/// otherwise a node that is about to be empty would look full, and the new tasks would cluster on others.
 fn replaced_soon(state: &State, service: ServiceId) -> BTreeMap<NodeId, u32> {
     let mut found: BTreeMap<NodeId, u32> = BTreeMap::new();
     for slot in state.doubled(service) {
@@ -142,7 +142,7 @@ fn replaced_soon(state: &State, service: ServiceId) -> BTreeMap<NodeId, u32> {
     found
 }
 
-/// Tasks of a service that a node has and keeps.
+/// Returns the number of the service's tasks that stay on a node.
 fn kept_there(
     state: &State,
     service: ServiceId,
@@ -179,8 +179,8 @@ fn candidates(
     (found, turned_away)
 }
 
-/// The best node that is still fit: tasks placed a moment ago may have filled it. If there is none: on how many nodes
-/// only the task before this one is in the way.
+/// Takes the best node that still fits; tasks placed a moment ago may have filled it. If there is none, returns the
+/// number of nodes blocked only by this task's predecessor.
 fn next_node(
     state: &State,
     task: &Task,
@@ -217,9 +217,7 @@ fn rank(
     leaving: &BTreeMap<NodeId, u32>,
 ) -> Rank {
     let recent = state.failures(service, node.id).iter();
-    let recent = recent
-        .filter(|at| now.since(**at) < FAILURES_COUNT_FOR)
-        .count();
+    let recent = recent.filter(|at| now.since(**at) < FAILURE_WINDOW).count();
     let load = state.load_of(node.id);
     let has = node.description.resources;
     let share = |taken: u64, of: u64| {
@@ -249,7 +247,7 @@ fn assign(draft: &mut Draft<'_>, task: &Task, node: NodeId) {
     draft.change(Change::PutTask(Arc::new(task)));
 }
 
-fn say_why(draft: &mut Draft<'_>, task: &Task, reason: &str) {
+fn set_pending_reason(draft: &mut Draft<'_>, task: &Task, reason: &str) {
     if task.status.error == reason {
         return;
     }

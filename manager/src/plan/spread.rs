@@ -1,8 +1,8 @@
-//! Candidates for tasks that are alike, in the order in which they are to be taken. Pure.
+//! Candidate nodes for tasks with the same spec, in order of preference. Pure.
 //!
-//! Without preferences it is one ranking. With them it is a tree: the outermost preference divides the nodes
-//! by what they say there, the next divides each part again, and a node is taken from the part that has the
-//! fewest tasks of the service. A node that says nothing belongs to the part of those that say nothing.
+//! Without spread preferences this is a single ranking. With them it is a tree: the first preference groups the nodes
+//! by their value for its key, the next divides each group again, and a node is taken from the group with the fewest
+//! tasks of the service. Nodes without a value form a group of their own.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,19 +13,19 @@ use skep_proto::node::Node;
 /// Lower is better.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) struct Rank {
-    /// It failed often lately.
+    /// The service has failed often on this node recently.
     pub(super) fails: bool,
-    /// Tasks of the service.
+    /// Number of tasks of the service on the node.
     pub(super) of_service: u32,
-    /// The larger of the reserved shares of processor and memory, in thousandths.
+    /// The larger of the reserved CPU and memory fractions, in thousandths.
     pub(super) reserved: u64,
-    /// All its tasks.
+    /// Total number of tasks on the node.
     pub(super) tasks: u32,
-    /// Which node.
+    /// The node's id.
     pub(super) node: NodeId,
 }
 
-/// Where in the tree a node hangs.
+/// A node's position in the tree.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Leaf(usize);
 
@@ -37,12 +37,12 @@ pub(super) struct Candidates {
 #[derive(Default)]
 struct Branch {
     parent: Option<usize>,
-    /// Tasks of the service below it.
+    /// Number of tasks of the service in this subtree.
     tasks: u32,
     by_value: BTreeMap<String, usize>,
-    /// Branches that may have a candidate, the emptiest first.
+    /// Children that may have a candidate, fewest tasks first.
     order: BTreeSet<(u32, usize)>,
-    /// Of a branch without branches.
+    /// The candidates; only in a leaf.
     ranks: BTreeSet<Rank>,
 }
 
@@ -53,7 +53,7 @@ impl Candidates {
         }
     }
 
-    /// Where `node` hangs by what it says of `keys`; `tasks` of the service are there already.
+    /// Returns the leaf for `node` by its values for `keys`, and counts the `tasks` of the service that it already has.
     pub(super) fn hang(&mut self, keys: &[Key], node: &Node, tasks: u32) -> Leaf {
         let mut at = 0usize;
         for key in keys {
@@ -86,7 +86,7 @@ impl Candidates {
         child
     }
 
-    /// So many more tasks of the service are below a leaf.
+    /// Adds `more` tasks of the service to a leaf and its ancestors.
     pub(super) fn count(&mut self, leaf: Leaf, more: u32) {
         let mut at = leaf.0;
         while let Some(branch) = self.branches.get_mut(at) {
@@ -103,14 +103,14 @@ impl Candidates {
         }
     }
 
-    /// A node that may have a task.
+    /// Adds a node that can take a task.
     pub(super) fn offer(&mut self, leaf: Leaf, rank: Rank) {
         if let Some(branch) = self.branches.get_mut(leaf.0) {
             branch.ranks.insert(rank);
         }
     }
 
-    /// A node that was taken and is still to be had, though its branch may have been left as empty.
+    /// Puts back a node that was taken but not used, restoring any branch that was dropped as empty.
     pub(super) fn put_back(&mut self, leaf: Leaf, rank: Rank) {
         self.offer(leaf, rank);
         let mut at = leaf.0;
@@ -126,7 +126,7 @@ impl Candidates {
         }
     }
 
-    /// Takes the best node out.
+    /// Removes and returns the best node.
     pub(super) fn take(&mut self) -> Option<(Leaf, Rank)> {
         self.take_below(0)
     }
@@ -140,7 +140,7 @@ impl Candidates {
             if let Some(found) = self.take_below(child) {
                 return Some(found);
             }
-            // Nothing comes back into a branch that is empty: what was taken is offered again at once.
+            // An empty branch stays empty: a node that was taken is offered again immediately.
             self.branches.get_mut(at)?.order.remove(&(tasks, child));
         }
         None

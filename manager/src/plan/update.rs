@@ -1,9 +1,9 @@
-//! Replaces the tasks of a service by those of a new spec, some at a time. Pure.
+//! Rolling updates: replaces the tasks of a service with those of a new spec, a few at a time. Pure.
 //!
-//! All that it needs to go on stands in the service's update and in its tasks, so that a new leader goes on
-//! exactly there. A task that an update gives up leaves its place to one that is made ready and held until
-//! the old one has ended; one that starts first runs beside the old one. A task lost with its node is no
-//! failure of the update, and its slot gets what it had.
+//! All progress is stored in the service's update and in its tasks, so a new leader resumes at exactly the same point.
+//! With stop-first, the new task is prepared and held until the old one has stopped; with start-first, it runs
+//! alongside the old one. A task lost with its node is not a failure of the update, and its slot gets the spec that it
+//! had.
 
 mod adopt;
 mod before;
@@ -30,30 +30,31 @@ use crate::state::{Change, Entry, State};
 
 pub(super) use adopt::adopt;
 pub use before::{BeforeError, job_before, run_again, stuck, waits_again, waits_for};
-pub use canary::{CanaryError, aborted, comes_first, promoted};
+pub use canary::{CanaryError, aborted, promoted, with_canary};
 pub(super) use failure::{has_unnoticed_failure, too_many};
-pub(super) use held::{given_up, leads_to, template_before, template_for};
+pub(super) use held::{given_up, target_revision, template_before, template_for};
 pub use revise::{
-    Author, RollbackError, earlier, first_revision, forgiven, paused, resumed, revised, rolled_back,
+    Author, RollbackError, earlier, first_revision, paused, resumed, revised, rolled_back,
+    stop_failed_tasks,
 };
 pub use revoked::revoked;
 
-/// The tasks of a slot that are to run.
-struct Standing {
+/// The tasks of a slot that are desired to run.
+struct SlotTasks {
     slot: Slot,
-    /// Of the template in force.
+    /// The task of the current template.
     current: Option<Arc<Task>>,
-    /// Of others.
+    /// The tasks of other templates.
     old: Vec<Arc<Task>>,
 }
 
-impl Standing {
+impl SlotTasks {
     fn running(&self) -> Option<&Arc<Task>> {
         let runs = |task: &&Arc<Task>| task.status.state == TaskState::Running;
         self.old.iter().find(runs)
     }
 
-    /// Nothing is lost by replacing what neither runs nor is on its way.
+    /// Whether no old task is running or about to run, so that replacing them costs no availability.
     fn idle(&self) -> bool {
         self.old.iter().all(|task| {
             let status = &task.status;
@@ -64,8 +65,8 @@ impl Standing {
     }
 }
 
-pub(super) fn go_on(draft: &mut Draft<'_>) {
-    held::one_stays(draft);
+pub(super) fn advance_all(draft: &mut Draft<'_>) {
+    held::stop_superfluous(draft);
     let updating: Vec<ServiceId> = draft.state.updating().map(|service| service.id).collect();
     for id in updating {
         if draft.full() {
@@ -74,7 +75,7 @@ pub(super) fn go_on(draft: &mut Draft<'_>) {
         let Some(service) = draft.state.service(id).cloned() else {
             continue;
         };
-        if advance(draft, &service) == Turned::Back
+        if advance(draft, &service) == Reversal::Back
             && let Some(service) = draft.state.service(id).cloned()
         {
             advance(draft, &service);
@@ -83,17 +84,17 @@ pub(super) fn go_on(draft: &mut Draft<'_>) {
     held::start(draft);
 }
 
-/// Whether an update goes where it went.
+/// Whether an update changed direction.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Turned {
+enum Reversal {
     No,
-    /// It failed and goes back now.
+    /// It failed and is now rolling back.
     Back,
 }
 
-fn advance(draft: &mut Draft<'_>, service: &Service) -> Turned {
+fn advance(draft: &mut Draft<'_>, service: &Service) -> Reversal {
     let Some(before) = service.updating() else {
-        return Turned::No;
+        return Reversal::No;
     };
     let mut update = before.clone();
     if let Some(turned) = before::holds(draft, service, &mut update) {
@@ -102,7 +103,7 @@ fn advance(draft: &mut Draft<'_>, service: &Service) -> Turned {
     let slots = standing(&draft.state, service);
     if update.canary_of().is_none() && adopt_all(draft, service, &slots) {
         // A report of the worker may overtake that change, so the update goes on once it is committed.
-        return Turned::No;
+        return Reversal::No;
     }
     forget_slots_that_went(&mut update, &slots);
     let found = failure::note(draft, service, &slots, &mut update);
@@ -112,7 +113,7 @@ fn advance(draft: &mut Draft<'_>, service: &Service) -> Turned {
         return turned;
     }
     release(draft, service, &slots, &mut update);
-    let room = canary::room(&draft.state, service, &update);
+    let room = canary::remaining_slots(&draft.state, service, &update);
     let chosen = choose(&slots, &mut update, room);
     let nowhere = slots.is_empty() && has_tasks(&draft.state, service);
     if !chosen.is_empty() {
@@ -132,18 +133,18 @@ fn advance(draft: &mut Draft<'_>, service: &Service) -> Turned {
     }
     for standing in chosen {
         if draft.full() {
-            return Turned::No;
+            return Reversal::No;
         }
         replace(draft, service, &update, standing);
     }
     if update.config.order == UpdateOrder::StartFirst {
-        make_room(draft, service, &slots, &update);
+        free_capacity(draft, service, &slots, &update);
     }
-    Turned::No
+    Reversal::No
 }
 
 /// Keeps the tasks that need no new container; says whether there were any.
-fn adopt_all(draft: &mut Draft<'_>, service: &Service, slots: &[Standing]) -> bool {
+fn adopt_all(draft: &mut Draft<'_>, service: &Service, slots: &[SlotTasks]) -> bool {
     let mut any = false;
     for standing in slots.iter().filter(|it| it.current.is_none()) {
         if let [only] = standing.old.as_slice() {
@@ -156,15 +157,15 @@ fn adopt_all(draft: &mut Draft<'_>, service: &Service, slots: &[Standing]) -> bo
     any
 }
 
-/// Slots the service is to have, ascending, with their tasks that are to run. One on a node that is paused,
-/// drained or down is left as it is, and gets the new spec when the node takes tasks again.
-fn standing(state: &State, service: &Service) -> Vec<Standing> {
-    let mut slots: BTreeMap<Slot, Standing> = BTreeMap::new();
+/// Returns the service's desired slots, in ascending order, with their tasks that are desired to run. A slot on a
+/// paused, drained or down node is skipped, and gets the new spec when the node is available again.
+fn standing(state: &State, service: &Service) -> Vec<SlotTasks> {
+    let mut slots: BTreeMap<Slot, SlotTasks> = BTreeMap::new();
     for task in state.tasks_of(service.id) {
         if task.desired > TaskState::Running || claim(state, service, task.slot) != Claim::Fill {
             continue;
         }
-        let standing = slots.entry(task.slot).or_insert_with(|| Standing {
+        let standing = slots.entry(task.slot).or_insert_with(|| SlotTasks {
             slot: task.slot,
             current: None,
             old: Vec::new(),
@@ -181,14 +182,14 @@ fn standing(state: &State, service: &Service) -> Vec<Standing> {
     slots.into_values().collect()
 }
 
-/// Whether it has tasks that are to run. Where none of their nodes takes tasks now, nothing is known of the new
-/// spec and its update waits.
+/// Whether the service has tasks that are desired to run. If none of their nodes is available, the new spec is untested
+/// and the update waits.
 fn has_tasks(state: &State, service: &Service) -> bool {
     let mut tasks = state.tasks_of(service.id);
     tasks.any(|task| task.desired <= TaskState::Running)
 }
 
-fn forget_slots_that_went(update: &mut Update, slots: &[Standing]) {
+fn forget_slots_that_went(update: &mut Update, slots: &[SlotTasks]) {
     let there = |slot: &Slot| {
         slots
             .binary_search_by_key(slot, |standing| standing.slot)
@@ -198,8 +199,9 @@ fn forget_slots_that_went(update: &mut Update, slots: &[Standing]) {
     update.failed.retain(there);
 }
 
-/// A slot makes room for the next one when its new task has run, or is at its end, for the delay.
-fn release(draft: &mut Draft<'_>, service: &Service, slots: &[Standing], update: &mut Update) {
+/// Frees a slot's share of the parallelism once the update delay has passed since its new task started running or
+/// terminated.
+fn release(draft: &mut Draft<'_>, service: &Service, slots: &[SlotTasks], update: &mut Update) {
     let delay = update.config.delay;
     for standing in slots {
         if !update.replacing.contains(&standing.slot) {
@@ -235,12 +237,13 @@ fn parallelism(update: &Update) -> usize {
 
 /// Whether the parallelism and the canary let the update begin with one more slot.
 pub(super) fn takes_another_slot(state: &State, service: &Service, update: &Update) -> bool {
-    update.replacing.len() < parallelism(update) && canary::room(state, service, update) > 0
+    update.replacing.len() < parallelism(update)
+        && canary::remaining_slots(state, service, update) > 0
 }
 
-/// Slots whose task is replaced now, of those that are not yet of the new spec at most `room`. Where nothing is
-/// lost it does not count for the parallelism.
-fn choose<'a>(slots: &'a [Standing], update: &mut Update, mut room: usize) -> Vec<&'a Standing> {
+/// Selects the slots to replace now, including at most `room` that have not been started on. Idle slots do not count
+/// against the parallelism.
+fn choose<'a>(slots: &'a [SlotTasks], update: &mut Update, mut room: usize) -> Vec<&'a SlotTasks> {
     let most = parallelism(update);
     let mut chosen = Vec::new();
     for standing in slots.iter().filter(|it| it.current.is_none()) {
@@ -261,7 +264,7 @@ fn choose<'a>(slots: &'a [Standing], update: &mut Update, mut room: usize) -> Ve
     chosen
 }
 
-fn replace(draft: &mut Draft<'_>, service: &Service, update: &Update, standing: &Standing) {
+fn replace(draft: &mut Draft<'_>, service: &Service, update: &Update, standing: &SlotTasks) {
     let first = update.config.order == UpdateOrder::StartFirst;
     let beside = first && standing.running().is_some();
     if !beside {
@@ -289,9 +292,9 @@ fn replace(draft: &mut Draft<'_>, service: &Service, update: &Update, standing: 
     draft.change(Change::PutTask(Arc::new(task)));
 }
 
-/// A task that is to start first and finds no place, but would have one without the task it replaces, gets
-/// that one's: waiting would be for ever.
-fn make_room(draft: &mut Draft<'_>, service: &Service, slots: &[Standing], update: &Update) {
+/// Stops the old task if its start-first replacement is unschedulable but would fit without it; the update would
+/// otherwise wait forever.
+fn free_capacity(draft: &mut Draft<'_>, service: &Service, slots: &[SlotTasks], update: &Update) {
     for standing in slots {
         let (Some(new), Some(old)) = (&standing.current, standing.running()) else {
             continue;
@@ -325,8 +328,13 @@ fn fits_without(draft: &Draft<'_>, service: &Service, new: &Task, old: &Task) ->
     filter::unfit(&without, service, spec, node).is_none()
 }
 
-/// Whether every task is of the new spec, of a canary as many as come first, and was watched for long enough.
-fn finished(draft: &mut Draft<'_>, service: &Service, slots: &[Standing], update: &Update) -> bool {
+/// Whether all tasks, or all canary tasks, have the new spec and have been monitored for long enough.
+fn finished(
+    draft: &mut Draft<'_>,
+    service: &Service,
+    slots: &[SlotTasks],
+    update: &Update,
+) -> bool {
     let all = update.canary_of().is_none();
     let lacks = all && slots.iter().any(|it| it.current.is_none());
     if !update.replacing.is_empty() || lacks {

@@ -1,5 +1,5 @@
-//! Says why a task does not run: every node with every filter that refuses it, and the smallest change that
-//! would place it. Pure.
+//! Explains why a task is not running: the filters that reject it on each node, and the smallest change that would let
+//! it be scheduled. Pure.
 
 use std::sync::Arc;
 
@@ -13,32 +13,34 @@ use skep_proto::time::ClusterTime;
 
 use super::filter::{self, Unfit};
 use super::restart;
+#[doc(hidden)]
+pub use crate::compat::in_plan_why::*;
 use crate::state::State;
 
-/// Why a task does not run.
+/// Why a task is not running.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Why {
-    /// One sentence.
+pub struct Explanation {
+    /// The reason, in one sentence.
     pub reason: String,
-    /// Of a task that waits for a node: every node that it could ever have, with every filter that refuses it.
-    pub nodes: Vec<Refused>,
-    /// What would place it, all of these together; empty where nothing has to be done.
+    /// For a pending task: every candidate node, with the filters that reject it.
+    pub nodes: Vec<NodeRejection>,
+    /// The changes that together would let it be scheduled; empty if none is needed.
     pub changes: Vec<String>,
 }
 
-/// A node and what keeps the task from it; nothing if it would be taken.
+/// A node and the filters that exclude it; none if it can take the task.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Refused {
-    /// Which node.
+pub struct NodeRejection {
+    /// The node's id.
     pub node: NodeId,
-    /// Every filter that refuses the task there, with its figures.
+    /// Every filter that rejects the task there, with its figures.
     pub by: Vec<String>,
 }
 
-/// Why `task` does not run, at a time.
-pub fn why(state: &State, task: &Task, now: ClusterTime) -> Why {
+/// Explains why `task` is not running at `now`.
+pub fn why(state: &State, task: &Task, now: ClusterTime) -> Explanation {
     let Some(service) = state.service(task.service) else {
-        return Why::default();
+        return Explanation::default();
     };
     let waits = task.node.is_none()
         && task.desired <= TaskState::Running
@@ -46,14 +48,14 @@ pub fn why(state: &State, task: &Task, now: ClusterTime) -> Why {
     let spec = service.templates.get(&task.template);
     match spec.filter(|_| waits) {
         Some(spec) => no_node(state, service, spec, task),
-        None => Why {
-            reason: elsewhere(state, service, task, now),
-            ..Why::default()
+        None => Explanation {
+            reason: other_reason(state, service, task, now),
+            ..Explanation::default()
         },
     }
 }
 
-fn no_node(state: &State, service: &Service, spec: &TaskSpec, task: &Task) -> Why {
+fn no_node(state: &State, service: &Service, spec: &TaskSpec, task: &Task) -> Explanation {
     let asked: Vec<&Arc<Node>> = match task.slot {
         Slot::Node(home) if service.spec.mode.is_global() => state.node(home).into_iter().collect(),
         _ => state.nodes().collect(),
@@ -66,16 +68,16 @@ fn no_node(state: &State, service: &Service, spec: &TaskSpec, task: &Task) -> Wh
             (node, unfit)
         })
         .collect();
-    let place = Place {
+    let place = Explainer {
         state,
         service,
         spec,
     };
-    let nodes = found.iter().map(|(node, unfit)| Refused {
+    let nodes = found.iter().map(|(node, unfit)| NodeRejection {
         node: node.id,
         by: unfit.iter().map(|it| place.said(node, it)).collect(),
     });
-    let nodes: Vec<Refused> = nodes.collect();
+    let nodes: Vec<NodeRejection> = nodes.collect();
     let best = found.iter().min_by_key(|(node, unfit)| {
         (
             unfit.iter().map(cost).fold(0u32, u32::saturating_add),
@@ -84,11 +86,11 @@ fn no_node(state: &State, service: &Service, spec: &TaskSpec, task: &Task) -> Wh
     });
     let (reason, changes) = match best {
         None => (
-            "there is no node that could have it".to_owned(),
-            vec!["let a node join: skep swarm join-token worker".to_owned()],
+            "there is no node that could run it".to_owned(),
+            vec!["add a node: skep swarm join-token worker".to_owned()],
         ),
         Some((_, unfit)) if unfit.is_empty() => (
-            "a node would take it: it is about to be placed".to_owned(),
+            "a node can take it: it is about to be placed".to_owned(),
             Vec::new(),
         ),
         Some((node, unfit)) => (
@@ -96,14 +98,14 @@ fn no_node(state: &State, service: &Service, spec: &TaskSpec, task: &Task) -> Wh
             unfit.iter().map(|it| place.change(node, it)).collect(),
         ),
     };
-    Why {
+    Explanation {
         reason,
         nodes,
         changes,
     }
 }
 
-/// What it takes to get a filter out of the way; smaller is less.
+/// Returns the effort needed to satisfy a filter; lower is easier.
 fn cost(unfit: &Unfit) -> u32 {
     match unfit {
         Unfit::Former => 0,
@@ -122,14 +124,14 @@ fn cost(unfit: &Unfit) -> u32 {
     }
 }
 
-struct Place<'a> {
+struct Explainer<'a> {
     state: &'a State,
     service: &'a Service,
     spec: &'a TaskSpec,
 }
 
-impl Place<'_> {
-    /// A filter with its figures.
+impl Explainer<'_> {
+    /// Describes a filter with its figures.
     fn said(&self, node: &Node, unfit: &Unfit) -> String {
         let free = node
             .description
@@ -168,7 +170,7 @@ impl Place<'_> {
             },
             Unfit::Release(feature) => {
                 let release = &node.description.engine;
-                format!("its release {release} does not know {feature}")
+                format!("its release {release} does not support {feature}")
             }
             Unfit::Constraint(_) | Unfit::Platform(_) | Unfit::MaxPerNode(_) | Unfit::Former => {
                 unfit.text()
@@ -176,7 +178,7 @@ impl Place<'_> {
         }
     }
 
-    /// What would get a filter out of the way on a node.
+    /// Suggests a change that would satisfy a filter on a node.
     fn change(&self, node: &Node, unfit: &Unfit) -> String {
         let name = &node.description.hostname;
         let service = &self.service.spec.name;
@@ -186,17 +188,16 @@ impl Place<'_> {
             .less(self.state.load_of(node.id).reserved);
         match unfit {
             Unfit::NotUp => {
-                format!("bring {name} up again: start its daemon, or look at its network")
+                format!("bring {name} back up: start its daemon, or look at its network")
             }
             Unfit::NotActive => {
-                format!("let {name} have tasks: skep node update --availability active {name}")
+                format!("activate {name}: skep node update --availability active {name}")
             }
             Unfit::Release(_) => format!("install this release of skep on {name}"),
             Unfit::Constraint(text) => self.meet(name, text),
-            Unfit::Platform(wanted) => format!("let a node join that runs {wanted}"),
+            Unfit::Platform(wanted) => format!("add a node that runs {wanted}"),
             Unfit::Cpu => format!(
-                "free processor time on {name}, or reserve at most {}: skep service update --reserve-cpu {} \
-                 {service}",
+                "free CPU on {name}, or reserve at most {}: skep service update --reserve-cpu {} {service}",
                 cores(free.nano_cpus),
                 cores(free.nano_cpus)
             ),
@@ -211,24 +212,24 @@ impl Place<'_> {
                 format!("free {kind} on {name}, or reserve at most {free} of it")
             }
             Unfit::MaxPerNode(most) => format!(
-                "let a node have more of them: skep service update --replicas-max-per-node {} {service}",
+                "allow more replicas per node: skep service update --replicas-max-per-node {} {service}",
                 most.saturating_add(1)
             ),
             Unfit::Port(port) => match self.holder(node, *port) {
                 Some(holder) => format!(
-                    "end what holds port {port} on {name} (service \"{holder}\"), or publish another port"
+                    "stop the task that uses port {port} on {name} (service \"{holder}\"), or publish another port"
                 ),
-                None => format!("publish another port than {port}"),
+                None => format!("publish a port other than {port}"),
             },
-            Unfit::Former => format!("wait until the task before it has ended on {name}"),
+            Unfit::Former => format!("wait until the previous task has stopped on {name}"),
             Unfit::Volume(volume) => format!(
-                "let the node that has volume {volume} take it, or move the volume to {name}: remove it there \
-                 and make it here"
+                "make the node that has volume {volume} available for the task, or move the volume to {name}: \
+                 remove it on the old node and create it on the new one"
             ),
         }
     }
 
-    /// Host name of a node that has a volume.
+    /// Returns the hostname of a node that has a volume.
     fn owner(&self, volume: &String) -> Option<&str> {
         let mut nodes = self.state.nodes();
         let owner = nodes.find(|node| node.description.volumes.contains(volume))?;
@@ -249,13 +250,13 @@ impl Place<'_> {
             (Key::Label(label), Operator::Equal | Operator::In) => add(first, label),
             (Key::Label(label), Operator::Exists) => add("1", label),
             (Key::Label(label), Operator::NotEqual) => {
-                format!("take a label away: skep node update --label-rm {label} {node}")
+                format!("remove a label: skep node update --label-rm {label} {node}")
             }
             _ => format!("drop the constraint: {drop}"),
         }
     }
 
-    /// What a node has of a kind, and what of it is free.
+    /// Returns a node's total and free amount of a generic resource.
     fn generic(&self, node: &Node, kind: &str) -> (u64, u64) {
         let has = node.description.generic.get(kind).copied();
         let has = has.unwrap_or_default();
@@ -263,7 +264,7 @@ impl Place<'_> {
         (has, has.saturating_sub(taken))
     }
 
-    /// Name of the service that holds a port on a node.
+    /// Returns the name of the service that uses a port on a node.
     fn holder(&self, node: &Node, port: u16) -> Option<String> {
         let here = self.state.tasks_on(node.id);
         let here = here.filter(|task| !task.status.state.ended());
@@ -273,8 +274,8 @@ impl Place<'_> {
     }
 }
 
-/// Of a task that does not wait for a node.
-fn elsewhere(state: &State, service: &Service, task: &Task, now: ClusterTime) -> String {
+/// Explains the state of a task that is not waiting for a node.
+fn other_reason(state: &State, service: &Service, task: &Task, now: ClusterTime) -> String {
     let status = &task.status;
     let said = if status.error.is_empty() {
         status.message.as_str()
@@ -289,7 +290,7 @@ fn elsewhere(state: &State, service: &Service, task: &Task, now: ClusterTime) ->
     if status.state.ended() {
         let next = match task.desired {
             desired if desired > TaskState::Running => {
-                "another task has its place or none is wanted"
+                "another task has replaced it, or none is wanted"
             }
             _ if service.spec.mode.is_job() && status.state == TaskState::Complete => "it is done",
             _ if restart::tries_again(state, service, task) => "it is about to be tried again",
@@ -298,7 +299,7 @@ fn elsewhere(state: &State, service: &Service, task: &Task, now: ClusterTime) ->
         return format!("it is {}{because}; {next}", status.state);
     }
     if task.desired > TaskState::Running {
-        return format!("it is to end and is {} still{because}", status.state);
+        return format!("it is being stopped and is still {}{because}", status.state);
     }
     if let Some(start) = task.start_at.filter(|_| task.desired == TaskState::Ready) {
         let failed = state
@@ -306,7 +307,7 @@ fn elsewhere(state: &State, service: &Service, task: &Task, now: ClusterTime) ->
             .map_or(0, |it| it.failed);
         let wait = start.since(now);
         return format!(
-            "it is to start in {wait:?}: the delay after {} in a row",
+            "it starts in {wait:?}: the delay after {} in a row",
             plural(usize::try_from(failed).unwrap_or(usize::MAX), "failure")
         );
     }
@@ -319,12 +320,12 @@ fn elsewhere(state: &State, service: &Service, task: &Task, now: ClusterTime) ->
             "its node {} is {}: {}",
             node.description.hostname, node.status.state, node.status.message
         ),
-        Some(_) if status.state == TaskState::Running => "it runs".to_owned(),
+        Some(_) if status.state == TaskState::Running => "it is running".to_owned(),
         Some(_) if (task.desired, status.state) == (TaskState::Ready, TaskState::Ready) => {
-            "it is ready, and starts when the task before it has ended".to_owned()
+            "it is ready, and starts when the previous task has stopped".to_owned()
         }
         Some(node) => format!(
-            "its node {} is at it, the task is {}{because}",
+            "its node {} is working on it, the task is {}{because}",
             node.description.hostname, status.state
         ),
         None => format!("it is {}{because}", status.state),

@@ -1,4 +1,4 @@
-//! The cluster's `State` as what Raft replicates. Its bytes are `record`'s.
+//! Implements Raft replication for the cluster's `State`. The encoding is in `record`.
 
 use std::io::{self, Read, Write};
 
@@ -8,8 +8,8 @@ use super::machine::{CodecFailure, Replicated};
 use crate::record;
 use crate::state::{Entry, Outcome, State};
 
-/// No object comes near this; a length beyond it is damage.
-const OBJECT_MOST: u32 = 64 << 20;
+/// No object comes near this size; a larger length indicates corruption.
+const MAX_OBJECT_BYTES: u32 = 64 << 20;
 
 impl Replicated for State {
     type Entry = Entry;
@@ -34,7 +34,7 @@ impl Replicated for State {
             out.write_all(&len.to_le_bytes())?;
             out.write_all(&bytes)?;
         }
-        // The end is written, so that a snapshot cut short is never taken for a smaller one.
+        // Write an end marker, so that a truncated snapshot is never mistaken for a smaller one.
         out.write_all(&u32::MAX.to_le_bytes())
     }
 
@@ -47,8 +47,8 @@ impl Replicated for State {
             if len == u32::MAX {
                 return Ok(Self::from_objects(objects));
             }
-            if len > OBJECT_MOST {
-                let why = format!("an object of {len} bytes in a snapshot");
+            if len > MAX_OBJECT_BYTES {
+                let why = format!("snapshot object of {len} bytes exceeds the size limit");
                 return Err(io::Error::new(io::ErrorKind::InvalidData, why));
             }
             let mut bytes = vec![0; usize::try_from(len).map_err(io::Error::other)?];

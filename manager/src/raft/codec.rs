@@ -1,6 +1,5 @@
-//! Raft's own records as bytes, for the log, for snapshots and for the wire alike. Only ids, votes,
-//! memberships and entries: what a command holds is encoded by the one who proposes it. A kind that is
-//! not known here is an error, never skipped.
+//! Encodes Raft's own records for the log, snapshots and the wire: ids, votes, memberships and entries. The content of
+//! a command is encoded by its proposer. An unknown kind is an error and is never skipped.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +10,7 @@ use prost::Message;
 
 use super::types::{Command, LogEntry, LogId, Membership, Peer, StoredMembership, Vote};
 
-/// Why bytes could not be read back.
+/// Why decoding failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum CodecError {
     #[error("malformed message: {0}")]
@@ -66,7 +65,7 @@ pub(crate) struct MembershipBytes {
     pub configs: Vec<VotersBytes>,
     #[prost(message, repeated, tag = "2")]
     pub peers: Vec<PeerBytes>,
-    /// Where the membership stands in the log; absent inside an entry.
+    /// The log id of the membership; absent inside an entry.
     #[prost(message, optional, tag = "3")]
     pub at: Option<LogIdBytes>,
 }
@@ -194,7 +193,7 @@ impl From<&LogEntry> for EntryBytes {
     }
 }
 
-/// The entry in `bytes`.
+/// Decodes a log entry.
 pub(crate) fn entry_of(bytes: EntryBytes) -> Result<LogEntry, CodecError> {
     let log_id = bytes
         .id

@@ -1,5 +1,5 @@
-//! All that the log and the snapshots ask of a disk, small enough for a simulated one that loses what
-//! was not synced, tears writes and runs full. One `Disk` is one directory; names hold no slash.
+//! The disk interface of the log and the snapshots. It is small enough to simulate lost unsynced writes, torn writes
+//! and a full disk. A `Disk` is one directory; names contain no slash.
 
 use std::any::Any;
 use std::fs::{DirBuilder, File, OpenOptions, TryLockError};
@@ -10,37 +10,38 @@ use std::sync::Arc;
 
 /// A directory.
 pub(crate) trait Disk: Send + Sync + 'static {
-    /// The names of the files in it, in any order.
+    /// Returns the names of its files, in any order.
     fn names(&self) -> io::Result<Vec<String>>;
-    /// Makes an empty file, or empties it.
+    /// Creates an empty file, or truncates an existing one.
     fn create(&self, name: &str) -> io::Result<Box<dyn DiskFile>>;
-    /// Opens a file that exists.
+    /// Opens an existing file.
     fn open(&self, name: &str) -> io::Result<Box<dyn DiskFile>>;
-    /// Gives a file another name, replacing what bore it.
+    /// Renames a file, replacing any file with the new name.
     fn rename(&self, from: &str, to: &str) -> io::Result<()>;
     /// Removes a file.
     fn remove(&self, name: &str) -> io::Result<()>;
-    /// Makes names that were made, renamed or removed durable.
+    /// Syncs the directory, which makes creations, renames and removals durable.
     fn sync_names(&self) -> io::Result<()>;
-    /// Takes the directory for this process until the answer is dropped; `WouldBlock` when it is taken.
+    /// Locks the directory for this process until the returned guard is dropped. Fails with `WouldBlock` if it is
+    /// already locked.
     fn lock(&self, name: &str) -> io::Result<Box<dyn Any + Send + Sync>>;
 }
 
 /// A file of fixed or growing length.
 pub(crate) trait DiskFile: Send + Sync {
-    /// Its length in bytes.
+    /// Returns its length in bytes.
     fn len(&self) -> io::Result<u64>;
     /// Reads exactly `bytes`.
     fn read_at(&self, offset: u64, bytes: &mut [u8]) -> io::Result<()>;
     /// Writes all of `bytes`.
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()>;
-    /// Asks for room up to `len` bytes, so that a full disk is known before anything is written.
+    /// Preallocates `len` bytes, so that a full disk is detected before anything is written.
     fn reserve(&self, len: u64) -> io::Result<()>;
-    /// Makes what was written durable. After a failure nothing is known about it.
+    /// Makes the written data durable. After a failure, its state is unknown.
     fn sync(&self) -> io::Result<()>;
 }
 
-/// Whether a disk had no room, which heals by itself when some is made.
+/// Whether the error means a full disk, which clears once space is freed.
 pub(crate) fn is_full(error: &io::Error) -> bool {
     matches!(
         error.kind(),
@@ -48,7 +49,7 @@ pub(crate) fn is_full(error: &io::Error) -> bool {
     )
 }
 
-/// Writes a small file whole: beside, sync, rename, sync of the directory.
+/// Replaces a small file atomically: writes a temporary file, syncs it, renames it and syncs the directory.
 pub(crate) fn replace(disk: &dyn Disk, name: &str, bytes: &[u8]) -> io::Result<()> {
     let beside = format!("{name}.tmp");
     let file = disk.create(&beside)?;
@@ -58,11 +59,11 @@ pub(crate) fn replace(disk: &dyn Disk, name: &str, bytes: &[u8]) -> io::Result<(
     disk.sync_names()
 }
 
-/// A directory of the file system, mode 0700.
+/// A directory on the real file system, with mode 0700.
 pub(crate) struct RealDisk(PathBuf);
 
 impl RealDisk {
-    /// Opens `path`, making it (and what leads to it) when it is not there.
+    /// Opens `path`, creating it and its parents if needed.
     pub(crate) fn open(path: &Path) -> io::Result<Arc<dyn Disk>> {
         let mut missing = Vec::new();
         let mut at = path;
@@ -158,7 +159,7 @@ impl DiskFile for RealFile {
     fn reserve(&self, len: u64) -> io::Result<()> {
         use rustix::fs::{FallocateFlags, fallocate};
         match fallocate(&self.0, FallocateFlags::empty(), 0, len) {
-            // Some file systems cannot; the zeroes written next ask for the room themselves.
+            // Some file systems lack `fallocate`; the zeroes written next allocate the space instead.
             Err(rustix::io::Errno::OPNOTSUPP) | Ok(()) => Ok(()),
             Err(error) => Err(error.into()),
         }

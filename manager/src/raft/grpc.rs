@@ -1,5 +1,5 @@
-//! Consensus on the wire: the client side over channels someone else secures, and the service that hands
-//! messages in. Who may speak here is the door's to check; the bodies are not looked into.
+//! Raft over gRPC: the client, over channels that the caller secures, and the service that receives messages. The
+//! server layer authorizes callers; message bodies are not inspected here.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -15,15 +15,15 @@ use tonic::transport::Channel;
 use tonic::{Code, Request, Response, Status, Streaming};
 
 use super::message::VERSION;
-use super::transport::{Call, Inbound, Lane, Pieces, Target, Transport, TransportError};
+use super::transport::{Call, ChunkStream, Inbound, Lane, Target, Transport, TransportError};
 
-/// Room for an entry of the largest size, and for a batch that just began to be one.
-const MESSAGE_MOST: usize = 8 << 20;
+/// Maximum message size: fits the largest entry, plus the batch that it is added to.
+const MAX_MESSAGE_BYTES: usize = 8 << 20;
 
-/// Makes a channel to a manager. It should connect lazily, prove both sides with certificates, and send
-/// keepalives (some 2 s), so that a silent peer is noticed.
+/// Creates a channel to a manager. It should connect lazily, use mutual TLS, and send keepalives (about every 2 s) to
+/// detect a dead peer.
 pub trait Connect: Send + Sync + 'static {
-    /// The channel; one is made per target and lane and kept.
+    /// Creates a channel. One is created and cached per target and lane.
     fn connect(&self, target: &Target, lane: Lane) -> Result<Channel, TransportError>;
 }
 
@@ -36,19 +36,19 @@ where
     }
 }
 
-/// Carries messages over gRPC.
+/// The gRPC transport for Raft messages.
 pub struct GrpcTransport(Arc<Channels>);
 
 struct Channels {
     connect: Box<dyn Connect>,
-    open: Mutex<HashMap<(u64, Lane), Open>>,
+    open: Mutex<HashMap<(u64, Lane), CachedClient>>,
 }
 
-/// A client and the address it goes to.
-type Open = (String, RaftClient<Channel>);
+/// A client and the address that it connects to.
+type CachedClient = (String, RaftClient<Channel>);
 
 impl GrpcTransport {
-    /// A transport over the channels that `connect` makes.
+    /// Creates a transport over the channels from `connect`.
     pub fn new(connect: impl Connect) -> Self {
         Self(Arc::new(Channels {
             connect: Box::new(connect),
@@ -66,8 +66,8 @@ impl Channels {
             return Ok(client.clone());
         }
         let client = RaftClient::new(self.connect.connect(target, lane)?)
-            .max_decoding_message_size(MESSAGE_MOST)
-            .max_encoding_message_size(MESSAGE_MOST);
+            .max_decoding_message_size(MAX_MESSAGE_BYTES)
+            .max_encoding_message_size(MAX_MESSAGE_BYTES);
         open.insert((target.id, lane), (target.address.clone(), client.clone()));
         Ok(client)
     }
@@ -100,7 +100,7 @@ fn body(message: RaftMessage) -> Result<Bytes, TransportError> {
         return Ok(message.body);
     }
     let why = format!(
-        "raft messages of version {} are not known here",
+        "raft message version {} is not known to this manager",
         message.version
     );
     Err(TransportError::Refused(why))
@@ -138,7 +138,7 @@ impl Transport for GrpcTransport {
         &self,
         target: &Target,
         head: Bytes,
-        pieces: Pieces,
+        pieces: ChunkStream,
         within: Duration,
     ) -> BoxFuture<'static, Result<Bytes, TransportError>> {
         let (channels, target) = (self.0.clone(), target.clone());
@@ -159,9 +159,9 @@ impl Transport for GrpcTransport {
     }
 }
 
-/// Pieces as they go over the wire. Only a whole snapshot gets a last chunk; without one the other side drops
-/// what it got.
-fn chunks(pieces: Pieces) -> impl Stream<Item = SnapshotChunk> + Send + 'static {
+/// Converts snapshot pieces to wire chunks. Only a complete snapshot gets a final chunk; without it, the receiver
+/// discards what it got.
+fn chunks(pieces: ChunkStream) -> impl Stream<Item = SnapshotChunk> + Send + 'static {
     futures_util::stream::unfold(Some((pieces, 0)), |state| async {
         let (mut pieces, offset) = state?;
         match pieces.next().await {
@@ -176,7 +176,7 @@ fn chunks(pieces: Pieces) -> impl Stream<Item = SnapshotChunk> + Send + 'static 
                 Some((chunk, Some((pieces, next))))
             }
             Some(Err(error)) => {
-                tracing::warn!(%error, "a snapshot could not be read while it was sent");
+                tracing::warn!(%error, "cannot read the snapshot while sending it");
                 None
             }
             None => {
@@ -192,8 +192,8 @@ fn chunks(pieces: Pieces) -> impl Stream<Item = SnapshotChunk> + Send + 'static 
     })
 }
 
-/// Chunks as they came over the wire, as pieces; ends in an error unless all came in order.
-fn received(chunks: Streaming<SnapshotChunk>) -> Pieces {
+/// Converts received chunks to snapshot pieces. The stream ends with an error unless all chunks arrive in order.
+fn received(chunks: Streaming<SnapshotChunk>) -> ChunkStream {
     futures_util::stream::unfold(Some((chunks, 0)), |state| async {
         let (mut chunks, offset) = state?;
         let refused = |why: &str| Some((Err(TransportError::Refused(why.to_owned())), None));
@@ -204,27 +204,27 @@ fn received(chunks: Streaming<SnapshotChunk>) -> Pieces {
                 let next = offset + chunk.bytes.len() as u64;
                 Some((Ok(chunk.bytes), Some((chunks, next))))
             }
-            Ok(None) => refused("the snapshot ended too soon"),
+            Ok(None) => refused("the snapshot stream ended early"),
             Err(status) => refused(status.message()),
         }
     })
     .boxed()
 }
 
-/// Hands messages of other managers in.
+/// The gRPC service that receives Raft messages from other managers.
 pub struct RaftService(Arc<dyn Inbound>);
 
 impl RaftService {
-    /// A service for `inbound`.
+    /// Creates a service that delivers messages to `inbound`.
     pub fn new(inbound: Arc<dyn Inbound>) -> Self {
         Self(inbound)
     }
 
-    /// The service with its limits, for a router.
+    /// Returns the server with its message size limits, for a router.
     pub fn into_server(self) -> RaftServer<Self> {
         RaftServer::new(self)
-            .max_decoding_message_size(MESSAGE_MOST)
-            .max_encoding_message_size(MESSAGE_MOST)
+            .max_decoding_message_size(MAX_MESSAGE_BYTES)
+            .max_encoding_message_size(MAX_MESSAGE_BYTES)
     }
 
     async fn answer(
@@ -284,7 +284,8 @@ impl Raft for RaftService {
         let mut chunks = request.into_inner();
         let first = chunks.message().await?;
         let head = first.and_then(|chunk| chunk.head);
-        let head = head.ok_or_else(|| Status::invalid_argument("a snapshot without a head"))?;
+        let head =
+            head.ok_or_else(|| Status::invalid_argument("the snapshot stream has no header"))?;
         let target = head.target;
         let head = body(head).map_err(|error| status(&error))?;
         let installed = self.0.install(target, head, received(chunks)).await;

@@ -1,4 +1,5 @@
-//! What other managers' messages do here. They run on Raft's own threads, wherever they came in.
+//! Handles Raft messages from other managers. Handlers run on Raft's own threads, whichever thread received the
+//! message.
 
 use std::io::Write;
 use std::sync::Arc;
@@ -12,17 +13,17 @@ use openraft::{Raft, ReadPolicy, Snapshot};
 use prost::Message;
 use tokio::runtime::Handle;
 
-use super::log::{LogStore, NoRoom};
+use super::log::{LogStore, NoSpace};
 use super::machine::{Machine, Replicated, blocking};
 use super::message::{ReadAt, SnapshotHead, Wire};
 use super::snapshot::{SnapshotStore, meta_of};
-use super::transport::{Call, Inbound, Pieces, TransportError};
+use super::transport::{Call, ChunkStream, Inbound, TransportError};
 use super::types::{Types, Vote};
 
-/// A snapshot whose next piece does not come for so long is given up.
-const PIECE_BOUND: Duration = Duration::from_secs(10);
+/// Timeout for the next piece of a snapshot.
+const PIECE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// This manager as the others see it.
+/// This manager's handler for messages from its peers.
 pub(crate) struct Local<S: Replicated>(Arc<Parts<S>>);
 
 struct Parts<S: Replicated> {
@@ -98,30 +99,32 @@ impl<S: Replicated> Parts<S> {
         }
     }
 
-    /// A full disk is the leader's to know, not Raft's. One that only lags makes the leader wait by itself.
+    /// Reports a full disk to the leader rather than to the local Raft. A disk that is only slow applies backpressure
+    /// by itself.
     fn check_room(&self, request: &AppendEntriesRequest<Types>) -> Result<(), TransportError> {
         match self.log.has_room(0) {
-            Err(full @ NoRoom::DiskFull(_)) if !request.entries.is_empty() => Err(refused(full)),
+            Err(full @ NoSpace::DiskFull(_)) if !request.entries.is_empty() => Err(refused(full)),
             _ => Ok(()),
         }
     }
 
-    async fn install(&self, head: Bytes, mut pieces: Pieces) -> Result<Bytes, TransportError> {
+    async fn install(&self, head: Bytes, mut pieces: ChunkStream) -> Result<Bytes, TransportError> {
         let head = SnapshotHead::decode(head).map_err(refused)?;
         let vote = Vote::from(head.vote.ok_or_else(|| refused("no vote in snapshot"))?);
         let meta = meta_of(head.meta.unwrap_or_default()).map_err(refused)?;
         let (store, covers, len) = (self.snapshots.clone(), meta.clone(), head.len);
         let begun = blocking(move || {
             if len > 0 {
-                // The leader sends it again and again: without this, all of it each time, until the disk is full.
+                // Check the space first: the leader keeps resending, and each attempt would otherwise transfer data
+                // until the disk is full.
                 store.ask_for_room(len)?;
             }
             store.begin(&covers)
         });
         let mut writer = begun.await.map_err(refused)?;
         loop {
-            let next = tokio::time::timeout(PIECE_BOUND, pieces.next()).await;
-            let Some(piece) = next.map_err(|_| TransportError::Late(PIECE_BOUND))? else {
+            let next = tokio::time::timeout(PIECE_TIMEOUT, pieces.next()).await;
+            let Some(piece) = next.map_err(|_| TransportError::Late(PIECE_TIMEOUT))? else {
                 break;
             };
             let piece = piece?;
@@ -166,7 +169,7 @@ impl<S: Replicated> Inbound for Local<S> {
         &self,
         target: u64,
         head: Bytes,
-        pieces: Pieces,
+        pieces: ChunkStream,
     ) -> BoxFuture<'static, Result<Bytes, TransportError>> {
         let parts = self.0.clone();
         self.0.run(async move {

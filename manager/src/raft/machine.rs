@@ -1,7 +1,7 @@
-//! The state Raft replicates, in memory, and how it is published, snapshotted and put back.
+//! The replicated state machine, held in memory: how it is published, snapshotted and restored.
 //!
-//! Reading costs a clone in O(1) and never waits. A snapshot is written from such a clone, off Raft's
-//! threads. An entry that cannot be understood stops this manager; it is never skipped.
+//! A read is an O(1) clone and never waits. A snapshot is written from such a clone, off Raft's threads. An entry that
+//! cannot be decoded stops this manager; it is never skipped.
 
 use std::io::{self, Read, Write};
 use std::sync::Arc;
@@ -17,28 +17,29 @@ use super::disk::is_full;
 use super::snapshot::{SnapshotFile, SnapshotStore};
 use super::types::{Answer, LogId, SnapshotMeta, StoredMembership, Types};
 
-/// A disk that had no room for a snapshot is asked again this often.
-const ASK_AGAIN: Duration = Duration::from_secs(1);
-/// Answers go out after at most so many entries.
-const PUBLISH: usize = 256;
+/// Retry interval while the disk has no space for a snapshot.
+const DISK_FULL_RETRY: Duration = Duration::from_secs(1);
+/// The state is published and responses are sent after at most this many entries.
+const PUBLISH_BATCH: usize = 256;
 
 /// Why an entry cannot be applied.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct CodecFailure(pub String);
 
-/// What Raft replicates. `apply` must be a pure function of state, index and entry, on every manager alike.
+/// A state machine that Raft replicates. `apply` must be a pure function of state, index and entry, identical on every
+/// manager.
 pub trait Replicated: Clone + Default + Send + Sync + 'static {
-    /// What is proposed.
+    /// The type of a proposal.
     type Entry: Send + Sync + 'static;
-    /// What applying it tells its proposer.
+    /// The result that the proposer gets once its entry is applied.
     type Outcome: Send + Sync + 'static;
 
     /// Applies the entry at `index` of the log. Never panics.
     fn apply(&mut self, index: u64, entry: &Self::Entry) -> Self::Outcome;
-    /// The entry as versioned bytes.
+    /// Encodes an entry as versioned bytes.
     fn encode_entry(entry: &Self::Entry) -> Result<Bytes, CodecFailure>;
-    /// The entry in `bytes`; fails on anything not known here.
+    /// Decodes an entry; fails on anything unknown to this version.
     fn decode_entry(bytes: Bytes) -> Result<Self::Entry, CodecFailure>;
     /// Writes all of the state.
     fn encode_snapshot(&self, out: &mut dyn Write) -> io::Result<()>;
@@ -46,12 +47,12 @@ pub trait Replicated: Clone + Default + Send + Sync + 'static {
     fn decode_snapshot(input: &mut dyn Read) -> io::Result<Self>;
 }
 
-/// A state and how far it has come.
+/// A state and its applied index.
 #[derive(Clone, Debug, Default)]
 pub struct Published<S> {
     /// The state after the entry at `applied`.
     pub state: S,
-    /// Index of the last entry in it; 0 before the first.
+    /// Index of the last applied entry; 0 before the first.
     pub applied: u64,
 }
 
@@ -72,7 +73,7 @@ pub(crate) struct Builder<S> {
 }
 
 impl<S: Replicated> Machine<S> {
-    /// The state of the current snapshot, or the empty one.
+    /// Loads the state from the current snapshot, or starts empty.
     pub(crate) fn open(
         store: Arc<SnapshotStore>,
         published: watch::Sender<Published<S>>,
@@ -161,8 +162,8 @@ impl<S: Replicated> RaftStateMachine<Types> for Machine<S> {
             let (entry, responder) = next?;
             let answer = self.apply_one(entry.log_id, entry.payload)?;
             waiting.extend(responder.map(|responder| (responder, answer)));
-            if waiting.len() >= PUBLISH {
-                // Who was answered finds it in the published state.
+            if waiting.len() >= PUBLISH_BATCH {
+                // Publish first, so that a proposer finds its change in the state.
                 self.publish();
                 waiting
                     .drain(..)
@@ -224,8 +225,8 @@ type SnapshotOf = openraft::alias::SnapshotOf<Types, SnapshotFile>;
 impl<S: Replicated> RaftSnapshotBuilder<Types> for Builder<S> {
     type SnapshotData = SnapshotFile;
 
-    /// Raft ends where this fails. So a snapshot that finds no room waits for it: the one before stays, and the log keeps
-    /// what came after that.
+    /// A failure here stops Raft, so on a full disk this waits for space. The previous snapshot stays, and the log
+    /// keeps everything after it.
     async fn build_snapshot(&mut self) -> io::Result<SnapshotOf> {
         let mut needs = 0;
         loop {
@@ -239,10 +240,11 @@ impl<S: Replicated> RaftSnapshotBuilder<Types> for Builder<S> {
                         tracing::error!(
                             %error,
                             bytes = needs,
-                            "no room for a snapshot of the cluster's state, so the log keeps growing; free some"
+                            "no disk space for a snapshot of the cluster state, so the log keeps growing; free \
+                             some space"
                         );
                     }
-                    tokio::time::sleep(ASK_AGAIN).await;
+                    tokio::time::sleep(DISK_FULL_RETRY).await;
                 }
                 built => return built,
             }
@@ -250,7 +252,7 @@ impl<S: Replicated> RaftSnapshotBuilder<Types> for Builder<S> {
     }
 }
 
-/// Writes a snapshot, on a disk that has room for the `needs` bytes that are known of.
+/// Writes a snapshot, after checking that the disk has space for `needs` bytes, if that size is known.
 fn build<S: Replicated>(
     state: &S,
     meta: SnapshotMeta,
@@ -267,7 +269,7 @@ fn build<S: Replicated>(
     Ok(Snapshot { meta, snapshot })
 }
 
-/// Bytes of a state in a snapshot.
+/// Returns the size of a state's snapshot in bytes.
 fn length<S: Replicated>(state: &S) -> io::Result<u64> {
     struct Counted(u64);
     impl Write for Counted {
@@ -285,7 +287,7 @@ fn length<S: Replicated>(state: &S) -> io::Result<u64> {
     Ok(counted.0)
 }
 
-/// Runs `work` where waiting for a disk disturbs nobody.
+/// Runs `work` on the blocking thread pool.
 pub(crate) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {

@@ -1,4 +1,4 @@
-//! Who takes part. A change is refused when what remains could not go on by itself.
+//! Raft membership changes. A change is rejected if the remaining members would have no quorum.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -14,76 +14,76 @@ use super::propose::Refusal;
 use super::transport::Target;
 use super::types::{Peer, Types};
 
-/// How long a newcomer may need to catch up, its snapshot included.
-const CATCH_UP_BOUND: Duration = Duration::from_secs(90);
-/// A newcomer with no more than so many entries to go may vote.
+/// Timeout for a learner to catch up, including its snapshot.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(90);
+/// A learner that lags by at most this many entries may become a voter.
 const CATCH_UP_LAG: u64 = 64;
-/// How long a change, or a transfer of leadership, may take.
-const BOUND: Duration = Duration::from_secs(10);
-/// A learner that was let in shows among the members within this.
-const KNOWN_BOUND: Duration = Duration::from_secs(2);
+/// Timeout for a membership change or a leadership transfer.
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Timeout for a newly added learner to appear in the membership.
+const LEARNER_TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY: Duration = Duration::from_millis(10);
-/// A manager that acknowledged a heartbeat within this is there; within the shortest silence of an election, where that
-/// is longer.
-const ALIVE: Duration = Duration::from_secs(1);
+/// A manager is reachable if it acknowledged a heartbeat within this time, or within the minimum election timeout if
+/// that is longer.
+const ALIVE_WINDOW: Duration = Duration::from_secs(1);
 
-/// Why a change of members was not made.
+/// Why a membership change failed.
 #[derive(Debug, thiserror::Error)]
 pub enum MembershipError {
-    /// Another manager leads.
-    #[error("this manager does not lead; {}", leader.as_ref().map_or_else(
+    /// This manager is not the leader.
+    #[error("this manager is not the leader; {}", leader.as_ref().map_or_else(
         || "no leader is known: try again".to_owned(),
-        |leader| format!("ask {}", leader.address),
+        |leader| format!("the leader is at {}", leader.address),
     ))]
     NotLeader {
-        /// Who does, if it is known.
+        /// The leader, if known.
         leader: Option<Target>,
     },
-    /// It would cost the quorum.
+    /// The change would lose the quorum.
     #[error(
         "only {alive} of the {voters} managers that would remain are reachable, and {} are needed: \
          bring one back or add one first",
         voters / 2 + 1
     )]
     LosesQuorum {
-        /// Managers that would vote.
+        /// Number of voters after the change.
         voters: usize,
-        /// Those of them that answer.
+        /// How many of them are reachable.
         alive: usize,
     },
     /// There is no such manager.
     #[error("manager {0:x} is not a member")]
     Unknown(u64),
-    /// It has not caught up.
-    #[error(
-        "manager {id:x} has not caught up within {bound:?}: see whether it is up and reachable"
-    )]
+    /// The learner has not caught up.
+    #[error("manager {id:x} has not caught up within {bound:?}: check that it is up and reachable")]
     Lags {
-        /// Who.
+        /// Its Raft id.
         id: u64,
-        /// How long was waited.
+        /// The timeout.
         bound: Duration,
     },
-    /// There is a cluster already.
+    /// The manager already belongs to a cluster.
     #[error("this manager is already part of a cluster")]
     Initialized,
-    /// It was not made in time.
-    #[error("the change was not confirmed within {0:?}; look at the members, and try again")]
+    /// The change timed out.
+    #[error(
+        "the membership change was not confirmed within {0:?}; check the managers and try again"
+    )]
     Late(Duration),
-    /// Raft refused.
+    /// Raft rejected the change.
     #[error("cannot change the managers: {0}")]
     Refused(String),
 }
 
-/// The voter besides `own` whose log is most like the leader's, of those that answer if any does: one that died while
-/// nothing was written has as much as they have.
+/// Returns the most up-to-date voter other than `own`, preferring reachable ones: a voter that died while nothing was
+/// written is just as up to date.
 pub(super) fn most_advanced<S: Replicated>(
     own: u64,
     raft: &Raft<Types, Machine<S>>,
 ) -> Option<u64> {
     let metrics = raft.metrics();
     let metrics = metrics.borrow_watched();
-    let within = patience(raft);
+    let within = alive_window(raft);
     let replication = metrics.replication.as_ref()?;
     let voters: BTreeSet<u64> = metrics.membership_config.voter_ids().collect();
     replication
@@ -93,15 +93,15 @@ pub(super) fn most_advanced<S: Replicated>(
         .map(|(id, _)| *id)
 }
 
-/// Whether more than half of those who vote answer the leader `own`, itself counted.
+/// Whether the leader `own` reaches a majority of the voters, counting itself.
 pub(super) fn majority_answers<S: Replicated>(own: u64, raft: &Raft<Types, Machine<S>>) -> bool {
     let metrics = raft.metrics();
     let metrics = metrics.borrow_watched();
     let voters: BTreeSet<u64> = metrics.membership_config.voter_ids().collect();
-    alive(own, &voters, &metrics, patience(raft)) > voters.len() / 2
+    alive(own, &voters, &metrics, alive_window(raft)) > voters.len() / 2
 }
 
-/// How many of `voters` answer the leader `own`, itself counted.
+/// Counts the `voters` that the leader `own` reaches, including itself.
 fn alive(
     own: u64,
     voters: &BTreeSet<u64>,
@@ -112,23 +112,23 @@ fn alive(
     voters.iter().filter(there).count()
 }
 
-/// Whether a manager acknowledged a heartbeat lately, as the leader knows it.
+/// Whether a manager has acknowledged one of the leader's heartbeats recently.
 fn answers(id: u64, metrics: &RaftMetrics<Types>, within: Duration) -> bool {
     let heartbeat = metrics.heartbeat.as_ref().and_then(|it| it.get(&id));
     let acknowledged = heartbeat.copied().flatten();
     acknowledged.is_some_and(|at| (*at).elapsed() < within)
 }
 
-/// Within which a manager that is there acknowledges a heartbeat.
-fn patience<S: Replicated>(raft: &Raft<Types, Machine<S>>) -> Duration {
-    ALIVE.max(Duration::from_millis(raft.config().election_timeout_min))
+/// Returns the time within which a reachable manager acknowledges a heartbeat.
+fn alive_window<S: Replicated>(raft: &Raft<Types, Machine<S>>) -> Duration {
+    ALIVE_WINDOW.max(Duration::from_millis(raft.config().election_timeout_min))
 }
 
 impl<S: Replicated> Consensus<S> {
-    /// Begins a cluster with this manager alone, reached at `address`.
+    /// Initializes a cluster with this manager, at `address`, as its only member.
     ///
     /// # Errors
-    /// When it belongs to one already.
+    /// Fails if the manager already belongs to a cluster.
     pub async fn initialize(&self, address: &str) -> Result<(), MembershipError> {
         let own = BTreeMap::from([(
             self.0.id,
@@ -146,12 +146,12 @@ impl<S: Replicated> Consensus<S> {
             })
     }
 
-    /// The managers, with whether each votes.
+    /// Returns the members, and whether each is a voter.
     pub fn members(&self) -> Vec<(Target, Voting)> {
         let metrics = self.0.raft.metrics();
         let metrics = metrics.borrow_watched();
         let membership = metrics.membership_config.membership();
-        // In the middle of a change there are two groups of voters: who is in one of them only is on its way.
+        // Joint consensus has two sets of voters: a member of only one is joining or leaving.
         let groups = membership.get_joint_config();
         let member = |(id, peer): (&u64, &Peer)| {
             let voting = if groups.iter().all(|voters| voters.contains(id)) {
@@ -170,25 +170,25 @@ impl<S: Replicated> Consensus<S> {
         membership.nodes().map(member).collect()
     }
 
-    /// How many of the voters answer, as the leader knows it; 1 for who does not lead.
+    /// Returns the number of voters that the leader reaches; 1 on a follower.
     pub fn alive_members(&self) -> usize {
         let metrics = self.0.raft.metrics();
         let metrics = metrics.borrow_watched();
         let voters = metrics.membership_config.voter_ids().collect();
-        alive(self.0.id, &voters, &metrics, patience(&self.0.raft))
+        alive(self.0.id, &voters, &metrics, alive_window(&self.0.raft))
     }
 
-    /// Whether a manager answers, as the leader knows it; of others, whoever does not lead knows nothing.
+    /// Whether the leader reaches a manager. A follower knows only about itself.
     pub fn answers(&self, id: u64) -> bool {
         let metrics = self.0.raft.metrics();
         let metrics = metrics.borrow_watched();
-        id == self.0.id || answers(id, &metrics, patience(&self.0.raft))
+        id == self.0.id || answers(id, &metrics, alive_window(&self.0.raft))
     }
 
-    /// Lets a manager follow without a vote. Once more with another address: it moves there.
+    /// Adds a manager as a learner, or updates its address if it is already a member.
     ///
     /// # Errors
-    /// When this manager does not lead, or the change is not confirmed.
+    /// Fails if this manager is not the leader, or the change is not confirmed.
     pub async fn add_learner(&self, target: &Target) -> Result<(), MembershipError> {
         let peer = Peer {
             address: target.address.clone(),
@@ -205,23 +205,24 @@ impl<S: Replicated> Consensus<S> {
         self.change(change).await
     }
 
-    /// Gives a learner a vote, once it has caught up.
+    /// Promotes a learner to a voter once it has caught up.
     ///
     /// # Errors
-    /// When it does not catch up, or this manager does not lead.
+    /// Fails if it does not catch up, or this manager is not the leader.
     pub async fn promote(&self, id: u64) -> Result<(), MembershipError> {
-        self.promote_within(id, CATCH_UP_BOUND).await
+        self.promote_within(id, CATCH_UP_TIMEOUT).await
     }
 
-    /// As [`Consensus::promote`], with a bound for catching up. What was begun after that is seen through.
+    /// Like [`Consensus::promote`], with a timeout for catching up. The change that follows is not subject to that
+    /// timeout.
     ///
     /// # Errors
-    /// As there.
+    /// The same as for `promote`.
     pub async fn promote_within(&self, id: u64, bound: Duration) -> Result<(), MembershipError> {
-        // What has just been let in shows a moment later.
+        // A newly added learner appears in the membership a moment later.
         let asked = Instant::now();
         while !self.members().iter().any(|(member, _)| member.id == id) {
-            if asked.elapsed() > KNOWN_BOUND {
+            if asked.elapsed() > LEARNER_TIMEOUT {
                 return Err(MembershipError::Unknown(id));
             }
             tokio::time::sleep(RETRY).await;
@@ -232,10 +233,10 @@ impl<S: Replicated> Consensus<S> {
             .await
     }
 
-    /// Sees a change of voters through that a leader left half done; nothing where there is none.
+    /// Completes a joint consensus change that an earlier leader left unfinished, if there is one.
     ///
     /// # Errors
-    /// When this manager does not lead, or the change is not confirmed.
+    /// Fails if this manager is not the leader, or the change is not confirmed.
     pub async fn finish(&self) -> Result<(), MembershipError> {
         let half_done = {
             let metrics = self.0.raft.metrics();
@@ -250,11 +251,11 @@ impl<S: Replicated> Consensus<S> {
         Ok(())
     }
 
-    /// Takes a manager out. Its id is never used again. A leader that is to go hands over first, and
-    /// says who leads now.
+    /// Removes a manager; its id is never reused. A leader that removes itself transfers leadership instead, and fails
+    /// with the new leader's address.
     ///
     /// # Errors
-    /// When the rest could not go on without it, or this manager does not lead.
+    /// Fails if the rest would have no quorum, or this manager is not the leader.
     pub async fn remove(&self, id: u64) -> Result<(), MembershipError> {
         let members = self.members();
         let Some((_, voting)) = members.iter().find(|(member, _)| member.id == id) else {
@@ -277,10 +278,10 @@ impl<S: Replicated> Consensus<S> {
         Ok(())
     }
 
-    /// Gives leadership to `to`, or to whoever is most like the leader; who leads then.
+    /// Transfers leadership to `to`, or to the most up-to-date voter. Returns the new leader.
     ///
     /// # Errors
-    /// When this manager does not lead, or nobody took over in time.
+    /// Fails if this manager is not the leader, or no other takes over in time.
     pub async fn transfer_leader(&self, to: Option<u64>) -> Result<Target, MembershipError> {
         let mut leadership = self.0.leadership.clone();
         let now = leadership.borrow().clone();
@@ -295,27 +296,28 @@ impl<S: Replicated> Consensus<S> {
         let asked = self.0.raft.trigger().transfer_leader(to).await;
         asked.map_err(|error| MembershipError::Refused(error.to_string()))?;
         let other = leadership.wait_for(|l| l.leader.as_ref().is_some_and(|l| l.id != self.0.id));
-        match tokio::time::timeout(BOUND, other).await {
+        match tokio::time::timeout(CHANGE_TIMEOUT, other).await {
             Ok(Ok(then)) => then
                 .leader
                 .clone()
                 .ok_or(MembershipError::NotLeader { leader: None }),
-            Ok(Err(_)) => Err(MembershipError::Refused("consensus has ended".into())),
-            Err(_) => Err(MembershipError::Late(BOUND)),
+            Ok(Err(_)) => Err(MembershipError::Refused("raft has stopped".into())),
+            Err(_) => Err(MembershipError::Late(CHANGE_TIMEOUT)),
         }
     }
 
-    /// Whether more than half of the voters answer. For the leader alone.
+    /// Whether a majority of the voters is reachable. Meaningful only on the leader.
     pub fn majority_answers(&self) -> bool {
         majority_answers(self.0.id, &self.0.raft)
     }
 
-    /// Waits until more than half of the voters, as `edit` leaves them, have answered what was sent after this call. That
-    /// one answered a moment ago says nothing: a change of voters is in force once it is written, and one that counts on a
-    /// manager that has just died can neither be committed nor taken back.
+    /// Waits until a majority of the voters, as modified by `edit`, has acknowledged a message sent after this call.
+    /// Earlier responses prove nothing: a voter change takes effect as soon as it is written, and one that depends on a
+    /// manager that has just died can be neither committed nor reverted.
     ///
     /// # Errors
-    /// [`MembershipError::LosesQuorum`] with how many did, after 2 s or two election timeouts; or this one does not lead.
+    /// [`MembershipError::LosesQuorum`] with the number that responded, after 2 s or two election timeouts. Also fails
+    /// if this manager is not the leader.
     pub async fn roll_call(
         &self,
         edit: impl Fn(&mut BTreeSet<u64>),
@@ -337,7 +339,7 @@ impl<S: Replicated> Consensus<S> {
             if alive > voters / 2 {
                 return Ok(());
             }
-            if asked.elapsed() > 2 * patience(&self.0.raft) {
+            if asked.elapsed() > 2 * alive_window(&self.0.raft) {
                 return Err(MembershipError::LosesQuorum { voters, alive });
             }
             tokio::time::sleep(RETRY).await;
@@ -366,7 +368,7 @@ impl<S: Replicated> Consensus<S> {
             let left = bound.saturating_sub(asked.elapsed());
             match tokio::time::timeout(left, metrics.changed()).await {
                 Ok(Ok(())) => {}
-                Ok(Err(_)) => return Err(MembershipError::Refused("consensus has ended".into())),
+                Ok(Err(_)) => return Err(MembershipError::Refused("raft has stopped".into())),
                 Err(_) => {
                     return Err(MembershipError::Lags { id, bound });
                 }
@@ -376,10 +378,10 @@ impl<S: Replicated> Consensus<S> {
 
     async fn change(&self, change: ChangeMembers<u64, Peer>) -> Result<(), MembershipError> {
         let asked = Instant::now();
-        while asked.elapsed() < BOUND {
-            let left = BOUND.saturating_sub(asked.elapsed());
-            // Raft takes two steps, and the second is made by whoever asked: dropped in between, the group would be
-            // left with two majorities to find.
+        while asked.elapsed() < CHANGE_TIMEOUT {
+            let left = CHANGE_TIMEOUT.saturating_sub(asked.elapsed());
+            // The change has two steps, and the caller's future performs the second. Spawn it: if it were dropped in
+            // between, the group would stay in joint consensus.
             let (raft, step) = (self.0.raft.clone(), change.clone());
             let changed = tokio::spawn(async move { raft.change_membership(step, true).await });
             let Ok(changed) = tokio::time::timeout(left, changed).await else {
@@ -393,7 +395,7 @@ impl<S: Replicated> Consensus<S> {
                         return Err(MembershipError::NotLeader { leader });
                     }
                 }
-                // Another change is under way, or the leader is too fresh for one.
+                // Another change is in progress, or the new leader has not committed an entry yet.
                 Err(RaftError::APIError(ClientWriteError::ChangeMembershipError(
                     openraft::errors::ChangeMembershipError::InProgress(_)
                     | openraft::errors::ChangeMembershipError::UncommittedLeaderLog(_),
@@ -402,15 +404,15 @@ impl<S: Replicated> Consensus<S> {
             }
             tokio::time::sleep(RETRY).await;
         }
-        Err(MembershipError::Late(BOUND))
+        Err(MembershipError::Late(CHANGE_TIMEOUT))
     }
 }
 
 /// Whether a member votes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Voting {
-    /// It counts for majorities.
+    /// A voter, which counts towards the quorum.
     Yes,
-    /// It only follows.
+    /// A learner, which only replicates the log.
     No,
 }

@@ -1,5 +1,5 @@
-//! What managers say to each other about consensus, as bytes. The door to the wire carries them unread; who
-//! receives a version or a kind it does not know refuses the message.
+//! Encodes the Raft messages between managers. The transport carries them as opaque bytes; a receiver rejects a message
+//! with an unknown version or kind.
 
 use bytes::Bytes;
 use openraft::raft::{
@@ -27,9 +27,9 @@ struct Append {
     committed: Option<LogIdBytes>,
 }
 
-/// An answer: what it says, and what it says it with.
+/// A response: its kind, and the fields that this kind uses.
 #[derive(Clone, PartialEq, prost::Message)]
-struct Said {
+struct ReplyBytes {
     #[prost(uint32, tag = "1")]
     kind: u32,
     #[prost(message, optional, tag = "2")]
@@ -53,7 +53,7 @@ const NOT_FLUSHED: u32 = 8;
 const NOT_LEADER: u32 = 9;
 
 #[derive(Clone, PartialEq, prost::Message)]
-struct VoteAsk {
+struct VoteRequestBytes {
     #[prost(message, optional, tag = "1")]
     vote: Option<VoteBytes>,
     #[prost(message, optional, tag = "2")]
@@ -63,7 +63,7 @@ struct VoteAsk {
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
-struct TransferAsk {
+struct TransferRequestBytes {
     #[prost(message, optional, tag = "1")]
     from: Option<VoteBytes>,
     #[prost(uint64, tag = "2")]
@@ -72,14 +72,14 @@ struct TransferAsk {
     last: Option<LogIdBytes>,
 }
 
-/// What comes before a snapshot's chunks.
+/// The header that precedes a snapshot's chunks.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct SnapshotHead {
     #[prost(message, optional, tag = "1")]
     pub vote: Option<VoteBytes>,
     #[prost(message, optional, tag = "2")]
     pub meta: Option<MetaBytes>,
-    /// What it takes on the sender's disk; 0 from a release that did not say.
+    /// The snapshot's size on the sender's disk; 0 from a release that does not send it.
     #[prost(uint64, tag = "3")]
     pub len: u64,
 }
@@ -92,7 +92,7 @@ fn vote_of(vote: Option<VoteBytes>) -> Result<Vote, CodecError> {
     vote.map(Vote::from).ok_or(CodecError::Missing("vote"))
 }
 
-/// A message that can be said to another manager.
+/// A message that can be sent to another manager.
 pub(crate) trait Wire: Sized {
     fn encode(&self) -> Bytes;
     fn decode(bytes: Bytes) -> Result<Self, CodecError>;
@@ -130,30 +130,30 @@ impl Wire for AppendEntriesRequest<Types> {
 impl Wire for AppendEntriesResponse<Types> {
     fn encode(&self) -> Bytes {
         let said = match self {
-            Self::Success => Said {
+            Self::Success => ReplyBytes {
                 kind: SUCCESS,
-                ..Said::default()
+                ..ReplyBytes::default()
             },
-            Self::PartialSuccess(id) => Said {
+            Self::PartialSuccess(id) => ReplyBytes {
                 kind: PARTIAL,
                 id: ids(*id),
-                ..Said::default()
+                ..ReplyBytes::default()
             },
-            Self::Conflict => Said {
+            Self::Conflict => ReplyBytes {
                 kind: CONFLICT,
-                ..Said::default()
+                ..ReplyBytes::default()
             },
-            Self::HigherVote(vote) => Said {
+            Self::HigherVote(vote) => ReplyBytes {
                 kind: HIGHER_VOTE,
                 vote: Some(vote.into()),
-                ..Said::default()
+                ..ReplyBytes::default()
             },
         };
         bytes(&said)
     }
 
     fn decode(bytes: Bytes) -> Result<Self, CodecError> {
-        let said = Said::decode(bytes)?;
+        let said = ReplyBytes::decode(bytes)?;
         match said.kind {
             SUCCESS => Ok(Self::Success),
             PARTIAL => Ok(Self::PartialSuccess(said.id.map(LogId::from))),
@@ -166,7 +166,7 @@ impl Wire for AppendEntriesResponse<Types> {
 
 impl Wire for VoteRequest<Types> {
     fn encode(&self) -> Bytes {
-        bytes(&VoteAsk {
+        bytes(&VoteRequestBytes {
             vote: Some(VoteBytes::from(&self.vote)),
             last: ids(self.last_log_id),
             transfer: self.leadership_transfer,
@@ -174,7 +174,7 @@ impl Wire for VoteRequest<Types> {
     }
 
     fn decode(bytes: Bytes) -> Result<Self, CodecError> {
-        let ask = VoteAsk::decode(bytes)?;
+        let ask = VoteRequestBytes::decode(bytes)?;
         let mut request = Self::new(vote_of(ask.vote)?, ask.last.map(LogId::from));
         request.leadership_transfer = ask.transfer;
         Ok(request)
@@ -183,16 +183,16 @@ impl Wire for VoteRequest<Types> {
 
 impl Wire for VoteResponse<Types> {
     fn encode(&self) -> Bytes {
-        bytes(&Said {
+        bytes(&ReplyBytes {
             kind: if self.vote_granted { GRANTED } else { DENIED },
             vote: Some(VoteBytes::from(&self.vote)),
             id: ids(self.last_log_id),
-            ..Said::default()
+            ..ReplyBytes::default()
         })
     }
 
     fn decode(bytes: Bytes) -> Result<Self, CodecError> {
-        let said = Said::decode(bytes)?;
+        let said = ReplyBytes::decode(bytes)?;
         let granted = match said.kind {
             GRANTED => true,
             DENIED => false,
@@ -208,7 +208,7 @@ impl Wire for VoteResponse<Types> {
 
 impl Wire for TransferLeaderRequest<Types> {
     fn encode(&self) -> Bytes {
-        bytes(&TransferAsk {
+        bytes(&TransferRequestBytes {
             from: Some(VoteBytes::from(self.from_leader())),
             to: *self.to_node_id(),
             last: ids(self.last_log_id().copied()),
@@ -216,7 +216,7 @@ impl Wire for TransferLeaderRequest<Types> {
     }
 
     fn decode(bytes: Bytes) -> Result<Self, CodecError> {
-        let ask = TransferAsk::decode(bytes)?;
+        let ask = TransferRequestBytes::decode(bytes)?;
         Ok(Self::new(
             vote_of(ask.from)?,
             ask.to,
@@ -228,28 +228,28 @@ impl Wire for TransferLeaderRequest<Types> {
 impl Wire for Result<(), TransferLeaderError<Types>> {
     fn encode(&self) -> Bytes {
         let said = match self {
-            Ok(()) => Said {
+            Ok(()) => ReplyBytes {
                 kind: SUCCESS,
-                ..Said::default()
+                ..ReplyBytes::default()
             },
-            Err(TransferLeaderError::VoteChanged { expected, actual }) => Said {
+            Err(TransferLeaderError::VoteChanged { expected, actual }) => ReplyBytes {
                 kind: VOTE_CHANGED,
                 vote: Some(expected.into()),
                 other_vote: Some(actual.into()),
-                ..Said::default()
+                ..ReplyBytes::default()
             },
-            Err(TransferLeaderError::LogNotFlushed { expected, actual }) => Said {
+            Err(TransferLeaderError::LogNotFlushed { expected, actual }) => ReplyBytes {
                 kind: NOT_FLUSHED,
                 id: ids(*expected),
                 other_id: ids(*actual),
-                ..Said::default()
+                ..ReplyBytes::default()
             },
         };
         bytes(&said)
     }
 
     fn decode(bytes: Bytes) -> Result<Self, CodecError> {
-        let said = Said::decode(bytes)?;
+        let said = ReplyBytes::decode(bytes)?;
         match said.kind {
             SUCCESS => Ok(Ok(())),
             VOTE_CHANGED => Ok(Err(TransferLeaderError::VoteChanged {
@@ -265,21 +265,21 @@ impl Wire for Result<(), TransferLeaderError<Types>> {
     }
 }
 
-/// Up to where a linearizable read must have applied; `None` from one who does not lead.
+/// The index that must be applied before a linearizable read; `None` from a manager that is not the leader.
 pub(crate) struct ReadAt(pub Option<u64>);
 
 impl Wire for ReadAt {
     fn encode(&self) -> Bytes {
         let id = self.0.map(|index| LogIdBytes { term: 0, index });
-        bytes(&Said {
+        bytes(&ReplyBytes {
             kind: if id.is_some() { SUCCESS } else { NOT_LEADER },
             id,
-            ..Said::default()
+            ..ReplyBytes::default()
         })
     }
 
     fn decode(bytes: Bytes) -> Result<Self, CodecError> {
-        let said = Said::decode(bytes)?;
+        let said = ReplyBytes::decode(bytes)?;
         match said.kind {
             SUCCESS => Ok(Self(said.id.map(|id| id.index))),
             NOT_LEADER => Ok(Self(None)),

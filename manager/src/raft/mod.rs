@@ -1,25 +1,26 @@
-//! Consensus: what was acknowledged is on the disks of a majority.
+//! Raft consensus: every acknowledged write is on the disks of a majority.
 //!
-//! `Consensus` is the door. One may propose, read what was committed, and change who takes part. Nothing
-//! outside this room names openraft. Raft's timers, its network and its state machine run on threads of their own,
-//! the log's writer on another: a busy daemon must not look like a dead leader.
+//! `Consensus` is the public interface, with proposals, reads of committed state, and membership changes. No code
+//! outside this module uses openraft. Raft's timers, network and state machine run on dedicated threads, and the log
+//! writer on another, so that a busy daemon does not look like a dead leader.
 
 mod cluster;
 mod codec;
+mod compaction;
 mod disk;
+mod election_timeout;
 mod grpc;
 mod inbound;
-mod keeper;
+mod key_rotation;
 mod log;
 mod machine;
 mod members;
 mod message;
+mod monitor;
 mod network;
 mod open;
-mod pace;
 mod propose;
 mod read;
-mod renewal;
 mod seal;
 mod seed;
 mod sending;
@@ -29,7 +30,6 @@ mod snapshot;
 #[cfg(test)]
 mod tests;
 mod transport;
-mod trim;
 mod types;
 mod vault;
 
@@ -41,29 +41,31 @@ use openraft::async_runtime::WatchReceiver;
 use tokio::runtime::{Handle, Runtime};
 use tokio::sync::watch;
 
+pub use election_timeout::{ElectionTimeout, OutOfRange};
 pub use grpc::{Connect, GrpcTransport, RaftService};
-pub use log::{LogError, NoRoom};
+pub use log::{LogError, NoSpace};
 pub use machine::{CodecFailure, Published, Replicated};
 pub use members::{MembershipError, Voting};
 pub use open::{Config, OpenError, has_log};
-pub use pace::{ElectionTimeout, OutOfRange};
-pub use propose::{ENTRY_MOST, ProposeError, Proposed};
+pub use propose::{MAX_ENTRY_LEN, ProposeError, Proposed};
 pub use read::ReadError;
-pub use transport::{Call, Inbound, Lane, Pieces, Target, Transport, TransportError};
+pub use transport::{Call, ChunkStream, Inbound, Lane, Target, Transport, TransportError};
 pub use vault::{Vault, VaultError};
 
+#[doc(hidden)]
+pub use crate::compat::in_raft::*;
 use inbound::Local;
 use log::LogStore;
 use machine::Machine;
 use types::Types;
 
-/// Threads for Raft alone.
+/// Number of threads dedicated to Raft.
 const THREADS: usize = 2;
 
-/// Who leads, as this manager knows it.
+/// The current leader, as known to this manager.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Leadership {
-    /// The term; it only climbs.
+    /// The Raft term; it never decreases.
     pub term: u64,
     /// The leader of that term, if it is known.
     pub leader: Option<Target>,
@@ -71,7 +73,7 @@ pub struct Leadership {
     pub own: bool,
 }
 
-/// One manager's part in the consensus. Clones are the same part.
+/// A handle to this manager's Raft node. Clones share the node.
 pub struct Consensus<S: Replicated>(Arc<Parts<S>>);
 
 impl<S: Replicated> Clone for Consensus<S> {
@@ -93,7 +95,7 @@ struct Parts<S: Replicated> {
     threads: Threads,
 }
 
-/// Raft's own threads. Dropping them waits for nothing, so that it may happen on any thread.
+/// Raft's dedicated threads. Dropping them does not block, so it is safe on any thread.
 struct Threads {
     spawner: Handle,
     own: Option<Runtime>,
@@ -112,7 +114,8 @@ impl Threads {
         })
     }
 
-    /// Those of the caller: a simulated host has one, and a time of its own. All that waits here asks tokio how late it is.
+    /// Uses the caller's runtime: a simulated host has a single one, with its own clock. All timers here use tokio's
+    /// clock.
     #[cfg(test)]
     fn borrowed() -> Self {
         Self {
@@ -135,28 +138,28 @@ impl Drop for Threads {
 }
 
 impl<S: Replicated> Consensus<S> {
-    /// This manager's Raft id: random, kept in its data root, never used again after it.
+    /// Returns this manager's Raft id: random, stored in its data root, and never reused.
     pub fn id(&self) -> u64 {
         self.0.id
     }
 
-    /// The committed state as this manager knows it; possibly stale, never torn. A clone costs O(1).
+    /// Subscribes to the locally applied state, which may be stale but is always consistent. A clone costs O(1).
     pub fn state(&self) -> watch::Receiver<Published<S>> {
         self.0.published.clone()
     }
 
-    /// Who leads.
+    /// Subscribes to the current leader.
     pub fn leader(&self) -> watch::Receiver<Leadership> {
         self.0.leadership.clone()
     }
 
-    /// Becomes `Some` with the reason when this manager can take no further part, for example since
-    /// its disk failed. The daemon must then end; containers stay.
+    /// Becomes `Some` with the reason after a fatal error, such as a disk failure. The daemon must then exit;
+    /// containers keep running.
     pub fn fatal(&self) -> watch::Receiver<Option<Arc<str>>> {
         self.0.fatal.clone()
     }
 
-    /// What other managers' messages are given to.
+    /// Returns the handler for messages from other managers.
     pub fn inbound(&self) -> Arc<dyn Inbound> {
         let parts = &self.0;
         let threads = parts.threads.spawner();
@@ -168,19 +171,19 @@ impl<S: Replicated> Consensus<S> {
         Arc::new(Local::new(parts.id, raft, log, store, threads))
     }
 
-    /// Whether `bytes` more can be written to this manager's log.
-    pub fn has_room(&self, bytes: usize) -> Result<(), NoRoom> {
+    /// Checks that `bytes` more can be written to this manager's log.
+    pub fn has_room(&self, bytes: usize) -> Result<(), NoSpace> {
         self.0.log.has_room(bytes)
     }
 
-    /// Whether this manager belongs to a cluster: it began one, or was let into one.
+    /// Whether this manager has initialized or joined a cluster.
     pub fn is_initialized(&self) -> bool {
         let metrics = self.0.raft.metrics();
         let metrics = metrics.borrow_watched();
         metrics.last_log_index.is_some() || metrics.last_applied.is_some()
     }
 
-    /// Ends this manager's part and releases its data root. What was acknowledged is on disk.
+    /// Stops Raft and unlocks the data directory. All acknowledged writes are on disk.
     pub async fn shutdown(&self) {
         if self.0.closed.swap(true, Ordering::SeqCst) {
             return;
@@ -189,7 +192,7 @@ impl<S: Replicated> Consensus<S> {
             tracing::warn!(%error, "raft did not stop cleanly");
         }
         let (log, snapshots) = (self.0.log.clone(), self.0.snapshots.clone());
-        // Joining the writer waits for the disk.
+        // Joining the writer thread blocks on disk I/O.
         let closed = move || {
             snapshots.close();
             log.close();

@@ -1,5 +1,5 @@
-//! Raft's way to the other managers, over a `Transport`. Every call has a deadline, so that a lost answer never
-//! holds up replication; heartbeats and snapshots have lanes of their own.
+//! Raft's network layer, over a `Transport`. Every call has a deadline, so that a lost response never stalls
+//! replication; heartbeats and snapshots have their own lanes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,27 +21,28 @@ use prost::Message;
 
 use super::machine::blocking;
 use super::message::{SnapshotHead, Wire};
-use super::sending::{Sending, Sent};
+use super::sending::{SnapshotTransfers, TransferGuard};
 use super::snapshot::{MetaBytes, SnapshotFile, SnapshotReader};
-use super::transport::{Call, Lane, Pieces, Target, Transport, TransportError};
+use super::transport::{Call, ChunkStream, Lane, Target, Transport, TransportError};
 use super::types::{Peer, Types, Vote};
 
-/// Entries get this besides the heartbeat's time, for the other's disk.
+/// Time added to the heartbeat timeout for a message with entries, to allow for the follower's disk.
 const DISK_GRACE: Duration = Duration::from_millis(200);
-/// The slowest way on which entries of the largest size still arrive in time, bytes a second: what is left for each where a
-/// leader sends one to four others over 16 Mbit/s. On a slower one a connection's keepalive, of 3 s, waits too long behind it.
-const SLOWEST: u32 = 512 << 10;
-/// Bytes of a snapshot that the slowest link takes in a second.
-const SNAPSHOT_SLOWEST: u64 = 256 << 10;
-/// How long a commit index waits for entries to go with: more than lies between two changes of one user, less than lies
-/// between two heartbeats, which bring it too.
+/// Minimum throughput, in bytes per second, at which the largest entries still arrive in time: each follower's share
+/// when a leader sends to four over 16 Mbit/s. On a slower link, the connection's 3 s keepalive queues too long behind
+/// an entry.
+const MIN_THROUGHPUT: u32 = 512 << 10;
+/// Minimum throughput for a snapshot, in bytes per second.
+const MIN_SNAPSHOT_THROUGHPUT: u64 = 256 << 10;
+/// How long a commit index waits for entries to piggyback on: longer than the gap between two changes by one user,
+/// shorter than the interval of the heartbeats, which also carry it.
 const COMMIT_DELAY: Duration = Duration::from_millis(10);
 
-/// Makes the clients Raft asks for.
+/// Creates Raft's network clients.
 pub(crate) struct Factory {
     pub id: u64,
     pub transport: Arc<dyn Transport>,
-    pub sending: Sending,
+    pub sending: SnapshotTransfers,
 }
 
 impl Factory {
@@ -76,13 +77,13 @@ impl RaftNetworkFactory<Types> for Factory {
     }
 }
 
-/// The way to one manager.
+/// The client for one manager.
 pub(crate) struct Client {
     id: u64,
     target: Target,
     lane: Lane,
     transport: Arc<dyn Transport>,
-    sending: Sending,
+    sending: SnapshotTransfers,
 }
 
 impl Client {
@@ -122,8 +123,8 @@ impl Client {
     }
 }
 
-/// What others say to entries, in their order.
-type Answers<'a> = BoxStream<'a, Result<StreamAppendResult<Types>, RPCError<Types>>>;
+/// The responses to append requests, in order.
+type AppendResults<'a> = BoxStream<'a, Result<StreamAppendResult<Types>, RPCError<Types>>>;
 
 impl RaftNetworkV2<Types> for Client {
     type SnapshotData = SnapshotFile;
@@ -132,7 +133,7 @@ impl RaftNetworkV2<Types> for Client {
         &'s mut self,
         input: S,
         option: RPCOption,
-    ) -> BoxFuture<'s, Result<Answers<'s>, RPCError<Types>>>
+    ) -> BoxFuture<'s, Result<AppendResults<'s>, RPCError<Types>>>
     where
         S: Stream<Item = AppendEntriesRequest<Types>> + OptionalSend + Unpin + 'static,
     {
@@ -148,7 +149,7 @@ impl RaftNetworkV2<Types> for Client {
         let mut within = option.soft_ttl();
         if !request.entries.is_empty() {
             let len = u32::try_from(body.len()).unwrap_or(u32::MAX);
-            within += DISK_GRACE + Duration::from_secs(1) * len / SLOWEST;
+            within += DISK_GRACE + Duration::from_secs(1) * len / MIN_THROUGHPUT;
         }
         self.ask(Call::Append, body, within).await
     }
@@ -197,8 +198,8 @@ impl RaftNetworkV2<Types> for Client {
         let head = head.encode_to_vec().into();
         let opened = blocking(move || file.read()).await;
         let (_, reader) = opened.map_err(|error| NetworkError::new(&error))?;
-        // A link that stalls is noticed by its keepalive, and by who waits for the next piece.
-        let within = option.soft_ttl() + Duration::from_secs(len / SNAPSHOT_SLOWEST);
+        // A stalled link is detected by its keepalive, and by the receiver's timeout for the next piece.
+        let within = option.soft_ttl() + Duration::from_secs(len / MIN_SNAPSHOT_THROUGHPUT);
         let underway = self.sending.begin();
         let pieces = pieces(reader, underway.clone());
         let sent = self
@@ -221,8 +222,8 @@ impl RaftNetworkV2<Types> for Client {
     }
 }
 
-/// What is to be appended, without the messages that only say how far all is committed, where the next entries come soon:
-/// they say it too. The first goes at once, since it may be there to find out what the other one has.
+/// Drops commit-only append requests if another request follows soon, because that carries the commit index too. The
+/// first request is sent immediately, as it may be a probe of the follower's log.
 fn piggybacked(
     input: impl Stream<Item = AppendEntriesRequest<Types>> + Send + Unpin + 'static,
 ) -> BoxStream<'static, AppendEntriesRequest<Types>> {
@@ -238,8 +239,8 @@ fn piggybacked(
     requests.boxed()
 }
 
-/// The state in a snapshot, read piece by piece as it is sent.
-fn pieces(reader: SnapshotReader, underway: Arc<Sent>) -> Pieces {
+/// Streams the state in a snapshot, reading each piece as it is sent.
+fn pieces(reader: SnapshotReader, underway: Arc<TransferGuard>) -> ChunkStream {
     stream::unfold(Some(reader), move |reader| {
         underway.taken();
         async {

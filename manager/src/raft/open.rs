@@ -1,4 +1,4 @@
-//! Opening a manager's part in the consensus, in an order that changes nothing before all of it was found good.
+//! Opens a manager's Raft node, in an order that changes nothing on disk until everything has been validated.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -7,57 +7,57 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use openraft::{Raft, SnapshotPolicy};
-use skep_proto::unlock::Lock;
+use skep_proto::unlock::Autolock;
 use tokio::sync::watch;
 
+use super::compaction::Compactor;
 use super::disk::{Disk, RealDisk, replace};
+use super::election_timeout::ElectionTimeout;
 use super::log::{self, LogError, LogStore, SEGMENT_LEN};
 use super::machine::{Machine, Published, Replicated, blocking};
 use super::network::Factory;
-use super::pace::ElectionTimeout;
 use super::seal::random;
-use super::sending::Sending;
+use super::sending::SnapshotTransfers;
 use super::snapshot::{CURRENT, SnapshotStore};
 use super::transport::Transport;
-use super::trim::Trim;
 use super::vault::{Vault, VaultError};
-use super::{Consensus, Leadership, Parts, Threads, keeper, renewal};
+use super::{Consensus, Leadership, Parts, Threads, key_rotation, monitor};
 
 const ID_FILE: &str = "id";
-/// A snapshot is taken after so many entries; so many stay in the log for those who lag.
-const SNAPSHOT_EACH: u64 = 10_000;
+/// Number of entries between snapshots; `KEPT_ENTRIES` stay in the log for lagging followers.
+const ENTRIES_PER_SNAPSHOT: u64 = 10_000;
 const KEPT_ENTRIES: u64 = 1_000;
-/// They are fewer where they are more than this together, for an entry may have 1 MiB and every manager holds them in
-/// memory. It is what a manager misses that is away for 5 s while 6 MiB are written each second.
+/// Size limit for the retained entries, because an entry may have 1 MiB and every manager holds them in memory. It
+/// covers a manager that is away for 5 s at a write rate of 6 MiB per second.
 const KEPT_BYTES: usize = 32 << 20;
-/// A snapshot of nothing is sent within this; a large one gets more (`network`).
-const SNAPSHOT_BOUND: Duration = Duration::from_secs(80);
+/// Base timeout for sending a snapshot; a large one gets more (`network`).
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(80);
 
-/// How a manager takes part.
+/// The Raft configuration of a manager.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// Directory of the log, the snapshot and the key, made with mode 0700.
+    /// Directory of the log, the snapshot and the key, created with mode 0700.
     pub dir: PathBuf,
-    /// The id of a manager that is new here; by default it is drawn. One that is kept already stays.
+    /// The Raft id for a new manager; random by default. A stored id takes precedence.
     pub id: Option<u64>,
-    /// The keys of that directory, where they are open already; by default they are opened there, unlocked.
+    /// The directory's keys, if they are already open; by default they are loaded from it, without an unlock key.
     pub vault: Option<Vault>,
-    /// How long it lets a leader be silent, and how often it says as a leader that it is there.
+    /// The election timeout, which also determines the heartbeat interval.
     pub election_timeout: ElectionTimeout,
-    /// Bytes of a log segment.
+    /// Size of a log segment in bytes.
     pub segment_len: u64,
-    /// Entries between two snapshots.
+    /// Number of entries between snapshots.
     pub snapshot_each: u64,
-    /// Entries kept behind a snapshot.
+    /// Number of entries that stay in the log after a snapshot covers them.
     pub kept_entries: u64,
-    /// Bytes of them at most.
+    /// Maximum total size of those entries in bytes.
     pub kept_bytes: usize,
-    /// What sending a snapshot may take besides what its length asks for.
+    /// Base timeout for sending a snapshot, extended according to its size.
     pub snapshot_bound: Duration,
 }
 
 impl Config {
-    /// The defaults, below `dir`.
+    /// Returns the default configuration for `dir`.
     pub fn new(dir: impl Into<PathBuf>) -> Self {
         Self {
             dir: dir.into(),
@@ -65,10 +65,10 @@ impl Config {
             vault: None,
             election_timeout: ElectionTimeout::default(),
             segment_len: SEGMENT_LEN,
-            snapshot_each: SNAPSHOT_EACH,
+            snapshot_each: ENTRIES_PER_SNAPSHOT,
             kept_entries: KEPT_ENTRIES,
             kept_bytes: KEPT_BYTES,
-            snapshot_bound: SNAPSHOT_BOUND,
+            snapshot_bound: SNAPSHOT_TIMEOUT,
         }
     }
 
@@ -77,11 +77,11 @@ impl Config {
         move |source| OpenError::Io { act, dir, source }
     }
 
-    /// What is to be encrypted with, in `disk`.
+    /// Returns the encryption keys for `disk`.
     pub(super) fn keys(&self, disk: Arc<dyn Disk>, fresh: bool) -> Result<Vault, VaultError> {
         match &self.vault {
             Some(vault) => Ok(vault.clone()),
-            None => Vault::open_on(disk, fresh, &Lock::default()),
+            None => Vault::open_on(disk, fresh, &Autolock::default()),
         }
     }
 
@@ -93,17 +93,18 @@ impl Config {
             election_timeout_min: millis(self.election_timeout.least()),
             election_timeout_max: millis(self.election_timeout.most()),
             install_snapshot_timeout: millis(self.snapshot_bound),
-            // The keeper knows when, and what stays in the log behind one: Raft counts entries only.
+            // The monitor task triggers snapshots and purges the log, because Raft counts only entries, not bytes.
             snapshot_policy: SnapshotPolicy::Never,
             max_in_snapshot_log_to_keep: u64::MAX,
-            // A follower that lags by more than what is kept gets the snapshot anyway.
+            // A follower that lags by more than the retained entries gets the snapshot anyway.
             replication_lag_threshold: self.snapshot_each.saturating_mul(2),
             enable_pre_vote: Some(true),
-            // A manager whose disk was put back to an earlier day is sent what it lacks again. It may have let go of what it
-            // acknowledged; a leader that ends for it would let go of what it has.
+            // A follower whose disk was restored to an earlier state is sent the missing entries again. It may have
+            // lost acknowledged entries, but a leader that stopped because of that would lose its own as well.
             allow_log_reversion: Some(true),
-            // A leader sends entries while its own disk still writes them, so the others may have acknowledged what it has
-            // lost. Going on in its term it would give their places to other entries, and nobody would see the difference.
+            // A leader replicates entries while still writing them to its own disk, so followers may have acknowledged
+            // entries that it lost in a crash. Resuming its term would reuse their indexes for other entries,
+            // undetectably.
             enable_leader_restore: Some(false),
             ..openraft::Config::default()
         };
@@ -115,40 +116,40 @@ impl Config {
     }
 }
 
-/// Why a manager cannot take part.
+/// Why a manager's Raft node cannot be opened.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
-    /// Settings do not fit together.
-    #[error("raft settings do not fit together: {0}")]
+    /// The settings are inconsistent.
+    #[error("invalid raft settings: {0}")]
     Config(String),
-    /// Something below the data root.
+    /// An I/O error in the data root.
     #[error("cannot {act} in {dir}: {source}")]
     Io {
-        /// What was being done.
+        /// The operation.
         act: &'static str,
-        /// Where.
+        /// The directory.
         dir: PathBuf,
-        /// What the system said.
+        /// The OS error.
         source: io::Error,
     },
     /// A file of the manager is missing or damaged.
     #[error("cannot read {}: {source}. {}", path.display(), log::RESTORE)]
     File {
-        /// Which.
+        /// The file.
         path: PathBuf,
-        /// What is wrong with it.
+        /// The cause.
         source: io::Error,
     },
-    /// The log.
+    /// The log cannot be opened.
     #[error(transparent)]
     Log(#[from] LogError),
-    /// Raft itself.
+    /// Raft failed to start.
     #[error("cannot start raft: {0}")]
     Raft(String),
 }
 
-/// What was found on disk.
-pub(super) struct Found<S: Replicated> {
+/// The stores opened from disk.
+pub(super) struct OpenedStores<S: Replicated> {
     id: u64,
     pub(super) log: LogStore,
     snapshots: Arc<SnapshotStore>,
@@ -158,10 +159,11 @@ pub(super) struct Found<S: Replicated> {
 }
 
 impl<S: Replicated> Consensus<S> {
-    /// Opens what is in `config.dir` or begins there. Takes no part before it is initialized or let in.
+    /// Opens or creates the Raft state in `config.dir`. The node stays passive until it is initialized or added to a
+    /// cluster.
     ///
     /// # Errors
-    /// When another daemon runs on the directory, when what is in it is damaged, or when the system refuses.
+    /// Fails if another daemon uses the directory, its content is corrupt, or an I/O error occurs.
     pub async fn open(config: Config, transport: Arc<dyn Transport>) -> Result<Self, OpenError> {
         let dir = config.dir.clone();
         let disk = blocking(move || RealDisk::open(&dir)).await;
@@ -170,7 +172,7 @@ impl<S: Replicated> Consensus<S> {
         Self::open_on(config, disk, transport, threads).await
     }
 
-    /// The same on any disk and on any threads.
+    /// Like `open`, on the given disk and threads.
     pub(super) async fn open_on(
         config: Config,
         disk: Arc<dyn Disk>,
@@ -179,11 +181,11 @@ impl<S: Replicated> Consensus<S> {
     ) -> Result<Self, OpenError> {
         let raft_config = config.raft()?;
         let asked = config.clone();
-        let found = tokio::task::spawn_blocking(move || find::<S>(&asked, disk))
+        let found = tokio::task::spawn_blocking(move || open_stores::<S>(&asked, disk))
             .await
             .map_err(|e| OpenError::Raft(e.to_string()))??;
         let spawner = threads.spawner();
-        let Found {
+        let OpenedStores {
             id,
             log,
             snapshots,
@@ -191,7 +193,7 @@ impl<S: Replicated> Consensus<S> {
             published,
             vault,
         } = found;
-        let sending = Sending::default();
+        let sending = SnapshotTransfers::default();
         let factory = Factory {
             id,
             transport: transport.clone(),
@@ -219,19 +221,24 @@ impl<S: Replicated> Consensus<S> {
             closed: AtomicBool::new(false),
             threads,
         };
-        spawner.spawn(keeper::watch_leader(id, raft.clone(), leadership));
+        spawner.spawn(monitor::watch_leader(id, raft.clone(), leadership));
         let stores = (log.clone(), parts.snapshots.clone());
-        spawner.spawn(renewal::renew(raft.clone(), stores, vault, sending.clone()));
-        let trim = Trim::new(&config, sending);
-        spawner.spawn(keeper::keep(id, raft, log, trim, fatal));
+        spawner.spawn(key_rotation::renew(
+            raft.clone(),
+            stores,
+            vault,
+            sending.clone(),
+        ));
+        let trim = Compactor::new(&config, sending);
+        spawner.spawn(monitor::supervise(id, raft, log, trim, fatal));
         Ok(Self(Arc::new(parts)))
     }
 }
 
-pub(super) fn find<S: Replicated>(
+pub(super) fn open_stores<S: Replicated>(
     config: &Config,
     disk: Arc<dyn Disk>,
-) -> Result<Found<S>, OpenError> {
+) -> Result<OpenedStores<S>, OpenError> {
     let io = |act| config.io(act);
     let lock = log::lock(&*disk)?;
     let unreadable = |name: &str| {
@@ -245,7 +252,7 @@ pub(super) fn find<S: Replicated>(
         .map_err(|error| io("load the key")(error.into()))?;
     let id = match known {
         Some(id) => id,
-        None => keep_id(&*disk, config.id).map_err(io("keep a new raft id"))?,
+        None => create_id(&*disk, config.id).map_err(io("save a new raft id"))?,
     };
     let snapshots =
         SnapshotStore::open(disk.clone(), vault.log_keys()).map_err(io("open the snapshots"))?;
@@ -256,7 +263,7 @@ pub(super) fn find<S: Replicated>(
     if log.is_purged() && !names.iter().any(|name| name == CURRENT) {
         return Err(unreadable(CURRENT)(io::ErrorKind::NotFound.into()));
     }
-    Ok(Found {
+    Ok(OpenedStores {
         id,
         log,
         snapshots,
@@ -266,10 +273,10 @@ pub(super) fn find<S: Replicated>(
     })
 }
 
-/// Whether a manager has begun a log in `directory`, with its number.
+/// Whether `directory` has a Raft log and a Raft id.
 ///
 /// # Errors
-/// When the directory cannot be read.
+/// Fails if the directory cannot be read.
 pub fn has_log(directory: &Path) -> io::Result<bool> {
     if !directory.try_exists()? {
         return Ok(false);
@@ -298,8 +305,8 @@ pub(super) fn read_id(disk: &dyn Disk) -> io::Result<Option<u64>> {
     Ok(Some(id))
 }
 
-/// A new id: the one given, or a random one. It is never 0, which no manager has.
-pub(super) fn keep_id(disk: &dyn Disk, given: Option<u64>) -> io::Result<u64> {
+/// Saves a new Raft id: the given one, or a random one. It is never 0, which is not a valid id.
+pub(super) fn create_id(disk: &dyn Disk, given: Option<u64>) -> io::Result<u64> {
     let mut bytes = [0; 8];
     random(&mut bytes)?;
     let id = given.unwrap_or(u64::from_le_bytes(bytes)).max(1);

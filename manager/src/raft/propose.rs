@@ -1,4 +1,4 @@
-//! The one way to write.
+//! Proposals: the only write path.
 
 use std::time::Duration;
 
@@ -7,85 +7,85 @@ use openraft::raft::ClientWriteResponse;
 use tokio::time::Instant;
 
 use super::Consensus;
-use super::log::NoRoom;
+use super::log::NoSpace;
 use super::machine::{CodecFailure, Replicated};
 use super::transport::Target;
 use super::types::{Command, Types};
 
-/// Bytes of the largest entry.
-pub const ENTRY_MOST: usize = skep_proto::limits::CHANGE.max;
-/// How long a proposal may take: longer than the loss of a leader and the election of the next.
-const BOUND: Duration = Duration::from_secs(5);
-/// How long a fresh leader may need until a quorum has acknowledged it once.
-const LEASE_BOUND: Duration = Duration::from_secs(2);
+/// Maximum size of an entry in bytes.
+pub const MAX_ENTRY_LEN: usize = skep_proto::limits::CHANGE.max;
+/// Timeout for a proposal: longer than detecting a lost leader and electing the next.
+const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a new leader may need for its first acknowledgement by a quorum.
+const LEASE_TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY: Duration = Duration::from_millis(5);
 
-/// What became of a proposal.
+/// The result of a committed proposal.
 #[derive(Debug)]
 pub struct Proposed<O> {
-    /// Where it stands in the log.
+    /// Its log index.
     pub index: u64,
-    /// What applying it said.
+    /// The result of applying it.
     pub outcome: O,
 }
 
-/// Why a proposal was not taken.
+/// Why a proposal failed.
 #[derive(Debug, thiserror::Error)]
 pub enum ProposeError {
-    /// Another manager leads. Nothing was written.
-    #[error("this manager does not lead; {}", leader.as_ref().map_or_else(
+    /// This manager is not the leader. Nothing was written.
+    #[error("this manager is not the leader; {}", leader.as_ref().map_or_else(
         || "no leader is known: try again".to_owned(),
-        |leader| format!("ask {}", leader.address),
+        |leader| format!("the leader is at {}", leader.address),
     ))]
     NotLeader {
-        /// Who does, if it is known.
+        /// The leader, if known.
         leader: Option<Target>,
     },
-    /// The log has no room. Nothing was written.
+    /// The log has no free space. Nothing was written.
     #[error(transparent)]
-    NoRoom(#[from] NoRoom),
-    /// Nothing was written.
-    #[error("an entry of {0} bytes is too large: at most {ENTRY_MOST} are allowed")]
+    NoRoom(#[from] NoSpace),
+    /// The entry is too large. Nothing was written.
+    #[error("an entry of {0} bytes is too large: at most {MAX_ENTRY_LEN} are allowed")]
     TooLarge(usize),
-    /// Nothing was written.
+    /// The entry cannot be encoded. Nothing was written.
     #[error("cannot encode the entry: {0}")]
     Encode(#[from] CodecFailure),
-    /// Leadership was lost, or no majority answered in time: it may have been written or not. Propose
-    /// it again under the same request id.
+    /// Leadership was lost, or no quorum responded in time, so the entry may or may not be committed. Propose it again
+    /// with the same request id.
     #[error(
-        "no majority confirmed the change in time; it is not known whether it holds: look, and try again"
+        "no majority confirmed the change in time; it is not known whether it was committed: check, and try again"
     )]
     Unknown,
-    /// This manager takes no part any more.
-    #[error("consensus has ended on this manager: {0}")]
+    /// Raft has stopped on this manager.
+    #[error("raft has stopped on this manager: {0}")]
     Ended(String),
 }
 
-/// How a refusal by Raft is met.
+/// Whether a request that Raft rejected can be retried.
 pub(super) enum Refusal<E> {
-    /// A fresh leader may write in a moment.
+    /// A new leader can accept writes in a moment.
     Soon,
     Final(E),
 }
 
 impl<S: Replicated> Consensus<S> {
-    /// Commits `entry` and applies it here.
+    /// Commits `entry` and applies it locally.
     ///
     /// # Errors
-    /// See [`ProposeError`]; all but `Unknown` and `Ended` say that nothing was written.
+    /// See [`ProposeError`]; all errors except `Unknown` and `Ended` mean that nothing was written.
     pub async fn propose(&self, entry: &S::Entry) -> Result<Proposed<S::Outcome>, ProposeError> {
         let bytes = S::encode_entry(entry)?;
-        if bytes.len() > ENTRY_MOST.min(self.0.log.command_most()) {
+        if bytes.len() > MAX_ENTRY_LEN.min(self.0.log.command_most()) {
             return Err(ProposeError::TooLarge(bytes.len()));
         }
         let asked = Instant::now();
-        let written = tokio::time::timeout(BOUND, async {
+        let written = tokio::time::timeout(PROPOSE_TIMEOUT, async {
             loop {
                 self.wait_room(bytes.len(), asked).await?;
                 match self.0.raft.client_write(Command(bytes.clone())).await {
                     Ok(response) => return Ok(response),
                     Err(error) => match self.refusal(error) {
-                        Refusal::Soon if asked.elapsed() < LEASE_BOUND => {}
+                        Refusal::Soon if asked.elapsed() < LEASE_TIMEOUT => {}
                         Refusal::Soon => return Err(ProposeError::NotLeader { leader: None }),
                         Refusal::Final(error) => return Err(error),
                     },
@@ -96,18 +96,19 @@ impl<S: Replicated> Consensus<S> {
         let ClientWriteResponse { log_id, data, .. } =
             written.await.map_err(|_| ProposeError::Unknown)??;
         let outcome = data.0.and_then(|any| any.downcast::<S::Outcome>().ok());
-        let outcome = outcome.ok_or_else(|| ProposeError::Ended("an outcome was lost".into()))?;
+        let outcome = outcome
+            .ok_or_else(|| ProposeError::Ended("the result of an applied entry was lost".into()))?;
         Ok(Proposed {
             index: log_id.index,
             outcome: *outcome,
         })
     }
 
-    /// Waits while the disk only lags; refuses at once when it is full.
-    async fn wait_room(&self, bytes: usize, asked: Instant) -> Result<(), NoRoom> {
+    /// Waits while the disk is only busy; fails immediately if it is full.
+    async fn wait_room(&self, bytes: usize, asked: Instant) -> Result<(), NoSpace> {
         loop {
             match self.0.log.has_room(bytes) {
-                Err(NoRoom::Busy) if asked.elapsed() < LEASE_BOUND => {
+                Err(NoSpace::Busy) if asked.elapsed() < LEASE_TIMEOUT => {
                     tokio::time::sleep(RETRY).await;
                 }
                 other => return other,
@@ -130,7 +131,7 @@ impl<S: Replicated> Consensus<S> {
         }
     }
 
-    /// Where to go instead.
+    /// Decides whether to retry here or redirect to the leader.
     pub(super) fn forward(&self, to: ForwardToLeader<Types>) -> Refusal<Option<Target>> {
         if to.reason == ForwardReason::LeaseExpired {
             return Refusal::Soon;

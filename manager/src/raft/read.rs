@@ -1,4 +1,4 @@
-//! Reads that see everything acknowledged before they began, on any manager.
+//! Linearizable reads on any manager: they see every write acknowledged before they started.
 
 use std::time::Duration;
 
@@ -13,36 +13,36 @@ use super::message::{ReadAt, Wire};
 use super::propose::Refusal;
 use super::transport::{Call, Lane, Target};
 
-/// How long one question to the leader may take, where elections are not more patient than that.
-const ASK_BOUND: Duration = Duration::from_millis(500);
-/// A read may take so many questions.
-const ASKED_MOST: u32 = 6;
+/// Timeout for one read index request to the leader, unless the election timeout is longer.
+const REQUEST_TIMEOUT: Duration = Duration::from_millis(500);
+/// A read may take this many request timeouts in total.
+const MAX_REQUESTS: u32 = 6;
 const RETRY: Duration = Duration::from_millis(10);
-/// A leader whose majority acknowledged what it sent so lately leads still, and asks nobody. Whoever acknowledged it votes for
-/// no other within at least 166 ms, the longest silence of the least patient manager, unless it is killed meanwhile: this
-/// is less than it needs to start.
-const LATELY: Duration = Duration::from_millis(20);
+/// Leader lease for reads: a leader whose quorum acknowledged a message this recently skips the confirmation round. A
+/// follower that acknowledged it votes for no other for at least 166 ms, the maximum election timeout at the lowest
+/// setting, unless it is killed meanwhile; and this lease is shorter than a restart.
+const READ_LEASE: Duration = Duration::from_millis(20);
 
-/// Why no linearizable read could be had.
+/// Why a linearizable read failed.
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {
-    /// No leader confirmed itself in time.
-    #[error("no leader with a majority answered within {0:?}: the answer could be stale")]
+    /// No leader confirmed its quorum in time.
+    #[error("no leader with a majority answered within {0:?}: the local state could be stale")]
     NoQuorum(Duration),
-    /// This manager takes no part any more.
-    #[error("consensus has ended on this manager: {0}")]
+    /// Raft has stopped on this manager.
+    #[error("raft has stopped on this manager: {0}")]
     Ended(String),
 }
 
 impl<S: Replicated> Consensus<S> {
-    /// A state that holds all that was acknowledged, by any manager, before this call.
+    /// Returns a state that includes every write acknowledged by any manager before this call.
     ///
     /// # Errors
-    /// When no leader with a majority could be asked, or this manager has ended.
+    /// Fails if no leader with a quorum responds, or Raft has stopped on this manager.
     pub async fn read_index(&self) -> Result<Published<S>, ReadError> {
         let asked = Instant::now();
         let within = self.ask_bound();
-        let bound = within * ASKED_MOST;
+        let bound = within * MAX_REQUESTS;
         let index = loop {
             if let Some(index) = self.ask_index(within).await? {
                 break index;
@@ -56,20 +56,20 @@ impl<S: Replicated> Consensus<S> {
         let applied = published.wait_for(|published| published.applied >= index);
         match tokio::time::timeout(bound, applied).await {
             Ok(Ok(published)) => Ok(published.clone()),
-            Ok(Err(_)) => Err(ReadError::Ended("the state machine has ended".into())),
+            Ok(Err(_)) => Err(ReadError::Ended("the state machine has stopped".into())),
             Err(_) => Err(ReadError::NoQuorum(bound)),
         }
     }
 
-    /// Managers that are patient with a leader are far apart or slow, and so are its answers.
+    /// Returns the request timeout. A long election timeout indicates distant or slow managers, and so slow responses.
     fn ask_bound(&self) -> Duration {
         let election = self.0.raft.config().election_timeout_min;
-        ASK_BOUND.max(Duration::from_millis(election))
+        REQUEST_TIMEOUT.max(Duration::from_millis(election))
     }
 
-    /// One try; `None` says to try again.
+    /// Makes one attempt to get the read index; `None` means retry.
     async fn ask_index(&self, within: Duration) -> Result<Option<u64>, ReadError> {
-        let majority = LinearizerOption::new(Some(LATELY), true);
+        let majority = LinearizerOption::new(Some(READ_LEASE), true);
         let read = self.0.raft.get_read_linearizer(majority);
         let Ok(read) = tokio::time::timeout(within, read).await else {
             return Ok(None);
@@ -96,7 +96,7 @@ impl<S: Replicated> Consensus<S> {
             Bytes::new(),
             within,
         );
-        // The channel belongs to Raft's threads, whoever asks first.
+        // Spawn on Raft's threads: the channel must live there, whichever caller uses it first.
         let asked = self
             .0
             .threads

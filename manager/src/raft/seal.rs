@@ -1,6 +1,6 @@
-//! Encryption at rest. A manager's key never encrypts anything itself: each run of the log and each
-//! snapshot derives a key of its own from a random salt, and counts its messages, so that no nonce is
-//! ever used twice, not after truncation and not in a recycled segment either.
+//! Encryption at rest. A manager's key is never used directly: each log run and each snapshot derives its own key from
+//! a random salt and uses a message counter as the nonce, so that no nonce is reused, even after truncation or in a
+//! recycled segment.
 
 use std::io;
 
@@ -9,15 +9,15 @@ use aws_lc_rs::hkdf::{HKDF_SHA256, Salt};
 use tokio::sync::watch;
 use zeroize::Zeroizing;
 
-/// Payload as it is.
+/// No encryption.
 pub(crate) const CIPHER_PLAIN: u8 = 0;
-/// AES-256-GCM with a derived key and a counted nonce; 16 bytes of tag at the end.
+/// AES-256-GCM with a derived key and a counter nonce; a 16-byte tag is appended.
 pub(crate) const CIPHER_AES_256_GCM: u8 = 1;
 
 /// Salt of a derived key.
 pub(crate) type SaltBytes = [u8; 32];
 
-/// Why something sealed could not be opened.
+/// Why encryption or decryption failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum SealError {
     #[error("it is encrypted and this manager has no key for it: put back the key file")]
@@ -28,11 +28,11 @@ pub(crate) enum SealError {
     WrongKey,
     #[error("cipher {0} is not known: written by a newer skep, upgrade this manager")]
     UnknownCipher(u8),
-    #[error("the cryptographic library refused")]
+    #[error("the cryptographic library returned an error")]
     Refused,
 }
 
-/// A manager's key for what it keeps on disk.
+/// A manager's key for encrypting data on disk.
 #[derive(Clone)]
 pub struct Key(Zeroizing<[u8; 32]>);
 
@@ -43,33 +43,33 @@ impl std::fmt::Debug for Key {
 }
 
 impl Key {
-    /// A key from 32 bytes.
+    /// Creates a key from 32 bytes.
     pub fn new(bytes: [u8; 32]) -> Self {
         Self(Zeroizing::new(bytes))
     }
 
-    /// A key that nobody had before.
+    /// Generates a random key.
     pub(crate) fn draw() -> io::Result<Self> {
         let mut bytes = Zeroizing::new([0; 32]);
         random(&mut *bytes)?;
         Ok(Self(bytes))
     }
 
-    /// Its bytes.
+    /// Returns the key's bytes.
     pub(crate) fn bytes(&self) -> &[u8; 32] {
         &self.0
     }
 }
 
-/// The keys for what a manager keeps on disk, newest first: that one seals, the others open what is older. Without any,
-/// all stays plain.
+/// A manager's data encryption keys, newest first: the first encrypts, and the others decrypt older data. With no keys,
+/// data is stored in plaintext.
 pub(crate) type Keys = watch::Receiver<Vec<Key>>;
 
-/// Seals and opens the messages of one run or one snapshot.
+/// Encrypts and decrypts the messages of one run or one snapshot.
 pub(crate) struct Sealer(Vec<LessSafeKey>);
 
 impl Sealer {
-    /// The sealer for `salt`: it seals with the first of `keys` and opens with each.
+    /// Creates the sealer for `salt`. It encrypts with the first of `keys` and decrypts with any.
     pub(crate) fn new(keys: &[Key], salt: &SaltBytes, purpose: &[u8]) -> Result<Self, SealError> {
         let (salt, label) = (Salt::new(HKDF_SHA256, salt), [purpose]);
         let derive = |key: &Key| {
@@ -81,7 +81,7 @@ impl Sealer {
         keys.iter().map(derive).collect::<Result<_, _>>().map(Self)
     }
 
-    /// The cipher id to write beside what this sealer seals.
+    /// Returns the cipher id to store with the encrypted data.
     pub(crate) fn cipher(&self) -> u8 {
         if self.0.is_empty() {
             CIPHER_PLAIN
@@ -90,12 +90,12 @@ impl Sealer {
         }
     }
 
-    /// How many bytes sealing adds.
+    /// Returns the number of bytes that encryption adds.
     pub(crate) fn overhead(&self) -> usize {
         self.0.first().map_or(0, |key| key.algorithm().tag_len())
     }
 
-    /// Seals `message` in place as number `counter` of its run; `bound` is authenticated besides.
+    /// Encrypts `message` in place as number `counter` of its run, with `bound` as associated data.
     pub(crate) fn seal(
         &self,
         counter: u64,
@@ -109,7 +109,7 @@ impl Sealer {
             .map_err(|_| SealError::Refused)
     }
 
-    /// Opens what [`Self::seal`] made, in place.
+    /// Decrypts the output of [`Self::seal`] in place.
     pub(crate) fn open(
         &self,
         cipher: u8,
@@ -123,7 +123,7 @@ impl Sealer {
             CIPHER_AES_256_GCM => {
                 let sealed = std::mem::take(message);
                 for key in &self.0 {
-                    // One that does not fit leaves anything behind.
+                    // Work on a copy: a wrong key leaves garbage in the buffer.
                     let mut opened = sealed.clone();
                     let plain = key.open_in_place(nonce(counter), Aad::from(bound), &mut opened);
                     if let Ok(len) = plain.map(|plain| plain.len()) {
@@ -145,7 +145,8 @@ fn nonce(counter: u64) -> Nonce {
     Nonce::assume_unique_for_key(bytes)
 }
 
-/// Fills `bytes` from the system's generator.
+/// Fills `bytes` from the system's random number generator.
 pub(crate) fn random(bytes: &mut [u8]) -> io::Result<()> {
-    aws_lc_rs::rand::fill(bytes).map_err(|_| io::Error::other("no random bytes from the system"))
+    aws_lc_rs::rand::fill(bytes)
+        .map_err(|_| io::Error::other("cannot get random bytes from the system"))
 }

@@ -1,5 +1,5 @@
-//! A state taken out of a Raft directory, and a directory that begins with one: what a cluster goes on from when
-//! its majority or its disks are lost. Nobody votes here; who calls this decides for the cluster.
+//! Extracts the state from a Raft directory, and creates a directory from a state: disaster recovery after the loss of
+//! the quorum or the disks. There is no vote; the caller decides for the cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -11,27 +11,27 @@ use openraft::{EntryPayload, RaftLogReader};
 use super::disk::{Disk, RealDisk};
 use super::log::LogStore;
 use super::machine::{Published, Replicated, blocking};
-use super::open::{find, keep_id, read_id};
+use super::open::{create_id, open_stores, read_id};
 use super::seal::Keys;
 use super::snapshot::SnapshotStore;
 use super::types::{LogId, Membership, Peer, SnapshotMeta, StoredMembership};
 use super::{Config, Consensus, OpenError, log};
 
-/// No manager was ever elected in it, so that the first leader's term is higher.
+/// A term in which no leader is ever elected, so that the first leader's term is higher.
 const NO_TERM: u64 = 0;
 
 impl<S: Replicated> Consensus<S> {
-    /// The state in `config.dir` after the last entry of its log. The tail of a log cannot tell what a majority
-    /// had: all of it counts, so that nothing acknowledged is missing. Nothing is changed there.
+    /// Returns the state in `config.dir` after the last entry of its log. The log cannot tell which of its last entries
+    /// were committed, so all are applied and no acknowledged write is missing. The stored state is not changed.
     ///
     /// # Errors
-    /// When another daemon runs on the directory, or what is in it is damaged.
+    /// Fails if another daemon uses the directory, or its content is corrupt.
     pub async fn salvage(config: Config) -> Result<Published<S>, OpenError> {
         let dir = config.dir.clone();
         let disk = blocking(move || RealDisk::open(&dir)).await;
         let disk = disk.map_err(config.io("open the raft directory"))?;
         let asked = config.clone();
-        let found = tokio::task::spawn_blocking(move || find::<S>(&asked, disk))
+        let found = tokio::task::spawn_blocking(move || open_stores::<S>(&asked, disk))
             .await
             .map_err(|error| OpenError::Raft(error.to_string()))??;
         let Published {
@@ -51,18 +51,18 @@ impl<S: Replicated> Consensus<S> {
                 state.apply(applied, &entry);
             }
         }
-        // Joining the writer waits for the disk.
+        // Joining the writer thread blocks on disk I/O.
         tokio::task::spawn_blocking(move || log.close())
             .await
             .map_err(|error| OpenError::Raft(error.to_string()))?;
         Ok(Published { state, applied })
     }
 
-    /// Makes `config.dir` begin with `published`, for one manager alone that is reached at `address`. Its Raft id
-    /// is `config.id`. What was there before must be nothing.
+    /// Initializes the empty `config.dir` with `published`, for a single manager at `address` with the Raft id
+    /// `config.id`.
     ///
     /// # Errors
-    /// When something is in the directory, or the system refuses; what was begun is then of no use.
+    /// Fails if the directory is not empty, or on an I/O error; a partly written directory is then unusable.
     pub async fn seed(
         config: Config,
         address: &str,
@@ -81,17 +81,15 @@ impl<S: Replicated> Consensus<S> {
                 return Err(io::Error::from(io::ErrorKind::AlreadyExists));
             }
             let vault = asked.keys(disk.clone(), true)?;
-            let id = keep_id(&*disk, asked.id)?;
+            let id = create_id(&*disk, asked.id)?;
             write(disk.clone(), vault.log_keys(), (id, peer), &published)?;
-            // A manager that begins here may be killed before it has opened anything: without a log it would be taken for
-            // one that has lost it (`has_log`), and never start.
+            // Create the log now. If the manager is killed before its first start, it would otherwise look like one
+            // that has lost its log (`has_log`), and never start.
             let begun = LogStore::open(disk, lock, vault.log_keys(), asked.segment_len);
             begun.map_err(io::Error::other)?.close();
             Ok(())
         });
-        written
-            .await
-            .map_err(config.io("write the state that it begins with"))
+        written.await.map_err(config.io("write the initial state"))
     }
 }
 

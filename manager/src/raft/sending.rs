@@ -1,8 +1,8 @@
-//! When a snapshot is taken, and that it waits while one is under way to another manager.
+//! Decides when to take a snapshot, and postpones it while one is being sent to another manager.
 //!
-//! A snapshot cuts from the log what it covers, which is what the receiver of the one before asks for next. Where a
-//! snapshot takes longer to arrive than the next one takes to fall due, a newcomer would be sent one after another for as
-//! long as there is load.
+//! A snapshot purges the entries that it covers, which the receiver of the previous one needs next. If sending took
+//! longer than the interval between snapshots, a new manager would get one snapshot after another for as long as the
+//! load lasts.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -10,67 +10,70 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// A snapshot is taken when the log in memory has grown by this much, however few its entries.
+/// A snapshot is taken when the in-memory log has grown by this many bytes, however few entries that is.
 const LOG_BYTES: usize = 32 << 20;
-/// The log grows so many times as far while a snapshot is under way.
-const PATIENCE: u32 = 16;
-/// What came after a snapshot that has arrived is taken from the log within this.
-const FOLLOW_UP: Duration = Duration::from_secs(10);
+/// Factor by which the snapshot thresholds are raised while a snapshot is being sent.
+const TRANSFER_FACTOR: u32 = 16;
+/// Time allowed for a receiver to fetch the entries that follow its snapshot.
+const CATCH_UP_WINDOW: Duration = Duration::from_secs(10);
 
-/// Snapshots under way from this manager to others.
+/// Tracks the snapshots being sent from this manager to others.
 #[derive(Clone, Default)]
-pub(crate) struct Sending(Arc<Mutex<Underway>>);
+pub(crate) struct SnapshotTransfers(Arc<Mutex<TransferState>>);
 
 #[derive(Default)]
-struct Underway {
+struct TransferState {
     count: usize,
-    /// When the last one arrived.
+    /// When the last transfer completed.
     arrived: Option<Instant>,
 }
 
-/// One of them, from when its receiver takes the first of it: who is down is tried again and again, and needs nothing of
-/// the log. It has ended when this is dropped.
-pub(crate) struct Sent {
-    sending: Sending,
+/// One transfer, which ends when this is dropped. It counts only once the receiver takes the first piece: a manager
+/// that is down is retried constantly and needs nothing from the log.
+pub(crate) struct TransferGuard {
+    sending: SnapshotTransfers,
     taken: AtomicBool,
 }
 
-impl Sending {
-    pub(crate) fn begin(&self) -> Arc<Sent> {
-        Arc::new(Sent {
+impl SnapshotTransfers {
+    pub(crate) fn begin(&self) -> Arc<TransferGuard> {
+        Arc::new(TransferGuard {
             sending: self.clone(),
             taken: AtomicBool::new(false),
         })
     }
 
-    /// Whether a manager takes one, or what comes right after it.
+    /// Whether a manager is receiving a snapshot, or the entries right after it.
     pub(crate) fn any(&self) -> bool {
         self.with(|underway| {
-            underway.count > 0 || underway.arrived.is_some_and(|at| at.elapsed() < FOLLOW_UP)
+            underway.count > 0
+                || underway
+                    .arrived
+                    .is_some_and(|at| at.elapsed() < CATCH_UP_WINDOW)
         })
     }
 
-    fn with<T>(&self, act: impl FnOnce(&mut Underway) -> T) -> T {
+    fn with<T>(&self, act: impl FnOnce(&mut TransferState) -> T) -> T {
         act(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }
 
-impl Sent {
-    /// Its receiver takes a piece.
+impl TransferGuard {
+    /// Records that the receiver took a piece.
     pub(crate) fn taken(&self) {
         if !self.taken.swap(true, Ordering::SeqCst) {
             self.sending.with(|underway| underway.count += 1);
         }
     }
 
-    /// Its receiver has all of it.
+    /// Records that the receiver has the whole snapshot.
     pub(crate) fn arrived(&self) {
         self.sending
             .with(|underway| underway.arrived = Some(Instant::now()));
     }
 }
 
-impl Drop for Sent {
+impl Drop for TransferGuard {
     fn drop(&mut self) {
         if *self.taken.get_mut() {
             self.sending.with(|underway| underway.count -= 1);
@@ -78,17 +81,18 @@ impl Drop for Sent {
     }
 }
 
-/// When the next snapshot is due.
-pub(crate) struct Due {
-    /// Entries between two.
+/// Decides when the next snapshot is due.
+pub(crate) struct SnapshotSchedule {
+    /// Number of entries between snapshots.
     each: u64,
-    /// The last entry that the one asked for last covers; asking again before it is there is no use.
+    /// The last entry covered by the most recently requested snapshot, which need not be requested again while it is
+    /// being built.
     asked: u64,
-    /// Bytes that were left in the log by then.
+    /// The size of the log in bytes at that time.
     kept: usize,
 }
 
-impl Due {
+impl SnapshotSchedule {
     pub(crate) fn new(each: u64) -> Self {
         Self {
             each,
@@ -97,10 +101,10 @@ impl Due {
         }
     }
 
-    /// Whether one is to be taken now, of the entries up to `applied`, where the last one covers those up to `covered` and
-    /// the log holds `bytes`. Says so once for what was added.
+    /// Whether to take a snapshot up to `applied` now, given that the last one covers up to `covered` and the log holds
+    /// `bytes`. Returns `true` only once for the same entries.
     pub(crate) fn now(&mut self, applied: u64, covered: u64, bytes: usize, sending: bool) -> bool {
-        let times = if sending { PATIENCE } else { 1 };
+        let times = if sending { TRANSFER_FACTOR } else { 1 };
         self.kept = self.kept.min(bytes);
         let entries = applied.saturating_sub(covered.max(self.asked));
         let due = entries >= self.each.saturating_mul(u64::from(times))
@@ -118,7 +122,7 @@ mod tests {
 
     #[test]
     fn it_is_due_by_entries_or_by_bytes_and_asked_for_once() {
-        let mut due = Due::new(100);
+        let mut due = SnapshotSchedule::new(100);
         assert!(!due.now(99, 0, 1_000, false));
         assert!(due.now(100, 0, 1_000, false));
         assert!(!due.now(150, 0, 1_000, false), "it is being taken");
@@ -130,7 +134,7 @@ mod tests {
 
     #[test]
     fn it_waits_while_one_is_under_way_but_not_for_ever() {
-        let (sending, mut due) = (Sending::default(), Due::new(100));
+        let (sending, mut due) = (SnapshotTransfers::default(), SnapshotSchedule::new(100));
         let sent = sending.begin();
         assert!(!sending.any(), "nobody takes it yet");
         sent.taken();

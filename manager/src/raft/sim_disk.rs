@@ -1,5 +1,5 @@
-//! A disk for tests: what was not synced may be lost, in whole, in part or out of order; writes tear at any
-//! sector or byte; it runs full, fails to sync, and dies at a chosen operation.
+//! A simulated disk for tests. Unsynced data may be lost entirely, partly or out of order, and writes tear at any
+//! sector or byte. The disk can fill up, fail to sync, and die at a chosen operation.
 
 use std::any::Any;
 use std::collections::BTreeMap;
@@ -29,9 +29,9 @@ struct Contents {
     names: BTreeMap<String, usize>,
     capacity: Option<usize>,
     fail_sync: bool,
-    /// Nothing is written before it is dead.
+    /// Writes block until the disk dies.
     held: bool,
-    /// Writes and syncs that still succeed.
+    /// Number of writes and syncs that succeed before the disk dies.
     fuse: Option<u64>,
     dead: bool,
     taken: Arc<AtomicBool>,
@@ -39,7 +39,7 @@ struct Contents {
     refusals: u64,
 }
 
-/// The disk; clones are the same one.
+/// A simulated disk. Clones share its contents.
 #[derive(Clone, Default)]
 pub(crate) struct SimDisk(Arc<Mutex<Contents>>);
 
@@ -57,7 +57,7 @@ impl SimDisk {
         Arc::new(self.clone())
     }
 
-    /// Room for this many bytes in all files together.
+    /// Limits the total size of all files, in bytes.
     pub(crate) fn set_capacity(&self, bytes: Option<usize>) {
         self.contents().capacity = bytes;
     }
@@ -70,7 +70,7 @@ impl SimDisk {
         self.contents().fail_sync = fail;
     }
 
-    /// From now on a write waits, until the disk is dead.
+    /// Makes later writes block until the disk dies.
     pub(crate) fn hold_writes(&self) {
         self.contents().held = true;
     }
@@ -94,12 +94,12 @@ impl SimDisk {
         self.contents().syncs
     }
 
-    /// How often there was no room.
+    /// Returns how many operations failed because the disk was full.
     pub(crate) fn refusals(&self) -> u64 {
         self.contents().refusals
     }
 
-    /// The disk as it is after a power cut; this one is dead from then on.
+    /// Simulates a power failure: returns the disk as it is afterwards, and marks this one dead.
     pub(crate) fn crash(&self, seed: u64) -> Self {
         let mut rng = StdRng::seed_from_u64(seed);
         let mut old = self.contents();
@@ -125,7 +125,7 @@ impl SimDisk {
         Self(Arc::new(Mutex::new(new)))
     }
 
-    /// The disk as a killed process leaves it: nothing is lost, nothing more is synced.
+    /// Simulates a killed process: returns a disk on which nothing is lost and unsynced data stays unsynced.
     pub(crate) fn kill(&self) -> Self {
         let mut old = self.contents();
         old.dead = true;
@@ -139,7 +139,7 @@ impl SimDisk {
         Self(Arc::new(Mutex::new(new)))
     }
 
-    /// A copy all of which is durable, with `name`'s bytes changed by `edit`.
+    /// Returns a fully durable copy, with the file `name` changed by `edit`.
     pub(crate) fn edited(&self, name: &str, edit: impl FnOnce(&mut Vec<u8>)) -> Self {
         let old = self.contents();
         let mut new = Contents {
@@ -159,7 +159,7 @@ impl SimDisk {
         Self(Arc::new(Mutex::new(new)))
     }
 
-    /// What a file holds now.
+    /// Returns the current content of a file.
     pub(crate) fn read(&self, name: &str) -> Vec<u8> {
         let contents = self.contents();
         contents.inodes[contents.names[name]].now.clone()
@@ -177,7 +177,7 @@ impl Inode {
             let mut from = *at;
             while from < end {
                 let to = end.min((from / SECTOR + 1) * SECTOR);
-                // Most sectors arrive, some do not, a few only in part.
+                // Most sectors are written, some are lost, and a few are torn.
                 let arrived = match rng.random_range(0..10) {
                     0..=5 => to - from,
                     6..=8 => 0,
@@ -284,8 +284,8 @@ impl Disk for SimDisk {
     }
 
     fn lock(&self, _name: &str) -> io::Result<Box<dyn Any + Send + Sync>> {
-        struct Taken(Arc<AtomicBool>);
-        impl Drop for Taken {
+        struct LockGuard(Arc<AtomicBool>);
+        impl Drop for LockGuard {
             fn drop(&mut self) {
                 self.0.store(false, Ordering::SeqCst);
             }
@@ -294,7 +294,7 @@ impl Disk for SimDisk {
         if taken.swap(true, Ordering::SeqCst) {
             return Err(io::ErrorKind::WouldBlock.into());
         }
-        Ok(Box::new(Taken(taken)))
+        Ok(Box::new(LockGuard(taken)))
     }
 }
 

@@ -1,6 +1,6 @@
-//! Snapshots on disk: one file with version, checksums and the same encryption as the log, written beside,
-//! synced and renamed. An older one never replaces a newer one. What the state looks like inside is not
-//! known here.
+//! Snapshots on disk. A snapshot is one file with a version, checksums and the same encryption as the log. It is
+//! written to a temporary file, synced and renamed; an older snapshot never replaces a newer one. The state is opaque
+//! here.
 
 use std::io::{self, Read, Write};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -13,14 +13,14 @@ use super::disk::{Disk, DiskFile};
 use super::seal::{Key, Keys, SaltBytes, Sealer, random};
 use super::types::{LogId, SnapshotMeta, StoredMembership};
 
-/// The snapshot in use.
+/// File name of the current snapshot.
 pub(super) const CURRENT: &str = "snapshot";
-/// How the names of unfinished ones end.
-const BESIDE: &str = ".snap-tmp";
+/// File name suffix of unfinished snapshots.
+const TEMP_SUFFIX: &str = ".snap-tmp";
 const MAGIC: &[u8; 8] = b"skepsnap";
 const VERSION: u32 = 1;
-const HEAD: usize = 48;
-const CHUNK_HEAD: usize = 12;
+const HEADER_LEN: usize = 48;
+const CHUNK_HEADER_LEN: usize = 12;
 /// Bytes of state in a chunk, on disk and on the wire.
 const CHUNK: usize = 256 << 10;
 const LAST: u8 = 1;
@@ -43,7 +43,7 @@ impl From<&SnapshotMeta> for MetaBytes {
     }
 }
 
-/// The meaning of `bytes`.
+/// Decodes snapshot metadata.
 pub(crate) fn meta_of(bytes: MetaBytes) -> io::Result<SnapshotMeta> {
     let membership = bytes.membership.unwrap_or_default();
     Ok(SnapshotMeta {
@@ -56,7 +56,7 @@ fn invalid(error: impl std::fmt::Display) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, format!("snapshot: {error}"))
 }
 
-/// Where snapshots are kept.
+/// The snapshot files of one manager.
 pub(crate) struct SnapshotStore {
     disk: Arc<dyn Disk>,
     keys: Keys,
@@ -66,16 +66,16 @@ pub(crate) struct SnapshotStore {
 struct StoreState {
     current: Option<LogId>,
     next: u64,
-    /// The directory may be another manager's by now.
+    /// Set on close, after which another manager may own the directory.
     closed: bool,
 }
 
-/// A finished snapshot. One that never became the current one is removed when dropped.
+/// A finished snapshot. Removed on drop unless it became the current one.
 pub(crate) struct SnapshotFile {
     store: Arc<SnapshotStore>,
     file: Arc<dyn DiskFile>,
     beside: Option<String>,
-    /// As they were when it was opened or begun: its key may be forgotten before it is read.
+    /// The keys at the time it was opened or created, since its key may be dropped from the vault before it is read.
     keys: Vec<Key>,
 }
 
@@ -88,9 +88,13 @@ impl std::fmt::Debug for SnapshotFile {
 }
 
 impl SnapshotStore {
-    /// Opens the store and removes what was left unfinished.
+    /// Opens the store and removes unfinished snapshots.
     pub(crate) fn open(disk: Arc<dyn Disk>, keys: Keys) -> io::Result<Arc<Self>> {
-        for name in disk.names()?.iter().filter(|name| name.ends_with(BESIDE)) {
+        for name in disk
+            .names()?
+            .iter()
+            .filter(|name| name.ends_with(TEMP_SUFFIX))
+        {
             disk.remove(name)?;
         }
         let state = Mutex::new(StoreState {
@@ -123,12 +127,12 @@ impl SnapshotStore {
         })
     }
 
-    /// Whether the newest key alone opens what is here, and what is being written.
+    /// Returns whether the newest key alone decrypts all snapshots, including any being written.
     pub(crate) fn is_renewed(self: &Arc<Self>) -> io::Result<bool> {
         self.state().must_be_open()?;
         let names = self.disk.names()?;
-        // One that was begun before the newest key may yet become the current one.
-        if names.iter().any(|name| name.ends_with(BESIDE)) {
+        // A snapshot started before the newest key may still become the current one.
+        if names.iter().any(|name| name.ends_with(TEMP_SUFFIX)) {
             return Ok(false);
         }
         let newest = self.keys.borrow().iter().take(1).cloned().collect();
@@ -136,7 +140,7 @@ impl SnapshotStore {
         Ok(!is_there || self.open_current(newest)?.read().is_ok())
     }
 
-    /// Leaves the directory to who opens it next. Whoever still writes a snapshot is refused.
+    /// Releases the directory to the next store that opens it. Snapshots still being written then fail.
     pub(crate) fn close(&self) {
         self.state().closed = true;
     }
@@ -145,28 +149,28 @@ impl SnapshotStore {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// An empty file beside the current one.
+    /// Creates an empty temporary file.
     fn beside(self: &Arc<Self>) -> io::Result<SnapshotFile> {
         let mut state = self.state();
         state.must_be_open()?;
         state.next += 1;
-        let name = format!("{}{BESIDE}", state.next);
+        let name = format!("{}{TEMP_SUFFIX}", state.next);
         let file = Arc::from(self.disk.create(&name)?);
         Ok(SnapshotFile {
             store: self.clone(),
             file,
             beside: Some(name),
-            // Not before there is the file, by which `is_renewed` knows of them.
+            // Read the keys only after creating the file, which tells `is_renewed` that they are in use.
             keys: self.keys.borrow().clone(),
         })
     }
 
-    /// Asks for room for `len` bytes, so that a full disk is not filled first and emptied again.
+    /// Checks that `len` bytes can be allocated, to avoid filling a nearly full disk with a snapshot that cannot fit.
     pub(crate) fn ask_for_room(self: &Arc<Self>, len: u64) -> io::Result<()> {
         self.beside()?.file.reserve(len)
     }
 
-    /// Begins a new one.
+    /// Starts a new snapshot.
     pub(crate) fn begin(self: &Arc<Self>, meta: &SnapshotMeta) -> io::Result<SnapshotWriter> {
         let file = self.beside()?;
         let mut salt: SaltBytes = [0; 32];
@@ -181,7 +185,7 @@ impl SnapshotStore {
         let mut writer = SnapshotWriter {
             file,
             sealer,
-            at: HEAD as u64,
+            at: HEADER_LEN as u64,
             count: 0,
             buffer,
         };
@@ -189,7 +193,7 @@ impl SnapshotStore {
         Ok(writer)
     }
 
-    /// Makes `snapshot` the current one, unless a newer one is.
+    /// Makes `snapshot` the current one, unless the current one is newer.
     pub(crate) fn adopt(&self, meta: &SnapshotMeta, snapshot: &mut SnapshotFile) -> io::Result<()> {
         let mut state = self.state();
         state.must_be_open()?;
@@ -209,7 +213,7 @@ impl SnapshotStore {
 impl StoreState {
     fn must_be_open(&self) -> io::Result<()> {
         match self.closed {
-            true => Err(io::Error::other("this manager has ended")),
+            true => Err(io::Error::other("this manager has stopped")),
             false => Ok(()),
         }
     }
@@ -219,14 +223,14 @@ impl Drop for SnapshotFile {
     fn drop(&mut self) {
         let state = self.store.state();
         if let Some(name) = self.beside.take_if(|_| !state.closed) {
-            // It would be removed at the next start too.
+            // If this fails, the next start removes it.
             let _ = self.store.disk.remove(&name);
         }
     }
 }
 
 impl SnapshotFile {
-    /// Whether it lies in `store`; elsewhere it is under another key.
+    /// Returns whether it is in `store`. Other stores use other keys.
     pub(crate) fn belongs_to(&self, store: &Arc<SnapshotStore>) -> bool {
         Arc::ptr_eq(&self.store, store)
     }
@@ -236,15 +240,15 @@ impl SnapshotFile {
         self.file.len()
     }
 
-    /// What it covers, and a reader of the state in it.
+    /// Returns its metadata and a reader of its state.
     pub(crate) fn read(&self) -> io::Result<(SnapshotMeta, SnapshotReader)> {
-        let mut head = [0; HEAD];
+        let mut head = [0; HEADER_LEN];
         self.file.read_at(0, &mut head)?;
         let Some((body, crc)) = head.split_last_chunk::<4>() else {
-            return Err(invalid("head too short"));
+            return Err(invalid("header too short"));
         };
         if !body.starts_with(MAGIC) || crc32c::crc32c(body) != u32::from_le_bytes(*crc) {
-            return Err(invalid("its head is damaged"));
+            return Err(invalid("header is damaged"));
         }
         let version = body
             .get(8..12)
@@ -252,7 +256,7 @@ impl SnapshotFile {
             .map_or(0, u32::from_le_bytes);
         if version != VERSION {
             return Err(invalid(format!(
-                "format {version} is not known: upgrade this manager"
+                "unknown format version {version}: upgrade this manager"
             )));
         }
         let salt = body
@@ -261,7 +265,7 @@ impl SnapshotFile {
             .unwrap_or([0; 32]);
         let sealer = Sealer::new(&self.keys, &salt, PURPOSE).map_err(invalid)?;
         let file = self.file.clone();
-        let at = HEAD as u64;
+        let at = HEADER_LEN as u64;
         let mut reader = SnapshotReader {
             file,
             sealer,
@@ -276,7 +280,7 @@ impl SnapshotFile {
     }
 }
 
-/// Writes a snapshot; nobody sees it before it is finished and adopted.
+/// Writes a snapshot, which is invisible until it is finished and adopted.
 pub(crate) struct SnapshotWriter {
     file: SnapshotFile,
     sealer: Sealer,
@@ -303,7 +307,7 @@ impl SnapshotWriter {
         Ok(())
     }
 
-    /// Makes it durable.
+    /// Writes the last chunk and syncs the file.
     pub(crate) fn finish(mut self) -> io::Result<SnapshotFile> {
         self.chunk(LAST)?;
         self.file.file.sync()?;
@@ -338,12 +342,12 @@ pub(crate) struct SnapshotReader {
 }
 
 impl SnapshotReader {
-    /// The next chunk in clear; `None` behind the last one.
+    /// Returns the next chunk, decrypted, or `None` after the last one.
     pub(crate) fn chunk(&mut self) -> io::Result<Option<Vec<u8>>> {
         if self.ended {
             return Ok(None);
         }
-        let mut head = [0; CHUNK_HEAD];
+        let mut head = [0; CHUNK_HEADER_LEN];
         self.file.read_at(self.at, &mut head)?;
         let [l0, l1, l2, l3, flags, cipher, _, _, c0, c1, c2, c3] = head;
         let len = usize::try_from(u32::from_le_bytes([l0, l1, l2, l3])).map_err(invalid)?;
@@ -352,7 +356,7 @@ impl SnapshotReader {
         }
         let mut payload = vec![0; len];
         self.file
-            .read_at(self.at + CHUNK_HEAD as u64, &mut payload)?;
+            .read_at(self.at + CHUNK_HEADER_LEN as u64, &mut payload)?;
         let bound = head.get(..8).unwrap_or_default();
         if chunk_crc(bound, self.count, &payload) != u32::from_le_bytes([c0, c1, c2, c3]) {
             return Err(invalid(format!("chunk {} is damaged", self.count)));
@@ -360,7 +364,7 @@ impl SnapshotReader {
         self.sealer
             .open(cipher, self.count, bound, &mut payload)
             .map_err(invalid)?;
-        self.at += (CHUNK_HEAD + len) as u64;
+        self.at += (CHUNK_HEADER_LEN + len) as u64;
         self.count += 1;
         self.ended = flags & LAST != 0;
         Ok(Some(payload))

@@ -1,5 +1,5 @@
-//! How a message gets from one manager to another, and what receives it there. Two ends of one seam: the
-//! wire carries bodies unread, and tests carry them in memory.
+//! Traits for sending and receiving Raft messages between managers. Bodies are opaque, so gRPC and the in-memory
+//! network of the tests can both implement them.
 
 use std::time::Duration;
 
@@ -7,22 +7,22 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
 
-/// What is asked of another manager.
+/// The kind of request sent to another manager.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Call {
     /// Entries, or a heartbeat.
     Append,
-    /// A vote.
+    /// A vote request.
     Vote,
-    /// Whether a vote would be given.
+    /// A pre-vote request: would the vote be granted?
     PreVote,
-    /// To stand at once, for the leader steps down.
+    /// A request to start an election immediately, because the leader is stepping down.
     TransferLeader,
-    /// Up to where a linearizable read must have applied.
+    /// A request for the index that must be applied before a linearizable read.
     ReadIndex,
 }
 
-/// Messages on one lane never wait for those on another.
+/// An independent channel: messages on one lane never wait for those on another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Lane {
     /// Entries and votes.
@@ -33,35 +33,35 @@ pub enum Lane {
     Snapshot,
 }
 
-/// Who is called.
+/// The recipient of a message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Target {
-    /// Its Raft id. Who answers under another one must refuse.
+    /// Its Raft id. A manager with a different id must reject the message.
     pub id: u64,
-    /// Where it is reached, `host:port`.
+    /// Its address, as `host:port`.
     pub address: String,
 }
 
-/// Why no answer came.
+/// Why a request got no response.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TransportError {
-    /// Nothing listens there, or the way is cut.
+    /// Nothing listens at the address, or the network is partitioned.
     #[error("cannot reach manager: {0}")]
     Unreachable(String),
-    /// It was reached and refused, or the connection broke.
-    #[error("manager refused: {0}")]
+    /// The manager rejected the request, or the connection broke.
+    #[error("manager rejected the request: {0}")]
     Refused(String),
-    /// No answer in time.
+    /// The request timed out.
     #[error("no answer from manager within {0:?}")]
     Late(Duration),
 }
 
-/// A snapshot on its way: pieces of at most 1 MiB.
-pub type Pieces = BoxStream<'static, Result<Bytes, TransportError>>;
+/// A snapshot in transit, as chunks of at most 1 MiB.
+pub type ChunkStream = BoxStream<'static, Result<Bytes, TransportError>>;
 
-/// Carries messages to other managers.
+/// Sends messages to other managers.
 pub trait Transport: Send + Sync + 'static {
-    /// Asks and waits for the answer at most `within`.
+    /// Sends a request and waits up to `within` for the response.
     fn call(
         &self,
         target: &Target,
@@ -71,19 +71,19 @@ pub trait Transport: Send + Sync + 'static {
         within: Duration,
     ) -> BoxFuture<'static, Result<Bytes, TransportError>>;
 
-    /// Sends a snapshot and waits for the answer at most `within`.
+    /// Sends a snapshot and waits up to `within` for the response.
     fn send_snapshot(
         &self,
         target: &Target,
         head: Bytes,
-        pieces: Pieces,
+        pieces: ChunkStream,
         within: Duration,
     ) -> BoxFuture<'static, Result<Bytes, TransportError>>;
 }
 
-/// Receives messages of other managers. `target` is whom they meant.
+/// Receives messages from other managers. `target` is the Raft id of the intended recipient.
 pub trait Inbound: Send + Sync + 'static {
-    /// Answers a message.
+    /// Handles a request.
     fn answer(
         &self,
         target: u64,
@@ -96,6 +96,6 @@ pub trait Inbound: Send + Sync + 'static {
         &self,
         target: u64,
         head: Bytes,
-        pieces: Pieces,
+        pieces: ChunkStream,
     ) -> BoxFuture<'static, Result<Bytes, TransportError>>;
 }

@@ -1,5 +1,5 @@
-//! The types Raft is instantiated with. What a command means is not known here: it is bytes, so that
-//! log and network never depend on the state they carry.
+//! The type parameters of Raft. Commands are opaque bytes, so that the log and network never depend on the replicated
+//! state.
 
 use std::any::Any;
 use std::fmt;
@@ -33,7 +33,7 @@ impl fmt::Display for Command {
     }
 }
 
-/// What applying a command gave to the one who proposed it. Never leaves this process.
+/// The result of applying a command, for its proposer. Never leaves this process.
 #[derive(Default)]
 pub struct Answer(pub(crate) Option<Box<dyn Any + Send + Sync>>);
 
@@ -47,10 +47,10 @@ impl fmt::Debug for Answer {
     }
 }
 
-/// A manager as the membership knows it.
+/// A manager's entry in the Raft membership.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Peer {
-    /// Where its Raft service is reached, `host:port`.
+    /// The address of its Raft service, as `host:port`.
     pub address: String,
 }
 

@@ -1,9 +1,9 @@
-//! A manager's keys on its disk: what log and snapshots are encrypted with, and what this node's own key is. With
-//! autolock the file is sealed with the cluster's unlock key. Where that is a new one, so is what log and snapshots are
-//! encrypted with from then on: somebody may have a copy of the file, and what opened it.
+//! A manager's key file: the keys that encrypt the log, the snapshots and this node's private key. With autolock, the
+//! file is sealed with the cluster's unlock key. Rotating the unlock key also rotates the key of the log and snapshots,
+//! because a copy of the file and the old unlock key may have leaked.
 //!
-//! The file is replaced whole, so that after a crash it opens with the old key or with the new one. It names the
-//! version of the cluster that it follows: a manager that starts with an older state never goes back to an older key.
+//! The file is replaced atomically, so after a crash either the old or the new key opens it. It records the cluster
+//! version of its lock, so a manager that starts with an older state never reverts to an older key.
 
 use std::io;
 use std::path::Path;
@@ -11,7 +11,7 @@ use std::slice;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use data_encoding::HEXLOWER;
-use skep_proto::unlock::{Lock, UnlockKey};
+use skep_proto::unlock::{Autolock, UnlockKey};
 use tokio::sync::watch;
 use zeroize::Zeroizing;
 
@@ -23,46 +23,47 @@ use super::seal::{CIPHER_AES_256_GCM, Key, Keys, SaltBytes, Sealer, random};
 const KEY_FILE: &str = "key";
 /// While the node's private key is being sealed again: the previous identity key, sealed with the new one.
 const PREVIOUS_FILE: &str = "key.previous";
-/// A key alone, as it always was: what was never locked is still written so.
-const FIRST: &str = "skep-key-1";
-const SECOND: &str = "skep-key-2";
+/// Tag of the single-key format, which is still written if the file was never locked.
+const FORMAT_V1: &str = "skep-key-1";
+const FORMAT_V2: &str = "skep-key-2";
 const PLAIN: &str = "plain";
 const LOCKED: &str = "locked";
-/// No key file is as long as this.
-const MOST: u64 = 1024;
-/// Keys of log and snapshots in it. One is left some seconds after another was drawn, unless no snapshot can be taken.
-const LOG_KEYS: usize = 8;
-/// What keys are derived for.
+/// Read limit in bytes; larger than any valid key file.
+const MAX_FILE_LEN: u64 = 1024;
+/// Maximum number of log and snapshot keys in the file. Old keys are dropped seconds after a rotation, unless snapshots
+/// fail.
+const MAX_LOG_KEYS: usize = 8;
+/// Key derivation labels.
 const FILE_PURPOSE: &[u8] = b"skep manager key file";
 const IDENTITY_PURPOSE: &[u8] = b"skep node key";
 const PREVIOUS_PURPOSE: &[u8] = b"skep previous identity key";
-/// A derived key seals one message.
-const ONLY: u64 = 0;
+/// The message counter: each derived key seals only one message.
+const COUNTER: u64 = 0;
 
-/// Why a manager's keys cannot be had.
+/// Why a manager's keys cannot be loaded.
 #[derive(Debug, thiserror::Error)]
 pub enum VaultError {
     /// The key file is sealed, and no key was given.
     #[error("this manager is locked; unlock it with: skep swarm unlock")]
     Locked,
-    /// The key given is another one.
+    /// The given unlock key is wrong.
     #[error(
-        "this is not the key that this manager is locked with; nothing was changed. A manager that was off while the \
-         key was changed still needs the one before"
+        "this is not the key that this manager is locked with; nothing was changed. A manager that was down during \
+         a key rotation still needs the previous key"
     )]
     WrongKey,
-    /// The file is there and cannot be understood.
+    /// The key file cannot be parsed.
     #[error(
         "the key file manager/key is damaged: put back a copy of it. {}",
         log::RESTORE
     )]
     Damaged,
-    /// Nothing can be read without it.
+    /// There is a log, but no key file to decrypt it.
     #[error(
         "there is a log but no key file: put back the key file manager/key that it was made with"
     )]
     Missing,
-    /// The disk.
+    /// An I/O operation failed.
     #[error("cannot read or write the key file: {0}")]
     Io(#[from] io::Error),
 }
@@ -76,27 +77,27 @@ impl From<VaultError> for io::Error {
     }
 }
 
-/// The keys of one manager. Clones are the same ones.
+/// The keys of one manager. Clones share them.
 #[derive(Clone)]
 pub struct Vault(Arc<Inner>);
 
 struct Inner {
     disk: Arc<dyn Disk>,
-    kept: Mutex<Kept>,
-    /// Those of log and snapshots, as the file on the disk has them.
+    kept: Mutex<KeyFile>,
+    /// The log and snapshot keys, as stored in the file.
     log: watch::Sender<Vec<Key>>,
     /// Counts changes of how the file is sealed.
     changes: watch::Sender<u64>,
 }
 
-/// What the file holds, and what it is sealed with.
+/// The content of the key file, and the lock that seals it.
 #[derive(Clone)]
-struct Kept {
-    /// Newest first. Behind the first one stand those that something on the disk still needs; releases that know of one
-    /// alone take the file for damaged while there are more.
+struct KeyFile {
+    /// Newest first; older keys stay while data on disk needs them. Releases that support only one key report the file
+    /// as damaged while it has several.
     log: Vec<Key>,
     identity: Key,
-    lock: Lock,
+    lock: Autolock,
 }
 
 impl std::fmt::Debug for Vault {
@@ -106,26 +107,26 @@ impl std::fmt::Debug for Vault {
 }
 
 impl Vault {
-    /// The keys in `directory`, opened with `lock`; where nothing was written yet, new ones that are locked so.
+    /// Opens the keys in `directory` with `lock`. In a fresh directory, creates new keys under that lock.
     ///
     /// # Errors
-    /// When it needs another key, or the file is damaged or gone; nothing is changed then.
-    pub fn open(directory: &Path, lock: &Lock) -> Result<Self, VaultError> {
+    /// Fails without changing anything if the unlock key is missing or wrong, or the file is damaged or missing.
+    pub fn open(directory: &Path, lock: &Autolock) -> Result<Self, VaultError> {
         let disk = RealDisk::open(directory)?;
         let fresh = read_id(&*disk)?.is_none() && log::is_fresh(&*disk)?;
         Self::open_on(disk, fresh, lock)
     }
 
-    /// The same on any disk. `fresh` says whether a new file may be made.
+    /// Like [`Self::open`], on any disk. `fresh` allows creating a new file.
     pub(super) fn open_on(
         disk: Arc<dyn Disk>,
         fresh: bool,
-        lock: &Lock,
+        lock: &Autolock,
     ) -> Result<Self, VaultError> {
         let kept = if disk.names()?.iter().any(|name| name == KEY_FILE) {
-            Kept::decode(&read(&*disk, KEY_FILE)?, lock.key.as_ref())?
+            KeyFile::decode(&read(&*disk, KEY_FILE)?, lock.key.as_ref())?
         } else if fresh {
-            let kept = Kept {
+            let kept = KeyFile {
                 log: vec![Key::draw()?],
                 identity: Key::draw()?,
                 lock: lock.clone(),
@@ -140,7 +141,7 @@ impl Vault {
         Ok(vault)
     }
 
-    fn of(disk: Arc<dyn Disk>, kept: Kept) -> Self {
+    fn of(disk: Arc<dyn Disk>, kept: KeyFile) -> Self {
         Self(Arc::new(Inner {
             disk,
             log: watch::Sender::new(kept.log.clone()),
@@ -149,18 +150,18 @@ impl Vault {
         }))
     }
 
-    /// Whether there are keys in `directory`, locked or not.
+    /// Returns whether `directory` has a key file, locked or not.
     ///
     /// # Errors
-    /// When it cannot be read.
+    /// Fails if the directory cannot be read.
     pub fn is_there(directory: &Path) -> io::Result<bool> {
         directory.join(KEY_FILE).try_exists()
     }
 
-    /// A copy of these keys in another directory, in which nothing may be.
+    /// Copies these keys to another directory, which must be empty.
     ///
     /// # Errors
-    /// What the disk says.
+    /// Fails on an I/O error.
     pub fn beside(&self, directory: &Path) -> Result<Self, VaultError> {
         let disk = RealDisk::open(directory)?;
         let copy = self.kept().clone();
@@ -171,12 +172,13 @@ impl Vault {
         Ok(Self::of(disk, copy))
     }
 
-    /// Locks the file as `lock` says, unless it follows a newer one. With another unlock key, log and snapshots get
-    /// another key too. Durable when it returns.
+    /// Reseals the file with `lock`, unless its current lock is newer. A new unlock key also rotates the key of the log
+    /// and snapshots. The change is durable on return.
     ///
     /// # Errors
-    /// What the disk says, or that too many keys are still needed; the file is as it was then, or as it should be.
-    pub fn follow(&self, lock: &Lock) -> io::Result<()> {
+    /// Fails on an I/O error, or if too many old keys are still needed. The file is then either unchanged or fully
+    /// updated.
+    pub fn follow(&self, lock: &Autolock) -> io::Result<()> {
         let mut kept = self.kept();
         if lock.version <= kept.lock.version || lock.key == kept.lock.key {
             return Ok(());
@@ -192,9 +194,9 @@ impl Vault {
         Ok(())
     }
 
-    /// Lets go of the `count` oldest keys of log and snapshots, which nothing on the disk needs any more.
+    /// Drops the `count` oldest log and snapshot keys, which no data on disk needs any more.
     pub(super) fn forget(&self, count: usize) -> io::Result<()> {
-        // What was removed must not come back without its key.
+        // Sync first, so that a crash cannot bring back a removed file without its key.
         self.0.disk.sync_names()?;
         let mut kept = self.kept();
         let mut next = kept.clone();
@@ -203,28 +205,29 @@ impl Vault {
         self.keep(&mut kept, next)
     }
 
-    /// On the disk first: nothing is written with a key that is not there.
-    fn keep(&self, kept: &mut Kept, next: Kept) -> io::Result<()> {
+    /// Saves `next` before publishing it, so that nothing is encrypted with an unsaved key.
+    fn keep(&self, kept: &mut KeyFile, next: KeyFile) -> io::Result<()> {
         replace(&*self.0.disk, KEY_FILE, next.encode()?.as_bytes())?;
         self.0.log.send_replace(next.log.clone());
         *kept = next;
         Ok(())
     }
 
-    /// Whether these are the keys of the same open manager.
+    /// Returns whether `other` is a clone of this vault.
     pub fn is(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.0, &other.0)
     }
 
-    /// Comes whenever the file was sealed in another way.
+    /// Returns a receiver that is notified whenever the file's lock changes.
     pub fn changes(&self) -> watch::Receiver<u64> {
         self.0.changes.subscribe()
     }
 
-    /// This node's own private key as it may lie on the disk; `None` where it may lie there as it is.
+    /// Encrypts this node's private key for storage. Returns `None` if autolock is off and it may be stored
+    /// unencrypted.
     ///
     /// # Errors
-    /// When the system gives no random bytes.
+    /// Fails if the system provides no random bytes.
     pub fn seal_identity(&self, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
         let kept = self.kept();
         if kept.lock.key.is_none() {
@@ -233,10 +236,10 @@ impl Vault {
         seal(&kept.identity, IDENTITY_PURPOSE, &[], key).map(Some)
     }
 
-    /// What [`Self::seal_identity`] sealed.
+    /// Decrypts the output of [`Self::seal_identity`].
     ///
     /// # Errors
-    /// When other keys sealed it, or it was altered.
+    /// Fails if it was sealed with other keys, or was altered.
     pub fn open_identity(&self, sealed: &[u8]) -> Result<Zeroizing<Vec<u8>>, VaultError> {
         let current = self.kept().identity.clone();
         let with_previous = || {
@@ -273,22 +276,22 @@ impl Vault {
         self.0.disk.sync_names()
     }
 
-    /// What log and snapshots are encrypted with.
+    /// Returns the encryption keys of the log and snapshots.
     pub(super) fn log_keys(&self) -> Keys {
         self.0.log.subscribe()
     }
 
-    fn kept(&self) -> MutexGuard<'_, Kept> {
+    fn kept(&self) -> MutexGuard<'_, KeyFile> {
         self.0.kept.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Kept {
-    /// Draws another key for log and snapshots.
+impl KeyFile {
+    /// Generates a new log and snapshot key.
     fn renew(&mut self) -> io::Result<()> {
-        if self.log.len() >= LOG_KEYS {
+        if self.log.len() >= MAX_LOG_KEYS {
             return Err(io::Error::other(
-                "what is on the disk still needs all keys of before: its next snapshot frees them",
+                "cannot rotate the log key: too many old keys are still in use; the next snapshot releases them",
             ));
         }
         self.log.insert(0, Key::draw()?);
@@ -303,17 +306,17 @@ impl Kept {
         Ok(Zeroizing::new(match (&self.lock.key, &*self.log) {
             (None, [only]) if version == 0 => {
                 let only = Zeroizing::new(HEXLOWER.encode(only.bytes()));
-                format!("{FIRST} {}\n", *only)
+                format!("{FORMAT_V1} {}\n", *only)
             }
             (None, _) => {
                 let plain = Zeroizing::new(HEXLOWER.encode(&plain));
-                format!("{SECOND} {version} {PLAIN} {}\n", *plain)
+                format!("{FORMAT_V2} {version} {PLAIN} {}\n", *plain)
             }
             (Some(unlock), _) => {
                 let key = Key::new(*unlock.bytes());
                 let sealed = seal(&key, FILE_PURPOSE, &version.to_le_bytes(), &plain)?;
                 let sealed = HEXLOWER.encode(&sealed);
-                format!("{SECOND} {version} {LOCKED} {sealed}\n")
+                format!("{FORMAT_V2} {version} {LOCKED} {sealed}\n")
             }
         }))
     }
@@ -328,28 +331,31 @@ impl Kept {
         };
         let number = |text: &str| text.parse().map_err(|_| VaultError::Damaged);
         match *words {
-            [FIRST, only] => Ok(Self {
+            [FORMAT_V1, only] => Ok(Self {
                 log: vec![key(&bytes(only)?)?],
                 identity: Key::draw()?,
-                lock: Lock::default(),
+                lock: Autolock::default(),
             }),
-            [SECOND, version, PLAIN, keys] => {
+            [FORMAT_V2, version, PLAIN, keys] => {
                 let version = number(version)?;
-                Self::from_plain(&bytes(keys)?, Lock { key: None, version })
+                Self::from_plain(&bytes(keys)?, Autolock { key: None, version })
             }
-            [SECOND, version, LOCKED, sealed] => {
+            [FORMAT_V2, version, LOCKED, sealed] => {
                 let (version, sealed) = (number(version)?, bytes(sealed)?);
                 let unlock = unlock.ok_or(VaultError::Locked)?;
                 let key = Key::new(*unlock.bytes());
                 let keys = unseal(&key, FILE_PURPOSE, &version.to_le_bytes(), &sealed);
                 let key = Some(unlock.clone());
-                Self::from_plain(&keys.ok_or(VaultError::WrongKey)?, Lock { key, version })
+                Self::from_plain(
+                    &keys.ok_or(VaultError::WrongKey)?,
+                    Autolock { key, version },
+                )
             }
             _ => Err(VaultError::Damaged),
         }
     }
 
-    fn from_plain(keys: &[u8], lock: Lock) -> Result<Self, VaultError> {
+    fn from_plain(keys: &[u8], lock: Autolock) -> Result<Self, VaultError> {
         let (identity, log) = keys.split_at_checked(32).ok_or(VaultError::Damaged)?;
         if log.is_empty() {
             return Err(VaultError::Damaged);
@@ -369,33 +375,33 @@ fn key(bytes: &[u8]) -> Result<Key, VaultError> {
 
 fn read(disk: &dyn Disk, name: &str) -> io::Result<Zeroizing<Vec<u8>>> {
     let file = disk.open(name)?;
-    let len = usize::try_from(file.len()?.min(MOST)).unwrap_or_default();
+    let len = usize::try_from(file.len()?.min(MAX_FILE_LEN)).unwrap_or_default();
     let mut text = Zeroizing::new(vec![0; len]);
     file.read_at(0, &mut text)?;
     Ok(text)
 }
 
-/// A salt, and behind it `plain` under a key of its own that is derived with it.
+/// Returns a random salt followed by `plain`, encrypted with a key derived from that salt.
 fn seal(key: &Key, purpose: &[u8], bound: &[u8], plain: &[u8]) -> io::Result<Vec<u8>> {
     let mut salt: SaltBytes = [0; 32];
     random(&mut salt)?;
     let sealer = Sealer::new(slice::from_ref(key), &salt, purpose).map_err(io::Error::other)?;
-    // Room for the tag from the start: growing would leave a copy behind.
+    // Reserve space for the tag: reallocating would leave a plaintext copy in memory.
     let mut message = Vec::with_capacity(plain.len() + sealer.overhead());
     message.extend_from_slice(plain);
     sealer
-        .seal(ONLY, bound, &mut message)
+        .seal(COUNTER, bound, &mut message)
         .map_err(io::Error::other)?;
     Ok([salt.as_slice(), &message].concat())
 }
 
-/// What [`seal`] sealed; `None` with another key, or when it was altered.
+/// Decrypts the output of [`seal`]. Returns `None` if the key is wrong or the data was altered.
 fn unseal(key: &Key, purpose: &[u8], bound: &[u8], sealed: &[u8]) -> Option<Zeroizing<Vec<u8>>> {
     let (salt, message) = sealed.split_first_chunk::<32>()?;
     let sealer = Sealer::new(slice::from_ref(key), salt, purpose).ok()?;
     let mut message = Zeroizing::new(message.to_vec());
     sealer
-        .open(CIPHER_AES_256_GCM, ONLY, bound, &mut message)
+        .open(CIPHER_AES_256_GCM, COUNTER, bound, &mut message)
         .ok()?;
     Some(message)
 }

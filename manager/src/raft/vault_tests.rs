@@ -1,4 +1,4 @@
-//! The key file against a disk that dies at any operation.
+//! Crash safety of the key file, on a disk that dies at each operation in turn.
 
 use super::*;
 use crate::raft::sim_disk::SimDisk;
@@ -7,8 +7,8 @@ fn unlock(byte: u8) -> UnlockKey {
     UnlockKey::new([byte; 32])
 }
 
-fn lock(key: Option<u8>, version: u64) -> Lock {
-    Lock {
+fn lock(key: Option<u8>, version: u64) -> Autolock {
+    Autolock {
         key: key.map(unlock),
         version,
     }
@@ -135,12 +135,12 @@ fn no_key_is_given_up_for_another_one_while_it_is_needed() {
     let (disk, vault) = begun(None);
     let followed = (1..).take_while(|at| vault.follow(&lock(Some(*at), (*at).into())).is_ok());
     let last = followed.last().unwrap();
-    assert_eq!(log_keys(&vault).len(), LOG_KEYS);
+    assert_eq!(log_keys(&vault).len(), MAX_LOG_KEYS);
     assert_eq!(
         log_keys(&open(&disk, Some(last)).unwrap()),
         log_keys(&vault)
     );
-    vault.forget(LOG_KEYS - 1).unwrap();
+    vault.forget(MAX_LOG_KEYS - 1).unwrap();
     vault.follow(&lock(Some(last + 1), 100)).unwrap();
     assert_eq!(log_keys(&open(&disk, Some(last + 1)).unwrap()).len(), 2);
 }

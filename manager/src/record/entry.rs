@@ -1,4 +1,4 @@
-//! An entry of the log and its changes as messages.
+//! Converts log entries and their changes to and from protobuf messages.
 
 use std::sync::Arc;
 
@@ -79,7 +79,7 @@ pub(super) fn read_answer(from: Option<v1::Answer>) -> Result<Answer, WireError>
         Wire::Service(bytes) => Answer::Service(id(&bytes, "answer.service")?),
         Wire::Network(bytes) => Answer::Network(id(&bytes, "answer.network")?),
         Wire::Image(bytes) => Answer::Image(digest(&bytes, "answer.image")?),
-        Wire::File(it) => Answer::File(whole(it, "answer.file")?),
+        Wire::File(it) => Answer::File(convert(it, "answer.file")?),
         Wire::Drill(bytes) => Answer::Drill(id(&bytes, "answer.drill")?),
     })
 }
@@ -164,24 +164,26 @@ pub(super) fn write_change(change: &Change) -> Wire {
     }
 }
 
-/// Reads a message that is there, naming the change it stands in.
-fn whole<W, T>(from: W, field: &str) -> Result<T, WireError>
+/// Converts a message that is known to be present. Errors name `field`.
+fn convert<W, T>(from: W, field: &str) -> Result<T, WireError>
 where
     T: TryFrom<W, Error = WireError>,
 {
     message(Some(from), field)
 }
 
+fn unknown_change() -> WireError {
+    let reason = "has a kind that this release does not support; upgrade this manager";
+    WireError::new("change", reason)
+}
+
 fn read_change(from: v1::Change) -> Result<Change, WireError> {
-    let change = from.change.ok_or_else(|| {
-        WireError::new(
-            "change",
-            "is of a kind that this release does not know; upgrade this manager",
-        )
-    })?;
+    let change = from.change.ok_or_else(unknown_change)?;
     Ok(match change {
-        Wire::PutCluster(cluster) => Change::PutCluster(Arc::new(whole(*cluster, "put_cluster")?)),
-        Wire::PutNode(node) => Change::PutNode(Arc::new(whole(*node, "put_node")?)),
+        Wire::PutCluster(cluster) => {
+            Change::PutCluster(Arc::new(convert(*cluster, "put_cluster")?))
+        }
+        Wire::PutNode(node) => Change::PutNode(Arc::new(convert(*node, "put_node")?)),
         Wire::DeleteNode(it) => Change::DeleteNode {
             node: id::<NodeId>(&it.id, "delete_node.id")?,
             version: it.version,
@@ -194,7 +196,9 @@ fn read_change(from: v1::Change) -> Result<Change, WireError> {
             node: id(&it.node, "gave_ingress.node")?,
             address: ipv4(&it.address, "gave_ingress.address")?,
         },
-        Wire::PutService(service) => Change::PutService(Arc::new(whole(*service, "put_service")?)),
+        Wire::PutService(service) => {
+            Change::PutService(Arc::new(convert(*service, "put_service")?))
+        }
         Wire::Revised(it) => revised(*it)?,
         Wire::PatchService(it) => Change::PatchService(Arc::new(patch::read(*it)?)),
         Wire::Progressed(it) => progressed(it)?,
@@ -202,7 +206,7 @@ fn read_change(from: v1::Change) -> Result<Change, WireError> {
             service: id::<ServiceId>(&it.id, "delete_service.id")?,
             version: it.version,
         },
-        Wire::PutTask(task) => Change::PutTask(Arc::new(whole(task, "put_task")?)),
+        Wire::PutTask(task) => Change::PutTask(Arc::new(convert(task, "put_task")?)),
         Wire::DeleteTask(it) => Change::DeleteTask {
             task: id::<TaskId>(&it.id, "delete_task.id")?,
             version: it.version,
@@ -225,7 +229,7 @@ fn read_change(from: v1::Change) -> Result<Change, WireError> {
         Wire::Released(task) => Change::Released {
             task: id(&task, "released")?,
         },
-        Wire::PutNetwork(network) => Change::PutNetwork(Arc::new(whole(network, "put_network")?)),
+        Wire::PutNetwork(network) => Change::PutNetwork(Arc::new(convert(network, "put_network")?)),
         Wire::DeleteNetwork(it) => Change::DeleteNetwork {
             network: id::<NetworkId>(&it.id, "delete_network.id")?,
             version: it.version,
@@ -236,10 +240,10 @@ fn read_change(from: v1::Change) -> Result<Change, WireError> {
             version: it.version,
         },
         Wire::DropContent(it) => drop_content(it)?,
-        Wire::PutToken(stored) => Change::PutToken(Arc::new(whole(stored, "put_token")?)),
+        Wire::PutToken(stored) => Change::PutToken(Arc::new(convert(stored, "put_token")?)),
         Wire::DeleteToken(it) => delete_token(it)?,
-        Wire::PutDrill(it) => Change::PutDrill(Arc::new(whole(*it, "put_drill")?)),
-        Wire::PutImage(image) => Change::PutImage(Arc::new(whole(image, "put_image")?)),
+        Wire::PutDrill(it) => Change::PutDrill(Arc::new(convert(*it, "put_drill")?)),
+        Wire::PutImage(image) => Change::PutImage(Arc::new(convert(image, "put_image")?)),
         Wire::DeleteImage(name) => Change::DeleteImage { name },
     })
 }

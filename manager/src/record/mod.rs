@@ -1,7 +1,7 @@
-//! Entries and state objects as bytes: what the log keeps, what a snapshot holds.
+//! The binary encoding of log entries and of the state objects in snapshots.
 //!
-//! A record carries the version of its encoding. A record, change or object that this release does not know
-//! is an error that stops the manager; it is never skipped, since replicas would then differ.
+//! A record carries the version of its encoding. An unknown record, change or object is an error that stops the
+//! manager; it is never skipped, because replicas would diverge.
 
 mod entry;
 mod object;
@@ -20,28 +20,28 @@ pub const VERSION: u32 = 1;
 /// Why a record cannot be read.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum RecordError {
-    /// The bytes are no record at all.
+    /// The bytes are not a valid record.
     #[error("cannot decode a record: {0}")]
     Malformed(String),
     /// A later release wrote it.
     #[error(
-        "cannot read a record of version {0}: this release knows up to {VERSION}; upgrade this manager"
+        "cannot read a record of version {0}: this release supports up to {VERSION}; upgrade this manager"
     )]
     Version(u32),
-    /// It is a record, but not of what was asked for, or of a kind this release does not know.
+    /// The record has an unexpected or unknown kind.
     #[error(
         "cannot read a record: expected {expected}; if a later release wrote it, upgrade this manager"
     )]
     Kind {
-        /// What was asked for.
+        /// The expected kind.
         expected: &'static str,
     },
-    /// A field is wrong.
+    /// A field is invalid.
     #[error("cannot read a record: {0}")]
     Field(#[from] WireError),
 }
 
-/// The bytes of an entry.
+/// Encodes an entry.
 pub fn encode_entry(entry: &Entry) -> Vec<u8> {
     encode(v1::record::Content::Entry(entry::write(entry)))
 }
@@ -53,10 +53,10 @@ pub fn change_size(change: &Change) -> usize {
     1 + prost::length_delimiter_len(length) + length
 }
 
-/// The entry in `bytes`.
+/// Decodes an entry.
 ///
 /// # Errors
-/// When any part of it is not known or wrong.
+/// Fails if any part of it is unknown or invalid.
 pub fn decode_entry(bytes: &[u8]) -> Result<Entry, RecordError> {
     match decode(bytes)? {
         Some(v1::record::Content::Entry(entry)) => Ok(entry::read(entry)?),
@@ -66,15 +66,15 @@ pub fn decode_entry(bytes: &[u8]) -> Result<Entry, RecordError> {
     }
 }
 
-/// The bytes of a piece of a state.
+/// Encodes a state object.
 pub fn encode_object(object: &Object) -> Vec<u8> {
     encode(v1::record::Content::Object(object::write(object)))
 }
 
-/// The piece of a state in `bytes`.
+/// Decodes a state object.
 ///
 /// # Errors
-/// When any part of it is not known or wrong.
+/// Fails if any part of it is unknown or invalid.
 pub fn decode_object(bytes: &[u8]) -> Result<Object, RecordError> {
     match decode(bytes)? {
         Some(v1::record::Content::Object(object)) => Ok(object::read(object)?),

@@ -1,4 +1,4 @@
-//! Pieces of a state as messages.
+//! Converts state objects to and from protobuf messages.
 
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use skep_proto::wire::{
 };
 
 use super::entry::{read_answer, write_answer};
-use crate::state::{Answered, Mark, Meta, Object, Restarts, Times};
+use crate::state::{AppliedRequest, Mark, Meta, Object, Restarts, TaskTimes};
 
 pub(super) fn write(object: &Object) -> v1::Object {
     v1::Object {
@@ -71,7 +71,7 @@ fn write_kind(object: &Object) -> Wire {
         Object::Event(event) => Wire::Event(event.as_ref().into()),
         Object::Mark(mark, index) => Wire::Mark(v1::Mark {
             index: *index,
-            place: Some(write_place(mark)),
+            place: Some(write_mark(mark)),
         }),
     }
 }
@@ -80,7 +80,7 @@ pub(super) fn read(from: v1::Object) -> Result<Object, WireError> {
     let object = from.object.ok_or_else(|| {
         WireError::new(
             "object",
-            "is of a kind that this release does not know; upgrade this manager",
+            "has a kind that this release does not support; upgrade this manager",
         )
     })?;
     Ok(match object {
@@ -94,7 +94,7 @@ pub(super) fn read(from: v1::Object) -> Result<Object, WireError> {
         Wire::Service(it) => Object::Service(Arc::new(message(Some(it), "service")?)),
         Wire::Task(it) => Object::Task(
             Arc::new(message(it.task, "task.task")?),
-            Times {
+            TaskTimes {
                 running: it.running_ms.map(ClusterTime::from_millis),
                 stopping: it.stopping_ms.map(ClusterTime::from_millis),
                 ended: it.ended_ms.map(ClusterTime::from_millis),
@@ -113,7 +113,7 @@ pub(super) fn read(from: v1::Object) -> Result<Object, WireError> {
         Wire::Image(it) => Object::Image(Arc::new(message(Some(it), "image")?)),
         Wire::Request(it) => Object::Request(
             id(&it.request, "request.request")?,
-            Answered {
+            AppliedRequest {
                 at: ClusterTime::from_millis(it.at_ms),
                 index: it.index,
                 answer: read_answer(it.answer)?,
@@ -137,7 +137,7 @@ pub(super) fn read(from: v1::Object) -> Result<Object, WireError> {
         Wire::Drill(it) => Object::Drill(Arc::new(message(Some(it), "drill")?)),
         Wire::Removal(it) => Object::Removal(id(&it.node, "removal.node")?, it.index),
         Wire::Event(it) => Object::Event(Arc::new(message(Some(it), "event")?)),
-        Wire::Mark(it) => Object::Mark(read_place(it.place)?, it.index),
+        Wire::Mark(it) => Object::Mark(read_mark(it.place)?, it.index),
     })
 }
 
@@ -177,7 +177,7 @@ fn read_times(times: &[u64]) -> Vec<ClusterTime> {
         .collect()
 }
 
-fn write_place(mark: &Mark) -> v1::mark::Place {
+fn write_mark(mark: &Mark) -> v1::mark::Place {
     use v1::mark::Place;
     match mark {
         Mark::Cluster => Place::Cluster(v1::ClusterMark {}),
@@ -191,7 +191,7 @@ fn write_place(mark: &Mark) -> v1::mark::Place {
     }
 }
 
-fn read_place(from: Option<v1::mark::Place>) -> Result<Mark, WireError> {
+fn read_mark(from: Option<v1::mark::Place>) -> Result<Mark, WireError> {
     use v1::mark::Place;
     Ok(
         match from.ok_or_else(|| WireError::missing("mark.place"))? {

@@ -1,4 +1,4 @@
-//! Every change and every object reads back; what is not known stops the reader.
+//! Every change and object round-trips; unknown ones are errors.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
@@ -22,11 +22,13 @@ use skep_proto::service::{Revision, Service, Update, UpdateState};
 use skep_proto::spec::{ContainerSpec, Mode, ServiceSpec, TaskSpec, UpdateConfig};
 use skep_proto::task::{Slot, Task, TaskState, TaskStatus};
 use skep_proto::time::{ClusterTime, WallTime};
-use skep_proto::token::{DeployBounds, StoredToken, Token, TokenRole, TokenSpec};
+use skep_proto::token::{DeployScope, StoredToken, Token, TokenRole, TokenSpec};
 use skep_proto::wire::v1;
 
 use super::{RecordError, decode_entry, decode_object, encode_entry, encode_object};
-use crate::state::{Answer, Answered, Change, Entry, Mark, Meta, Object, Restarts, Times};
+use crate::state::{
+    Answer, AppliedRequest, Change, Entry, Mark, Meta, Object, Restarts, TaskTimes,
+};
 
 const NODE: NodeId = NodeId::new(1);
 const SERVICE: ServiceId = ServiceId::new(2);
@@ -236,7 +238,7 @@ fn content() -> Content {
 }
 
 fn token() -> Arc<StoredToken> {
-    let bounds = DeployBounds {
+    let bounds = DeployScope {
         services: ["web".into()].into(),
         images: vec!["registry.example.com/web".parse().unwrap()],
         replicas: None,
@@ -373,7 +375,7 @@ fn every_change() -> Vec<Change> {
 }
 
 fn every_object() -> Vec<Object> {
-    let answered = Answered {
+    let answered = AppliedRequest {
         at: time(1),
         index: 2,
         answer: Answer::Done,
@@ -398,10 +400,10 @@ fn every_object() -> Vec<Object> {
         Object::Node(node()),
         Object::Gateway(NODE, ADDRESS),
         Object::Service(service()),
-        Object::Task(task(), Times::default()),
+        Object::Task(task(), TaskTimes::default()),
         Object::Task(
             task(),
-            Times {
+            TaskTimes {
                 running: Some(time(2)),
                 stopping: Some(time(1)),
                 ended: Some(time(2)),
@@ -465,37 +467,5 @@ fn every_object_reads_back() {
     }
 }
 
-#[test]
-fn a_change_of_a_later_release_is_not_skipped() {
-    let record = v1::Record {
-        version: super::VERSION,
-        content: Some(v1::record::Content::Entry(v1::Entry {
-            answer: Some(v1::Answer {
-                answer: Some(v1::answer::Answer::Done(v1::Done {})),
-            }),
-            changes: vec![v1::Change { change: None }],
-            ..v1::Entry::default()
-        })),
-    };
-    let error = decode_entry(&record.encode_to_vec()).unwrap_err();
-    assert!(error.to_string().contains("changes[0].change"), "{error}");
-    assert!(error.to_string().contains("upgrade"), "{error}");
-}
-
-#[test]
-fn another_version_or_kind_or_damage_is_refused() {
-    let later = v1::Record {
-        version: 2,
-        content: None,
-    };
-    let read = decode_entry(&later.encode_to_vec());
-    assert_eq!(read, Err(RecordError::Version(2)));
-    let object = encode_object(&Object::Revision(NETWORK, 1));
-    assert!(matches!(
-        decode_entry(&object),
-        Err(RecordError::Kind { .. })
-    ));
-    let cut = &object[..object.len() - 1];
-    assert!(matches!(decode_object(cut), Err(RecordError::Malformed(_))));
-    assert_eq!(decode_object(&[]), Err(RecordError::Version(0)));
-}
+#[path = "refusal_tests.rs"]
+mod refusals;

@@ -1,4 +1,4 @@
-//! What is written: facts, never commands to compute. Pure.
+//! Log entries and their changes. A change records a result, never a command to compute one. Pure.
 
 use std::net::Ipv4Addr;
 use std::sync::Arc;
@@ -19,245 +19,244 @@ use skep_proto::token::StoredToken;
 
 use super::ServicePatch;
 
-/// One fact. A `Put…` carries the object whole; its `version` field names the version it was made from
-/// (0: it is new), and `apply` writes the entry's index there.
+/// One change to the state. A `Put…` variant carries the whole object. Its `version` field is the version it is based
+/// on (0 for a new object), and `apply` replaces that with the entry's index.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Change {
-    /// The cluster's own object.
+    /// Creates or updates the cluster object.
     PutCluster(Arc<Cluster>),
-    /// A node.
+    /// Creates or updates a node.
     PutNode(Arc<Node>),
-    /// A node is no longer of the cluster.
+    /// Removes a node from the cluster.
     DeleteNode {
-        /// Which.
+        /// The node.
         node: NodeId,
-        /// The version this was decided on.
+        /// The expected version.
         version: u64,
     },
     /// A node went up or down.
     Turned {
-        /// Which.
+        /// The node.
         node: NodeId,
-        /// What it is now.
+        /// Its new status.
         status: NodeStatus,
     },
-    /// A node was given an address on ingress.
+    /// Assigns a node its address on the ingress network.
     GaveIngress {
-        /// Which.
+        /// The node.
         node: NodeId,
         /// The address.
         address: Ipv4Addr,
     },
-    /// A service. It is removed by putting it with `removed` set.
+    /// Creates or updates a service. Setting `removed` starts its removal.
     PutService(Arc<Service>),
-    /// A service got another revision. As when it is put, but of its history this has only what is new.
+    /// Adds a revision to a service. Like `PutService`, but carries only the new part of the history.
     Revised {
-        /// The service without the revisions that stay.
+        /// The service without the retained revisions.
         service: Arc<Service>,
-        /// The numbers of those, ascending.
+        /// The numbers of the retained revisions, ascending.
         kept: Vec<u64>,
     },
     /// A service, without the revisions and templates that are stored already.
     PatchService(Arc<ServicePatch>),
-    /// An update of a service got further, or stopped.
+    /// A service update advanced or stopped.
     Progressed {
-        /// Whose.
+        /// The service.
         service: ServiceId,
-        /// The version this was decided on.
+        /// The expected version.
         version: u64,
-        /// Where it stands now.
+        /// The new state of the update.
         update: Arc<Update>,
     },
-    /// Nothing is left of a removed service.
+    /// Deletes a removed service that has no tasks left.
     DeleteService {
-        /// Which.
+        /// The service.
         service: ServiceId,
-        /// The version this was decided on.
+        /// The expected version.
         version: u64,
     },
-    /// A task.
+    /// Creates or updates a task.
     PutTask(Arc<Task>),
-    /// Nothing is to be kept of a task.
+    /// Deletes a task.
     DeleteTask {
-        /// Which.
+        /// The task.
         task: TaskId,
-        /// The version this was decided on.
+        /// The expected version.
         version: u64,
     },
-    /// Where a task is to get to. Never lower than before.
+    /// Sets a task's desired state, which never goes backwards.
     SetDesired {
-        /// Which.
+        /// The task.
         task: TaskId,
         /// The new desired state.
         desired: TaskState,
     },
-    /// A task is told to end, since an update gives its slot to another. A task that runs is given up only in
-    /// a slot that the update names as being replaced, or where another runs that takes its place: a drain that
-    /// surges ends tasks so too.
+    /// Shuts down a task that an update replaces. A running task is stopped only if the update lists its slot as being
+    /// replaced, or if its replacement is running. A drain that starts replacements first also stops tasks this way.
     Replaced {
-        /// Which.
+        /// The task.
         task: TaskId,
-        /// The revision that the update leads to.
+        /// The target revision of the update.
         revision: u64,
     },
-    /// A worker saw a task there. Never lower than before.
+    /// Records a task status reported by a worker. The state never goes backwards.
     Observed {
-        /// Which.
+        /// The task.
         task: TaskId,
-        /// What was seen.
+        /// The reported status.
         status: TaskStatus,
     },
-    /// A task that is to stop is out of names and virtual addresses everywhere.
+    /// A stopping task has been removed from DNS records and VIPs on all nodes.
     Drained {
-        /// Which.
+        /// The task.
         task: TaskId,
     },
-    /// Every node that had to know knows that an ended task is gone: its addresses are free.
+    /// Frees the addresses of a finished task, once all affected nodes know that it is gone.
     Released {
-        /// Which.
+        /// The task.
         task: TaskId,
     },
-    /// A network.
+    /// Creates or updates a network.
     PutNetwork(Arc<Network>),
-    /// A network is gone.
+    /// Deletes a network.
     DeleteNetwork {
-        /// Which.
+        /// The network.
         network: NetworkId,
-        /// The version this was decided on.
+        /// The expected version.
         version: u64,
     },
-    /// A secret or config.
+    /// Creates or updates a secret or config.
     PutFile {
-        /// It.
+        /// The secret or config.
         file: Arc<File>,
-        /// Of its newest revision, when that is new.
+        /// The content of its newest revision, if that revision is new.
         content: Option<Content>,
     },
-    /// A secret or config is gone, with all of its contents.
+    /// Deletes a secret or config with the content of all its revisions.
     DeleteFile {
-        /// Which.
+        /// The secret or config.
         file: FileId,
-        /// The version this was decided on.
+        /// The expected version.
         version: u64,
     },
-    /// Nothing uses an old content of a file any more.
+    /// Drops the content of an old revision that is no longer used.
     DropContent {
-        /// Of which.
+        /// The secret or config.
         file: FileId,
-        /// Not the newest.
+        /// The revision; never the newest.
         revision: u64,
     },
-    /// A token.
+    /// Creates a token.
     PutToken(Arc<StoredToken>),
-    /// A token is gone: it is refused from now on.
+    /// Deletes a token, which revokes it.
     DeleteToken {
-        /// Which.
+        /// The token.
         token: TokenId,
-        /// The version this was decided on.
+        /// The expected version.
         version: u64,
     },
-    /// A drill: begun, obeyed, or ended.
+    /// Records the start, acknowledgement or end of a drill.
     PutDrill(Arc<Drill>),
-    /// An image name and what it stands for.
+    /// Maps an image name to an image.
     PutImage(Arc<Image>),
-    /// An image name is no longer known.
+    /// Removes an image name.
     DeleteImage {
-        /// Which.
+        /// The name.
         name: String,
     },
 }
 
-/// What is appended to the log.
+/// A log entry.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Entry {
     /// Cluster time of its proposal.
     pub time: ClusterTime,
     /// Wall clock of its proposal, for display.
     pub wall: WallTime,
-    /// The user's command, if it is one. A repeat gets the first answer and changes nothing.
+    /// The request id of a user's command. A retry gets the first answer and changes nothing.
     pub request: Option<RequestId>,
-    /// What a repeat gets.
+    /// The answer to return to a retry.
     pub answer: Answer,
-    /// A plan's entry: it has looked at all changes up to this index.
+    /// Set by the planner: it has processed all changes up to this index.
     pub looked: Option<u64>,
-    /// All or nothing: set for commands of users. Otherwise only what does not fit is dropped.
+    /// All or nothing; set for user commands. Otherwise only the conflicting changes are dropped.
     pub atomic: bool,
-    /// Who asked, as `user@host`; empty where nobody did.
+    /// The requester, as `user@host`; empty if no user requested it.
     pub by: String,
-    /// In their order.
+    /// The changes, in the order in which they apply.
     pub changes: Vec<Change>,
 }
 
-/// What a request got.
+/// The result of a request.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub enum Answer {
-    /// It is done; there is nothing to add.
+    /// Success, with nothing to return.
     #[default]
     Done,
-    /// This cluster was made.
+    /// This cluster was created.
     Cluster(ClusterId),
     /// This node joined.
     Node(NodeId),
-    /// This service was made or changed.
+    /// This service was created or updated.
     Service(ServiceId),
-    /// This network was made or changed.
+    /// This network was created or updated.
     Network(NetworkId),
-    /// This image is known.
+    /// This image was recorded.
     Image(Digest),
-    /// This secret or config was made or changed.
+    /// This secret or config was created or updated.
     File(FileId),
-    /// This drill was begun or ended.
+    /// This drill was started or ended.
     Drill(DrillId),
 }
 
-/// What became of an entry.
+/// The result of applying an entry.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Outcome {
     /// Its log index.
     pub index: u64,
-    /// Changes that did not fit. If the entry was atomic and this is not empty, nothing was changed.
+    /// The rejected changes. If the entry was atomic and this is not empty, nothing was changed.
     pub dropped: Vec<Dropped>,
-    /// The request had been applied before, and this was its answer; nothing was changed.
+    /// The original answer, if the request had already been applied; nothing was changed.
     pub repeated: Option<Answer>,
 }
 
-/// A change that did not fit.
+/// A rejected change.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Dropped {
     /// Its position in the entry, from 0.
     pub position: usize,
-    /// Why.
-    pub reason: Misfit,
+    /// Why it was rejected.
+    pub reason: ApplyError,
 }
 
-/// Why a change does not fit.
+/// Why a change cannot be applied to the state.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum Misfit {
-    /// It was made from another version.
+pub enum ApplyError {
+    /// The change is based on another version of the object.
     #[error(
-        "{object} has changed meanwhile (it was at {made_from}, it is at {current}); read it again and repeat"
+        "{object} has changed meanwhile (expected version {made_from}, current is {current}); read it again and retry"
     )]
     Stale {
-        /// What it is about.
+        /// The object.
         object: String,
-        /// The version named.
+        /// The expected version.
         made_from: u64,
-        /// The version that is there.
+        /// The current version.
         current: u64,
     },
-    /// It is new, but there is one already.
+    /// The object to create already exists.
     #[error("{object} exists already")]
     Exists {
-        /// What it is about.
+        /// The object.
         object: String,
     },
-    /// What it changes, or names, is not there.
+    /// The object to change, or one that it refers to, does not exist.
     #[error("{object} does not exist")]
     Missing {
-        /// What it is about.
+        /// The object.
         object: String,
     },
-    /// The name belongs to another.
+    /// The name is already in use.
     #[error("the name \"{name}\" is taken by another {kind}; choose another name")]
     NameTaken {
         /// `service`, `network`, `secret`, `config` or `token`.
@@ -268,131 +267,131 @@ pub enum Misfit {
     /// A published port belongs to another service.
     #[error("port {port} is already published by service \"{service}\"; choose another port")]
     PortTaken {
-        /// Number and transport, such as `80/tcp`.
+        /// Port and protocol, such as `80/tcp`.
         port: String,
         /// Name of the service that holds it.
         service: String,
     },
-    /// An address belongs to another.
-    #[error("address {address} is held already")]
+    /// The address is already in use.
+    #[error("address {address} is already in use")]
     AddressTaken {
         /// The address.
         address: Ipv4Addr,
     },
-    /// A network's range overlaps another's.
-    #[error("{subnet} overlaps {other} of network \"{network}\"; choose another range")]
+    /// A network's subnet overlaps another's.
+    #[error("{subnet} overlaps {other} of network \"{network}\"; choose another subnet")]
     Overlaps {
-        /// The new range.
+        /// The new subnet.
         subnet: String,
-        /// The range that is there.
+        /// The existing subnet.
         other: String,
         /// Name of its network.
         network: String,
     },
-    /// A number that must be unique is held already.
-    #[error("{kind} {number} is held already")]
+    /// A number that must be unique is already in use.
+    #[error("{kind} {number} is already in use")]
     NumberTaken {
-        /// What it numbers.
+        /// The kind of number.
         kind: &'static str,
         /// The number.
         number: u64,
     },
-    /// Without it nobody would decide.
-    #[error("node {node} is the last manager; make another node one first: skep node promote NODE")]
+    /// The cluster would have no manager left.
+    #[error("node {node} is the last manager; promote another node first: skep node promote NODE")]
     LastManager {
         /// The node.
         node: NodeId,
     },
-    /// There are as many as there can be.
-    #[error("there are {most} {what} already; remove those that nobody uses any more")]
+    /// The limit on objects of this kind is reached.
+    #[error("there are already {most} {what}, which is the limit; remove unused ones")]
     TooMany {
-        /// What of.
+        /// The kind of object.
         what: &'static str,
-        /// So many.
+        /// The limit.
         most: usize,
     },
-    /// Something still uses it.
+    /// The object is still in use.
     #[error("{object} is in use by {user}; remove that first")]
     InUse {
-        /// What it is about.
+        /// The object.
         object: String,
-        /// Who uses it.
+        /// The object that uses it.
         user: String,
     },
-    /// The slot has a task that is to run.
-    #[error("slot {slot} of the service has a task that is to run")]
+    /// The slot already has a task that should run.
+    #[error("slot {slot} of the service already has an active task")]
     SlotTaken {
         /// The slot.
         slot: String,
     },
-    /// No update that goes on leads there, or it does not replace the slot.
+    /// No update in progress targets this revision, or it does not replace this slot.
     #[error("task {task} is not replaced by an update to revision {revision}")]
     NotReplaced {
         /// The task.
         task: TaskId,
-        /// The revision named.
+        /// The revision given in the change.
         revision: u64,
     },
-    /// The node cannot be given a task.
-    #[error("node {node} takes no task: {reason}")]
+    /// The task cannot be assigned to the node.
+    #[error("cannot assign a task to node {node}: {reason}")]
     NodeRefuses {
         /// The node.
         node: NodeId,
-        /// Why.
+        /// The reason.
         reason: &'static str,
     },
-    /// The observed or desired state would go down.
+    /// The observed or desired state would go backwards.
     #[error("task {task} would go back from {from} to {to}")]
     Backwards {
         /// The task.
         task: TaskId,
-        /// Where it is.
+        /// Its current state.
         from: TaskState,
-        /// Where it would go.
+        /// The requested state.
         to: TaskState,
     },
-    /// Something that is set once would change.
-    #[error("{what} of {object} is set once")]
+    /// An immutable property would change.
+    #[error("{what} of {object} cannot be changed")]
     SetOnce {
-        /// What it is about.
+        /// The object.
         object: String,
-        /// What would change.
+        /// The property.
         what: &'static str,
     },
-    /// There is a drill already.
+    /// Another drill is active.
     #[error(
-        "another drill is not over: {kind} of {target}, begun by {by}; wait for its end; see: skep drill ls"
+        "another drill is in progress: {kind} of {target}, started by {by}; wait for it to finish; see: skep drill ls"
     )]
     Drilled {
-        /// Which kind.
+        /// Its kind.
         kind: DrillKind,
-        /// Of what.
+        /// Its target.
         target: String,
-        /// Who began it.
+        /// The user who started it.
         by: String,
     },
-    /// More than is kept.
-    #[error("{object} has {bytes} bytes; at most {most} are kept")]
+    /// A value exceeds its size limit.
+    #[error("{object} has {bytes} bytes; the limit is {most}")]
     TooLong {
-        /// What it is about.
+        /// The object.
         object: String,
         /// Its length.
         bytes: usize,
-        /// The most.
+        /// The limit in bytes.
         most: usize,
     },
-    /// The task has not got so far.
-    #[error("task {task} is {state}: it holds on to what it has")]
+    /// The task has not stopped, or has not been told to.
+    #[error("task {task} is still {state}: its resources cannot be released")]
     NotEnded {
         /// The task.
         task: TaskId,
-        /// Where it is.
+        /// Its current state.
         state: TaskState,
     },
 }
 
 impl Outcome {
-    /// Whether all of the entry was applied, now or before.
+    /// Returns whether the whole entry was applied, now or earlier.
     pub fn fits(&self) -> bool {
         self.dropped.is_empty()
     }

@@ -1,4 +1,4 @@
-//! What is asked of drills. Pure.
+//! Drill queries. Pure.
 
 use std::sync::Arc;
 
@@ -10,28 +10,28 @@ use skep_proto::time::ClusterTime;
 
 use super::State;
 
-/// Drills of each kind that are kept; the oldest go first.
+/// Number of drills kept per kind; the oldest are removed first.
 pub const DRILLS_KEPT: usize = 16;
 /// The exit code after SIGKILL.
 const KILLED: i32 = 137;
 
 impl State {
-    /// A drill.
+    /// Returns a drill by id.
     pub fn drill(&self, id: DrillId) -> Option<&Arc<Drill>> {
         self.drills.get(&id)
     }
 
-    /// All that are kept, ascending by id.
+    /// Returns all stored drills, ascending by id.
     pub fn drills(&self) -> impl Iterator<Item = &Arc<Drill>> {
         self.drills.values()
     }
 
-    /// The one that goes on at `now`.
+    /// Returns the drill that is running at `now`.
     pub fn drill_at(&self, now: ClusterTime) -> Option<&Arc<Drill>> {
         self.drills.values().find(|drill| drill.runs(now))
     }
 
-    /// The one that keeps others from beginning at `now`.
+    /// Returns the drill that blocks new drills at `now`.
     pub fn drill_before(&self, now: ClusterTime) -> Option<&Arc<Drill>> {
         self.drills.values().find(|drill| drill.blocks(now))
     }
@@ -52,7 +52,7 @@ impl State {
         level >= Feature::DrillKills.level() && killed && self.drills.values().any(kills)
     }
 
-    /// The one that a node is to suffer at `now`.
+    /// Returns the drill that `node` must carry out at `now`.
     pub fn drill_of(&self, node: NodeId, now: ClusterTime) -> Option<&Arc<Drill>> {
         self.drill_at(now)
             .filter(|drill| drill.node == node && drill.told(now))
@@ -64,7 +64,7 @@ mod tests {
     use std::net::{IpAddr, Ipv4Addr};
     use std::time::Duration;
 
-    use skep_proto::drill::{DrillEnd, FUSE, Obeyed, REPORT_AT_MOST, Undone};
+    use skep_proto::drill::{DrillAck, DrillEnd, MAX_REPORT_BYTES, START_DELAY, UndoReport};
     use skep_proto::node::{
         Availability, Node, NodeDescription, NodeSpec, NodeState, NodeStatus, Role,
     };
@@ -110,7 +110,7 @@ mod tests {
             by: "anna@n1".into(),
             begun: WallTime::default(),
             begun_at: ClusterTime::from_millis(begun),
-            fuse: FUSE,
+            fuse: START_DELAY,
             lasts: Duration::from_secs(15),
             lease: Duration::from_secs(60),
             services: Vec::new(),
@@ -149,18 +149,18 @@ mod tests {
         told.map(|drill| drill.id)
     }
 
-    fn obeyed(state: &State, id: u128, undone: Option<Undone>) -> Drill {
+    fn obeyed(state: &State, id: u128, undone: Option<UndoReport>) -> Drill {
         let mut drill = Drill::clone(state.drill(DrillId::new(id)).unwrap());
-        drill.obeyed = Some(Obeyed {
+        drill.obeyed = Some(DrillAck {
             accepted: WallTime::default(),
             undone,
         });
         drill
     }
 
-    fn undone() -> Undone {
-        Undone {
-            failed_after: FUSE,
+    fn undone() -> UndoReport {
+        UndoReport {
+            failed_after: START_DELAY,
             undone_after: Duration::from_secs(16),
             error: String::new(),
         }
@@ -211,7 +211,7 @@ mod tests {
         let end = ended(&state, 1);
         assert!(put(&mut state, 30, Change::PutDrill(Arc::new(end))).fits());
         assert!(put(&mut state, 40, Change::PutDrill(Arc::new(drill(2, 40)))).fits());
-        // Nobody ends this one.
+        // This drill is never ended explicitly.
         let late = 40 + 60_000;
         assert!(put(&mut state, late, Change::PutDrill(Arc::new(drill(3, late)))).fits());
     }
@@ -230,10 +230,10 @@ mod tests {
         back.obeyed = None;
         assert!(!put(&mut state, 13, Change::PutDrill(Arc::new(back))).fits());
         let mut long = ended(&state, 1);
-        long.end.as_mut().unwrap().report = "x".repeat(REPORT_AT_MOST + 1);
+        long.end.as_mut().unwrap().report = "x".repeat(MAX_REPORT_BYTES + 1);
         assert!(!put(&mut state, 14, Change::PutDrill(Arc::new(long))).fits());
         let mut end = ended(&state, 1);
-        end.end.as_mut().unwrap().report = "x".repeat(REPORT_AT_MOST);
+        end.end.as_mut().unwrap().report = "x".repeat(MAX_REPORT_BYTES);
         assert!(put(&mut state, 15, Change::PutDrill(Arc::new(end))).fits());
         let mut anew = Drill::clone(state.drill(DrillId::new(1)).unwrap());
         anew.end = None;

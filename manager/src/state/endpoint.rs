@@ -1,4 +1,4 @@
-//! How tasks show on their networks. Pure.
+//! The endpoint state of tasks on their networks. Pure.
 
 use skep_proto::node::NodeState;
 use skep_proto::task::{Slot, Task, TaskState};
@@ -6,8 +6,9 @@ use skep_proto::view::EndpointState;
 
 use super::State;
 
-/// How a task shows on its networks to the node that has it, be that up or not; `None` when it has no address in use there.
-pub fn endpoint_at_home(task: &Task) -> Option<EndpointState> {
+/// Returns a task's endpoint state as its own node sees it, whether or not that node is up; `None` if it has no address
+/// in use.
+pub fn local_endpoint(task: &Task) -> Option<EndpointState> {
     if task.node.is_none() || task.attachments.is_empty() || task.status.state.ended() {
         return None;
     }
@@ -19,13 +20,14 @@ pub fn endpoint_at_home(task: &Task) -> Option<EndpointState> {
 }
 
 impl State {
-    /// How a task shows on its networks to all nodes but its own; `None` when nothing of it is to be there.
+    /// Returns a task's endpoint state as other nodes see it; `None` if they should have no endpoint for it.
     ///
-    /// A node that is down may only be silent, with its containers going on. Nobody new is led to them; what is connected to
-    /// one stays so until the task is replaced, and is then cut, so that its clients turn to the new one. What is never
-    /// replaced, as it belongs to its node, is gone at once. What came back with its node serves until another runs.
+    /// A down node may only be unreachable, with its containers still running. They get no new connections. Existing
+    /// connections last until the task is replaced and are then reset, so that clients move to the replacement. A task
+    /// that is bound to its node is never replaced, so its endpoint is removed at once. A task that returns with its
+    /// node serves until its replacement runs.
     pub fn endpoint(&self, task: &Task) -> Option<EndpointState> {
-        let at_home = endpoint_at_home(task)?;
+        let at_home = local_endpoint(task)?;
         if self.nodes.get(&task.node?)?.status.state == NodeState::Up {
             let times = self.times(task.id);
             let runs_on = at_home == EndpointState::Draining

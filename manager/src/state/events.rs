@@ -1,8 +1,7 @@
-//! What happened, for people: derived from each applied change and kept in a bounded ring. Pure.
+//! User-facing events, derived from each applied change and kept in a bounded ring buffer. Pure.
 //!
-//! Every manager derives the same events from the same log, and snapshots hold them, so any manager can be
-//! asked and whoever was cut off goes on where it was. Nothing decides by them: `plan` never looks here, and
-//! its drafts record none.
+//! Every manager derives the same events from the same log, and snapshots include them, so a disconnected client can
+//! resume on any manager. No decision depends on events: `plan` never reads them, and its drafts record none.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -31,26 +30,26 @@ mod service;
 mod task;
 mod token;
 
-/// Most events that are kept: a few megabytes, and some hours of a busy cluster.
+/// Maximum number of events kept: a few megabytes, and some hours of a busy cluster.
 pub const EVENTS_KEPT: usize = 16_384;
-/// Bytes that they may take: each tells the labels of its object, which may be long.
+/// Maximum total size of the events. Each carries its object's labels, which may be long.
 pub const EVENTS_BYTES: usize = 32 << 20;
-/// Bytes of an event, and of each text in it, beside the texts.
-const BESIDE: usize = 48;
+/// Memory overhead in bytes per event, and per string in it.
+const OVERHEAD: usize = 48;
 /// Events are kept no longer than this, by cluster time.
 pub const EVENTS_AGE: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// The attribute that marks the event of a restore or of a forced new cluster.
 const NEW_INCARNATION: &str = "incarnation.new";
 
-/// A point in the order of events: revision and position. All events after it come later.
-pub type EventPlace = (u64, u32);
+/// A position in the event stream: the revision, and the position within that revision.
+pub type EventPosition = (u64, u32);
 
-/// The ring.
+/// The ring buffer of events.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(super) struct Journal {
-    kept: OrdMap<EventPlace, Arc<Event>>,
-    /// What these take.
+    kept: OrdMap<EventPosition, Arc<Event>>,
+    /// Total size of the events.
     bytes: usize,
     recording: Recording,
 }
@@ -58,15 +57,15 @@ pub(super) struct Journal {
 /// Whether events are recorded.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 enum Recording {
-    /// In what was committed.
+    /// For the committed state.
     #[default]
     On,
-    /// In drafts.
+    /// For drafts.
     Off,
 }
 
 /// An object as it was before a change.
-pub(super) enum Witness {
+pub(super) enum OldObject {
     Cluster(Option<Arc<Cluster>>),
     Node(NodeId, Option<Arc<Node>>),
     Service(ServiceId, Option<Arc<Service>>),
@@ -78,9 +77,9 @@ pub(super) enum Witness {
     Drill(DrillId, Option<Arc<Drill>>),
 }
 
-/// What is told of an object, before it has a place in the order.
+/// The content of an event, before it has a position in the stream.
 #[derive(Clone)]
-struct Note {
+struct PendingEvent {
     kind: EventKind,
     action: Action,
     id: String,
@@ -88,7 +87,7 @@ struct Note {
     labels: Attributes,
 }
 
-impl Note {
+impl PendingEvent {
     fn new(kind: EventKind, action: Action, id: impl ToString, name: impl Display) -> Self {
         let note = Self {
             kind,
@@ -105,13 +104,13 @@ impl Note {
         self
     }
 
-    /// Tells `value`, whatever it is.
+    /// Adds an attribute, even if `value` is empty.
     fn with(mut self, name: &str, value: impl Display) -> Self {
         self.attributes.insert(name, value);
         self
     }
 
-    /// Tells `value`, unless it is empty.
+    /// Adds an attribute, unless `value` is empty.
     fn tell(self, name: &str, value: impl ToString) -> Self {
         let value = value.to_string();
         if value.is_empty() {
@@ -120,7 +119,7 @@ impl Note {
         self.with(name, value)
     }
 
-    /// Tells `NAME.old` and `NAME.new` where they differ.
+    /// Adds `NAME.old` and `NAME.new` if the values differ.
     fn turned<T: Display + PartialEq>(self, name: &str, old: T, new: T) -> Self {
         if old == new {
             return self;
@@ -129,14 +128,14 @@ impl Note {
             .with(&[name, ".new"].concat(), new)
     }
 
-    /// Whether it tells more than the name, which all do.
+    /// Returns whether it has any attribute besides the name.
     fn has_news(&self) -> bool {
         self.attributes.iter().len() > 1
     }
 }
 
 impl State {
-    /// A state to plan on: it records no events.
+    /// Returns a copy for planning, which records no events.
     pub fn draft(&self) -> Self {
         let mut draft = self.clone();
         draft.journal = Journal {
@@ -146,13 +145,13 @@ impl State {
         draft
     }
 
-    /// Events after `place`, in their order.
-    pub fn events_after(&self, place: EventPlace) -> impl Iterator<Item = &Arc<Event>> {
+    /// Returns the events after `place`, in order.
+    pub fn events_after(&self, place: EventPosition) -> impl Iterator<Item = &Arc<Event>> {
         let after = (std::ops::Bound::Excluded(place), std::ops::Bound::Unbounded);
         self.journal.kept.range(after).map(|(_, event)| event)
     }
 
-    /// The event that happened last.
+    /// Returns the most recent event.
     pub fn newest_event(&self) -> Option<&Arc<Event>> {
         self.journal.kept.get_max().map(|(_, event)| event)
     }
@@ -169,25 +168,26 @@ impl State {
             && next.is_some_and(|it| it.revision > revision && restores(it))
     }
 
-    /// Revision of the last event that is not kept any more; 0 before the first.
+    /// Returns the revision of the last evicted event, or 0 if none was evicted.
     pub fn events_gone(&self) -> u64 {
         self.meta.events_gone
     }
 
-    /// What `change` is about, as it is now; `None` where there is nothing to tell or nothing is recorded.
-    pub(super) fn witness(&self, change: &Change) -> Option<Witness> {
+    /// Captures the object that `change` is about to modify. Returns `None` if the change has no events or recording is
+    /// off.
+    pub(super) fn witness(&self, change: &Change) -> Option<OldObject> {
         if self.journal.recording == Recording::Off {
             return None;
         }
-        let task = |id: &TaskId| Witness::Task(*id, self.task(*id).cloned());
-        let node = |id: &NodeId| Witness::Node(*id, self.nodes.get(id).cloned());
-        let service = |id: &ServiceId| Witness::Service(*id, self.services.get(id).cloned());
-        let network = |id: &NetworkId| Witness::Network(*id, self.networks.get(id).cloned());
-        let image = |name: &String| Witness::Image(name.clone(), self.images.get(name).cloned());
-        let file = |id: &FileId| Witness::File(*id, self.files.get(id).cloned());
-        let token = |id: &TokenId| Witness::Token(*id, self.tokens.get(id).cloned());
+        let task = |id: &TaskId| OldObject::Task(*id, self.task(*id).cloned());
+        let node = |id: &NodeId| OldObject::Node(*id, self.nodes.get(id).cloned());
+        let service = |id: &ServiceId| OldObject::Service(*id, self.services.get(id).cloned());
+        let network = |id: &NetworkId| OldObject::Network(*id, self.networks.get(id).cloned());
+        let image = |name: &String| OldObject::Image(name.clone(), self.images.get(name).cloned());
+        let file = |id: &FileId| OldObject::File(*id, self.files.get(id).cloned());
+        let token = |id: &TokenId| OldObject::Token(*id, self.tokens.get(id).cloned());
         Some(match change {
-            Change::PutCluster(_) => Witness::Cluster(self.cluster.clone()),
+            Change::PutCluster(_) => OldObject::Cluster(self.cluster.clone()),
             Change::PutNode(it) => node(&it.id),
             Change::DeleteNode { node: id, .. } | Change::Turned { node: id, .. } => node(id),
             Change::PutService(it) | Change::Revised { service: it, .. } => service(&it.id),
@@ -203,40 +203,40 @@ impl State {
             Change::DeleteFile { file: id, .. } => file(id),
             Change::PutToken(it) => token(&it.token.id),
             Change::DeleteToken { token: id, .. } => token(id),
-            Change::PutDrill(it) => Witness::Drill(it.id, self.drills.get(&it.id).cloned()),
+            Change::PutDrill(it) => OldObject::Drill(it.id, self.drills.get(&it.id).cloned()),
             Change::PutImage(it) => image(&it.name),
             Change::DeleteImage { name } => image(name),
-            // What the others change is nothing that is told.
+            // Other changes produce no events.
             _ => return None,
         })
     }
 
-    /// Records what became of what was witnessed.
-    pub(super) fn record(&mut self, before: Witness, entry: &Entry) {
+    /// Records events for the difference between `before` and the current object.
+    pub(super) fn record(&mut self, before: OldObject, entry: &Entry) {
         let notes = match before {
-            Witness::Cluster(old) => cluster(old.as_deref(), self.cluster.as_deref()),
-            Witness::Node(id, old) => {
+            OldObject::Cluster(old) => cluster(old.as_deref(), self.cluster.as_deref()),
+            OldObject::Node(id, old) => {
                 node::notes(old.as_deref(), self.nodes.get(&id).map(|it| &**it))
             }
-            Witness::Service(id, old) => {
+            OldObject::Service(id, old) => {
                 service::notes(old.as_deref(), self.services.get(&id).map(|it| &**it))
             }
-            Witness::Task(id, old) => {
+            OldObject::Task(id, old) => {
                 self.task_notes(old.as_deref(), self.task(id).map(|it| &**it))
             }
-            Witness::Network(id, old) => {
+            OldObject::Network(id, old) => {
                 network(old.as_deref(), self.networks.get(&id).map(|it| &**it))
             }
-            Witness::File(id, old) => {
+            OldObject::File(id, old) => {
                 file::notes(old.as_deref(), self.files.get(&id).map(|it| &**it))
             }
-            Witness::Token(id, old) => {
+            OldObject::Token(id, old) => {
                 token::notes(old.as_deref(), self.tokens.get(&id).map(|it| &**it))
             }
-            Witness::Drill(id, old) => {
+            OldObject::Drill(id, old) => {
                 drill::notes(old.as_deref(), self.drills.get(&id).map(|it| &**it))
             }
-            Witness::Image(name, old) => {
+            OldObject::Image(name, old) => {
                 image(old.as_deref(), self.images.get(&name).map(|it| &**it))
             }
         };
@@ -245,7 +245,7 @@ impl State {
         }
     }
 
-    fn keep(&mut self, note: Note, entry: &Entry) {
+    fn keep(&mut self, note: PendingEvent, entry: &Entry) {
         let revision = self.meta.index;
         let last = self.journal.kept.get_max().map(|(place, _)| *place);
         let position = match last {
@@ -289,24 +289,24 @@ impl State {
     }
 }
 
-/// What an event takes in memory, about.
+/// Returns the approximate memory size of an event.
 fn bytes_of(event: &Event) -> usize {
     let texts = event.attributes.iter().chain(event.labels.iter());
     let texts = texts.flat_map(|(name, value)| [name, value]);
     let lengths = texts.chain([&*event.id, &*event.by]).map(str::len);
-    lengths.fold(BESIDE, |sum, length| {
-        sum.saturating_add(length).saturating_add(BESIDE)
+    lengths.fold(OVERHEAD, |sum, length| {
+        sum.saturating_add(length).saturating_add(OVERHEAD)
     })
 }
 
-fn cluster(old: Option<&Cluster>, new: Option<&Cluster>) -> Vec<Note> {
+fn cluster(old: Option<&Cluster>, new: Option<&Cluster>) -> Vec<PendingEvent> {
     let Some(new) = new else { return Vec::new() };
     let id = new.id.to_string();
-    let note = |action| Note::new(EventKind::Cluster, action, &id, "default");
+    let note = |action| PendingEvent::new(EventKind::Cluster, action, &id, "default");
     let Some(old) = old else {
         return vec![note(Action::Create)];
     };
-    // Secrets are never told, only that they are others.
+    // Report only that a secret changed, never its value.
     let changed = [
         ("settings", old.spec != new.spec),
         ("worker join token", old.tokens.worker != new.tokens.worker),
@@ -338,9 +338,9 @@ fn cluster(old: Option<&Cluster>, new: Option<&Cluster>) -> Vec<Note> {
     }
 }
 
-fn network(old: Option<&Network>, new: Option<&Network>) -> Vec<Note> {
+fn network(old: Option<&Network>, new: Option<&Network>) -> Vec<PendingEvent> {
     let note = |action, it: &Network| {
-        Note::new(EventKind::Network, action, it.id, &it.spec.name)
+        PendingEvent::new(EventKind::Network, action, it.id, &it.spec.name)
             .labels(&it.spec.labels)
             .tell("driver", "overlay")
             .tell("subnet", it.subnet)
@@ -353,9 +353,9 @@ fn network(old: Option<&Network>, new: Option<&Network>) -> Vec<Note> {
     }
 }
 
-fn image(old: Option<&Image>, new: Option<&Image>) -> Vec<Note> {
+fn image(old: Option<&Image>, new: Option<&Image>) -> Vec<PendingEvent> {
     let note = |action, it: &Image| {
-        Note::new(EventKind::Image, action, &it.name, &it.name).tell("digest", it.digest)
+        PendingEvent::new(EventKind::Image, action, &it.name, &it.name).tell("digest", it.digest)
     };
     match (old, new) {
         (None, Some(new)) => vec![note(Action::Tag, new)],

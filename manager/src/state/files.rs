@@ -1,7 +1,7 @@
-//! Secrets and configs: their tables and indexes, and what is asked of them. Pure.
+//! Tables, indexes and queries for secrets and configs. Pure.
 //!
-//! Contents stand in a table of their own, by file and revision: an object is small, a content is not. Of each file
-//! the newest content is kept, and older ones while something may still be given them.
+//! Contents are large, so they have their own table, keyed by file and revision. The newest content of each file is
+//! kept, and older ones for as long as a task may need them.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -15,8 +15,8 @@ use skep_proto::task::{Task, TaskState};
 
 use super::State;
 
-const LEAST: ServiceId = ServiceId::new(0);
-const MOST: ServiceId = ServiceId::new(u128::MAX);
+const MIN_ID: ServiceId = ServiceId::new(0);
+const MAX_ID: ServiceId = ServiceId::new(u128::MAX);
 
 impl State {
     /// A secret or config.
@@ -35,50 +35,50 @@ impl State {
         self.files.get(id)
     }
 
-    /// A content, while it is kept.
+    /// Returns the content of a revision, if it is still stored.
     pub fn content(&self, id: FileId, revision: u64) -> Option<&Content> {
         self.contents.get(&(id, revision))
     }
 
-    /// Contents of a file that are kept, ascending by revision.
+    /// Returns the stored contents of a file, ascending by revision.
     pub fn contents_of(&self, id: FileId) -> impl Iterator<Item = (u64, &Content)> {
         let range = self.contents.range((id, 0)..=(id, u64::MAX));
         range.map(|((_, revision), content)| (*revision, content))
     }
 
-    /// All contents that are kept.
+    /// Returns all stored contents.
     pub(super) fn contents(&self) -> impl Iterator<Item = (FileId, u64, &Content)> {
         let all = self.contents.iter();
         all.map(|((id, revision), content)| (*id, *revision, content))
     }
 
-    /// Contents that are kept and not the newest of their file.
+    /// Returns the stored contents that are not the newest of their file.
     pub fn superseded(&self) -> impl Iterator<Item = (FileId, u64)> + '_ {
         self.index.superseded.iter().copied()
     }
 
-    /// Services that use a file and are not removed, ascending by id: by the spec in force, by one that an update may
-    /// go back to, or by one of which a task is to run.
+    /// Returns the services that use a file and are not removed, ascending by id. The current spec counts, as do an
+    /// update's rollback target and the spec of any active task.
     pub fn users_of_file(&self, id: FileId) -> impl Iterator<Item = &Arc<Service>> {
         let names = move |spec: &TaskSpec| uses(spec).any(|(used, _)| used == id);
         self.all_users(id)
             .filter(move |service| service.removed.is_none() && self.may_run(service, names))
     }
 
-    /// Whether a spec of a service of which tasks are to run, or may be made, is so.
+    /// Returns whether `is` holds for any spec of `service` that has active tasks or may get new ones.
     pub(super) fn may_run(&self, service: &Service, is: impl Fn(&TaskSpec) -> bool) -> bool {
         let standing = service.templates.get(&service.template);
         let to_come = standing.map(AsRef::as_ref).into_iter();
-        // A job before updates runs again for an update alone, which brings its spec.
+        // A pre-update job runs again only for an update, which supplies its own spec.
         let waited_for = |of: &Arc<Service>| {
             let job = of.unfinished().and_then(Update::waits_for);
             job == Some(service.id)
         };
         let runs = service.removed.is_none() && self.updated_after(service).is_none_or(waited_for);
-        let mut to_come = to_come.chain(way_back(service)).filter(|_| runs);
+        let mut to_come = to_come.chain(rollback_spec(service)).filter(|_| runs);
         let of_live = |number: u64| {
             let mut tasks = self.tasks_of(service.id);
-            tasks.any(|task| task.template == number && lives(task))
+            tasks.any(|task| task.template == number && is_active(task))
         };
         to_come.any(&is)
             || service
@@ -88,17 +88,17 @@ impl State {
     }
 
     fn all_users(&self, id: FileId) -> impl Iterator<Item = &Arc<Service>> {
-        let range = self.index.by_file.range((id, LEAST)..=(id, MOST));
+        let range = self.index.by_file.range((id, MIN_ID)..=(id, MAX_ID));
         range.filter_map(|(_, service)| self.services.get(service))
     }
 
-    /// The revision that a use which begins at `pinned` has now.
+    /// Returns the revision that a reference pinned at `pinned` resolves to now.
     pub fn resolved(&self, id: FileId, pinned: Option<u64>) -> Option<u64> {
         let file = self.files.get(&id)?;
         Some(file.resolve(pinned, |revision| self.content(id, revision).is_some()))
     }
 
-    /// What a task of this spec is given, ascending by id; what is not there any more is left out.
+    /// Returns the files that a task of this spec receives, ascending by id. Deleted files are omitted.
     pub fn given(&self, spec: &TaskSpec) -> Vec<AssignedFile> {
         let mut given: Vec<AssignedFile> = uses(spec)
             .filter_map(|(id, pinned)| {
@@ -117,8 +117,7 @@ impl State {
         given
     }
 
-    /// Whether a task has this content, or may be made with it: one that is to run has it, or the spec that is in
-    /// force, or the one that an update may go back to.
+    /// Returns whether this content is used by an active task, a current spec, or an update's rollback target.
     pub fn content_used(&self, id: FileId, revision: u64) -> bool {
         let has = |spec: &TaskSpec| {
             uses(spec)
@@ -127,13 +126,13 @@ impl State {
         self.all_users(id).any(|service| self.may_run(service, has))
     }
 
-    /// Tasks that are to run and have this content.
+    /// Returns the number of active tasks that use this content.
     pub fn tasks_with(&self, id: FileId, revision: u64) -> usize {
         let with = |task: &&Arc<Task>| {
             let spec = self.template(task.service, task.template);
             let given = spec.map(|spec| self.given(spec)).unwrap_or_default();
             let has = |it: &AssignedFile| (it.file, it.revision) == (id, revision);
-            lives(task) && given.iter().any(has)
+            is_active(task) && given.iter().any(has)
         };
         let services = self.all_users(id);
         services
@@ -180,18 +179,18 @@ impl State {
     }
 }
 
-/// A task that is to run, or runs.
-fn lives(task: &Task) -> bool {
+/// Returns whether a task should run and has not finished.
+fn is_active(task: &Task) -> bool {
     task.desired <= TaskState::Running && !task.status.state.ended()
 }
 
-/// What an update that is not at its end may go back to.
-fn way_back(service: &Service) -> Option<&TaskSpec> {
+/// Returns the task spec that an unfinished update may roll back to.
+fn rollback_spec(service: &Service) -> Option<&TaskSpec> {
     let from = service.unfinished()?.from;
     Some(&service.kept(from)?.spec.task)
 }
 
-/// Files that a task spec names, and the revision each use begins at.
+/// Returns the files that a task spec references, each with its pinned revision.
 pub fn uses(spec: &TaskSpec) -> impl Iterator<Item = (FileId, Option<u64>)> + '_ {
     let secrets = spec.container.secrets.iter();
     let secrets = secrets.map(|used| (FileId::from(used.id), used.revision));
@@ -199,9 +198,9 @@ pub fn uses(spec: &TaskSpec) -> impl Iterator<Item = (FileId, Option<u64>)> + '_
     secrets.chain(configs.map(|used| (FileId::from(used.id), used.revision)))
 }
 
-/// Files that a service uses, or may again by itself.
+/// Returns the files that a service uses, or may use again after an automatic rollback.
 pub(super) fn files_of(service: &Service) -> BTreeSet<FileId> {
     let specs = service.templates.values().map(AsRef::as_ref);
-    let specs = specs.chain(way_back(service));
+    let specs = specs.chain(rollback_spec(service));
     specs.flat_map(uses).map(|(id, _)| id).collect()
 }

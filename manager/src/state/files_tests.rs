@@ -1,4 +1,4 @@
-//! What a state promises about secrets and configs.
+//! State invariants for secrets and configs.
 
 #![expect(
     clippy::indexing_slicing,
@@ -11,12 +11,12 @@ use std::sync::Arc;
 
 use skep_proto::file::{Content, File, FileId, FileKind, FileRevision, FileSpec, Rotation};
 use skep_proto::ids::{SecretId, ServiceId, TaskId};
-use skep_proto::service::{Before, Service, Update, UpdateState};
+use skep_proto::service::{PreUpdateJob, Service, Update, UpdateState};
 use skep_proto::spec::{ContainerSpec, FileUse, ServiceSpec, TaskSpec, UpdateConfig};
 use skep_proto::task::{Slot, Task, TaskState, TaskStatus};
 use skep_proto::time::{ClusterTime, WallTime};
 
-use super::{Change, Entry, Misfit, State};
+use super::{ApplyError, Change, Entry, State};
 
 const SECRET: SecretId = SecretId::new(9);
 const FILE: FileId = FileId::Secret(SECRET);
@@ -116,7 +116,7 @@ impl World {
         world
     }
 
-    fn apply(&mut self, change: Change) -> Result<(), Misfit> {
+    fn apply(&mut self, change: Change) -> Result<(), ApplyError> {
         let entry = Entry {
             changes: vec![change],
             ..Entry::default()
@@ -139,7 +139,7 @@ impl World {
         self.0.contents_of(FILE).map(|(number, _)| number).collect()
     }
 
-    fn let_go(&mut self, revision: u64) -> Result<(), Misfit> {
+    fn let_go(&mut self, revision: u64) -> Result<(), ApplyError> {
         self.apply(Change::DropContent {
             file: FILE,
             revision,
@@ -276,7 +276,7 @@ fn a_job_that_no_update_waits_for_has_no_content() {
             replacing: BTreeSet::new(),
             failed: BTreeSet::new(),
             canary: None,
-            before: Some(Before { job: job.id, done }),
+            before: Some(PreUpdateJob { job: job.id, done }),
         });
         world.apply(Change::PutService(Arc::new(web))).unwrap();
         assert_eq!(world.0.users_of_file(FILE).count(), users);
@@ -288,7 +288,7 @@ fn a_job_that_no_update_waits_for_has_no_content() {
 fn a_service_cannot_name_what_is_not_there() {
     let mut world = World(State::default());
     let error = world.apply(service(0, &[(1, 1)])).unwrap_err();
-    assert!(matches!(error, Misfit::Missing { .. }), "{error}");
+    assert!(matches!(error, ApplyError::Missing { .. }), "{error}");
 }
 
 #[test]
@@ -316,7 +316,7 @@ fn a_revision_is_made_once_with_its_content() {
     other.version = 0;
     other.revisions.remove(0);
     let error = world.apply(put(other, content.clone())).unwrap_err();
-    assert!(!matches!(error, Misfit::Stale { .. }), "{error}");
+    assert!(!matches!(error, ApplyError::Stale { .. }), "{error}");
     world.apply(put(File::clone(&file), content)).unwrap();
     let again = Arc::clone(world.0.file(FILE).unwrap());
     world.apply(put(File::clone(&again), None)).unwrap();

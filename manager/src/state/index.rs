@@ -1,7 +1,7 @@
-//! Puts an object into its table and keeps every index that speaks of it. Pure.
+//! Writes objects to their tables and maintains the indexes. Pure.
 //!
-//! Each function takes the old object out of all indexes and puts the new one in. Nothing is checked here
-//! and nothing is marked: `apply` does that before and after.
+//! Each function removes the old object from all indexes and inserts the new one. Validation and dirty marks are left
+//! to `apply`.
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
@@ -17,7 +17,7 @@ use skep_proto::task::{Slot, Task, TaskState};
 use skep_proto::time::ClusterTime;
 
 use super::files::files_of;
-use super::{Holder, State, Timed, Times};
+use super::{Holder, State, TaskEntry, TaskTimes};
 
 impl State {
     pub(super) fn index_node(&mut self, id: NodeId, new: Option<Arc<Node>>) {
@@ -77,7 +77,7 @@ impl State {
 
     pub(super) fn index_service(&mut self, id: ServiceId, new: Option<Arc<Service>>) {
         let old = self.services.get(&id).zip(new.as_ref());
-        let found_alike = old.is_some_and(|(old, new)| is_found_alike(old, new));
+        let found_alike = old.is_some_and(|(old, new)| same_index_keys(old, new));
         if found_alike && let Some(service) = &new {
             self.services.insert(id, service.clone());
             return;
@@ -130,7 +130,7 @@ impl State {
                 if service.updating().is_some() {
                     self.index.updating.insert(id);
                 }
-                if lacks_some(&service) {
+                if needs_allocation(&service) {
                     self.index.lacking.insert(id);
                 }
             }
@@ -138,10 +138,10 @@ impl State {
         }
     }
 
-    /// Only what changes is written: a task's way up the ladder touches few of the indexes.
-    pub(super) fn index_task(&mut self, id: TaskId, new: Option<(Arc<Task>, Times)>) {
+    /// Writes only the indexes that change: a task state transition affects few of them.
+    pub(super) fn index_task(&mut self, id: TaskId, new: Option<(Arc<Task>, TaskTimes)>) {
         let old = match &new {
-            Some((task, times)) => self.tasks.insert(id, Timed::new(task.clone(), *times)),
+            Some((task, times)) => self.tasks.insert(id, TaskEntry::new(task.clone(), *times)),
             None => self.tasks.remove(&id),
         };
         let was = old.as_ref().map(|it| Waits::of(&it.task, it.times()));
@@ -200,7 +200,7 @@ impl State {
         }
     }
 
-    /// Of each slot: how many of its tasks are to run, which of them have ended, which have been told to.
+    /// Tracks per slot how many tasks should run, which of those have finished, and which tasks were told to stop.
     fn index_attempts(&mut self, old: Option<&Task>, new: Option<&Task>) {
         let key = |task: &Task| (task.service, task.slot, task.id);
         let wanted = |task: &&Task| task.desired <= TaskState::Running;
@@ -259,7 +259,7 @@ impl State {
         }
     }
 
-    /// What a task takes on its node: nothing once it has ended.
+    /// Tracks a task's node and the resources it reserves there until it finishes.
     fn index_room(&mut self, old: Option<&Task>, new: Option<&Task>) {
         let there = |task: &Task| Some((task.node?, task.id));
         let (was, is) = (old.and_then(there), new.and_then(there));
@@ -269,7 +269,7 @@ impl State {
             }
             self.index.by_node.extend(is);
         }
-        let takes = |task: &Task| task.node.filter(|_| takes_room(task));
+        let takes = |task: &Task| task.node.filter(|_| reserves_resources(task));
         let (was, is) = (old.and_then(takes), new.and_then(takes));
         if was == is {
             return;
@@ -296,7 +296,7 @@ impl State {
         }
     }
 
-    /// A task gives back what it took: its spec stays as it is for as long as the task is there.
+    /// Adds or subtracts a task's reservations. The amounts match because its spec is immutable while the task exists.
     fn count(&mut self, task: &Task, node: NodeId, way: Direction) {
         let Some(spec) = self.template(task.service, task.template).cloned() else {
             return;
@@ -337,7 +337,7 @@ impl State {
     }
 }
 
-/// What a task waits for: in which of the small indexes it stands.
+/// What a task is waiting for, which determines the small indexes that list it.
 #[derive(Clone, Copy, Default)]
 struct Waits {
     /// Its service and spec revision.
@@ -349,7 +349,7 @@ struct Waits {
 }
 
 impl Waits {
-    fn of(task: &Task, times: Times) -> Self {
+    fn of(task: &Task, times: TaskTimes) -> Self {
         let ended = task.status.state.ended();
         let to_run = task.desired <= TaskState::Running;
         Self {
@@ -370,7 +370,7 @@ enum Direction {
 }
 
 impl Direction {
-    /// Counts one this way, and gives how many there are then. Of none nothing is kept.
+    /// Increments or decrements a count and returns the new value. Zero counts are removed.
     fn count<K: Ord + Clone>(self, counts: &mut OrdMap<K, u32>, key: K) -> u32 {
         let before = counts.get(&key).copied().unwrap_or_default();
         let now = match self {
@@ -385,21 +385,26 @@ impl Direction {
     }
 }
 
-/// Whether `task` takes room on its node: it has not ended.
-fn takes_room(task: &Task) -> bool {
+/// Returns whether `task` reserves resources on its node, which it does until it finishes.
+fn reserves_resources(task: &Task) -> bool {
     !task.status.state.ended()
 }
 
-/// Whether `task` counts where a service is spread over nodes: one that gives way to another does not.
+/// Returns whether `task` counts for spreading its service over nodes. A task that was told to stop does not.
 fn spreads(task: &Task) -> bool {
-    takes_room(task) && task.desired <= TaskState::Running
+    reserves_resources(task) && task.desired <= TaskState::Running
 }
 
-/// Whether all indexes speak alike of two versions of a service: then they need not be written.
-fn is_found_alike(old: &Service, new: &Service) -> bool {
+/// Returns whether two versions of a service have the same index entries, which then need no update.
+fn same_index_keys(old: &Service, new: &Service) -> bool {
     let flags = |it: &Service| {
         let (removed, updating) = (it.removed.is_some(), it.updating().is_some());
-        (it.spec.mode.is_global(), removed, updating, lacks_some(it))
+        (
+            it.spec.mode.is_global(),
+            removed,
+            updating,
+            needs_allocation(it),
+        )
     };
     old.spec.name == new.spec.name
         && old.vips == new.vips
@@ -409,8 +414,8 @@ fn is_found_alike(old: &Service, new: &Service) -> bool {
         && files_of(old) == files_of(new)
 }
 
-/// Whether a service was not given all of its virtual addresses and ports.
-fn lacks_some(service: &Service) -> bool {
+/// Returns whether a service still needs a VIP or port allocated.
+fn needs_allocation(service: &Service) -> bool {
     let has_vips = service.spec.endpoint == EndpointMode::Vip;
     let spec = service.templates.get(&service.template);
     let spec = spec.filter(|_| has_vips);
@@ -419,7 +424,7 @@ fn lacks_some(service: &Service) -> bool {
         || networks.any(|used| !service.vips.contains_key(&used.network))
 }
 
-/// Networks that any of the service's templates names, and those where it has a virtual address.
+/// Returns the networks in any of the service's templates, and those on which it has a VIP.
 pub(super) fn networks_of(service: &Service) -> BTreeSet<NetworkId> {
     let templates = service
         .templates
@@ -431,7 +436,7 @@ pub(super) fn networks_of(service: &Service) -> BTreeSet<NetworkId> {
         .collect()
 }
 
-/// Ports a service holds: those its spec names and those it was given.
+/// Returns the ports that a service holds: those in its spec and those allocated to it.
 pub(super) fn held_ports(service: &Service) -> Vec<(Protocol, u16, PublishMode)> {
     let named = service.spec.ports.iter();
     let named = named.filter_map(|port| Some((port.protocol, port.published?, port.mode)));

@@ -1,14 +1,14 @@
-//! What the cluster committed: typed tables, and `apply`, the one writer. Pure.
+//! The committed cluster state: typed tables and `apply`, their only writer. Pure.
 //!
-//! Tables are persistent maps of shared objects, so a clone is O(1): draft, snapshot and stale read are
-//! clones. Indexes and dirty marks are kept here by `apply` alone and are never set from outside. This room
-//! asks no clock, opens no file, draws no random number and never panics, whatever it is given.
+//! Tables are persistent maps of shared objects, so a clone is O(1); drafts, snapshots and stale reads are clones. Only
+//! `apply` maintains the indexes and dirty marks. This module uses no clock, file or random number, and never panics on
+//! any input.
 
 #![warn(clippy::indexing_slicing, clippy::arithmetic_side_effects)]
 
+mod affected;
 mod apply;
 mod change;
-mod concerned;
 mod drills;
 mod endpoint;
 mod events;
@@ -42,78 +42,80 @@ use skep_proto::task::{Slot, Task};
 use skep_proto::time::ClusterTime;
 use skep_proto::token::StoredToken;
 
-pub use change::{Answer, Change, Dropped, Entry, Misfit, Outcome};
-pub use concerned::Concerned;
+#[doc(hidden)]
+pub use crate::compat::in_state::*;
+pub use affected::AffectedNodes;
+pub use change::{Answer, ApplyError, Change, Dropped, Entry, Outcome};
 pub use drills::DRILLS_KEPT;
-pub use endpoint::endpoint_at_home;
-pub use events::{EVENTS_AGE, EVENTS_BYTES, EVENTS_KEPT, EventPlace};
+pub use endpoint::local_endpoint;
+pub use events::{EVENTS_AGE, EVENTS_BYTES, EVENTS_KEPT, EventPosition};
 pub use files::uses;
 pub use object::{Meta, Object};
 pub use patch::ServicePatch;
 pub use removals::REMOVALS_KEPT;
 
-/// So many names of images a worker may give: every manager keeps them in memory.
-pub const NAMES_MOST: usize = 1000;
-/// A repeat of a request gets the first answer for so long.
+/// Maximum number of image names per worker, since every manager keeps them in memory.
+pub const MAX_IMAGE_NAMES: usize = 1000;
+/// How long a retried request gets its original answer.
 pub const REQUESTS_KEPT: std::time::Duration = std::time::Duration::from_secs(600);
-/// Failures of a service on a node that are remembered; that many within five minutes rank the node last.
+/// Number of failures remembered per service and node. This many within five minutes rank the node last.
 pub const FAILURES_KEPT: usize = 5;
-/// A task that failed after having been there for so long does not count as failing again.
+/// A task that fails after this long does not count as a consecutive failure.
 pub const STEADY_AFTER: std::time::Duration = std::time::Duration::from_secs(60);
-/// Restarts of a slot that are remembered: more attempts than this within a window are not told apart.
+/// Number of restarts remembered per slot. Higher counts within a window cannot be distinguished.
 pub const RESTARTS_KEPT: usize = 1024;
 
-/// All that a cluster keeps. Two replicas that applied the same log are equal.
+/// The whole cluster state. Two replicas that applied the same log are equal.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct State {
     meta: Meta,
     cluster: Option<Arc<Cluster>>,
     nodes: OrdMap<NodeId, Arc<Node>>,
     services: OrdMap<ServiceId, Arc<Service>>,
-    tasks: OrdMap<TaskId, Timed>,
+    tasks: OrdMap<TaskId, TaskEntry>,
     networks: OrdMap<NetworkId, Arc<Network>>,
     images: OrdMap<String, Arc<Image>>,
     files: OrdMap<FileId, Arc<File>>,
-    /// Contents that are kept, by revision.
+    /// Stored contents of secrets and configs, by revision.
     contents: OrdMap<(FileId, u64), Content>,
     tokens: OrdMap<TokenId, Arc<StoredToken>>,
     drills: OrdMap<DrillId, Arc<Drill>>,
     /// Addresses of nodes on the ingress network.
     gateways: OrdMap<NodeId, Ipv4Addr>,
-    requests: OrdMap<RequestId, Answered>,
+    requests: OrdMap<RequestId, AppliedRequest>,
     restarts: OrdMap<(ServiceId, Slot), Arc<Restarts>>,
     failures: OrdMap<(ServiceId, NodeId), Arc<Vec<ClusterTime>>>,
-    /// Nodes that were removed, with the log index of that.
+    /// Removed nodes, with the log index of the removal.
     removals: OrdMap<NodeId, u64>,
     /// Log index of the last change to anything in a network's view.
     revisions: OrdMap<NetworkId, u64>,
-    /// What changed and no plan has looked at yet, with the log index of its last change.
+    /// Dirty marks: objects changed since the planner last saw them, with the log index of the last change.
     marks: OrdMap<Mark, u64>,
     journal: events::Journal,
     index: Index,
 }
 
-/// A task and when what happened to it. Ids are random, so an entry with thousands of tasks copies most of their table, and
-/// several such copies are in use at a time: it holds nothing but pointers.
+/// A task and its timestamps. Holds only pointers: ids are random, so an entry with thousands of tasks copies most of
+/// the table, and several copies are alive at once.
 #[derive(Clone, PartialEq, Eq, Debug)]
-struct Timed {
+struct TaskEntry {
     task: Arc<Task>,
-    /// None while nothing has happened.
-    times: Option<Arc<Times>>,
+    /// `None` while all fields have their defaults.
+    times: Option<Arc<TaskTimes>>,
 }
 
-impl Timed {
-    fn new(task: Arc<Task>, times: Times) -> Self {
-        let times = (times != Times::default()).then(|| Arc::new(times));
+impl TaskEntry {
+    fn new(task: Arc<Task>, times: TaskTimes) -> Self {
+        let times = (times != TaskTimes::default()).then(|| Arc::new(times));
         Self { task, times }
     }
 
-    fn times(&self) -> Times {
+    fn times(&self) -> TaskTimes {
         self.times.as_deref().copied().unwrap_or_default()
     }
 }
 
-/// What can be found without looking at everything; a function of the tables.
+/// Secondary indexes, derived entirely from the tables.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 struct Index {
     service_names: OrdMap<String, ServiceId>,
@@ -123,125 +125,125 @@ struct Index {
     numbers: OrdMap<u16, NodeId>,
     vnis: OrdMap<u32, NetworkId>,
     by_service: OrdSet<(ServiceId, Slot, TaskId)>,
-    /// How many tasks that are to run a slot has, where it has some.
+    /// Number of tasks that should run, for each slot that has any.
     filled: OrdMap<(ServiceId, Slot), u32>,
-    /// Slots with several of them.
+    /// Slots with several tasks that should run.
     doubled: OrdSet<(ServiceId, Slot)>,
-    /// Tasks that are to run and have ended.
+    /// Tasks that should run but have finished.
     over: OrdSet<(ServiceId, Slot, TaskId)>,
-    /// Tasks that have been told to end.
+    /// Tasks that were told to stop.
     leaving: OrdSet<(ServiceId, Slot, TaskId)>,
     by_node: OrdSet<(NodeId, TaskId)>,
     by_network: OrdSet<(NetworkId, ServiceId)>,
     by_file: OrdSet<(FileId, ServiceId)>,
-    /// Contents that are kept and not the newest of their file.
+    /// Stored contents that are not the newest of their file.
     superseded: OrdSet<(FileId, u64)>,
     addresses: OrdMap<(NetworkId, Ipv4Addr), Holder>,
-    /// How many of them tasks hold, where they hold some.
+    /// Number of addresses held by tasks, for each network that has any.
     attached: OrdMap<NetworkId, u32>,
     ports: OrdMap<(Protocol, u16, ServiceId), PublishMode>,
     loads: OrdMap<NodeId, Load>,
     spread: OrdMap<(ServiceId, NodeId), u32>,
-    /// Tasks that wait for a node, those that are alike together.
+    /// Tasks waiting for a node, grouped by service and spec.
     pending: OrdSet<(ServiceId, u64, TaskId)>,
-    /// Tasks that are ready to run at a time, ascending by it.
+    /// Ready tasks with a delayed start, ascending by start time.
     delayed: OrdSet<(ClusterTime, TaskId)>,
-    /// Tasks that are made ready and wait for the end of the one before in their slot.
+    /// Ready tasks waiting for the previous task in their slot to finish.
     held: OrdSet<TaskId>,
-    /// Tasks that are to stop, have not, and may not be sent the stop signal yet.
+    /// Tasks that should stop but must be drained before they get the stop signal.
     draining: OrdSet<TaskId>,
     /// Tasks that ended and still hold addresses.
     releasing: OrdSet<TaskId>,
-    /// What tasks of a node that have not ended reserve of other things, by kind.
+    /// Generic resources reserved by unfinished tasks, by node and kind.
     generic: OrdMap<(NodeId, String), u64>,
-    /// Services that have a task on each node that meets the constraints.
+    /// Global services.
     global: OrdSet<ServiceId>,
-    /// Services that were removed and are still there.
+    /// Services that are removed but not yet deleted.
     removed: OrdSet<ServiceId>,
-    /// Services whose update goes on.
+    /// Services with an update in progress.
     updating: OrdSet<ServiceId>,
-    /// Services that are to have a virtual address or a port that they were not given.
+    /// Services that still need a VIP or port allocated.
     lacking: OrdSet<ServiceId>,
     /// Nodes that are down.
     down: OrdSet<NodeId>,
-    /// Nodes whose tasks give way to others.
+    /// Nodes with availability `Surge`, whose tasks stop once their replacements run.
     surging: OrdSet<NodeId>,
-    /// Nodes that are managers, without those that are to be workers.
+    /// Managers, excluding those being demoted.
     managers: OrdSet<NodeId>,
     /// Answered requests by age.
     requests: OrdSet<(ClusterTime, RequestId)>,
 }
 
-/// Who holds an address of a network.
+/// The holder of an address on a network.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Holder {
     /// A task.
     Task(TaskId),
-    /// A service: its virtual address.
+    /// A service, as its VIP.
     Vip(ServiceId),
     /// A node: its address on ingress.
     Node(NodeId),
 }
 
-/// What the tasks on a node take: those that have not ended.
+/// The load of a node's unfinished tasks.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Load {
-    /// Reserved by them.
+    /// Their total reservations.
     pub reserved: Resources,
     /// Their number.
     pub tasks: u32,
 }
 
-/// When what happened to a task, by cluster time.
+/// A task's lifecycle timestamps, in cluster time.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Times {
-    /// It was seen running.
+pub struct TaskTimes {
+    /// When it was observed running.
     pub running: Option<ClusterTime>,
-    /// It was told to end.
+    /// When it was told to stop.
     pub stopping: Option<ClusterTime>,
-    /// It was seen ended.
+    /// When it was observed to have finished.
     pub ended: Option<ClusterTime>,
-    /// It is out of names and virtual addresses everywhere: the stop signal may go out.
+    /// It is removed from DNS records and VIPs on all nodes, so the stop signal may be sent.
     pub drained: bool,
-    /// Its node was down when it was told to end: it was replaced without having been stopped.
+    /// Its node was down when it was told to stop, so it was replaced without being stopped.
     pub lost: bool,
 }
 
-/// New attempts in a slot.
+/// The restart history of a slot.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Restarts {
-    /// The template they were made from; another one begins anew.
+    /// The template of these restarts. A different template resets the history.
     pub template: u64,
-    /// Number of them.
+    /// Total number of restarts.
     pub total: u64,
-    /// When the last [`RESTARTS_KEPT`] were made, ascending.
+    /// Times of the last [`RESTARTS_KEPT`] restarts, ascending.
     pub times: Vec<ClusterTime>,
-    /// So many attempts in a row failed soon after they had been made.
+    /// Number of consecutive attempts that failed soon after starting.
     pub failed: u32,
 }
 
 /// A request that was applied.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Answered {
-    /// When.
+pub struct AppliedRequest {
+    /// When it was applied.
     pub at: ClusterTime,
     /// Log index of its entry.
     pub index: u64,
-    /// What it got.
+    /// Its result.
     pub answer: Answer,
 }
 
-/// Something that changed: where a plan has to look.
+/// A dirty mark: a changed object that the planner must visit.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Mark {
-    /// The cluster's own settings.
+    /// The cluster settings.
     Cluster,
-    /// A node, its status or its tasks' being there.
+    /// A node, its status or the presence of its tasks.
     Node(NodeId),
-    /// A service's own object.
+    /// A service object.
     Service(ServiceId),
     /// A task in a slot.
     Slot(ServiceId, Slot),
-    /// A network's own object.
+    /// A network object.
     Network(NetworkId),
 }

@@ -1,6 +1,6 @@
-//! A state piece by piece, for snapshots: out with `objects`, in with `from_objects`. Pure.
+//! The state as a sequence of objects, for snapshots: `objects` exports and `from_objects` imports. Pure.
 //!
-//! Indexes are not among the pieces; they are built again.
+//! Indexes are not exported; they are rebuilt.
 
 use std::net::Ipv4Addr;
 use std::sync::Arc;
@@ -19,33 +19,33 @@ use skep_proto::task::{Slot, Task};
 use skep_proto::time::ClusterTime;
 use skep_proto::token::StoredToken;
 
-use super::{Answered, Mark, Restarts, State, Times};
+use super::{AppliedRequest, Mark, Restarts, State, TaskTimes};
 
-/// What a state knows of itself besides its tables.
+/// The state's metadata, apart from its tables.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Meta {
     /// Log index of the last entry.
     pub index: u64,
     /// The latest time of any entry.
     pub time: ClusterTime,
-    /// A plan has looked at all changes up to this index.
+    /// The planner has processed all changes up to this index.
     pub looked: u64,
-    /// The VXLAN identifier given last; 0 before the first.
+    /// The last allocated VXLAN identifier; 0 before the first.
     pub last_vni: u32,
-    /// The range given last from the pool.
+    /// The last subnet allocated from the pool.
     pub last_subnet: Option<Ipv4Net>,
-    /// The node number given last.
+    /// The last allocated node number.
     pub last_number: u16,
-    /// Revision of the last event that is not kept any more; 0 before the first.
+    /// Revision of the last evicted event; 0 if none was evicted.
     pub events_gone: u64,
 }
 
-/// A piece of a state.
+/// One object of a state snapshot.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Object {
     /// Comes first.
     Meta(Meta),
-    /// The cluster's own object.
+    /// The cluster object.
     Cluster(Arc<Cluster>),
     /// A node.
     Node(Arc<Node>),
@@ -53,12 +53,12 @@ pub enum Object {
     Gateway(NodeId, Ipv4Addr),
     /// A secret or config; comes before services.
     File(Arc<File>),
-    /// A content that is kept, with its revision; comes after its file.
+    /// The content of a file revision; comes after its file.
     Content(FileId, u64, Content),
     /// A service; comes before its tasks.
     Service(Arc<Service>),
-    /// A task and when what happened to it.
-    Task(Arc<Task>, Times),
+    /// A task and its timestamps.
+    Task(Arc<Task>, TaskTimes),
     /// A network.
     Network(Arc<Network>),
     /// Log index of the last change in a network's view.
@@ -68,23 +68,23 @@ pub enum Object {
     /// An image name.
     Image(Arc<Image>),
     /// A request that was applied.
-    Request(RequestId, Answered),
-    /// New attempts in a slot.
+    Request(RequestId, AppliedRequest),
+    /// The restart history of a slot.
     Restarts(ServiceId, Slot, Arc<Restarts>),
     /// When a service failed on a node.
     Failures(ServiceId, NodeId, Arc<Vec<ClusterTime>>),
-    /// What no plan has looked at yet.
+    /// A dirty mark, with the log index of the change.
     Mark(Mark, u64),
     /// A drill.
     Drill(Arc<Drill>),
-    /// A node that was removed, with the log index of that.
+    /// A removed node, with the log index of the removal.
     Removal(NodeId, u64),
-    /// Something that happened.
+    /// An event.
     Event(Arc<Event>),
 }
 
 impl State {
-    /// All pieces, in an order that `from_objects` takes.
+    /// Returns all objects, in the order that `from_objects` requires.
     pub fn objects(&self) -> impl Iterator<Item = Object> + '_ {
         std::iter::once(Object::Meta(self.meta))
             .chain(self.cluster.iter().cloned().map(Object::Cluster))
@@ -142,7 +142,7 @@ impl State {
             .chain(self.events().cloned().map(Object::Event))
     }
 
-    /// The state with these pieces. Objects keep their versions; indexes are built.
+    /// Builds a state from its objects, keeping their versions and rebuilding the indexes.
     pub fn from_objects(objects: impl IntoIterator<Item = Object>) -> Self {
         let mut state = Self::default();
         for object in objects {

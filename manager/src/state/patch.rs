@@ -24,7 +24,8 @@ pub struct ServicePatch {
 impl ServicePatch {
     fn between(old: Option<&Service>, new: &Service) -> Self {
         let (mut kept_revisions, mut kept_templates) = (Vec::new(), Vec::new());
-        // A patch of an outdated version is refused. It must not be too large first, or nobody would retry it.
+        // A patch of an outdated version is rejected as stale. Keep it small, because a size error would not be
+        // retried.
         let stale = old.map_or(new.version != 0, |old| old.version > new.version);
         let mut service = new.clone();
         let mut abandoned_revisions = Vec::new();

@@ -1,6 +1,6 @@
-//! What other rooms read. Pure.
+//! Read access to the state for other modules. Pure.
 //!
-//! Everything is found through an index; nothing here walks a whole table save the iterators that say so.
+//! Lookups use indexes; only the iterators documented as such scan a whole table.
 
 use std::net::Ipv4Addr;
 use std::ops::Bound;
@@ -11,20 +11,20 @@ use skep_proto::ids::{NetworkId, NodeId, RequestId, ServiceId, TaskId};
 use skep_proto::image::Image;
 use skep_proto::network::Network;
 use skep_proto::node::{Availability, Node, Role};
-use skep_proto::service::{Before, Service};
+use skep_proto::service::{PreUpdateJob, Service};
 use skep_proto::spec::{Mode, Protocol, PublishMode, TaskSpec};
 use skep_proto::task::{Slot, Task, TaskState};
 use skep_proto::time::ClusterTime;
 
-use super::{Answered, Holder, Load, Mark, Meta, Restarts, State, Timed, Times};
+use super::{AppliedRequest, Holder, Load, Mark, Meta, Restarts, State, TaskEntry, TaskTimes};
 
-const LEAST: TaskId = TaskId::new(0);
-const MOST: TaskId = TaskId::new(u128::MAX);
+const MIN_ID: TaskId = TaskId::new(0);
+const MAX_ID: TaskId = TaskId::new(u128::MAX);
 const FIRST_SLOT: Slot = Slot::Replica(0);
 const LAST_SLOT: Slot = Slot::Node(NodeId::new(u128::MAX));
 
 impl State {
-    /// Log index of the last entry, cluster time and the like.
+    /// Returns the metadata, such as the last log index and the cluster time.
     pub fn meta(&self) -> &Meta {
         &self.meta
     }
@@ -39,7 +39,7 @@ impl State {
         self.meta.time
     }
 
-    /// The cluster's own object, once there is one.
+    /// Returns the cluster object, once the cluster is initialized.
     pub fn cluster(&self) -> Option<&Arc<Cluster>> {
         self.cluster.as_ref()
     }
@@ -75,13 +75,13 @@ impl State {
         self.nodes.values()
     }
 
-    /// Nodes that are managers, without those that are to be workers, ascending by id.
+    /// Returns the managers, excluding those being demoted, ascending by id.
     pub fn managers(&self) -> impl Iterator<Item = &Arc<Node>> {
         let managers = self.index.managers.iter();
         managers.filter_map(|id| self.nodes.get(id))
     }
 
-    /// All who apply the log: managers, and those that are on their way in or out.
+    /// Returns all nodes that apply the log: managers, and nodes being promoted or demoted.
     pub fn voices(&self) -> impl Iterator<Item = &Arc<Node>> {
         let voice = |node: &&Arc<Node>| node.spec.role == Role::Manager || node.manager.is_some();
         self.nodes.values().filter(voice)
@@ -92,17 +92,17 @@ impl State {
         self.index.down.iter().filter_map(|id| self.nodes.get(id))
     }
 
-    /// Whether a node is down. Few are, so this is faster than a look at it.
+    /// Returns whether a node is down. Faster than looking up the node, since few are down.
     pub fn is_down(&self, id: NodeId) -> bool {
         self.index.down.contains(&id)
     }
 
-    /// The node with this small number.
+    /// Returns the node with this node number.
     pub fn node_numbered(&self, number: u16) -> Option<NodeId> {
         self.index.numbers.get(&number).copied()
     }
 
-    /// Nodes that have no small number, ascending by id.
+    /// Returns the nodes without a node number, ascending by id.
     pub fn unnumbered_nodes(&self) -> impl Iterator<Item = &Arc<Node>> {
         let lacking = self.nodes.len().saturating_sub(self.index.numbers.len());
         self.nodes
@@ -128,17 +128,17 @@ impl State {
         self.gateways.get(&node).copied()
     }
 
-    /// A service, removed ones too.
+    /// Returns a service, even a removed one.
     pub fn service(&self, id: ServiceId) -> Option<&Arc<Service>> {
         self.services.get(&id)
     }
 
-    /// All services, removed ones too, ascending by id.
+    /// Returns all services, including removed ones, ascending by id.
     pub fn services(&self) -> impl Iterator<Item = &Arc<Service>> {
         self.services.values()
     }
 
-    /// The service of this name that is not removed.
+    /// Returns the service with this name, unless it is removed.
     pub fn service_named(&self, name: &str) -> Option<&Arc<Service>> {
         self.index
             .service_names
@@ -146,15 +146,15 @@ impl State {
             .and_then(|id| self.services.get(id))
     }
 
-    /// The service before whose updates this job runs.
+    /// Returns the service whose pre-update job is `job`.
     pub fn updated_after(&self, job: &Service) -> Option<&Arc<Service>> {
-        let name = job.spec.name.strip_suffix(Before::SUFFIX)?;
+        let name = job.spec.name.strip_suffix(PreUpdateJob::SUFFIX)?;
         let before = |of: &Service| of.update.as_ref()?.before;
         let found = self.service_named(name);
         found.filter(|of| before(of).is_some_and(|before| before.job == job.id))
     }
 
-    /// Services that were removed and of which something is left.
+    /// Returns the services that are removed but not yet deleted.
     pub fn removed_services(&self) -> impl Iterator<Item = &Arc<Service>> {
         self.index
             .removed
@@ -162,7 +162,7 @@ impl State {
             .filter_map(|id| self.services.get(id))
     }
 
-    /// Services whose update goes on, ascending by id.
+    /// Returns the services with an update in progress, ascending by id.
     pub fn updating(&self) -> impl Iterator<Item = &Arc<Service>> {
         self.index
             .updating
@@ -170,7 +170,7 @@ impl State {
             .filter_map(|id| self.services.get(id))
     }
 
-    /// Services that are to have a virtual address or a port that they were not given, ascending by id.
+    /// Returns the services that still need a VIP or port allocated, ascending by id.
     pub fn lacking(&self) -> impl Iterator<Item = ServiceId> + '_ {
         self.index.lacking.iter().copied()
     }
@@ -180,7 +180,7 @@ impl State {
         self.services.get(&service)?.templates.get(&revision)
     }
 
-    /// Services on a network, removed ones too, ascending by id.
+    /// Returns the services on a network, including removed ones, ascending by id.
     pub fn services_on(&self, network: NetworkId) -> impl Iterator<Item = &Arc<Service>> {
         let (least, most) = (ServiceId::new(0), ServiceId::new(u128::MAX));
         let range = self
@@ -190,20 +190,20 @@ impl State {
         range.filter_map(|(_, id)| self.services.get(id))
     }
 
-    /// Services that use a network, ascending by id: as those of a file, and removed ones until they are gone. What has
-    /// ended may outlive its networks.
+    /// Returns the services that use a network, ascending by id, by the rules of `users_of_file`, plus removed services
+    /// until they are deleted. Finished tasks may outlive their networks.
     pub fn users_of_network(&self, network: NetworkId) -> impl Iterator<Item = &Arc<Service>> {
         self.services_on(network)
             .filter(move |service| self.is_on(service, network))
     }
 
-    /// Whether a service uses a network, or is removed and not gone yet.
+    /// Returns whether a service uses a network, or is removed but not yet deleted.
     pub(super) fn is_on(&self, service: &Service, network: NetworkId) -> bool {
         let names = |spec: &TaskSpec| spec.networks.iter().any(|it| it.network == network);
         service.removed.is_some() || self.may_run(service, names)
     }
 
-    /// Services that hold this published port, and how.
+    /// Returns the services that hold this published port, with their publish mode.
     pub fn port_holders(
         &self,
         protocol: Protocol,
@@ -235,14 +235,17 @@ impl State {
         self.tasks.values().map(|it| &it.task)
     }
 
-    /// When what happened to a task.
-    pub fn times(&self, task: TaskId) -> Times {
-        self.tasks.get(&task).map(Timed::times).unwrap_or_default()
+    /// Returns a task's lifecycle timestamps.
+    pub fn times(&self, task: TaskId) -> TaskTimes {
+        self.tasks
+            .get(&task)
+            .map(TaskEntry::times)
+            .unwrap_or_default()
     }
 
     /// Tasks of a service, ascending by slot, then id.
     pub fn tasks_of(&self, service: ServiceId) -> impl Iterator<Item = &Arc<Task>> {
-        let range = (service, FIRST_SLOT, LEAST)..=(service, LAST_SLOT, MOST);
+        let range = (service, FIRST_SLOT, MIN_ID)..=(service, LAST_SLOT, MAX_ID);
         self.index
             .by_service
             .range(range)
@@ -251,38 +254,39 @@ impl State {
 
     /// Tasks in a slot, ascending by id.
     pub fn tasks_in(&self, service: ServiceId, slot: Slot) -> impl Iterator<Item = &Arc<Task>> {
-        let range = (service, slot, LEAST)..=(service, slot, MOST);
+        let range = (service, slot, MIN_ID)..=(service, slot, MAX_ID);
         self.index
             .by_service
             .range(range)
             .filter_map(|(_, _, id)| self.task(*id))
     }
 
-    /// Slots of a service that have a task that is to run, ascending.
+    /// Returns the slots of a service with a task that should run, ascending.
     pub fn filled(&self, service: ServiceId) -> impl Iterator<Item = Slot> + '_ {
         let range = (service, FIRST_SLOT)..=(service, LAST_SLOT);
         self.index.filled.range(range).map(|((_, slot), _)| *slot)
     }
 
-    /// Slots of a service that have several tasks that are to run, ascending.
+    /// Returns the slots of a service with several tasks that should run, ascending.
     pub fn doubled(&self, service: ServiceId) -> impl Iterator<Item = Slot> + '_ {
         let range = (service, FIRST_SLOT)..=(service, LAST_SLOT);
         self.index.doubled.range(range).map(|(_, slot)| *slot)
     }
 
-    /// Slots of a service that have a task that is to run and has ended, ascending.
+    /// Returns the slots of a service with a task that should run but has finished, ascending.
     pub fn over(&self, service: ServiceId) -> impl Iterator<Item = Slot> + '_ {
-        let range = (service, FIRST_SLOT, LEAST)..=(service, LAST_SLOT, MOST);
+        let range = (service, FIRST_SLOT, MIN_ID)..=(service, LAST_SLOT, MAX_ID);
         self.index.over.range(range).map(|(_, slot, _)| *slot)
     }
 
-    /// Slots of a service that have a task that has been told to end, ascending.
+    /// Returns the slots of a service with a task that was told to stop, ascending.
     pub fn leaving(&self, service: ServiceId) -> impl Iterator<Item = Slot> + '_ {
-        let range = (service, FIRST_SLOT, LEAST)..=(service, LAST_SLOT, MOST);
+        let range = (service, FIRST_SLOT, MIN_ID)..=(service, LAST_SLOT, MAX_ID);
         self.index.leaving.range(range).map(|(_, slot, _)| *slot)
     }
 
-    /// Slots of a service with a task that gives way to another, in no order and perhaps more than once.
+    /// Returns the slots of a service with a task that stops once its replacement runs, unordered and possibly with
+    /// duplicates.
     pub fn giving_way(&self, service: ServiceId) -> impl Iterator<Item = Slot> + '_ {
         let there = self.index.surging.iter().flat_map(|id| self.tasks_on(*id));
         let gives = move |task: &&Arc<Task>| task.service == service && self.gives_way(task);
@@ -295,31 +299,31 @@ impl State {
         there.chain(moving).filter(gives).map(|task| task.slot)
     }
 
-    /// Slots of a service from `first` on that have a task, ascending.
+    /// Returns the slots of a service that have a task, ascending from `first`.
     pub fn slots_from(&self, service: ServiceId, first: Slot) -> impl Iterator<Item = Slot> + '_ {
-        let range = (service, first, LEAST)..=(service, LAST_SLOT, MOST);
+        let range = (service, first, MIN_ID)..=(service, LAST_SLOT, MAX_ID);
         self.index.by_service.range(range).map(|(_, slot, _)| *slot)
     }
 
-    /// Tasks that were given to a node, ended ones too, ascending by id.
+    /// Returns the tasks assigned to a node, including finished ones, ascending by id.
     pub fn tasks_on(&self, node: NodeId) -> impl Iterator<Item = &Arc<Task>> {
-        let range = self.index.by_node.range((node, LEAST)..=(node, MOST));
+        let range = self.index.by_node.range((node, MIN_ID)..=(node, MAX_ID));
         range.filter_map(|(_, id)| self.task(*id))
     }
 
-    /// What the tasks of a node that have not ended take.
+    /// Returns the load of a node's unfinished tasks.
     pub fn load_of(&self, node: NodeId) -> Load {
         self.index.loads.get(&node).copied().unwrap_or_default()
     }
 
-    /// What the tasks of a node that have not ended reserve of a kind of other things.
+    /// Returns how much of a generic resource a node's unfinished tasks reserve.
     pub fn generic_taken(&self, node: NodeId, kind: &str) -> u64 {
-        // Few specs name such things: the key is made only for those that do.
+        // The key is allocated only for the few specs that use generic resources.
         let key = (node, kind.to_owned());
         self.index.generic.get(&key).copied().unwrap_or_default()
     }
 
-    /// Services with one task on each node, removed ones too, ascending by id.
+    /// Returns the global services, including removed ones, ascending by id.
     pub fn global_services(&self) -> impl Iterator<Item = &Arc<Service>> {
         self.index
             .global
@@ -327,7 +331,7 @@ impl State {
             .filter_map(|id| self.services.get(id))
     }
 
-    /// How many tasks of a service a node has that have not ended and are not to end.
+    /// Returns how many of a service's tasks on a node have neither finished nor been told to stop.
     pub fn spread_of(&self, service: ServiceId, node: NodeId) -> u32 {
         self.index
             .spread
@@ -344,18 +348,18 @@ impl State {
             .filter_map(|(_, _, id)| self.task(*id))
     }
 
-    /// Tasks that are to run at a time, also those that ended before it, ascending by it.
+    /// Returns the tasks with a delayed start, ascending by start time, including those that finished before it.
     pub fn delayed(&self) -> impl Iterator<Item = (ClusterTime, &Arc<Task>)> {
         let found = self.index.delayed.iter();
         found.filter_map(|(at, id)| Some((*at, self.task(*id)?)))
     }
 
-    /// Tasks that are made ready and wait for the end of the one before in their slot.
+    /// Returns the ready tasks that wait for the previous task in their slot to finish.
     pub fn held(&self) -> impl Iterator<Item = &Arc<Task>> {
         self.index.held.iter().filter_map(|id| self.task(*id))
     }
 
-    /// Tasks that are to stop and may not be sent the stop signal yet.
+    /// Returns the tasks that should stop but must be drained before they get the stop signal.
     pub fn draining(&self) -> impl Iterator<Item = &Arc<Task>> {
         self.index.draining.iter().filter_map(|id| self.task(*id))
     }
@@ -365,12 +369,12 @@ impl State {
         self.index.releasing.iter().filter_map(|id| self.task(*id))
     }
 
-    /// New attempts in a slot.
+    /// Returns the restart history of a slot.
     pub fn restarts(&self, service: ServiceId, slot: Slot) -> Option<&Arc<Restarts>> {
         self.restarts.get(&(service, slot))
     }
 
-    /// When a service last failed on a node, ascending; the last five.
+    /// Returns the times of a service's last five failures on a node, ascending.
     pub fn failures(&self, service: ServiceId, node: NodeId) -> &[ClusterTime] {
         self.failures
             .get(&(service, node))
@@ -395,7 +399,7 @@ impl State {
             .and_then(|id| self.networks.get(id))
     }
 
-    /// The network of published ports.
+    /// Returns the ingress network.
     pub fn ingress(&self) -> Option<&Arc<Network>> {
         self.networks.values().find(|network| network.spec.ingress)
     }
@@ -415,7 +419,7 @@ impl State {
         self.addresses_from(network, Ipv4Addr::UNSPECIFIED)
     }
 
-    /// Addresses held on a network from one on, ascending.
+    /// Returns the addresses held on a network, ascending from `from`.
     pub fn addresses_from(
         &self,
         network: NetworkId,
@@ -428,7 +432,7 @@ impl State {
         held.map(|((_, address), holder)| (*address, *holder))
     }
 
-    /// Who holds an address.
+    /// Returns the holder of an address.
     pub fn holder(&self, network: NetworkId, address: Ipv4Addr) -> Option<Holder> {
         self.index.addresses.get(&(network, address)).copied()
     }
@@ -444,23 +448,23 @@ impl State {
     }
 
     /// A request that was applied in the last ten minutes.
-    pub fn answered(&self, request: RequestId) -> Option<&Answered> {
+    pub fn answered(&self, request: RequestId) -> Option<&AppliedRequest> {
         self.requests.get(&request)
     }
 
-    /// What changed, with the log index of its last change.
+    /// Returns the dirty marks, each with the log index of its last change.
     pub fn marks(&self) -> impl Iterator<Item = (Mark, u64)> + '_ {
         self.marks.iter().map(|(mark, index)| (*mark, *index))
     }
 
-    /// As [`State::marks`], those after `last` only, ascending.
+    /// Like [`State::marks`], but only those after `last`, ascending.
     pub fn marks_after(&self, last: Option<Mark>) -> impl Iterator<Item = (Mark, u64)> + '_ {
         let from = last.map_or(Bound::Unbounded, Bound::Excluded);
         let marks = self.marks.range((from, Bound::Unbounded));
         marks.map(|(mark, index)| (*mark, *index))
     }
 
-    /// The last mark of a slot that a service can have.
+    /// Returns the greatest possible slot mark of a service.
     pub fn last_slot_mark(service: ServiceId) -> Mark {
         Mark::Slot(service, LAST_SLOT)
     }

@@ -1,15 +1,15 @@
-//! Which nodes are known as removed. Pure.
+//! The record of removed nodes. Pure.
 //!
-//! One that was cut off meanwhile is told when it is back, and ends what others have taken over. A node that is neither
-//! here nor among the nodes is only unknown: it may have joined after the backup that the cluster was restored from,
-//! and is told nothing of the kind.
+//! A node that was removed while disconnected is told so when it returns, and stops the tasks that other nodes have
+//! taken over. A node that is neither listed here nor a member is merely unknown, and is not told that it was removed:
+//! it may have joined after the backup that the cluster was restored from.
 
 use skep_proto::ids::NodeId;
 use skep_proto::level::{FIRST, Feature};
 
 use super::State;
 
-/// Nodes that are remembered as removed; the first go first.
+/// Number of removed nodes remembered; the oldest are forgotten first.
 pub const REMOVALS_KEPT: usize = 1024;
 
 impl State {
@@ -19,7 +19,7 @@ impl State {
     }
 
     pub(super) fn note_removal(&mut self, id: NodeId) {
-        // Managers that know no better have to come to the same state.
+        // Gated by feature level, because older managers must reach the same state.
         let level = self.cluster().map_or(FIRST, |it| it.feature_level);
         if level < Feature::Removals.level() {
             return;

@@ -1,4 +1,4 @@
-//! What `apply` promises, change by change.
+//! Tests of `apply` for each kind of change.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use skep_proto::spec::{ContainerSpec, PortSpec, Protocol, PublishMode, ServiceSp
 use skep_proto::task::{Slot, Task, TaskState, TaskStatus};
 use skep_proto::time::{ClusterTime, WallTime};
 
-use super::{Answer, Change, Entry, Misfit, State};
+use super::{Answer, ApplyError, Change, Entry, State};
 use crate::builders;
 
 const WEB: ServiceId = ServiceId::new(1);
@@ -84,7 +84,7 @@ fn seen(id: u128, state: TaskState) -> Change {
 }
 
 /// Applies one entry for each change, from index 1; gives the last one's misfits.
-fn after(changes: Vec<Change>) -> (State, Vec<Misfit>) {
+fn after(changes: Vec<Change>) -> (State, Vec<ApplyError>) {
     let mut state = State::default();
     let mut last = Vec::new();
     for (index, change) in (1..).zip(changes) {
@@ -102,7 +102,7 @@ fn after(changes: Vec<Change>) -> (State, Vec<Misfit>) {
     (state, last)
 }
 
-fn base(more: Vec<Change>) -> (State, Vec<Misfit>) {
+fn base(more: Vec<Change>) -> (State, Vec<ApplyError>) {
     let mut changes = vec![node(NODE), node(OTHER), put(service(WEB, "web", Some(80)))];
     changes.extend(more);
     after(changes)
@@ -116,7 +116,7 @@ fn observed_state_never_moves_back() {
         seen(1, TaskState::Preparing),
     ]);
     assert!(
-        matches!(last.as_slice(), [Misfit::Backwards { .. }]),
+        matches!(last.as_slice(), [ApplyError::Backwards { .. }]),
         "{last:?}"
     );
     let found = state.task(TaskId::new(1)).unwrap();
@@ -129,7 +129,7 @@ fn a_task_keeps_its_node() {
     moved.version = 4;
     let (_, last) = base(vec![put_task(task(1, 1, Some(NODE))), put_task(moved)]);
     assert!(
-        matches!(last.as_slice(), [Misfit::SetOnce { .. }]),
+        matches!(last.as_slice(), [ApplyError::SetOnce { .. }]),
         "{last:?}"
     );
 }
@@ -141,7 +141,7 @@ fn a_node_is_not_filled_above_what_it_has() {
         put_task(task(2, 2, Some(NODE))),
     ]);
     assert!(
-        matches!(last.as_slice(), [Misfit::NodeRefuses { .. }]),
+        matches!(last.as_slice(), [ApplyError::NodeRefuses { .. }]),
         "{last:?}"
     );
     let ended = vec![
@@ -156,7 +156,7 @@ fn a_node_is_not_filled_above_what_it_has() {
 fn a_slot_has_one_task_that_is_to_run() {
     let (_, last) = base(vec![put_task(task(1, 1, None)), put_task(task(2, 1, None))]);
     assert!(
-        matches!(last.as_slice(), [Misfit::SlotTaken { .. }]),
+        matches!(last.as_slice(), [ApplyError::SlotTaken { .. }]),
         "{last:?}"
     );
 }
@@ -165,7 +165,7 @@ fn a_slot_has_one_task_that_is_to_run() {
 fn names_and_ports_have_one_holder() {
     let (_, last) = base(vec![put(service(ServiceId::new(2), "web", None))]);
     assert!(
-        matches!(last.as_slice(), [Misfit::NameTaken { .. }]),
+        matches!(last.as_slice(), [ApplyError::NameTaken { .. }]),
         "{last:?}"
     );
     let (_, last) = base(vec![put(service(ServiceId::new(2), "db", Some(80)))]);
@@ -281,7 +281,7 @@ fn the_last_manager_stays_one() {
     let two = || Change::PutNode(Arc::new(manager(OTHER)));
     for change in [to_be_worker(1), deletion(1)] {
         let (state, last) = after(vec![one(), change.clone()]);
-        assert_eq!(last, [Misfit::LastManager { node: NODE }]);
+        assert_eq!(last, [ApplyError::LastManager { node: NODE }]);
         assert_eq!(state.managers().count(), 1);
         // One that has no number in the Raft group yet decides nothing.
         let mut promoted = manager(OTHER);

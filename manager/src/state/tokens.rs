@@ -1,4 +1,4 @@
-//! Tokens: their table, and what is asked of it. Pure.
+//! The token table and its queries. Pure.
 
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use skep_proto::token::StoredToken;
 use super::State;
 
 impl State {
-    /// A token, also one that is over.
+    /// Returns a token, even an expired one.
     pub fn token(&self, id: TokenId) -> Option<&Arc<StoredToken>> {
         self.tokens.get(&id)
     }

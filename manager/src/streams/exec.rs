@@ -1,4 +1,4 @@
-//! Passes a further program's streams on between a user and the node of its container.
+//! Relays the streams of an exec process between a client and the container's node.
 
 use std::time::Duration;
 
@@ -9,25 +9,29 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
-use super::{Answers, Relay, tasks};
+use super::{Relay, ResponseStream, tasks};
 use crate::control::{limits, resolve};
 
-/// Messages that wait for a slow reader, each way.
-const AHEAD: usize = 4;
-/// For the first message to come.
-const PATIENCE: Duration = Duration::from_secs(10);
+/// Messages buffered for a slow reader, in each direction.
+const BUFFER: usize = 4;
+/// Timeout for the first message.
+const START_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Relay {
-    /// Passes on to the node of the task that the first message names.
+    /// Relays an exec session to the node of the task named in the first message.
     pub(super) async fn pass_exec(
         &self,
         mut input: Streaming<v1::ExecInput>,
-    ) -> Result<Answers<v1::ExecOutput>, Status> {
-        let first = tokio::time::timeout(PATIENCE, input.message()).await;
-        let first = first.map_err(|_| Status::deadline_exceeded("no start came"))??;
+    ) -> Result<ResponseStream<v1::ExecOutput>, Status> {
+        let first = tokio::time::timeout(START_TIMEOUT, input.message()).await;
+        let first = first.map_err(|_| {
+            Status::deadline_exceeded("timed out waiting for the exec start message")
+        })??;
         let Some(v1::exec_input::What::Start(mut start)) = first.and_then(|first| first.what)
         else {
-            return Err(Status::invalid_argument("the first message is no start"));
+            return Err(Status::invalid_argument(
+                "the first message must be an exec start message",
+            ));
         };
         for (field, words) in [("COMMAND", &start.args), ("--env", &start.env)] {
             limits::check(ARGUMENTS, field, words.len())?;
@@ -43,7 +47,7 @@ impl Relay {
         if task.status.state != TaskState::Running {
             let is = format!("{:?}", task.status.state).to_lowercase();
             return Err(Status::failed_precondition(format!(
-                "task {name} does not run: it is {is}; see which do with: skep task ls"
+                "task {name} is not running: its state is {is}; list tasks with: skep task ls"
             )));
         }
         let mut reached = self
@@ -51,21 +55,21 @@ impl Relay {
             .await
             .map_err(Status::failed_precondition)?;
         start.reference = task.id.to_string();
-        let (to_node, from_user) = mpsc::channel(AHEAD);
+        let (to_node, from_user) = mpsc::channel(BUFFER);
         let start = v1::ExecInput {
             what: Some(v1::exec_input::What::Start(start)),
         };
-        // There is room: nothing was sent before.
+        // The channel is still empty, so this cannot fail.
         let _ = to_node.try_send(start);
         let begun = reached.client.exec(ReceiverStream::new(from_user)).await?;
-        let (to_user, answers) = mpsc::channel(AHEAD);
-        tokio::spawn(pass(input, to_node, begun.into_inner(), to_user));
-        Ok(Answers::new(answers))
+        let (to_user, answers) = mpsc::channel(BUFFER);
+        tokio::spawn(relay_streams(input, to_node, begun.into_inner(), to_user));
+        Ok(ResponseStream::new(answers))
     }
 }
 
-/// Passes both ways until one side is gone; then the other is too.
-async fn pass(
+/// Relays in both directions until one side disconnects, then closes the other.
+async fn relay_streams(
     mut from_user: Streaming<v1::ExecInput>,
     to_node: mpsc::Sender<v1::ExecInput>,
     mut from_node: Streaming<v1::ExecOutput>,
@@ -76,13 +80,13 @@ async fn pass(
             match from_user.message().await {
                 Ok(Some(message)) => {
                     if to_node.send(message).await.is_err() {
-                        // The program has ended; how, is still on its way back.
+                        // The process has exited; its exit status is still on its way to the client.
                         return std::future::pending().await;
                     }
                 }
-                // It sends no more and may go on listening.
+                // The client has closed its input but may still be reading.
                 Ok(None) => return std::future::pending().await,
-                // It is gone.
+                // The client disconnected.
                 Err(_) => return,
             }
         }
@@ -93,7 +97,7 @@ async fn pass(
                 Ok(Some(message)) => Ok(message),
                 Ok(None) => return,
                 Err(status) => Err(Status::unavailable(format!(
-                    "the connection to the node broke: {}",
+                    "lost the connection to the node: {}",
                     status.message()
                 ))),
             };

@@ -1,4 +1,4 @@
-//! The logs of services and tasks, merged by time up to the present, then as they come.
+//! Service and task logs: existing lines merged by time, then new lines as they arrive.
 
 use std::collections::BTreeSet;
 use std::pin::Pin;
@@ -13,41 +13,41 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
 use super::merge::Merge;
-use super::source::{self, Said};
-use super::tasks::{self, Meant};
-use super::{Answers, Relay};
+use super::source::{self, SourceMessage};
+use super::tasks::{self, Selection};
+use super::{Relay, ResponseStream};
 use crate::state::State;
 
-/// Answers that wait for a slow reader.
-const AHEAD: usize = 2;
-/// Records of one answer, as many as a node sends: they may all be the longest.
-const RECORDS: usize = 64;
-/// Logs read at once: each has a connection of its own, so that none waits for another.
-const SOURCES: usize = 500;
+/// Responses buffered for a slow reader.
+const BUFFER: usize = 2;
+/// Records per response, the same as a node sends, since each may have the maximum length.
+const RECORDS_PER_RESPONSE: usize = 64;
+/// Maximum number of logs read at once. Each has its own connection, so that none blocks another.
+const MAX_SOURCES: usize = 500;
 
 type Sender = mpsc::Sender<Result<v1::LogsAnswer, Status>>;
-type Live = SelectAll<Pin<Box<dyn Stream<Item = (u32, Option<Said>)> + Send>>>;
+type LiveSources = SelectAll<Pin<Box<dyn Stream<Item = (u32, Option<SourceMessage>)> + Send>>>;
 
 impl Relay {
-    /// Sends the logs that a request names.
+    /// Streams the requested logs.
     pub(super) async fn read_logs(
         &self,
         request: v1::LogsRequest,
-    ) -> Result<Answers<v1::LogsAnswer>, Status> {
+    ) -> Result<ResponseStream<v1::LogsAnswer>, Status> {
         let state = self.state().await;
-        let mut meant = tasks::meant(&state, &request.references, request.tasks)?;
+        let mut meant = tasks::select(&state, &request.references, request.tasks)?;
         meant
             .tasks
             .retain(|task| tasks::has_run(task) || !task.status.state.ended());
-        let left_out = tasks::leave_out(&mut meant.tasks, SOURCES);
-        if meant.tasks.len() > SOURCES {
+        let left_out = tasks::leave_out(&mut meant.tasks, MAX_SOURCES);
+        if meant.tasks.len() > MAX_SOURCES {
             return Err(Status::failed_precondition(format!(
-                "these are the logs of {} tasks, and at most {SOURCES} are read at once; name single tasks",
+                "cannot read the logs of {} tasks: at most {MAX_SOURCES} are read at once; specify individual tasks",
                 meant.tasks.len()
             )));
         }
-        let (sender, receiver) = mpsc::channel(AHEAD);
-        let mut reading = Reading {
+        let (sender, receiver) = mpsc::channel(BUFFER);
+        let mut reading = LogSession {
             relay: self.clone(),
             range: request.range.unwrap_or_default(),
             sender,
@@ -55,31 +55,31 @@ impl Relay {
             numbers: 0,
         };
         tokio::spawn(async move {
-            // An error is that nobody reads any more.
+            // The only error is that the client disconnected.
             drop(reading.run(state, meant).await);
         });
-        Ok(Answers::new(receiver))
+        Ok(ResponseStream::new(receiver))
     }
 }
 
-/// Nobody reads any more.
-struct Unread;
+/// The client has stopped reading.
+struct ClientGone;
 
-struct Reading {
+struct LogSession {
     relay: Relay,
     range: v1::LogRange,
     sender: Sender,
-    /// Tasks whose logs were opened, or left out.
+    /// Tasks whose logs were opened or skipped.
     known: BTreeSet<TaskId>,
-    /// Sources so far.
+    /// Number of sources opened so far.
     numbers: u32,
 }
 
-impl Reading {
-    async fn run(&mut self, state: State, meant: Meant) -> Result<(), Unread> {
+impl LogSession {
+    async fn run(&mut self, state: State, meant: Selection) -> Result<(), ClientGone> {
         if !self.known.is_empty() {
             let text = format!(
-                "the logs of {} older tasks that have ended are left out, since at most {SOURCES} are read at once; \
+                "the logs of {} older tasks that have ended are left out, since at most {MAX_SOURCES} are read at once; \
                  read one of them with: skep task logs TASK",
                 self.known.len()
             );
@@ -96,12 +96,12 @@ impl Reading {
         Ok(())
     }
 
-    /// Tells the reader of a task, and begins to read its log.
+    /// Announces a task to the client and starts reading its log.
     async fn open(
         &mut self,
         state: &State,
         task: &Arc<Task>,
-    ) -> Result<(u32, mpsc::Receiver<Said>), Unread> {
+    ) -> Result<(u32, mpsc::Receiver<SourceMessage>), ClientGone> {
         let number = self.numbers;
         self.numbers += 1;
         self.known.insert(task.id);
@@ -120,17 +120,20 @@ impl Reading {
         Ok((number, said))
     }
 
-    /// What was there when the call came, by time; gives those sources that go on.
-    async fn past(&mut self, mut opened: Vec<(u32, mpsc::Receiver<Said>)>) -> Result<Live, Unread> {
+    /// Sends the existing lines in time order, and returns the sources that are still open.
+    async fn past(
+        &mut self,
+        mut opened: Vec<(u32, mpsc::Receiver<SourceMessage>)>,
+    ) -> Result<LiveSources, ClientGone> {
         let mut merge = Merge::of(opened.iter().map(|(number, _)| *number));
         let mut ended = BTreeSet::new();
         loop {
-            let records = merge.take(RECORDS);
+            let records = merge.take(RECORDS_PER_RESPONSE);
             if !records.is_empty() {
                 self.show(records).await?;
             }
             let Some(wanted) = merge.wanted() else {
-                let records = merge.take(RECORDS);
+                let records = merge.take(RECORDS_PER_RESPONSE);
                 if records.is_empty() {
                     break;
                 }
@@ -143,12 +146,12 @@ impl Reading {
                 None => None,
             };
             match said {
-                Some(Said::Records(records)) => {
+                Some(SourceMessage::Records(records)) => {
                     let timed = records.into_iter().map(|record| (record.at_ns, record));
                     merge.push(wanted, timed);
                 }
-                Some(Said::CaughtUp) => merge.caught_up(wanted),
-                Some(Said::Lost(reason)) => {
+                Some(SourceMessage::CaughtUp) => merge.caught_up(wanted),
+                Some(SourceMessage::Lost(reason)) => {
                     merge.caught_up(wanted);
                     self.notice(reason).await?;
                 }
@@ -166,13 +169,13 @@ impl Reading {
             .collect())
     }
 
-    /// What is written from now on, also by tasks that begin meanwhile.
-    async fn follow(&mut self, mut live: Live, meant: &Meant) -> Result<(), Unread> {
+    /// Sends new lines as they arrive, including those of tasks that start later.
+    async fn follow(&mut self, mut live: LiveSources, meant: &Selection) -> Result<(), ClientGone> {
         let mut changes = self.relay.ring.watch();
         let until = self.range.until_ns;
         loop {
             let state = changes.borrow_and_update().state.clone();
-            // A tail is one of what was there.
+            // The tail limit applies only to existing lines.
             self.range.tail = None;
             for task in self.new_tasks(&state, meant) {
                 let (number, said) = self.open(&state, &task).await?;
@@ -182,21 +185,21 @@ impl Reading {
                 return Ok(());
             }
             tokio::select! {
-                // There is no next where the last of them has ended: only then none is left.
+                // `next` is `None` only once the last source has ended.
                 next = live.next(), if !live.is_empty() => match next.and_then(|(_, said)| said) {
-                    Some(Said::Records(records)) => self.show(records).await?,
-                    Some(Said::Lost(reason)) => self.notice(reason).await?,
-                    Some(Said::CaughtUp) | None => {}
+                    Some(SourceMessage::Records(records)) => self.show(records).await?,
+                    Some(SourceMessage::Lost(reason)) => self.notice(reason).await?,
+                    Some(SourceMessage::CaughtUp) | None => {}
                 },
                 changed = changes.changed() => if changed.is_err() {
-                    return self.notice("this manager is ending; ask again".into()).await;
+                    return self.notice("this manager is shutting down; try again".into()).await;
                 },
-                () = self.sender.closed() => return Err(Unread),
+                () = self.sender.closed() => return Err(ClientGone),
             }
         }
     }
 
-    fn new_tasks(&self, state: &State, meant: &Meant) -> Vec<Arc<Task>> {
+    fn new_tasks(&self, state: &State, meant: &Selection) -> Vec<Arc<Task>> {
         let of_services = meant
             .services
             .iter()
@@ -216,33 +219,33 @@ impl Reading {
         new
     }
 
-    async fn show(&self, records: Vec<v1::LogRecord>) -> Result<(), Unread> {
+    async fn show(&self, records: Vec<v1::LogRecord>) -> Result<(), ClientGone> {
         self.tell(v1::logs_answer::What::Records(v1::LogRecords { records }))
             .await
     }
 
-    async fn notice(&self, text: String) -> Result<(), Unread> {
+    async fn notice(&self, text: String) -> Result<(), ClientGone> {
         self.tell(v1::logs_answer::What::Notice(text)).await
     }
 
-    async fn tell(&self, what: v1::logs_answer::What) -> Result<(), Unread> {
+    async fn tell(&self, what: v1::logs_answer::What) -> Result<(), ClientGone> {
         let answer = v1::LogsAnswer { what: Some(what) };
-        self.sender.send(Ok(answer)).await.map_err(|_| Unread)
+        self.sender.send(Ok(answer)).await.map_err(|_| ClientGone)
     }
 }
 
-/// What a source says, with its number; `None` at its end.
+/// Tags the messages of a source with its number, and appends `None` at its end.
 fn numbered(
     number: u32,
-    said: mpsc::Receiver<Said>,
-) -> Pin<Box<dyn Stream<Item = (u32, Option<Said>)> + Send>> {
+    said: mpsc::Receiver<SourceMessage>,
+) -> Pin<Box<dyn Stream<Item = (u32, Option<SourceMessage>)> + Send>> {
     let said = ReceiverStream::new(said).map(move |said| (number, Some(said)));
     let end = futures_util::stream::once(async move { (number, None) });
     Box::pin(said.chain(end))
 }
 
-/// Whether no task that is meant will write anything.
-fn nothing_to_come(state: &State, meant: &Meant) -> bool {
+/// Returns whether none of the selected tasks can write any more output.
+fn nothing_to_come(state: &State, meant: &Selection) -> bool {
     let alive = |id| state.service(id).is_some_and(|it| it.removed.is_none());
     let going_on = |task: &Arc<Task>| {
         state

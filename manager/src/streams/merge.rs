@@ -1,8 +1,8 @@
-//! Merges what several logs hold by time. Pure: it is told what came, and gives what can be shown.
+//! Merges several logs by time. Pure: it takes the received lines and returns those ready to send.
 
 use std::collections::{BTreeMap, VecDeque};
 
-/// Sources by their numbers, as long as one of them has older lines to come.
+/// The merge state of the sources, by number, while any of them still has older lines to send.
 #[derive(Debug)]
 pub struct Merge<R> {
     sources: BTreeMap<u32, Source<R>>,
@@ -14,7 +14,7 @@ pub type Timed<R> = (u64, R);
 #[derive(Debug)]
 struct Source<R> {
     waiting: VecDeque<Timed<R>>,
-    /// Nothing older comes any more.
+    /// All its older lines have arrived.
     caught_up: bool,
 }
 
@@ -33,28 +33,28 @@ impl<R> Merge<R> {
         }
     }
 
-    /// Takes what a source has said, in its order.
+    /// Adds lines from a source, in their order.
     pub fn push(&mut self, number: u32, records: impl IntoIterator<Item = Timed<R>>) {
         if let Some(source) = self.sources.get_mut(&number) {
             source.waiting.extend(records);
         }
     }
 
-    /// A source has no older lines, or none at all any more.
+    /// Marks a source as having no more older lines, or as ended.
     pub fn caught_up(&mut self, number: u32) {
         if let Some(source) = self.sources.get_mut(&number) {
             source.caught_up = true;
         }
     }
 
-    /// A source that must say something before anything more can be shown.
+    /// Returns a source whose next message is needed before the merge can continue.
     pub fn wanted(&self) -> Option<u32> {
         let mut sources = self.sources.iter();
         let found = sources.find(|(_, source)| source.waiting.is_empty() && !source.caught_up);
         found.map(|(number, _)| *number)
     }
 
-    /// What can be shown now, oldest first, at most so many.
+    /// Returns up to `most` lines that are ready to send, oldest first.
     pub fn take(&mut self, most: usize) -> Vec<R> {
         let mut taken = Vec::new();
         while taken.len() < most && self.wanted().is_none() {

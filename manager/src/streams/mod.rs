@@ -1,7 +1,7 @@
-//! The door to what containers of all nodes write and read: it passes on, and keeps nothing.
+//! The RPC service that relays logs, exec and probe streams between clients and nodes. It stores nothing.
 //!
-//! Any manager answers from what it has applied, so that logs can be read while there is no leader. Streams are
-//! bounded; a node that cannot be reached is named and never waited for longer than a connection may take.
+//! Any manager serves from its applied state, so logs can be read without a leader. Streams are bounded. An unreachable
+//! node is reported by name, and is waited for no longer than the connect timeout.
 
 mod exec;
 mod logs;
@@ -21,57 +21,57 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status, Streaming};
 
-use crate::ring::Ring;
+use crate::raft_store::RaftStore;
 use crate::state::State;
 
-/// For the other managers to say what was acknowledged; what is known here has to do after that.
-const PATIENCE: Duration = Duration::from_secs(1);
+/// Timeout for a linearizable read, after which the local state is used.
+const READ_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Passes on between users and the nodes of their containers.
+/// Relays streams between clients and the nodes of their containers.
 #[derive(Clone)]
 pub struct Relay {
-    ring: Ring,
+    ring: RaftStore,
     identity: Identity,
 }
 
-type Answers<T> = ReceiverStream<Result<T, Status>>;
+type ResponseStream<T> = ReceiverStream<Result<T, Status>>;
 
 impl Relay {
-    /// Answers from what `ring` knows, and proves who this manager is by `identity`.
-    pub fn new(ring: Ring, identity: Identity) -> Self {
+    /// Creates a relay that reads the state from `ring` and authenticates to nodes with `identity`.
+    pub fn new(ring: RaftStore, identity: Identity) -> Self {
         Self { ring, identity }
     }
 
-    /// The newest that is to be had without waiting for a leader.
+    /// Returns the newest state available without waiting for a leader.
     async fn state(&self) -> State {
-        match tokio::time::timeout(PATIENCE, self.ring.read()).await {
+        match tokio::time::timeout(READ_TIMEOUT, self.ring.read()).await {
             Ok(Ok(state)) => state,
             Ok(Err(_)) | Err(_) => self.ring.stale(),
         }
     }
 
-    /// A connection to the node of a task.
-    async fn reach(&self, state: &State, task: &Task) -> Result<Reached, String> {
+    /// Connects to the node of a task.
+    async fn reach(&self, state: &State, task: &Task) -> Result<NodeConnection, String> {
         let name = tasks::name(state, task);
         let node = task.node.and_then(|id| state.node(id));
         let Some(node) = node else {
-            return Err(format!("{name} is on no node"));
+            return Err(format!("{name} is not assigned to a node"));
         };
         let reached = self.reach_node(node).await;
         reached.map_err(|why| format!("{name} is on {why}"))
     }
 
-    /// A connection to a node, or its name with the reason why there is none.
-    async fn reach_node(&self, node: &Node) -> Result<Reached, String> {
+    /// Connects to a node. The error has the node's name and the reason.
+    async fn reach_node(&self, node: &Node) -> Result<NodeConnection, String> {
         let host = &node.description.hostname;
         if node.status.state == NodeState::Down {
             return Err(format!("node {host}, which is down"));
         }
         let door = node
             .door()
-            .ok_or_else(|| format!("node {host}, whose door is not known yet"))?;
+            .ok_or_else(|| format!("node {host}, whose address is not known yet"))?;
         match channel::connect(door, None, &self.identity).await {
-            Ok(channel) => Ok(Reached {
+            Ok(channel) => Ok(NodeConnection {
                 client: ContainersClient::new(channel),
             }),
             Err(error) => Err(format!("node {host}: {error}")),
@@ -79,15 +79,15 @@ impl Relay {
     }
 }
 
-/// A node that answers.
-struct Reached {
+/// A connection to a node.
+struct NodeConnection {
     client: ContainersClient<Channel>,
 }
 
 #[tonic::async_trait]
 impl v1::streams_server::Streams for Relay {
-    type LogsStream = Answers<v1::LogsAnswer>;
-    type ExecStream = Answers<v1::ExecOutput>;
+    type LogsStream = ResponseStream<v1::LogsAnswer>;
+    type ExecStream = ResponseStream<v1::ExecOutput>;
     type ProbeStream = Streaming<v1::Probed>;
 
     async fn probe(

@@ -1,4 +1,4 @@
-//! One task's log as it comes from its node.
+//! Reads one task's log from its node.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -12,38 +12,39 @@ use tonic::{Code, Status};
 use super::{Relay, tasks};
 use crate::state::State;
 
-/// Answers read ahead of the one that merges.
-const AHEAD: usize = 2;
-/// For a node to begin to answer.
-const BEGIN: Duration = Duration::from_secs(10);
+/// Responses buffered ahead of the merge.
+const BUFFER: usize = 2;
+/// Timeout for a node to start responding.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// From one try to reach a node again to the next.
-const PAUSE: Duration = Duration::from_millis(200);
-/// For a node that managers take for up to answer again: as long as a daemon may be away that said it restarts.
-const AWAY: Duration = Duration::from_secs(60);
+/// Delay between attempts to reconnect to a node.
+const RETRY_DELAY: Duration = Duration::from_millis(200);
+/// How long to keep reconnecting to a node that is still marked up: the grace period of a daemon that announced a
+/// restart.
+const RECONNECT_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// What a source says.
-pub enum Said {
-    /// Records in their order.
+/// A message from a log source.
+pub enum SourceMessage {
+    /// Records, in order.
     Records(Vec<v1::LogRecord>),
-    /// What was there has come; what comes now is new.
+    /// All existing records have been sent; later ones are new.
     CaughtUp,
-    /// It cannot be read (any more), and why.
+    /// Reading failed, for this reason.
     Lost(String),
 }
 
-/// Reads one task's log. Its records bear `number`. It ends when there is no more.
+/// Reads one task's log and tags its records with `number`. The channel closes at the end of the log.
 ///
-/// While a log is followed, a node that was down and is there again is asked again: what belongs to the node itself,
-/// or had no other place, has gone on there.
+/// In follow mode, reading resumes when a down node comes back, because a task that is bound to the node, or could not
+/// be placed elsewhere, has kept running there.
 pub fn open(
     relay: Relay,
     state: State,
     task: Arc<Task>,
     range: v1::LogRange,
     number: u32,
-) -> mpsc::Receiver<Said> {
-    let (sender, receiver) = mpsc::channel(AHEAD);
+) -> mpsc::Receiver<SourceMessage> {
+    let (sender, receiver) = mpsc::channel(BUFFER);
     let name = tasks::name(&state, &task);
     tokio::spawn(async move {
         let mut position = None;
@@ -58,8 +59,8 @@ pub fn open(
                 },
                 () = sender.closed() => return,
             };
-            // The one that merges may be gone with its reader.
-            let heard = sender.send(Said::Lost(reason)).await.is_ok();
+            // The merge may have ended because its client disconnected.
+            let heard = sender.send(SourceMessage::Lost(reason)).await.is_ok();
             if !heard || !down || !range.follow || range.until_ns.is_some() {
                 return;
             }
@@ -75,16 +76,16 @@ pub fn open(
     receiver
 }
 
-/// How far a log was read, to go on there over a new connection.
+/// How far a log was read, for resuming on a new connection.
 #[derive(Clone, Copy, PartialEq, Eq, Default)]
 struct Position {
     /// Time of the last record.
     at_ns: u64,
-    /// How many of that time were read: what is written together has the same.
+    /// Number of records read with that timestamp; records written together share one.
     of_that_time: u64,
-    /// What was there when the call came has been read: nobody waits for this source any more.
+    /// All existing records have been read, so the merge no longer waits for this source.
     caught_up: bool,
-    /// How often the node began to answer.
+    /// Number of connections on which the node started responding.
     begun: u64,
 }
 
@@ -98,23 +99,23 @@ impl Position {
     }
 }
 
-/// Why a log is not read on.
+/// Why reading stopped.
 enum Stop {
-    /// There is no more, or nobody wants it.
+    /// The log ended, or the client disconnected.
     Over,
-    /// The node says no.
+    /// The node rejected the request.
     Refused(String),
-    /// The connection is gone: its daemon may be starting again.
+    /// The connection was lost; the node's daemon may be restarting.
     Broken(String),
 }
 
-/// Reads to the end. While a log is followed, a node that is not down is asked again where it was left.
+/// Reads to the end. In follow mode, reconnects and resumes as long as the node is not down.
 async fn read(
     relay: &Relay,
     task: &Task,
     (range, number): (v1::LogRange, u32),
     position: &mut Option<Position>,
-    sender: &mpsc::Sender<Said>,
+    sender: &mpsc::Sender<SourceMessage>,
 ) -> Result<(), String> {
     let mut broken: Option<(Position, Instant)> = None;
     loop {
@@ -128,11 +129,13 @@ async fn read(
             return Err(reason);
         };
         match broken {
-            Some((at, since)) if at == place && since.elapsed() > AWAY => return Err(reason),
+            Some((at, since)) if at == place && since.elapsed() > RECONNECT_TIMEOUT => {
+                return Err(reason);
+            }
             Some((at, _)) if at == place => {}
             _ => broken = Some((place, Instant::now())),
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(RETRY_DELAY).await;
     }
 }
 
@@ -142,10 +145,10 @@ async fn read_once(
     task: &Task,
     (range, number): (v1::LogRange, u32),
     position: &mut Option<Position>,
-    sender: &mpsc::Sender<Said>,
+    sender: &mpsc::Sender<SourceMessage>,
 ) -> Stop {
     let (name, reached) = {
-        // Its node may have another address than when the call came.
+        // The node's address may have changed since the request started.
         let state = relay.ring.stale();
         (tasks::name(&state, task), relay.reach(&state, task).await)
     };
@@ -153,7 +156,7 @@ async fn read_once(
         Ok(reached) => reached,
         Err(reason) => return Stop::Broken(reason),
     };
-    // Of a tail of which nothing came yet, nothing is behind us.
+    // If nothing of the tail has arrived yet, start over.
     *position = position.filter(|place| place.caught_up || place.of_that_time > 0);
     let again = position.as_ref().map(|position| v1::LogRange {
         tail: None,
@@ -167,11 +170,11 @@ async fn read_once(
         reference: task.id.to_string(),
         range: Some(again.unwrap_or(range)),
     };
-    let begun = tokio::time::timeout(BEGIN, reached.client.logs(request)).await;
+    let begun = tokio::time::timeout(RESPONSE_TIMEOUT, reached.client.logs(request)).await;
     let said = |status: &Status| format!("{name}: {}", status.message());
     let mut answers = match begun {
         Ok(Ok(answers)) => answers.into_inner(),
-        // A task that ended before it had a container, or whose container was taken away meanwhile.
+        // The task ended before it had a container, or its container has been removed.
         Ok(Err(status)) if status.code() == Code::NotFound => return Stop::Over,
         Ok(Err(status)) if status.code() == Code::Unavailable => {
             return Stop::Broken(said(&status));
@@ -201,19 +204,20 @@ async fn read_once(
             record.source = number;
             next.pass(record);
         }
-        if !records.is_empty() && sender.send(Said::Records(records)).await.is_err() {
+        if !records.is_empty() && sender.send(SourceMessage::Records(records)).await.is_err() {
             return Stop::Over;
         }
-        // Not before: where its node goes down while they wait here, they are still to be told.
+        // Advance only after sending: if the node goes down while the send is blocked, these records must be read
+        // again.
         *place = next;
         if answer.caught_up {
-            // With a tail nothing may have been read: what is older than now was not wanted.
+            // With a tail limit, nothing may have been read; resume from now, since older records were not requested.
             if place.at_ns == 0 && range.tail.is_some() {
                 place.at_ns = now_ns();
             }
-            // Once is enough: after a break the merge has long been over.
+            // Report it only once: after a reconnect the merge is already over.
             let first = !std::mem::replace(&mut place.caught_up, true);
-            if first && sender.send(Said::CaughtUp).await.is_err() {
+            if first && sender.send(SourceMessage::CaughtUp).await.is_err() {
                 return Stop::Over;
             }
         }
@@ -225,7 +229,7 @@ fn now_ns() -> u64 {
     u64::try_from(now.unwrap_or_default().as_nanos()).unwrap_or(u64::MAX)
 }
 
-/// Waits until the node of a task is down, as managers see it.
+/// Waits until the managers mark the task's node as down.
 async fn went_down(relay: &Relay, task: &Task) -> String {
     let mut changes = relay.ring.watch();
     loop {
@@ -239,13 +243,12 @@ async fn went_down(relay: &Relay, task: &Task) -> String {
             Some(_) => {}
         }
         if changes.changed().await.is_err() {
-            return "this manager is ending".into();
+            return "this manager is shutting down".into();
         }
     }
 }
 
-/// Waits until the node of a task is there again. False if the task does not go on there: it was replaced, or its node
-/// removed.
+/// Waits until the task's node is up again. Returns false if the task was replaced or its node was removed.
 async fn comes_back(relay: &Relay, task: &Task) -> bool {
     let mut changes = relay.ring.watch();
     loop {

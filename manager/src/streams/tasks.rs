@@ -1,4 +1,4 @@
-//! Which tasks a reader means. Pure.
+//! Selects the tasks whose logs a client requests. Pure.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -12,22 +12,22 @@ use tonic::Status;
 use crate::control::{limits, resolve};
 use crate::state::State;
 
-/// What references mean.
+/// The tasks and services that references resolve to.
 #[derive(Default)]
-pub struct Meant {
-    /// Tasks, in the order of their slots and ages.
+pub struct Selection {
+    /// Tasks, ordered by slot and creation time.
     pub tasks: Vec<Arc<Task>>,
-    /// Services, whose later tasks are meant too.
+    /// Services, whose future tasks are selected too.
     pub services: Vec<ServiceId>,
 }
 
-/// Finds what references mean: services, or else tasks.
+/// Resolves each reference to a service or, failing that, to a task.
 ///
 /// # Errors
-/// Names the reference that means nothing.
-pub fn meant(state: &State, references: &[String], only_tasks: bool) -> Result<Meant, Status> {
+/// Fails with the reference that matches nothing.
+pub fn select(state: &State, references: &[String], only_tasks: bool) -> Result<Selection, Status> {
     limits::filters("references", references)?;
-    let mut meant = Meant::default();
+    let mut meant = Selection::default();
     for reference in references {
         let service = resolve::service(state, reference);
         match service {
@@ -52,9 +52,9 @@ fn of_service(state: &State, service: &Service) -> Vec<Arc<Task>> {
     tasks
 }
 
-/// Leaves out what is more than `most`: tasks that have ended, the oldest first. Gives those that it took.
+/// Removes finished tasks, oldest first, until at most `most` tasks remain, and returns the removed ones.
 ///
-/// Of each slot some are remembered, so that after a few updates most tasks of a service are of the past.
+/// Each slot keeps a task history, so after a few updates most tasks of a service are finished.
 pub fn leave_out(tasks: &mut Vec<Arc<Task>>, most: usize) -> BTreeSet<TaskId> {
     let surplus = tasks.len().saturating_sub(most);
     let ended = tasks.iter().filter(|task| task.status.state.ended());
@@ -65,7 +65,7 @@ pub fn leave_out(tasks: &mut Vec<Arc<Task>>, most: usize) -> BTreeSet<TaskId> {
     left_out
 }
 
-/// A task's name for people, as `web.1`.
+/// Returns a task's display name, such as `web.1`.
 pub fn name(state: &State, task: &Task) -> String {
     let service = state.service(task.service);
     let service = service.map_or_else(|| task.service.to_string(), |it| it.spec.name.clone());
@@ -82,7 +82,7 @@ pub fn has_run(task: &Task) -> bool {
             && !matches!(task.status.state, TaskState::Rejected | TaskState::Remove))
 }
 
-/// Whether nothing more comes of a task: it has ended, or its node is given up.
+/// Returns whether a task can produce no more output: it has finished, or its node is down or removed.
 pub fn is_over(state: &State, task: &Task) -> bool {
     let node = task.node.and_then(|id| state.node(id));
     task.status.state.ended() || node.is_none_or(|node| node.status.state == NodeState::Down)

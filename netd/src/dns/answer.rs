@@ -1,4 +1,4 @@
-//! From a question's bytes to an answer's, or to the finding that someone else must answer.
+//! Turns a DNS query into a response, or decides to forward it.
 //!
 //! Pure: bytes in, bytes out.
 
@@ -12,27 +12,27 @@ use skep_proto::ids::NetworkId;
 
 use super::directory::Directory;
 
-/// Seconds an answer may be kept: none, as tasks come and go.
+/// TTL of answers in seconds: zero, because tasks come and go.
 const TTL: u32 = 0;
 
-/// How a question came, which limits the answer.
+/// The transport of a query, which limits the response size.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Transport {
     Udp,
     Tcp,
 }
 
-/// What is to be done with a question.
+/// What to do with a query.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
     Reply(Vec<u8>),
-    /// Not one of ours.
+    /// Not a cluster name.
     Forward,
-    /// Not a question; silence.
+    /// Not a valid query; send no response.
     Ignore,
 }
 
-/// Judges a question asked by a task on the networks of `scope`.
+/// Decides how to handle a query from a task on the networks of `scope`.
 pub(super) fn judge(
     bytes: &[u8],
     transport: Transport,
@@ -61,7 +61,7 @@ pub(super) fn judge(
     }
 }
 
-/// An answer that only says why there is none.
+/// Returns an error response with code `why`.
 pub(super) fn failure(bytes: &[u8], why: ResponseCode) -> Option<Vec<u8>> {
     let question = Message::from_vec(bytes).ok()?;
     match refuse(&question, why) {
@@ -70,7 +70,7 @@ pub(super) fn failure(bytes: &[u8], why: ResponseCode) -> Option<Vec<u8>> {
     }
 }
 
-/// The addresses of a name. Each question, by its random number, gets another one first: many programs take no other.
+/// Returns the addresses of a name, rotated by the query's random id, because many programs use only the first.
 fn addresses_of(
     directory: &Directory,
     scope: &[NetworkId],
@@ -78,7 +78,7 @@ fn addresses_of(
     number: u16,
 ) -> Option<Vec<Record>> {
     let found = directory.addresses(scope, &name.to_ascii())?;
-    // A name of ours has addresses of version 4 and nothing else; that is an empty answer, not an unknown name.
+    // Cluster names have only IPv4 addresses. Other record types get an empty answer, not NXDOMAIN.
     let wanted = matches!(kind, RecordType::A | RecordType::ANY);
     let record = |address: &Ipv4Addr| Record::from_rdata(name.clone(), TTL, RData::A(A(*address)));
     let turn = usize::from(number).checked_rem(found.len()).unwrap_or(0);
@@ -103,7 +103,7 @@ fn name_of(directory: &Directory, scope: &[NetworkId], name: &Name) -> Option<Ve
     )])
 }
 
-fn begin(question: &Message, code: ResponseCode) -> Message {
+fn new_response(question: &Message, code: ResponseCode) -> Message {
     let mut answer = Message::response(question.metadata.id, question.metadata.op_code);
     answer.metadata.recursion_desired = question.metadata.recursion_desired;
     answer.metadata.recursion_available = true;
@@ -114,13 +114,13 @@ fn begin(question: &Message, code: ResponseCode) -> Message {
 }
 
 fn refuse(question: &Message, code: ResponseCode) -> Verdict {
-    begin(question, code)
+    new_response(question, code)
         .to_vec()
         .map_or(Verdict::Ignore, Verdict::Reply)
 }
 
 fn reply(question: &Message, answers: Vec<Record>, transport: Transport) -> Verdict {
-    let mut answer = begin(question, ResponseCode::NoError);
+    let mut answer = new_response(question, ResponseCode::NoError);
     answer.add_answers(answers);
     let room = match transport {
         Transport::Udp => question.max_payload(),
@@ -129,8 +129,8 @@ fn reply(question: &Message, answers: Vec<Record>, transport: Transport) -> Verd
     encoded(&answer, room).map_or(Verdict::Ignore, Verdict::Reply)
 }
 
-/// As many answers as there is room for, and that there are more. Some never ask again by TCP, such as the C library of
-/// older Alpine images: they go on with what is there.
+/// Encodes as many answers as fit, and sets the truncation flag if there are more. Some clients, such as the C library
+/// of older Alpine images, never retry over TCP and use the partial list.
 fn encoded(answer: &Message, room: u16) -> Option<Vec<u8>> {
     let mut bytes = Vec::new();
     let end = {
@@ -139,7 +139,7 @@ fn encoded(answer: &Message, room: u16) -> Option<Vec<u8>> {
         answer.emit(&mut encoder).ok()?;
         encoder.offset()
     };
-    // Behind it is what was begun of the first answer that had no room.
+    // Cut off the partly written record that did not fit.
     bytes.truncate(end);
     Some(bytes)
 }

@@ -1,6 +1,6 @@
-//! What every name means on every network, computed from a view.
+//! The DNS records of every network, computed from a view.
 //!
-//! Pure. Names are kept in lower case; a name may be followed by the name of its network.
+//! Pure. Names are stored in lower case, and may be qualified with the name of their network.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -8,33 +8,33 @@ use std::net::Ipv4Addr;
 use skep_proto::ids::NetworkId;
 use skep_proto::view::{EndpointState, EndpointView, NetworkView, ServiceView, View};
 
-/// The names of all networks on a node.
+/// The DNS records of all networks on a node.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Directory {
-    networks: BTreeMap<NetworkId, Names>,
+    networks: BTreeMap<NetworkId, NetworkRecords>,
 }
 
 #[derive(Debug, Default, PartialEq, Eq)]
-struct Names {
+struct NetworkRecords {
     network: String,
     addresses: BTreeMap<String, Vec<Ipv4Addr>>,
     names: BTreeMap<Ipv4Addr, String>,
 }
 
 impl Directory {
-    /// The names in a view. Those of the ingress network are not for tasks to ask.
+    /// Builds the records of a view. The ingress network has none.
     #[must_use]
     pub fn of(view: &View) -> Self {
         let networks = view.networks.iter().filter(|network| !network.ingress);
         Self {
             networks: networks
-                .map(|network| (network.id, Names::of(network)))
+                .map(|network| (network.id, NetworkRecords::of(network)))
                 .collect(),
         }
     }
 
-    /// The addresses of a name, asked by a task on these networks; the first network that knows it answers.
-    /// `None` if none does; empty if it is known and has no address now.
+    /// Resolves a name for a task on these networks; the first network that has it wins. Returns `None` for an unknown
+    /// name, and an empty list for a known name without addresses.
     #[must_use]
     pub fn addresses(&self, scope: &[NetworkId], name: &str) -> Option<&[Ipv4Addr]> {
         let name = name.trim_end_matches('.').to_ascii_lowercase();
@@ -44,7 +44,7 @@ impl Directory {
             .find_map(|names| names.find(&name))
     }
 
-    /// The name of an address, followed by its network's.
+    /// Reverse lookup: returns the name of an address, qualified with its network.
     #[must_use]
     pub fn name(&self, scope: &[NetworkId], address: Ipv4Addr) -> Option<String> {
         scope
@@ -59,7 +59,7 @@ impl Directory {
     }
 }
 
-impl Names {
+impl NetworkRecords {
     fn of(network: &NetworkView) -> Self {
         let mut names = Self {
             network: network.name.to_ascii_lowercase(),
@@ -78,7 +78,7 @@ impl Names {
                 .insert(endpoint.name.to_ascii_lowercase(), vec![endpoint.address]);
             names.names.insert(endpoint.address, endpoint.name.clone());
         }
-        // One that comes often has the host name of one that goes.
+        // Live tasks take precedence: a replacement often has the hostname of a draining task.
         for state in [EndpointState::Live, EndpointState::Draining] {
             let here = network.endpoints.iter().filter(|one| one.state == state);
             names.add_hosts(here);
@@ -86,7 +86,7 @@ impl Names {
         names
     }
 
-    /// Host names of containers: programs that form a cluster tell them to each other. What services are called counts more.
+    /// Adds container hostnames, which clustered programs advertise to each other. Service names take precedence.
     fn add_hosts<'a>(&mut self, endpoints: impl Iterator<Item = &'a EndpointView>) {
         let mut hosts: BTreeMap<String, Vec<Ipv4Addr>> = BTreeMap::new();
         for endpoint in endpoints {
@@ -110,7 +110,7 @@ impl Names {
         let addresses = service.vip.map_or_else(|| live.clone(), |vip| vec![vip]);
         for name in std::iter::once(&service.name).chain(&service.aliases) {
             let name = name.to_ascii_lowercase();
-            // An alias that several services bear leads to all of them.
+            // An alias shared by several services resolves to all of them.
             self.addresses
                 .entry(format!("tasks.{name}"))
                 .or_default()

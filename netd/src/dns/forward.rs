@@ -1,4 +1,4 @@
-//! Questions that are not ours: passed on, as they came, to the node's own resolvers.
+//! Forwards queries for external names, unchanged, to the node's resolvers.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -15,19 +15,19 @@ use super::answer::Transport;
 use crate::kernel::Kernel;
 use crate::names::Ns;
 
-/// How long one resolver is waited for. A client gives up after 5 s, and a second one must be asked before.
-const PATIENCE: Duration = Duration::from_secs(2);
-/// How many of the node's resolvers are asked; the C library knows three as well.
-const RESOLVERS: usize = 3;
-/// Questions under way at once, on the whole node: each holds a socket.
+/// Timeout per resolver. Clients give up after 5 s, and a second resolver must be tried before that.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
+/// Maximum number of resolvers tried, as in the C library.
+const MAX_RESOLVERS: usize = 3;
+/// Maximum concurrent queries on the whole node; each holds a socket.
 const IN_FLIGHT: usize = 512;
 const PORT: u16 = 53;
-/// Bytes of the header up to the flags, and the bit that says "too long, ask by TCP".
+/// The TC bit in the first flags byte of the header: truncated, retry over TCP.
 const TRUNCATED: u8 = 0x02;
-/// Codes of an answer: server failure, not implemented, refused.
+/// The response codes SERVFAIL, NOTIMP and REFUSED.
 const REFUSALS: [u8; 3] = [2, 4, 5];
 
-/// Asks the node's resolvers from the node's namespace.
+/// Queries the node's resolvers from the host namespace.
 pub(crate) struct Forwarder<K> {
     kernel: Arc<K>,
     resolv_conf: PathBuf,
@@ -43,9 +43,8 @@ impl<K: Kernel> Forwarder<K> {
         }
     }
 
-    /// The answer of the first resolver that has one, else a refusal; `None` if the node has no resolver, or none answers,
-    /// or too much is under way.
-    /// `servers` are asked instead of the node's resolvers where there are some.
+    /// Returns the first response that is not a refusal, or else a refusal. Returns `None` if there is no resolver,
+    /// none responds, or too many queries are in flight. `servers`, if any, replace the node's resolvers.
     pub(super) async fn ask(
         &self,
         servers: &[IpAddr],
@@ -56,20 +55,20 @@ impl<K: Kernel> Forwarder<K> {
         let own = servers.iter().map(|server| SocketAddr::new(*server, PORT));
         let resolvers = match servers {
             [] => self.resolvers().await,
-            _ => own.take(RESOLVERS).collect(),
+            _ => own.take(MAX_RESOLVERS).collect(),
         };
         let mut refusal = None;
         for resolver in resolvers {
             match self.ask_one(resolver, question, transport).await {
                 Ok(answer) if is_refusal(&answer) => refusal = Some(answer),
                 Ok(answer) => return Some(answer),
-                Err(error) => tracing::debug!(%resolver, %error, "a resolver failed"),
+                Err(error) => tracing::debug!(%resolver, %error, "upstream DNS query failed"),
             }
         }
         refusal
     }
 
-    /// Read anew for each question: the node may have moved to another network.
+    /// Rereads `resolv.conf` for each query, since the node may have moved to another network.
     async fn resolvers(&self) -> Vec<SocketAddr> {
         let text = tokio::fs::read_to_string(&self.resolv_conf)
             .await
@@ -83,10 +82,10 @@ impl<K: Kernel> Forwarder<K> {
         question: &[u8],
         transport: Transport,
     ) -> io::Result<Vec<u8>> {
-        let answer = timeout(PATIENCE, self.by_udp(resolver, question)).await??;
+        let answer = timeout(QUERY_TIMEOUT, self.by_udp(resolver, question)).await??;
         let cut = answer.get(2).is_some_and(|flags| flags & TRUNCATED != 0);
         if cut && transport == Transport::Tcp {
-            return timeout(PATIENCE, self.by_tcp(resolver, question)).await?;
+            return timeout(QUERY_TIMEOUT, self.by_tcp(resolver, question)).await?;
         }
         Ok(answer)
     }
@@ -107,7 +106,7 @@ impl<K: Kernel> Forwarder<K> {
         let mut answer = vec![0; usize::from(u16::MAX)];
         loop {
             let length = socket.recv(&mut answer).await?;
-            // Whoever guesses the port must guess the number too.
+            // Check the query id, so that a spoofer must guess it as well as the port.
             if length >= 12 && answer.get(..2) == question.get(..2) {
                 answer.truncate(length);
                 return Ok(answer);
@@ -116,7 +115,10 @@ impl<K: Kernel> Forwarder<K> {
     }
 
     async fn by_tcp(&self, resolver: SocketAddr, question: &[u8]) -> io::Result<Vec<u8>> {
-        let stream = self.kernel.connect(&Ns::Host, resolver, PATIENCE).await;
+        let stream = self
+            .kernel
+            .connect(&Ns::Host, resolver, QUERY_TIMEOUT)
+            .await;
         let stream = stream
             .map_err(|error| error.source)?
             .ok_or(io::ErrorKind::Unsupported)?;
@@ -126,15 +128,15 @@ impl<K: Kernel> Forwarder<K> {
     }
 }
 
-/// Whether it says that this resolver cannot tell, where the next one may: the C library asks that one then, but a
-/// container knows none besides ours.
+/// Returns whether this is a failure after which the next resolver should be tried. The C library would do that itself,
+/// but a container has only our resolver.
 fn is_refusal(answer: &[u8]) -> bool {
     answer
         .get(3)
         .is_some_and(|flags| REFUSALS.contains(&(flags & 0x0f)))
 }
 
-/// Reads a message of DNS over TCP: two bytes of length and the bytes.
+/// Reads a DNS-over-TCP message, which has a two-byte length prefix.
 pub(super) async fn read_message(stream: &mut TcpStream) -> io::Result<Vec<u8>> {
     let length = stream.read_u16().await?;
     let mut bytes = vec![0; usize::from(length)];
@@ -142,7 +144,7 @@ pub(super) async fn read_message(stream: &mut TcpStream) -> io::Result<Vec<u8>> 
     Ok(bytes)
 }
 
-/// Writes a message of DNS over TCP.
+/// Writes a DNS-over-TCP message.
 pub(super) async fn write_message(stream: &mut TcpStream, bytes: &[u8]) -> io::Result<()> {
     let length = u16::try_from(bytes.len()).map_err(|_| io::ErrorKind::InvalidData)?;
     let mut framed = length.to_be_bytes().to_vec();
@@ -150,13 +152,13 @@ pub(super) async fn write_message(stream: &mut TcpStream, bytes: &[u8]) -> io::R
     stream.write_all(&framed).await
 }
 
-/// The resolvers a `resolv.conf` names.
+/// Parses the nameservers of a `resolv.conf`.
 fn nameservers(text: &str) -> Vec<SocketAddr> {
     text.lines()
         .filter_map(|line| line.trim().strip_prefix("nameserver"))
         .filter_map(|rest| rest.split_whitespace().next()?.parse::<IpAddr>().ok())
         .map(|address| SocketAddr::new(address, PORT))
-        .take(RESOLVERS)
+        .take(MAX_RESOLVERS)
         .collect()
 }
 

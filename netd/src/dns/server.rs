@@ -19,35 +19,35 @@ use crate::kernel::{Kernel, KernelError};
 use crate::names::Ns;
 use crate::rules::RESOLVER;
 
-/// Tried first, so that a restarted daemon listens where the container's tracked questions go. Above the range
-/// that the kernel gives out by itself.
+/// The preferred port, so that a restarted daemon listens where the container's conntrack entries point. Above the
+/// kernel's ephemeral port range.
 const PORT: u16 = 61053;
-/// Questions of one container under way at once, by either transport.
+/// Maximum concurrent queries per container, over UDP and TCP together.
 const IN_FLIGHT: usize = 128;
 /// How long a TCP connection may be idle.
 const IDLE: Duration = Duration::from_secs(10);
-/// Largest question by UDP; real ones stay below 512 bytes.
-const QUESTION: usize = 4096;
+/// Maximum size of a UDP query; real ones are below 512 bytes.
+const MAX_QUERY_LEN: usize = 4096;
 
-/// A container's resolver; it ends when this is dropped.
+/// A container's resolver, which stops when dropped.
 pub(crate) struct Resolver {
     /// UDP and TCP port at 127.0.0.11.
     pub(crate) ports: (u16, u16),
     _tasks: JoinSet<()>,
 }
 
-/// Whom a resolver answers.
+/// The container that a resolver serves.
 struct Client<K> {
     scope: Vec<NetworkId>,
     directory: watch::Receiver<Arc<Directory>>,
-    /// `None` where nothing may leave.
+    /// `None` if the container has no external access.
     forwarder: Option<Arc<Forwarder<K>>>,
-    /// Asked instead of the node's resolvers, if there are any.
+    /// DNS servers that replace the node's resolvers, if any.
     servers: Vec<IpAddr>,
     places: Arc<Semaphore>,
 }
 
-/// Begins to answer in a container's namespace; `None` if the kernel carries no packets.
+/// Starts a resolver in a container's namespace. Returns `None` if the kernel has no real sockets.
 pub(crate) async fn serve<K: Kernel>(
     kernel: &K,
     ns: &Ns,
@@ -56,7 +56,8 @@ pub(crate) async fn serve<K: Kernel>(
     forwarder: Option<Arc<Forwarder<K>>>,
     servers: Vec<IpAddr>,
 ) -> Result<Option<Resolver>, KernelError> {
-    let failed = |error: io::Error| KernelError::new(format!("listen for names in {ns}"), error);
+    let failed =
+        |error: io::Error| KernelError::new(format!("start the DNS server in {ns}"), error);
     let (fixed, any) = (
         SocketAddr::from((RESOLVER, PORT)),
         SocketAddr::from((RESOLVER, 0)),
@@ -97,10 +98,10 @@ pub(crate) async fn serve<K: Kernel>(
 
 async fn serve_udp<K: Kernel>(socket: Arc<UdpSocket>, client: Arc<Client<K>>) {
     let mut under_way = JoinSet::new();
-    let mut buffer = vec![0; QUESTION];
+    let mut buffer = vec![0; MAX_QUERY_LEN];
     loop {
         while under_way.try_join_next().is_some() {}
-        // An error here is an echo of an answer that nobody took.
+        // An error here is an ICMP report about an earlier, undelivered response.
         let Ok((length, from)) = socket.recv_from(&mut buffer).await else {
             continue;
         };
@@ -109,7 +110,7 @@ async fn serve_udp<K: Kernel>(socket: Arc<UdpSocket>, client: Arc<Client<K>>) {
             Verdict::Reply(answer) => drop(socket.try_send_to(&answer, from)),
             Verdict::Ignore => {}
             Verdict::Forward => {
-                // With all places taken the question is dropped; its client asks again.
+                // At the concurrency limit, drop the query; the client retries.
                 let Ok(place) = Arc::clone(&client.places).try_acquire_owned() else {
                     continue;
                 };
@@ -144,7 +145,7 @@ async fn serve_tcp<K: Kernel>(listener: TcpListener, client: Arc<Client<K>>) {
         };
         let client = Arc::clone(&client);
         under_way.spawn(async move {
-            // A client that breaks off is no matter of ours.
+            // Ignore clients that disconnect.
             drop(client.converse(stream).await);
             drop(place);
         });

@@ -1,4 +1,4 @@
-//! Connection tracking: forgets the connections netd names, and no others.
+//! Connection tracking: deletes exactly the entries that netd selects.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -17,36 +17,36 @@ use netlink_packet_netfilter::{
 use netlink_sys::Socket;
 
 use super::nft::{receive, receive_where, send};
-use crate::step::Forget;
+use crate::step::ConntrackFilter;
 
-/// CTA_ZONE: which of several equal connections is meant.
+/// CTA_ZONE: distinguishes connections with the same tuple.
 const ZONE: u16 = 18;
-/// CTA_ID: it must still be this very connection.
+/// CTA_ID: ensures that it is still the same connection.
 const ID: u16 = 12;
-/// NFNL_SUBSYS_CTNETLINK and IPCTNL_MSG_CT_NEW: a message that shows a connection.
+/// NFNL_SUBSYS_CTNETLINK and IPCTNL_MSG_CT_NEW: a message that describes a connection.
 const CONNECTION: u16 = 0x100;
 /// Bytes of such a message before its attributes.
 const HEADERS: usize = 20;
-/// CTA_PROTOINFO, in it CTA_PROTOINFO_TCP, in it CTA_PROTOINFO_TCP_STATE.
+/// The nested attribute path CTA_PROTOINFO, CTA_PROTOINFO_TCP, CTA_PROTOINFO_TCP_STATE.
 const TCP_STATE: [u16; 3] = [4, 1, 1];
-/// TCP_CONNTRACK_LAST_ACK, _TIME_WAIT and _CLOSE: nothing more is sent that could go astray.
+/// TCP_CONNTRACK_LAST_ACK, _TIME_WAIT and _CLOSE: no more packets are sent that could be misrouted.
 const CLOSED: std::ops::RangeInclusive<u8> = 6..=8;
 
-/// Forgets connections that are named and not closed; says how many.
+/// Deletes the matching connections that are not closed, and returns their number.
 ///
-/// A closed one is left to its time. Its client may open an equal connection between our look and our removal, the
-/// kernel may keep the new one at the old one's place, and then even their ids are equal: the wrong one would go.
-pub(super) fn forget(socket: &Socket, which: &[Forget]) -> io::Result<usize> {
+/// Closed ones are left to expire. Between the dump and the delete, the client may reopen the same tuple, and the
+/// kernel may reuse the old entry's memory and therefore its id, so the new connection would be deleted.
+pub(super) fn forget(socket: &Socket, which: &[ConntrackFilter]) -> io::Result<usize> {
     let mut gone = 0usize;
     // A range of ports names thousands, of which only one can match a connection.
     let (mut by_port, mut others) = (BTreeMap::new(), Vec::new());
     for one in which {
         match one {
-            Forget::Unled { port } => drop(by_port.insert(*port, one)),
+            ConntrackFilter::Unled { port } => drop(by_port.insert(*port, one)),
             _ => others.push(one),
         }
     }
-    for attributes in open(socket)? {
+    for attributes in dump_open(socket)? {
         let of_port = destination_port(&attributes).and_then(|port| by_port.get(&port));
         let mut candidates = others.iter().chain(of_port);
         let named = candidates.any(|one| matches(one, &attributes));
@@ -57,8 +57,9 @@ pub(super) fn forget(socket: &Socket, which: &[Forget]) -> io::Result<usize> {
     Ok(gone)
 }
 
-/// Nearly all connections of a busy port are closed ones, and a node says that it leads to a new task only after this.
-fn open(socket: &Socket) -> io::Result<Vec<Vec<ConntrackAttribute>>> {
+/// Dumps the connections that are not closed. Nearly all on a busy port are closed, and the node acknowledges a new
+/// backend only after this.
+fn dump_open(socket: &Socket) -> io::Result<Vec<Vec<ConntrackAttribute>>> {
     let mut ask = message(ConntrackMessage::Get(Vec::new()));
     ask.header.flags = NLM_F_REQUEST | NLM_F_DUMP;
     send(socket, &mut [ask])?;
@@ -104,7 +105,7 @@ fn is_kind(attribute: &DefaultNla, kind: u16) -> bool {
     attribute.kind() & 0x3fff == kind
 }
 
-fn matches(which: &Forget, attributes: &[ConntrackAttribute]) -> bool {
+fn matches(which: &ConntrackFilter, attributes: &[ConntrackAttribute]) -> bool {
     let (mut sent, mut back): (&[Tuple], &[Tuple]) = (&[], &[]);
     for attribute in attributes {
         match attribute {
@@ -116,16 +117,16 @@ fn matches(which: &Forget, attributes: &[ConntrackAttribute]) -> bool {
     let to = address(sent, Side::Destination);
     let from = address(back, Side::Source);
     match which {
-        Forget::Led {
+        ConntrackFilter::Led {
             to: wanted,
             from: task,
         } => from == Some(*task) && (wanted.is_none() || *wanted == to),
-        // Where only the source was rewritten, somebody's way out would be cut.
-        Forget::Unled { port } => {
+        // Skip source-NATed flows: deleting them would break a container's egress.
+        ConntrackFilter::Unled { port } => {
             let kept = address(sent, Side::Source) == address(back, Side::Destination);
             kept && to == from && is_datagram_to(sent, *port)
         }
-        Forget::Astray { range, kept } => from
+        ConntrackFilter::Astray { range, kept } => from
             .is_some_and(|task| to != Some(task) && range.contains(&task) && !kept.contains(&task)),
     }
 }
@@ -154,7 +155,7 @@ fn is_datagram_to(tuple: &[Tuple], port: u16) -> bool {
     tuple.iter().any(is)
 }
 
-/// Whether a message shows a connection that is closed.
+/// Returns whether a message describes a closed connection.
 fn closed(message: &[u8]) -> bool {
     let shows_one =
         NetlinkBuffer::new_checked(message).is_ok_and(|it| it.message_type() == CONNECTION);
@@ -164,7 +165,7 @@ fn closed(message: &[u8]) -> bool {
         .is_some_and(|state| CLOSED.contains(&state))
 }
 
-/// The first byte of the attribute that these kinds lead to, each within the one before.
+/// Returns the first byte of the attribute at the nested path `kinds`.
 fn byte_at(attributes: &[u8], kinds: &[u16]) -> Option<u8> {
     let Some((kind, deeper)) = kinds.split_first() else {
         return attributes.first().copied();

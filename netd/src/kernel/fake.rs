@@ -1,4 +1,4 @@
-//! A kernel in memory: the same picture, no packets. For the simulation and for tests of plans.
+//! An in-memory kernel with the same network state but no packets, for the simulation and for tests of plans.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -11,7 +11,7 @@ use std::time::Duration;
 use super::{Kernel, KernelError};
 use crate::names::{Mac, Ns};
 use crate::nft::{Datum, Edit, Table};
-use crate::step::{Forget, LinkKind, LinkSeen, Peer, Picture, Port, Step};
+use crate::step::{ConntrackFilter, LinkKind, LinkState, NamespaceSnapshot, Peer, Port, Step};
 
 /// A node's network stack that exists only as data.
 #[derive(Default)]
@@ -21,13 +21,13 @@ pub struct FakeKernel {
 
 #[derive(Default)]
 struct World {
-    spaces: BTreeMap<Ns, Space>,
+    spaces: BTreeMap<Ns, FakeNamespace>,
     steps: usize,
 }
 
 #[derive(Default)]
-struct Space {
-    picture: Picture,
+struct FakeNamespace {
+    picture: NamespaceSnapshot,
     /// Elements by table, map and key.
     elements: BTreeMap<(Table, &'static str, Vec<u8>), Datum>,
     chains: BTreeSet<(Table, String)>,
@@ -37,15 +37,17 @@ struct Space {
 }
 
 impl FakeKernel {
-    /// A machine with nothing on it.
+    /// Creates a machine with an empty host namespace.
     #[must_use]
     pub fn new() -> Self {
         let fake = Self::default();
-        fake.world().spaces.insert(Ns::Host, Space::default());
+        fake.world()
+            .spaces
+            .insert(Ns::Host, FakeNamespace::default());
         fake
     }
 
-    /// How many steps were run so far: a settled view must add none.
+    /// Returns the number of steps run so far. Reconciling an unchanged view must add none.
     #[must_use]
     pub fn steps(&self) -> usize {
         self.world().steps
@@ -72,7 +74,7 @@ impl FakeKernel {
 }
 
 impl World {
-    fn space(&mut self, ns: &Ns, act: &str) -> Result<&mut Space, KernelError> {
+    fn space(&mut self, ns: &Ns, act: &str) -> Result<&mut FakeNamespace, KernelError> {
         self.spaces
             .get_mut(ns)
             .ok_or_else(|| KernelError::new(format!("{act} {ns}"), io::ErrorKind::NotFound))
@@ -144,8 +146,8 @@ impl World {
     }
 }
 
-fn up(kind: LinkKind, mtu: u32, mac: Option<Mac>, bridge: Option<String>) -> LinkSeen {
-    LinkSeen {
+fn up(kind: LinkKind, mtu: u32, mac: Option<Mac>, bridge: Option<String>) -> LinkState {
+    LinkState {
         kind,
         up: true,
         mtu,
@@ -154,8 +156,8 @@ fn up(kind: LinkKind, mtu: u32, mac: Option<Mac>, bridge: Option<String>) -> Lin
     }
 }
 
-impl Space {
-    fn add_link(&mut self, name: String, link: LinkSeen) -> Result<(), KernelError> {
+impl FakeNamespace {
+    fn add_link(&mut self, name: String, link: LinkState) -> Result<(), KernelError> {
         if self.picture.links.contains_key(&name) {
             let error = io::Error::from_raw_os_error(libc::EEXIST);
             return Err(KernelError::new(format!("create {name}"), error));
@@ -296,8 +298,8 @@ impl Kernel for FakeKernel {
         }
     }
 
-    async fn look(&self, ns: &Ns) -> Result<Picture, KernelError> {
-        Ok(self.world().space(ns, "look into")?.picture.clone())
+    async fn look(&self, ns: &Ns) -> Result<NamespaceSnapshot, KernelError> {
+        Ok(self.world().space(ns, "inspect")?.picture.clone())
     }
 
     async fn run(&self, ns: &Ns, steps: Vec<Step>) -> Result<(), KernelError> {
@@ -305,7 +307,7 @@ impl Kernel for FakeKernel {
         steps.into_iter().try_for_each(|step| world.step(ns, step))
     }
 
-    async fn forget(&self, _ns: &Ns, _which: Vec<Forget>) -> Result<usize, KernelError> {
+    async fn forget(&self, _ns: &Ns, _which: Vec<ConntrackFilter>) -> Result<usize, KernelError> {
         Ok(0)
     }
 

@@ -19,15 +19,15 @@ use tokio::time::{sleep, timeout};
 
 use super::socket::{change, dump, get};
 use crate::names::Mac;
-use crate::step::{LinkKind, LinkSeen, Port, Tunnel};
+use crate::step::{LinkKind, LinkState, Port, Tunnel};
 
 const NEW: u16 = NLM_F_CREATE | NLM_F_EXCL;
-/// It takes well below a millisecond unless the kernel's network lock is contended.
+/// Poll interval. The carrier comes up in well under a millisecond unless the RTNL lock is contended.
 const CARRIER_POLL: Duration = Duration::from_millis(1);
-/// The kernel looks at least once a second.
-const CARRIER_PATIENCE: Duration = Duration::from_secs(3);
+/// The kernel updates link state at least once a second.
+const CARRIER_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The kernel's number of a device.
+/// Returns the interface index of a device.
 pub(super) async fn index_of(handle: &Handle, name: &str) -> io::Result<u32> {
     let ask = LinkUnspec::new_with_name(name).build();
     match get(handle, RouteNetlinkMessage::GetLink(ask)).await? {
@@ -65,7 +65,7 @@ pub(super) async fn add_vxlan(
     change(underlay, RouteNetlinkMessage::NewLink(link), NEW).await
 }
 
-/// Creates a veth pair whose peer is born in the namespace `into`.
+/// Creates a veth pair with its peer in the namespace `into`.
 pub(super) async fn add_veth(
     handle: &Handle,
     name: &str,
@@ -89,14 +89,14 @@ pub(super) async fn add_veth(
     change(handle, RouteNetlinkMessage::NewLink(link.build()), NEW).await
 }
 
-/// Puts a device on a bridge.
+/// Attaches a device to a bridge.
 pub(super) async fn set_bridge(handle: &Handle, name: &str, bridge: &str) -> io::Result<()> {
     let bridge = index_of(handle, bridge).await?;
     let link = LinkUnspec::new_with_name(name).controller(bridge).build();
     change(handle, RouteNetlinkMessage::NewLink(link), 0).await
 }
 
-/// Sets how the bridge treats one of its ports.
+/// Sets the options of a bridge port.
 pub(super) async fn set_port(handle: &Handle, name: &str, port: &Port) -> io::Result<()> {
     let index = index_of(handle, name).await?;
     let link = LinkBridgePort::new(index);
@@ -118,27 +118,27 @@ pub(super) async fn set_mtu(handle: &Handle, name: &str, mtu: u32) -> io::Result
     change(handle, RouteNetlinkMessage::NewLink(link), 0).await
 }
 
-/// Waits until a device carries, which the kernel brings about on a work queue of its own.
+/// Waits until a device has a carrier, which the kernel sets asynchronously on a work queue.
 pub(super) async fn await_carrier(handle: &Handle, name: &str) -> io::Result<()> {
     let ask = LinkUnspec::new_with_name(name).build();
     let carries = async {
         loop {
             let found = get(handle, RouteNetlinkMessage::GetLink(ask.clone())).await?;
-            if matches!(&found, RouteNetlinkMessage::NewLink(link) if is_carrying(link)) {
+            if matches!(&found, RouteNetlinkMessage::NewLink(link) if has_carrier(link)) {
                 return Ok(());
             }
             sleep(CARRIER_POLL).await;
         }
     };
-    timeout(CARRIER_PATIENCE, carries).await?
+    timeout(CARRIER_TIMEOUT, carries).await?
 }
 
-fn is_carrying(link: &LinkMessage) -> bool {
+fn has_carrier(link: &LinkMessage) -> bool {
     link.attributes
         .contains(&LinkAttribute::OperState(State::Up))
 }
 
-/// Deletes a device; one that is not there is left so.
+/// Deletes a device. Succeeds if it does not exist.
 pub(super) async fn delete(handle: &Handle, name: &str) -> io::Result<()> {
     let link = LinkUnspec::new_with_name(name).build();
     match change(handle, RouteNetlinkMessage::DelLink(link), 0).await {
@@ -147,10 +147,10 @@ pub(super) async fn delete(handle: &Handle, name: &str) -> io::Result<()> {
     }
 }
 
-/// All devices by name, and their names by number.
+/// Returns all devices by name, and their names by interface index.
 pub(super) async fn list(
     handle: &Handle,
-) -> io::Result<(BTreeMap<String, LinkSeen>, BTreeMap<u32, String>)> {
+) -> io::Result<(BTreeMap<String, LinkState>, BTreeMap<u32, String>)> {
     let all = dump(handle, RouteNetlinkMessage::GetLink(LinkMessage::default())).await?;
     let all: Vec<LinkMessage> = all
         .into_iter()
@@ -165,7 +165,7 @@ pub(super) async fn list(
         .collect();
     let links = all
         .iter()
-        .filter_map(|link| Some((name_of(link)?, seen(link, &names))))
+        .filter_map(|link| Some((name_of(link)?, link_state(link, &names))))
         .collect();
     Ok((links, names))
 }
@@ -179,8 +179,8 @@ fn name_of(link: &LinkMessage) -> Option<String> {
         })
 }
 
-fn seen(link: &LinkMessage, names: &BTreeMap<u32, String>) -> LinkSeen {
-    let mut seen = LinkSeen {
+fn link_state(link: &LinkMessage, names: &BTreeMap<u32, String>) -> LinkState {
+    let mut seen = LinkState {
         kind: LinkKind::Other,
         up: link.header.flags.contains(LinkFlags::Up),
         mtu: 0,

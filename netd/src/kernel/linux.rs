@@ -1,4 +1,4 @@
-//! The real kernel: keeps a door (netlink sockets) to each namespace it works in and runs steps through it.
+//! The real kernel: runs steps through netlink sockets that it keeps open in each namespace.
 
 use std::collections::{BTreeSet, HashMap};
 use std::fs;
@@ -14,40 +14,40 @@ use tokio::sync::OnceCell;
 
 use super::{Kernel, KernelError, conntrack, link, neighbour, netns, nft, route, socket, sysctl};
 use crate::names::Ns;
-use crate::step::{Forget, Picture, Port, Step};
+use crate::step::{ConntrackFilter, NamespaceSnapshot, Port, Step};
 
-/// The network stack of this machine, seen from one namespace that is "the node's".
+/// The network stack of this machine, with one namespace acting as the node's host namespace.
 pub struct LinuxKernel {
     host: Arc<OwnedFd>,
     dir: PathBuf,
-    doors: Mutex<HashMap<Ns, Arc<Door>>>,
+    doors: Mutex<HashMap<Ns, Arc<NetlinkHandle>>>,
 }
 
-/// What is open to one namespace. It keeps the namespace alive, so it is closed when that is removed.
-struct Door {
+/// The netlink sockets of one namespace. They keep it alive, so they are closed when it is removed.
+struct NetlinkHandle {
     ns: Arc<OwnedFd>,
     route: OnceCell<rtnetlink::Handle>,
     netfilter: OnceCell<Arc<Mutex<Socket>>>,
 }
 
 impl LinuxKernel {
-    /// Works from the namespace of the calling thread and pins namespaces in `dir`.
+    /// Uses the calling thread's namespace as the host namespace, and pins namespaces in `dir`.
     ///
     /// # Errors
-    /// If the directory cannot be made or the namespace cannot be opened.
+    /// Fails if the directory cannot be created or the namespace cannot be opened.
     pub fn open(dir: &Path) -> Result<Self, KernelError> {
         let host = netns::current()
             .map_err(|error| KernelError::new("open the node's network namespace", error))?;
         Self::in_namespace(host, dir)
     }
 
-    /// Works from a given namespace as the node's.
+    /// Uses `host` as the host namespace.
     ///
     /// # Errors
-    /// If the directory cannot be made.
+    /// Fails if the directory cannot be created.
     pub fn in_namespace(host: OwnedFd, dir: &Path) -> Result<Self, KernelError> {
         fs::create_dir_all(dir)
-            .map_err(|error| KernelError::new(format!("make {}", dir.display()), error))?;
+            .map_err(|error| KernelError::new(format!("create {}", dir.display()), error))?;
         Ok(Self {
             host: Arc::new(host),
             dir: dir.to_owned(),
@@ -55,12 +55,12 @@ impl LinuxKernel {
         })
     }
 
-    fn doors(&self) -> MutexGuard<'_, HashMap<Ns, Arc<Door>>> {
-        // The map is whole at every moment, so a panic elsewhere does not spoil it.
+    fn doors(&self) -> MutexGuard<'_, HashMap<Ns, Arc<NetlinkHandle>>> {
+        // The map is always consistent, so poisoning can be ignored.
         self.doors.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn door(&self, ns: &Ns) -> Result<Arc<Door>, KernelError> {
+    fn door(&self, ns: &Ns) -> Result<Arc<NetlinkHandle>, KernelError> {
         if let Some(door) = self.doors().get(ns) {
             return Ok(Arc::clone(door));
         }
@@ -77,7 +77,7 @@ impl LinuxKernel {
                 Arc::new(fd)
             }
         };
-        let door = Door {
+        let door = NetlinkHandle {
             ns: fd,
             route: OnceCell::new(),
             netfilter: OnceCell::new(),
@@ -88,7 +88,8 @@ impl LinuxKernel {
     }
 
     async fn step(&self, ns: &Ns, step: &Step) -> Result<(), KernelError> {
-        let failed = |error: io::Error| KernelError::new(format!("{} in {ns}", act(step)), error);
+        let failed =
+            |error: io::Error| KernelError::new(format!("{} in {ns}", describe(step)), error);
         let door = self.door(ns)?;
         let route = door.route().await.map_err(failed)?;
         match step {
@@ -142,7 +143,11 @@ impl LinuxKernel {
     }
 }
 
-async fn other_step(door: &Door, handle: &rtnetlink::Handle, step: &Step) -> io::Result<()> {
+async fn other_step(
+    door: &NetlinkHandle,
+    handle: &rtnetlink::Handle,
+    step: &Step,
+) -> io::Result<()> {
     match step {
         Step::AddAddress { dev, address } => {
             let index = link::index_of(handle, dev).await?;
@@ -154,7 +159,7 @@ async fn other_step(door: &Door, handle: &rtnetlink::Handle, step: &Step) -> io:
         }
         Step::AnswerBy { dev, from, via } => {
             let index = link::index_of(handle, dev).await?;
-            route::answer_by(handle, index, *from, *via).await
+            route::add_source_route(handle, index, *from, *via).await
         }
         Step::PutForwarding(entry) => {
             let index = link::index_of(handle, &entry.dev).await?;
@@ -180,7 +185,7 @@ async fn other_step(door: &Door, handle: &rtnetlink::Handle, step: &Step) -> io:
             let (name, least) = (key.clone(), *least);
             let raise = move || sysctl::raise(&name, least);
             if let Err(error) = netns::inside(Arc::clone(&door.ns), raise).await {
-                tracing::warn!(setting = %key, %least, %error, "a limit of this machine stays as low as it is");
+                tracing::warn!(setting = %key, %least, %error, "cannot raise a sysctl limit; keeping its current value");
             }
             Ok(())
         }
@@ -193,14 +198,14 @@ async fn other_step(door: &Door, handle: &rtnetlink::Handle, step: &Step) -> io:
     }
 }
 
-impl Door {
+impl NetlinkHandle {
     async fn route(&self) -> io::Result<&rtnetlink::Handle> {
         self.route
             .get_or_try_init(|| socket::open_route(Arc::clone(&self.ns)))
             .await
     }
 
-    /// Uses the netfilter socket on a thread that may block: a commit waits for readers of the old rules.
+    /// Uses the netfilter socket on a blocking thread, because a commit waits for readers of the old rules.
     async fn netfilter<T, F>(&self, work: F) -> io::Result<T>
     where
         T: Send + 'static,
@@ -219,8 +224,8 @@ impl Door {
     }
 }
 
-/// What a step does, for an error's sentence.
-fn act(step: &Step) -> String {
+/// Describes a step for error messages.
+fn describe(step: &Step) -> String {
     match step {
         Step::AddBridge { name, .. } => format!("create bridge {name}"),
         Step::AddVxlan { name, tunnel, .. } => {
@@ -232,17 +237,22 @@ fn act(step: &Step) -> String {
         Step::AddVeth { name, peer, .. } => format!("create {name} with peer {}", peer.name),
         Step::DeleteLink { name } => format!("delete {name}"),
         Step::SetUp { name } => format!("set {name} up"),
-        Step::AwaitCarrier { name } => format!("wait for {name} to carry"),
+        Step::AwaitCarrier { name } => format!("wait for a carrier on {name}"),
         Step::SetMtu { name, mtu } => format!("set the MTU of {name} to {mtu}"),
-        Step::AddAddress { dev, address } => format!("give {dev} the address {address}"),
-        Step::AddRoute(route) => format!("route {} by {}", route.to, route.dev),
-        Step::AnswerBy { dev, from, .. } => format!("route what {from} sends by {dev}"),
-        Step::PutForwarding(entry) => format!("forward {} by {}", entry.mac, entry.dev),
-        Step::DropForwarding(entry) => format!("forget {} on {}", entry.mac, entry.dev),
+        Step::AddAddress { dev, address } => format!("assign the address {address} to {dev}"),
+        Step::AddRoute(route) => format!("add a route to {} on {}", route.to, route.dev),
+        Step::AnswerBy { dev, from, .. } => format!("route traffic from {from} through {dev}"),
+        Step::PutForwarding(entry) => format!("add FDB entry {} on {}", entry.mac, entry.dev),
+        Step::DropForwarding(entry) => format!("delete FDB entry {} on {}", entry.mac, entry.dev),
         Step::PutNeighbour(entry) => {
-            format!("set {} as {} on {}", entry.address, entry.mac, entry.dev)
+            format!(
+                "add neighbour entry {} ({}) on {}",
+                entry.address, entry.mac, entry.dev
+            )
         }
-        Step::DropNeighbour(entry) => format!("forget {} on {}", entry.address, entry.dev),
+        Step::DropNeighbour(entry) => {
+            format!("delete neighbour entry {} on {}", entry.address, entry.dev)
+        }
         Step::Sysctl { key, value } => format!("set net/{key} to {value}"),
         Step::Raise { key, least } => format!("raise net/{key} to {least}"),
         Step::Rules(_) => "change nftables".to_owned(),
@@ -255,7 +265,7 @@ impl Kernel for LinuxKernel {
         if !netns::is_pinned(&path) {
             netns::make(path)
                 .await
-                .map_err(|error| KernelError::new(format!("make {ns}"), error))?;
+                .map_err(|error| KernelError::new(format!("create {ns}"), error))?;
         }
         self.step(
             ns,
@@ -309,13 +319,13 @@ impl Kernel for LinuxKernel {
         }
     }
 
-    async fn look(&self, ns: &Ns) -> Result<Picture, KernelError> {
+    async fn look(&self, ns: &Ns) -> Result<NamespaceSnapshot, KernelError> {
         let door = self.door(ns)?;
         let look = async {
             let handle = door.route().await?;
             let (links, names) = link::list(handle).await?;
             let (routes, uplinks) = route::list(handle, &names).await?;
-            Ok(Picture {
+            Ok(NamespaceSnapshot {
                 links,
                 addresses: route::list_addresses(handle, &names).await?,
                 routes,
@@ -325,7 +335,7 @@ impl Kernel for LinuxKernel {
             })
         };
         look.await
-            .map_err(|error: io::Error| KernelError::new(format!("look into {ns}"), error))
+            .map_err(|error: io::Error| KernelError::new(format!("inspect {ns}"), error))
     }
 
     async fn run(&self, ns: &Ns, steps: Vec<Step>) -> Result<(), KernelError> {
@@ -335,11 +345,11 @@ impl Kernel for LinuxKernel {
         Ok(())
     }
 
-    async fn forget(&self, ns: &Ns, which: Vec<Forget>) -> Result<usize, KernelError> {
+    async fn forget(&self, ns: &Ns, which: Vec<ConntrackFilter>) -> Result<usize, KernelError> {
         self.door(ns)?
             .netfilter(move |socket| conntrack::forget(socket, &which))
             .await
-            .map_err(|error| KernelError::new(format!("forget connections in {ns}"), error))
+            .map_err(|error| KernelError::new(format!("delete conntrack entries in {ns}"), error))
     }
 
     async fn udp(&self, ns: &Ns, at: SocketAddr) -> Result<Option<UdpSocket>, KernelError> {

@@ -1,4 +1,4 @@
-//! Forwarding and ARP entries: computed from the view, permanent, never learnt.
+//! FDB and ARP entries. They are static and computed from the view, never learned.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -16,7 +16,7 @@ use crate::names::Mac;
 use crate::step::{Forwarding, Neighbour};
 
 const PUT: u16 = NLM_F_CREATE | NLM_F_REPLACE;
-/// A bridge takes "permanent" for an address of its own; static and reachable suits it and VXLAN alike.
+/// NUD_NOARP and NUD_REACHABLE, which suit both bridge and VXLAN. A bridge treats a permanent entry as its own address.
 const STATIC: u16 = 0x40 | 0x02;
 
 pub(super) async fn put_forwarding(
@@ -37,7 +37,7 @@ pub(super) async fn drop_forwarding(
     index: u32,
     entry: &Forwarding,
 ) -> io::Result<()> {
-    absent(
+    ignore_missing(
         change(
             handle,
             RouteNetlinkMessage::DelNeighbour(forwarding(index, entry)),
@@ -57,7 +57,7 @@ pub(super) async fn put(handle: &Handle, index: u32, entry: &Neighbour) -> io::R
 }
 
 pub(super) async fn drop(handle: &Handle, index: u32, entry: &Neighbour) -> io::Result<()> {
-    absent(
+    ignore_missing(
         change(
             handle,
             RouteNetlinkMessage::DelNeighbour(neighbour(index, entry)),
@@ -90,7 +90,7 @@ pub(super) async fn list(
         .collect())
 }
 
-/// Forwarding entries that name a VTEP.
+/// Returns the FDB entries that point to a VTEP.
 pub(super) async fn list_forwarding(
     handle: &Handle,
     names: &BTreeMap<u32, String>,
@@ -147,7 +147,7 @@ fn forwarding(index: u32, entry: &Forwarding) -> NeighbourMessage {
     message.header.family = AddressFamily::Bridge;
     message.header.ifindex = index;
     message.header.state = NeighbourState::Other(STATIC);
-    // One message makes both entries: the bridge's (this port) and the tunnel's (that VTEP).
+    // One message creates both entries: the bridge's (to this port) and the tunnel's (to the VTEP).
     message.header.flags = NeighbourFlags::Controller;
     message
         .attributes
@@ -159,7 +159,7 @@ fn forwarding(index: u32, entry: &Forwarding) -> NeighbourMessage {
                 .attributes
                 .push(NeighbourAttribute::Destination(remote.into()));
         }
-        // Else a port that learns, as those of older daemons do, would take it over.
+        // Sticky, or a learning port, such as those of older daemons, could take it over.
         None => message.header.flags |= NeighbourFlags::Sticky,
     }
     message
@@ -179,7 +179,7 @@ fn neighbour(index: u32, entry: &Neighbour) -> NeighbourMessage {
     message
 }
 
-fn absent(done: io::Result<()>) -> io::Result<()> {
+fn ignore_missing(done: io::Result<()>) -> io::Result<()> {
     match done {
         Err(error)
             if matches!(

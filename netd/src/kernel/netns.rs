@@ -1,7 +1,7 @@
-//! Network namespaces: made, pinned at a path, opened, and entered by a thread that ends afterwards.
+//! Creates, pins, opens and enters network namespaces.
 //!
-//! A thread that has been inside another namespace never goes back to a pool: it dies there, so that no task of
-//! ours can ever run in the wrong one.
+//! Each namespace is entered on a dedicated thread that exits afterwards and never returns to a pool, so no other work
+//! can run in the wrong namespace.
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
@@ -13,7 +13,7 @@ use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sched::{CloneFlags, setns, unshare};
 use tokio::sync::oneshot;
 
-/// The namespace of whichever thread reads it.
+/// The network namespace of the thread that opens this path.
 const OWN: &str = "/proc/thread-self/ns/net";
 
 /// The namespace the calling thread is in.
@@ -26,7 +26,7 @@ pub(super) fn open(path: &Path) -> io::Result<OwnedFd> {
     Ok(File::open(path)?.into())
 }
 
-/// Runs `work` on a thread of its own inside a namespace.
+/// Runs `work` on a dedicated thread inside a namespace.
 pub(super) async fn inside<T, F>(ns: Arc<OwnedFd>, work: F) -> io::Result<T>
 where
     T: Send + 'static,
@@ -39,7 +39,7 @@ where
     .await
 }
 
-/// Makes a namespace and pins it at `path`; an unpinned file left there by a crash is taken over.
+/// Creates a namespace and pins it at `path`, reusing an unpinned file left there by a crash.
 pub(super) async fn make(path: PathBuf) -> io::Result<()> {
     on_thread(move || {
         unshare(CloneFlags::CLONE_NEWNET)?;
@@ -48,18 +48,18 @@ pub(super) async fn make(path: PathBuf) -> io::Result<()> {
     .await
 }
 
-/// Pins the namespace behind `fd` at `path`.
+/// Pins the namespace of `fd` at `path`.
 pub(super) async fn pin(fd: OwnedFd, path: PathBuf) -> io::Result<()> {
     inside(Arc::new(fd), move || bind(Path::new(OWN), &path)).await
 }
 
-/// Whether a namespace is pinned at `path`, and not merely a file there.
+/// Returns whether `path` is a pinned namespace rather than a plain file.
 pub(super) fn is_pinned(path: &Path) -> bool {
     nix::sys::statfs::statfs(path)
         .is_ok_and(|at| at.filesystem_type() == nix::sys::statfs::NSFS_MAGIC)
 }
 
-/// Unpins; a path that is not there is left so.
+/// Unpins a namespace. Succeeds if the path does not exist.
 pub(super) fn unpin(path: &Path) -> io::Result<()> {
     if is_pinned(path) {
         umount2(path, MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW)?;
@@ -96,7 +96,7 @@ where
         .name("netns".to_owned())
         .stack_size(256 * 1024)
         .spawn(move || {
-            // Nobody listens once the caller was cancelled, and then there is nobody to tell.
+            // Sending fails only if the caller was cancelled.
             drop(tell.send(work()));
         })?;
     told.await

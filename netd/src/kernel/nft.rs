@@ -1,6 +1,6 @@
-//! nftables over netlink: one batch of edits is one transaction of the kernel.
+//! nftables over netlink. One batch of edits is one kernel transaction.
 //!
-//! The kernel answers while it takes the message, so nothing here waits.
+//! The kernel responds synchronously during the send, so nothing here waits.
 
 use std::io;
 
@@ -26,22 +26,22 @@ use crate::nft::{Base, Datum, Edit, Family, Hook, Key, Kind, Policy, Table, Valu
 
 type Message = NetlinkMessage<NetfilterMessage>;
 
-/// The subsystem a batch is for.
+/// The netfilter subsystem id of a batch.
 const NFTABLES: u16 = 10;
-/// Data type of a map of verdicts.
+/// Data type of a verdict map.
 const VERDICT: u32 = 0xffff_ff00;
-/// Data types as the `nft` tool names them when it lists.
+/// Data type ids, which the `nft` tool uses for listing.
 const ADDRESS: u32 = 7;
 const PROTOCOL: u32 = 12;
 const PORT: u32 = 13;
-/// A mark there. It would end itself where it lists parts of a key that are mere integers, since these have no length.
+/// The `mark` type. `nft` would abort when listing a key with a plain integer part, because that type has no length.
 const NUMBER: u32 = 19;
 /// NF_DROP.
 const DROP: u32 = 0;
-/// The largest answer the kernel gives at once.
-const ANSWER: usize = 64 * 1024;
+/// The largest response that the kernel sends at once.
+const MAX_RESPONSE_LEN: usize = 64 * 1024;
 
-/// Makes all edits or none.
+/// Applies all edits atomically.
 pub(super) fn commit(socket: &Socket, edits: &[Edit]) -> io::Result<()> {
     if edits.is_empty() {
         return Ok(());
@@ -78,7 +78,7 @@ pub(super) fn commit(socket: &Socket, edits: &[Edit]) -> io::Result<()> {
         return Err(match which {
             Some(edit) => io::Error::new(
                 cause.kind(),
-                Refused {
+                EditError {
                     what: describe(edit),
                     cause,
                 },
@@ -93,10 +93,10 @@ pub(super) fn commit(socket: &Socket, edits: &[Edit]) -> io::Result<()> {
     }
 }
 
-/// The edit of a batch that the kernel refused.
+/// The edit in a batch that the kernel rejected.
 #[derive(Debug, thiserror::Error)]
 #[error("{what}")]
-struct Refused {
+struct EditError {
     what: String,
     #[source]
     cause: io::Error,
@@ -116,10 +116,10 @@ fn describe(edit: &Edit) -> String {
     }
 }
 
-/// Numbers and sends messages in one datagram; gives the first number.
+/// Numbers the messages, sends them in one datagram, and returns the first sequence number.
 pub(super) fn send(socket: &Socket, messages: &mut [Message]) -> io::Result<u32> {
     let mut bytes = Vec::new();
-    // Answers to an earlier batch were read when it was sent, so numbers may begin anew.
+    // All responses to earlier batches have been read, so sequence numbers can restart.
     for (number, message) in (1u32..).zip(messages.iter_mut()) {
         message.header.sequence_number = number;
         message.finalize();
@@ -143,19 +143,19 @@ pub(super) fn send(socket: &Socket, messages: &mut [Message]) -> io::Result<u32>
     }
 }
 
-/// Reads every answer that is there.
+/// Reads all pending responses.
 pub(super) fn receive(socket: &Socket) -> io::Result<Vec<Message>> {
     receive_where(socket, |_| true)
 }
 
-/// The same, of the messages whose bytes are `wanted`: others are neither parsed nor kept.
+/// Like [`receive`], but parses and keeps only the messages whose bytes `wanted` accepts.
 pub(super) fn receive_where(
     socket: &Socket,
     wanted: fn(&[u8]) -> bool,
 ) -> io::Result<Vec<Message>> {
     let mut answers = Vec::new();
     loop {
-        let mut buffer = BytesMut::with_capacity(ANSWER);
+        let mut buffer = BytesMut::with_capacity(MAX_RESPONSE_LEN);
         match socket.recv(&mut buffer, 0) {
             Ok(_) => {}
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(answers),
@@ -360,7 +360,7 @@ fn element(table: &Table, map: &str, key: &[u8], value: Option<&Datum>) -> SetEl
     }
 }
 
-/// An attribute whose value is a number.
+/// Returns a numeric attribute.
 pub(super) fn number(kind: u16, value: u32) -> DefaultNla {
     DefaultNla::new(kind, value.to_be_bytes().to_vec())
 }

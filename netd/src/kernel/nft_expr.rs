@@ -1,4 +1,4 @@
-//! Expressions of nftables on the wire. Numbers are those of `linux/netfilter/nf_tables.h`.
+//! The netlink encoding of nftables expressions. Constants are from `linux/netfilter/nf_tables.h`.
 
 use netlink_packet_core::{DefaultNla, Emitable, NLA_F_NESTED};
 use netlink_packet_netfilter::nftables::{ExpressionAttribute, Expressions, ListAttribute};
@@ -12,7 +12,7 @@ const DROP: u32 = 0;
 const ACCEPT: u32 = 1;
 const CT_ORIGINAL: u8 = 0;
 
-/// One expression as a member of a rule's list.
+/// Encodes one expression as an element of a rule's expression list.
 pub(super) fn encode(expr: &Expr) -> ListAttribute<ExpressionAttribute> {
     let (name, attributes) = match expr {
         Expr::Load {
@@ -21,7 +21,7 @@ pub(super) fn encode(expr: &Expr) -> ListAttribute<ExpressionAttribute> {
             len,
             to,
         } => {
-            let mut all = place(*header, *offset, *len);
+            let mut all = payload_range(*header, *offset, *len);
             all.push(number(1, register(*to)));
             ("payload", all)
         }
@@ -31,7 +31,7 @@ pub(super) fn encode(expr: &Expr) -> ListAttribute<ExpressionAttribute> {
             len,
             from,
         } => {
-            let mut all = place(*header, *offset, *len);
+            let mut all = payload_range(*header, *offset, *len);
             all.push(number(5, register(*from)));
             all.push(number(6, 0));
             ("payload", all)
@@ -56,7 +56,7 @@ pub(super) fn encode(expr: &Expr) -> ListAttribute<ExpressionAttribute> {
                 vec![number(1, register(*to)), number(2, 3), number(3, flags)],
             )
         }
-        other => decide(other),
+        other => encode_action(other),
     };
     Expressions::Other {
         expression_type: name.to_owned(),
@@ -65,8 +65,8 @@ pub(super) fn encode(expr: &Expr) -> ListAttribute<ExpressionAttribute> {
     .into()
 }
 
-/// Expressions that compare, look up or act.
-fn decide(expr: &Expr) -> (&'static str, Vec<DefaultNla>) {
+/// Encodes the expressions that compare, look up or act.
+fn encode_action(expr: &Expr) -> (&'static str, Vec<DefaultNla>) {
     match expr {
         Expr::Mask { reg, mask } => {
             let len = u32::try_from(mask.len()).unwrap_or(0);
@@ -119,7 +119,7 @@ fn decide(expr: &Expr) -> (&'static str, Vec<DefaultNla>) {
         }
         Expr::Accept => verdict(ACCEPT),
         Expr::Drop => verdict(DROP),
-        // The rest only moves bytes and was encoded by the caller.
+        // The other expressions only move bytes, and the caller encodes them.
         _ => ("", Vec::new()),
     }
 }
@@ -134,7 +134,7 @@ fn register(reg: Reg) -> u32 {
     u32::from(reg.0).saturating_add(8)
 }
 
-fn place(header: Header, offset: u32, len: u32) -> Vec<DefaultNla> {
+fn payload_range(header: Header, offset: u32, len: u32) -> Vec<DefaultNla> {
     let base = match header {
         Header::Link => 0,
         Header::Network => 1,
@@ -180,7 +180,7 @@ fn dnat(address: Reg, port: Option<Reg>) -> Vec<DefaultNla> {
     all
 }
 
-/// Data: a nested value.
+/// Returns a nested data attribute.
 fn value(kind: u16, bytes: &[u8]) -> DefaultNla {
     nested(kind, &[DefaultNla::new(1, bytes.to_vec())])
 }

@@ -16,9 +16,9 @@ use super::socket::{change, dump};
 use crate::step::Route;
 
 const PUT: u16 = NLM_F_CREATE | NLM_F_REPLACE;
-/// The table of the way back to clients, in a container's namespace. What runs there may have tables of its own, by small
-/// numbers: the kernel's guide to transparent proxies gives them 100, and a second default route is refused.
-const WAY_BACK: u32 = 0x736b_6570;
+/// The routing table for replies to clients, in a container's namespace. The number is large because the container may
+/// use small ones itself (the kernel's transparent proxy guide uses 100), and a second default route would be rejected.
+const REPLY_TABLE: u32 = 0x736b_6570;
 
 pub(super) async fn add_address(handle: &Handle, index: u32, address: Ipv4Net) -> io::Result<()> {
     let message = AddressMessageBuilder::<Ipv4Addr>::new()
@@ -39,8 +39,8 @@ pub(super) async fn add(handle: &Handle, index: u32, route: &Route) -> io::Resul
     change(handle, RouteNetlinkMessage::NewRoute(message.build()), PUT).await
 }
 
-/// Sends all that comes from an address to one neighbour, by a table of its own.
-pub(super) async fn answer_by(
+/// Routes all traffic from the address `from` through `via`, using a separate routing table.
+pub(super) async fn add_source_route(
     handle: &Handle,
     index: u32,
     from: Ipv4Addr,
@@ -51,7 +51,7 @@ pub(super) async fn answer_by(
         .destination_prefix(Ipv4Addr::UNSPECIFIED, 0)
         .gateway(via)
         .onlink()
-        .table_id(WAY_BACK);
+        .table_id(REPLY_TABLE);
     change(handle, RouteNetlinkMessage::NewRoute(route.build()), PUT).await?;
     let mut rule = RuleMessage::default();
     rule.header.family = AddressFamily::Inet;
@@ -59,11 +59,11 @@ pub(super) async fn answer_by(
     rule.header.action = RuleAction::ToTable;
     rule.attributes = vec![
         RuleAttribute::Source(IpAddr::V4(from)),
-        RuleAttribute::Table(WAY_BACK),
+        RuleAttribute::Table(REPLY_TABLE),
     ];
     let new = NLM_F_CREATE | NLM_F_EXCL;
     match change(handle, RouteNetlinkMessage::NewRule(rule), new).await {
-        // An attachment that a crash cut off is made again.
+        // The rule exists if an attachment is repeated after a crash.
         Err(error) if error.raw_os_error() == Some(libc::EEXIST) => Ok(()),
         done => done,
     }
@@ -96,7 +96,7 @@ pub(super) async fn list_addresses(
         .collect())
 }
 
-/// Prefixes of the main table that have a route, without the default, and the devices of default routes.
+/// Returns the routed prefixes of the main table, excluding the default route, and the devices of default routes.
 pub(super) async fn list(
     handle: &Handle,
     names: &BTreeMap<u32, String>,

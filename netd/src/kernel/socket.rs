@@ -1,7 +1,7 @@
-//! Netlink sockets that live in one namespace: rtnetlink's connection, and a synchronous one for netfilter.
+//! Netlink sockets bound to one namespace: an async rtnetlink connection and a synchronous netfilter socket.
 //!
-//! A socket stays in the namespace it was opened in, whatever thread uses it. A dump that the kernel marks as
-//! interrupted is repeated, because what it gave is a mixture of before and after.
+//! A socket stays in the namespace it was opened in, whichever thread uses it. A dump that the kernel marks as
+//! interrupted is retried, because its result is inconsistent.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -18,9 +18,9 @@ use nix::sys::socket::{setsockopt, sockopt};
 
 use super::netns;
 
-/// How often a dump is repeated before its caller is told.
+/// Number of attempts at a dump before it fails.
 const DUMP_TRIES: usize = 16;
-/// Room for one batch of rules and for its answers.
+/// Socket buffer size, for one batch of rules and its responses.
 pub(super) const NETFILTER_BUFFER: usize = 8 * 1024 * 1024;
 
 /// Opens a route socket inside a namespace and serves it until the handle is dropped.
@@ -30,7 +30,7 @@ pub(super) async fn open_route(ns: Arc<OwnedFd>) -> io::Result<rtnetlink::Handle
         let _entered = runtime.enter();
         let mut socket = TokioSocket::new(NETLINK_ROUTE)?;
         socket.socket_mut().bind_auto()?;
-        // Without it the kernel copies each refused request into its answer.
+        // Otherwise the kernel copies each rejected request into its response.
         socket.socket_mut().set_cap_ack(true)?;
         Ok(socket)
     })
@@ -42,12 +42,12 @@ pub(super) async fn open_route(ns: Arc<OwnedFd>) -> io::Result<rtnetlink::Handle
     Ok(handle)
 }
 
-/// Opens a netfilter socket inside a namespace. It never blocks: the kernel has answered when a send returns.
+/// Opens a netfilter socket inside a namespace. It never blocks: the response is ready when a send returns.
 pub(super) async fn open_netfilter(ns: Arc<OwnedFd>) -> io::Result<Socket> {
     netns::inside(ns, netfilter).await
 }
 
-/// The same in the namespace of the calling thread.
+/// Opens a netfilter socket in the calling thread's namespace.
 pub(super) fn netfilter() -> io::Result<Socket> {
     let mut socket = Socket::new(NETLINK_NETFILTER)?;
     socket.bind_auto()?;
@@ -59,7 +59,7 @@ pub(super) fn netfilter() -> io::Result<Socket> {
     Ok(socket)
 }
 
-/// Asks for a change and waits for its acknowledgement.
+/// Requests a change and waits for its acknowledgement.
 pub(super) async fn change(
     handle: &rtnetlink::Handle,
     message: RouteNetlinkMessage,
@@ -79,7 +79,7 @@ pub(super) async fn change(
     Err(io::Error::from(io::ErrorKind::UnexpectedEof))
 }
 
-/// Asks for one object.
+/// Requests one object.
 pub(super) async fn get(
     handle: &rtnetlink::Handle,
     message: RouteNetlinkMessage,
@@ -97,7 +97,7 @@ pub(super) async fn get(
     Err(io::Error::from(io::ErrorKind::UnexpectedEof))
 }
 
-/// Asks for all objects of a kind.
+/// Requests all objects of a kind.
 pub(super) async fn dump(
     handle: &rtnetlink::Handle,
     message: RouteNetlinkMessage,
@@ -136,6 +136,6 @@ async fn dump_once(
 fn gone(_: rtnetlink::Error) -> io::Error {
     io::Error::new(
         io::ErrorKind::BrokenPipe,
-        "the netlink connection has ended",
+        "the netlink connection is closed",
     )
 }

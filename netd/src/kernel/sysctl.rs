@@ -1,11 +1,11 @@
-//! Settings of one namespace below `/proc/sys/net`. The calling thread must be inside that namespace.
+//! Per-namespace sysctls under `/proc/sys/net`. The calling thread must be inside the namespace.
 
 use std::fs;
 use std::io;
 use std::path::Path;
 
-/// Writes a setting unless it has that value; one the kernel does not know is skipped, because bridge-nf-call
-/// only exists while its module is loaded, and then it is off.
+/// Writes a sysctl unless it already has that value. An unknown sysctl is skipped: bridge-nf-call exists only while its
+/// module is loaded, and is effectively off otherwise.
 pub(super) fn write(key: &str, value: &str) -> io::Result<()> {
     let path = Path::new("/proc/sys/net").join(key);
     match fs::read_to_string(&path) {
@@ -16,8 +16,8 @@ pub(super) fn write(key: &str, value: &str) -> io::Result<()> {
     }
 }
 
-/// Raises a number that is smaller than `least`. One that is not there is skipped: what the whole machine shares is only
-/// in its first namespace.
+/// Raises a sysctl to at least `least`. A missing one is skipped, since machine-wide sysctls exist only in the initial
+/// namespace.
 pub(super) fn raise(key: &str, least: u32) -> io::Result<()> {
     let path = Path::new("/proc/sys/net").join(key);
     let now = match fs::read_to_string(&path) {

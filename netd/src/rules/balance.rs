@@ -1,38 +1,38 @@
-//! Destinations that are balanced: one verdict element each and one element for each target.
+//! Load-balanced destinations: one verdict map element per destination, and one map element per target.
 //!
-//! Pure. A change of targets changes only elements. Chains exist once for each count of targets and choose one of
-//! them with equal chance.
+//! Pure. A change of targets changes only elements. There is one chain per target count, which picks a target uniformly
+//! at random.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
 use skep_proto::spec::Protocol;
 
-use super::words::load;
+use super::expressions::load;
 use super::{IP, TCP, UDP};
 use crate::nft::{Datum, Edit, Expr, Header, Key, Meta, Reg, Value};
 
-/// Which chain a destination goes to, and where from there.
+/// The maps from a destination to its chain, and from there to a target.
 const CHOICES: &str = "choices";
 const TARGETS: &str = "targets";
-/// What only tasks answer: neither the node itself, nor whoever has the address that stands for them.
+/// The map of destinations that only tasks may answer, never the node or another holder of the address.
 const TAKEN: &str = "taken";
 
-/// Destinations in the order of their keys, each with its targets. One without targets is waited for: who asks is neither led
-/// anywhere nor turned away.
+/// Destinations in key order, each with its targets. Clients of a destination without targets are neither routed nor
+/// refused, so they retry.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Balanced {
+pub struct BalanceTargets {
     targets: BTreeMap<Vec<u8>, Vec<Vec<u8>>>,
 }
 
-impl Balanced {
-    /// A virtual address and the tasks behind it.
+impl BalanceTargets {
+    /// Adds a VIP and its backends.
     pub fn add_vip(&mut self, vip: Ipv4Addr, tasks: impl IntoIterator<Item = Ipv4Addr>) {
         let tasks = tasks.into_iter().map(|task| task.octets().to_vec());
         self.targets.insert(vip.octets().to_vec(), tasks.collect());
     }
 
-    /// A published port and the addresses and ports behind it.
+    /// Adds a published port and the addresses and ports of its backends.
     pub fn add_port(
         &mut self,
         protocol: Protocol,
@@ -52,7 +52,7 @@ impl Balanced {
         self.targets.insert(key, tasks);
     }
 
-    /// The virtual addresses that have tasks.
+    /// Returns the VIPs that have backends.
     #[must_use]
     pub fn vips(&self) -> BTreeSet<Ipv4Addr> {
         let led = self.targets.iter().filter(|(_, tasks)| !tasks.is_empty());
@@ -60,7 +60,7 @@ impl Balanced {
         octets.map(Ipv4Addr::from).collect()
     }
 
-    /// The published UDP ports that have tasks.
+    /// Returns the published UDP ports that have backends.
     #[must_use]
     pub fn udp_ports(&self) -> BTreeSet<u16> {
         let led = self.targets.iter().filter(|(_, tasks)| !tasks.is_empty());
@@ -86,7 +86,7 @@ impl Balanced {
                 all.insert((CHOICES, key.clone()), Datum::Goto(chain_of(count)));
             }
             for (place, target) in (0u32..).zip(targets) {
-                // The kernel draws numbers in its own byte order.
+                // The kernel generates random numbers in host byte order.
                 let mut slot = key.clone();
                 slot.extend(place.to_ne_bytes());
                 all.insert((TARGETS, slot), Datum::Bytes(target.clone()));
@@ -124,26 +124,26 @@ pub(super) fn chain_of(count: u32) -> String {
     format!("of{count}")
 }
 
-/// A table that balances: what it holds, so that the next change is only the difference.
+/// The current content of a load-balancing table, for computing incremental changes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Programmed {
-    pub balanced: Balanced,
+pub struct ProgrammedTable {
+    pub balanced: BalanceTargets,
     counts: BTreeSet<u32>,
 }
 
-impl Programmed {
-    /// What a table made anew holds.
+impl ProgrammedTable {
+    /// Returns the content of a table that was written in full.
     #[must_use]
-    pub fn whole(balanced: Balanced) -> Self {
+    pub fn whole(balanced: BalanceTargets) -> Self {
         Self {
             counts: balanced.counts(),
             balanced,
         }
     }
 
-    /// The edits from what is there to `next`, and what is there then.
+    /// Returns the edits that change the table to `next`, and its content afterwards.
     #[must_use]
-    pub fn change(&self, next: Balanced, key: Balance) -> (Vec<Edit>, Self) {
+    pub fn change(&self, next: BalanceTargets, key: BalanceKey) -> (Vec<Edit>, Self) {
         let (old, new) = (
             self.balanced.changed_elements(&next),
             next.changed_elements(&self.balanced),
@@ -184,20 +184,20 @@ impl Programmed {
     }
 }
 
-/// What destinations are told apart by.
+/// The kind of key that identifies a destination.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Balance {
-    /// A service's virtual address.
+pub enum BalanceKey {
+    /// A service's VIP.
     Vip,
     /// A published protocol and port of this node.
     Port,
 }
 
-/// Loads the key from a packet, from register 0 on; gives the register behind it.
-pub(super) fn load_key(balance: Balance) -> (Vec<Expr>, Reg) {
+/// Loads the key from a packet, starting at register 0. Also returns the next free register.
+pub(super) fn load_key(balance: BalanceKey) -> (Vec<Expr>, Reg) {
     match balance {
-        Balance::Vip => (vec![load(Header::Network, 16, 4, Reg(0))], Reg(1)),
-        Balance::Port => (
+        BalanceKey::Vip => (vec![load(Header::Network, 16, 4, Reg(0))], Reg(1)),
+        BalanceKey::Port => (
             vec![
                 Expr::Meta {
                     what: Meta::Protocol,
@@ -210,9 +210,9 @@ pub(super) fn load_key(balance: Balance) -> (Vec<Expr>, Reg) {
     }
 }
 
-/// The chain that chooses among so many targets. A packet that drew a number just as targets went, between two looks at
-/// the maps, finds nothing there and gets the first: that one is there while there is any.
-pub(super) fn choice(count: u32, balance: Balance) -> Vec<Edit> {
+/// Returns the chain that picks among `count` targets. If targets are removed between the two map lookups, the packet
+/// falls back to the first target, which exists as long as any does.
+pub(super) fn choice(count: u32, balance: BalanceKey) -> Vec<Edit> {
     let chain = chain_of(count);
     let mut edits = vec![Edit::AddChain {
         table: IP,
@@ -223,17 +223,17 @@ pub(super) fn choice(count: u32, balance: Balance) -> Vec<Edit> {
     edits.extend(draws.map(|among| Edit::AddRule {
         table: IP,
         chain: chain.clone(),
-        rule: draw(among, balance),
+        rule: pick_target(among, balance),
     }));
     edits
 }
 
-/// Leads to one of the first so many targets.
-fn draw(among: u32, balance: Balance) -> Vec<Expr> {
+/// Returns a rule that routes to one of the first `among` targets.
+fn pick_target(among: u32, balance: BalanceKey) -> Vec<Expr> {
     let (mut rule, next) = load_key(balance);
     let port = match balance {
-        Balance::Vip => None,
-        Balance::Port => Some(Reg(1)),
+        BalanceKey::Vip => None,
+        BalanceKey::Port => Some(Reg(1)),
     };
     rule.extend([
         Expr::Random {
@@ -253,10 +253,10 @@ fn draw(among: u32, balance: Balance) -> Vec<Expr> {
     rule
 }
 
-pub(super) fn maps(balance: Balance) -> Vec<Edit> {
+pub(super) fn maps(balance: BalanceKey) -> Vec<Edit> {
     let (choices, targets, value) = match balance {
-        Balance::Vip => (Key::Address, Key::AddressSlot, Value::Address),
-        Balance::Port => (Key::ProtocolPort, Key::ProtocolPortSlot, Value::AddressPort),
+        BalanceKey::Vip => (Key::Address, Key::AddressSlot, Value::Address),
+        BalanceKey::Port => (Key::ProtocolPort, Key::ProtocolPortSlot, Value::AddressPort),
     };
     vec![
         Edit::AddMap {
@@ -280,8 +280,8 @@ pub(super) fn maps(balance: Balance) -> Vec<Edit> {
     ]
 }
 
-/// Chains and elements of all that is balanced.
-pub(super) fn balance(edits: &mut Vec<Edit>, balanced: &Balanced, balance: Balance) {
+/// Adds the chains and elements of all destinations.
+pub(super) fn balance(edits: &mut Vec<Edit>, balanced: &BalanceTargets, balance: BalanceKey) {
     for count in balanced.counts() {
         edits.extend(choice(count, balance));
     }
@@ -295,16 +295,16 @@ pub(super) fn balance(edits: &mut Vec<Edit>, balanced: &Balanced, balance: Balan
     }
 }
 
-pub(super) fn follow(balance: Balance) -> Vec<Expr> {
+pub(super) fn follow(balance: BalanceKey) -> Vec<Expr> {
     look_up(balance, CHOICES)
 }
 
-/// Drops what is for tasks.
-pub(super) fn leave_to_tasks(balance: Balance) -> Vec<Expr> {
+/// Returns a rule that drops packets still addressed to a load-balanced destination.
+pub(super) fn drop_unbalanced(balance: BalanceKey) -> Vec<Expr> {
     look_up(balance, TAKEN)
 }
 
-fn look_up(balance: Balance, map: &'static str) -> Vec<Expr> {
+fn look_up(balance: BalanceKey, map: &'static str) -> Vec<Expr> {
     let (mut rule, _) = load_key(balance);
     rule.push(Expr::Follow { map, key: Reg(0) });
     rule

@@ -3,7 +3,7 @@ use std::net::Ipv4Addr;
 
 use proptest::prelude::*;
 
-use super::{Balance, Balanced, Programmed, chain_of};
+use super::{BalanceKey, BalanceTargets, ProgrammedTable, chain_of};
 use crate::nft::{Datum, Edit};
 
 /// What the kernel holds, obeying its rules: no element twice, no verdict to a chain that is not there.
@@ -38,8 +38,8 @@ impl Maps {
     }
 }
 
-fn balanced(services: &BTreeMap<u8, Vec<u8>>) -> Balanced {
-    let mut balanced = Balanced::default();
+fn balanced(services: &BTreeMap<u8, Vec<u8>>) -> BalanceTargets {
+    let mut balanced = BalanceTargets::default();
     for (vip, tasks) in services {
         let tasks = tasks.iter().map(|task| Ipv4Addr::new(10, 0, 2, *task));
         balanced.add_vip(Ipv4Addr::new(10, 0, 1, *vip), tasks);
@@ -55,14 +55,14 @@ proptest! {
     #[test]
     fn differences_lead_where_a_whole_table_does(all in prop::collection::vec(services(), 1..8)) {
         let mut maps = Maps::default();
-        let mut programmed = Programmed::default();
+        let mut programmed = ProgrammedTable::default();
         for services in &all {
-            let (edits, next) = programmed.change(balanced(services), Balance::Vip);
+            let (edits, next) = programmed.change(balanced(services), BalanceKey::Vip);
             maps.commit(edits);
             programmed = next;
             prop_assert_eq!(&maps.elements, &balanced(services).elements());
         }
-        let (edits, _) = programmed.change(programmed.balanced.clone(), Balance::Vip);
+        let (edits, _) = programmed.change(programmed.balanced.clone(), BalanceKey::Vip);
         prop_assert_eq!(edits, vec![]);
     }
 }
@@ -71,8 +71,8 @@ proptest! {
 fn a_task_that_comes_changes_elements_of_its_service_only() {
     let before = BTreeMap::from([(1, vec![1, 2, 3]), (2, vec![4])]);
     let after = BTreeMap::from([(1, vec![1, 2, 3]), (2, vec![4, 5, 6])]);
-    let programmed = Programmed::whole(balanced(&before));
-    let (edits, _) = programmed.change(balanced(&after), Balance::Vip);
+    let programmed = ProgrammedTable::whole(balanced(&before));
+    let (edits, _) = programmed.change(balanced(&after), BalanceKey::Vip);
     // The verdict is replaced, two targets come; the chain for three is there.
     assert_eq!(edits.len(), 4, "{edits:?}");
     assert!(

@@ -1,17 +1,17 @@
-//! The rules of published ports in ingress mode, inside tasks and on their switch.
+//! The rules for ingress-mode published ports, inside tasks and on the ingress bridge.
 //!
-//! Pure. The accepting node only rewrites the destination; all the rest of the way back is here.
+//! Pure. The accepting node only rewrites the destination; the whole return path is implemented here.
 
-use super::switch::honest_frames;
-use super::words::{anew, base, chain, device, differs, equal, load, rule};
+use super::expressions::{base, chain, device, differs, equal, load, recreate, rule};
+use super::switch::allowed_frames;
 use super::{FRAMES, IP, MANGLE, NAT_SOURCE, RAW, SWITCH};
 use crate::names::{GATEWAY_MARK, GATEWAY_PORT, Mac, VXLAN};
 use crate::nft::{Ct, Edit, Expr, Header, Hook, Kind, Meta, Policy, Reg};
 
-/// Replies to published connections return by the node that accepted them: its gateway's MAC is kept as the
-/// connection's mark and written into every frame of the reply. Its number is also the connection's zone, so that one
-/// client that reached the task by two nodes has two connections.
-pub(super) fn way_back(name: &str) -> Vec<Edit> {
+/// Returns the rules that send replies back through the node that accepted the connection. That gateway's MAC is saved
+/// as the connection mark and written into every reply frame. Its node number is also the conntrack zone, so a client
+/// that reaches the task through two nodes has two connections.
+pub(super) fn return_path(name: &str) -> Vec<Edit> {
     let here = || {
         [
             Expr::Meta {
@@ -48,7 +48,7 @@ pub(super) fn way_back(name: &str) -> Vec<Edit> {
                 },
             ]),
         ),
-        // Empty: that it is there makes the kernel give equal connections from two nodes different ports.
+        // An empty NAT chain makes the kernel give different ports to identical connections from two nodes.
         chain(
             IP,
             "apart",
@@ -78,7 +78,7 @@ pub(super) fn way_back(name: &str) -> Vec<Edit> {
 /// Writes a reply's mark into the frame: the accepting gateway's MAC.
 fn frames(name: &str) -> Vec<Edit> {
     let [mark_0, mark_1] = GATEWAY_MARK;
-    let mut edits = anew(FRAMES);
+    let mut edits = recreate(FRAMES);
     let hook = Hook::Egress {
         device: name.to_owned(),
     };
@@ -115,7 +115,7 @@ fn frames(name: &str) -> Vec<Edit> {
     edits
 }
 
-/// On ingress only gateways and tasks exchange frames, never task and task.
+/// Returns the ingress bridge rules, which allow frames between gateways and tasks but not between tasks.
 #[must_use]
 pub fn ingress_switch() -> Vec<Edit> {
     let gateway = Mac::gateway_prefix();
@@ -136,12 +136,12 @@ pub fn ingress_switch() -> Vec<Edit> {
         equal(Reg(0), &gateway),
         Expr::Accept,
     ]);
-    let to = honest_frames().map(|frame| {
+    let to = allowed_frames().map(|frame| {
         let mut to = vec![load(Header::Link, 0, 4, Reg(0)), equal(Reg(0), &gateway)];
         to.extend(frame);
         rule(SWITCH, "forward", to)
     });
-    let mut edits = anew(SWITCH);
+    let mut edits = recreate(SWITCH);
     edits.push(chain(
         SWITCH,
         "forward",

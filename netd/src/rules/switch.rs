@@ -1,30 +1,30 @@
-//! What containers may send each other over the bridge of a network on their node.
+//! Filters what containers may send each other over a network's bridge on their node.
 //!
 //! Pure.
 
 use super::SWITCH;
-use super::words::{anew, base, chain, equal, load, rule};
+use super::expressions::{base, chain, equal, load, recreate, rule};
 use crate::names::PREFIX;
 use crate::nft::{Edit, Expr, Header, Hook, Kind, Meta, Policy, Reg};
 
 const IPV4: [u8; 2] = [0x08, 0x00];
 const ARP: [u8; 2] = [0x08, 0x06];
 
-/// On an overlay network containers exchange IPv4 and the ARP it needs. Nothing else: IPv6 has no addresses there, and who
-/// called itself a router would be sent what its neighbours have for the world.
+/// Returns the overlay bridge rules, which allow only IPv4 and ARP. Overlays have no IPv6 addresses, and a container
+/// that advertised itself as a router would receive its neighbours' external traffic.
 #[must_use]
 pub fn overlay_switch() -> Vec<Edit> {
-    let mut edits = anew(SWITCH);
+    let mut edits = recreate(SWITCH);
     let forward = base(Kind::Filter, Hook::Forward, 0, Policy::Drop);
     edits.push(chain(SWITCH, "forward", forward));
-    edits.extend(honest_frames().map(|frame| rule(SWITCH, "forward", frame)));
+    edits.extend(allowed_frames().map(|frame| rule(SWITCH, "forward", frame)));
     edits
 }
 
-/// Accepts IPv4, and ARP that tells the truth. A container's MAC follows from its address, so the one that belongs to the
-/// address a packet speaks for is written into it, whatever its sender wrote there.
-pub(super) fn honest_frames() -> [Vec<Expr>; 2] {
-    // By what the kernel will take it for: a tag before it hides nothing, and what has more of them is neither.
+/// Accepts IPv4 and ARP, and prevents ARP spoofing. A container's MAC is derived from its IP address, so the sender MAC
+/// of an ARP packet is overwritten with the one that belongs to its sender address.
+pub(super) fn allowed_frames() -> [Vec<Expr>; 2] {
+    // Match the protocol as the kernel sees it: one VLAN tag hides nothing, and a frame with more matches neither.
     let carries = |kind: [u8; 2]| {
         let (what, to) = (Meta::Ethertype, Reg(0));
         vec![Expr::Meta { what, to }, equal(to, &kind)]

@@ -1,6 +1,7 @@
-//! Nodes as network namespaces around a router, each with a real netd, and containers as plain namespaces.
+//! A test network: nodes as network namespaces around a router, each with a real netd, and containers as plain
+//! namespaces.
 //!
-//! Everything stands in namespaces and a mount namespace of the test's own thread and goes with it.
+//! Everything lives in network namespaces and a mount namespace of the test's thread, and is removed with it.
 
 #![expect(dead_code, reason = "each test uses a part")]
 
@@ -23,10 +24,10 @@ use skep_proto::view::{
     EndpointState, EndpointView, NetworkView, NodeView, PortView, ServiceView, View,
 };
 
-mod pretend;
-mod talk;
+mod spoof;
+mod traffic;
 
-pub use talk::*;
+pub use traffic::*;
 
 pub const PATIENCE: Duration = Duration::from_secs(10);
 pub const NET: NetworkId = NetworkId::new(40);

@@ -1,4 +1,4 @@
-//! Accepts connections, makes their handshakes side by side and hands them to the server.
+//! Accepts connections, runs their TLS handshakes concurrently, and passes them to the server.
 
 use std::collections::VecDeque;
 use std::io;
@@ -19,32 +19,32 @@ use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 use tonic::transport::server::Connected;
 
+use super::anonymous::{AnonymousConnections, AnonymousPermit};
 use super::identity::{Identity, IdentityError};
 use super::peer::Peer;
 use super::stamp::Stamp;
-use super::strangers::{Place, Strangers};
-use super::verify::Clients;
+use super::verify::ClientVerifier;
 use super::{CONNECTION_WINDOW, KEEPALIVE, KEEPALIVE_TIMEOUT, STREAM_WINDOW, provider};
 
-/// Handshakes under way at once; those beyond wait in the kernel's queue.
-const HANDSHAKES: usize = 1024;
-/// Of one address. Beyond that its oldest is given up: who says nothing keeps nobody out.
-const OF_ONE: usize = 256;
-/// A handshake that takes longer is given up.
+/// Maximum concurrent handshakes; further connections wait in the kernel's accept queue.
+const MAX_HANDSHAKES: usize = 1024;
+/// Maximum concurrent handshakes per address. Beyond it the oldest is aborted, so silent clients cannot block others.
+const MAX_HANDSHAKES_PER_IP: usize = 256;
+/// Timeout for a handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Connections that wait for the server to take them.
-const WAITING: usize = 64;
+/// Maximum number of established connections queued for the server.
+const BACKLOG: usize = 64;
 /// Pause after a failed accept, such as when there are no more file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
-/// Where a call comes from; in the extensions of every request.
+/// The connection of a request, stored in the extensions of every request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Connection {
-    /// Address of the other side.
+    /// The remote address.
     pub remote: SocketAddr,
-    /// Who it is; `None` when it came without a certificate.
+    /// The caller's identity; `None` if it presented no certificate.
     pub peer: Option<Peer>,
-    /// What the cluster knew when it signed the certificate; `None` where it does not say.
+    /// The cluster state at which its certificate was signed; `None` if the certificate does not say.
     pub stamp: Option<Stamp>,
 }
 
@@ -53,8 +53,8 @@ pub struct Connection {
 pub struct Accepted {
     stream: TlsStream<TcpStream>,
     connection: Connection,
-    /// Of one that came without a certificate; given back with it.
-    _place: Option<Place>,
+    /// The permit of a connection without a certificate, released when it closes.
+    _place: Option<AnonymousPermit>,
 }
 
 impl Connected for Accepted {
@@ -65,11 +65,11 @@ impl Connected for Accepted {
     }
 }
 
-/// Connections as they come, for `serve_with_incoming`. Dropping it ends the accepting.
+/// The stream of accepted connections, for `serve_with_incoming`. Dropping it stops accepting.
 #[derive(Debug)]
 pub struct Incoming {
     accepted: mpsc::Receiver<io::Result<Accepted>>,
-    /// Ends with this.
+    /// The accept loop, aborted on drop.
     _accepting: JoinSet<()>,
 }
 
@@ -81,13 +81,13 @@ impl Stream for Incoming {
     }
 }
 
-/// Accepts nodes of the cluster, and callers without a certificate, on `listener`.
+/// Accepts cluster nodes, and callers without a certificate, on `listener`.
 ///
 /// # Errors
-/// When `identity` cannot be used for a server.
+/// Fails if `identity` cannot be used for a server.
 pub fn accept(listener: TcpListener, identity: &Identity) -> Result<Incoming, IdentityError> {
     let acceptor = TlsAcceptor::from(Arc::new(server_config(identity)?));
-    let (sender, accepted) = mpsc::channel(WAITING);
+    let (sender, accepted) = mpsc::channel(BACKLOG);
     let mut accepting = JoinSet::new();
     accepting.spawn(accept_all(listener, acceptor, sender));
     Ok(Incoming {
@@ -105,13 +105,13 @@ pub fn server() -> tonic::transport::Server {
         .initial_connection_window_size(CONNECTION_WINDOW)
 }
 
-/// No session is resumed: each connection shows its certificate anew, so that a removed node or an old root
-/// does not come back by a ticket.
+/// Session resumption is disabled: every connection presents its certificate, so a ticket cannot readmit a removed node
+/// or an old root.
 fn server_config(identity: &Identity) -> Result<ServerConfig, IdentityError> {
     let mut config = ServerConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&rustls::version::TLS13])
         .map_err(|error| IdentityError::Key(error.to_string()))?
-        .with_client_cert_verifier(Arc::new(Clients(identity.clone())))
+        .with_client_cert_verifier(Arc::new(ClientVerifier(identity.clone())))
         .with_cert_resolver(Arc::new(identity.clone()));
     config.alpn_protocols = vec![b"h2".to_vec()];
     config.send_tls13_tickets = 0;
@@ -124,7 +124,10 @@ async fn accept_all(
     acceptor: TlsAcceptor,
     sender: mpsc::Sender<io::Result<Accepted>>,
 ) {
-    let (permits, strangers) = (Arc::new(Semaphore::new(HANDSHAKES)), Strangers::default());
+    let (permits, strangers) = (
+        Arc::new(Semaphore::new(MAX_HANDSHAKES)),
+        AnonymousConnections::default(),
+    );
     let (mut handshakes, mut under_way) = (JoinSet::new(), VecDeque::new());
     while !sender.is_closed() {
         while handshakes.try_join_next().is_some() {}
@@ -137,22 +140,23 @@ async fn accept_all(
         };
         match accepted {
             Ok((stream, remote)) => {
-                make_room(&mut under_way, remote.ip());
+                abort_oldest(&mut under_way, remote.ip());
                 let (acceptor, sender) = (acceptor.clone(), sender.clone());
                 let strangers = strangers.clone();
                 let begun = handshakes.spawn(async move {
                     let result = handshake(acceptor, stream, remote, &strangers);
                     match timeout(HANDSHAKE_TIMEOUT, result).await {
-                        // The server may be gone; then so is the connection.
+                        // If the server is gone, the connection is dropped.
                         Ok(Ok(accepted)) => drop(sender.send(Ok(accepted)).await),
                         Ok(Err(error)) => {
                             tracing::debug!(peer.address = %remote, %error, "refused a connection");
                         }
                         Err(_) => {
-                            tracing::debug!(peer.address = %remote, "gave a handshake up");
+                            tracing::debug!(peer.address = %remote, "TLS handshake timed out");
                         }
                     }
-                    // Held until the server took the connection: what waits is bounded too.
+                    // The permit is held until the connection is queued for the server, which also bounds waiting
+                    // connections.
                     drop(permit);
                 });
                 under_way.push_back((remote.ip(), begun));
@@ -165,11 +169,11 @@ async fn accept_all(
     }
 }
 
-/// Gives up the oldest handshake of an address that has as many under way as it may. `under_way` are all, the oldest first.
-fn make_room(under_way: &mut VecDeque<(IpAddr, AbortHandle)>, from: IpAddr) {
+/// Aborts the oldest handshake of an address that is at its limit. `under_way` holds all handshakes, oldest first.
+fn abort_oldest(under_way: &mut VecDeque<(IpAddr, AbortHandle)>, from: IpAddr) {
     under_way.retain(|(_, begun)| !begun.is_finished());
     let own = under_way.iter().filter(|(address, _)| *address == from);
-    if own.count() < OF_ONE {
+    if own.count() < MAX_HANDSHAKES_PER_IP {
         return;
     }
     let oldest = under_way.iter().position(|(address, _)| *address == from);
@@ -182,7 +186,7 @@ async fn handshake(
     acceptor: TlsAcceptor,
     stream: TcpStream,
     remote: SocketAddr,
-    strangers: &Strangers,
+    strangers: &AnonymousConnections,
 ) -> io::Result<Accepted> {
     stream.set_nodelay(true)?;
     let stream = acceptor.accept(stream).await?;
@@ -197,7 +201,8 @@ async fn handshake(
         Some(_) => None,
         None => {
             let place = strangers.place(remote.ip());
-            let many = || io::Error::other("its address has many without a certificate already");
+            let many =
+                || io::Error::other("too many connections without a certificate from this address");
             Some(place.ok_or_else(many)?)
         }
     };
@@ -205,7 +210,7 @@ async fn handshake(
         stream,
         _place: place,
         connection: Connection {
-            // Who listens at [::] sees callers of IPv4 as ::ffff:192.0.2.1, where no node is reached.
+            // A listener on [::] sees IPv4 callers as ::ffff:192.0.2.1, which is not a usable node address.
             remote: SocketAddr::new(remote.ip().to_canonical(), remote.port()),
             peer,
             stamp,
@@ -232,7 +237,7 @@ impl AsyncWrite for Accepted {
         Pin::new(&mut self.stream).poll_write(context, bytes)
     }
 
-    /// Without this, the head of each frame of HTTP/2 is a record and a packet of its own.
+    /// Without this, each HTTP/2 frame header would be a separate TLS record and packet.
     fn poll_write_vectored(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,

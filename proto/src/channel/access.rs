@@ -1,7 +1,7 @@
 //! Access tokens: `SKEPT-1-<digest of the root>-<id>-<secret>`, all in base 36. Pure.
 //!
-//! The digest lets a user from outside prove the server, the id lets the server find the token, the secret proves
-//! the user. What it is for is not in it: that is what the cluster keeps of it.
+//! The digest lets a remote client verify the server, the id lets the server find the token, and the secret
+//! authenticates the client. The token's role is stored in the cluster, not in the token.
 
 use std::fmt;
 use std::str::FromStr;
@@ -9,49 +9,49 @@ use std::str::FromStr;
 use super::token::{DIGEST_DIGITS, read_base36, write_base36};
 use crate::ids::TokenId;
 
-const MARK: &str = "SKEPT";
+const PREFIX: &str = "SKEPT";
 const VERSION: &str = "1";
 /// Digits of 256 bits in base 36.
 const SECRET_DIGITS: usize = 50;
 
-/// What a user must know to come in from outside.
+/// The credential for remote access.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct AccessToken {
     /// SHA-256 of the root certificate's DER.
     pub root_digest: [u8; 32],
-    /// The cluster knows it by this.
+    /// The token's id in the cluster.
     pub id: TokenId,
-    /// Nobody else knows it.
+    /// The secret, known only to the holder.
     pub secret: [u8; 32],
 }
 
 /// Why a text is not an access token.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum AccessError {
-    /// One by which nodes join.
+    /// It is a join token.
     #[error(
-        "this is a join token, by which nodes join; make one for users with \"skep token create\" on a manager"
+        "this is a join token for nodes; create an access token with \"skep token create\" on a manager"
     )]
     Join,
-    /// Something else altogether.
+    /// It is not a skep token.
     #[error(
-        "this is not an access token: it should begin with \"{MARK}-{VERSION}-\"; make one with \"skep token create\" \
-         on a manager"
+        "this is not an access token: it should begin with \"{PREFIX}-{VERSION}-\"; create one with \"skep token \
+         create\" on a manager"
     )]
     Foreign,
-    /// Of another release.
+    /// It has an unsupported version.
     #[error(
-        "the token has version \"{0}\", but this release of skep knows version {VERSION}; upgrade skep on this machine"
+        "the token has version \"{0}\", but this release of skep supports version {VERSION}; upgrade skep on this machine"
     )]
     Version(String),
-    /// Characters are missing, left over, or none that can be in it.
+    /// It has missing, extra or invalid characters.
     #[error(
-        "the token's {part} is damaged: it has {expected} characters of 0-9 and a-z; copy the whole token again"
+        "the token's {part} is damaged: expected {expected} characters of 0-9 and a-z; copy the whole token again"
     )]
     Damaged {
-        /// Which part.
+        /// The damaged part.
         part: &'static str,
-        /// Characters it should have.
+        /// Its expected length.
         expected: usize,
     },
 }
@@ -60,7 +60,7 @@ impl fmt::Display for AccessToken {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let digest = write_base36(&self.root_digest, DIGEST_DIGITS);
         let secret = write_base36(&self.secret, SECRET_DIGITS);
-        write!(f, "{MARK}-{VERSION}-{digest}-{}-{secret}", self.id)
+        write!(f, "{PREFIX}-{VERSION}-{digest}-{}-{secret}", self.id)
     }
 }
 
@@ -76,7 +76,7 @@ impl FromStr for AccessToken {
     fn from_str(text: &str) -> Result<Self, AccessError> {
         let mut parts = text.trim().split('-');
         match parts.next() {
-            Some(MARK) => {}
+            Some(PREFIX) => {}
             Some("SKEP" | "SWMTKN") => return Err(AccessError::Join),
             _ => return Err(AccessError::Foreign),
         }

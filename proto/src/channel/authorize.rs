@@ -1,4 +1,4 @@
-//! What a handler asks first: who calls.
+//! Caller identity and role checks for RPC handlers.
 
 use tonic::{Request, Status};
 
@@ -6,7 +6,7 @@ use super::accept::Connection;
 use super::peer::Peer;
 use crate::node::Role;
 
-/// Who calls, as its certificate says; `None` for a caller without one, and on the unix socket.
+/// Returns the caller's identity from its certificate; `None` without a certificate, and on the unix socket.
 pub fn peer_of<T>(request: &Request<T>) -> Option<Peer> {
     request
         .extensions()
@@ -14,7 +14,7 @@ pub fn peer_of<T>(request: &Request<T>) -> Option<Peer> {
         .and_then(|connection| connection.peer)
 }
 
-/// A node of the cluster, whatever its role.
+/// Returns the calling node, whatever its role.
 ///
 /// # Errors
 /// `Unauthenticated` for a caller without a certificate.
@@ -26,10 +26,11 @@ pub fn caller<T>(request: &Request<T>) -> Result<Peer, Status> {
     })
 }
 
-/// A node that claims `role`. The handler asks State besides, whether the claim still holds.
+/// Returns the calling node if its certificate has `role`. The handler must also check in the state that the node still
+/// has that role.
 ///
 /// # Errors
-/// `Unauthenticated` without a certificate, `PermissionDenied` in another role.
+/// `Unauthenticated` without a certificate, `PermissionDenied` for another role.
 pub fn required<T>(request: &Request<T>, role: Role) -> Result<Peer, Status> {
     let peer = caller(request)?;
     if peer.role == role {

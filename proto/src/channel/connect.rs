@@ -1,4 +1,4 @@
-//! Makes connections: to nodes of the cluster, to a cluster that is about to be joined, to the local daemon.
+//! Opens connections to cluster nodes, to a cluster that is being joined, and to the local daemon.
 
 use std::error::Error as _;
 use std::fmt;
@@ -23,47 +23,47 @@ use tower::service_fn;
 
 use super::identity::Identity;
 use super::token::JoinToken;
-use super::verify::Expected;
+use super::verify::ServerVerifier;
 use super::{
-    CONNECT_TIMEOUT, CONNECTION_WINDOW, FRAME, KEEPALIVE, KEEPALIVE_TIMEOUT, STREAM_WINDOW,
-    provider,
+    CONNECT_TIMEOUT, CONNECTION_WINDOW, KEEPALIVE, KEEPALIVE_TIMEOUT, MAX_FRAME_SIZE,
+    STREAM_WINDOW, provider,
 };
 use crate::node::Role;
 
-/// Sent as the name of the server, since TLS asks for one. No certificate bears it.
+/// The server name that TLS requires. No certificate contains it.
 const SERVER_NAME: &str = "node.skep.internal";
 
-/// Why there is no connection.
+/// Why a connection failed.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ConnectError {
-    /// The network said no.
+    /// A network error.
     #[error("cannot connect to {address}: {reason}")]
     Network {
-        /// Where to.
+        /// The remote address.
         address: String,
-        /// What the system said.
+        /// The system's error.
         reason: String,
     },
-    /// Nobody answered.
+    /// The connection attempt timed out.
     #[error("{address} did not answer within {} s; is it reachable from here?", CONNECT_TIMEOUT.as_secs())]
     Timeout {
-        /// Where to.
+        /// The remote address.
         address: String,
     },
-    /// It is not who it should be.
+    /// The peer is not the expected node.
     #[error("{address} is not the node that was expected: {reason}")]
     Foreign {
-        /// Where to.
+        /// The remote address.
         address: String,
-        /// What its certificate says.
+        /// What is wrong with its certificate.
         reason: String,
     },
-    /// It does not take our certificate.
+    /// The peer rejected our certificate.
     #[error("{address} refused this node's certificate: {reason}")]
     Refused {
-        /// Where to.
+        /// The remote address.
         address: String,
-        /// What it said.
+        /// The peer's reason.
         reason: String,
     },
     /// No daemon listens on the socket.
@@ -71,16 +71,16 @@ pub enum ConnectError {
     Daemon {
         /// The socket.
         path: PathBuf,
-        /// What the system said.
+        /// The system's error.
         reason: String,
     },
 }
 
-/// Connects to a node of this cluster, in `expected` role if one is given. The channel connects again by
-/// itself; dropping it closes the connection.
+/// Connects to a node of this cluster, which must have the `expected` role if one is given. The channel reconnects
+/// automatically; dropping it closes the connection.
 ///
 /// # Errors
-/// When the first connection cannot be made.
+/// Fails if the first connection cannot be established.
 pub async fn connect(
     address: SocketAddr,
     expected: Option<Role>,
@@ -90,11 +90,11 @@ pub async fn connect(
     connected(address, tls).await
 }
 
-/// Like [`connect`], but connects with the first call: for peers that may be down. One that answers nothing for
-/// `silence` is taken for gone, and the next call connects anew.
+/// Like [`connect`], but connects on the first call, for peers that may be down. A peer that is silent for `silence` is
+/// considered dead, and the next call reconnects.
 ///
 /// # Errors
-/// When this node's own certificate cannot be used.
+/// Fails if this node's certificate cannot be used.
 pub fn connect_lazy(
     address: SocketAddr,
     expected: Option<Role>,
@@ -103,14 +103,14 @@ pub fn connect_lazy(
 ) -> Result<Channel, ConnectError> {
     let tls = node_connector(expected, identity).map_err(|error| foreign(&address, &error))?;
     let dial = service_fn(move |_: Uri| dial(address, tls.clone()));
-    let endpoint = attended().keep_alive_timeout(silence);
+    let endpoint = keepalive_endpoint().keep_alive_timeout(silence);
     Ok(endpoint.connect_with_connector_lazy(dial))
 }
 
-/// Connects without a certificate to a manager of the cluster that `token` names: only to join.
+/// Connects without a certificate to a manager of the token's cluster. Used only to join.
 ///
 /// # Errors
-/// When the connection cannot be made, or the server's root is not the one of the token.
+/// Fails if the connection cannot be established, or the server's root does not match the token.
 pub async fn connect_pinned(
     address: SocketAddr,
     token: &JoinToken,
@@ -119,10 +119,10 @@ pub async fn connect_pinned(
     connected(address, tls).await
 }
 
-/// Connects to the daemon of this machine.
+/// Connects to the local daemon.
 ///
 /// # Errors
-/// When none listens at `path`.
+/// Fails if no daemon listens at `path`.
 pub async fn connect_unix(path: &Path) -> Result<Channel, ConnectError> {
     let path = path.to_owned();
     let refused = {
@@ -137,13 +137,13 @@ pub async fn connect_unix(path: &Path) -> Result<Channel, ConnectError> {
     channel.map_err(|error| refused(innermost(&error)))
 }
 
-/// Whether this machine has `address`. What its network gave it may be another one after a restart.
+/// Returns whether this machine has `address`. A dynamically assigned address may change after a reboot.
 pub fn has_address(address: IpAddr) -> bool {
     let bound = UdpSocket::bind((address, 0));
     !bound.is_err_and(|error| error.kind() == io::ErrorKind::AddrNotAvailable)
 }
 
-/// The first cause of what went wrong with a connection: what stands above it says little.
+/// Returns the root cause of a connection error, since the outer errors say little.
 pub fn innermost(error: &tonic::transport::Error) -> String {
     let mut reason = error.to_string();
     let mut next = error.source();
@@ -154,14 +154,14 @@ pub fn innermost(error: &tonic::transport::Error) -> String {
     reason
 }
 
-/// The address in it is never looked up: connections are made by the connector. On a socket of this machine the
-/// kernel tells when the other end is gone; a daemon that is merely slow is waited for.
+/// Returns an endpoint without keepalive. Its URI is never resolved, because the connector dials. On a local socket the
+/// kernel reports a dead peer, and a slow daemon is waited for.
 fn endpoint() -> Endpoint {
     let uri = Uri::from_static("http://node.skep.internal");
     Endpoint::from(uri)
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
-        .max_frame_size(FRAME)
+        .max_frame_size(MAX_FRAME_SIZE)
 }
 
 fn node_connector(
@@ -171,7 +171,7 @@ fn node_connector(
     let config = ClientConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&rustls::version::TLS13])?
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(Expected::Node {
+        .with_custom_certificate_verifier(Arc::new(ServerVerifier::Node {
             ours: identity.clone(),
             role: expected,
         }))
@@ -183,7 +183,7 @@ pub(super) fn pinned_connector(root_digest: [u8; 32]) -> Result<TlsConnector, ru
     let config = ClientConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&rustls::version::TLS13])?
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(Expected::Root(root_digest)))
+        .with_custom_certificate_verifier(Arc::new(ServerVerifier::Root(root_digest)))
         .with_no_client_auth();
     Ok(connector(config))
 }
@@ -194,8 +194,8 @@ fn connector(mut config: ClientConfig) -> TlsConnector {
     TlsConnector::from(Arc::new(config))
 }
 
-/// One that is asked often whether it still stands.
-pub(super) fn attended() -> Endpoint {
+/// Returns an endpoint with HTTP/2 keepalive.
+pub(super) fn keepalive_endpoint() -> Endpoint {
     endpoint()
         .http2_keep_alive_interval(KEEPALIVE)
         .keep_alive_timeout(KEEPALIVE_TIMEOUT)
@@ -204,7 +204,7 @@ pub(super) fn attended() -> Endpoint {
 
 async fn connected(address: SocketAddr, tls: TlsConnector) -> Result<Channel, ConnectError> {
     let dial = service_fn(move |_: Uri| dial(address, tls.clone()));
-    let channel = attended().connect_with_connector(dial).await;
+    let channel = keepalive_endpoint().connect_with_connector(dial).await;
     channel.map_err(|error| {
         let mut next = error.source();
         while let Some(inner) = next {
@@ -232,8 +232,8 @@ where
         stream.set_nodelay(true)?;
         let name = ServerName::try_from(SERVER_NAME).map_err(io::Error::other)?;
         let mut stream = tls.connect(name, stream).await?;
-        // In TLS 1.3 the client is done before the server has looked at its certificate. The server speaks
-        // first in HTTP/2, so that its first bytes, or its alert, say whether it was taken.
+        // In TLS 1.3 the client finishes before the server has checked its certificate. The server sends first in
+        // HTTP/2, so its first bytes or its alert show whether the certificate was accepted.
         if stream.fill_buf().await?.is_empty() {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
@@ -263,11 +263,11 @@ fn explained(address: &impl fmt::Display, error: &io::Error) -> ConnectError {
     }
 }
 
-/// What an alert says about our certificate.
+/// Explains a TLS alert about our certificate.
 fn refusal(alert: AlertDescription) -> String {
     match alert {
-        AlertDescription::CertificateExpired => "by its clock the certificate has run out, or does not hold yet; compare the \
-                                                 clocks of both machines, and where this one's is right, see this node's log"
+        AlertDescription::CertificateExpired => "by its clock the certificate has expired or is not yet valid; compare the clocks of both machines, and if \
+         this one is correct, check this node's log"
             .to_owned(),
         alert => format!("{alert:?}; it belongs to another cluster, or this node was removed"),
     }

@@ -1,4 +1,4 @@
-//! A node's key and its request for a certificate. The key never leaves the node.
+//! A node's key and certificate signing request (CSR). The key never leaves the node.
 
 use std::fmt;
 
@@ -7,12 +7,12 @@ use rustls::pki_types::PrivatePkcs8KeyDer;
 use x509_parser::certification_request::X509CertificationRequest;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-/// A new key and the request for its certificate.
+/// A new key and its CSR.
 #[derive(Clone)]
 pub struct Request {
     /// The private key, PKCS #8 DER.
     pub key: Vec<u8>,
-    /// The request, DER. Its subject is empty: the cluster decides on names.
+    /// The CSR, DER. Its subject is empty, because the cluster assigns the names.
     pub csr: Vec<u8>,
 }
 
@@ -22,23 +22,23 @@ impl fmt::Debug for Request {
     }
 }
 
-/// Why no request could be made.
+/// Why a CSR could not be created.
 #[derive(Debug, thiserror::Error)]
-#[error("cannot make a key and a request for its certificate: {0}")]
+#[error("cannot create a key and certificate signing request: {0}")]
 pub struct RequestError(#[from] rcgen::Error);
 
-/// Makes a P-256 key and signs a request with it.
+/// Generates a P-256 key and a CSR signed with it.
 ///
 /// # Errors
-/// When the system gives no randomness.
+/// Fails if the system provides no randomness.
 pub fn request() -> Result<Request, RequestError> {
     signed(&KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?)
 }
 
-/// Signs a request with a key that there is (PKCS #8 DER): it proves that who asks has the key.
+/// Creates a CSR with an existing key (PKCS #8 DER), which proves possession of the key.
 ///
 /// # Errors
-/// When it is no such key.
+/// Fails if the key is invalid.
 pub fn request_with(key: &[u8]) -> Result<Request, RequestError> {
     let key = PrivatePkcs8KeyDer::from(key);
     signed(&KeyPair::from_pkcs8_der_and_sign_algo(
@@ -47,7 +47,7 @@ pub fn request_with(key: &[u8]) -> Result<Request, RequestError> {
     )?)
 }
 
-/// Whether a request (DER) is for the key of `certificate` (DER). Who reads it checks that the key signed it.
+/// Returns whether a CSR (DER) is for the key of `certificate` (DER). The caller must verify the CSR's signature.
 pub fn is_for_key_of(csr: &[u8], certificate: &[u8]) -> bool {
     let csr = X509CertificationRequest::from_der(csr);
     let certificate = X509Certificate::from_der(certificate);

@@ -1,4 +1,4 @@
-//! Who this node is on the wire: certificate, key and root, replaced at run time as one.
+//! This node's TLS identity: certificate, key and root, replaced atomically at run time.
 
 use std::fmt;
 use std::sync::Arc;
@@ -19,13 +19,13 @@ use super::provider;
 use super::token::root_digest;
 use crate::node::Roots;
 
-/// Certificates begin so long before they were signed, for nodes whose clock is behind.
+/// Certificates are valid from this long before signing, for nodes whose clock is behind.
 pub const BACKDATED: Duration = Duration::from_secs(60 * 60);
 
-/// What a node needs to prove who it is, as it is stored.
+/// A node's TLS credentials, as stored.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Credentials {
-    /// DER, the node's own first; without the root that is trusted.
+    /// The certificate chain, DER, starting with the node's own and without the trusted root.
     pub chain: Vec<Vec<u8>>,
     /// The private key, PKCS #8 DER.
     pub key: Vec<u8>,
@@ -45,29 +45,29 @@ pub enum IdentityError {
     /// There is no certificate.
     #[error("the certificate chain is empty")]
     Empty,
-    /// The root is no certificate of an authority.
+    /// The root is not a CA certificate.
     #[error("cannot use the cluster's root certificate: {0}")]
     Root(String),
-    /// Key and certificate do not belong together, or one of them cannot be read.
+    /// The key and certificate do not match, or one of them cannot be read.
     #[error("cannot use the node's certificate and key: {0}")]
     Key(String),
     /// The certificate was not signed by the root.
-    #[error("the node's certificate does not lead to the cluster's root: {0}")]
+    #[error("the node's certificate does not chain to the cluster's root: {0}")]
     Chain(String),
-    /// It is no node's certificate.
+    /// It is not a node certificate.
     #[error(transparent)]
     Peer(#[from] PeerError),
 }
 
-/// Who this node is on the wire. Clones share one identity.
+/// This node's TLS identity. Clones share it.
 #[derive(Clone)]
-pub struct Identity(Arc<ArcSwap<Held>>);
+pub struct Identity(Arc<ArcSwap<LoadedIdentity>>);
 
-pub(super) struct Held {
+pub(super) struct LoadedIdentity {
     pub(super) peer: Peer,
     pub(super) roots: Arc<RootCertStore>,
     pub(super) clients: Arc<dyn ClientCertVerifier>,
-    /// For servers: with the root, whose digest a node that joins knows.
+    /// The server chain. It includes the root, whose digest a joining node knows.
     with_root: Arc<CertifiedKey>,
     alone: Arc<CertifiedKey>,
     root: Vec<u8>,
@@ -83,26 +83,26 @@ impl fmt::Debug for Identity {
 }
 
 impl Identity {
-    /// The identity that these credentials prove.
+    /// Creates an identity from credentials.
     ///
     /// # Errors
-    /// When they do not fit together.
+    /// Fails if the credentials are inconsistent.
     pub fn new(credentials: &Credentials) -> Result<Self, IdentityError> {
-        Ok(Self(Arc::new(ArcSwap::from_pointee(Held::new(
+        Ok(Self(Arc::new(ArcSwap::from_pointee(LoadedIdentity::new(
             credentials,
         )?))))
     }
 
-    /// Connections made from now on use these credentials; open ones go on.
+    /// Uses these credentials for new connections; open ones are unaffected.
     ///
     /// # Errors
-    /// When they do not fit together; then nothing is replaced.
+    /// Fails without replacing anything if the credentials are inconsistent.
     pub fn replace(&self, credentials: &Credentials) -> Result<(), IdentityError> {
-        self.0.store(Arc::new(Held::new(credentials)?));
+        self.0.store(Arc::new(LoadedIdentity::new(credentials)?));
         Ok(())
     }
 
-    /// Who this node is.
+    /// Returns this node's id, role and cluster.
     pub fn peer(&self) -> Peer {
         self.0.load().peer
     }
@@ -112,50 +112,50 @@ impl Identity {
         self.0.load().root.clone()
     }
 
-    /// Who signed the certificate, and whom others' are held against.
+    /// Returns the root that issued the certificate, and the root that peers are verified against.
     pub fn roots(&self) -> Roots {
         self.0.load().leads_to
     }
 
-    /// When the certificate ends.
+    /// Returns when the certificate expires.
     pub fn ends(&self) -> SystemTime {
         self.0.load().ends
     }
 
-    /// Whether the certificate holds at `now`. One that was signed by a clock that was ahead does not yet.
+    /// Returns whether the certificate is valid at `now`. One signed with a clock that was ahead may not be valid yet.
     pub fn holds(&self, now: SystemTime) -> bool {
         let held = self.0.load();
         (held.begins..held.ends).contains(&now)
     }
 
-    /// Whether the certificate holds at `now`, and for another tenth of its life.
+    /// Returns whether the certificate is valid at `now` and for another tenth of its lifetime.
     pub fn holds_on(&self, now: SystemTime) -> bool {
         let held = self.0.load();
         let life = held.ends.duration_since(held.begins).unwrap_or_default();
         held.begins <= now && now + life / 10 < held.ends
     }
 
-    /// When a new certificate is to be asked for. `random` is drawn once for each certificate.
+    /// Returns when to renew the certificate. `random` is drawn once per certificate.
     pub fn renew_at(&self, random: u32) -> SystemTime {
         let held = self.0.load();
         let signed = (held.begins + BACKDATED).min(held.ends);
         renewal(signed, held.ends, random)
     }
 
-    pub(super) fn held(&self) -> Arc<Held> {
+    pub(super) fn held(&self) -> Arc<LoadedIdentity> {
         self.0.load_full()
     }
 }
 
-/// A point between 50 and 80 % of the way from `signed` to `ends`, chosen by `random`: not all nodes at once,
-/// and with time left for a cluster that is down meanwhile.
+/// Returns a time between 50 and 80 % of the way from `signed` to `ends`, chosen by `random`. This spreads out renewals
+/// and leaves time for a cluster outage.
 pub fn renewal(signed: SystemTime, ends: SystemTime, random: u32) -> SystemTime {
     let life = ends.duration_since(signed).unwrap_or_default();
     let share = 0.5 + 0.3 * f64::from(random) / f64::from(u32::MAX);
     signed + life.mul_f64(share)
 }
 
-impl Held {
+impl LoadedIdentity {
     fn new(credentials: &Credentials) -> Result<Self, IdentityError> {
         let chain: Vec<CertificateDer<'static>> =
             credentials.chain.iter().cloned().map(Into::into).collect();
@@ -166,7 +166,7 @@ impl Held {
             .build()
             .map_err(|error| IdentityError::Root(error.to_string()))?;
         let (begins, ends) = validity(own)?;
-        // Verified at a moment when the certificate holds: a clock that is wrong now is seen at the handshake.
+        // Verify at a time when the certificate is valid; a wrong clock shows up in the handshake instead.
         let then = UnixTime::since_unix_epoch(ends.duration_since(UNIX_EPOCH).unwrap_or_default());
         clients
             .verify_client_cert(own, chain.get(1..).unwrap_or_default(), then)
@@ -195,7 +195,7 @@ impl Held {
     }
 }
 
-/// The root that signed the first of `chain` itself: the trusted one, or one that came with the chain.
+/// Returns the root that directly signed the first certificate of `chain`: the trusted root, or one in the chain.
 fn issuer<'a>(
     chain: &'a [CertificateDer<'static>],
     trusted: &'a [u8],
@@ -218,7 +218,7 @@ fn signed_by(own: &CertificateDer<'_>, root: &[u8], then: UnixTime) -> bool {
     verify_server_cert_signed_by_trust_anchor(&own, &root, &[], then, algorithms).is_ok()
 }
 
-/// Whether `root` signed a node's certificate itself (both DER), which may have run out since.
+/// Returns whether `root` directly signed a node's certificate (both DER), even if that has since expired.
 pub fn was_signed_by(certificate: &[u8], root: &[u8]) -> bool {
     let Ok((_, ends)) = validity(certificate) else {
         return false;
@@ -227,13 +227,13 @@ pub fn was_signed_by(certificate: &[u8], root: &[u8]) -> bool {
     signed_by(&CertificateDer::from(certificate), root, then)
 }
 
-/// Whether it names itself as its issuer.
+/// Returns whether a certificate is self-issued.
 fn is_root(certificate: &[u8]) -> bool {
     X509Certificate::from_der(certificate)
         .is_ok_and(|(_, parsed)| parsed.subject().as_raw() == parsed.issuer().as_raw())
 }
 
-/// A store of this root alone.
+/// Returns a store with only this root.
 pub(super) fn roots(root: &[u8]) -> Result<RootCertStore, IdentityError> {
     let mut roots = RootCertStore::empty();
     roots
@@ -242,10 +242,10 @@ pub(super) fn roots(root: &[u8]) -> Result<RootCertStore, IdentityError> {
     Ok(roots)
 }
 
-/// From when until when a certificate (DER) holds.
+/// Returns the validity period of a certificate (DER).
 ///
 /// # Errors
-/// When it is none.
+/// Fails if it is not a certificate.
 pub fn validity(certificate: &[u8]) -> Result<(SystemTime, SystemTime), IdentityError> {
     let (_, parsed) = X509Certificate::from_der(certificate)
         .map_err(|error| PeerError::Malformed(error.to_string()))?;

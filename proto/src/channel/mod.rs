@@ -1,20 +1,21 @@
-//! How nodes of one cluster speak to each other: mutual TLS 1.3, under the cluster's own root.
+//! Connections between the nodes of a cluster: mutual TLS 1.3 under the cluster's own root.
 //!
-//! Both sides prove who they are by a node certificate: CN node id, OU role, O cluster. Only a call to join, and a
-//! user from outside, come without one, and then the digest in their token proves the server. A certificate is replaced at run
-//! time and holds for every connection made from then on. What a peer may do is not decided here: its role
-//! is a claim until State confirms it.
+//! Both sides authenticate with a node certificate: CN is the node id, OU the role, O the cluster. Only joining nodes
+//! and remote clients have none; they verify the server by the digest in their token. A certificate can be replaced at
+//! run time and applies to all later connections. Authorization is not decided here: a peer's role is only a claim
+//! until the cluster state confirms it.
 
 mod accept;
 mod access;
+mod anonymous;
 mod authorize;
 mod connect;
 pub mod csr;
 mod identity;
-mod outside;
 mod peer;
+mod remote;
+mod retry;
 mod stamp;
-mod strangers;
 mod token;
 mod verify;
 
@@ -23,6 +24,7 @@ mod tests;
 
 pub use accept::{Accepted, Connection, Incoming, accept, server};
 pub use access::{AccessError, AccessToken};
+pub use anonymous::limit_key;
 pub use authorize::{caller, peer_of, required};
 pub use connect::{
     ConnectError, connect, connect_lazy, connect_pinned, connect_unix, has_address, innermost,
@@ -30,38 +32,40 @@ pub use connect::{
 pub use identity::{
     BACKDATED, Credentials, Identity, IdentityError, renewal, validity, was_signed_by,
 };
-pub use outside::{Managers, Nobody, Outside, connect_outside};
 pub use peer::{Peer, PeerError};
+pub use remote::{Managers, NoManager, RemoteChannel, connect_remote};
+pub use retry::{repeats, retry};
 pub use stamp::Stamp;
-pub use strangers::counted;
 pub use token::{JoinToken, TokenError, root_digest};
 pub(crate) use token::{read_base36, write_base36};
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+#[doc(hidden)]
+pub use crate::compat::in_channel::*;
 use rustls::crypto::CryptoProvider;
 
-/// The metadata in which a manager that does not lead says where the leader is, as ADDRESS:PORT.
+/// The metadata key in which a follower returns the leader's address, as ADDRESS:PORT.
 pub const LEADER: &str = "skep-leader";
-/// The metadata in which a manager tells a node that it refuses that the node was removed: the incarnation of the
-/// cluster. Who is refused without it may only be unknown to that manager.
+/// The metadata key that tells a rejected node that it was removed; its value is the cluster's incarnation. A node that
+/// is rejected without it may merely be unknown to that manager.
 pub const REMOVED: &str = "skep-removed";
-/// A connection that is idle is asked so often whether it still stands.
+/// Interval of keepalive pings on an idle connection.
 pub const KEEPALIVE: Duration = Duration::from_secs(1);
-/// A connection that does not answer for so long is dead.
+/// A connection that does not answer a ping within this time is dead.
 pub const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(2);
-/// A connection and its handshake are made within this, or not at all.
+/// Timeout for connecting, including the handshake.
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
-/// Bytes that one stream may have under way: a round trip of 8 ms at 1 Gbit/s.
+/// Flow-control window per stream, in bytes: a round trip of 8 ms at 1 Gbit/s.
 const STREAM_WINDOW: u32 = 1024 * 1024;
-/// Bytes that all streams of a connection may have under way.
+/// Flow-control window per connection, in bytes.
 const CONNECTION_WINDOW: u32 = 4 * STREAM_WINDOW;
-/// Bytes of a frame of an answer. Each is written by itself and wakes its reader: at the usual 16 KiB that costs a blob more
-/// than its encryption.
-const FRAME: u32 = 128 * 1024;
+/// Maximum HTTP/2 frame size of responses. Each frame is written separately and wakes its reader; at the default 16 KiB
+/// that costs a blob transfer more than encryption does.
+const MAX_FRAME_SIZE: u32 = 128 * 1024;
 
-/// The provider of all cryptography, named here so that no other crate's choice can make it ambiguous.
+/// Returns the crypto provider, chosen explicitly so that another crate's choice cannot make it ambiguous.
 fn provider() -> Arc<CryptoProvider> {
     static PROVIDER: OnceLock<Arc<CryptoProvider>> = OnceLock::new();
     PROVIDER
@@ -69,13 +73,13 @@ fn provider() -> Arc<CryptoProvider> {
         .clone()
 }
 
-/// Makes that provider the default of the whole program, for crates that ask for the default. Called first
-/// in `main`; a second call changes nothing.
+/// Installs that provider as the process default, for crates that use the default. Call it first in `main`; a second
+/// call has no effect.
 pub fn install_provider() {
     if rustls::crypto::aws_lc_rs::default_provider()
         .install_default()
         .is_err()
     {
-        tracing::debug!("a provider of cryptography was installed before");
+        tracing::debug!("a crypto provider is already installed");
     }
 }

@@ -1,4 +1,4 @@
-//! Who the other side is, as its certificate says.
+//! The identity of a peer, from its certificate.
 
 use std::fmt;
 
@@ -8,7 +8,7 @@ use x509_parser::prelude::{FromDer, X509Certificate, X509Name};
 use crate::ids::{ClusterId, NodeId};
 use crate::node::Role;
 
-/// Who a node certificate belongs to. The role is a claim; what counts is what State says.
+/// The subject of a node certificate. The role is only a claim; the cluster state is authoritative.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct Peer {
     /// CN.
@@ -19,45 +19,45 @@ pub struct Peer {
     pub cluster: ClusterId,
 }
 
-/// Why a certificate is not one of a node.
+/// Why a certificate is not a valid node certificate.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum PeerError {
-    /// It is no certificate.
+    /// It cannot be parsed.
     #[error("cannot read the certificate: {0}")]
     Malformed(String),
-    /// A part of its subject is not what a node's certificate holds.
+    /// A part of its subject is invalid for a node certificate.
     #[error("the certificate's subject has {found} as its {part}: it is not a node's certificate")]
     Subject {
         /// `CN`, `OU` or `O`.
         part: &'static str,
-        /// What is there.
+        /// The value found.
         found: String,
     },
     /// It belongs to another cluster.
-    #[error("the certificate is one of cluster {found}, but this node belongs to {expected}")]
+    #[error("the certificate is for cluster {found}, but this node belongs to {expected}")]
     Cluster {
-        /// Ours.
+        /// This node's cluster.
         expected: ClusterId,
-        /// Theirs.
+        /// The certificate's cluster.
         found: ClusterId,
     },
     /// It belongs to a node in another role.
     #[error("node {node} is a {found}, but a {expected} was expected there")]
     Role {
-        /// Whose it is.
+        /// The certificate's node.
         node: NodeId,
-        /// The role that was to be met.
+        /// The required role.
         expected: Role,
-        /// The role it says.
+        /// The certificate's role.
         found: Role,
     },
 }
 
 impl Peer {
-    /// Who `certificate` (DER) belongs to. The chain must have been verified before: this reads leniently.
+    /// Reads the subject of `certificate` (DER). The chain must already be verified, because parsing is lenient.
     ///
     /// # Errors
-    /// Unless it has exactly one CN, OU and O, and each is of the right form.
+    /// Fails unless it has exactly one well-formed CN, OU and O.
     pub fn of_certificate(certificate: &[u8]) -> Result<Self, PeerError> {
         let (_, parsed) = X509Certificate::from_der(certificate)
             .map_err(|error| PeerError::Malformed(error.to_string()))?;
@@ -83,7 +83,7 @@ impl Peer {
         })
     }
 
-    /// The subject that a certificate of this node bears.
+    /// Returns the subject for this node's certificate.
     pub fn subject(&self) -> DistinguishedName {
         let mut subject = DistinguishedName::new();
         subject.push(DnType::CommonName, self.node.to_string());
@@ -92,7 +92,7 @@ impl Peer {
         subject
     }
 
-    /// Refuses a node of another cluster and, where a role is expected, one in another role.
+    /// Rejects a node of another cluster or, if a role is expected, with another role.
     pub(super) fn must_be(
         &self,
         cluster: ClusterId,
@@ -127,7 +127,7 @@ fn only<'a>(
     if values.next().is_some() {
         return Err(wrong("more than one value"));
     }
-    first.as_str().map_err(|_| wrong("no text"))
+    first.as_str().map_err(|_| wrong("a non-text value"))
 }
 
 impl fmt::Display for Peer {

@@ -1,32 +1,32 @@
-//! What the cluster knew when it signed a certificate: whoever has applied less of the log believes it.
+//! The log position at which a certificate was signed. A manager that has applied less of the log trusts the
+//! certificate.
 
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use crate::ids::RaftId;
 
-/// The extension that bears it, not critical: who does not know it passes over it. Below the arc that is free for
-/// numbers drawn at random (ITU-T X.667).
+/// OID of the extension, which is non-critical so that other software ignores it. It is under the arc for randomly
+/// generated numbers (ITU-T X.667).
 const OID: [u64; 3] = [2, 25, 4_210_797_466_310_915_077];
-/// DER's tag of a text.
+/// The DER tag of a UTF8String.
 const UTF8: u8 = 0x0c;
-/// Of the text, so that its length is one byte.
-const LONGEST: usize = 127;
+/// Maximum length of the text, so that its length fits in one byte.
+const MAX_TEXT_LEN: usize = 127;
 
-/// Up to where in its log the cluster had come when it signed a certificate, and the number that its bearer had then
-/// in the Raft group.
+/// The cluster's log position when it signed a certificate, and the node's Raft id at that time.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct Stamp {
     /// The cluster's incarnation.
     pub incarnation: u64,
     /// Index in its log.
     pub index: u64,
-    /// The bearer's number, if it had one.
+    /// The node's Raft id, if it had one.
     pub raft: Option<RaftId>,
 }
 
 impl Stamp {
-    /// The stamp of `certificate` (DER), whose chain must have been verified before. `None` where it bears none that
-    /// is understood: it was signed by another release.
+    /// Reads the stamp of `certificate` (DER), whose chain must already be verified. Returns `None` if it has no
+    /// recognized stamp, because another release signed it.
     pub fn of_certificate(certificate: &[u8]) -> Option<Self> {
         let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
         let oid = x509_parser::der_parser::oid::Oid::from(&OID).ok()?;
@@ -34,13 +34,13 @@ impl Stamp {
         Self::read(extension.value)
     }
 
-    /// Identifier and content of the extension that bears it.
+    /// Returns the OID and content of the extension.
     pub fn extension(&self) -> ([u64; 3], Vec<u8>) {
         let mut text = format!("{} {}", self.incarnation, self.index);
         if let Some(raft) = self.raft {
             text.push_str(&format!(" {raft}"));
         }
-        let length = u8::try_from(text.len().min(LONGEST)).unwrap_or_default();
+        let length = u8::try_from(text.len().min(MAX_TEXT_LEN)).unwrap_or_default();
         let mut content = vec![UTF8, length];
         content.extend(text.into_bytes());
         (OID, content)
@@ -61,7 +61,7 @@ impl Stamp {
         })
     }
 
-    /// Whether it is of a later moment than the one at which a log was applied up to `index`.
+    /// Returns whether the stamp is later than the log position `incarnation`, `index`.
     pub fn is_later_than(&self, incarnation: u64, index: u64) -> bool {
         (self.incarnation, self.index) > (incarnation, index)
     }

@@ -1,14 +1,14 @@
 //! Join tokens: `SKEP-1-<digest of the root>-<secret>`, both in base 36. Pure.
 //!
-//! The digest lets a node that joins prove the server; the secret lets the server decide whether, and in
-//! which role, the node may join. A token does not name its role.
+//! The digest lets a joining node verify the server. The secret lets the server decide whether the node may join, and
+//! in which role. A token does not state its role.
 
 use std::fmt;
 use std::str::FromStr;
 
 use sha2::{Digest as _, Sha256};
 
-const MARK: &str = "SKEP";
+const PREFIX: &str = "SKEP";
 const VERSION: &str = "1";
 /// Digits of 256 bits in base 36.
 pub(super) const DIGEST_DIGITS: usize = 50;
@@ -16,7 +16,7 @@ pub(super) const DIGEST_DIGITS: usize = 50;
 const SECRET_DIGITS: usize = 25;
 const DIGITS: &[u8; 36] = b"0123456789abcdefghijklmnopqrstuvwxyz";
 
-/// What a node must know to join.
+/// The credential for joining a cluster.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct JoinToken {
     /// SHA-256 of the root certificate's DER.
@@ -28,45 +28,46 @@ pub struct JoinToken {
 /// Why a text is not a join token.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum TokenError {
-    /// Made by Docker's swarm mode.
+    /// It is a Docker Swarm token.
     #[error(
         "this is a join token of Docker Swarm, not of skep; get one with \"skep swarm join-token worker\" on a manager"
     )]
     OfDocker,
-    /// For users from outside.
+    /// It is an access token for remote clients.
     #[error(
-        "this is an access token, which lets users in from outside; to join, get a join token with \"skep swarm \
-         join-token worker\" on a manager"
+        "this is an access token for remote clients; to join, get a join token with \"skep swarm join-token \
+         worker\" on a manager"
     )]
     Access,
-    /// Something else altogether.
+    /// It is not a skep token.
     #[error(
-        "this is not a join token: it should begin with \"{MARK}-{VERSION}-\"; get one with \"skep swarm join-token worker\" on a manager"
+        "this is not a join token: it should begin with \"{PREFIX}-{VERSION}-\"; get one with \"skep swarm join-token worker\" on a manager"
     )]
     Foreign,
-    /// Of another release.
+    /// It has an unsupported version.
     #[error(
-        "the join token has version \"{0}\", but this release of skep knows version {VERSION}; upgrade skep on this machine"
+        "the join token has version \"{0}\", but this release of skep supports version {VERSION}; upgrade skep on this machine"
     )]
     Version(String),
-    /// Characters are missing or left over.
+    /// It has missing or extra characters.
     #[error(
         "the join token's {part} has {found} characters instead of {expected}; copy the whole token"
     )]
     Length {
-        /// Which part.
+        /// The affected part.
         part: &'static str,
-        /// Characters it has.
+        /// Its actual length.
         found: usize,
-        /// Characters it should have.
+        /// Its expected length.
         expected: usize,
     },
-    /// It holds what it cannot.
+    /// It has an invalid character or value.
     #[error(
-        "the join token's {part} is damaged: only 0-9 and a-z can be in it, and not every value; copy the token again"
+        "the join token's {part} is damaged: it has a character other than 0-9 and a-z, or is out of range; copy \
+         the token again"
     )]
     Damaged {
-        /// Which part.
+        /// The affected part.
         part: &'static str,
     },
 }
@@ -77,7 +78,7 @@ pub fn root_digest(root: &[u8]) -> [u8; 32] {
 }
 
 impl JoinToken {
-    /// The token of the cluster with this root, for the role of this secret.
+    /// Creates the token for the cluster with this root and the role of this secret.
     pub fn new(root: &[u8], secret: [u8; 16]) -> Self {
         Self {
             root_digest: root_digest(root),
@@ -90,7 +91,7 @@ impl fmt::Display for JoinToken {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let digest = write_base36(&self.root_digest, DIGEST_DIGITS);
         let secret = write_base36(&self.secret, SECRET_DIGITS);
-        write!(f, "{MARK}-{VERSION}-{digest}-{secret}")
+        write!(f, "{PREFIX}-{VERSION}-{digest}-{secret}")
     }
 }
 
@@ -106,7 +107,7 @@ impl FromStr for JoinToken {
     fn from_str(text: &str) -> Result<Self, TokenError> {
         let mut parts = text.trim().split('-');
         match parts.next() {
-            Some(MARK) => {}
+            Some(PREFIX) => {}
             Some("SWMTKN") => return Err(TokenError::OfDocker),
             Some("SKEPT") => return Err(TokenError::Access),
             _ => return Err(TokenError::Foreign),
@@ -163,7 +164,7 @@ pub(crate) fn write_base36(bytes: &[u8], width: usize) -> String {
     text.into_iter().map(char::from).collect()
 }
 
-/// `None` for a character that is no digit and for a number that does not fit.
+/// Returns `None` for an invalid digit or on overflow.
 pub(crate) fn read_base36<const N: usize>(text: &str) -> Option<[u8; N]> {
     let mut number = [0u8; N];
     for byte in text.bytes() {

@@ -1,5 +1,5 @@
-//! Verifies the other side's certificate: by the cluster's root, then by its subject. Names of machines are
-//! not looked at: a node is who its certificate says, wherever it is.
+//! Verifies a peer's certificate against the cluster's root, then checks its subject. Hostnames are not checked: a node
+//! is identified by its certificate, whatever its address.
 
 use std::sync::Arc;
 
@@ -20,19 +20,20 @@ use super::provider;
 use super::token::root_digest;
 use crate::node::Role;
 
-/// What the other side must prove.
+/// The identity that a server must prove.
 #[derive(Debug)]
-pub(super) enum Expected {
-    /// A node of our cluster; for a server in this role, if one is given.
+pub(super) enum ServerVerifier {
+    /// A node of our cluster, with this role if one is given.
     Node { ours: Identity, role: Option<Role> },
     /// A manager under the root that has this digest.
     Root([u8; 32]),
 }
 
-/// No certificate of the chain is the root that the token names.
+/// The chain does not contain the token's root.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "its cluster is another one than the token's, or has rotated its root more than once since; get another token on a manager"
+    "it belongs to a different cluster than the token, or its root was rotated more than once since the token was \
+     created; get a new token on a manager"
 )]
 pub(super) struct OtherRoot;
 
@@ -44,7 +45,7 @@ fn subject(certificate: &CertificateDer<'_>) -> Result<Peer, Error> {
     Peer::of_certificate(certificate).map_err(refused)
 }
 
-impl Expected {
+impl ServerVerifier {
     fn trusted(&self, chain: &[CertificateDer<'_>]) -> Result<Arc<RootCertStore>, Error> {
         match self {
             Self::Node { ours, .. } => Ok(Arc::clone(&ours.held().roots)),
@@ -81,12 +82,12 @@ fn schemes() -> Vec<SignatureScheme> {
         .supported_schemes()
 }
 
-/// Nobody speaks TLS 1.2 here.
+/// TLS 1.2 is not supported.
 fn too_old() -> Error {
     Error::PeerIncompatible(PeerIncompatible::ServerDoesNotSupportTls12Or13)
 }
 
-impl ServerCertVerifier for Expected {
+impl ServerCertVerifier for ServerVerifier {
     fn verify_server_cert(
         &self,
         own: &CertificateDer<'_>,
@@ -129,11 +130,11 @@ impl ServerCertVerifier for Expected {
     }
 }
 
-/// Verifies clients of our cluster; one without a certificate passes as nobody.
+/// Verifies clients of our cluster. A client without a certificate is accepted as anonymous.
 #[derive(Debug)]
-pub(super) struct Clients(pub(super) Identity);
+pub(super) struct ClientVerifier(pub(super) Identity);
 
-impl ClientCertVerifier for Clients {
+impl ClientCertVerifier for ClientVerifier {
     fn client_auth_mandatory(&self) -> bool {
         false
     }

@@ -1,14 +1,14 @@
-//! A difference leads where it says, from where it says, and from nowhere else.
+//! A diff turns its base into its target, and applies to no other base.
 
 use proptest::prelude::*;
 
 use super::*;
-use crate::wire::arbitrary::Draw;
+use crate::wire::arbitrary::Generator;
 
 proptest! {
     #[test]
     fn a_difference_leads_to_the_new_assignment(seed: u64) {
-        let mut draw = Draw::new(seed);
+        let mut draw = Generator::new(seed);
         let (old, new) = (draw.assignment(), draw.assignment());
         let mut held = old.clone();
         prop_assert_eq!(apply_difference(&mut held, difference(&old, &new)), Ok(()));
@@ -17,7 +17,7 @@ proptest! {
 
     #[test]
     fn what_did_not_change_is_not_sent(seed: u64) {
-        let assignment = Draw::new(seed).assignment();
+        let assignment = Generator::new(seed).assignment();
         let empty = Difference {
             base: assignment.generation,
             generation: assignment.generation,
@@ -31,7 +31,7 @@ proptest! {
 
     #[test]
     fn a_difference_that_does_not_fit_changes_nothing(seed: u64) {
-        let mut draw = Draw::new(seed);
+        let mut draw = Generator::new(seed);
         let (old, new, mut other) = (draw.assignment(), draw.assignment(), draw.assignment());
         other.generation.index = old.generation.index + 1;
         let before = other.clone();
@@ -62,7 +62,7 @@ fn removing_what_is_not_held_is_refused() {
     assert_eq!(
         error.to_string(),
         format!(
-            "the difference removes task {}, which is not held",
+            "the assignment diff removes task {}, which does not exist",
             TaskId::new(9)
         )
     );

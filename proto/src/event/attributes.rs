@@ -1,40 +1,40 @@
-//! Texts by name, in one piece of memory. Pure.
+//! A compact string map, stored in one buffer. Pure.
 //!
-//! Every manager makes three events for each task and keeps thousands: as a map of strings, what one tells takes
-//! fifteen allocations and a kilobyte.
+//! Every manager creates three events per task and keeps thousands. As a map of strings, the attributes of one event
+//! would take fifteen allocations and a kilobyte.
 
 use std::collections::BTreeMap;
 use std::fmt::{self, Display, Write};
 use std::ops::Index;
 
-/// Bytes and names of what is told of a task, which most events are about.
-const USUAL: (usize, usize) = (160, 7);
+/// Typical size in bytes and number of attributes of a task event, the most common kind.
+const TYPICAL_SIZE: (usize, usize) = (160, 7);
 
-/// Texts by name, ascending by name. It holds 4 GiB at most, which no message comes near.
+/// A string map sorted by name. It holds at most 4 GiB, far more than any message.
 #[derive(Clone, Default)]
 pub struct Attributes {
-    /// Each name and then its value, in the order in which they came.
+    /// Each name followed by its value, in insertion order.
     text: String,
-    /// Where in `text` a name begins, its value begins, and that ends; ascending by name.
+    /// Offsets in `text` of each name's start, its value's start and the value's end; sorted by name.
     spans: Vec<[u32; 3]>,
 }
 
 impl Attributes {
-    /// None, with room for what an event usually tells.
+    /// Creates an empty map with capacity for a typical event.
     pub fn with_room() -> Self {
         Self {
-            text: String::with_capacity(USUAL.0),
-            spans: Vec::with_capacity(USUAL.1),
+            text: String::with_capacity(TYPICAL_SIZE.0),
+            spans: Vec::with_capacity(TYPICAL_SIZE.1),
         }
     }
 
-    /// Gives `name` a value, in place of the one that it had.
+    /// Sets the value of `name`, replacing any previous one.
     pub fn insert(&mut self, name: &str, value: impl Display) {
         let end = |text: &str| u32::try_from(text.len()).unwrap_or(u32::MAX);
         let begin = end(&self.text);
         self.text.push_str(name);
         let middle = end(&self.text);
-        // A string takes whatever is written to it.
+        // Writing to a `String` cannot fail.
         write!(self.text, "{value}").unwrap_or_default();
         let span = [begin, middle, end(&self.text)];
         match self.find(name) {
@@ -54,7 +54,7 @@ impl Attributes {
         self.spans.iter().map(|span| self.pair(*span))
     }
 
-    /// The same as a map, for messages.
+    /// Converts to a map, for wire messages.
     pub fn to_map(&self) -> BTreeMap<String, String> {
         let owned = |(name, value): (&str, &str)| (name.to_owned(), value.to_owned());
         self.iter().map(owned).collect()
@@ -73,7 +73,7 @@ impl Attributes {
     }
 }
 
-/// The value of a name; empty where it has none.
+/// Returns the value of a name, or an empty string if it has none.
 impl Index<&str> for Attributes {
     type Output = str;
 

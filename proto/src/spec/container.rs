@@ -1,4 +1,4 @@
-//! What a container is, as the user described it. Names and defaults are Docker's.
+//! The container spec. Names and defaults follow Docker.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -16,60 +16,60 @@ pub const STOP_GRACE: Duration = Duration::from_secs(10);
 pub struct ContainerSpec {
     /// The image; a manager adds the digest when the service is created.
     pub image: ImageRef,
-    /// When a node asks the registry for the image.
+    /// When a node pulls the image.
     pub pull: PullPolicy,
     /// Replaces the image's entrypoint when not empty; the image's command is then not used either.
     pub entrypoint: Vec<String>,
     /// Replaces the image's command when not empty.
     pub args: Vec<String>,
-    /// `NAME=value`, over the image's own.
+    /// `NAME=value` entries, which override those of the image.
     pub env: Vec<String>,
     /// The user's labels on the container.
     pub labels: BTreeMap<String, String>,
-    /// Host name inside; the default is the first 12 characters of the task's id.
+    /// The container's host name; the default is the first 12 characters of the task's id.
     pub hostname: Option<String>,
     /// `NAME|UID[:NAME|GID]`; the default is the image's, then root.
     pub user: Option<String>,
-    /// Further groups of the user, by name or number.
+    /// Supplementary groups of the user, by name or number.
     pub groups: Vec<String>,
-    /// Absolute; the default is the image's, then `/`.
+    /// Absolute working directory; the default is the image's, then `/`.
     pub workdir: Option<String>,
-    /// Its standard streams are a terminal.
+    /// Allocates a pseudo-terminal for its standard streams.
     pub tty: bool,
-    /// Its root file system cannot be written.
+    /// Mounts the root file system read-only.
     pub read_only: bool,
-    /// A small init is its first process, which passes signals on and reaps.
+    /// Runs a small init as PID 1, which forwards signals and reaps zombies.
     pub init: bool,
     /// Sent to stop it; the default is the image's, then SIGTERM (15).
     pub stop_signal: Option<i32>,
-    /// From the stop signal to SIGKILL; the default is 10 s.
+    /// Time from the stop signal to SIGKILL; the default is 10 s.
     pub stop_grace: Duration,
-    /// Whether it is well; the default is the image's check, then none.
+    /// The health check; the default is the image's, then none.
     pub health: Option<HealthCheck>,
-    /// File systems inside, in the order in which they are mounted.
+    /// Mounts, in the order in which they are mounted.
     pub mounts: Vec<Mount>,
     /// Secrets it is given.
     pub secrets: Vec<FileUse<SecretId>>,
     /// Configs it is given.
     pub configs: Vec<FileUse<ConfigId>>,
-    /// `(name, address)`: further lines of /etc/hosts.
+    /// `(name, address)`: extra entries for /etc/hosts.
     pub hosts: Vec<(String, IpAddr)>,
     /// Its resolver's settings.
     pub dns: DnsConfig,
-    /// Linux' ways to give it more or less than others have.
+    /// Capabilities, seccomp and device access.
     pub privileges: Privileges,
     /// Kernel parameters of its namespaces.
     pub sysctls: BTreeMap<String, String>,
-    /// Limits of single processes; the default is the daemon's.
+    /// Per-process resource limits; the default is the daemon's.
     pub ulimits: Vec<Ulimit>,
-    /// -1000 to 1000: whom the kernel ends first when memory is short.
+    /// OOM killer preference, from -1000 to 1000.
     pub oom_score_adj: i32,
-    /// Bytes of /dev/shm; the default is 64 MiB.
+    /// Size of /dev/shm in bytes; the default is 64 MiB.
     pub shm_size: Option<u64>,
 }
 
 impl ContainerSpec {
-    /// The defaults, for an image that a manager has yet to resolve.
+    /// Creates a spec with default settings and an image that a manager has yet to resolve.
     pub fn new(image: impl Into<String>) -> Self {
         Self {
             image: ImageRef {
@@ -105,22 +105,22 @@ impl ContainerSpec {
     }
 }
 
-/// When a node asks the registry for an image.
+/// When a node pulls an image from the registry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum PullPolicy {
-    /// When it does not hold the content; the default.
+    /// When the node does not have the image; the default.
     #[default]
     Missing,
-    /// Whenever a task is made, to learn that it may still be had.
+    /// For every new task, to check that the image is still accessible.
     Always,
-    /// Never: the node must hold it, or get it from another node.
+    /// Never: the node must have the image or get it from another node.
     Never,
 }
 
 /// The resolver's settings in a container.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct DnsConfig {
-    /// Asked for what the cluster does not know; the default is the host's.
+    /// Name servers for names outside the cluster; the default is the host's.
     pub servers: Vec<IpAddr>,
     /// Search domains; the default is the host's.
     pub search: Vec<String>,
@@ -128,63 +128,63 @@ pub struct DnsConfig {
     pub options: Vec<String>,
 }
 
-/// What a container may do beyond, or not do of, what Docker gives by default.
+/// A container's privileges, relative to Docker's defaults.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Privileges {
     /// Capabilities added, such as `NET_ADMIN` or `ALL`.
     pub cap_add: Vec<String>,
-    /// Capabilities taken away, such as `CHOWN` or `ALL`.
+    /// Capabilities dropped, such as `CHOWN` or `ALL`.
     pub cap_drop: Vec<String>,
     /// All capabilities and devices, no seccomp, nothing masked.
     pub privileged: bool,
     /// No program may gain privileges by exec.
     pub no_new_privileges: bool,
-    /// Which system calls it may make.
+    /// The seccomp profile.
     pub seccomp: Seccomp,
-    /// Devices of the node it sees.
+    /// Host devices exposed to the container.
     pub devices: Vec<Device>,
 }
 
 /// Which system calls a container may make.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Seccomp {
-    /// Docker's list; the default.
+    /// Docker's default profile; the default.
     #[default]
     Docker,
-    /// All.
+    /// No restrictions.
     Unconfined,
 }
 
-/// A device of the node inside a container.
+/// A host device exposed to a container.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Device {
     /// Path on the node.
     pub source: String,
-    /// Path inside.
+    /// Path in the container.
     pub target: String,
-    /// Of `r`, `w` and `m`.
+    /// Any combination of `r`, `w` and `m`.
     pub permissions: String,
 }
 
-/// A limit of single processes.
+/// A per-process resource limit.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Ulimit {
-    /// As `nofile`.
+    /// For example `nofile`.
     pub name: String,
-    /// What a process begins with; -1 is no limit.
+    /// The soft limit; -1 is unlimited.
     pub soft: i64,
-    /// What it may raise that to; -1 is no limit.
+    /// The hard limit; -1 is unlimited.
     pub hard: i64,
 }
 
-/// A secret or config as a file inside.
+/// A secret or config mounted as a file in the container.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct FileUse<I> {
-    /// Which.
+    /// The id of the secret or config.
     pub id: I,
-    /// Its name when the service was made, for people.
+    /// Its name when the service was created, for display.
     pub name: String,
-    /// Absolute path inside.
+    /// Absolute path in the container.
     pub target: String,
     /// Owner, as `UID`.
     pub uid: u32,
@@ -192,6 +192,6 @@ pub struct FileUse<I> {
     pub gid: u32,
     /// Permission bits; the default is 0444.
     pub mode: u32,
-    /// The revision it began with; nothing until a manager has filled in the newest.
+    /// The initial revision; `None` until a manager has filled in the newest.
     pub revision: Option<u64>,
 }

@@ -1,32 +1,32 @@
-//! When a container counts as well. Names and defaults are Docker's.
+//! Container health checks. Names and defaults follow Docker.
 
 use std::time::Duration;
 
-/// How it is found out whether a container is well. What is absent is the image's, then the default.
+/// A container's health check. Unset fields fall back to the image's value, then to the default.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct HealthCheck {
-    /// What is run.
+    /// The test to run.
     pub test: Option<HealthTest>,
-    /// From the end of a test to the next; the default is 30 s.
+    /// Time from the end of one check to the next; the default is 30 s.
     pub interval: Option<Duration>,
-    /// A test that takes longer has failed; the default is 30 s.
+    /// A check that takes longer fails; the default is 30 s.
     pub timeout: Option<Duration>,
-    /// So many failures in a row and the container is not well; the default is 3.
+    /// Consecutive failures after which the container is unhealthy; the default is 3.
     pub retries: Option<u32>,
-    /// Failures do not count for so long after the start, until the first success; the default is 0.
+    /// Time after the start in which failures do not count, until the first success; the default is 0.
     pub start_period: Option<Duration>,
-    /// From test to test within the start period; the default is 5 s.
+    /// Time between checks during the start period; the default is 5 s.
     pub start_interval: Option<Duration>,
 }
 
-/// What tells whether a container is well.
+/// The test that a health check runs.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum HealthTest {
-    /// Nothing: it is well while it runs, whatever its image says.
+    /// Disables the health check, including the image's: the container is healthy while it runs.
     None,
-    /// A program inside and its arguments; exit code 0 is well.
+    /// A command and its arguments, run in the container; exit code 0 means healthy.
     Command(Vec<String>),
-    /// A line for /bin/sh inside.
+    /// A command line run with /bin/sh in the container.
     Shell(String),
 }
 

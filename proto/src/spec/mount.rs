@@ -1,15 +1,15 @@
-//! File systems inside a container. Names and defaults are Docker's.
+//! Container mounts. Names and defaults follow Docker.
 
 use std::collections::BTreeMap;
 
-/// A file system inside a container.
+/// A mount in a container.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Mount {
-    /// What it is.
+    /// What is mounted.
     pub source: MountSource,
-    /// Absolute path inside; made when missing.
+    /// Absolute path in the container; created if missing.
     pub target: String,
-    /// It cannot be written.
+    /// Mounts it read-only.
     pub read_only: bool,
 }
 
@@ -20,16 +20,16 @@ pub enum MountSource {
     Bind {
         /// Absolute; it must exist on the node.
         path: String,
-        /// How later mounts pass between node and container.
+        /// Mount propagation between the node and the container.
         propagation: Propagation,
-        /// Also what is mounted below it.
+        /// Includes submounts.
         recursive: bool,
     },
     /// A volume of the node.
     Volume(VolumeUse),
-    /// Memory.
+    /// An in-memory file system.
     Tmpfs {
-        /// Bytes; the default is no bound but memory.
+        /// Size in bytes; by default limited only by memory.
         size: Option<u64>,
         /// Permission bits of its root; the default is 1777.
         mode: u32,
@@ -45,39 +45,39 @@ impl Mount {
     }
 }
 
-/// The use of a volume.
+/// The options of a volume mount.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct VolumeUse {
-    /// Its name; `None` is a new one for each task, removed with it.
+    /// The volume name; `None` creates an anonymous volume for each task, removed with the task.
     pub name: Option<String>,
-    /// Do not fill a new volume with what the image has at the target.
+    /// Do not populate a new volume with the image's content at the target.
     pub no_copy: bool,
-    /// A directory of the volume instead of its root, relative.
+    /// Relative path of a directory in the volume to mount instead of its root.
     pub subpath: Option<String>,
-    /// The task waits for a node that has the volume, once there is one.
+    /// Once a node has the volume, the task waits for a node that has it.
     pub sticky: bool,
-    /// Driver of a volume that is made; the default is `local`.
+    /// The driver used if the volume is created; the default is `local`.
     pub driver: Option<String>,
-    /// Options for it: `type`, `device` and `o` make `local` mount a file system such as nfs.
+    /// Driver options: with `type`, `device` and `o`, `local` mounts a file system such as NFS.
     pub options: BTreeMap<String, String>,
-    /// Labels of a volume that is made.
+    /// Labels applied if the volume is created.
     pub labels: BTreeMap<String, String>,
 }
 
-/// How later mounts pass between a bind mount and its source.
+/// Mount propagation between a bind mount and its source.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Propagation {
-    /// Not, nor what is mounted below; the default is the recursive form.
+    /// No propagation. The default is the recursive form.
     Private,
-    /// Not; the default.
+    /// No propagation, including submounts; the default.
     #[default]
     Rprivate,
-    /// Both ways.
+    /// In both directions.
     Shared,
-    /// Both ways, with what is below.
+    /// In both directions, including submounts.
     Rshared,
-    /// Inwards.
+    /// From the host into the container.
     Slave,
-    /// Inwards, with what is below.
+    /// From the host into the container, including submounts.
     Rslave,
 }

@@ -1,23 +1,23 @@
-//! How a service gets from one spec to the next. Names and defaults are Docker's.
+//! Rolling update settings. Names and defaults follow Docker.
 
 use std::time::Duration;
 
-/// How tasks are replaced when what they run changes.
+/// How tasks are replaced when their spec changes.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct UpdateConfig {
-    /// So many at once; 0 is all. The default is 1.
+    /// Number of tasks replaced at once; 0 means all. The default is 1.
     pub parallelism: u32,
-    /// From one batch to the next; the default is 0.
+    /// Delay between batches; the default is 0.
     pub delay: Duration,
-    /// What follows when too many fail.
+    /// The action to take when too many new tasks fail.
     pub failure_action: FailureAction,
-    /// A new task that ends within this time has failed; the default is 5 s.
+    /// A new task that exits within this time counts as failed; the default is 5 s.
     pub monitor: Duration,
-    /// Of all that are replaced, so many millionths may fail; the default is 0.
+    /// Tolerated failure ratio, in millionths of the tasks to replace; the default is 0.
     pub max_failure_millionths: u32,
-    /// Which comes first, the end of the old or the start of the new.
+    /// Whether the old task stops first or the new one starts first.
     pub order: UpdateOrder,
-    /// A batch that does not run after so long counts as failed; the default is to wait for ever.
+    /// A batch that is not running after this time counts as failed; the default is to wait forever.
     pub progress_deadline: Option<Duration>,
 }
 
@@ -35,22 +35,22 @@ impl Default for UpdateConfig {
     }
 }
 
-/// What follows when too many new tasks fail.
+/// The action to take when too many new tasks fail.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum FailureAction {
-    /// Nothing more is replaced until somebody decides; the default.
+    /// Pause the update until the user decides; the default.
     Pause,
-    /// The update goes on.
+    /// Continue the update.
     Continue,
-    /// Back to the spec before. Not for a rollback itself.
+    /// Roll back to the previous spec. Not valid for a rollback itself.
     Rollback,
 }
 
-/// Which comes first when a task is replaced.
+/// The order of operations when a task is replaced.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum UpdateOrder {
-    /// The old one ends, then the new one starts; the default.
+    /// Stop the old task, then start the new one; the default.
     StopFirst,
-    /// The new one runs, then the old one ends.
+    /// Stop the old task once the new one is running.
     StartFirst,
 }

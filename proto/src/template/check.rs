@@ -1,19 +1,19 @@
-//! Looks for wrong names in all of a template, whichever way a run would take through it.
+//! Checks the field names in all branches of a template, whether or not a run would reach them.
 
 use serde_json::Value;
 
 use super::parse::{Base, Node, Operand, Pipeline};
-use super::run::look;
-use super::{Dialect, Fault};
+use super::run::lookup;
+use super::{Dialect, OffsetError};
 
-/// The first field that an object shaped like `sample` does not have. Only what is taken of the object itself is
-/// looked at: `with` and `range` have another dot, and variables may be anything.
-pub(super) fn fields(nodes: &[Node], sample: &Value) -> Result<(), Fault> {
+/// Fails on the first field that an object shaped like `sample` does not have. Checks only fields of the object itself:
+/// `with` and `range` change the dot, and variables may hold anything.
+pub(super) fn fields(nodes: &[Node], sample: &Value) -> Result<(), OffsetError> {
     within(nodes, Some(sample), sample)
 }
 
-/// `dot` is the sample, or nothing where it is something else.
-fn within(nodes: &[Node], dot: Option<&Value>, root: &Value) -> Result<(), Fault> {
+/// `dot` is the sample, or `None` where the dot is another value.
+fn within(nodes: &[Node], dot: Option<&Value>, root: &Value) -> Result<(), OffsetError> {
     for node in nodes {
         match node {
             Node::Text(_) | Node::Break | Node::Continue => {}
@@ -47,20 +47,20 @@ fn within(nodes: &[Node], dot: Option<&Value>, root: &Value) -> Result<(), Fault
     Ok(())
 }
 
-fn pipeline(made: &Pipeline, dot: Option<&Value>, root: &Value) -> Result<(), Fault> {
+fn pipeline(made: &Pipeline, dot: Option<&Value>, root: &Value) -> Result<(), OffsetError> {
     let mut operands = made.commands.iter().flatten();
     operands.try_for_each(|operand| one(operand, dot, root))
 }
 
-fn one(operand: &Operand, dot: Option<&Value>, root: &Value) -> Result<(), Fault> {
+fn one(operand: &Operand, dot: Option<&Value>, root: &Value) -> Result<(), OffsetError> {
     let of = match &operand.base {
         Base::Dot => dot,
-        // $ is what the template was run with, unless somebody set it.
+        // `$` is the root value, unless the template reassigns it.
         Base::Variable(name) if name.is_empty() => Some(root),
         Base::Group(inner) => return pipeline(inner, dot, root),
         Base::Variable(_) | Base::Literal(_) | Base::Function(_) => None,
     };
-    // Whose keys users choose is told by a run.
-    let found = of.map(|value| look(value, &operand.fields, operand.at, Dialect::Format));
+    // Keys of user-defined maps can only be checked at run time.
+    let found = of.map(|value| lookup(value, &operand.fields, operand.at, Dialect::Format));
     found.transpose().map(drop)
 }

@@ -1,62 +1,62 @@
-//! The functions of templates: Go's own and those that Docker adds. Pure.
+//! Template functions: Go's built-in ones and those that Docker adds. Pure.
 
 use std::cmp::Ordering;
 
 use serde_json::Value;
 
 use super::printf::printf;
-use super::{Ask, Dialect, number};
-use crate::near::near;
+use super::{Dialect, LookupFn, number};
+use crate::suggest::similar_names;
 
-/// All of them, for those who mistyped one.
+/// All function names, also used for suggestions.
 const NAMES: [&str; 23] = [
     "and", "eq", "ge", "gt", "index", "join", "json", "le", "len", "lower", "lt", "ne", "not",
     "or", "pad", "print", "printf", "println", "slice", "split", "title", "truncate", "upper",
 ];
 
-/// What secrets and configs may ask for besides.
-const ASKED: [&str; 3] = ["config", "env", "secret"];
+/// Additional functions available in secrets and configs.
+const LOOKUP_FUNCTIONS: [&str; 3] = ["config", "env", "secret"];
 
-/// What a piece of a list takes besides its text.
-const PIECE: usize = 32;
+/// Bytes that a list element needs in addition to its text.
+const ELEMENT_OVERHEAD: usize = 32;
 
-/// Longest text that a function makes: more than any secret, config or line that is shown.
-const LONGEST: usize = 16 << 20;
+/// Maximum length of a function's result: larger than any secret, config or output line.
+const MAX_OUTPUT: usize = 16 << 20;
 
-/// Whether there is such a function.
+/// Returns whether the function exists in `dialect`.
 pub(super) fn known(name: &str, dialect: Dialect) -> bool {
-    NAMES.contains(&name) || (dialect == Dialect::File && ASKED.contains(&name))
+    NAMES.contains(&name) || (dialect == Dialect::File && LOOKUP_FUNCTIONS.contains(&name))
 }
 
-/// What to say of a function that there is not.
+/// Returns the error message for an unknown function.
 pub(super) fn unknown(name: &str, dialect: Dialect) -> String {
     let mut names = NAMES.to_vec();
     if dialect == Dialect::File {
-        names.extend(ASKED);
+        names.extend(LOOKUP_FUNCTIONS);
         names.sort_unstable();
     }
-    let close = near(name, names.iter().copied());
+    let close = similar_names(name, names.iter().copied());
     let meant = close.first().map(|name| format!("did you mean {name}? "));
     format!(
-        "there is no function \"{name}\"; {}there are {}",
+        "there is no function \"{name}\"; {}available functions: {}",
         meant.unwrap_or_default(),
         names.join(", ")
     )
 }
 
-/// Whether a text of `parts` pieces, `piece` bytes each, may be made.
+/// Checks that `parts` pieces of `piece` bytes each stay within the size limit.
 pub(super) fn fits(parts: usize, piece: usize) -> Result<(), String> {
     match parts.checked_mul(piece) {
-        Some(bytes) if bytes <= LONGEST => Ok(()),
-        _ => Err(format!("it would make more than {} MiB", LONGEST >> 20)),
+        Some(bytes) if bytes <= MAX_OUTPUT => Ok(()),
+        _ => Err(format!("the result would exceed {} MiB", MAX_OUTPUT >> 20)),
     }
 }
 
-/// What kind of value it is, in words.
+/// Returns the type of a value, for error messages.
 pub(super) fn kind(value: &Value) -> &'static str {
     match value {
         Value::Null => "nothing",
-        Value::Bool(_) => "a truth value",
+        Value::Bool(_) => "a boolean",
         Value::Number(_) => "a number",
         Value::String(_) => "a string",
         Value::Array(_) => "a list",
@@ -76,7 +76,7 @@ pub(super) fn truth(value: &Value) -> bool {
     }
 }
 
-/// A value as Go prints it.
+/// Formats a value as Go prints it.
 pub(super) fn shown(value: &Value) -> String {
     match value {
         Value::Null => "<no value>".to_owned(),
@@ -97,12 +97,12 @@ pub(super) fn shown(value: &Value) -> String {
     }
 }
 
-/// Calls a function; says what its arguments should be where they do not fit.
+/// Calls a function. If the arguments are invalid, the error describes the expected ones.
 pub(super) fn call(
     name: &str,
     arguments: Vec<Value>,
     dialect: Dialect,
-    ask: Ask<'_>,
+    ask: LookupFn<'_>,
 ) -> Result<Value, String> {
     match name {
         "env" | "secret" | "config" => match arguments.as_slice() {
@@ -140,10 +140,10 @@ pub(super) fn call(
         "join" => join(&arguments),
         "split" => match arguments.as_slice() {
             [Value::String(text), Value::String(at)] => {
-                fits(text.matches(at.as_str()).count(), PIECE)?;
+                fits(text.matches(at.as_str()).count(), ELEMENT_OVERHEAD)?;
                 Ok(text.split(at.as_str()).collect())
             }
-            _ => Err("split takes a string and where to cut it, as in split .Image \":\"".into()),
+            _ => Err("split takes a string and a separator, as in split .Image \":\"".into()),
         },
         "lower" => one_text(name, &arguments, |text| text.to_lowercase()),
         "upper" => one_text(name, &arguments, |text| text.to_uppercase()),
@@ -222,7 +222,7 @@ fn index(arguments: Vec<Value>) -> Result<Value, String> {
     let mut arguments = arguments.into_iter();
     let mut value = arguments
         .next()
-        .ok_or("index takes a list or map, and where to look in it")?;
+        .ok_or("index takes a list or map, and an index or key")?;
     for key in arguments {
         value = match (&value, &key) {
             (Value::Array(items), key) => {
@@ -235,7 +235,7 @@ fn index(arguments: Vec<Value>) -> Result<Value, String> {
                 fields.get(key).cloned().unwrap_or(Value::Null)
             }
             (other, key) => {
-                // What it is, not what is in it: that may be a secret.
+                // Report only the types: the values may be secret.
                 return Err(format!("cannot look up {} in {}", kind(key), kind(other)));
             }
         };
@@ -244,7 +244,7 @@ fn index(arguments: Vec<Value>) -> Result<Value, String> {
 }
 
 fn slice(arguments: &[Value]) -> Result<Value, String> {
-    let wrong = || "slice takes a string or list, and from where to where within it".to_owned();
+    let wrong = || "slice takes a string or list, and a start and end index within it".to_owned();
     let (value, bounds) = arguments.split_first().ok_or_else(wrong)?;
     let length = match value {
         Value::String(text) => text.len(),
@@ -269,7 +269,7 @@ fn slice(arguments: &[Value]) -> Result<Value, String> {
     cut.ok_or_else(|| format!("slice {from} {to}: the length is {length}"))
 }
 
-/// Spaces stand between values that are both no strings.
+/// Adds a space between two values if neither is a string.
 fn print(arguments: &[Value]) -> String {
     let mut text = String::new();
     let mut before: Option<&Value> = None;
@@ -291,13 +291,13 @@ fn join(arguments: &[Value]) -> Result<Value, String> {
             Ok(items.join(between).into())
         }
         [Value::Null, Value::String(_)] => Ok("".into()),
-        // Lists that Docker prints as one string are one element.
+        // A list that Docker prints as one string counts as one element.
         [Value::String(text), Value::String(_)] => Ok(text.clone().into()),
-        _ => Err("join takes a list and what stands between, as in join .Args \" \"".into()),
+        _ => Err("join takes a list and a separator, as in join .Args \" \"".into()),
     }
 }
 
-/// As Docker's swarm mode has it: what stands between, then the words.
+/// `join` as in Docker's swarm mode: the separator first, then the strings.
 fn join_words(arguments: &[Value]) -> Result<Value, String> {
     let words = arguments.iter().map(Value::as_str);
     let words: Option<Vec<&str>> = words.collect();
@@ -306,9 +306,7 @@ fn join_words(arguments: &[Value]) -> Result<Value, String> {
             fits(words.len(), between.len())?;
             Ok(words.join(between).into())
         }
-        _ => {
-            Err("join takes what stands between, then strings, as in join \"-\" \"a\" \"b\"".into())
-        }
+        _ => Err("join takes a separator, then strings, as in join \"-\" \"a\" \"b\"".into()),
     }
 }
 
@@ -343,7 +341,7 @@ fn pad(arguments: &[Value]) -> Result<Value, String> {
     match arguments {
         [Value::String(text), before, after] => {
             let wrong =
-                || "pad takes a string and how many spaces stand before and after".to_owned();
+                || "pad takes a string and the number of spaces before and after it".to_owned();
             let spaces = |value| {
                 let count = position(value)
                     .filter(|count| *count <= 4096)
@@ -355,7 +353,7 @@ fn pad(arguments: &[Value]) -> Result<Value, String> {
             }
             Ok(format!("{}{text}{}", spaces(before)?, spaces(after)?).into())
         }
-        _ => Err("pad takes a string and how many spaces stand before and after".into()),
+        _ => Err("pad takes a string and the number of spaces before and after it".into()),
     }
 }
 
@@ -363,8 +361,8 @@ fn truncate(arguments: &[Value]) -> Result<Value, String> {
     match arguments {
         [Value::String(text), most] => match position(most) {
             Some(most) => Ok(text.chars().take(most).collect::<String>().into()),
-            None => Err("truncate takes a string and how many characters are kept".into()),
+            None => Err("truncate takes a string and the number of characters to keep".into()),
         },
-        _ => Err("truncate takes a string and how many characters are kept".into()),
+        _ => Err("truncate takes a string and the number of characters to keep".into()),
     }
 }

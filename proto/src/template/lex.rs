@@ -1,20 +1,20 @@
-//! Cuts a template into text and the tokens of its actions.
+//! The template lexer: splits a template into text and the tokens of its actions.
 
 use serde_json::Value;
 
-use super::{Dialect, Fault, number};
+use super::{Dialect, OffsetError, number};
 
-/// A token and the byte where it begins.
+/// A token and its byte offset.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Token {
     pub(super) at: usize,
     pub(super) kind: Kind,
 }
 
-/// What a token is.
+/// The kind of a token.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Kind {
-    /// Between actions.
+    /// Text between actions.
     Text(String),
     /// `{{`
     Open,
@@ -22,7 +22,7 @@ pub(super) enum Kind {
     Close,
     /// A word: a function, a keyword, `true`, `nil`.
     Word(String),
-    /// `.Name`; whether a space stands before it decides what it belongs to.
+    /// `.Name`. `glued` means that no space precedes it, so it belongs to the previous operand.
     Field { name: String, glued: bool },
     /// `.` alone.
     Dot,
@@ -42,12 +42,12 @@ pub(super) enum Kind {
     Declare,
     /// `=`
     Assign,
-    /// After the last.
+    /// End of input.
     End,
 }
 
-/// The tokens of `text`, ended by [`Kind::End`].
-pub(super) fn tokens(text: &str, dialect: Dialect) -> Result<Vec<Token>, Fault> {
+/// Returns the tokens of `text`, terminated by [`Kind::End`].
+pub(super) fn tokens(text: &str, dialect: Dialect) -> Result<Vec<Token>, OffsetError> {
     let mut tokens = Vec::new();
     let (mut at, mut trim) = (0, false);
     loop {
@@ -92,7 +92,7 @@ fn push_text(tokens: &mut Vec<Token>, at: usize, text: &str, dialect: Dialect) {
         return;
     }
     let text = match dialect {
-        // A shell passes \t and \n on as two characters; Docker's users write them so.
+        // A shell passes tab and newline escapes through as two characters each, and Docker users write them that way.
         Dialect::Format => text.replace("\\t", "\t").replace("\\n", "\n"),
         Dialect::Spec | Dialect::File => text.to_owned(),
     };
@@ -102,10 +102,10 @@ fn push_text(tokens: &mut Vec<Token>, at: usize, text: &str, dialect: Dialect) {
     });
 }
 
-/// Where the text goes on behind a closing mark, and whether its space is trimmed.
-type Behind = (usize, bool);
+/// The offset after a closing delimiter, and whether the whitespace that follows is trimmed.
+type ActionEnd = (usize, bool);
 
-fn closing(text: &str, at: usize) -> Option<Behind> {
+fn closing(text: &str, at: usize) -> Option<ActionEnd> {
     let rest = &text[at..];
     if rest.starts_with("}}") {
         return Some((at + 2, false));
@@ -115,7 +115,7 @@ fn closing(text: &str, at: usize) -> Option<Behind> {
     (spaced && trimmed.starts_with("-}}")).then(|| (text.len() - trimmed.len() + 3, true))
 }
 
-fn comment(text: &str, begin: usize) -> Result<Option<Behind>, Fault> {
+fn comment(text: &str, begin: usize) -> Result<Option<ActionEnd>, OffsetError> {
     let rest = text[begin..].trim_start();
     if !rest.starts_with("/*") {
         return Ok(None);
@@ -123,14 +123,14 @@ fn comment(text: &str, begin: usize) -> Result<Option<Behind>, Fault> {
     let at = text.len() - rest.len();
     let end = rest
         .find("*/")
-        .ok_or_else(|| Fault::new(at, "the comment does not end"))?;
+        .ok_or_else(|| OffsetError::new(at, "unclosed comment"))?;
     closing(text, at + end + 2)
         .map(Some)
-        .ok_or_else(|| Fault::new(at, "a comment must be the only thing between {{ and }}"))
+        .ok_or_else(|| OffsetError::new(at, "a comment must be the only thing between {{ and }}"))
 }
 
-/// Adds the tokens of one action; gives where the text goes on.
-fn action(text: &str, begin: usize, tokens: &mut Vec<Token>) -> Result<Behind, Fault> {
+/// Appends the tokens of one action and returns where the text continues.
+fn action(text: &str, begin: usize, tokens: &mut Vec<Token>) -> Result<ActionEnd, OffsetError> {
     let mut at = begin;
     loop {
         if let Some(behind) = closing(text, at) {
@@ -143,10 +143,13 @@ fn action(text: &str, begin: usize, tokens: &mut Vec<Token>) -> Result<Behind, F
         }
         let rest = &text[at..];
         let Some(first) = rest.chars().next() else {
-            return Err(Fault::new(begin, "the action does not end: }} is missing"));
+            return Err(OffsetError::new(
+                begin,
+                "the action does not end: }} is missing",
+            ));
         };
         if first.is_whitespace() {
-            // All at once: each look at the closing mark goes over them.
+            // Skip all whitespace at once, because each check for the closing delimiter scans it.
             at = text.len() - rest.trim_start().len();
             continue;
         }
@@ -157,7 +160,7 @@ fn action(text: &str, begin: usize, tokens: &mut Vec<Token>) -> Result<Behind, F
     }
 }
 
-fn token(rest: &str, first: char, glued: bool, at: usize) -> Result<(Kind, usize), Fault> {
+fn token(rest: &str, first: char, glued: bool, at: usize) -> Result<(Kind, usize), OffsetError> {
     let single = |kind| Ok((kind, 1));
     let second = rest.chars().nth(1);
     match first {
@@ -171,7 +174,10 @@ fn token(rest: &str, first: char, glued: bool, at: usize) -> Result<(Kind, usize
         '\'' => character(rest, at),
         '`' => match rest[1..].find('`') {
             Some(end) => Ok((Kind::Literal(rest[1..=end].into()), end + 2)),
-            None => Err(Fault::new(at, "the string does not end: ` is missing")),
+            None => Err(OffsetError::new(
+                at,
+                "the string does not end: ` is missing",
+            )),
         },
         '.' if second.is_some_and(|next| next.is_ascii_digit()) => scan_number(rest, at),
         '.' => {
@@ -192,7 +198,10 @@ fn token(rest: &str, first: char, glued: bool, at: usize) -> Result<(Kind, usize
         }
         '+' | '-' | '0'..='9' => scan_number(rest, at),
         _ => match word(rest) {
-            "" => Err(Fault::new(at, format!("\"{first}\" is not expected here"))),
+            "" => Err(OffsetError::new(
+                at,
+                format!("\"{first}\" is not expected here"),
+            )),
             name => Ok((Kind::Word(name.to_owned()), name.len())),
         },
     }
@@ -203,7 +212,7 @@ fn word(rest: &str) -> &str {
     &rest[..end.unwrap_or(rest.len())]
 }
 
-fn scan_number(rest: &str, at: usize) -> Result<(Kind, usize), Fault> {
+fn scan_number(rest: &str, at: usize) -> Result<(Kind, usize), OffsetError> {
     let end = rest
         .char_indices()
         .find(|(place, c)| {
@@ -213,30 +222,30 @@ fn scan_number(rest: &str, at: usize) -> Result<(Kind, usize), Fault> {
         })
         .map_or(rest.len(), |(place, _)| place);
     let text = &rest[..end];
-    let value =
-        number::read(text).ok_or_else(|| Fault::new(at, format!("\"{text}\" is not a number")))?;
+    let value = number::read(text)
+        .ok_or_else(|| OffsetError::new(at, format!("\"{text}\" is not a number")))?;
     Ok((Kind::Literal(value), end))
 }
 
-fn quoted(rest: &str, at: usize) -> Result<(Kind, usize), Fault> {
+fn quoted(rest: &str, at: usize) -> Result<(Kind, usize), OffsetError> {
     let (text, length) = unescape(rest, '"', at)?;
     Ok((Kind::Literal(text.into()), length))
 }
 
-/// A character stands for its number, as in Go.
-fn character(rest: &str, at: usize) -> Result<(Kind, usize), Fault> {
+/// A character literal evaluates to its code point, as in Go.
+fn character(rest: &str, at: usize) -> Result<(Kind, usize), OffsetError> {
     let (text, length) = unescape(rest, '\'', at)?;
     let mut letters = text.chars();
     match (letters.next(), letters.next()) {
         (Some(letter), None) => Ok((Kind::Literal(u32::from(letter).into()), length)),
-        _ => Err(Fault::new(
+        _ => Err(OffsetError::new(
             at,
-            "expected one character between '; strings stand in \"",
+            "expected one character between single quotes; use double quotes for strings",
         )),
     }
 }
 
-fn unescape(rest: &str, quote: char, at: usize) -> Result<(String, usize), Fault> {
+fn unescape(rest: &str, quote: char, at: usize) -> Result<(String, usize), OffsetError> {
     let mut text = String::new();
     let mut chars = rest.char_indices().skip(1);
     while let Some((place, c)) = chars.next() {
@@ -246,7 +255,7 @@ fn unescape(rest: &str, quote: char, at: usize) -> Result<(String, usize), Fault
             '\\' => {
                 let (_, escape) = chars
                     .next()
-                    .ok_or_else(|| Fault::new(at, "the string does not end"))?;
+                    .ok_or_else(|| OffsetError::new(at, "unterminated string"))?;
                 let digits = match escape {
                     'x' => 2,
                     'u' => 4,
@@ -255,13 +264,16 @@ fn unescape(rest: &str, quote: char, at: usize) -> Result<(String, usize), Fault
                 };
                 let code: String = chars.by_ref().take(digits).map(|(_, c)| c).collect();
                 text.push(escaped(escape, &code).ok_or_else(|| {
-                    Fault::new(at + place, format!("\\{escape}{code} stands for nothing"))
+                    OffsetError::new(
+                        at + place,
+                        format!("invalid escape sequence \\{escape}{code}"),
+                    )
                 })?);
             }
             _ => text.push(c),
         }
     }
-    Err(Fault::new(
+    Err(OffsetError::new(
         at,
         format!("the string does not end: {quote} is missing"),
     ))

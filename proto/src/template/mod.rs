@@ -1,8 +1,8 @@
-//! Templates in the language of Go's text/template: what `--format` shows, and what a task's spec, secrets and configs
-//! say of the task. Pure.
+//! Templates in the syntax of Go's text/template, used for `--format` and for task placeholders in specs, secrets and
+//! configs. Pure.
 //!
-//! A template is read once and run for each object. What is not understood is told with its place. Named
-//! templates (`define`, `template`, `block`) are left out: one text is one template.
+//! A template is parsed once and run for each object. Errors include the line and column. Named templates (`define`,
+//! `template`, `block`) are not supported: one text is one template.
 
 mod check;
 mod functions;
@@ -16,15 +16,17 @@ mod tests;
 
 use std::fmt;
 
+#[doc(hidden)]
+pub use crate::compat::in_template::*;
 use serde_json::Value;
 
-/// Where an object has its labels by their names, if its `Labels` are one string. `.Label "NAME"` looks here first.
+/// The key of an object's label map, if its `Labels` field is a single string. `.Label "NAME"` looks here first.
 pub const LABEL: &str = "Label";
 
-/// Work that filling one object may take, in bytes that are copied: a template that managers run for users must end.
-pub const WORK: usize = 64 << 20;
+/// Budget for rendering one object, in bytes copied. Managers run user-supplied templates, so these must terminate.
+pub const RENDER_BUDGET: usize = 64 << 20;
 
-/// A template that was read.
+/// A parsed template.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Template {
     text: String,
@@ -32,29 +34,28 @@ pub struct Template {
     nodes: Vec<parse::Node>,
 }
 
-/// What a template is for: it decides which functions there are, and how its text is read.
+/// Where a template is used. Determines the available functions and how the text is parsed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Dialect {
-    /// `--format`. `\\t` and `\\n` between actions are a tab and a line end; a label that is not there is shown so.
+    /// `--format`. Tab and newline escapes between actions are expanded; a missing label is not an error.
     Format,
-    /// A field of a spec. `join` takes what stands between first, and a label must be there: both as in Docker's
-    /// swarm mode.
+    /// A field of a spec. As in Docker's swarm mode, `join` takes the separator first and a missing label is an error.
     Spec,
-    /// A secret or config: as [`Dialect::Spec`], with `env`, `secret` and `config` besides.
+    /// A secret or config: like [`Dialect::Spec`], plus `env`, `secret` and `config`.
     File,
 }
 
-/// Answers `env`, `secret` and `config`: gets the function and what is asked for.
-pub type Ask<'a> = &'a dyn Fn(&str, &str) -> Result<String, String>;
+/// Resolves `env`, `secret` and `config`. Receives the function name and its argument.
+pub type LookupFn<'a> = &'a dyn Fn(&str, &str) -> Result<String, String>;
 
-/// What is wrong with a template, and where.
+/// An error in a template, with its position.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TemplateError {
-    /// From 1.
+    /// Starting at 1.
     pub line: usize,
-    /// In characters, from 1.
+    /// In characters, starting at 1.
     pub column: usize,
-    /// What is wrong and what would be right.
+    /// What is wrong and what was expected.
     pub message: String,
 }
 
@@ -82,14 +83,14 @@ impl fmt::Display for TemplateError {
 
 impl std::error::Error for TemplateError {}
 
-/// What is wrong at a byte of the text.
+/// An error at a byte offset of the template text.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Fault {
+struct OffsetError {
     at: usize,
     message: String,
 }
 
-impl Fault {
+impl OffsetError {
     fn new(at: usize, message: impl Into<String>) -> Self {
         Self {
             at,
@@ -109,18 +110,18 @@ impl Fault {
 }
 
 impl Template {
-    /// Reads a template of `--format`.
+    /// Parses a `--format` template.
     ///
     /// # Errors
-    /// Says what is not understood, and where.
+    /// Fails on a syntax error, with its position.
     pub fn read(text: &str) -> Result<Self, TemplateError> {
         Self::read_as(Dialect::Format, text)
     }
 
-    /// Reads a template.
+    /// Parses a template.
     ///
     /// # Errors
-    /// Says what is not understood, and where.
+    /// Fails on a syntax error, with its position.
     pub fn read_as(dialect: Dialect, text: &str) -> Result<Self, TemplateError> {
         let tokens = lex::tokens(text, dialect).map_err(|fault| fault.placed(text))?;
         let nodes = parse::nodes(tokens, dialect).map_err(|fault| fault.placed(text))?;
@@ -131,43 +132,44 @@ impl Template {
         })
     }
 
-    /// As it was written.
+    /// Returns the source text.
     pub fn text(&self) -> &str {
         &self.text
     }
 
-    /// Looks for fields that an object shaped like `sample` does not have, also where this object would not lead.
+    /// Checks for fields that an object shaped like `sample` does not have, even in branches that `sample` would not
+    /// take.
     ///
     /// # Errors
-    /// Names the first, with its place and what is near it.
+    /// Reports the first unknown field, with its position and similar names.
     pub fn check(&self, sample: &Value) -> Result<(), TemplateError> {
         check::fields(&self.nodes, sample).map_err(|fault| fault.placed(&self.text))
     }
 
-    /// What the template makes of `dot`.
+    /// Renders the template for `dot`.
     ///
     /// # Errors
-    /// Says which field or function does not fit, and where.
+    /// Reports the invalid field or function call, with its position.
     pub fn run(&self, dot: &Value) -> Result<String, TemplateError> {
-        self.run_within(dot, &mut { WORK })
+        self.run_within(dot, &mut { RENDER_BUDGET })
     }
 
-    /// As [`Template::run`], within what is left of the work for several.
+    /// Like [`Template::run`], but draws on the budget `left`, shared by several runs.
     ///
     /// # Errors
-    /// As there.
+    /// See [`Template::run`].
     pub fn run_within(&self, dot: &Value, left: &mut usize) -> Result<String, TemplateError> {
-        let ask: Ask<'_> = &|name, _| Err(functions::unknown(name, self.dialect));
+        let ask: LookupFn<'_> = &|name, _| Err(functions::unknown(name, self.dialect));
         run::run(&self.nodes, dot, self.dialect, ask, left)
             .map_err(|fault| fault.placed(&self.text))
     }
 
-    /// What the template makes of `dot`, with somebody who answers `env`, `secret` and `config`.
+    /// Renders the template for `dot`; `ask` resolves `env`, `secret` and `config`.
     ///
     /// # Errors
-    /// Says which field or function does not fit, and where.
-    pub fn run_with(&self, dot: &Value, ask: Ask<'_>) -> Result<String, TemplateError> {
-        run::run(&self.nodes, dot, self.dialect, ask, &mut { WORK })
+    /// Reports the invalid field or function call, with its position.
+    pub fn run_with(&self, dot: &Value, ask: LookupFn<'_>) -> Result<String, TemplateError> {
+        run::run(&self.nodes, dot, self.dialect, ask, &mut { RENDER_BUDGET })
             .map_err(|fault| fault.placed(&self.text))
     }
 }

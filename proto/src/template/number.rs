@@ -1,8 +1,8 @@
-//! Numbers as Go writes them. Pure.
+//! Parses and formats numbers as Go does. Pure.
 
 use serde_json::{Number, Value};
 
-/// A whole number (decimal, 0x, 0o, 0b, with underscores) or a fraction.
+/// Parses an integer (decimal, 0x, 0o, 0b, with underscores) or a float.
 pub(super) fn read(text: &str) -> Option<Value> {
     let plain: String = text.chars().filter(|c| *c != '_').collect();
     let (negative, digits) = match plain.strip_prefix('-') {
@@ -28,7 +28,7 @@ pub(super) fn read(text: &str) -> Option<Value> {
     Number::from_f64(fraction).map(Value::Number)
 }
 
-/// A number as Go prints it: whole ones without a point, large fractions with an exponent.
+/// Formats a number as Go prints it: integers without a point, very large or small floats with an exponent.
 pub(super) fn show(number: &Number) -> String {
     let Some(fraction) = number.as_f64().filter(|_| number.is_f64()) else {
         return number.to_string();

@@ -1,33 +1,33 @@
-//! Makes a tree of a template's tokens.
+//! The template parser: builds a syntax tree from tokens.
 
 use serde_json::Value;
 
 use super::functions;
 use super::lex::{Kind, Token};
-use super::{Dialect, Fault};
+use super::{Dialect, OffsetError};
 
-/// Blocks and parentheses may be nested so deep: far more than anybody writes, and the stack holds it.
-const DEEPEST: usize = crate::limits::TEMPLATE_DEPTH.max;
+/// Maximum nesting of blocks and parentheses: far more than real templates need, and safe for the stack.
+const MAX_DEPTH: usize = crate::limits::TEMPLATE_DEPTH.max;
 
-/// A part of a template.
+/// A node of the syntax tree.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Node {
-    /// As it stands.
+    /// Literal text.
     Text(String),
-    /// Prints what the pipeline gives, unless that goes into variables.
+    /// Prints the pipeline's value, unless it is assigned to variables.
     Output(Pipeline),
-    /// The first branch whose pipeline is true, or the last part.
+    /// Runs the first branch whose pipeline is true, or else `otherwise`.
     If {
         branches: Vec<(Pipeline, Vec<Node>)>,
         otherwise: Vec<Node>,
     },
-    /// Once for each element; the last part where there is none.
+    /// Runs `body` for each element, or `otherwise` if there are none.
     Range {
         over: Pipeline,
         body: Vec<Node>,
         otherwise: Vec<Node>,
     },
-    /// With another dot where that is true.
+    /// Runs `body` with the dot set to the value if it is true, or else `otherwise`.
     With {
         dot: Pipeline,
         body: Vec<Node>,
@@ -35,15 +35,15 @@ pub(super) enum Node {
     },
     /// Leaves the range.
     Break,
-    /// Goes on with the next element.
+    /// Continues with the next element.
     Continue,
 }
 
-/// Commands, each of which gets what the one before gave as its last argument.
+/// A sequence of commands. Each receives the previous one's result as its last argument.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Pipeline {
     pub(super) at: usize,
-    /// Variables it goes into.
+    /// The variables that the result is assigned to.
     pub(super) into: Option<Target>,
     pub(super) commands: Vec<Vec<Operand>>,
 }
@@ -52,11 +52,11 @@ pub(super) struct Pipeline {
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Target {
     pub(super) names: Vec<String>,
-    /// New ones, or those that are there.
+    /// True for a declaration (`:=`), false for an assignment (`=`).
     pub(super) new: bool,
 }
 
-/// A value or function, and the fields that are taken of it.
+/// A value or function, followed by field accesses.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Operand {
     pub(super) at: usize,
@@ -64,7 +64,7 @@ pub(super) struct Operand {
     pub(super) fields: Vec<String>,
 }
 
-/// What an operand begins with.
+/// The first part of an operand.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Base {
     Dot,
@@ -74,8 +74,8 @@ pub(super) enum Base {
     Group(Box<Pipeline>),
 }
 
-/// The tree of `tokens`.
-pub(super) fn nodes(tokens: Vec<Token>, dialect: Dialect) -> Result<Vec<Node>, Fault> {
+/// Parses `tokens` into a syntax tree.
+pub(super) fn nodes(tokens: Vec<Token>, dialect: Dialect) -> Result<Vec<Node>, OffsetError> {
     let mut parser = Parser {
         tokens,
         dialect,
@@ -85,7 +85,7 @@ pub(super) fn nodes(tokens: Vec<Token>, dialect: Dialect) -> Result<Vec<Node>, F
     };
     let (nodes, end) = parser.list()?;
     match end {
-        Ended::Text => Ok(nodes),
+        Terminator::Text => Ok(nodes),
         other => Err(parser.fault(format!("{{{{{}}}}} has nothing to end", other.word()))),
     }
 }
@@ -98,15 +98,15 @@ struct Parser {
     ranges: usize,
 }
 
-/// What ended a list of nodes.
+/// The token that ended a list of nodes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Ended {
+enum Terminator {
     Text,
     Block,
     Else,
 }
 
-impl Ended {
+impl Terminator {
     fn word(self) -> &'static str {
         match self {
             Self::Text => "",
@@ -135,13 +135,18 @@ impl Parser {
         kind
     }
 
-    fn fault(&self, message: impl Into<String>) -> Fault {
-        Fault::new(self.place(), message)
+    fn fault(&self, message: impl Into<String>) -> OffsetError {
+        OffsetError::new(self.place(), message)
     }
 
-    fn deeper<T>(&mut self, read: impl FnOnce(&mut Self) -> Result<T, Fault>) -> Result<T, Fault> {
-        if self.depth >= DEEPEST {
-            return Err(self.fault(format!("more than {DEEPEST} blocks or parentheses deep")));
+    fn deeper<T>(
+        &mut self,
+        read: impl FnOnce(&mut Self) -> Result<T, OffsetError>,
+    ) -> Result<T, OffsetError> {
+        if self.depth >= MAX_DEPTH {
+            return Err(self.fault(format!(
+                "blocks or parentheses are nested more than {MAX_DEPTH} deep"
+            )));
         }
         self.depth += 1;
         let result = read(self);
@@ -149,21 +154,21 @@ impl Parser {
         result
     }
 
-    /// Nodes up to `end` or `else`, whose word has been read, or the end of the text.
-    fn list(&mut self) -> Result<(Vec<Node>, Ended), Fault> {
+    /// Parses nodes up to `end` or `else`, whose keyword it consumes, or up to the end of the text.
+    fn list(&mut self) -> Result<(Vec<Node>, Terminator), OffsetError> {
         let mut nodes = Vec::new();
         loop {
             match self.next() {
-                Kind::End => return Ok((nodes, Ended::Text)),
+                Kind::End => return Ok((nodes, Terminator::Text)),
                 Kind::Text(text) => nodes.push(Node::Text(text)),
                 Kind::Open => match self.peek().clone() {
                     Kind::Word(word) if word == "end" => {
                         self.at += 1;
-                        return Ok((nodes, Ended::Block));
+                        return Ok((nodes, Terminator::Block));
                     }
                     Kind::Word(word) if word == "else" => {
                         self.at += 1;
-                        return Ok((nodes, Ended::Else));
+                        return Ok((nodes, Terminator::Else));
                     }
                     _ => nodes.push(self.deeper(Self::action)?),
                 },
@@ -172,7 +177,7 @@ impl Parser {
         }
     }
 
-    fn action(&mut self) -> Result<Node, Fault> {
+    fn action(&mut self) -> Result<Node, OffsetError> {
         let Kind::Word(word) = self.peek().clone() else {
             return self.output();
         };
@@ -213,9 +218,9 @@ impl Parser {
         }
     }
 
-    fn jump(&mut self, word: &str) -> Result<Node, Fault> {
+    fn jump(&mut self, word: &str) -> Result<Node, OffsetError> {
         if self.ranges == 0 {
-            return Err(self.fault(format!("{{{{{word}}}}} stands outside {{{{range}}}}")));
+            return Err(self.fault(format!("{{{{{word}}}}} is outside {{{{range}}}}")));
         }
         self.at += 1;
         self.close()?;
@@ -226,13 +231,13 @@ impl Parser {
         })
     }
 
-    fn output(&mut self) -> Result<Node, Fault> {
+    fn output(&mut self) -> Result<Node, OffsetError> {
         let pipeline = self.pipeline()?;
         self.close()?;
         Ok(Node::Output(pipeline))
     }
 
-    fn branches(&mut self) -> Result<Node, Fault> {
+    fn branches(&mut self) -> Result<Node, OffsetError> {
         let mut branches = Vec::new();
         loop {
             let condition = self.pipeline()?;
@@ -240,8 +245,10 @@ impl Parser {
             let (body, end) = self.list()?;
             branches.push((condition, body));
             match end {
-                Ended::Text => return Err(self.fault("{{if}} does not end: {{end}} is missing")),
-                Ended::Block => {
+                Terminator::Text => {
+                    return Err(self.fault("{{if}} does not end: {{end}} is missing"));
+                }
+                Terminator::Block => {
                     self.close()?;
                     let otherwise = Vec::new();
                     return Ok(Node::If {
@@ -249,8 +256,8 @@ impl Parser {
                         otherwise,
                     });
                 }
-                Ended::Else if *self.peek() == Kind::Word("if".into()) => self.at += 1,
-                Ended::Else => {
+                Terminator::Else if *self.peek() == Kind::Word("if".into()) => self.at += 1,
+                Terminator::Else => {
                     self.close()?;
                     let otherwise = self.last("if")?;
                     return Ok(Node::If {
@@ -262,27 +269,27 @@ impl Parser {
         }
     }
 
-    /// A body and what stands behind `else`.
-    fn block(&mut self, word: &str) -> Result<(Vec<Node>, Vec<Node>), Fault> {
+    /// Parses a body and its optional `else` branch.
+    fn block(&mut self, word: &str) -> Result<(Vec<Node>, Vec<Node>), OffsetError> {
         let (body, end) = self.list()?;
         match end {
-            Ended::Text => Err(self.fault(format!(
+            Terminator::Text => Err(self.fault(format!(
                 "{{{{{word}}}}} does not end: {{{{end}}}} is missing"
             ))),
-            Ended::Block => {
+            Terminator::Block => {
                 self.close()?;
                 Ok((body, Vec::new()))
             }
-            Ended::Else => {
+            Terminator::Else => {
                 self.close()?;
                 Ok((body, self.last(word)?))
             }
         }
     }
 
-    fn last(&mut self, word: &str) -> Result<Vec<Node>, Fault> {
+    fn last(&mut self, word: &str) -> Result<Vec<Node>, OffsetError> {
         let (nodes, end) = self.list()?;
-        if end != Ended::Block {
+        if end != Terminator::Block {
             return Err(self.fault(format!(
                 "{{{{else}}}} of {{{{{word}}}}} does not end: {{{{end}}}} is missing"
             )));
@@ -291,7 +298,7 @@ impl Parser {
         Ok(nodes)
     }
 
-    fn close(&mut self) -> Result<(), Fault> {
+    fn close(&mut self) -> Result<(), OffsetError> {
         if *self.peek() == Kind::Close {
             self.at += 1;
             return Ok(());
@@ -299,7 +306,7 @@ impl Parser {
         Err(self.fault("expected }} here"))
     }
 
-    fn pipeline(&mut self) -> Result<Pipeline, Fault> {
+    fn pipeline(&mut self) -> Result<Pipeline, OffsetError> {
         let at = self.place();
         let into = self.target()?;
         let mut commands = vec![self.command()?];
@@ -310,8 +317,8 @@ impl Parser {
         Ok(Pipeline { at, into, commands })
     }
 
-    /// `$x :=`, `$i, $x :=` or `$x =`, if one stands here.
-    fn target(&mut self) -> Result<Option<Target>, Fault> {
+    /// Parses `$x :=`, `$i, $x :=` or `$x =`, if present.
+    fn target(&mut self) -> Result<Option<Target>, OffsetError> {
         let begin = self.at;
         let mut names = Vec::new();
         while let Kind::Variable(name) = self.peek().clone() {
@@ -338,7 +345,7 @@ impl Parser {
         Ok(Some(Target { names, new }))
     }
 
-    fn command(&mut self) -> Result<Vec<Operand>, Fault> {
+    fn command(&mut self) -> Result<Vec<Operand>, OffsetError> {
         let mut operands = Vec::new();
         while let Some(operand) = self.operand()? {
             operands.push(operand);
@@ -349,7 +356,7 @@ impl Parser {
         Ok(operands)
     }
 
-    fn operand(&mut self) -> Result<Option<Operand>, Fault> {
+    fn operand(&mut self) -> Result<Option<Operand>, OffsetError> {
         let at = self.place();
         let mut fields = Vec::new();
         let base = match self.peek().clone() {

@@ -1,4 +1,4 @@
-//! `printf`, as Go's users know it. Pure.
+//! Go's `printf` for templates. Pure.
 
 use serde_json::Value;
 
@@ -17,7 +17,7 @@ pub(super) fn printf(arguments: &[Value]) -> Result<Value, String> {
             out.push(c);
             continue;
         }
-        let mut shape = Shape::default();
+        let mut shape = VerbFormat::default();
         while let Some(flag) = rest.next_if(|c| matches!(c, '-' | '0' | '+' | ' ' | '#')) {
             shape.flags.push(flag);
         }
@@ -41,24 +41,24 @@ pub(super) fn printf(arguments: &[Value]) -> Result<Value, String> {
                 out.push_str(&shape.fill(verb, value)?);
                 fits(1, out.len())?;
             }
-            None => return Err("printf: the pattern ends with %".into()),
+            None => return Err("printf: the format string ends with %".into()),
         }
     }
     match values.next() {
-        Some(_) => Err("printf: there are more arguments than the pattern takes".into()),
+        Some(_) => Err("printf: too many arguments for the format string".into()),
         None => Ok(out.into()),
     }
 }
 
-/// How a value of a pattern is to look.
+/// The flags, width and precision of one verb.
 #[derive(Default)]
-struct Shape {
+struct VerbFormat {
     flags: String,
     width: usize,
     precision: Option<usize>,
 }
 
-impl Shape {
+impl VerbFormat {
     fn fill(&self, verb: char, value: &Value) -> Result<String, String> {
         let wrong = || format!("printf: %{verb} does not take {}", kind(value));
         let text = match verb {
@@ -109,7 +109,7 @@ impl Shape {
     }
 
     fn widen(&self, text: String, value: &Value) -> String {
-        // Signs and zeros are for numbers.
+        // The sign and zero padding apply only to numbers.
         let numeric = value.is_number();
         let text = if self.flags.contains('+') && numeric && !text.starts_with('-') {
             format!("+{text}")

@@ -1,14 +1,14 @@
-//! Runs a template's tree on a value.
+//! Evaluates a template's syntax tree against a value.
 
 use serde_json::{Map, Value};
 
 use super::functions::{self, shown, truth};
 use super::parse::{Base, Node, Operand, Pipeline, Target};
-use super::{Ask, Dialect, Fault, LABEL};
-use crate::near::near;
+use super::{Dialect, LABEL, LookupFn, OffsetError};
+use crate::suggest::similar_names;
 
-/// Objects whose keys users choose: one that is not there is no mistake.
-const OPEN: [&str; 6] = [
+/// Maps with user-defined keys, in which a missing key is not an error.
+const USER_MAPS: [&str; 6] = [
     "Labels",
     "EngineLabels",
     "Attributes",
@@ -17,17 +17,17 @@ const OPEN: [&str; 6] = [
     "labels",
 ];
 
-/// What a value or step costs besides its text.
-const STEP: usize = 32;
+/// The fixed cost of a value or step, in addition to its text.
+const STEP_COST: usize = 32;
 
-/// What `nodes` make of `dot`.
+/// Renders `nodes` for `dot`.
 pub(super) fn run(
     nodes: &[Node],
     dot: &Value,
     dialect: Dialect,
-    ask: Ask<'_>,
+    ask: LookupFn<'_>,
     left: &mut usize,
-) -> Result<String, Fault> {
+) -> Result<String, OffsetError> {
     let mut runner = Runner {
         out: String::new(),
         variables: vec![(String::new(), dot.clone())],
@@ -41,15 +41,15 @@ pub(super) fn run(
 
 struct Runner<'a> {
     out: String,
-    /// Name and value; the innermost last.
+    /// Name and value, innermost last.
     variables: Vec<(String, Value)>,
     dialect: Dialect,
-    ask: Ask<'a>,
-    /// Of the work that it may do.
+    ask: LookupFn<'a>,
+    /// The remaining budget.
     left: &'a mut usize,
 }
 
-/// Bytes that a copy of a value takes, about.
+/// Returns the approximate size in bytes of a copy of `value`.
 fn weight(value: &Value) -> usize {
     let below = match value {
         Value::String(text) => text.len(),
@@ -60,7 +60,7 @@ fn weight(value: &Value) -> usize {
             .sum(),
         _ => 0,
     };
-    below.saturating_add(STEP)
+    below.saturating_add(STEP_COST)
 }
 
 /// How a list of nodes ended.
@@ -72,20 +72,20 @@ enum Flow {
 }
 
 impl Runner<'_> {
-    fn pay(&mut self, at: usize, work: usize) -> Result<(), Fault> {
+    fn pay(&mut self, at: usize, work: usize) -> Result<(), OffsetError> {
         match self.left.checked_sub(work) {
             Some(left) => {
                 *self.left = left;
                 Ok(())
             }
-            None => Err(Fault::new(
+            None => Err(OffsetError::new(
                 at,
-                "the template does too much: it would take too long",
+                "the template does too much work and would take too long",
             )),
         }
     }
 
-    fn all(&mut self, nodes: &[Node], dot: &Value) -> Result<Flow, Fault> {
+    fn all(&mut self, nodes: &[Node], dot: &Value) -> Result<Flow, OffsetError> {
         let known = self.variables.len();
         let mut flow = Flow::On;
         for node in nodes {
@@ -98,10 +98,10 @@ impl Runner<'_> {
         Ok(flow)
     }
 
-    fn node(&mut self, node: &Node, dot: &Value) -> Result<Flow, Fault> {
+    fn node(&mut self, node: &Node, dot: &Value) -> Result<Flow, OffsetError> {
         match node {
             Node::Text(text) => {
-                self.pay(0, text.len().saturating_add(STEP))?;
+                self.pay(0, text.len().saturating_add(STEP_COST))?;
                 self.out.push_str(text);
             }
             Node::Output(pipeline) => {
@@ -154,7 +154,7 @@ impl Runner<'_> {
         branches: &[(Pipeline, Vec<Node>)],
         otherwise: &[Node],
         dot: &Value,
-    ) -> Result<Flow, Fault> {
+    ) -> Result<Flow, OffsetError> {
         let known = self.variables.len();
         let mut chosen = otherwise;
         for (condition, body) in branches {
@@ -179,7 +179,7 @@ impl Runner<'_> {
         body: &[Node],
         otherwise: &[Node],
         dot: &Value,
-    ) -> Result<Flow, Fault> {
+    ) -> Result<Flow, OffsetError> {
         let elements: Vec<(Value, Value)> = match self.pipeline(over, dot)? {
             Value::Null => Vec::new(),
             Value::Array(items) => items
@@ -193,7 +193,7 @@ impl Runner<'_> {
                 .collect(),
             other => {
                 let what = functions::kind(&other);
-                return Err(Fault::new(
+                return Err(OffsetError::new(
                     over.at,
                     format!("range over {what}: expected a list or a map"),
                 ));
@@ -203,7 +203,7 @@ impl Runner<'_> {
             return self.all(otherwise, dot);
         }
         for (key, element) in elements {
-            self.pay(over.at, STEP)?;
+            self.pay(over.at, STEP_COST)?;
             let known = self.variables.len();
             if let Some(target) = &over.into {
                 self.set(target, over.at, Some(key), element.clone())?;
@@ -217,18 +217,18 @@ impl Runner<'_> {
         Ok(Flow::On)
     }
 
-    /// Sets the variables of a target: two get key and value.
+    /// Assigns the variables of a target; two variables receive the key and the value.
     fn set(
         &mut self,
         target: &Target,
         at: usize,
         key: Option<Value>,
         value: Value,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), OffsetError> {
         let pairs: Vec<(&String, Value)> = match (target.names.as_slice(), key) {
             ([first, second], Some(key)) => vec![(first, key), (second, value)],
             ([only], _) => vec![(only, value)],
-            _ => return Err(Fault::new(at, "two variables are set by {{range}} alone")),
+            _ => return Err(OffsetError::new(at, "only {{range}} can set two variables")),
         };
         for (name, value) in pairs {
             if target.new {
@@ -239,13 +239,18 @@ impl Runner<'_> {
             let found = self.variables.iter_mut().rev().find(|(has, _)| has == name);
             match found {
                 Some((_, place)) => *place = value,
-                None => return Err(Fault::new(at, format!("${name} has not been set; use :="))),
+                None => {
+                    return Err(OffsetError::new(
+                        at,
+                        format!("${name} has not been set; use :="),
+                    ));
+                }
             }
         }
         Ok(())
     }
 
-    fn pipeline(&mut self, pipeline: &Pipeline, dot: &Value) -> Result<Value, Fault> {
+    fn pipeline(&mut self, pipeline: &Pipeline, dot: &Value) -> Result<Value, OffsetError> {
         let mut piped = None;
         for command in &pipeline.commands {
             piped = Some(self.command(command, piped, dot)?);
@@ -258,7 +263,7 @@ impl Runner<'_> {
         command: &[Operand],
         piped: Option<Value>,
         dot: &Value,
-    ) -> Result<Value, Fault> {
+    ) -> Result<Value, OffsetError> {
         let Some((first, rest)) = command.split_first() else {
             return Ok(Value::Null);
         };
@@ -280,24 +285,29 @@ impl Runner<'_> {
         self.label(first, &arguments, dot)
     }
 
-    fn call(&mut self, name: &str, arguments: Vec<Value>, at: usize) -> Result<Value, Fault> {
+    fn call(&mut self, name: &str, arguments: Vec<Value>, at: usize) -> Result<Value, OffsetError> {
         let made = functions::call(name, arguments, self.dialect, self.ask);
-        let made = made.map_err(|message| Fault::new(at, message))?;
+        let made = made.map_err(|message| OffsetError::new(at, message))?;
         self.pay(at, weight(&made))?;
         Ok(made)
     }
 
-    fn operands(&mut self, operands: &[Operand], dot: &Value) -> Result<Vec<Value>, Fault> {
+    fn operands(&mut self, operands: &[Operand], dot: &Value) -> Result<Vec<Value>, OffsetError> {
         operands
             .iter()
             .map(|each| self.operand(each, dot))
             .collect()
     }
 
-    /// `.Label "name"`: the one field of Docker's that takes an argument.
-    fn label(&mut self, first: &Operand, arguments: &[Value], dot: &Value) -> Result<Value, Fault> {
+    /// Evaluates `.Label "name"`, the only Docker field that takes an argument.
+    fn label(
+        &mut self,
+        first: &Operand,
+        arguments: &[Value],
+        dot: &Value,
+    ) -> Result<Value, OffsetError> {
         let refused = || {
-            Fault::new(
+            OffsetError::new(
                 first.at,
                 "a value takes no arguments; only functions and .Label do",
             )
@@ -315,20 +325,20 @@ impl Runner<'_> {
             fields: before.iter().cloned().chain([field.to_owned()]).collect(),
             ..first.clone()
         };
-        // In a list they stand beside the string that shows them all.
+        // List rows have the label map in addition to the string of all labels.
         let labels = match self.operand(&of(LABEL), dot) {
             Ok(labels) => labels,
             Err(_) => self.operand(&of("Labels"), dot)?,
         };
         Ok(match labels {
             Value::Object(labels) => labels.get(name).cloned().unwrap_or_else(|| "".into()),
-            // The heading of a column.
+            // A column header.
             Value::String(_) => name.clone().into(),
             _ => "".into(),
         })
     }
 
-    /// `and` gives the first that is false, `or` the first that is true, else the last.
+    /// `and` returns the first false operand and `or` the first true one; otherwise both return the last.
     fn first_that_decides(
         &mut self,
         name: &str,
@@ -336,7 +346,7 @@ impl Runner<'_> {
         operands: &[Operand],
         piped: Option<Value>,
         dot: &Value,
-    ) -> Result<Value, Fault> {
+    ) -> Result<Value, OffsetError> {
         let mut last = None;
         for operand in operands {
             let value = self.operand(operand, dot)?;
@@ -348,14 +358,14 @@ impl Runner<'_> {
         }
         piped
             .or(last)
-            .ok_or_else(|| Fault::new(at, format!("{name} needs at least one argument")))
+            .ok_or_else(|| OffsetError::new(at, format!("{name} needs at least one argument")))
     }
 
-    fn operand(&mut self, operand: &Operand, dot: &Value) -> Result<Value, Fault> {
+    fn operand(&mut self, operand: &Operand, dot: &Value) -> Result<Value, OffsetError> {
         let (at, fields) = (operand.at, &operand.fields);
         let base = match &operand.base {
             Base::Dot => {
-                let value = look(dot, fields, at, self.dialect)?;
+                let value = lookup(dot, fields, at, self.dialect)?;
                 self.pay(at, weight(value))?;
                 return Ok(value.clone());
             }
@@ -368,9 +378,9 @@ impl Runner<'_> {
                 self.pay(at, self.variables.len())?;
                 let found = self.variables.iter().rev().find(|(has, _)| has == name);
                 let Some((_, value)) = found else {
-                    return Err(Fault::new(at, format!("${name} has not been set")));
+                    return Err(OffsetError::new(at, format!("${name} has not been set")));
                 };
-                let value = look(value, fields, at, self.dialect)?.clone();
+                let value = lookup(value, fields, at, self.dialect)?.clone();
                 self.pay(at, weight(&value))?;
                 return Ok(value);
             }
@@ -386,35 +396,38 @@ impl Runner<'_> {
         self.follow(base, fields, at)
     }
 
-    fn follow(&self, value: Value, fields: &[String], at: usize) -> Result<Value, Fault> {
+    fn follow(&self, value: Value, fields: &[String], at: usize) -> Result<Value, OffsetError> {
         if fields.is_empty() {
             return Ok(value);
         }
-        look(&value, fields, at, self.dialect).cloned()
+        lookup(&value, fields, at, self.dialect).cloned()
     }
 }
 
-/// The field of a field of … `value`.
-pub(super) fn look<'v>(
+/// Follows the path `fields` from `value`.
+pub(super) fn lookup<'v>(
     value: &'v Value,
     fields: &[String],
     at: usize,
     dialect: Dialect,
-) -> Result<&'v Value, Fault> {
+) -> Result<&'v Value, OffsetError> {
     let mut value = value;
     let mut before: Option<&str> = None;
     for field in fields {
         let Value::Object(there) = value else {
             let what = functions::kind(value);
-            return Err(Fault::new(at, format!("cannot take .{field} of {what}")));
+            return Err(OffsetError::new(
+                at,
+                format!("cannot take .{field} of {what}"),
+            ));
         };
-        let open = before.is_some_and(|before| OPEN.contains(&before));
+        let open = before.is_some_and(|before| USER_MAPS.contains(&before));
         value = match there.get(field) {
             Some(value) => value,
             None if open && dialect == Dialect::Format => &Value::Null,
             None => {
                 let missing = if open { "key" } else { "field" };
-                return Err(Fault::new(at, absent(missing, field, there)));
+                return Err(OffsetError::new(at, absent(missing, field, there)));
             }
         };
         before = Some(field);
@@ -422,16 +435,16 @@ pub(super) fn look<'v>(
     Ok(value)
 }
 
-/// What to say of a field that is not there.
+/// Returns the error message for a missing field or key.
 fn absent(kind: &str, field: &str, there: &Map<String, Value>) -> String {
     if there.is_empty() {
         return format!("there is no {kind} .{field}; it has no {kind}s");
     }
-    let close = near(field, there.keys().map(String::as_str));
+    let close = similar_names(field, there.keys().map(String::as_str));
     let meant = close.first().map(|name| format!("did you mean .{name}? "));
     let names: Vec<String> = there.keys().map(|name| format!(".{name}")).collect();
     format!(
-        "there is no {kind} .{field}; {}there are {}",
+        "there is no {kind} .{field}; {}available: {}",
         meant.unwrap_or_default(),
         names.join(", ")
     )

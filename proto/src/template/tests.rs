@@ -171,7 +171,7 @@ fn what_is_wrong_is_told_with_its_place() {
     refuses(
         "{{.Nmae}}",
         (1, 3),
-        "there is no field .Nmae; did you mean .Name? there are .Empty, .ID",
+        "there is no field .Nmae; did you mean .Name? available: .Empty, .ID",
     );
     refuses("a\n  {{.Spec.Nothing}}", (2, 5), "no field .Nothing");
     refuses("{{.Name", (1, 3), "}} is missing");
@@ -179,7 +179,7 @@ fn what_is_wrong_is_told_with_its_place() {
     refuses(
         "{{jsn .}}",
         (1, 3),
-        "there is no function \"jsn\"; did you mean json? there are and, eq",
+        "there is no function \"jsn\"; did you mean json? available functions: and, eq",
     );
     refuses("{{if .Up}}x", (1, 12), "{{end}} is missing");
     refuses("x{{end}}", (1, 7), "{{end}} has nothing to end");

@@ -1,4 +1,4 @@
-//! Which images a token lets in: `registry.example.com/team/*`, `nginx:1.*`. Pure.
+//! Patterns of the images that a token allows, such as `registry.example.com/team/*` or `nginx:1.*`. Pure.
 
 use std::fmt;
 use std::str::FromStr;
@@ -16,10 +16,10 @@ pub struct ImagePattern {
     tag: Option<String>,
 }
 
-/// Why a text is no pattern.
+/// An invalid image pattern.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error(
-    "\"{text}\": {reason}; expected REPOSITORY[:TAG], in which * stands for any characters but \"/\", such as \
+    "\"{text}\": {reason}; expected REPOSITORY[:TAG], in which * matches any characters except \"/\", such as \
      registry.example.com/team/web"
 )]
 pub struct PatternError {
@@ -28,7 +28,7 @@ pub struct PatternError {
 }
 
 impl ImagePattern {
-    /// Whether an image of this name may be used. The name is one as a user writes it, without digest.
+    /// Returns whether the pattern matches `name`, an image name as a user writes it, without a digest.
     pub fn fits(&self, name: &str) -> bool {
         let name = familiar(name);
         let Some((repository, tag)) = split(&name) else {
@@ -44,13 +44,14 @@ impl ImagePattern {
         tagged && same_kind && glob(registries, registry) && glob(paths, path)
     }
 
-    /// Whether it says which tags: a digest alone, which has none, is then no way round it.
+    /// Returns whether the pattern restricts tags. If so, a reference with only a digest must not bypass the
+    /// restriction.
     pub fn names_tags(&self) -> bool {
         self.tag.is_some()
     }
 }
 
-/// Repository and tag of a familiar name; `None` for what is no name.
+/// Splits a familiar name into repository and tag; `None` if the repository is empty.
 fn split(name: &str) -> Option<(&str, Option<&str>)> {
     let slash = name.rfind('/').map_or(0, |at| at + 1);
     let (repository, tag) = match name.get(slash..)?.find(':') {
@@ -60,7 +61,7 @@ fn split(name: &str) -> Option<(&str, Option<&str>)> {
     (!repository.is_empty()).then_some((repository, tag))
 }
 
-/// Whether `text` fits `pattern`. Goes back to the last `*` only: no text makes it slow.
+/// Returns whether `text` matches `pattern`. Backtracks only to the last `*`, so no input makes it slow.
 fn glob(pattern: &str, text: &str) -> bool {
     let (pattern, text) = (pattern.as_bytes(), text.as_bytes());
     let (mut at, mut read) = (0, 0);
@@ -76,7 +77,7 @@ fn glob(pattern: &str, text: &str) -> bool {
                 read += 1;
             }
             _ => match star {
-                // The star takes one more, unless that is where a part ends.
+                // The star consumes one more byte, unless that is a `/`.
                 Some((after, from)) if text.get(from).is_some_and(|byte| *byte != b'/') => {
                     star = Some((after, from + 1));
                     at = after;
@@ -103,7 +104,9 @@ impl FromStr for ImagePattern {
             return Err(wrong("it must have 1 to 255 characters"));
         }
         if text.contains('@') {
-            return Err(wrong("a digest names one image, which needs no token"));
+            return Err(wrong(
+                "a pattern cannot contain a digest, which identifies a single image",
+            ));
         }
         let known = |c: char| {
             c.is_ascii_lowercase()
@@ -112,20 +115,20 @@ impl FromStr for ImagePattern {
         };
         let (repository, tag) = match split(text) {
             Some(parts) => parts,
-            None => return Err(wrong("it names no repository")),
+            None => return Err(wrong("the repository is missing")),
         };
         if !repository.chars().all(known) {
             return Err(wrong(
-                "a repository has lower-case letters, digits and . _ - / only",
+                "a repository may contain only lower-case letters, digits and . _ - /",
             ));
         }
         if repository.split('/').any(str::is_empty) {
-            return Err(wrong("a part between two \"/\" is empty"));
+            return Err(wrong("a path component is empty"));
         }
         if tag.is_some_and(str::is_empty) {
             return Err(wrong("the tag is empty"));
         }
-        // What is not written of Docker's own registry is not written here either.
+        // Normalize to the familiar form, without Docker Hub's default prefixes.
         let with_tag = familiar(&format!("{repository}:x"));
         let repository = split(&with_tag).map_or(repository, |(repository, _)| repository);
         Ok(Self {

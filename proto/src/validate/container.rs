@@ -1,4 +1,4 @@
-//! What the options of a container must satisfy. Pure.
+//! Validation of container options. Pure.
 
 use std::collections::BTreeSet;
 
@@ -50,7 +50,7 @@ pub const CAPABILITIES: [&str; 41] = [
     "CHECKPOINT_RESTORE",
 ];
 
-/// Every limit of single processes that can be set (getrlimit(2)), as Docker names them.
+/// All per-process resource limits that can be set (getrlimit(2)), by their Docker names.
 pub const ULIMITS: [&str; 15] = [
     "core",
     "cpu",
@@ -69,7 +69,7 @@ pub const ULIMITS: [&str; 15] = [
     "stack",
 ];
 
-/// Kernel parameters of a container's own IPC namespace; those below `fs.mqueue.` and `net.` come on top.
+/// The sysctls of a container's IPC namespace. Those under `fs.mqueue.` and `net.` are allowed too.
 const IPC_SYSCTLS: [&str; 8] = [
     "kernel.msgmax",
     "kernel.msgmnb",
@@ -81,10 +81,10 @@ const IPC_SYSCTLS: [&str; 8] = [
     "kernel.shm_rmid_forced",
 ];
 
-/// Longest host name: what the kernel takes.
-const LONGEST_HOSTNAME: usize = 64;
+/// The kernel's maximum length of a host name.
+const MAX_HOSTNAME: usize = 64;
 
-/// A capability's name without `CAP_`, however it was written; `ALL` stands for all.
+/// Returns the canonical name of a capability, in upper case and without `CAP_`. `ALL` is accepted too.
 pub fn capability(text: &str) -> Option<&'static str> {
     let upper = text.to_ascii_uppercase();
     let name = upper.strip_prefix("CAP_").unwrap_or(&upper);
@@ -95,8 +95,8 @@ pub fn capability(text: &str) -> Option<&'static str> {
         .copied()
 }
 
-/// Whether a kernel parameter belongs to a namespace that every container has of its own.
-pub fn is_own_sysctl(name: &str) -> bool {
+/// Returns whether a sysctl belongs to a namespace that is private to every container.
+pub fn is_namespaced_sysctl(name: &str) -> bool {
     let below = |prefix: &str| {
         name.strip_prefix(prefix)
             .is_some_and(|rest| !rest.is_empty())
@@ -110,10 +110,9 @@ pub(super) fn check(container: &ContainerSpec) -> Result<(), Invalid> {
     resolver(container)?;
     privileges(&container.privileges)?;
     for name in container.sysctls.keys() {
-        if !is_own_sysctl(name) {
+        if !is_namespaced_sysctl(name) {
             let reason = format!(
-                "\"{name}\" belongs to the whole node, not to a container; those below net. and fs.mqueue. \
-                 and {} can be set",
+                "\"{name}\" affects the whole node, not just a container; allowed are net.*, fs.mqueue.* and {}",
                 IPC_SYSCTLS.join(", ")
             );
             return Err(invalid("--sysctl", reason));
@@ -130,7 +129,7 @@ pub(super) fn check(container: &ContainerSpec) -> Result<(), Invalid> {
     if container.shm_size == Some(0) {
         return Err(invalid(
             "--shm-size",
-            "must be more than 0; leave it out for 64m",
+            "must be greater than 0; omit it for the default of 64m",
         ));
     }
     container.health.as_ref().map_or(Ok(()), health)
@@ -138,7 +137,7 @@ pub(super) fn check(container: &ContainerSpec) -> Result<(), Invalid> {
 
 fn identity(container: &ContainerSpec) -> Result<(), Invalid> {
     if container.entrypoint.iter().any(|word| word.contains('\0')) {
-        return Err(invalid("--entrypoint", "a word holds a zero byte"));
+        return Err(invalid("--entrypoint", "an argument contains a zero byte"));
     }
     let odd = |text: &String| text.is_empty() || text.contains(['\0', '\n', ' ']);
     if let Some(user) = container.user.as_ref().filter(|user| odd(user)) {
@@ -150,7 +149,7 @@ fn identity(container: &ContainerSpec) -> Result<(), Invalid> {
         .iter()
         .find(|group| odd(group) || group.contains(':'))
     {
-        let reason = format!("\"{group}\" is neither a group's name nor its number");
+        let reason = format!("\"{group}\" is not a group name or GID");
         return Err(invalid("--group", reason));
     }
     if let Some(workdir) = &container.workdir {
@@ -158,9 +157,9 @@ fn identity(container: &ContainerSpec) -> Result<(), Invalid> {
     }
     if let Some(hostname) = &container.hostname {
         let fits = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '.' | '_');
-        if hostname.is_empty() || hostname.len() > LONGEST_HOSTNAME || !hostname.chars().all(fits) {
+        if hostname.is_empty() || hostname.len() > MAX_HOSTNAME || !hostname.chars().all(fits) {
             let reason = format!(
-                "\"{hostname}\" must have 1 to {LONGEST_HOSTNAME} letters, digits, \"-\", \".\" or \"_\""
+                "\"{hostname}\" must have 1 to {MAX_HOSTNAME} letters, digits, \"-\", \".\" or \"_\""
             );
             return Err(invalid("--hostname", reason));
         }
@@ -172,12 +171,15 @@ fn resolver(container: &ContainerSpec) -> Result<(), Invalid> {
     let odd =
         |text: &str| text.is_empty() || text.contains(|c: char| c.is_whitespace() || c == '\0');
     if let Some((name, _)) = container.hosts.iter().find(|(name, _)| odd(name)) {
-        let reason = format!("\"{name}\" is not a host name; give NAME:ADDRESS");
+        let reason = format!("\"{name}\" is not a host name; use NAME:ADDRESS");
         return Err(invalid("--host", reason));
     }
     let dns = &container.dns;
     if dns.servers.iter().any(|server| server.is_unspecified()) {
-        return Err(invalid("--dns", "an address of a server is needed"));
+        return Err(invalid(
+            "--dns",
+            "an address of a server is required, not the unspecified address",
+        ));
     }
     if let Some(search) = dns.search.iter().find(|search| odd(search)) {
         let reason = format!("\"{search}\" is not a domain; \".\" alone means none");
@@ -198,7 +200,7 @@ fn privileges(privileges: &Privileges) -> Result<(), Invalid> {
     for (field, names) in lists {
         if let Some(unknown) = names.iter().find(|name| capability(name).is_none()) {
             let reason = format!(
-                "\"{unknown}\" is no capability; known are ALL, {}",
+                "unknown capability \"{unknown}\"; valid values: ALL, {}",
                 CAPABILITIES.join(", ")
             );
             return Err(invalid(field, reason));
@@ -214,7 +216,7 @@ fn device(device: &Device) -> Result<(), Invalid> {
     let known = letters.iter().all(|letter| "rwm".contains(*letter));
     if !known || letters.is_empty() || letters.len() != device.permissions.chars().count() {
         let reason = format!(
-            "\"{}\" is not made of the letters r (read), w (write) and m (make)",
+            "\"{}\" is not a combination of r (read), w (write) and m (mknod)",
             device.permissions
         );
         return Err(invalid("--device", reason));
@@ -228,13 +230,16 @@ fn ulimits(limits: &[Ulimit]) -> Result<(), Invalid> {
         let name = limit.name.as_str();
         let wrong = |reason: String| Err(invalid("--ulimit", format!("{name}: {reason}")));
         if !ULIMITS.contains(&name) {
-            return wrong(format!("is no limit; known are {}", ULIMITS.join(", ")));
+            return wrong(format!(
+                "unknown ulimit; valid names: {}",
+                ULIMITS.join(", ")
+            ));
         }
         if !names.insert(name) {
-            return wrong("is given twice".to_owned());
+            return wrong("is specified twice".to_owned());
         }
         if limit.soft < -1 || limit.hard < -1 {
-            return wrong("a limit is a number, or -1 for none".to_owned());
+            return wrong("a limit must be a number, or -1 for unlimited".to_owned());
         }
         let beyond = limit.soft > limit.hard || limit.soft == -1;
         if limit.hard != -1 && beyond {
@@ -250,12 +255,12 @@ fn ulimits(limits: &[Ulimit]) -> Result<(), Invalid> {
 fn health(check: &HealthCheck) -> Result<(), Invalid> {
     match &check.test {
         Some(HealthTest::Command(words)) if words.first().is_none_or(String::is_empty) => {
-            return Err(invalid("--health-cmd", "names no command"));
+            return Err(invalid("--health-cmd", "the command is empty"));
         }
         Some(HealthTest::Shell(line)) if line.trim().is_empty() => {
             return Err(invalid(
                 "--health-cmd",
-                "is empty; --no-healthcheck takes the image's check away",
+                "is empty; use --no-healthcheck to disable the image's health check",
             ));
         }
         Some(HealthTest::None) => {
@@ -277,23 +282,26 @@ fn health(check: &HealthCheck) -> Result<(), Invalid> {
     ];
     for (field, time) in times {
         if time.is_some_and(|time| time.as_millis() == 0) {
-            return Err(invalid(field, "must be 1ms at least"));
+            return Err(invalid(field, "must be at least 1ms"));
         }
     }
     if check.retries == Some(0) {
-        return Err(invalid("--health-retries", "must be 1 at least"));
+        return Err(invalid("--health-retries", "must be at least 1"));
     }
     Ok(())
 }
 
-/// A path inside a container, or on the node.
+/// Checks that a container or host path is absolute and contains no `..`.
 pub(super) fn absolute(field: &'static str, path: &str) -> Result<(), Invalid> {
     if !path.starts_with('/') || path.contains('\0') {
         let reason = format!("\"{path}\" is not an absolute path; it must begin with /");
         return Err(invalid(field, reason));
     }
     if path.split('/').any(|part| part == "..") {
-        return Err(invalid(field, format!("\"{path}\" must not hold \"..\"")));
+        return Err(invalid(
+            field,
+            format!("\"{path}\" must not contain \"..\""),
+        ));
     }
     Ok(())
 }

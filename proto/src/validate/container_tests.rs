@@ -1,4 +1,4 @@
-//! What is refused, and that the refusal names field and way out.
+//! Tests that invalid container options are rejected with the field and the fix.
 
 use std::time::Duration;
 
@@ -137,12 +137,12 @@ fn devices_and_resolver() {
     refused(
         |spec| spec.privileges.devices = vec![device_with("/dev/x", "rx")],
         "--device",
-        "letters",
+        "not a combination",
     );
     refused(
         |spec| spec.privileges.devices = vec![device_with("/dev/x", "")],
         "--device",
-        "letters",
+        "not a combination",
     );
     let nowhere = "0.0.0.0".parse().unwrap();
     refused(|spec| spec.dns.servers = vec![nowhere], "--dns", "address");

@@ -1,4 +1,4 @@
-//! What secrets and configs, and their uses, must satisfy. Pure.
+//! Validation of secrets, configs and references to them. Pure.
 
 use std::collections::BTreeMap;
 
@@ -9,10 +9,10 @@ use crate::file::{FileKind, FileSpec};
 use crate::limits::{FILE_LABELS_SIZE, FILE_NAME};
 use crate::spec::{ContainerSpec, FileUse};
 
-/// Checks what a user says of a secret or config.
+/// Checks the name and labels of a secret or config.
 ///
 /// # Errors
-/// Says which rule it breaks.
+/// Reports the rule that it breaks.
 pub fn file(spec: &FileSpec) -> Result<(), Invalid> {
     named("NAME", &spec.name, FILE_NAME.max)?;
     file_labels(&spec.labels, None)
@@ -29,10 +29,10 @@ pub fn file_labels(
     labels_within(FILE_LABELS_SIZE, "--label", labels, old)
 }
 
-/// Checks how much is in a secret or config.
+/// Checks the size of a secret's or config's content.
 ///
 /// # Errors
-/// Names both sizes.
+/// Fails if it is empty or too large, and reports the limit.
 pub fn content(kind: FileKind, name: &str, size: usize) -> Result<(), Invalid> {
     let most = kind.most();
     if size == 0 {
@@ -41,7 +41,7 @@ pub fn content(kind: FileKind, name: &str, size: usize) -> Result<(), Invalid> {
     }
     if size > most {
         let reason = format!(
-            "{kind} \"{name}\" would have {size} bytes; it can have {most} ({} KiB) at most",
+            "{kind} \"{name}\" would have {size} bytes; it can have at most {most} ({} KiB)",
             most / 1024
         );
         return Err(invalid("FILE", reason));
@@ -49,7 +49,7 @@ pub fn content(kind: FileKind, name: &str, size: usize) -> Result<(), Invalid> {
     Ok(())
 }
 
-/// No two files show at one place, nor where something is mounted.
+/// Checks that no secret or config shares its target with another one or with a mount.
 pub(super) fn check(container: &ContainerSpec) -> Result<(), Invalid> {
     let secrets = container.secrets.iter().map(|it| ("--secret", bare(it)));
     let configs = container.configs.iter().map(|it| ("--config", bare(it)));
@@ -62,14 +62,14 @@ pub(super) fn check(container: &ContainerSpec) -> Result<(), Invalid> {
         let place = parts(used.target);
         if place.is_empty() || used.target.ends_with('/') {
             let reason = format!(
-                "target \"{}\" of \"{}\" is a directory; name a file",
+                "target \"{}\" of \"{}\" is a directory; specify a file path",
                 used.target, used.name
             );
             return Err(invalid(field, reason));
         }
         if used.mode > 0o7777 {
             let reason = format!(
-                "mode {:o} of \"{}\" has more than permission bits",
+                "mode {:o} of \"{}\" has bits other than permission bits set",
                 used.mode, used.name
             );
             return Err(invalid(field, reason));
@@ -86,15 +86,15 @@ pub(super) fn check(container: &ContainerSpec) -> Result<(), Invalid> {
     Ok(())
 }
 
-/// A use without the type of its id.
-struct Bare<'a> {
+/// A [`FileUse`] without its typed id.
+struct UntypedFileUse<'a> {
     name: &'a str,
     target: &'a str,
     mode: u32,
 }
 
-fn bare<I>(used: &FileUse<I>) -> Bare<'_> {
-    Bare {
+fn bare<I>(used: &FileUse<I>) -> UntypedFileUse<'_> {
+    UntypedFileUse {
         name: &used.name,
         target: &used.target,
         mode: used.mode,

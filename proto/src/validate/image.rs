@@ -49,7 +49,7 @@ fn reference(text: &str) -> Result<(), String> {
 /// Says which rule it breaks.
 pub fn image_path(path: &str) -> Result<(), String> {
     if path.is_empty() {
-        return Err("it has no path".to_owned());
+        return Err("the repository path is missing".to_owned());
     }
     if path.len() > MAX_PATH {
         return Err(format!("its path has more than {MAX_PATH} characters"));

@@ -1,4 +1,4 @@
-//! What the mounts of a container must satisfy. Pure.
+//! Validation of container mounts. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,9 +6,9 @@ use super::container::absolute;
 use super::{Invalid, invalid};
 use crate::spec::{Mount, MountSource, VolumeUse};
 
-/// Longest name of a volume: that of a file.
-const LONGEST_VOLUME: usize = 255;
-/// What the `local` driver understands, as mount(8) names them.
+/// Maximum length of a volume name: that of a file name.
+const MAX_VOLUME_NAME: usize = 255;
+/// The options of the `local` driver, named as in mount(8).
 const LOCAL_OPTIONS: [&str; 3] = ["type", "device", "o"];
 
 /// Flags of a tmpfs that exclude each other: the words for the default, and the others.
@@ -86,7 +86,7 @@ pub(super) fn check(mounts: &[Mount]) -> Result<(), Invalid> {
             MountSource::Bind { path, .. } => absolute("--mount", path)?,
             MountSource::Volume(volume) => used(volume)?,
             MountSource::Tmpfs { mode, .. } if *mode > 0o7777 => {
-                let reason = format!("tmpfs-mode {mode:o} has more than permission bits");
+                let reason = format!("tmpfs-mode {mode:o} has bits other than permission bits set");
                 return Err(invalid("--mount", reason));
             }
             MountSource::Tmpfs { options, .. } => {
@@ -99,7 +99,7 @@ pub(super) fn check(mounts: &[Mount]) -> Result<(), Invalid> {
     Ok(())
 }
 
-/// Managers look for the node that has a sticky volume: they must know its name.
+/// Rejects a templated name for a sticky volume: managers need the name to find the node that has the volume.
 pub(super) fn sticky_is_named(mounts: &[Mount]) -> Result<(), Invalid> {
     for mount in mounts {
         let MountSource::Volume(volume) = &mount.source else {
@@ -109,8 +109,8 @@ pub(super) fn sticky_is_named(mounts: &[Mount]) -> Result<(), Invalid> {
             && volume.sticky
         {
             let reason = format!(
-                "sticky needs a name that is the same for all tasks, and \"{name}\" is a template; name the \
-                 volume, or leave sticky out"
+                "sticky needs a name that is the same for all tasks, but \"{name}\" is a template; use a fixed \
+                 name, or omit sticky"
             );
             return Err(invalid("--mount", reason));
         }
@@ -143,49 +143,51 @@ fn used(volume: &VolumeUse) -> Result<(), Invalid> {
     volume_driver("--mount", volume.driver.as_deref(), &volume.options)
 }
 
-/// The name of a volume: letters, digits, `-`, `_`, `.`, a letter or digit first, two at least; Docker's rule.
+/// Checks a volume name by Docker's rule: at least two letters, digits, `-`, `_` or `.`, starting with a letter or
+/// digit.
 ///
 /// # Errors
-/// Says which rule it breaks.
+/// Reports the rule that it breaks.
 pub fn volume_name(field: &'static str, name: &str) -> Result<(), Invalid> {
     let inner = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
     let first = name
         .chars()
         .next()
         .is_some_and(|c| c.is_ascii_alphanumeric());
-    let fits = (2..=LONGEST_VOLUME).contains(&name.len());
+    let fits = (2..=MAX_VOLUME_NAME).contains(&name.len());
     if first && fits && name.chars().all(inner) {
         return Ok(());
     }
     let reason = if name.contains('/') {
-        format!("\"{name}\" is not a volume's name; for a directory of the node use type=bind")
+        format!(
+            "\"{name}\" is not a valid volume name; to mount a directory of the node, use type=bind"
+        )
     } else {
         format!(
-            "\"{name}\" is not a volume's name: 2 to {LONGEST_VOLUME} letters, digits, \"-\", \"_\" and \
-             \".\", a letter or digit first"
+            "\"{name}\" is not a valid volume name: use 2 to {MAX_VOLUME_NAME} letters, digits, \"-\", \"_\" and \
+             \".\", starting with a letter or digit"
         )
     };
     Err(invalid(field, reason))
 }
 
-/// The driver of a volume and its options.
+/// Checks a volume driver and its options.
 ///
 /// # Errors
-/// Names what is not known.
+/// Reports an unknown driver, or an unknown or missing option.
 pub fn volume_driver(
     field: &'static str,
     driver: Option<&str>,
     options: &BTreeMap<String, String>,
 ) -> Result<(), Invalid> {
     if let Some(driver) = driver.filter(|driver| *driver != "local") {
-        let reason =
-            format!("there is no volume driver \"{driver}\"; local is the one that is built in");
+        let reason = format!("there is no volume driver \"{driver}\"; only local is built in");
         return Err(invalid(field, reason));
     }
     let unknown = |key: &&String| !LOCAL_OPTIONS.contains(&key.as_str());
     if let Some(key) = options.keys().find(unknown) {
         let reason = format!(
-            "the local driver has no option \"{key}\"; it knows {}",
+            "the local driver has no option \"{key}\"; supported options: {}",
             LOCAL_OPTIONS.join(", ")
         );
         return Err(invalid(field, reason));
@@ -194,7 +196,7 @@ pub fn volume_driver(
     if given("type") != given("device") {
         let missing = if given("type") { "device" } else { "type" };
         let reason =
-            format!("the local driver mounts only with type and device; {missing} is missing");
+            format!("the local driver needs both type and device to mount; {missing} is missing");
         return Err(invalid(field, reason));
     }
     if given("o") && !given("type") {

@@ -1,4 +1,4 @@
-//! Which mounts are refused, and why.
+//! Tests which mounts are rejected, and with which errors.
 
 use super::*;
 use crate::spec::Propagation;

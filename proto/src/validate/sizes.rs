@@ -317,6 +317,14 @@ mod tests {
     use super::*;
 
     #[test]
+    fn quoted_input_adds_no_line_to_an_error() {
+        let error = crate::validate::name("--name", "a\nb")
+            .unwrap_err()
+            .to_string();
+        assert!(error.contains("a\\nb") && !error.contains('\n'), "{error}");
+    }
+
+    #[test]
     fn what_a_node_reports_is_limited() {
         let with = |labels: usize| NodeDescription {
             labels: (0..labels)

@@ -1,12 +1,12 @@
-//! What the spec of a token must satisfy. Pure.
+//! Validation of token specs. Pure.
 
-use super::{Invalid, MOST_REPLICAS, invalid, name};
-use crate::token::{DeployBounds, MOST_IMAGES, MOST_SERVICES, TokenRole, TokenSpec};
+use super::{Invalid, MAX_REPLICAS, invalid, name};
+use crate::token::{DeployScope, MAX_IMAGES, MAX_SERVICES, TokenRole, TokenSpec};
 
 /// Checks a token's spec.
 ///
 /// # Errors
-/// The first thing that is wrong, as the user knows it.
+/// Reports the first invalid option.
 pub fn token(spec: &TokenSpec) -> Result<(), Invalid> {
     name("NAME", &spec.name)?;
     match &spec.role {
@@ -15,15 +15,15 @@ pub fn token(spec: &TokenSpec) -> Result<(), Invalid> {
     }
 }
 
-fn deploy(bounds: &DeployBounds) -> Result<(), Invalid> {
+fn deploy(bounds: &DeployScope) -> Result<(), Invalid> {
     if bounds.services.is_empty() {
         return Err(invalid(
             "--service",
-            "a deploy token is for named services; name at least one",
+            "a deploy token needs at least one service",
         ));
     }
-    if bounds.services.len() > MOST_SERVICES {
-        let reason = format!("one token is for {MOST_SERVICES} services at most");
+    if bounds.services.len() > MAX_SERVICES {
+        let reason = format!("a token can list at most {MAX_SERVICES} services");
         return Err(invalid("--service", reason));
     }
     for service in &bounds.services {
@@ -32,24 +32,24 @@ fn deploy(bounds: &DeployBounds) -> Result<(), Invalid> {
     if bounds.images.is_empty() && bounds.replicas.is_none() {
         return Err(invalid(
             "--image",
-            "this deploy token may change nothing; say which images it may roll out, or how many replicas it \
-             may ask for with --replicas",
+            "this deploy token could change nothing; specify which images it may roll out, or with --replicas how \
+             many replicas it may request",
         ));
     }
     if bounds.images.is_empty() && bounds.jobs {
         return Err(invalid(
             "--before-update",
-            "a job runs one of the token's images; say which with --image",
+            "a job must run one of the token's images; specify them with --image",
         ));
     }
-    if bounds.images.len() > MOST_IMAGES {
-        let reason = format!("one token has {MOST_IMAGES} patterns at most");
+    if bounds.images.len() > MAX_IMAGES {
+        let reason = format!("a token can have at most {MAX_IMAGES} image patterns");
         return Err(invalid("--image", reason));
     }
     match bounds.replicas {
-        Some(range) if range.least > range.most || range.most > MOST_REPLICAS => Err(invalid(
+        Some(range) if range.least > range.most || range.most > MAX_REPLICAS => Err(invalid(
             "--replicas",
-            format!("{range} must go up, to {MOST_REPLICAS} at most"),
+            format!("{range} must be an ascending range, up to at most {MAX_REPLICAS}"),
         )),
         _ => Ok(()),
     }
@@ -63,7 +63,7 @@ mod tests {
     #[test]
     fn a_deploy_token_names_services_and_what_may_change() {
         let check = |services: &[&str], images: &[&str], range: Option<(u32, u32)>| {
-            let bounds = DeployBounds {
+            let bounds = DeployScope {
                 services: services.iter().map(ToString::to_string).collect(),
                 images: images.iter().filter_map(|text| text.parse().ok()).collect(),
                 replicas: range.map(|(least, most)| ReplicaRange { least, most }),

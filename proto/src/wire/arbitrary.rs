@@ -1,4 +1,4 @@
-//! Draws objects from a seed, so that round trips meet every field.
+//! Generates random objects from a seed, so that round-trip tests cover every field.
 
 #[path = "arbitrary_roots.rs"]
 mod roots;
@@ -19,7 +19,7 @@ use crate::assignment::{
     AssignedAttachment, AssignedFile, AssignedTask, Assignment, Generation, Report,
 };
 use crate::cluster::{Cluster, ClusterSpec};
-use crate::expand::Surroundings;
+use crate::expand::TemplateInputs;
 use crate::file::{File, FileId, FileKind, FileRevision, FileSpec, Rotation};
 use crate::ids::RaftId;
 use crate::image::{Digest, RegistryAuth};
@@ -31,7 +31,7 @@ use crate::node::{
     Roots,
 };
 use crate::resources::Resources;
-use crate::service::{Before, PortBinding, Revision, Service, Update, UpdateState};
+use crate::service::{PortBinding, PreUpdateJob, Revision, Service, Update, UpdateState};
 use crate::spec::{Protocol, PublishMode};
 use crate::task::{Attachment, Slot, Task, TaskState, TaskStatus};
 use crate::time::{ClusterTime, WallTime};
@@ -40,9 +40,9 @@ use crate::view::{
     EndpointState, EndpointView, NetworkView, NodeView, PortView, ServiceView, View,
 };
 
-pub(crate) struct Draw(StdRng);
+pub(crate) struct Generator(StdRng);
 
-impl Draw {
+impl Generator {
     pub(crate) fn new(seed: u64) -> Self {
         Self(StdRng::seed_from_u64(seed))
     }
@@ -187,7 +187,7 @@ impl Draw {
             replacing: self.list(Self::slot).into_iter().collect(),
             failed: self.list(Self::slot).into_iter().collect(),
             canary: self.option(|it| it.0.random()),
-            before: self.option(|it| Before {
+            before: self.option(|it| PreUpdateJob {
                 job: it.id(),
                 done: it.0.random(),
             }),
@@ -386,7 +386,7 @@ impl Draw {
                 template: draw.0.random(),
             }),
             surroundings: self.option(|draw| {
-                Arc::new(Surroundings {
+                Arc::new(TemplateInputs {
                     node: draw.near(),
                     hostname: draw.text(),
                     os: draw.text(),
@@ -401,7 +401,6 @@ impl Draw {
         FileId::new(self.pick(&FileKind::ALL), self.0.random())
     }
 
-    /// A secret or config.
     pub(crate) fn stored_file(&mut self) -> File {
         File {
             id: self.file_id(),

@@ -1,11 +1,11 @@
-//! Draws roots of certificates, and how one takes the place of another.
+//! Generates random root certificates and root rotations.
 
 use rand::RngExt;
 
-use super::Draw;
+use super::Generator;
 use crate::cluster::{Authority, JoinSecrets, Rotation};
 
-impl Draw {
+impl Generator {
     pub(super) fn authority(&mut self) -> Authority {
         Authority {
             certificate: self.list(|draw| draw.0.random()),

@@ -1,9 +1,9 @@
-//! Draws what a user asks for.
+//! Generates random specs.
 
 use rand::RngExt;
 
 use super::super::WireId;
-use super::Draw;
+use super::Generator;
 use crate::constraint::{Constraint, Key, Operator};
 use crate::image::ImageRef;
 use crate::resources::Limits;
@@ -14,7 +14,7 @@ use crate::spec::{
     Ulimit, UpdateConfig, UpdateOrder, VolumeUse,
 };
 
-impl Draw {
+impl Generator {
     fn key(&mut self) -> Key {
         let label = self.text();
         match self.0.random_range(0..8) {

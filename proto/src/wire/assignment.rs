@@ -1,4 +1,4 @@
-//! Converts what a manager tells a worker, and what a worker reports.
+//! Wire conversions for assignments and worker reports.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::field::{digest, enumeration, id, ipv4, list, message, network_port};
 use super::{WireError, WireId, v1};
 use crate::assignment::{AssignedAttachment, AssignedTask, Assignment, Generation, Report};
-use crate::expand::Surroundings;
+use crate::expand::TemplateInputs;
 use crate::ids::{NetworkId, TaskId};
 use crate::image::Digest;
 use crate::spec::Protocol;
@@ -56,7 +56,7 @@ impl TryFrom<v1::Assignment> for Assignment {
         for task in list::<_, AssignedTask>(from.tasks, "tasks")? {
             let id = task.id;
             if tasks.insert(id, Arc::new(task)).is_some() {
-                return Err(WireError::new("tasks", format!("task {id} is in it twice")));
+                return Err(WireError::new("tasks", format!("duplicate task {id}")));
             }
         }
         Ok(Self {
@@ -102,15 +102,15 @@ impl TryFrom<v1::AssignedTask> for AssignedTask {
             files: list(from.files, "files")?,
             surroundings: from
                 .surroundings
-                .map(|it| Surroundings::try_from(it).map(Arc::new))
+                .map(|it| TemplateInputs::try_from(it).map(Arc::new))
                 .transpose()
                 .map_err(|error| error.within("surroundings"))?,
         })
     }
 }
 
-impl From<&Surroundings> for v1::Surroundings {
-    fn from(around: &Surroundings) -> Self {
+impl From<&TemplateInputs> for v1::Surroundings {
+    fn from(around: &TemplateInputs) -> Self {
         Self {
             node: around.node.to_bytes(),
             hostname: around.hostname.clone(),
@@ -121,7 +121,7 @@ impl From<&Surroundings> for v1::Surroundings {
     }
 }
 
-impl TryFrom<v1::Surroundings> for Surroundings {
+impl TryFrom<v1::Surroundings> for TemplateInputs {
     type Error = WireError;
 
     fn try_from(from: v1::Surroundings) -> Result<Self, WireError> {

@@ -1,4 +1,4 @@
-//! Converts the cluster itself, with its secrets: for the log and snapshots only.
+//! Wire conversions for the cluster object, including its secrets: for the Raft log and snapshots only.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use super::{WireError, WireId, v1};
 use crate::cluster::{Authority, Cluster, ClusterSpec, JoinSecrets, Rotation};
 use crate::level::KNOWN;
 use crate::time::WallTime;
-use crate::unlock::{Lock, UnlockKey};
+use crate::unlock::{Autolock, UnlockKey};
 
 impl From<&Cluster> for v1::Cluster {
     fn from(cluster: &Cluster) -> Self {
@@ -93,8 +93,8 @@ fn unlock_key(from: Option<&[u8]>) -> Result<Option<UnlockKey>, WireError> {
     Ok(read.transpose()?.map(UnlockKey::new))
 }
 
-impl From<&Lock> for v1::Lock {
-    fn from(lock: &Lock) -> Self {
+impl From<&Autolock> for v1::Lock {
+    fn from(lock: &Autolock) -> Self {
         Self {
             unlock_key: unlock_bytes(lock.key.as_ref()),
             version: lock.version,
@@ -102,7 +102,7 @@ impl From<&Lock> for v1::Lock {
     }
 }
 
-impl TryFrom<v1::Lock> for Lock {
+impl TryFrom<v1::Lock> for Autolock {
     type Error = WireError;
 
     fn try_from(from: v1::Lock) -> Result<Self, WireError> {
@@ -113,7 +113,7 @@ impl TryFrom<v1::Lock> for Lock {
     }
 }
 
-/// A manager that does not know what its cluster does stops, and skips nothing.
+/// Rejects a feature level above this release's: a manager must stop rather than skip what it does not understand.
 fn known(level: u32) -> Result<u32, WireError> {
     if level <= KNOWN {
         return Ok(level);
@@ -121,7 +121,8 @@ fn known(level: u32) -> Result<u32, WireError> {
     Err(WireError::new(
         "feature_level",
         format!(
-            "is {level}, and this release of skep knows {KNOWN} at most: install the release of the other managers"
+            "is {level}, and this release of skep knows levels up to {KNOWN}: install the release that the other \
+             managers run"
         ),
     ))
 }

@@ -1,4 +1,4 @@
-//! Converts what a container is to be.
+//! Wire conversions for container specs.
 
 use std::net::IpAddr;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Converts the step from one assignment to the next.
+//! Wire conversions for the difference between two assignments.
 
 use std::sync::Arc;
 

@@ -1,10 +1,12 @@
-//! Converts drills, and what workers are told of them.
+//! Wire conversions for drills and the faults sent to workers.
 
 use std::time::Duration;
 
 use super::field::{enumeration, id, message, optional};
 use super::{WireError, WireId, v1};
-use crate::drill::{CutPorts, Drill, DrillEnd, Failing, Fault, Fill, Obeyed, Undone};
+use crate::drill::{
+    Drill, DrillAck, DrillEnd, Fault, FaultTarget, Fill, PartitionPorts, UndoReport,
+};
 use crate::ids::ServiceId;
 use crate::time::{ClusterTime, WallTime};
 
@@ -62,8 +64,8 @@ impl TryFrom<v1::Drill> for Drill {
     }
 }
 
-impl From<&Obeyed> for v1::DrillObeyed {
-    fn from(obeyed: &Obeyed) -> Self {
+impl From<&DrillAck> for v1::DrillObeyed {
+    fn from(obeyed: &DrillAck) -> Self {
         Self {
             accepted_ms: obeyed.accepted.unix_millis(),
             undone: obeyed.undone.as_ref().map(Into::into),
@@ -71,7 +73,7 @@ impl From<&Obeyed> for v1::DrillObeyed {
     }
 }
 
-impl TryFrom<v1::DrillObeyed> for Obeyed {
+impl TryFrom<v1::DrillObeyed> for DrillAck {
     type Error = WireError;
 
     fn try_from(from: v1::DrillObeyed) -> Result<Self, WireError> {
@@ -82,8 +84,8 @@ impl TryFrom<v1::DrillObeyed> for Obeyed {
     }
 }
 
-impl From<&Undone> for v1::DrillUndone {
-    fn from(undone: &Undone) -> Self {
+impl From<&UndoReport> for v1::DrillUndone {
+    fn from(undone: &UndoReport) -> Self {
         Self {
             failed_after_ms: millis(undone.failed_after),
             undone_after_ms: millis(undone.undone_after),
@@ -92,7 +94,7 @@ impl From<&Undone> for v1::DrillUndone {
     }
 }
 
-impl TryFrom<v1::DrillUndone> for Undone {
+impl TryFrom<v1::DrillUndone> for UndoReport {
     type Error = WireError;
 
     fn try_from(from: v1::DrillUndone) -> Result<Self, WireError> {
@@ -134,11 +136,11 @@ impl From<&Fault> for v1::DrillFault {
             fuse_ms: millis(fault.fuse),
             lasts_ms: millis(fault.lasts),
             what: Some(match &fault.what {
-                Failing::Task(task) => What::Kill(task.to_bytes()),
-                Failing::Daemon => What::Restart(v1::DrillRestart {}),
-                Failing::Link(ports) => What::Cut(ports.into()),
-                Failing::Node(ports) => What::Down(ports.into()),
-                Failing::Disk(fill) => What::Fill((*fill).into()),
+                FaultTarget::Task(task) => What::Kill(task.to_bytes()),
+                FaultTarget::Daemon => What::Restart(v1::DrillRestart {}),
+                FaultTarget::Link(ports) => What::Cut(ports.into()),
+                FaultTarget::Node(ports) => What::Down(ports.into()),
+                FaultTarget::Disk(fill) => What::Fill((*fill).into()),
             }),
         }
     }
@@ -152,7 +154,7 @@ impl TryFrom<v1::DrillFault> for Fault {
         let what = from.what.ok_or_else(|| {
             WireError::new(
                 "what",
-                "is of a kind that this release does not know; upgrade this node",
+                "has a kind that this release does not support; upgrade this node",
             )
         })?;
         Ok(Self {
@@ -160,18 +162,18 @@ impl TryFrom<v1::DrillFault> for Fault {
             fuse: Duration::from_millis(from.fuse_ms),
             lasts: Duration::from_millis(from.lasts_ms),
             what: match what {
-                What::Kill(task) => Failing::Task(id(&task, "kill")?),
-                What::Restart(v1::DrillRestart {}) => Failing::Daemon,
-                What::Cut(ports) => Failing::Link(message(Some(ports), "cut")?),
-                What::Down(ports) => Failing::Node(message(Some(ports), "down")?),
-                What::Fill(fill) => Failing::Disk(fill.into()),
+                What::Kill(task) => FaultTarget::Task(id(&task, "kill")?),
+                What::Restart(v1::DrillRestart {}) => FaultTarget::Daemon,
+                What::Cut(ports) => FaultTarget::Link(message(Some(ports), "cut")?),
+                What::Down(ports) => FaultTarget::Node(message(Some(ports), "down")?),
+                What::Fill(fill) => FaultTarget::Disk(fill.into()),
             },
         })
     }
 }
 
-impl From<&CutPorts> for v1::DrillCut {
-    fn from(ports: &CutPorts) -> Self {
+impl From<&PartitionPorts> for v1::DrillCut {
+    fn from(ports: &PartitionPorts) -> Self {
         Self {
             tcp: ports.tcp.iter().copied().map(u32::from).collect(),
             udp: ports.udp.iter().copied().map(u32::from).collect(),
@@ -179,7 +181,7 @@ impl From<&CutPorts> for v1::DrillCut {
     }
 }
 
-impl TryFrom<v1::DrillCut> for CutPorts {
+impl TryFrom<v1::DrillCut> for PartitionPorts {
     type Error = WireError;
 
     fn try_from(from: v1::DrillCut) -> Result<Self, WireError> {
@@ -243,9 +245,9 @@ mod tests {
             lasts: Duration::from_millis(8),
             lease: Duration::from_millis(9),
             services: vec![ServiceId::new(10)],
-            obeyed: Some(Obeyed {
+            obeyed: Some(DrillAck {
                 accepted: WallTime::from_unix_millis(11),
-                undone: Some(Undone {
+                undone: Some(UndoReport {
                     failed_after: Duration::from_millis(12),
                     undone_after: Duration::from_millis(13),
                     error: "no".into(),
@@ -276,16 +278,16 @@ mod tests {
 
     #[test]
     fn a_fault_reads_back_and_an_unknown_one_does_not() {
-        let ports = || CutPorts {
+        let ports = || PartitionPorts {
             tcp: vec![2377, 65_535],
             udp: vec![4789],
         };
         for what in [
-            Failing::Task(TaskId::new(1)),
-            Failing::Daemon,
-            Failing::Link(ports()),
-            Failing::Node(ports()),
-            Failing::Disk(fill()),
+            FaultTarget::Task(TaskId::new(1)),
+            FaultTarget::Daemon,
+            FaultTarget::Link(ports()),
+            FaultTarget::Node(ports()),
+            FaultTarget::Disk(fill()),
         ] {
             let fault = Fault {
                 id: DrillId::new(2),
@@ -304,6 +306,6 @@ mod tests {
             tcp: vec![65_536],
             udp: Vec::new(),
         };
-        assert!(CutPorts::try_from(wide).is_err());
+        assert!(PartitionPorts::try_from(wide).is_err());
     }
 }

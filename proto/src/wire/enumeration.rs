@@ -1,4 +1,4 @@
-//! Enumerations: every value has one name on each side, and 0 is no value.
+//! Wire conversions for enums. Variants have the same name on both sides, and 0 is invalid.
 
 use super::{WireError, v1};
 use crate::constraint::Operator;

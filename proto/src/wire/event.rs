@@ -1,4 +1,4 @@
-//! Events.
+//! Wire conversions for events.
 
 use super::{WireError, enumeration, v1};
 use crate::event::Event;

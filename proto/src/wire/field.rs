@@ -1,4 +1,4 @@
-//! Reads one field of a message, and names it when it is wrong.
+//! Decodes single fields of a message; errors name the field.
 
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -13,7 +13,7 @@ use crate::ids::{
 };
 use crate::image::Digest;
 
-/// Why a message cannot be read.
+/// Why a message cannot be decoded.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("field {field}: {reason}")]
 pub struct WireError {
@@ -24,7 +24,7 @@ pub struct WireError {
 }
 
 impl WireError {
-    /// Says what is wrong with `field`.
+    /// Creates an error for `field`.
     pub fn new(field: impl Into<String>, reason: impl Into<String>) -> Self {
         Self {
             field: field.into(),
@@ -32,12 +32,12 @@ impl WireError {
         }
     }
 
-    /// A field that must be there is not.
+    /// Creates the error for a missing required field.
     pub fn missing(field: impl Into<String>) -> Self {
         Self::new(field, "is missing")
     }
 
-    /// The same, seen from the message that holds this one as `outer`.
+    /// Prefixes the field path with `outer`, the field of the enclosing message.
     #[must_use]
     pub fn within(self, outer: impl fmt::Display) -> Self {
         Self {
@@ -47,9 +47,9 @@ impl WireError {
     }
 }
 
-/// An id that travels as 16 bytes.
+/// An id that is encoded as 16 bytes.
 pub trait WireId: Copy {
-    /// The id with these bits.
+    /// Creates the id from its bits.
     fn from_bits(bits: u128) -> Self;
     /// The bytes of the id, big-endian.
     fn to_bytes(self) -> Vec<u8>;
@@ -79,26 +79,26 @@ pub(super) fn bytes<const N: usize>(bytes: &[u8], field: &str) -> Result<[u8; N]
         .map_err(|_| WireError::new(field, format!("has {} bytes instead of {N}", bytes.len())))
 }
 
-/// Reads an id.
+/// Decodes an id.
 ///
 /// # Errors
-/// Unless there are 16 bytes.
+/// Fails unless there are 16 bytes.
 pub fn id<T: WireId>(from: &[u8], field: &str) -> Result<T, WireError> {
     bytes(from, field).map(|bits| T::from_bits(u128::from_be_bytes(bits)))
 }
 
-/// Reads the request id of a command; one without is refused, since it could not be repeated safely.
+/// Decodes the request id of a command. It is required, because a command without one cannot be retried safely.
 ///
 /// # Errors
-/// Unless there are 16 bytes.
+/// Fails unless there are 16 bytes.
 pub fn request_id(from: &[u8]) -> Result<RequestId, WireError> {
     id(from, "request")
 }
 
-/// Reads a SHA-256 digest.
+/// Decodes a SHA-256 digest.
 ///
 /// # Errors
-/// Unless there are 32 bytes.
+/// Fails unless there are 32 bytes.
 pub fn digest(from: &[u8], field: &str) -> Result<Digest, WireError> {
     bytes(from, field).map(Digest)
 }
@@ -107,18 +107,18 @@ pub(super) fn secret(from: &[u8], field: &str) -> Result<[u8; 16], WireError> {
     bytes(from, field)
 }
 
-/// Reads an IPv4 address.
+/// Decodes an IPv4 address.
 ///
 /// # Errors
-/// Unless there are 4 bytes.
+/// Fails unless there are 4 bytes.
 pub fn ipv4(from: &[u8], field: &str) -> Result<Ipv4Addr, WireError> {
     bytes::<4>(from, field).map(Ipv4Addr::from)
 }
 
-/// Reads an address of either family.
+/// Decodes an IPv4 or IPv6 address.
 ///
 /// # Errors
-/// Unless there are 4 or 16 bytes.
+/// Fails unless there are 4 or 16 bytes.
 pub fn address(from: &[u8], field: &str) -> Result<IpAddr, WireError> {
     if from.len() == 4 {
         return ipv4(from, field).map(IpAddr::V4);
@@ -128,7 +128,7 @@ pub fn address(from: &[u8], field: &str) -> Result<IpAddr, WireError> {
         .map_err(|_| WireError::new(field, format!("has {} bytes, not 4 or 16", from.len())))
 }
 
-/// The bytes of an address, 4 or 16.
+/// Encodes an address as 4 or 16 bytes.
 pub fn address_bytes(address: IpAddr) -> Vec<u8> {
     match address {
         IpAddr::V4(address) => address.octets().to_vec(),
@@ -136,10 +136,10 @@ pub fn address_bytes(address: IpAddr) -> Vec<u8> {
     }
 }
 
-/// Reads a number into a narrower type.
+/// Converts a number to a narrower type.
 ///
 /// # Errors
-/// When it does not fit.
+/// Fails if it does not fit.
 pub fn number<S, T>(from: S, field: &str) -> Result<T, WireError>
 where
     S: Copy + fmt::Display,
@@ -148,10 +148,10 @@ where
     T::try_from(from).map_err(|_| WireError::new(field, format!("{from} is out of range")))
 }
 
-/// Reads a port, which must not be 0.
+/// Decodes a non-zero port.
 ///
 /// # Errors
-/// Unless it is from 1 to 65535.
+/// Fails unless it is from 1 to 65535.
 pub fn network_port(from: u32, field: &str) -> Result<u16, WireError> {
     match number(from, field)? {
         0 => Err(WireError::new(field, "0 is not a port")),
@@ -159,10 +159,10 @@ pub fn network_port(from: u32, field: &str) -> Result<u16, WireError> {
     }
 }
 
-/// Reads a message that must be there.
+/// Decodes a required message.
 ///
 /// # Errors
-/// When it is missing or wrong.
+/// Fails if it is missing or invalid.
 pub fn message<W, T>(from: Option<W>, field: &str) -> Result<T, WireError>
 where
     T: TryFrom<W, Error = WireError>,
@@ -171,10 +171,10 @@ where
     T::try_from(from).map_err(|error| error.within(field))
 }
 
-/// Reads a message that may be absent.
+/// Decodes an optional message.
 ///
 /// # Errors
-/// When it is there and wrong.
+/// Fails if it is present and invalid.
 pub fn optional<W, T>(from: Option<W>, field: &str) -> Result<Option<T>, WireError>
 where
     T: TryFrom<W, Error = WireError>,
@@ -184,10 +184,10 @@ where
         .map_err(|error| error.within(field))
 }
 
-/// Reads each message of a list.
+/// Decodes each message of a list.
 ///
 /// # Errors
-/// At the first that is wrong, which is named by its number from 0.
+/// Fails on the first invalid one and reports its zero-based index.
 pub fn list<W, T>(from: Vec<W>, field: &str) -> Result<Vec<T>, WireError>
 where
     T: TryFrom<W, Error = WireError>,
@@ -204,10 +204,10 @@ pub(super) fn ids<T: WireId>(from: &[Vec<u8>], field: &str) -> Result<Vec<T>, Wi
     from.iter().map(|item| id(item, field)).collect()
 }
 
-/// Reads an enumeration; its value 0 and values of later releases are refused.
+/// Decodes an enum value.
 ///
 /// # Errors
-/// Unless the value is one of those that this release knows.
+/// Fails for 0 and for values that this release does not know, such as those of later releases.
 pub fn enumeration<W, T>(from: i32, field: &str) -> Result<T, WireError>
 where
     W: TryFrom<i32>,
@@ -218,7 +218,7 @@ where
     T::try_from(known).map_err(|error| WireError::new(field, error.reason))
 }
 
-/// A duration in whole milliseconds, at most what 64 bits hold.
+/// Converts a duration to whole milliseconds, saturating at `u64::MAX`.
 pub fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }

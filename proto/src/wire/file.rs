@@ -1,4 +1,4 @@
-//! Converts secrets and configs. What is printed of their messages holds no content.
+//! Wire conversions for secrets and configs. The `Debug` output of their messages omits the content.
 
 use std::fmt;
 
@@ -161,7 +161,7 @@ impl TryFrom<v1::AssignedFile> for AssignedFile {
     }
 }
 
-/// A content with whose it is: for the log, for snapshots and for workers that need it.
+/// Encodes a file's content with its id and revision: for the Raft log, snapshots and workers that need it.
 pub fn content_message(file: FileId, revision: u64, content: &Content) -> v1::FileContent {
     v1::FileContent {
         file: Some(file.into()),
@@ -170,10 +170,10 @@ pub fn content_message(file: FileId, revision: u64, content: &Content) -> v1::Fi
     }
 }
 
-/// The content in a message, with its file and revision.
+/// Decodes a file's id, revision and content.
 ///
 /// # Errors
-/// When it does not say whose it is.
+/// Fails if the file id is missing or invalid.
 pub fn content(from: v1::FileContent) -> Result<(FileId, u64, Content), WireError> {
     let file = message(from.file, "file")?;
     Ok((file, from.revision, Content::new(from.content)))

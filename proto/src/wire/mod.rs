@@ -1,8 +1,8 @@
-//! The door between messages and the types of this crate: `TryFrom` in, `From` out.
+//! Conversions between protobuf messages and this crate's types: `TryFrom` decodes, `From` encodes.
 //!
-//! A message is checked in full on its way in: an id has 16 bytes, a port 16 bits, an enumeration a known
-//! value. Nothing is guessed and nothing is filled in. What a message cannot say is not sent. Whether a
-//! value makes sense in the cluster is not asked here.
+//! Decoding checks a message in full: an id has 16 bytes, a port 16 bits, an enum a known value. Nothing is guessed or
+//! filled in, and a value that a message cannot represent is not sent. Whether a value makes sense in the cluster is
+//! checked elsewhere.
 
 mod assignment;
 mod cluster;
@@ -37,10 +37,10 @@ pub use field::{
 pub use file::{content, content_message};
 pub use registry::with_auth;
 
-/// Paths of all calls of the schema, such as `/skep.v1.Control/GetService`.
+/// Paths of all RPCs in the schema, such as `/skep.v1.Control/GetService`.
 pub const CALLS: &[&str] = include!(concat!(env!("OUT_DIR"), "/calls.rs"));
 
-/// The generated messages, clients and servers. Named only in doors.
+/// The generated messages, clients and servers. Used only at the API boundary.
 pub mod v1 {
     #![expect(
         missing_docs,

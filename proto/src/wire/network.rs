@@ -1,4 +1,4 @@
-//! Converts a network as the user asks for it and as the cluster keeps it.
+//! Wire conversions for networks and their specs.
 
 use super::field::{id, ipv4, message, number, optional};
 use super::{WireError, WireId, v1};

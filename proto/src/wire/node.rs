@@ -1,4 +1,4 @@
-//! Converts a node and what it says of itself.
+//! Wire conversions for nodes and their descriptions.
 
 use std::net::SocketAddr;
 
@@ -8,7 +8,7 @@ use super::field::{
 use super::{WireError, WireId, v1};
 use crate::ids::RaftId;
 use crate::node::{
-    ManagerStatus, Node, NodeDescription, NodeSpec, NodeStatus, PACED_SUFFIX, Place, Roots,
+    ManagerStatus, Node, NodeDescription, NodeMembership, NodeSpec, NodeStatus, PACED_SUFFIX, Roots,
 };
 use crate::time::{ClusterTime, WallTime};
 
@@ -46,8 +46,8 @@ impl TryFrom<v1::Node> for Node {
     }
 }
 
-impl From<Place> for v1::Place {
-    fn from(place: Place) -> Self {
+impl From<NodeMembership> for v1::Place {
+    fn from(place: NodeMembership) -> Self {
         Self {
             role: v1::Role::from(place.role).into(),
             raft: place.raft.map(|raft| raft.0),
@@ -55,7 +55,7 @@ impl From<Place> for v1::Place {
     }
 }
 
-impl TryFrom<v1::Place> for Place {
+impl TryFrom<v1::Place> for NodeMembership {
     type Error = WireError;
 
     fn try_from(from: v1::Place) -> Result<Self, WireError> {

@@ -1,4 +1,4 @@
-//! Converts what proves to a registry who asks.
+//! Wire conversions for registry credentials.
 
 use std::fmt;
 use std::sync::Arc;
@@ -34,7 +34,8 @@ impl fmt::Debug for v1::RegistryAuth {
     }
 }
 
-/// A service with its credentials: for the log and for snapshots, both encrypted. `From` leaves them out.
+/// Encodes a service with its registry credentials, for the Raft log and snapshots, which are encrypted. `From` omits
+/// them.
 pub fn with_auth(service: &Service) -> v1::Service {
     v1::Service {
         registry_auth: service
@@ -55,7 +56,8 @@ pub fn with_auth(service: &Service) -> v1::Service {
     }
 }
 
-/// Logins as the log has them. `alone` is all that former releases knew: the one for the registry of `image`.
+/// Decodes the logins in the Raft log. `alone` is the single login that older releases stored, for the registry of
+/// `image`.
 pub(super) fn logins(
     image: &str,
     alone: Option<v1::RegistryAuth>,
@@ -79,7 +81,7 @@ pub(super) fn logins(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::wire::arbitrary::Draw;
+    use crate::wire::arbitrary::Generator;
 
     #[test]
     fn only_the_log_gets_a_services_credentials_and_nothing_prints_them() {
@@ -88,7 +90,7 @@ mod tests {
             password: "sesame".into(),
             identity_token: "open".into(),
         };
-        let mut service = Draw::new(7).service();
+        let mut service = Generator::new(7).service();
         let image = service.spec.task.container.image.name.clone();
         service.logins.give(&image, auth.clone());
         // What a release wrote that knew no more.

@@ -1,4 +1,4 @@
-//! Messages with secrets: what is printed of them holds none.
+//! `Debug` implementations that redact the secrets in messages.
 
 use std::fmt;
 

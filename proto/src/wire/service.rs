@@ -1,4 +1,4 @@
-//! Converts a service as the cluster keeps it.
+//! Wire conversions for stored services.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -8,7 +8,7 @@ use super::field::{enumeration, id, ipv4, list, message, number, optional};
 use super::registry::logins;
 use super::{WireError, WireId, v1};
 use crate::ids::NetworkId;
-use crate::service::{Before, PortBinding, Revision, Service, Update};
+use crate::service::{PortBinding, PreUpdateJob, Revision, Service, Update};
 use crate::spec::{ServiceSpec, TaskSpec};
 use crate::task::Slot;
 use crate::time::{ClusterTime, WallTime};
@@ -35,7 +35,7 @@ impl From<&Service> for v1::Service {
                 .collect(),
             ports: service.ports.iter().map(Into::into).collect(),
             removed_ms: service.removed.map(ClusterTime::millis),
-            // Only the log and snapshots have them: see `with_auth`.
+            // Credentials go only into the Raft log and snapshots: see `with_auth`.
             registry_auth: None,
             logins: Vec::new(),
             history: service.history.iter().map(Into::into).collect(),
@@ -60,7 +60,7 @@ impl TryFrom<v1::Service> for Service {
             if vips.insert(network, address).is_some() {
                 return Err(WireError::new(
                     "vips",
-                    format!("network {network} is in it twice"),
+                    format!("duplicate network {network}"),
                 ));
             }
         }
@@ -146,7 +146,7 @@ impl From<&Update> for v1::Update {
     }
 }
 
-impl TryFrom<v1::Before> for Before {
+impl TryFrom<v1::Before> for PreUpdateJob {
     type Error = WireError;
 
     fn try_from(from: v1::Before) -> Result<Self, WireError> {

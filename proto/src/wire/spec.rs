@@ -1,4 +1,4 @@
-//! Converts what a user asks for.
+//! Wire conversions for service and task specs.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Converts a task, its slot and its status.
+//! Wire conversions for a task, its slot and its status.
 
 use super::field::{enumeration, id, list, message};
 use super::service::{network_address, read_network_address};

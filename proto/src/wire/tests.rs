@@ -1,11 +1,11 @@
-//! What goes out comes back in; what is wrong is refused with its place.
+//! Tests that values survive a round trip and that invalid messages are rejected with the field path.
 
 use std::fmt::Debug;
 
 use proptest::prelude::*;
 use prost::Message;
 
-use super::arbitrary::Draw;
+use super::arbitrary::Generator;
 use super::{WireError, v1};
 use crate::assignment::{Assignment, Report};
 use crate::cluster::Cluster;
@@ -30,7 +30,7 @@ where
 proptest! {
     #[test]
     fn what_goes_out_comes_back_in(seed: u64) {
-        let mut draw = Draw::new(seed);
+        let mut draw = Generator::new(seed);
         round_trip::<v1::Service, Service>(&draw.service());
         round_trip::<v1::Task, Task>(&draw.task());
         round_trip::<v1::Node, Node>(&draw.node());
@@ -45,14 +45,14 @@ proptest! {
 
     #[test]
     fn equal_objects_have_equal_bytes(seed: u64) {
-        let service = |seed| v1::Service::from(&Draw::new(seed).service()).encode_to_vec();
+        let service = |seed| v1::Service::from(&Generator::new(seed).service()).encode_to_vec();
         prop_assert_eq!(service(seed), service(seed));
     }
 }
 
 /// A task whose message `spoil` has changed, read again.
 fn spoilt(spoil: impl FnOnce(&mut v1::Task)) -> Result<Task, WireError> {
-    let mut message = v1::Task::from(&Draw::new(1).task());
+    let mut message = v1::Task::from(&Generator::new(1).task());
     spoil(&mut message);
     Task::try_from(message)
 }
@@ -95,7 +95,7 @@ fn a_wrong_field_is_named_with_its_path() {
 
 #[test]
 fn a_number_that_is_too_large_is_refused() {
-    let mut message = v1::Node::from(&Draw::new(1).node());
+    let mut message = v1::Node::from(&Generator::new(1).node());
     message.number = 65536;
     let error = Node::try_from(message).unwrap_err();
     assert_eq!(error.to_string(), "field number: 65536 is out of range");
@@ -103,7 +103,7 @@ fn a_number_that_is_too_large_is_refused() {
 
 #[test]
 fn secrets_are_not_printed() {
-    let message = v1::Cluster::from(&Draw::new(7).cluster());
+    let message = v1::Cluster::from(&Generator::new(7).cluster());
     let text = format!("{message:?}");
     assert!(text.contains("(not shown)"), "{text}");
     assert!(!text.contains("worker:"), "{text}");
@@ -111,13 +111,13 @@ fn secrets_are_not_printed() {
 
 #[test]
 fn a_cluster_at_a_later_level_is_not_read() {
-    let mut cluster = v1::Cluster::from(&Draw::new(1).cluster());
+    let mut cluster = v1::Cluster::from(&Generator::new(1).cluster());
     cluster.feature_level = KNOWN;
     assert!(Cluster::try_from(cluster.clone()).is_ok());
     cluster.feature_level = KNOWN + 1;
     let why = Cluster::try_from(cluster).unwrap_err().to_string();
     let said = format!(
-        "is {}, and this release of skep knows {KNOWN} at most",
+        "is {}, and this release of skep knows levels up to {KNOWN}",
         KNOWN + 1
     );
     assert!(why.contains(&said), "{why}");

@@ -1,10 +1,10 @@
-//! Converts tokens. Their digests go to managers alone.
+//! Wire conversions for tokens. Their digests are sent only to managers.
 
 use super::field::{digest, id, message, optional};
 use super::{WireError, WireId, v1};
 use crate::time::WallTime;
 use crate::token::{
-    DeployBounds, ImagePattern, ReplicaRange, StoredToken, Token, TokenRole, TokenSpec,
+    DeployScope, ImagePattern, ReplicaRange, StoredToken, Token, TokenRole, TokenSpec,
 };
 
 impl From<&Token> for v1::Token {
@@ -85,8 +85,8 @@ impl TryFrom<v1::TokenSpec> for TokenSpec {
     }
 }
 
-impl From<&DeployBounds> for v1::DeployRole {
-    fn from(bounds: &DeployBounds) -> Self {
+impl From<&DeployScope> for v1::DeployRole {
+    fn from(bounds: &DeployScope) -> Self {
         Self {
             services: bounds.services.iter().cloned().collect(),
             images: bounds.images.iter().map(ToString::to_string).collect(),
@@ -99,7 +99,7 @@ impl From<&DeployBounds> for v1::DeployRole {
     }
 }
 
-impl TryFrom<v1::DeployRole> for DeployBounds {
+impl TryFrom<v1::DeployRole> for DeployScope {
     type Error = WireError;
 
     fn try_from(from: v1::DeployRole) -> Result<Self, WireError> {
@@ -141,7 +141,7 @@ mod tests {
 
     #[test]
     fn every_role_reads_back() {
-        let bounds = |images: &[&str], replicas| DeployBounds {
+        let bounds = |images: &[&str], replicas| DeployScope {
             services: ["api".into(), "web".into()].into(),
             images: images.iter().filter_map(|text| text.parse().ok()).collect(),
             replicas,

@@ -1,4 +1,4 @@
-//! Converts what a node's networks must look like.
+//! Wire conversions for a node's network view.
 
 use super::field::{address, address_bytes, enumeration, id, ipv4, list, message, number};
 use super::{WireError, WireId, v1};

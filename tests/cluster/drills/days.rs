@@ -1,4 +1,4 @@
-//! Several drills told as one.
+//! Game days: several drills with one report.
 
 use serde_json::Value;
 use skep_harness::cluster::Cluster;
@@ -43,7 +43,7 @@ fn a_game_day_stops_at_the_first_that_is_over_its_budget_and_is_told_as_one() {
     for told in [
         "Step 1 of 3",
         "Step 3 of 3",
-        "the daemon of node-2 starts again",
+        "the daemon of node-2 restarts",
     ] {
         assert!(plan.contains(told), "no \"{told}\" in {plan}");
     }

@@ -1,4 +1,4 @@
-//! A disk that is full on purpose has room again, whoever dies meanwhile.
+//! A disk that a drill filled is freed again, whichever process dies meanwhile.
 
 use skep_harness::cluster::Cluster;
 
@@ -64,7 +64,7 @@ fn a_full_disk_has_room_again_when_its_time_is_over_or_the_daemon_dies() {
         let drill = format!("disk node-3 --for {lasts}");
         begun_as(&cluster, "node-1", &drill, full)
     };
-    // Whoever began it dies.
+    // The command that started it dies.
     let driver = begin("20s");
     killed(&cluster, "node-1", driver);
     cluster.until("there is room again", || room(&cluster, "node-3"));

@@ -1,11 +1,11 @@
-//! Each kind on five nodes, as often as is asked for: its report says what somebody outside saw. And each with its
-//! driver killed in the middle: all is put back.
+//! Runs each kind of drill on five nodes, a configurable number of times, and compares its report with an external
+//! observer. Also kills each drill's driver midway and checks that the fault is reverted.
 
 use skep_harness::cluster::{Cluster, node};
 
 use super::disks::apart;
 use super::observer::{
-    Look, Sight, closed, door, gone, looked_at, open, page, space, there, written,
+    ProbeFn, ProbeResult, closed, gone, looked_at, open, page, port_probe, space, there, written,
 };
 use super::{
     asked_on, at, begun_as, event, killed, may_begin, millis, passes, pids, service, whole,
@@ -17,14 +17,14 @@ const NODES: usize = 5;
 /// A worker whose data has a file system of its own.
 const OWN_DISK: &str = "node-5";
 /// Where the service `only` is published.
-const ONLY: u16 = 8081;
+const ONLY_SERVICE_PORT: u16 = 8081;
 /// A node is down after 3 s of silence, the leader once the next has listened for so long. What it had is to run
 /// elsewhere while it is cut off still, also on a busy machine.
 const CUT: &str = "8s";
 
 /// Who leads to a task says so once it has gone through the connections that it knows. A build that is not optimised gets so
 /// many milliseconds for that.
-const SAYS_SO: i64 = if cfg!(debug_assertions) { 1_000 } else { 0 };
+const REPORT_DELAY: i64 = if cfg!(debug_assertions) { 1_000 } else { 0 };
 
 /// Each manager has a task of `web`, and one of the workers has all there is of `only`.
 fn five(cluster: Cluster) -> Cluster {
@@ -39,18 +39,20 @@ fn five(cluster: Cluster) -> Cluster {
 }
 
 /// Every node but this one leads to the only task.
-fn only(cluster: &Cluster, away: &str) -> Look {
+fn only(cluster: &Cluster, away: &str) -> ProbeFn {
     let nodes = (1..=NODES).map(node).filter(|node| node != away);
-    let mut pages: Vec<Look> = nodes.map(|node| page(cluster, &node, ONLY)).collect();
+    let mut pages: Vec<ProbeFn> = nodes
+        .map(|node| page(cluster, &node, ONLY_SERVICE_PORT))
+        .collect();
     Box::new(move || {
         let mut sights = pages.iter_mut().map(|look| look());
-        let missing = sights.find(|sight| *sight != Sight::There);
-        missing.unwrap_or(Sight::There)
+        let missing = sights.find(|sight| *sight != ProbeResult::There);
+        missing.unwrap_or(ProbeResult::There)
     })
 }
 
-/// Waits until nothing is cut and nothing is missing: each node has its door open and leads through the overlay to the
-/// only task, and there is space on the disk. Gives the worker that has that task.
+/// Waits until the cluster has fully recovered: each node accepts connections and routes through the overlay to the
+/// only task, and the disk has free space. Returns the worker that runs that task.
 fn settled(cluster: &Cluster) -> String {
     for node in (1..=NODES).map(node) {
         let passes = || open(cluster, &node);
@@ -81,7 +83,7 @@ fn a_task(cluster: &Cluster) {
     let (report, outside) = looked_at(cluster, vec![("only", only(cluster, ""))], hold);
     let seen = outside.of("only");
     outside.agrees("a task's end", millis(&report["failed_at_ms"]), seen.closed);
-    let next = (seen.opened.0, seen.opened.1 + SAYS_SO);
+    let next = (seen.opened.0, seen.opened.1 + REPORT_DELAY);
     outside.agrees("a task's next", at(&report, "recovered_ms"), next);
 }
 
@@ -89,13 +91,13 @@ fn a_worker_cut_off(cluster: &Cluster, kind: &str) {
     let target = settled(cluster);
     let looks = vec![
         ("only", only(cluster, &target)),
-        ("door", door(cluster, &target)),
+        ("door", port_probe(cluster, &target)),
     ];
     let args = [kind, &target, "--for", CUT];
     let hold = || passes(cluster, || "node-1".into(), &args);
     let (report, outside) = looked_at(cluster, looks, hold);
     let (seen, only) = (outside.of("door"), outside.of("only"));
-    let elsewhere = (only.opened.0, only.opened.1 + SAYS_SO);
+    let elsewhere = (only.opened.0, only.opened.1 + REPORT_DELAY);
     let down = event(cluster, "node-1", "node", "down", &target);
     let failed = millis(&report["failed_at_ms"]);
     outside.agrees(&format!("{kind}: the failure"), failed, seen.closed);
@@ -111,7 +113,9 @@ fn a_worker_cut_off(cluster: &Cluster, kind: &str) {
 fn the_leader(cluster: &Cluster) {
     settled(cluster);
     let managers = ["node-1", "node-2", "node-3"];
-    let doors = managers.iter().map(|node| (*node, door(cluster, node)));
+    let doors = managers
+        .iter()
+        .map(|node| (*node, port_probe(cluster, node)));
     let next = ("next", written(cluster, &managers, "this manager leads"));
     let looks = doors.chain([next]).collect();
     let hold = || passes(cluster, || asked_on(cluster, ""), &["leader", "--for", CUT]);
@@ -145,7 +149,7 @@ fn a_daemon(cluster: &Cluster) {
     let before = containers(cluster);
     let says = |words| written(cluster, &[&target], words);
     let looks = vec![
-        ("door", door(cluster, &target)),
+        ("door", port_probe(cluster, &target)),
         ("ready", says("the daemon is ready")),
         ("session", says("session opened")),
     ];
@@ -181,7 +185,7 @@ fn each_kind_is_measured_as_others_see_it_however_often_it_is_held() {
     }
 }
 
-/// Kills whoever holds a drill once its failure is there.
+/// Kills the driver of a drill once its fault is in effect.
 fn abandoned(cluster: &Cluster, on: &str, drill: &str, failed: impl FnMut() -> bool) {
     let mut driver = begun_as(cluster, on, drill, failed);
     let ended = driver.try_wait().unwrap();
@@ -192,7 +196,7 @@ fn abandoned(cluster: &Cluster, on: &str, drill: &str, failed: impl FnMut() -> b
 /// Waits until nothing of an abandoned drill is left, and another may begin.
 fn put_back(cluster: &Cluster, on: &str) {
     settled(cluster);
-    // Its lease still runs: who knows that nobody watches any more ends it.
+    // Its lease is still valid, so it has to be stopped explicitly.
     cluster.skep(on, &["drill", "stop"]);
     cluster.until("another drill may begin", || {
         may_begin(cluster, on, "task only")
@@ -231,8 +235,10 @@ fn each_kind_is_put_back_when_its_driver_is_killed_in_the_middle() {
     let mut accepted = written(&cluster, &[&target], "a drill begins");
     let mut ready = written(&cluster, &[&target], "the daemon is ready");
     let drill = format!("restart-daemon {target}");
-    abandoned(&cluster, first, &drill, || accepted() == Sight::There);
-    cluster.until("the daemon is there again", || ready() == Sight::There);
+    abandoned(&cluster, first, &drill, || accepted() == ProbeResult::There);
+    cluster.until("the daemon is there again", || {
+        ready() == ProbeResult::There
+    });
     put_back(&cluster, first);
     assert_eq!(containers(&cluster), before, "containers stay");
 }

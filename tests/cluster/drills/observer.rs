@@ -1,4 +1,4 @@
-//! Somebody outside who looks at a cluster again and again, and somebody who knows how late the machine itself is.
+//! An external observer that polls a cluster, and a monitor of the test machine's own scheduling delay.
 
 use std::fs::File;
 use std::io::{ErrorKind, Read, Seek, SeekFrom, Write};
@@ -11,58 +11,58 @@ use skep_harness::cluster::{Cluster, DEADLINE};
 
 use super::disks::STORE;
 
-/// Port of a node's door for other nodes.
-const DOOR: u16 = 2377;
+/// The port on which a node listens for other nodes.
+const CLUSTER_PORT: u16 = 2377;
 /// A report and what others saw differ by no more than this, in milliseconds, on a machine that is never late.
-const NEAR: i64 = 200;
+const TOLERANCE: i64 = 200;
 /// What is seen passes so many threads that each may have to wait for a processor.
-const HANDS: i64 = 8;
+const THREAD_HOPS: i64 = 8;
 /// A port that says nothing within this time is silent.
-const KNOCK: Duration = Duration::from_millis(200);
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(200);
 /// So many silent looks in a row are a failure and not a busy machine.
-const ROW: u32 = 5;
+const MAX_SILENT_PROBES: u32 = 5;
 /// With fewer bytes than this a file system is full.
-const LITTLE: u64 = 1 << 20;
-/// From one look to the next.
-const LOOK: Duration = Duration::from_millis(5);
+const MIN_FREE_BYTES: u64 = 1 << 20;
+/// The interval between attempts.
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Between which moments something happened, in milliseconds since 1970.
-pub type Between = (i64, i64);
+pub type TimeRange = (i64, i64);
 
 /// What one look shows.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Sight {
+pub enum ProbeResult {
     /// It is there.
     There,
     /// It is not.
     Gone,
-    /// Nobody says anything: it is gone, or the machine is busy.
+    /// No response: the target is down, or the machine is busy.
     Silent,
 }
 
 /// Looks once at something that may be there, go and come again.
-pub type Look = Box<dyn FnMut() -> Sight + Send>;
+pub type ProbeFn = Box<dyn FnMut() -> ProbeResult + Send>;
 
-/// What was seen of a door, or of something else that went and came again.
+/// An observed outage of a port or another target: when it went down and came back.
 #[derive(Clone, Copy, Debug)]
-pub struct Seen {
+pub struct Outage {
     /// When it closed.
-    pub closed: Between,
+    pub closed: TimeRange,
     /// When it opened again.
-    pub opened: Between,
+    pub opened: TimeRange,
 }
 
 /// What was seen from outside while something was done.
 #[derive(Debug)]
-pub struct Outside {
-    looks: Vec<(String, Option<Seen>)>,
+pub struct Observations {
+    looks: Vec<(String, Option<Outage>)>,
     /// Longest time, in milliseconds, for which somebody who only wanted to look had to wait for a processor.
     late: i64,
 }
 
-impl Outside {
-    /// What was seen of a node whose door closed and opened, or of what was looked at by this name.
-    pub fn of(&self, name: &str) -> Seen {
+impl Observations {
+    /// Returns the observed outage of the node or probe with this name.
+    pub fn of(&self, name: &str) -> Outage {
         let found = self.looks.iter().find(|(it, _)| it == name);
         let seen = found.and_then(|(_, seen)| *seen);
         seen.unwrap_or_else(|| panic!("{name} was not seen to close and open: {self:?}"))
@@ -70,13 +70,13 @@ impl Outside {
 
     /// What is said happened when it was seen to happen.
     #[expect(clippy::print_stdout, reason = "how near it was is a figure to keep")]
-    pub fn agrees(&self, what: &str, said: i64, (from, to): Between) {
+    pub fn agrees(&self, what: &str, said: i64, (from, to): TimeRange) {
         let off = said - said.clamp(from, to.max(from));
         println!(
             "{what}: off by {off} ms; the machine was late by {} ms",
             self.late
         );
-        let spare = NEAR + HANDS * self.late;
+        let spare = TOLERANCE + THREAD_HOPS * self.late;
         assert!(
             said >= from - spare && said <= to + spare,
             "{what}: said {said}, seen between {from} and {to}, late by {} ms",
@@ -90,28 +90,28 @@ fn now() -> i64 {
     i64::try_from(since.as_millis()).unwrap()
 }
 
-fn sight(found: std::io::Result<bool>) -> Sight {
+fn sight(found: std::io::Result<bool>) -> ProbeResult {
     use ErrorKind::{BrokenPipe, ConnectionRefused, ConnectionReset};
     match found.map_err(|error| error.kind()) {
-        Ok(true) => Sight::There,
-        Ok(false) | Err(BrokenPipe | ConnectionRefused | ConnectionReset) => Sight::Gone,
-        Err(_) => Sight::Silent,
+        Ok(true) => ProbeResult::There,
+        Ok(false) | Err(BrokenPipe | ConnectionRefused | ConnectionReset) => ProbeResult::Gone,
+        Err(_) => ProbeResult::Silent,
     }
 }
 
-/// A node's door takes connections.
-pub fn door(cluster: &Cluster, node: &str) -> Look {
-    let at = SocketAddr::from((cluster.lab.address(node).unwrap(), DOOR));
-    Box::new(move || sight(TcpStream::connect_timeout(&at, KNOCK).map(|_| true)))
+/// Returns a probe of whether a node's cluster port accepts connections.
+pub fn port_probe(cluster: &Cluster, node: &str) -> ProbeFn {
+    let at = SocketAddr::from((cluster.lab.address(node).unwrap(), CLUSTER_PORT));
+    Box::new(move || sight(TcpStream::connect_timeout(&at, CONNECT_TIMEOUT).map(|_| true)))
 }
 
 /// A node's published port has an answer.
-pub fn page(cluster: &Cluster, node: &str, port: u16) -> Look {
+pub fn page(cluster: &Cluster, node: &str, port: u16) -> ProbeFn {
     let at = SocketAddr::from((cluster.lab.address(node).unwrap(), port));
     Box::new(move || {
         let ask = || {
-            let mut stream = TcpStream::connect_timeout(&at, KNOCK)?;
-            stream.set_read_timeout(Some(KNOCK))?;
+            let mut stream = TcpStream::connect_timeout(&at, CONNECT_TIMEOUT)?;
+            stream.set_read_timeout(Some(CONNECT_TIMEOUT))?;
             stream.write_all(b"GET / HTTP/1.0\r\n\r\n")?;
             Ok(stream.read(&mut [0])? > 0)
         };
@@ -120,19 +120,19 @@ pub fn page(cluster: &Cluster, node: &str, port: u16) -> Look {
 }
 
 /// There is space where a node has its data. Looking takes none of it.
-pub fn space(cluster: &Cluster, node: &str) -> Look {
+pub fn space(cluster: &Cluster, node: &str) -> ProbeFn {
     let store = cluster.lab.file(node, Path::new(STORE)).unwrap();
     Box::new(move || {
         let found = rustix::fs::statvfs(&store).unwrap();
-        match found.f_bavail * found.f_frsize >= LITTLE {
-            true => Sight::There,
-            false => Sight::Gone,
+        match found.f_bavail * found.f_frsize >= MIN_FREE_BYTES {
+            true => ProbeResult::There,
+            false => ProbeResult::Gone,
         }
     })
 }
 
 /// One of these nodes' daemons has written these words since now.
-pub fn written(cluster: &Cluster, nodes: &[&str], words: &'static str) -> Look {
+pub fn written(cluster: &Cluster, nodes: &[&str], words: &'static str) -> ProbeFn {
     let open = |node: &&str| {
         let mut log = File::open(cluster.lab.log_path(node).unwrap()).unwrap();
         log.seek(SeekFrom::End(0)).unwrap();
@@ -145,44 +145,48 @@ pub fn written(cluster: &Cluster, nodes: &[&str], words: &'static str) -> Look {
             String::from_utf8_lossy(text).contains(words)
         };
         match logs.iter_mut().any(has) {
-            true => Sight::There,
-            false => Sight::Gone,
+            true => ProbeResult::There,
+            false => ProbeResult::Gone,
         }
     })
 }
 
 /// Whether it is there now, as somebody outside sees it.
-pub fn there(cluster: &Cluster, mut look: Look) -> bool {
-    let there = || look() == Sight::There;
+pub fn there(cluster: &Cluster, mut look: ProbeFn) -> bool {
+    let there = || look() == ProbeResult::There;
     cluster.lab.in_network("outside", there).unwrap()
 }
 
 /// Whether it is gone for longer than a busy machine keeps somebody waiting.
-pub fn gone(cluster: &Cluster, mut look: Look) -> bool {
-    let gone = || (0..ROW).all(|_| look() != Sight::There);
+pub fn gone(cluster: &Cluster, mut look: ProbeFn) -> bool {
+    let gone = || (0..MAX_SILENT_PROBES).all(|_| look() != ProbeResult::There);
     cluster.lab.in_network("outside", gone).unwrap()
 }
 
-/// Whether a machine's door takes a connection.
+/// Returns whether a machine's cluster port accepts a connection.
 pub fn open(cluster: &Cluster, node: &str) -> bool {
-    there(cluster, door(cluster, node))
+    there(cluster, port_probe(cluster, node))
 }
 
-/// Whether a machine's door is closed.
+/// Returns whether a machine's cluster port is closed.
 pub fn closed(cluster: &Cluster, node: &str) -> bool {
-    gone(cluster, door(cluster, node))
+    gone(cluster, port_probe(cluster, node))
 }
 
-/// Does `work` while somebody outside tries the doors of these nodes again and again.
-pub fn observed<T>(cluster: &Cluster, nodes: &[&str], work: impl FnOnce() -> T) -> (T, Outside) {
-    let doors = nodes.iter().map(|node| (*node, door(cluster, node)));
+/// Runs `work` while an external observer polls the cluster ports of these nodes.
+pub fn observed<T>(
+    cluster: &Cluster,
+    nodes: &[&str],
+    work: impl FnOnce() -> T,
+) -> (T, Observations) {
+    let doors = nodes.iter().map(|node| (*node, port_probe(cluster, node)));
     looked_at(cluster, doors.collect(), work)
 }
 
 /// Says that the work is over, also when it ends in a panic: who looks would never know otherwise.
-struct Over<'a>(&'a AtomicBool);
+struct StopOnDrop<'a>(&'a AtomicBool);
 
-impl Drop for Over<'_> {
+impl Drop for StopOnDrop<'_> {
     fn drop(&mut self) {
         self.0.store(true, Ordering::SeqCst);
     }
@@ -191,12 +195,12 @@ impl Drop for Over<'_> {
 /// Does `work` while somebody outside looks at all of these again and again.
 pub fn looked_at<T>(
     cluster: &Cluster,
-    looks: Vec<(&str, Look)>,
+    looks: Vec<(&str, ProbeFn)>,
     work: impl FnOnce() -> T,
-) -> (T, Outside) {
+) -> (T, Observations) {
     let over = AtomicBool::new(false);
     std::thread::scope(|scope| {
-        let ends = Over(&over);
+        let ends = StopOnDrop(&over);
         let late = scope.spawn(|| late(&over));
         let looking = looks.into_iter().map(|(name, look)| {
             let over = &over;
@@ -208,7 +212,7 @@ pub fn looked_at<T>(
         drop(ends);
         let looking = looking.into_iter();
         let looks = looking.map(|(name, seen)| (name, seen.join().unwrap().unwrap()));
-        let outside = Outside {
+        let outside = Observations {
             looks: looks.collect(),
             late: late.join().unwrap(),
         };
@@ -220,14 +224,14 @@ fn late(over: &AtomicBool) -> i64 {
     let mut latest = Duration::ZERO;
     while !over.load(Ordering::SeqCst) {
         let begun = Instant::now();
-        std::thread::park_timeout(LOOK);
-        latest = latest.max(begun.elapsed().saturating_sub(LOOK));
+        std::thread::park_timeout(POLL_INTERVAL);
+        latest = latest.max(begun.elapsed().saturating_sub(POLL_INTERVAL));
     }
     i64::try_from(latest.as_millis()).unwrap()
 }
 
 /// Looks until it was gone and there again, or, where it never was, until the work is over.
-fn watch(mut look: Look, over: &AtomicBool) -> Option<Seen> {
+fn watch(mut look: ProbeFn, over: &AtomicBool) -> Option<Outage> {
     let mut last_there = now();
     let mut first_gone = None;
     let (mut last_gone, mut row) = (0, 0);
@@ -237,21 +241,25 @@ fn watch(mut look: Look, over: &AtomicBool) -> Option<Seen> {
         let sight = look();
         let ended = now();
         match (sight, first_gone) {
-            (Sight::There, Some(first)) if row >= ROW => {
-                return Some(Seen {
+            (ProbeResult::There, Some(first)) if row >= MAX_SILENT_PROBES => {
+                return Some(Outage {
                     closed: (last_there, first),
                     opened: (last_gone, ended),
                 });
             }
-            (Sight::There, _) => {
+            (ProbeResult::There, _) => {
                 (last_there, first_gone, row) = (begun, None, 0);
                 if over.load(Ordering::SeqCst) {
                     return None;
                 }
             }
-            (Sight::Gone | Sight::Silent, first) => {
+            (ProbeResult::Gone | ProbeResult::Silent, first) => {
                 (first_gone, last_gone) = (first.or(Some(ended)), begun);
-                row += if sight == Sight::Gone { ROW } else { 1 };
+                row += if sight == ProbeResult::Gone {
+                    MAX_SILENT_PROBES
+                } else {
+                    1
+                };
                 let over = over.load(Ordering::SeqCst);
                 let since = *left.get_or_insert_with(Instant::now);
                 if !over {
@@ -261,6 +269,6 @@ fn watch(mut look: Look, over: &AtomicBool) -> Option<Seen> {
                 }
             }
         }
-        std::thread::park_timeout(LOOK);
+        std::thread::park_timeout(POLL_INTERVAL);
     }
 }

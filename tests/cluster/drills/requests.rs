@@ -1,14 +1,15 @@
-//! Requests during a drill: several nodes make them, and those that are lost are those that somebody outside misses.
+//! Probe requests during a drill: several nodes send them, and the reported losses match what an external observer
+//! sees.
 
 use serde_json::Value;
 use skep_harness::cluster::Cluster;
 
 use super::observer::{looked_at, page};
-use super::{PATIENT, REFUSED, drill, millis, passes, service};
+use super::{LONG_TIMEOUTS, REFUSED, drill, millis, passes, service};
 use crate::SKEP;
 
 /// From one request to the next, in milliseconds, by default.
-const EACH: i64 = 50;
+const REQUEST_INTERVAL: i64 = 50;
 
 fn words(text: &str) -> Vec<&str> {
     text.split(' ').collect()
@@ -29,7 +30,7 @@ fn several_nodes_ask_and_lose_what_somebody_outside_misses() {
     service(&cluster, "only", &words(only));
     let alone = cluster.attempt("node-1", &words("drill task only --probe http://only/"));
     assert!(
-        alone.code == REFUSED && alone.err.contains("nobody could ask"),
+        alone.code == REFUSED && alone.err.contains("cannot probe service"),
         "{alone:?}"
     );
     service(&cluster, "users", &words("--network back --mode global"));
@@ -41,7 +42,7 @@ fn several_nodes_ask_and_lose_what_somebody_outside_misses() {
         drill(
             &cluster,
             || "node-1".into(),
-            &[&args, &PATIENT[..2]].concat(),
+            &[&args, &LONG_TIMEOUTS[..2]].concat(),
         )
     };
     let looks = vec![("only", page(&cluster, "node-1", 8081))];
@@ -58,14 +59,14 @@ fn several_nodes_ask_and_lose_what_somebody_outside_misses() {
     }
     let seen = outside.of("only");
     let missed = (
-        seen.opened.0 - seen.closed.1 - EACH,
-        seen.opened.1 - seen.closed.0 + EACH,
+        seen.opened.0 - seen.closed.1 - REQUEST_INTERVAL,
+        seen.opened.1 - seen.closed.0 + REQUEST_INTERVAL,
     );
     for door in doors(&report, "") {
         assert!(millis(&door["sent"]) > millis(&door["lost"]), "{door}");
         outside.agrees(
             &format!("lost of {}", door["name"]),
-            millis(&door["lost"]) * EACH,
+            millis(&door["lost"]) * REQUEST_INTERVAL,
             missed,
         );
     }

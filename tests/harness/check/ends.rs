@@ -1,4 +1,4 @@
-//! Checks of a world whose faults have ended and that had time to settle.
+//! Checks of the final state of a world, after the faults have stopped and it has had time to converge.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -190,7 +190,7 @@ pub fn what_runs_is_where_it_may(state: &State) -> Check {
     Ok(())
 }
 
-/// It runs, it cannot find room, or its policy wants no more of it.
+/// Returns whether the task runs, cannot be scheduled, or is not to be restarted under its policy.
 fn reached_its_place(state: &State, task: &Task) -> bool {
     let Some(spec) = state.template(task.service, task.template) else {
         return false;

@@ -1,6 +1,6 @@
-//! The invariants of the design, one function each, with its sentence.
+//! The invariants of the design, one documented function each.
 //!
-//! A check looks at objects and never at indexes: those are what may be wrong. `Err` says what was found.
+//! A check reads objects and never indexes, because the indexes may be what is wrong. `Err` describes the violation.
 
 mod ends;
 mod files;
@@ -9,6 +9,8 @@ mod plans;
 mod states;
 mod updates;
 
+#[doc(hidden)]
+pub use crate::compat::in_check::*;
 pub use ends::{
     a_settled_plan_is_empty, acknowledged_is_kept, every_service_reaches_its_replicas,
     every_update_comes_to_an_end, only_what_is_wanted_runs, removed_services_are_gone,
@@ -35,7 +37,7 @@ pub struct Invariant(pub u8);
 
 /// A broken invariant.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Broken {
+pub struct InvariantViolation {
     /// Which.
     pub invariant: Invariant,
     /// What was found.
@@ -46,8 +48,8 @@ pub struct Broken {
 ///
 /// # Errors
 /// Those of the check.
-pub fn holds(number: u8, check: Check) -> Result<(), Broken> {
-    check.map_err(|found| Broken {
+pub fn holds(number: u8, check: Check) -> Result<(), InvariantViolation> {
+    check.map_err(|found| InvariantViolation {
         invariant: Invariant(number),
         found,
     })

@@ -1,8 +1,8 @@
-//! Checks of plan and apply as functions.
+//! Checks of `plan` and `apply` as functions.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use skep_manager::plan::{Ids, LARGEST_ENTRY, Plan, Scope, Seen, plan_within};
+use skep_manager::plan::{Ids, Liveness, MAX_ENTRY_BYTES, Plan, Scope, plan_within};
 use skep_manager::record::encode_entry;
 use skep_manager::state::{Entry, Outcome, State};
 use skep_proto::time::{ClusterTime, WallTime};
@@ -16,7 +16,7 @@ use super::Check;
 pub fn same_input_gives_the_same_plan(
     plan: &Plan,
     state: &State,
-    seen: &Seen,
+    seen: &Liveness,
     time: (ClusterTime, WallTime),
     ids: &Ids,
 ) -> Check {
@@ -31,7 +31,7 @@ pub fn same_input_gives_the_same_plan(
     let mut after = state.clone();
     let entry = plan.clone().into_entry(time.0, time.1);
     let bytes = encode_entry(&entry).len();
-    if bytes > LARGEST_ENTRY {
+    if bytes > MAX_ENTRY_BYTES {
         return Err(format!("an entry of {bytes} bytes is never committed"));
     }
     let outcome = after.apply(state.applied() + 1, &entry);

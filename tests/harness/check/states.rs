@@ -1,4 +1,4 @@
-//! Checks of one state, or of a state and the one after it.
+//! Checks of one state, or of two consecutive states.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;

@@ -1,4 +1,4 @@
-//! Checks of what runs in the slots of services, above all while they are updated.
+//! Checks of the tasks in each slot of a service, especially during updates.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Workers that obey without containers.
+//! Fake workers that follow their assignments without running containers.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
@@ -9,7 +9,7 @@ use skep_proto::channel::{self, Credentials, Identity, JoinToken, csr};
 use skep_proto::difference::{Difference, apply_difference};
 use skep_proto::ids::{NodeId, TaskId};
 use skep_proto::level;
-use skep_proto::node::{NodeDescription, Place, Role, Roots};
+use skep_proto::node::{NodeDescription, NodeMembership, Role, Roots};
 use skep_proto::resources::Resources;
 use skep_proto::task::{TaskState, TaskStatus};
 use skep_proto::time::WallTime;
@@ -22,30 +22,29 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
 /// A worker that says of every task that it has done what it was told, and runs nothing.
-pub struct Obedient {
+pub struct FakeWorker {
     /// Its node.
     pub node: NodeId,
     /// What it was told last.
     pub assignment: Arc<Mutex<Assignment>>,
     /// What it is in the cluster, as it was told.
-    pub place: Arc<Mutex<Option<Place>>>,
+    pub place: Arc<Mutex<Option<NodeMembership>>>,
     /// Its identity.
     pub identity: Identity,
     running: tokio::task::JoinHandle<()>,
 }
 
-impl Drop for Obedient {
+impl Drop for FakeWorker {
     fn drop(&mut self) {
         self.running.abort();
     }
 }
 
-impl Obedient {
-    /// Joins through a manager by its token and obeys the one that leads, which has to be the same; says every `beat` that it
-    /// is there.
+impl FakeWorker {
+    /// Joins through `manager`, which must be the leader, and follows its assignments. Sends a heartbeat every `beat`.
     ///
     /// # Panics
-    /// When it is refused.
+    /// Panics if it is rejected.
     pub async fn join(
         manager: SocketAddr,
         token: &JoinToken,
@@ -80,10 +79,10 @@ impl Obedient {
         Self::start(manager, identity, (node, hostname), beat).await
     }
 
-    /// Obeys as a node that has joined before.
+    /// Starts a worker for a node that has already joined.
     ///
     /// # Panics
-    /// When it is refused.
+    /// Panics if it is rejected.
     pub async fn start(
         manager: SocketAddr,
         identity: Identity,
@@ -147,7 +146,7 @@ fn said(message: Said) -> v1::WorkerMessage {
 async fn obey(
     mut told: tonic::Streaming<v1::ManagerMessage>,
     sender: mpsc::Sender<v1::WorkerMessage>,
-    (held, place): (Arc<Mutex<Assignment>>, Arc<Mutex<Option<Place>>>),
+    (held, place): (Arc<Mutex<Assignment>>, Arc<Mutex<Option<NodeMembership>>>),
     (beat, (manager, identity)): (Duration, (SocketAddr, Identity)),
 ) {
     let mut beat = tokio::time::interval(beat);
@@ -177,7 +176,7 @@ async fn obey(
                 (step.sequence, changed)
             }
             Some(Told::Place(told)) => {
-                let told = Place::try_from(told).expect("a place");
+                let told = NodeMembership::try_from(told).expect("a place");
                 *place.lock().expect("not poisoned") = Some(told);
                 continue;
             }

@@ -1,12 +1,12 @@
-//! Bugs planted on purpose: each invariant's check must catch its own.
+//! Injected bugs: each invariant's check must catch the corresponding one.
 //!
-//! A bug is not in the product's code. The world puts it between the product and the checks: it alters what
-//! `apply` or `plan` gave, or what the world does with it.
+//! The bugs are not in the product code. The world injects them between the product and the checks, by altering the
+//! result of `apply` or `plan`, or what it does with that result.
 
 use std::sync::Arc;
 
 use skep_manager::plan::Plan;
-use skep_manager::state::{Change, Entry, Mark, Object, Outcome, State, Times};
+use skep_manager::state::{Change, Entry, Mark, Object, Outcome, State, TaskTimes};
 use skep_proto::ids::{NodeId, ServiceId, TaskId};
 use skep_proto::node::{Availability, NodeState};
 use skep_proto::task::{Task, TaskState, TaskStatus};
@@ -59,7 +59,7 @@ pub enum Bug {
     NeverReplaces,
     /// A machine reports a task as stopped and leaves its volumes mounted.
     NeverUnmounts,
-    /// A machine obeys whoever speaks last, an old leader too.
+    /// A machine accepts the latest assignment that it receives, even from a stale leader.
     ObeysTheOld,
     /// A leader answers users without asking whether it still is one.
     AnswersUnasked,
@@ -312,7 +312,7 @@ fn left_behind(after: &State, service: ServiceId) -> Option<Task> {
 
 fn add(objects: &mut Vec<Object>, task: Option<Task>) -> bool {
     let Some(task) = task else { return false };
-    objects.push(Object::Task(Arc::new(task), Times::default()));
+    objects.push(Object::Task(Arc::new(task), TaskTimes::default()));
     true
 }
 

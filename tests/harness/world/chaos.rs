@@ -1,4 +1,4 @@
-//! What goes wrong in a simulated world, and how it ends.
+//! Injects faults into a simulated world, and ends them.
 
 use std::collections::BTreeSet;
 
@@ -6,9 +6,9 @@ use skep_proto::ids::NodeId;
 
 use super::bug::Bug;
 use super::fault::Fault;
-use super::links::{Cut, Place, Way};
+use super::links::{Direction, Host, Partition};
 use super::manager::{Manager, Tail};
-use super::{Mail, TICK, World};
+use super::{InFlight, TICK, World};
 
 /// Managers there are at least, and at most.
 const MANAGERS: (usize, usize) = (3, 5);
@@ -112,7 +112,7 @@ impl World {
             self.summary.faults.count(Fault::MachineKilled);
         } else if cut {
             self.summary.cuts += 1;
-            self.cut(BTreeSet::from([Place::Machine(node)]), until);
+            self.cut(BTreeSet::from([Host::Machine(node)]), until);
         } else if pause && machine.runs(now) {
             machine.still_until = until;
             self.summary.faults.count(Fault::MachinePaused);
@@ -129,17 +129,17 @@ impl World {
     }
 
     /// A part of the world is apart from the rest, or hears it without being heard.
-    fn cut(&mut self, part: BTreeSet<Place>, until: u64) {
+    fn cut(&mut self, part: BTreeSet<Host>, until: u64) {
         let way = match self.rng.below(10) {
-            0 | 1 => Way::Out,
-            2 | 3 => Way::In,
-            _ => Way::Both,
+            0 | 1 => Direction::Out,
+            2 | 3 => Direction::In,
+            _ => Direction::Both,
         };
         self.summary.faults.count(match way {
-            Way::Both => Fault::MachineCut,
-            Way::Out | Way::In => Fault::OneWay,
+            Direction::Both => Fault::MachineCut,
+            Direction::Out | Direction::In => Fault::OneWay,
         });
-        self.links.cut(Cut { part, way, until });
+        self.links.cut(Partition { part, way, until });
     }
 
     /// Fewer than half of the managers are apart with some machines: the leader, or others than him.
@@ -157,22 +157,22 @@ impl World {
             _ => (Fault::MinorityLeader, leader),
         };
         self.summary.faults.count(fault);
-        let mut part = BTreeSet::from([Place::Manager(alone)]);
+        let mut part = BTreeSet::from([Host::Manager(alone)]);
         for node in self.machines.keys() {
             if self.rng.in_thousand(300) {
-                part.insert(Place::Machine(*node));
+                part.insert(Host::Machine(*node));
             }
         }
         let until = self.later(50);
         let way = match self.rng.below(6) {
-            0 => Way::Out,
-            1 => Way::In,
-            _ => Way::Both,
+            0 => Direction::Out,
+            1 => Direction::In,
+            _ => Direction::Both,
         };
-        if way != Way::Both {
+        if way != Direction::Both {
             self.summary.faults.count(Fault::OneWay);
         }
-        self.links.cut(Cut { part, way, until });
+        self.links.cut(Partition { part, way, until });
     }
 
     /// Somebody makes a machine a manager, or lets one go.
@@ -222,7 +222,7 @@ impl World {
     }
 
     /// Sends something from or to a machine: it is lost, comes later or comes twice.
-    pub(super) fn post(&mut self, from: Place, to: Place, mail: Mail) {
+    pub(super) fn post(&mut self, from: Host, to: Host, mail: InFlight) {
         if !self.links.reaches(from, to) || self.loses() {
             return;
         }
@@ -238,7 +238,7 @@ impl World {
         self.put((from, to, mail), late);
     }
 
-    fn put(&mut self, sent: (Place, Place, Mail), late: u64) {
+    fn put(&mut self, sent: (Host, Host, InFlight), late: u64) {
         self.posted += 1;
         self.mail.insert((self.now + late, self.posted), sent);
     }
@@ -249,11 +249,11 @@ impl World {
         let later = self.mail.split_off(&(now + 1, 0));
         for (from, to, mail) in std::mem::replace(&mut self.mail, later).into_values() {
             let (on, runs) = match to {
-                Place::Manager(number) => {
+                Host::Manager(number) => {
                     let manager = self.managers.get(&number);
                     manager.map_or((false, false), |it| (it.on, it.runs(now)))
                 }
-                Place::Machine(node) => {
+                Host::Machine(node) => {
                     let machine = self.machines.get(&node);
                     machine.map_or((false, false), |it| (it.alive, it.runs(now)))
                 }
@@ -266,10 +266,10 @@ impl World {
         }
     }
 
-    fn arrive(&mut self, mail: Mail) {
+    fn arrive(&mut self, mail: InFlight) {
         let now = self.now;
         match mail {
-            Mail::ToLeader(beat) => {
+            InFlight::ToLeader(beat) => {
                 let machine = self.machines.get(&beat.node);
                 let held = machine.and_then(|it| it.connection);
                 let stands = held.is_some_and(|it| it.number == beat.connection);
@@ -281,7 +281,7 @@ impl World {
                     }
                 }
             }
-            Mail::ToMachine(node, assignment, contents) => {
+            InFlight::ToMachine(node, assignment, contents) => {
                 if let Some(machine) = self.machines.get_mut(&node) {
                     machine.obey(assignment, contents, now);
                 }

@@ -1,5 +1,5 @@
-//! The clocks of a simulated world. Each machine and each manager has a wall clock that may be set to any time; none of
-//! them goes faster than another.
+//! The clocks of a simulated world. Each machine and manager has a wall clock that may be set to any time; all run at
+//! the same rate.
 
 use std::time::{Duration, Instant};
 
@@ -8,21 +8,21 @@ use skep_proto::time::{ClusterTime, WallTime};
 use super::rng::Rng;
 
 /// Some time in 2027.
-const BEGAN: u64 = 1_800_000_000_000;
+const START_TIME: u64 = 1_800_000_000_000;
 /// A clock is set forward or back by up to so much: ten days.
 const STEP: u64 = 10 * 24 * 3_600_000;
 
 /// A wall clock: what it shows when the world begins.
 #[derive(Clone, Copy, Debug)]
-pub struct Wall(u64);
+pub struct WallClock(u64);
 
-impl Default for Wall {
+impl Default for WallClock {
     fn default() -> Self {
-        Self(BEGAN)
+        Self(START_TIME)
     }
 }
 
-impl Wall {
+impl WallClock {
     /// What it shows so many milliseconds after the beginning.
     pub fn shows(self, now: u64) -> WallTime {
         WallTime::from_unix_millis(self.0 + now)
@@ -35,11 +35,11 @@ impl Wall {
 
     /// What cluster time would be if it went by this clock: a bug that can be planted.
     pub fn mistaken(self, now: u64) -> ClusterTime {
-        ClusterTime::from_millis((self.0 + now).saturating_sub(BEGAN))
+        ClusterTime::from_millis((self.0 + now).saturating_sub(START_TIME))
     }
 }
 
-/// Continues cluster time as a manager does: from what it applied, by a clock that nobody sets.
+/// Advances cluster time as a manager does: from the last applied entry, by a monotonic clock.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Anchor {
     at: u64,

@@ -1,4 +1,4 @@
-//! What goes wrong in simulated worlds, by kind, and how often it did.
+//! The kinds of faults in simulated worlds, and counters for them.
 
 use std::fmt;
 

@@ -1,4 +1,4 @@
-//! Secrets and configs of the simulated world: two of them, which some services use and which are rotated.
+//! The secret and the config of the simulated world, which some services use and which are rotated.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -12,9 +12,11 @@ use skep_proto::time::WallTime;
 
 use super::bug::Bug;
 use super::rng::Rng;
+#[doc(hidden)]
+pub use crate::compat::in_world_files::*;
 
 /// A content, by file and revision.
-pub type Held = (FileId, u64);
+pub type FileVersion = (FileId, u64);
 
 /// The secret.
 pub const KEY: SecretId = SecretId::new(1);
@@ -115,7 +117,7 @@ pub fn repin(task: &mut TaskSpec, state: &State) {
 }
 
 /// Contents that go out with an assignment.
-pub fn sent(bug: Option<Bug>, state: &State, assignment: &Assignment) -> BTreeSet<Held> {
+pub fn sent(bug: Option<Bug>, state: &State, assignment: &Assignment) -> BTreeSet<FileVersion> {
     let mut contents = assignment.contents();
     if bug == Some(Bug::SecretsEverywhere) {
         let all = FILES.iter().filter_map(|id| state.file(*id));

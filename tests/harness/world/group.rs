@@ -1,19 +1,19 @@
-//! How simulated managers agree: leaders hand their logs on, who hears of none asks for votes, members come and go.
+//! Consensus among simulated managers: log replication, elections and membership changes.
 
 use std::collections::BTreeSet;
 
 use super::World;
 use super::bug::Bug;
 use super::fault::Fault;
-use super::links::Place;
-use super::manager::{Disk, Manager, Members, Record, Took, What};
+use super::links::Host;
+use super::manager::{AppendResult, Disk, Manager, Members, Payload, Record};
 
 /// A newcomer gets its vote when it lacks so many records at most.
 const CAUGHT_UP: usize = 5;
 
 /// Why a manager asks for votes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Call {
+pub(super) enum ElectionReason {
     /// It has heard of no leader.
     Silence,
     /// The leader hands over.
@@ -30,7 +30,7 @@ impl World {
             let now = self.now;
             let manager = self.managers.get(&number);
             if manager.is_some_and(|it| it.listens(now) && it.is_impatient(now)) {
-                self.ask_for_votes(number, Call::Silence);
+                self.ask_for_votes(number, ElectionReason::Silence);
             }
         }
     }
@@ -58,10 +58,10 @@ impl World {
         };
         let disk = self.disk();
         leader.sync(disk);
-        let here = Place::Manager(number);
+        let here = Host::Manager(number);
         let others: Vec<u64> = leader.members().all().filter(|it| *it != number).collect();
         for other in others {
-            let there = Place::Manager(other);
+            let there = Host::Manager(other);
             let (disk, arrives, returns) = (self.disk(), !self.loses(), !self.loses());
             let follower = self.managers.get_mut(&other).filter(|it| it.listens(now));
             let sent = arrives && self.links.reaches(here, there);
@@ -81,18 +81,18 @@ impl World {
                 continue;
             }
             match took {
-                Took::Has(had, has) => {
+                AppendResult::Has(had, has) => {
                     if had < leader.known_of(other) {
                         let found = format!("manager {other} has lost what it said it had written");
                         self.note(13, Err(found));
                     }
                     leader.answered(other, has.min(synced), now);
                 }
-                Took::Later(term) => {
+                AppendResult::Later(term) => {
                     leader.follow(term, None, now);
                     break;
                 }
-                Took::Replaces(place) => {
+                AppendResult::Replaces(place) => {
                     let found =
                         format!("manager {other} is to replace what was committed at {place}");
                     self.note(13, Err(found));
@@ -104,7 +104,7 @@ impl World {
     }
 
     /// A manager asks the others for their votes, and leads if most give them.
-    fn ask_for_votes(&mut self, number: u64, call: Call) {
+    fn ask_for_votes(&mut self, number: u64, call: ElectionReason) {
         let now = self.now;
         let Some(candidate) = self.managers.get(&number) else {
             return;
@@ -118,9 +118,9 @@ impl World {
             let lost = self.loses();
             let hears = self
                 .links
-                .converse(Place::Manager(number), Place::Manager(voter));
+                .converse(Host::Manager(number), Host::Manager(voter));
             let gives = self.managers.get(&voter).is_some_and(|it| {
-                let free = call == Call::HandedOver || !it.is_led(now);
+                let free = call == ElectionReason::HandedOver || !it.is_led(now);
                 it.listens(now) && free && it.reach() <= reach
             });
             if hears && gives && !lost {
@@ -169,7 +169,7 @@ impl World {
                 .get(&best)
                 .is_some_and(|it| it.listens(self.now))
         {
-            self.ask_for_votes(best, Call::HandedOver);
+            self.ask_for_votes(best, ElectionReason::HandedOver);
         }
     }
 
@@ -207,7 +207,7 @@ impl World {
         } else {
             return;
         }
-        leader.write(What::Members(members.into()));
+        leader.write(Payload::Members(members.into()));
     }
 
     /// Who is no manager any more is told so, and ends.
@@ -220,10 +220,10 @@ impl World {
         if !leader.may_change_members() {
             return;
         }
-        let (here, members) = (Place::Manager(leader.number), leader.members().clone());
+        let (here, members) = (Host::Manager(leader.number), leader.members().clone());
         let links = &self.links;
         self.managers.retain(|number, manager| {
-            let told = manager.listens(now) && links.converse(here, Place::Manager(*number));
+            let told = manager.listens(now) && links.converse(here, Host::Manager(*number));
             members.all().any(|it| it == *number) || !told || self.wanted.contains(number)
         });
     }
@@ -232,7 +232,7 @@ impl World {
     pub(super) fn witness(&mut self, place: usize, record: &Record) {
         match self.log.get(place - 1) {
             None => {
-                if let What::Members(members) = &record.what {
+                if let Payload::Members(members) = &record.what {
                     self.count_members(members);
                 }
                 self.log.push(record.clone());

@@ -1,12 +1,12 @@
-//! What only a simulated leader has: its memory of what is live, which is the manager's own, sessions, and what it
-//! proposed and has not seen committed.
+//! The leader-only state of a simulated manager: the real manager's liveness tracking, sessions, and proposals not yet
+//! seen committed.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use skep_manager::dispatch::assign::assign;
-use skep_manager::leader::{Live, Session};
-use skep_manager::plan::{Ids, Seen};
+use skep_manager::leader::{LiveState, Session};
+use skep_manager::plan::{Ids, Liveness};
 use skep_manager::state::{Change, Entry, State};
 use skep_proto::assignment::Assignment;
 use skep_proto::difference::difference;
@@ -17,21 +17,21 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use super::clock::Moments;
-use super::machine::Beat;
+use super::machine::Heartbeat;
 
 /// A node silent for so long is down.
 const DOWN_AFTER: Duration = Duration::from_secs(3);
 /// An assignment that was not acknowledged is sent again after so many milliseconds.
-const AGAIN: u64 = 500;
+const RESEND_AFTER: u64 = 500;
 /// What was proposed is waited for so many milliseconds. It may be committed later.
-const PATIENCE: u64 = 5000;
+const PROPOSAL_TIMEOUT: u64 = 5000;
 
 /// A manager that leads.
 pub struct Leader {
     /// Its term.
     pub term: u64,
     /// What is live, as production remembers it.
-    pub live: Live,
+    pub live: LiveState,
     /// Up to where its plans have looked.
     pub looked: u64,
     /// Makes ids.
@@ -42,13 +42,13 @@ pub struct Leader {
     pub wake_at: Option<u64>,
     news: watch::Receiver<u64>,
     moments: Moments,
-    waiting: VecDeque<Waiting>,
-    sessions: BTreeMap<NodeId, Told>,
+    waiting: VecDeque<PendingProposal>,
+    sessions: BTreeMap<NodeId, WorkerSession>,
     reports: BTreeMap<TaskId, TaskStatus>,
 }
 
 /// A session and what was told in it.
-struct Told {
+struct WorkerSession {
     session: Session,
     connection: u64,
     opened_at: u64,
@@ -59,7 +59,7 @@ struct Told {
 }
 
 /// An entry on its way.
-struct Waiting {
+struct PendingProposal {
     at: usize,
     until: u64,
     kind: Kind,
@@ -79,7 +79,7 @@ pub enum Kind {
 impl Leader {
     /// A new leader: it remembers nothing and gives every node a full deadline.
     pub fn new(term: u64, state: &State, now: u64, ids: Ids, moments: Moments) -> Self {
-        let live = Live::default();
+        let live = LiveState::default();
         live.begin(state, CancellationToken::new(), moments.at(now), DOWN_AFTER);
         Self {
             term,
@@ -104,7 +104,7 @@ impl Leader {
     }
 
     /// What a plan may wait on.
-    pub fn seen(&self, now: u64) -> Seen {
+    pub fn seen(&self, now: u64) -> Liveness {
         self.live.seen(self.moments.at(now), self.looked)
     }
 
@@ -119,8 +119,8 @@ impl Leader {
 
     /// Something was proposed that will stand at this place of the log.
     pub fn wait_for(&mut self, kind: Kind, at: usize, now: u64) {
-        let until = now + PATIENCE;
-        self.waiting.push_back(Waiting { at, until, kind });
+        let until = now + PROPOSAL_TIMEOUT;
+        self.waiting.push_back(PendingProposal { at, until, kind });
     }
 
     /// Whether something of this kind is waited for.
@@ -135,7 +135,7 @@ impl Leader {
         self.waiting.remove(found).map(|waiting| waiting.kind)
     }
 
-    /// No longer waits for what takes too long: nobody knows whether it holds.
+    /// Stops waiting for proposals that have timed out; whether they commit is unknown.
     pub fn give_up(&mut self, now: u64) {
         let before = self.waiting.len();
         self.waiting.retain(|waiting| waiting.until > now);
@@ -143,7 +143,7 @@ impl Leader {
     }
 
     /// A machine was heard. It gets a session only if this manager `may` begin one.
-    pub fn hear(&mut self, beat: Beat, state: &State, now: u64, may: impl Fn() -> bool) {
+    pub fn hear(&mut self, beat: Heartbeat, state: &State, now: u64, may: impl Fn() -> bool) {
         let at = self.moments.at(now);
         let known = self.sessions.get(&beat.node);
         let connection = known.map_or(0, |told| told.connection);
@@ -155,7 +155,7 @@ impl Leader {
             let Some(session) = opened.flatten() else {
                 return;
             };
-            let told = Told {
+            let told = WorkerSession {
                 session,
                 connection: beat.connection,
                 opened_at: state.applied(),
@@ -225,7 +225,7 @@ impl Leader {
         let mut out = Vec::new();
         for (id, told) in &mut self.sessions {
             let again = told.sent.as_ref().is_some_and(|(sent, at)| {
-                told.acknowledged < sent.generation.index && now - at >= AGAIN
+                told.acknowledged < sent.generation.index && now - at >= RESEND_AFTER
             });
             if told.looked.applied() == state.applied() && !again {
                 continue;

@@ -1,4 +1,4 @@
-//! Who reaches whom.
+//! Simulated network connectivity and partitions.
 
 use std::collections::BTreeSet;
 
@@ -6,7 +6,7 @@ use skep_proto::ids::NodeId;
 
 /// Where a message can come from or go to.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Place {
+pub enum Host {
     /// A manager, by its number.
     Manager(u64),
     /// A machine.
@@ -15,7 +15,7 @@ pub enum Place {
 
 /// Which way nothing passes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Way {
+pub enum Direction {
     /// Neither.
     Both,
     /// Out of the part that was cut off.
@@ -26,20 +26,20 @@ pub enum Way {
 
 /// Some places are apart from all others, those that are still to come included.
 #[derive(Clone, Debug)]
-pub struct Cut {
+pub struct Partition {
     /// Those places.
-    pub part: BTreeSet<Place>,
+    pub part: BTreeSet<Host>,
     /// What does not pass.
-    pub way: Way,
+    pub way: Direction,
     /// Until then, in milliseconds.
     pub until: u64,
 }
 
-impl Cut {
-    fn stops(&self, from: Place, to: Place) -> bool {
+impl Partition {
+    fn stops(&self, from: Host, to: Host) -> bool {
         match (self.part.contains(&from), self.part.contains(&to)) {
-            (true, false) => self.way != Way::In,
-            (false, true) => self.way != Way::Out,
+            (true, false) => self.way != Direction::In,
+            (false, true) => self.way != Direction::Out,
             _ => false,
         }
     }
@@ -47,26 +47,26 @@ impl Cut {
 
 /// All cuts there are now.
 #[derive(Clone, Debug, Default)]
-pub struct Links(Vec<Cut>);
+pub struct Links(Vec<Partition>);
 
 impl Links {
     /// One more cut.
-    pub fn cut(&mut self, cut: Cut) {
+    pub fn cut(&mut self, cut: Partition) {
         self.0.push(cut);
     }
 
-    /// Cuts that are over by now are mended.
+    /// Heals the partitions that have expired.
     pub fn mend(&mut self, now: u64) {
         self.0.retain(|cut| cut.until > now);
     }
 
     /// Whether what is sent arrives.
-    pub fn reaches(&self, from: Place, to: Place) -> bool {
+    pub fn reaches(&self, from: Host, to: Host) -> bool {
         !self.0.iter().any(|cut| cut.stops(from, to))
     }
 
     /// Whether both hear each other.
-    pub fn converse(&self, one: Place, other: Place) -> bool {
+    pub fn converse(&self, one: Host, other: Host) -> bool {
         self.reaches(one, other) && self.reaches(other, one)
     }
 }

@@ -1,5 +1,5 @@
-//! A simulated machine: a worker that obeys its assignment through the real `step`, and containers that take
-//! time, fail and end by themselves.
+//! A simulated machine: a worker that follows its assignment through the real `step`, and containers that take time,
+//! fail and exit on their own.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -8,15 +8,15 @@ use skep_proto::assignment::{AssignedTask, Assignment, Generation};
 use skep_proto::file::FileId;
 use skep_proto::ids::{NetworkId, NodeId, TaskId};
 use skep_proto::task::TaskStatus;
-use skep_worker::health::Known;
-use skep_worker::step::{Action, Cause, Checked, Ending, Local, Moment, Mounts, Stage, step};
+use skep_worker::health::PriorHealth;
+use skep_worker::step::{Action, Cause, Ending, HealthState, Local, Moment, Mounts, Stage, step};
 
 use super::bug::Bug;
-use super::clock::Wall;
+use super::clock::WallClock;
 use super::rng::Rng;
 
 /// So long, in milliseconds, after its last word a machine lets hear of itself.
-const BEAT: u64 = 500;
+const HEARTBEAT_INTERVAL: u64 = 500;
 
 /// One machine.
 #[derive(Clone, Debug)]
@@ -30,19 +30,19 @@ pub struct Machine {
     /// Its disk is full until then.
     pub full_until: u64,
     /// Its wall clock.
-    pub wall: Wall,
+    pub wall: WallClock,
     /// To a manager, if there is one.
     pub connection: Option<Connection>,
     /// When it tries to get one, and with whom first.
     pub tries: (u64, Option<u64>),
     /// A bug that is planted in it.
     pub bug: Option<Bug>,
-    /// When its daemon began, by which it measures.
+    /// When its daemon started: the origin of its monotonic clock.
     began: u64,
     assignment: Option<Assignment>,
     /// Contents of secrets and configs: in memory.
     contents: BTreeSet<(FileId, u64)>,
-    held: BTreeMap<TaskId, Held>,
+    held: BTreeMap<TaskId, LocalTask>,
     /// Tasks that have ended here.
     over: BTreeSet<TaskId>,
     /// One that ended here and ran again.
@@ -62,7 +62,7 @@ pub struct Connection {
 }
 
 #[derive(Clone, Debug, Default)]
-struct Held {
+struct LocalTask {
     local: Local,
     act: Option<(Action, u64)>,
     /// Its volumes are mounted, whatever its daemon believes.
@@ -71,14 +71,14 @@ struct Held {
 
 /// What a machine says.
 #[derive(Clone, Debug)]
-pub struct Beat {
+pub struct Heartbeat {
     /// Who.
     pub node: NodeId,
     /// To which manager.
     pub to: u64,
     /// By which connection.
     pub connection: u64,
-    /// The assignment it obeys.
+    /// The generation of its current assignment.
     pub generation: Option<Generation>,
     /// What is true of its tasks.
     pub statuses: Vec<(TaskId, TaskStatus)>,
@@ -94,7 +94,7 @@ impl Machine {
             alive: true,
             still_until: 0,
             full_until: 0,
-            wall: Wall::default(),
+            wall: WallClock::default(),
             connection: None,
             tries: (0, None),
             bug: None,
@@ -140,10 +140,10 @@ impl Machine {
             held.act = None;
             let local = &mut held.local;
             let known = match local.health.is_well() {
-                true => Known::Well,
-                false => Known::Nothing,
+                true => PriorHealth::Well,
+                false => PriorHealth::Nothing,
             };
-            (local.health, local.settled) = (Checked::Unknown(known), false);
+            (local.health, local.settled) = (HealthState::Unknown(known), false);
             // The grace begins anew.
             local.stopped = local.stopped.map(|_| Moment::default());
             if let Stage::Fetched | Stage::Attached = local.stage {
@@ -184,7 +184,8 @@ impl Machine {
 
     /// Tasks whose container runs.
     pub fn running(&self) -> BTreeSet<TaskId> {
-        let runs = |held: &Held| self.alive && matches!(held.local.stage, Stage::Running { .. });
+        let runs =
+            |held: &LocalTask| self.alive && matches!(held.local.stage, Stage::Running { .. });
         self.held
             .iter()
             .filter(|(_, held)| runs(held))
@@ -207,7 +208,7 @@ impl Machine {
     }
 
     /// Goes on for a tick; gives its word if it is time and somebody listens.
-    pub fn tick(&mut self, now: u64, rng: &mut Rng, faults: bool) -> Option<Beat> {
+    pub fn tick(&mut self, now: u64, rng: &mut Rng, faults: bool) -> Option<Heartbeat> {
         if !self.runs(now) {
             return None;
         }
@@ -216,12 +217,12 @@ impl Machine {
         if now < self.next_beat {
             return None;
         }
-        self.next_beat = now + BEAT;
+        self.next_beat = now + HEARTBEAT_INTERVAL;
         let networks = self
             .assignment
             .iter()
             .flat_map(|it| it.view.networks.iter());
-        Some(Beat {
+        Some(Heartbeat {
             node: self.node,
             to: connection.manager,
             connection: connection.number,
@@ -241,7 +242,7 @@ impl Machine {
         let all: BTreeSet<TaskId> = named.copied().collect();
         let mut statuses = Vec::new();
         let moment = Moment(Duration::from_millis(now - self.began));
-        let mut luck = Luck {
+        let mut luck = ActionContext {
             now,
             moment,
             wall: self.wall,
@@ -282,10 +283,10 @@ impl Machine {
 }
 
 /// What decides how an act turns out.
-struct Luck<'a> {
+struct ActionContext<'a> {
     now: u64,
     moment: Moment,
-    wall: Wall,
+    wall: WallClock,
     full: bool,
     faults: bool,
     rng: &'a mut Rng,
@@ -303,7 +304,7 @@ fn refuses(bug: Option<Bug>, action: Action, stage: &Stage) -> bool {
 }
 
 /// Carries out what was begun, if it is done by now; says whether something changed.
-fn finish(held: &mut Held, task: Option<&AssignedTask>, luck: &mut Luck<'_>) -> bool {
+fn finish(held: &mut LocalTask, task: Option<&AssignedTask>, luck: &mut ActionContext<'_>) -> bool {
     if let Stage::Running { .. } = held.local.stage
         && luck.faults
         && luck.rng.in_thousand(4)
@@ -338,11 +339,11 @@ fn finish(held: &mut Held, task: Option<&AssignedTask>, luck: &mut Luck<'_>) -> 
             return true;
         }
         Action::Start => {
-            held.local.health = Checked::Never;
+            held.local.health = HealthState::Never;
             Stage::Running { pid: 7 }
         }
         Action::LearnCheck => {
-            held.local.health = Checked::Never;
+            held.local.health = HealthState::Never;
             return true;
         }
         Action::Cancel => ended(Cause::Cancelled),
@@ -376,7 +377,12 @@ fn finish(held: &mut Held, task: Option<&AssignedTask>, luck: &mut Luck<'_>) -> 
 }
 
 /// What an act does to a task's volumes. A creation that fails may have mounted them too.
-fn mount(held: &mut Held, act: Action, task: Option<&AssignedTask>, luck: &mut Luck<'_>) {
+fn mount(
+    held: &mut LocalTask,
+    act: Action,
+    task: Option<&AssignedTask>,
+    luck: &mut ActionContext<'_>,
+) {
     held.local.mounts = match act {
         Action::Create => task.map(Mounts::of).unwrap_or_default(),
         Action::Unmount if luck.faults && luck.rng.in_thousand(200) => Mounts::Stuck {
@@ -389,7 +395,7 @@ fn mount(held: &mut Held, act: Action, task: Option<&AssignedTask>, luck: &mut L
     held.mounted = held.local.mounts != Mounts::Released;
 }
 
-fn turn(held: &mut Held, stage: Stage, luck: &Luck<'_>) {
+fn turn(held: &mut LocalTask, stage: Stage, luck: &ActionContext<'_>) {
     held.act = None;
     held.local.stage = stage;
     held.local.since = luck.wall.shows(luck.now);

@@ -1,28 +1,28 @@
-//! A simulated manager: a log on a disk that keeps what was synced, a state, and what it knows of the others.
+//! A simulated manager: a log on a disk that keeps what was synced, a state, and its view of the other managers.
 //!
-//! The rules are Raft's, as far as faults can tell them apart: who has seen a later term follows it, a record counts when
-//! a majority has it on its disks, and a log is cut only where nothing was committed. What one manager asks of another is
-//! answered within a tick or not at all.
+//! It follows Raft as far as faults can expose the rules: a manager adopts any later term that it sees, a record
+//! commits when a majority has it on disk, and only uncommitted records are truncated. A request between managers gets
+//! its response within one tick or never.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use skep_manager::state::{Entry, State};
 
-use super::clock::{Anchor, Wall};
+use super::clock::{Anchor, WallClock};
 use super::leader::Leader;
 use super::rng::Rng;
 
-/// Who heard a leader so many milliseconds ago, or less, votes for nobody else.
+/// A manager that has heard from a leader within this many milliseconds grants no vote to another.
 const LEASE: u64 = 400;
 /// Records that a leader sends at a time.
-const MOST: usize = 64;
+const MAX_BATCH: usize = 64;
 /// A snapshot is taken each time so many records were applied.
-const SNAPSHOT_EACH: usize = 40;
+const SNAPSHOT_INTERVAL: usize = 40;
 /// Records before a snapshot that stay for those who are a little behind.
-const LEFT: usize = 10;
+const TRAILING_RECORDS: usize = 10;
 /// A snapshot takes so many messages.
-const PIECES: u64 = 5;
+const SNAPSHOT_CHUNKS: u64 = 5;
 
 /// What stands at a place of the log.
 #[derive(Clone, Debug)]
@@ -30,12 +30,12 @@ pub struct Record {
     /// Term of the leader that wrote it.
     pub term: u64,
     /// What it says.
-    pub what: What,
+    pub what: Payload,
 }
 
 /// What a record says.
 #[derive(Clone, Debug)]
-pub enum What {
+pub enum Payload {
     /// Nothing: the first of each leader.
     Blank,
     /// What is to be applied.
@@ -96,7 +96,7 @@ pub enum Disk {
 
 /// What became of what a leader sent.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Took {
+pub enum AppendResult {
     /// So many of the leader's records it had before and has now.
     Has(usize, usize),
     /// This one knows of a later term.
@@ -127,7 +127,7 @@ pub struct Manager {
     /// Its disk is full until then.
     pub full_until: u64,
     /// Its wall clock.
-    pub wall: Wall,
+    pub wall: WallClock,
     /// How it continues cluster time.
     pub anchor: Anchor,
     /// What it has applied.
@@ -160,7 +160,7 @@ impl Manager {
             on: true,
             still_until: 0,
             full_until: 0,
-            wall: Wall::default(),
+            wall: WallClock::default(),
             anchor: Anchor::begun(now),
             state: State::default(),
             applied: 0,
@@ -216,7 +216,7 @@ impl Manager {
     }
 
     fn note_members(&mut self, at: usize) -> bool {
-        let What::Members(members) = &self.records[at - 1].what else {
+        let Payload::Members(members) = &self.records[at - 1].what else {
             return false;
         };
         self.members = (at, members.clone());
@@ -234,7 +234,7 @@ impl Manager {
     }
 
     /// Writes a record as the leader that it is; says where.
-    pub fn write(&mut self, what: What) -> usize {
+    pub fn write(&mut self, what: Payload) -> usize {
         let term = self.term;
         self.push(Record { term, what });
         self.records.len()
@@ -248,33 +248,33 @@ impl Manager {
     }
 
     /// Takes what a leader sends: records that this one lacks, or a piece of a snapshot.
-    pub fn take(&mut self, from: &Self, now: u64, disk: Disk) -> Took {
+    pub fn take(&mut self, from: &Self, now: u64, disk: Disk) -> AppendResult {
         if from.term < self.term {
-            return Took::Later(self.term);
+            return AppendResult::Later(self.term);
         }
         self.follow(from.term, Some(from.number), now);
         let common = self.shared_with(from);
         if common < from.purged {
             self.take_snapshot(from, now);
-            return Took::Has(common, common);
+            return AppendResult::Has(common, common);
         }
         self.receiving = None;
         let mut known = common;
         if self.has_room(now) {
             if common < self.records.len().min(from.records.len()) {
                 if common < self.commit {
-                    return Took::Replaces(common + 1);
+                    return AppendResult::Replaces(common + 1);
                 }
                 self.cut(common);
             }
-            for record in from.records.iter().skip(common).take(MOST) {
+            for record in from.records.iter().skip(common).take(MAX_BATCH) {
                 self.push(record.clone());
             }
             known = self.records.len().min(from.records.len());
         }
         self.sync(disk);
         self.commit = self.commit.max(from.commit.min(known));
-        Took::Has(common, known)
+        AppendResult::Has(common, known)
     }
 
     /// So many of its records are on its disk.
@@ -294,7 +294,7 @@ impl Manager {
     fn take_snapshot(&mut self, from: &Self, now: u64) {
         let room = self.has_room(now);
         match &mut self.receiving {
-            None => self.receiving = Some((from.snapshot.clone(), PIECES)),
+            None => self.receiving = Some((from.snapshot.clone(), SNAPSHOT_CHUNKS)),
             Some((_, pieces)) if *pieces > 0 => *pieces -= 1,
             Some(_) if !room => {}
             Some((snapshot, _)) => {
@@ -319,7 +319,7 @@ impl Manager {
 
     /// Takes a snapshot if it is time; lets go of the log before it if it `may`.
     pub fn keep_snapshot(&mut self, may: impl Fn() -> bool) {
-        if self.applied < self.snapshot.records + SNAPSHOT_EACH || self.applied > self.synced {
+        if self.applied < self.snapshot.records + SNAPSHOT_INTERVAL || self.applied > self.synced {
             return;
         }
         if may() {
@@ -327,7 +327,7 @@ impl Manager {
                 state: self.state.clone(),
                 records: self.applied,
             };
-            self.purged = self.applied - LEFT;
+            self.purged = self.applied - TRAILING_RECORDS;
         }
     }
 
@@ -402,7 +402,7 @@ impl Manager {
     /// Leads from now on.
     pub fn lead(&mut self, term: u64, now: u64) {
         self.follow(term, Some(self.number), now);
-        let first = self.write(What::Blank);
+        let first = self.write(Payload::Blank);
         self.leads = Some(Leading {
             scope: None,
             first,
@@ -484,12 +484,12 @@ impl Manager {
 /// What stands on the disk of a record that was being written.
 fn half(record: Record) -> Record {
     let what = match record.what {
-        What::Entry(entry) => {
+        Payload::Entry(entry) => {
             let mut entry = Entry::clone(&entry);
             entry.changes.truncate(entry.changes.len() / 2);
-            What::Entry(Arc::new(entry))
+            Payload::Entry(Arc::new(entry))
         }
-        What::Blank | What::Members(_) => What::Blank,
+        Payload::Blank | Payload::Members(_) => Payload::Blank,
     };
     Record { what, ..record }
 }

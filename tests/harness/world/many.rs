@@ -1,17 +1,19 @@
-//! Many worlds side by side.
+//! Runs many simulated worlds in parallel.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::thread;
 
 use super::Summary;
-use crate::check::{Broken, Invariant};
+use crate::check::{Invariant, InvariantViolation};
+#[doc(hidden)]
+pub use crate::compat::in_world_many::*;
 
 /// A way to live the world of a seed.
-pub type Life = fn(u64) -> Result<Summary, Vec<Broken>>;
+pub type RunWorld = fn(u64) -> Result<Summary, Vec<InvariantViolation>>;
 
 /// What became of many worlds.
 #[derive(Clone, Debug, Default)]
-pub struct Lived {
+pub struct RunResults {
     /// How many there were.
     pub worlds: u64,
     /// All that happened in those that held.
@@ -22,13 +24,13 @@ pub struct Lived {
 
 /// Lives the world of each seed that `next` gives, on all cores, until it gives none. Tells at once what broke.
 pub fn many(
-    life: Life,
+    life: RunWorld,
     next: impl Fn() -> Option<u64> + Sync,
-    tell: impl Fn(u64, &[Broken]) + Sync,
-) -> Lived {
+    tell: impl Fn(u64, &[InvariantViolation]) + Sync,
+) -> RunResults {
     let threads = thread::available_parallelism().map_or(1, std::num::NonZero::get);
     let work = || {
-        let mut lived = Lived::default();
+        let mut lived = RunResults::default();
         while let Some(seed) = next() {
             lived.worlds += 1;
             match unbroken(life, seed) {
@@ -41,7 +43,7 @@ pub fn many(
         }
         lived
     };
-    let mut all = Lived::default();
+    let mut all = RunResults::default();
     thread::scope(|scope| {
         let working: Vec<_> = (0..threads).map(|_| scope.spawn(work)).collect();
         for one in working {
@@ -56,10 +58,10 @@ pub fn many(
 }
 
 /// Lives a world. Nothing in it may panic: that is the tenth invariant for `apply`, and no better anywhere else.
-fn unbroken(life: Life, seed: u64) -> Result<Summary, Vec<Broken>> {
+fn unbroken(life: RunWorld, seed: u64) -> Result<Summary, Vec<InvariantViolation>> {
     let lived = catch_unwind(AssertUnwindSafe(|| life(seed)));
     lived.unwrap_or_else(|_| {
-        Err(vec![Broken {
+        Err(vec![InvariantViolation {
             invariant: Invariant(10),
             found: "it panicked; the message is above".to_owned(),
         }])

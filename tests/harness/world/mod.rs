@@ -1,9 +1,10 @@
-//! A whole cluster in one thread, from one seed.
+//! Deterministic simulation of a whole cluster in one thread, from one seed.
 //!
-//! Managers agree on one log and apply it; who leads, or believes to, plans and tells machines, which run the real
-//! `step`. Messages are lost, repeated and late; managers and machines die, stand still, are cut off, have full disks and
-//! wrong clocks; managers come and go; commands are sent again. Then faults end, and the world has a bounded time to
-//! settle. After each entry all checks run. Nothing here draws from anything but the seed, and no clock decides anything.
+//! Managers agree on one log and apply it. Any manager that believes it is the leader plans and sends assignments to
+//! machines, which run the real `step`. Messages are lost, duplicated and delayed; managers and machines crash, hang,
+//! are partitioned, and have full disks and wrong clocks; managers join and leave; commands are retried. Then the
+//! faults stop, and the world must converge in bounded time. All checks run after each entry. The seed is the only
+//! source of randomness, and no real clock affects the result.
 
 pub mod bug;
 mod chaos;
@@ -30,14 +31,14 @@ use skep_proto::ids::NodeId;
 use skep_proto::service::UpdateState;
 
 use crate::builders;
-use crate::check::{self, Broken, Check};
+use crate::check::{self, Check, InvariantViolation};
 use bug::Bug;
 use clock::Moments;
 use fault::Faults;
-use files::Held;
-use links::{Links, Place};
-use machine::{Beat, Machine};
-use manager::{Disk, Manager, Members, Record, What};
+use files::FileVersion;
+use links::{Host, Links};
+use machine::{Heartbeat, Machine};
+use manager::{Disk, Manager, Members, Payload, Record};
 use rng::Rng;
 use user::User;
 
@@ -129,28 +130,28 @@ struct World {
     /// Number of the last connection.
     connections: u64,
     links: Links,
-    mail: BTreeMap<(u64, u64), (Place, Place, Mail)>,
+    mail: BTreeMap<(u64, u64), (Host, Host, InFlight)>,
     posted: u64,
     user: User,
     summary: Summary,
-    broken: Vec<Broken>,
+    broken: Vec<InvariantViolation>,
     /// States up to this place of the log were checked; this is the last of them.
     checked: usize,
     newest: State,
 }
 
 #[derive(Clone)]
-enum Mail {
-    ToLeader(Beat),
+enum InFlight {
+    ToLeader(Heartbeat),
     /// What it is to do, and contents of secrets and configs.
-    ToMachine(NodeId, Assignment, BTreeSet<Held>),
+    ToMachine(NodeId, Assignment, BTreeSet<FileVersion>),
 }
 
 /// Lives one world.
 ///
 /// # Errors
 /// The invariants that broke first.
-pub fn live(seed: u64, bug: Option<Bug>) -> Result<Summary, Vec<Broken>> {
+pub fn live(seed: u64, bug: Option<Bug>) -> Result<Summary, Vec<InvariantViolation>> {
     World::new(seed, bug).live()
 }
 
@@ -158,7 +159,7 @@ pub fn live(seed: u64, bug: Option<Bug>) -> Result<Summary, Vec<Broken>> {
 ///
 /// # Errors
 /// As [`live`].
-pub fn live_with_files(seed: u64, bug: Option<Bug>) -> Result<Summary, Vec<Broken>> {
+pub fn live_with_files(seed: u64, bug: Option<Bug>) -> Result<Summary, Vec<InvariantViolation>> {
     let mut world = World::new(seed, bug);
     world.user.files = true;
     world.begin_with(files::at_first().collect());
@@ -166,7 +167,7 @@ pub fn live_with_files(seed: u64, bug: Option<Bug>) -> Result<Summary, Vec<Broke
 }
 
 impl World {
-    fn live(mut self) -> Result<Summary, Vec<Broken>> {
+    fn live(mut self) -> Result<Summary, Vec<InvariantViolation>> {
         let world = &mut self;
         for _ in 0..FAULTS {
             world.suffer();
@@ -224,7 +225,7 @@ impl World {
         };
         let members = Arc::new(members);
         for manager in world.managers.values_mut() {
-            manager.write(What::Members(members.clone()));
+            manager.write(Payload::Members(members.clone()));
         }
         world.begin_with(changes);
         world
@@ -237,12 +238,12 @@ impl World {
             ..Entry::default()
         });
         for manager in self.managers.values_mut() {
-            manager.write(What::Entry(entry.clone()));
+            manager.write(Payload::Entry(entry.clone()));
             manager.sync(Disk::Prompt);
         }
     }
 
-    fn verdict(&mut self) -> Result<(), Vec<Broken>> {
+    fn verdict(&mut self) -> Result<(), Vec<InvariantViolation>> {
         if self.broken.is_empty() {
             Ok(())
         } else {
@@ -271,7 +272,7 @@ impl World {
         let manager = self.managers.get_mut(&number)?;
         let (place, record) = manager.next()?;
         self.witness(place, &record);
-        let What::Entry(entry) = &record.what else {
+        let Payload::Entry(entry) = &record.what else {
             self.checked = self.checked.max(place);
             return Some((place, Outcome::default()));
         };
@@ -364,7 +365,7 @@ impl World {
         let mut changes = Vec::new();
         for _ in 0..20 {
             if let Some(record) = self.rng.pick(&self.log)
-                && let What::Entry(entry) = &record.what
+                && let Payload::Entry(entry) = &record.what
             {
                 changes.extend(self.rng.pick(&entry.changes).cloned());
             }
@@ -384,7 +385,7 @@ impl World {
     }
 
     fn run_machines(&mut self) {
-        let mut beats: VecDeque<Beat> = VecDeque::new();
+        let mut beats: VecDeque<Heartbeat> = VecDeque::new();
         let mut revived = Ok(());
         for machine in self.machines.values_mut() {
             beats.extend(machine.tick(self.now, &mut self.rng, self.faults));
@@ -403,8 +404,8 @@ impl World {
                 16,
                 check::stopped_tasks_hold_no_mount(&beat.statuses, &mounted),
             );
-            let (from, to) = (Place::Machine(beat.node), Place::Manager(beat.to));
-            self.post(from, to, Mail::ToLeader(beat));
+            let (from, to) = (Host::Machine(beat.node), Host::Manager(beat.to));
+            self.post(from, to, InFlight::ToLeader(beat));
         }
     }
 }

@@ -1,20 +1,20 @@
-//! What managers do that lead, or believe to: they answer users, plan, gather reports and tell machines.
+//! The work of a simulated leader, even a stale one: it serves users, plans, collects reports and sends assignments.
 
 use skep_manager::plan::{Ids, Scope, plan_within};
-use skep_manager::state::{Entry, Misfit, Outcome};
+use skep_manager::state::{ApplyError, Entry, Outcome};
 use skep_proto::time::{ClusterTime, WallTime};
 
 use super::bug::{self, Bug};
 use super::leader::{Kind, Leader};
-use super::links::Place;
-use super::manager::What;
-use super::{Mail, World, files, user};
+use super::links::Host;
+use super::manager::Payload;
+use super::{InFlight, World, files, user};
 use crate::check;
 
 /// A leader whose disk is full hands over at most so often, in milliseconds.
-const HAND_OVER_EACH: u64 = 5000;
+const HAND_OVER_INTERVAL: u64 = 5000;
 /// A connection on which nothing was heard is given up after so many milliseconds, or up to a second more.
-const QUIET: u64 = 2000;
+const IDLE_TIMEOUT: u64 = 2000;
 
 impl World {
     /// Everybody who leads has his turn. There may be several, and all but one are wrong.
@@ -77,11 +77,11 @@ impl World {
             let contents = files::sent(self.bug, &state, &assignment);
             let check = check::no_secret_reaches_a_node_without_need(&state, node, &contents);
             self.note(15, check);
-            let mail = Mail::ToMachine(node, assignment, contents);
-            self.post(Place::Manager(number), Place::Machine(node), mail);
+            let mail = InFlight::ToMachine(node, assignment, contents);
+            self.post(Host::Manager(number), Host::Machine(node), mail);
         }
         self.keep_members(number);
-        if !self.has_room(number) && now.is_multiple_of(HAND_OVER_EACH) {
+        if !self.has_room(number) && now.is_multiple_of(HAND_OVER_INTERVAL) {
             self.hand_over(number);
         }
     }
@@ -95,7 +95,7 @@ impl World {
         let first = self.managers.get(self.rng.pick(&numbers)?);
         let first = first.filter(|it| it.runs(now))?;
         let leader = first.knows?;
-        let (from, to) = (Place::Manager(first.number), Place::Manager(leader));
+        let (from, to) = (Host::Manager(first.number), Host::Manager(leader));
         (from == to || self.links.converse(from, to)).then_some(leader)
     }
 
@@ -165,7 +165,7 @@ impl World {
 
     fn propose(&mut self, number: u64, leader: &mut Leader, entry: Entry, kind: Kind) {
         if let Some(manager) = self.managers.get_mut(&number) {
-            let at = manager.write(What::Entry(entry.into()));
+            let at = manager.write(Payload::Entry(entry.into()));
             leader.wait_for(kind, at, self.now);
         }
     }
@@ -177,7 +177,7 @@ impl World {
             return;
         };
         let answer_lost = self.faults && self.rng.in_thousand(200);
-        let misfit: Option<&Misfit> = outcome.dropped.first().map(|dropped| &dropped.reason);
+        let misfit: Option<&ApplyError> = outcome.dropped.first().map(|dropped| &dropped.reason);
         if misfit.is_some() {
             self.user.refuse(request, misfit, self.now);
         } else if !answer_lost {
@@ -198,15 +198,15 @@ impl World {
         (time, manager.wall.shows(now))
     }
 
-    /// Machines look for a leader, and give up connections on which nobody answers.
+    /// Machines look for a leader and drop unresponsive connections.
     pub(super) fn connect(&mut self) {
         let (now, numbers) = (self.now, self.numbers());
         for machine in self.machines.values_mut() {
-            let here = Place::Machine(machine.node);
+            let here = Host::Machine(machine.node);
             let runs = machine.runs(now);
             let reached = |number: u64| {
                 let manager = self.managers.get(&number).filter(|it| it.runs(now))?;
-                let hears = runs && self.links.converse(here, Place::Manager(number));
+                let hears = runs && self.links.converse(here, Host::Manager(number));
                 hears.then_some(manager)
             };
             if let Some(held) = &mut machine.connection {
@@ -214,7 +214,7 @@ impl World {
                 match reached(held.manager) {
                     Some(manager) if manager.leads.is_some() => held.quiet = None,
                     Some(_) => machine.connection = None,
-                    None if now - since >= QUIET + self.rng.below(1000) => {
+                    None if now - since >= IDLE_TIMEOUT + self.rng.below(1000) => {
                         machine.connection = None
                     }
                     None => held.quiet = Some(since),

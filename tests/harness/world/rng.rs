@@ -1,4 +1,4 @@
-//! Everything random in a simulated world comes from here.
+//! The only source of randomness in a simulated world.
 
 /// A sequence that its seed determines (xorshift64*).
 #[derive(Clone, Debug)]

@@ -1,15 +1,15 @@
-//! What has to hold once faults have ended and a world had time to settle.
+//! The conditions that must hold once the faults have stopped and a world has had time to converge.
 
 use skep_manager::plan::{Scope, plan_within};
 
 use super::machine::Machine;
 use super::manager::Manager;
 use super::{World, bug};
-use crate::check::{self, Broken, Check};
+use crate::check::{self, Check, InvariantViolation};
 
 impl World {
     /// What does not hold yet.
-    pub(super) fn ends(&mut self) -> Vec<Broken> {
+    pub(super) fn ends(&mut self) -> Vec<InvariantViolation> {
         for number in self.numbers() {
             let leads = self
                 .managers
@@ -19,7 +19,7 @@ impl World {
         }
         self.summary.answered = self.user.answered;
         let group = [(12, self.one_leads()), (11, self.all_have_the_log())];
-        let mut broken: Vec<Broken> = named(group).collect();
+        let mut broken: Vec<InvariantViolation> = named(group).collect();
         broken.extend(self.cluster());
         broken
     }
@@ -61,7 +61,7 @@ impl World {
         Ok(())
     }
 
-    fn cluster(&mut self) -> Vec<Broken> {
+    fn cluster(&mut self) -> Vec<InvariantViolation> {
         let leading = self.managers.values().find(|it| it.leads.is_some());
         let Some(number) = leading.map(|it| it.number) else {
             return Vec::new();
@@ -95,7 +95,7 @@ impl World {
     }
 }
 
-fn named<const N: usize>(checks: [(u8, Check); N]) -> impl Iterator<Item = Broken> {
+fn named<const N: usize>(checks: [(u8, Check); N]) -> impl Iterator<Item = InvariantViolation> {
     let checks = checks.into_iter();
     checks.filter_map(|(number, check)| check::holds(number, check).err())
 }

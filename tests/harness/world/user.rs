@@ -1,13 +1,13 @@
-//! A simulated user: one command at a time, sent again with the same request id until it is answered.
+//! A simulated user: sends one command at a time, and retries it with the same request id until it gets a response.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use skep_manager::plan::{
-    Author, aborted, comes_first, new_network, paused, promoted, resumed, revised, rolled_back,
+    Author, aborted, new_network, paused, promoted, resumed, revised, rolled_back, with_canary,
 };
-use skep_manager::state::{Answer, Change, Entry, Misfit, State};
+use skep_manager::state::{Answer, ApplyError, Change, Entry, State};
 use skep_proto::constraint::{Constraint, Key};
 use skep_proto::file::{FileId, Rotation};
 use skep_proto::ids::{NetworkId, NodeId, RequestId};
@@ -86,7 +86,7 @@ pub struct User {
     /// It uses secrets and configs.
     pub files: bool,
     /// Asked and not answered.
-    pub asked: Option<Asked>,
+    pub asked: Option<PendingCommand>,
     /// What it was told: mode of each service by name, `None` for one that was removed.
     pub told: BTreeMap<String, Option<Mode>>,
     /// How many commands were answered.
@@ -95,7 +95,7 @@ pub struct User {
 
 /// A command that waits for its answer.
 #[derive(Clone, Debug)]
-pub struct Asked {
+pub struct PendingCommand {
     /// Its id, the same in every attempt.
     pub request: RequestId,
     /// What is asked for.
@@ -120,7 +120,7 @@ impl User {
             }
             other => other,
         };
-        self.asked = Some(Asked {
+        self.asked = Some(PendingCommand {
             request: RequestId::new(rng.id()),
             command,
             send_at: now,
@@ -162,12 +162,12 @@ impl User {
     }
 
     /// It was refused: the request changed nothing.
-    pub fn refuse(&mut self, request: RequestId, misfit: Option<&Misfit>, now: u64) {
+    pub fn refuse(&mut self, request: RequestId, misfit: Option<&ApplyError>, now: u64) {
         let Some(asked) = &mut self.asked else { return };
         if asked.request != request {
             return;
         }
-        if matches!(misfit, Some(Misfit::Stale { .. })) {
+        if matches!(misfit, Some(ApplyError::Stale { .. })) {
             asked.send_at = now;
         } else {
             self.asked = None;
@@ -363,7 +363,11 @@ fn place(task: &mut TaskSpec, rng: &mut Rng) {
 }
 
 /// The entry that does what `asked` wants of `state`; `None` if that is impossible or done already.
-pub fn entry(asked: &Asked, state: &State, (time, wall): (ClusterTime, WallTime)) -> Option<Entry> {
+pub fn entry(
+    asked: &PendingCommand,
+    state: &State,
+    (time, wall): (ClusterTime, WallTime),
+) -> Option<Entry> {
     let (change, answer) = match &asked.command {
         Command::Create(service) => {
             let answer = Answer::Service(service.id);
@@ -378,7 +382,7 @@ pub fn entry(asked: &Asked, state: &State, (time, wall): (ClusterTime, WallTime)
         Command::Update(name, settings) => put(update(state, name, settings)?),
         Command::Canary(name, settings, first) => {
             let new = update(state, name, settings)?;
-            put(comes_first(state, state.service_named(name)?, new, *first).ok()?)
+            put(with_canary(state, state.service_named(name)?, new, *first).ok()?)
         }
         Command::Promote(name) => put(promoted(state.service_named(name)?, String::new()).ok()?),
         Command::Abort(name) => {

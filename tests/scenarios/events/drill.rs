@@ -1,15 +1,15 @@
-//! What is told of a drill.
+//! The events of a drill.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use skep_harness::builders::up_node;
 use skep_manager::state::Change;
-use skep_proto::drill::{Drill, DrillEnd, DrillKind, FUSE, Obeyed, Undone};
+use skep_proto::drill::{Drill, DrillAck, DrillEnd, DrillKind, START_DELAY, UndoReport};
 use skep_proto::ids::{DrillId, NodeId};
 use skep_proto::time::{ClusterTime, WallTime};
 
-use super::{Told, put_node};
+use super::{EventRecorder, put_node};
 
 fn drill() -> Drill {
     Drill {
@@ -23,7 +23,7 @@ fn drill() -> Drill {
         by: "anna@n1".into(),
         begun: WallTime::default(),
         begun_at: ClusterTime::ZERO,
-        fuse: FUSE,
+        fuse: START_DELAY,
         lasts: Duration::from_secs(15),
         lease: Duration::from_secs(60),
         services: Vec::new(),
@@ -34,7 +34,7 @@ fn drill() -> Drill {
 
 #[test]
 fn a_drill_is_told_from_its_start_to_its_end() {
-    let mut told = Told::default();
+    let mut told = EventRecorder::default();
     told.apply("", vec![put_node(up_node(1))]);
     let mut put = |by: &str, change: &dyn Fn(&mut Drill)| {
         let kept = told.state.drill(DrillId::new(7)).cloned();
@@ -43,8 +43,8 @@ fn a_drill_is_told_from_its_start_to_its_end() {
         let said = told.apply(by, vec![Change::PutDrill(Arc::new(next))]);
         (said, told.last())
     };
-    let obeyed = |undone: Option<Undone>| {
-        Some(Obeyed {
+    let obeyed = |undone: Option<UndoReport>| {
+        Some(DrillAck {
             accepted: WallTime::default(),
             undone,
         })
@@ -67,9 +67,9 @@ fn a_drill_is_told_from_its_start_to_its_end() {
     let (said, event) = put("anna@n1", &|drill| drill.end = end("failed"));
     assert_eq!(said, ["drill end node-1"]);
     assert_eq!(&event.attributes["verdict"], "failed");
-    let undone = |after: u64, error: &str| Undone {
-        failed_after: FUSE,
-        undone_after: FUSE + Duration::from_secs(after),
+    let undone = |after: u64, error: &str| UndoReport {
+        failed_after: START_DELAY,
+        undone_after: START_DELAY + Duration::from_secs(after),
         error: error.into(),
     };
     let (said, event) = put("", &|drill| {

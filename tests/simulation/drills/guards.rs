@@ -17,7 +17,7 @@ fn drill(bench: &Bench, kind: DrillKind, node: u128, task: Option<&Task>) -> Dri
         by: String::new(),
         begun: WallTime::default(),
         begun_at: ClusterTime::from_millis(bench.now),
-        fuse: FUSE,
+        fuse: START_DELAY,
         lasts: Duration::ZERO,
         lease: Duration::from_secs(1),
         services: vec![WEB],

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
-use skep_deploy::drill::{Asked, Audit, Census, Findings, Requests};
+use skep_deploy::drill::{Audit, Census, Findings, RequestSample, Requests};
 use skep_proto::ids::{ServiceId, TaskId};
 use skep_proto::node::Availability;
 use skep_proto::spec::{Mount, MountSource, VolumeUse};
@@ -167,7 +167,7 @@ impl World {
     }
 
     /// The request of this step, which goes to each replica in turn.
-    fn request(&self) -> Asked {
+    fn request(&self) -> RequestSample {
         let at = self.bench.now;
         let turn = usize::try_from(at / STEP).unwrap() % self.of(WEB).count().max(1);
         let (took, error) = match self.of(WEB).nth(turn) {
@@ -178,7 +178,7 @@ impl World {
             Some(_) => (0, None),
         };
         let error = error.map(str::to_owned);
-        Asked {
+        RequestSample {
             door: 0,
             at,
             took,
@@ -209,7 +209,7 @@ impl World {
             self.step();
             let now = self.bench.now;
             in_flight.push(self.request());
-            for ended in in_flight.extract_if(.., |it: &mut Asked| it.at + it.took <= now) {
+            for ended in in_flight.extract_if(.., |it: &mut RequestSample| it.at + it.took <= now) {
                 requests.take(&ended);
             }
             requests.settle(0, in_flight.first().map_or(now, |it| it.at));

@@ -1,10 +1,10 @@
 //! `hello`: the program of the built-in image.
 //!
-//! Without arguments it is an HTTP server that says who it is and who asked. Its other words serve tests and
-//! tours: they ask, resolve, sleep, end, allocate and print. It needs no file of its image but itself.
+//! Without arguments it is an HTTP server that reports its own and the client's address. Its subcommands serve tests
+//! and tutorials: they send a request, resolve, sleep, exit, allocate and print. It needs no other file in its image.
 
 mod addresses;
-mod names;
+mod dns;
 mod request;
 mod server;
 mod signals;
@@ -17,17 +17,17 @@ use std::time::Duration;
 const USAGE: &str = "usage: hello [serve] [PORT] | get URL | resolve NAME | sleep SECONDS | \
                      exit CODE | alloc BYTES | print LINES";
 
-/// Port when neither an argument nor PORT in the environment says otherwise.
+/// The default port, unless an argument or the `PORT` environment variable sets one.
 const PORT: u16 = 80;
 
 fn main() -> ExitCode {
-    signals::end_on_request();
+    signals::exit_on_signal();
     let words: Vec<String> = std::env::args().skip(1).collect();
     let words: Vec<&str> = words.iter().map(String::as_str).collect();
     match run(&words) {
         Ok(code) => ExitCode::from(code),
         Err(reason) => {
-            // Nobody is left to tell when standard error is closed.
+            // If standard error is closed, the error cannot be reported.
             let _ = writeln!(io::stderr(), "hello: {reason}");
             ExitCode::FAILURE
         }
@@ -40,7 +40,7 @@ fn run(words: &[&str]) -> Result<u8, String> {
         ["serve", port] => server::serve(number(port)?)?,
         ["get", url] => show(&request::get(url)?)?,
         ["resolve", name] => {
-            let found = names::resolve(name)?;
+            let found = dns::resolve(name)?;
             let lines: String = found.iter().map(|address| format!("{address}\n")).collect();
             show(lines.as_bytes())?;
         }
@@ -56,7 +56,7 @@ fn run(words: &[&str]) -> Result<u8, String> {
 
 fn number<N: std::str::FromStr>(text: &str) -> Result<N, String> {
     text.parse()
-        .map_err(|_| format!("\"{text}\" is not a number that fits; {USAGE}"))
+        .map_err(|_| format!("\"{text}\" is not a number in the valid range; {USAGE}"))
 }
 
 fn port_from_environment() -> Result<u16, String> {
@@ -73,12 +73,12 @@ fn show(bytes: &[u8]) -> Result<(), String> {
 
 fn wait(time: Duration) {
     let (sender, receiver) = mpsc::channel::<()>();
-    // Nothing is ever sent: it ends with the time.
+    // Nothing is ever sent, so this returns on timeout.
     let _ = receiver.recv_timeout(time);
     drop(sender);
 }
 
-/// Takes memory and writes to each page of it, as a program would that needs it.
+/// Allocates memory and writes to every page, so that it becomes resident.
 fn allocate(bytes: usize) -> Result<(), String> {
     let mut memory: Vec<u8> = Vec::new();
     memory

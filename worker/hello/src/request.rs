@@ -1,17 +1,17 @@
-//! Asks an HTTP server, by name or address.
+//! A minimal HTTP client.
 
 use std::io::{Read, Write};
 use std::net::{IpAddr, SocketAddr, TcpStream};
 use std::time::Duration;
 
-use crate::names;
+use crate::dns;
 
-/// For connecting, and for each answer to go on.
-const PATIENCE: Duration = Duration::from_secs(5);
-/// The most bytes of an answer.
-const MAX_ANSWER: u64 = 16 << 20;
+/// Timeout for connecting, and for each read and write.
+const IO_TIMEOUT: Duration = Duration::from_secs(5);
+/// Maximum size of a response in bytes.
+const MAX_RESPONSE: u64 = 16 << 20;
 
-/// The body of what a server answers; anything but success is an error.
+/// Sends a GET request and returns the response body. Any status other than 2xx is an error.
 pub fn get(url: &str) -> Result<Vec<u8>, String> {
     let rest = url
         .strip_prefix("http://")
@@ -22,10 +22,10 @@ pub fn get(url: &str) -> Result<Vec<u8>, String> {
     };
     let (host, port) = host_and_port(authority)?;
     let mut reason = format!("{host} has no address");
-    for address in names::resolve(host)? {
+    for address in dns::resolve(host)? {
         match ask(SocketAddr::new(address, port), authority, path) {
             Ok(answer) => return body(url, answer),
-            Err(error) => reason = format!("cannot ask {address} port {port}: {error}"),
+            Err(error) => reason = format!("request to {address} port {port} failed: {error}"),
         }
     }
     Err(reason)
@@ -45,13 +45,13 @@ fn host_and_port(authority: &str) -> Result<(&str, u16), String> {
 }
 
 fn ask(address: SocketAddr, authority: &str, path: &str) -> std::io::Result<Vec<u8>> {
-    let mut stream = TcpStream::connect_timeout(&address, PATIENCE)?;
-    stream.set_read_timeout(Some(PATIENCE))?;
-    stream.set_write_timeout(Some(PATIENCE))?;
+    let mut stream = TcpStream::connect_timeout(&address, IO_TIMEOUT)?;
+    stream.set_read_timeout(Some(IO_TIMEOUT))?;
+    stream.set_write_timeout(Some(IO_TIMEOUT))?;
     let request = format!("GET {path} HTTP/1.0\r\nhost: {authority}\r\n\r\n");
     stream.write_all(request.as_bytes())?;
     let mut answer = Vec::new();
-    stream.take(MAX_ANSWER).read_to_end(&mut answer)?;
+    stream.take(MAX_RESPONSE).read_to_end(&mut answer)?;
     Ok(answer)
 }
 
@@ -59,7 +59,7 @@ fn body(url: &str, mut answer: Vec<u8>) -> Result<Vec<u8>, String> {
     let end = answer
         .windows(4)
         .position(|window| window == b"\r\n\r\n")
-        .ok_or_else(|| format!("{url} did not answer in HTTP"))?;
+        .ok_or_else(|| format!("{url} did not send an HTTP response"))?;
     let body = answer.split_off(end + 4);
     let head = String::from_utf8_lossy(&answer);
     let status = head.lines().next().unwrap_or_default();
@@ -69,7 +69,7 @@ fn body(url: &str, mut answer: Vec<u8>) -> Result<Vec<u8>, String> {
     }
 }
 
-/// Whether a text is an address already.
+/// Parses `text` as an IP address.
 pub fn as_address(text: &str) -> Option<IpAddr> {
     text.parse().ok()
 }

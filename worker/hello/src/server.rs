@@ -1,7 +1,7 @@
 //! The HTTP server.
 //!
-//! A thread serves one connection at a time. There is one thread more than connections, up to a bound;
-//! further connections wait in the kernel's queue until one is done or has been silent for too long.
+//! A thread serves one connection at a time. There is one more thread than connections, up to a limit; further
+//! connections wait in the listen backlog until one closes or times out.
 
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{IpAddr, Ipv6Addr, SocketAddr, TcpListener, TcpStream};
@@ -12,19 +12,19 @@ use std::time::Duration;
 
 use crate::addresses;
 
-/// The most connections served at once.
+/// Maximum number of connections served at once.
 const THREADS: usize = 128;
-/// They need little.
+/// Stack size per thread; they need little.
 const STACK: usize = 64 << 10;
-/// A connection that is silent for so long makes room.
-const SILENCE: Duration = Duration::from_secs(5);
-/// The most bytes of a request's head.
-const HEAD: u64 = 16 << 10;
+/// A connection that is idle for this long is closed.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Maximum size in bytes of a request's head.
+const MAX_HEAD: u64 = 16 << 10;
 
 struct Server {
     listener: TcpListener,
     hostname: String,
-    /// Gets a line at the start and one for each request.
+    /// Receives one line at startup and one per request.
     log: Mutex<Box<dyn Write + Send>>,
     threads: AtomicUsize,
     idle: AtomicUsize,
@@ -44,16 +44,16 @@ impl Server {
         server
     }
 
-    /// It serves on where nobody reads what it says.
+    /// Logs a line. Ignores write errors, so that serving continues without a reader.
     fn say(&self, line: &str) {
         let mut log = self.log.lock().unwrap_or_else(PoisonError::into_inner);
         let _ = log.write_all(line.as_bytes());
     }
 }
 
-/// Listens on `port`, on every address, and serves until the program is ended.
+/// Listens on `port` on all addresses and serves until the process is terminated.
 pub fn serve(port: u16) -> Result<(), String> {
-    // One socket for both families; a container without IPv6 has only the other.
+    // One dual-stack socket; falls back to IPv4 in a container without IPv6.
     let listener = TcpListener::bind((Ipv6Addr::UNSPECIFIED, port))
         .or_else(|_| {
             TcpListener::bind(("0.0.0.0".parse::<IpAddr>().map_err(io::Error::other)?, port))
@@ -78,8 +78,8 @@ fn accept(server: &Arc<Server>) {
             start_another(server);
         }
         if let Ok((stream, client)) = accepted {
-            // A client that goes away in the middle is its own affair.
-            let _ = converse(server, &stream, client);
+            // A client that disconnects mid-request is not a server error.
+            let _ = serve_connection(server, &stream, client);
         }
     }
 }
@@ -101,16 +101,16 @@ fn start_another(server: &Arc<Server>) {
     }
 }
 
-/// Answers one request after the other.
-fn converse(server: &Server, stream: &TcpStream, client: SocketAddr) -> io::Result<()> {
-    stream.set_read_timeout(Some(SILENCE))?;
-    stream.set_write_timeout(Some(SILENCE))?;
+/// Serves the requests of one connection in sequence.
+fn serve_connection(server: &Server, stream: &TcpStream, client: SocketAddr) -> io::Result<()> {
+    stream.set_read_timeout(Some(IDLE_TIMEOUT))?;
+    stream.set_write_timeout(Some(IDLE_TIMEOUT))?;
     stream.set_nodelay(true)?;
     let mut reader = BufReader::with_capacity(2048, stream);
     while let Some(request) = read_head(&mut reader)? {
         let mut output = stream;
         output.write_all(answer(server, client, &request).as_bytes())?;
-        // A path may hold what a terminal would obey.
+        // A path may contain terminal escape sequences.
         let (address, asked) = (client.ip().to_canonical(), request.line.escape_debug());
         server.say(&format!("{address} {asked}\n"));
         if !request.keep {
@@ -128,7 +128,7 @@ struct Request {
 }
 
 fn read_head(reader: &mut BufReader<&TcpStream>) -> io::Result<Option<Request>> {
-    let mut head = reader.by_ref().take(HEAD);
+    let mut head = reader.by_ref().take(MAX_HEAD);
     let mut line = String::new();
     if head.read_line(&mut line)? == 0 {
         return Ok(None);

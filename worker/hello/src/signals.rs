@@ -1,17 +1,17 @@
 #![expect(unsafe_code, reason = "installs signal handlers")]
-//! Ends the program at once when it is asked to. As first process of a container it would otherwise never
-//! notice: the kernel gives such a one no default action.
+//! Exits immediately on a termination signal. As PID 1 of a container the program would otherwise ignore it, because
+//! the kernel applies no default action to PID 1.
 
 extern "C" fn end(_signal: libc::c_int) {
-    // SAFETY: _exit may be called in a signal handler; there is nothing to put in order.
+    // SAFETY: `_exit` is async-signal-safe, and there is nothing to clean up.
     unsafe { libc::_exit(0) }
 }
 
-/// SIGTERM and SIGINT end it with 0.
-pub fn end_on_request() {
+/// Installs handlers that exit with 0 on SIGTERM and SIGINT.
+pub fn exit_on_signal() {
     let handler: extern "C" fn(libc::c_int) = end;
     for signal in [libc::SIGTERM, libc::SIGINT] {
-        // SAFETY: the handler does only what a handler may, and stays for the program's life.
+        // SAFETY: the handler is async-signal-safe and valid for the life of the process.
         unsafe { libc::signal(signal, handler as *const () as libc::sighandler_t) };
     }
 }

@@ -5,8 +5,8 @@ use nix::libc;
 use nix::sys::signal::SigSet;
 use nix::unistd::Pid;
 
-/// A signal's number is added to this in the exit code of a program that it ended.
-const BY_SIGNAL: i32 = 128;
+/// The exit code of a process killed by a signal is this plus the signal number.
+const SIGNAL_EXIT_BASE: i32 = 128;
 
 /// Waits for one of these blocked signals.
 pub fn next_signal(signals: &SigSet) -> Option<i32> {
@@ -18,7 +18,7 @@ pub fn next_signal(signals: &SigSet) -> Option<i32> {
 
 /// Sends a signal. That the process has ended is no error.
 pub fn send(process: Pid, signal: i32) {
-    // SAFETY: numbers only.
+    // SAFETY: the call takes only integers.
     unsafe { libc::kill(process.as_raw(), signal) };
 }
 
@@ -28,7 +28,7 @@ pub fn reap_one() -> Option<(Pid, i32)> {
     // SAFETY: the pointer is valid during the call.
     let pid = unsafe { libc::waitpid(-1, &raw mut status, libc::WNOHANG) };
     let code = match libc::WIFSIGNALED(status) {
-        true => BY_SIGNAL + libc::WTERMSIG(status),
+        true => SIGNAL_EXIT_BASE + libc::WTERMSIG(status),
         false => libc::WEXITSTATUS(status),
     };
     (pid > 0).then(|| (Pid::from_raw(pid), code))

@@ -1,7 +1,7 @@
-//! `skep-init`: the first process of a container that asks for one.
+//! `skep-init`: PID 1 of a container that requests an init.
 //!
-//! It starts the program named by its arguments, passes every signal on to it, reaps whatever is orphaned in the
-//! container, and ends as its program ends. It never does anything else.
+//! It starts the program named by its arguments, forwards every signal to it, reaps orphaned processes in the
+//! container, and exits with the program's exit code. It does nothing else.
 
 mod kernel;
 
@@ -16,16 +16,16 @@ use nix::spawn::{PosixSpawnAttr, PosixSpawnFileActions, PosixSpawnFlags, posix_s
 use nix::sys::signal::SigSet;
 use nix::unistd::{Pid, tcsetpgrp};
 
-/// What a shell answers for a program that cannot be found.
+/// The shell's exit code for a command that is not found.
 const NOT_FOUND: u8 = 127;
-/// What a shell answers for a program that cannot be run.
+/// The shell's exit code for a command that cannot be executed.
 const NOT_RUN: u8 = 126;
 
 fn main() -> ExitCode {
     match run() {
         Ok(code) => ExitCode::from(code),
         Err((code, reason)) => {
-            // Nobody is left to tell when standard error is closed.
+            // If standard error is closed, the error cannot be reported.
             let _ = writeln!(io::stderr(), "skep-init: {reason}");
             ExitCode::from(code)
         }
@@ -40,12 +40,12 @@ fn run() -> Result<u8, (u8, String)> {
         let entry = [name.into_vec(), b"=".to_vec(), value.into_vec()].concat();
         CString::new(entry)
     });
-    // What came from the kernel holds no zero byte.
+    // Arguments and environment from the kernel contain no zero byte.
     let (words, env): (Vec<_>, Vec<_>) = (words.flatten().collect(), env.flatten().collect());
     let program = words
         .first()
-        .ok_or((NOT_RUN, "names no program".to_owned()))?;
-    // Blocked, so that they wait until they are taken; the program begins with none blocked.
+        .ok_or((NOT_RUN, "no program specified".to_owned()))?;
+    // Block all signals so that they stay pending for `sigwait`; the program starts with none blocked.
     let signals = SigSet::all();
     let failed = |errno: Errno| (NOT_RUN, format!("cannot block signals: {errno}"));
     signals.thread_block().map_err(failed)?;
@@ -57,7 +57,7 @@ fn run() -> Result<u8, (u8, String)> {
         let shown = program.to_string_lossy();
         (code, format!("cannot run {shown}: {}", errno.desc()))
     })?;
-    // With a terminal, its keys are to reach the program; without one this does nothing.
+    // Make the program the terminal's foreground process group; without a terminal this does nothing.
     let _ = tcsetpgrp(io::stdin(), child);
     loop {
         match kernel::next_signal(&signals) {
@@ -66,15 +66,15 @@ fn run() -> Result<u8, (u8, String)> {
                     return Ok(code);
                 }
             }
-            // Of the terminal, about this process being in the background: of no use to the program.
+            // These concern only this process being in the terminal's background, so they are not forwarded.
             Some(libc::SIGTTIN | libc::SIGTTOU) | None => {}
-            // It may have ended meanwhile; then its end is next.
+            // The child may have exited meanwhile; then SIGCHLD comes next.
             Some(signal) => kernel::send(child, signal),
         }
     }
 }
 
-/// Starts the program in a process group of its own, with no signal blocked or ignored.
+/// Starts the program in its own process group, with no signal blocked or ignored.
 fn begin(program: &CString, words: &[CString], env: &[CString]) -> nix::Result<Pid> {
     let mut attributes = PosixSpawnAttr::init()?;
     attributes.set_flags(
@@ -94,7 +94,7 @@ fn begin(program: &CString, words: &[CString], env: &[CString]) -> nix::Result<P
     )
 }
 
-/// Takes in all that ended; the exit code when the program is among them.
+/// Reaps all exited children. Returns the exit code if the program is among them.
 fn reap(child: Pid) -> Option<u8> {
     let mut end = None;
     while let Some((pid, code)) = kernel::reap_one() {

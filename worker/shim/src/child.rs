@@ -1,29 +1,29 @@
-//! The container's first process, from clone to exec.
+//! The container's main process, from clone to exec.
 //!
-//! It never allocates, never returns and never prints: it follows the plan and, when the kernel
-//! refuses, says so on a pipe and leaves.
+//! It never allocates, returns or prints. It follows the launch plan; if a system call fails, it reports the error on a
+//! pipe and exits.
 
 use crate::attach::Attacher;
 use crate::kernel::{self, Errno, identity, mount};
-use crate::report::{self, Act, During, Fault};
+use crate::report::{self, During, Fault, Operation};
 use crate::steps;
-use crate::streams::{self, Streams, Whose};
+use crate::streams::{self, ProcessKind, Streams};
 use skep_shim::plan::{LaunchPlan, Program, Step};
 use std::os::fd::{AsFd, OwnedFd};
 
 const CAP_SYS_ADMIN: u64 = 1 << 21;
 
-/// Signals a supervisor ignores; ignoring would outlive exec.
+/// Signals that the supervisor ignores. The child resets them, because ignoring survives exec.
 pub const IGNORED: &[i32] = &[libc::SIGPIPE, libc::SIGHUP, libc::SIGINT, libc::SIGTERM];
 
-/// What the child needs besides the plan, made before clone.
+/// What the child needs besides the plan, prepared before clone.
 pub struct Prepared {
     /// The network namespace to join.
     pub network: Option<OwnedFd>,
     pub streams: Streams,
-    /// Reports go here; it closes at exec.
+    /// The pipe for reports; closed on exec.
     pub report: OwnedFd,
-    /// A byte from here is the start; its end means that the supervisor is gone.
+    /// A byte on this pipe starts the program; EOF means that the supervisor is gone.
     pub start: OwnedFd,
     pub args: Vec<*const libc::c_char>,
     pub env: Vec<*const libc::c_char>,
@@ -36,19 +36,19 @@ pub fn run(plan: &LaunchPlan, prepared: &Prepared) -> ! {
         Ok(()) => run_program(&plan.program, &prepared.args, &prepared.env),
         Err(fault) => fault,
     };
-    // Nobody is left to be told if this fails; the supervisor sees the exit.
+    // A failure here cannot be reported; the supervisor sees the exit.
     let _ = kernel::write(prepared.report.as_fd(), &fault.bytes());
     kernel::leave(125)
 }
 
 fn become_container(plan: &LaunchPlan, prepared: &Prepared) -> Result<(), Fault> {
-    identity::die_with_parent().during(Act::DieWithParent)?;
+    identity::die_with_parent().during(Operation::DieWithParent)?;
     identity::default_signals(IGNORED);
-    // What the steps make has the mode they say; the program gets a mask of its own.
+    // Files created by the steps get exactly the requested mode; the program's umask is set later.
     identity::set_umask(0);
     enter_groups(plan, prepared)?;
-    let mut tied = steps::copy_tied(&plan.steps)?;
-    mount::isolate_mounts().during(Act::IsolateMounts)?;
+    let mut tied = steps::clone_propagated(&plan.steps)?;
+    mount::isolate_mounts().during(Operation::IsolateMounts)?;
     let root = steps::mount_root(&plan.root)?;
     let shared = |step: &Step| matches!(step, Step::Bind { propagation, .. } if *propagation == libc::MS_SHARED);
     let attacher = Attacher {
@@ -66,92 +66,92 @@ fn become_container(plan: &LaunchPlan, prepared: &Prepared) -> Result<(), Fault>
     }
     if plan.root_read_only {
         mount::change(root.as_fd(), mount::MOUNT_ATTR_RDONLY, 0, false)
-            .during(Act::RootReadOnly)?;
+            .during(Operation::RootReadOnly)?;
     }
-    mount::enter(root.as_fd()).during(Act::ChangeRoot)?;
-    mount::pivot_here().during(Act::ChangeRoot)?;
-    streams::connect(&prepared.streams, plan.program.uid, Whose::First)?;
+    mount::enter(root.as_fd()).during(Operation::ChangeRoot)?;
+    mount::pivot_here().during(Operation::ChangeRoot)?;
+    streams::connect(&prepared.streams, plan.program.uid, ProcessKind::First)?;
     become_user(&plan.program)?;
-    identity::die_with_parent().during(Act::DieWithParent)?;
+    identity::die_with_parent().during(Operation::DieWithParent)?;
     await_start(prepared)
 }
 
 fn enter_groups(plan: &LaunchPlan, prepared: &Prepared) -> Result<(), Fault> {
     for tasks in &plan.groups.tasks {
-        kernel::write_file(tasks, b"0").during(Act::JoinCgroup)?;
+        kernel::write_file(tasks, b"0").during(Operation::JoinCgroup)?;
     }
     if let Some(network) = &prepared.network {
-        identity::join(network.as_fd(), libc::CLONE_NEWNET).during(Act::JoinNetwork)?;
+        identity::join(network.as_fd(), libc::CLONE_NEWNET).during(Operation::JoinNetwork)?;
     }
     if plan.groups.private {
-        identity::unshare(libc::CLONE_NEWCGROUP).during(Act::CgroupNamespace)?;
+        identity::unshare(libc::CLONE_NEWCGROUP).during(Operation::CgroupNamespace)?;
     }
     set_oom_score(&prepared.oom_score)
 }
 
-/// Sets the kernel's preference when it is short of memory; /proc is still the host's.
+/// Sets the OOM score adjustment. Must run while /proc is still the host's.
 pub fn set_oom_score(score: &[u8]) -> Result<(), Fault> {
     match kernel::write_file(c"/proc/self/oom_score_adj", score) {
-        // Without CAP_SYS_RESOURCE it cannot be lowered: the container dies a little earlier then.
+        // Lowering it needs `CAP_SYS_RESOURCE`; without that, the OOM killer just picks the container sooner.
         Err(Errno(libc::EACCES | libc::EPERM)) => Ok(()),
-        other => other.during(Act::OomScore),
+        other => other.during(Operation::OomScore),
     }
 }
 
-/// Takes the program's limits, user and rights, and enters its working directory.
+/// Applies the program's rlimits, user and capabilities, and enters its working directory.
 pub fn become_user(program: &Program) -> Result<(), Fault> {
     for (resource, soft, hard) in &program.limits {
-        identity::set_limit(*resource, *soft, *hard).during(Act::Limits)?;
+        identity::set_limit(*resource, *soft, *hard).during(Operation::Limits)?;
     }
     identity::set_umask(program.umask);
     let entered = mount::enter_path(&program.cwd);
     let wanted = program.capabilities;
-    identity::bound_capabilities(wanted.bounding).during(Act::BoundCapabilities)?;
+    identity::bound_capabilities(wanted.bounding).during(Operation::BoundCapabilities)?;
     if program.no_new_privileges {
-        identity::no_new_privileges().during(Act::NoNewPrivileges)?;
+        identity::no_new_privileges().during(Operation::NoNewPrivileges)?;
     }
-    identity::keep_capabilities().during(Act::User)?;
-    identity::become_user(program.uid, program.gid, &program.groups).during(Act::User)?;
-    let permitted = identity::permitted_capabilities().during(Act::Capabilities)?;
+    identity::keep_capabilities().during(Operation::User)?;
+    identity::become_user(program.uid, program.gid, &program.groups).during(Operation::User)?;
+    let permitted = identity::permitted_capabilities().during(Operation::Capabilities)?;
     if !program.seccomp.is_empty() && !program.no_new_privileges {
-        // The filter needs CAP_SYS_ADMIN, which becoming a user has put out of force.
+        // Installing the filter needs `CAP_SYS_ADMIN`, which the user change removed from the effective set.
         identity::set_capabilities(permitted & CAP_SYS_ADMIN, permitted, 0)
-            .during(Act::Capabilities)?;
+            .during(Operation::Capabilities)?;
         install_filter(program)?;
     }
     let may = wanted.permitted & permitted;
     identity::set_capabilities(wanted.effective & may, may, wanted.inheritable & may)
-        .during(Act::Capabilities)?;
-    identity::set_ambient(wanted.ambient & may).during(Act::Capabilities)?;
-    // It is enough if one of the two may enter: root before the change, or the user itself.
+        .during(Operation::Capabilities)?;
+    identity::set_ambient(wanted.ambient & may).during(Operation::Capabilities)?;
+    // It is enough if either may enter the directory: root before the change, or the user.
     let entered = mount::enter_path(&program.cwd).or(entered);
-    entered.during(Act::WorkingDirectory)?;
-    is_at_home()
+    entered.during(Operation::WorkingDirectory)?;
+    check_cwd_inside_root()
 }
 
-/// Refuses a working directory that is none of the container's: by a link through /proc it may be one that this process has
-/// open of the host (CVE-2024-21626). What counts is where it is at last, since such a link can say something else each time.
-fn is_at_home() -> Result<(), Fault> {
+/// Rejects a working directory outside the container: through a /proc link it could be a host directory that this
+/// process has open (CVE-2024-21626). Checks the final directory, since such a link can resolve differently each time.
+fn check_cwd_inside_root() -> Result<(), Fault> {
     if mount::is_inside_root() {
         return Ok(());
     }
-    Err(Errno(libc::EXDEV)).during(Act::WorkingDirectory)
+    Err(Errno(libc::EXDEV)).during(Operation::WorkingDirectory)
 }
 
 fn install_filter(program: &Program) -> Result<(), Fault> {
-    identity::filter_calls(&program.seccomp, program.seccomp_flags).during(Act::Seccomp)
+    identity::filter_calls(&program.seccomp, program.seccomp_flags).during(Operation::Seccomp)
 }
 
 fn await_start(prepared: &Prepared) -> Result<(), Fault> {
-    kernel::write(prepared.report.as_fd(), &report::ready()).during(Act::Ready)?;
+    kernel::write(prepared.report.as_fd(), &report::ready()).during(Operation::Ready)?;
     let mut byte = [0];
-    match kernel::read(prepared.start.as_fd(), &mut byte).during(Act::AwaitStart)? {
+    match kernel::read(prepared.start.as_fd(), &mut byte).during(Operation::AwaitStart)? {
         0 => kernel::leave(125),
         _ => Ok(()),
     }
 }
 
-/// Runs the program; returns only if it cannot be run.
+/// Executes the program. Returns only on failure.
 pub fn run_program(
     program: &Program,
     args: &[*const libc::c_char],
@@ -168,7 +168,7 @@ pub fn run_program(
         let errno = kernel::exec(candidate, args, env);
         match errno.0 {
             libc::ENOENT | libc::ENOTDIR => {}
-            // As a shell does: look further, and say so if nothing better is found.
+            // Like a shell: try the other candidates, and report this error if none is better.
             libc::EACCES => reason = errno,
             _ => {
                 reason = errno;
@@ -177,7 +177,7 @@ pub fn run_program(
         }
     }
     Fault {
-        act: Act::Exec,
+        act: Operation::Exec,
         step: None,
         errno: reason,
     }

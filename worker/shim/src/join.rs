@@ -1,31 +1,30 @@
-//! A further program in a container, from clone to exec.
+//! An exec process, from clone to exec.
 //!
-//! As in `child`, nothing here allocates, returns or prints. The process is opaque to the container from
-//! before it can be seen there, and the file it runs until exec is sealed: nobody inside can reach through it.
+//! As in `child`, nothing here allocates, returns or prints. The process is non-dumpable before it becomes visible in
+//! the container, and the binary that it runs until exec is sealed, so the container cannot reach the host through it.
 
 use crate::child;
 use crate::kernel::{self, identity};
-use crate::report::{Act, During, Fault};
-use crate::streams::{self, Streams, Whose};
+use crate::report::{During, Fault, Operation};
+use crate::streams::{self, ProcessKind, Streams};
 use skep_shim::plan::{LaunchPlan, Program};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 
-/// The namespaces of a container that a further program enters, besides that of process ids, which the
-/// supervisor's children are born in.
+/// The container namespaces that an exec process joins. It is already created in the PID namespace.
 const NAMESPACES: i32 = libc::CLONE_NEWNS
     | libc::CLONE_NEWUTS
     | libc::CLONE_NEWIPC
     | libc::CLONE_NEWNET
     | libc::CLONE_NEWCGROUP;
 
-/// What it needs, made before clone.
+/// What the process needs, prepared before clone.
 pub struct Prepared<'p> {
     pub plan: &'p LaunchPlan,
     pub program: &'p Program,
-    /// The container's first process.
+    /// A pidfd of the container's main process.
     pub first: BorrowedFd<'p>,
     pub streams: Streams,
-    /// A fault goes here; it closes at exec.
+    /// The pipe for reporting a failure; closed on exec.
     pub report: OwnedFd,
     pub args: Vec<*const libc::c_char>,
     pub env: Vec<*const libc::c_char>,
@@ -38,21 +37,25 @@ pub fn run(prepared: &Prepared<'_>) -> ! {
         Ok(()) => child::run_program(prepared.program, &prepared.args, &prepared.env),
         Err(fault) => fault,
     };
-    // Nobody is left to be told if this fails; the supervisor sees the exit.
+    // A failure here cannot be reported; the supervisor sees the exit.
     let _ = kernel::write(prepared.report.as_fd(), &fault.bytes());
     kernel::leave(125)
 }
 
 fn join(prepared: &Prepared<'_>) -> Result<(), Fault> {
-    identity::hide().during(Act::Hide)?;
-    identity::die_with_parent().during(Act::DieWithParent)?;
+    identity::hide().during(Operation::Hide)?;
+    identity::die_with_parent().during(Operation::DieWithParent)?;
     identity::default_signals(child::IGNORED);
     for tasks in &prepared.plan.groups.tasks {
-        kernel::write_file(tasks, b"0").during(Act::JoinCgroup)?;
+        kernel::write_file(tasks, b"0").during(Operation::JoinCgroup)?;
     }
     child::set_oom_score(&prepared.oom_score)?;
-    identity::join(prepared.first, NAMESPACES).during(Act::JoinContainer)?;
-    streams::connect(&prepared.streams, prepared.program.uid, Whose::Further)?;
+    identity::join(prepared.first, NAMESPACES).during(Operation::JoinContainer)?;
+    streams::connect(
+        &prepared.streams,
+        prepared.program.uid,
+        ProcessKind::Further,
+    )?;
     child::become_user(prepared.program)?;
-    identity::die_with_parent().during(Act::DieWithParent)
+    identity::die_with_parent().during(Operation::DieWithParent)
 }

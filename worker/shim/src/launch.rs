@@ -1,4 +1,4 @@
-//! Makes the container: everything that allocates first, then clone, then the child's report.
+//! Creates the container: does everything that allocates, then clones, then reads the child's report.
 
 use crate::child::{self, Prepared};
 use crate::kernel::wait::{self, Side};
@@ -8,52 +8,52 @@ use crate::report::{self, Report};
 use crate::serve;
 use crate::streams::Streams;
 use skep_shim::plan::LaunchPlan;
-use skep_shim::protocol::{Failure, Note};
+use skep_shim::protocol::{Failure, StateRecord};
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::Path;
 
-/// Bytes that a container may write ahead of its log. The kernel keeps 40 bytes for each 4 KiB of it, and the room
-/// itself only while it is used.
-const OUTPUT_ROOM: i32 = 256 << 10;
+/// Pipe capacity in bytes: how far a container's output may run ahead of its log. The kernel reserves 40 bytes per 4
+/// KiB, and the pages themselves only while they are in use.
+const OUTPUT_PIPE_SIZE: i32 = 256 << 10;
 
-/// A container that exists and waits for its start.
+/// A container that is created but not yet started.
 pub struct Container {
     pub plan: LaunchPlan,
     pub pid: i32,
     pub pidfd: OwnedFd,
     pub listener: UnixListener,
-    /// One byte on it lets the program run.
+    /// Writing one byte to it starts the program.
     pub start: Option<OwnedFd>,
-    /// Where the child reports; its end means that exec succeeded.
+    /// The pipe on which the child reports; EOF means that exec succeeded.
     pub report: Option<OwnedFd>,
     pub output: Option<OwnedFd>,
     pub errors: Option<OwnedFd>,
     pub log: Log,
 }
 
-/// Our ends of the child's pipes.
-struct Ends {
+/// The supervisor's ends of the child's pipes.
+struct ParentEnds {
     start: OwnedFd,
     report: OwnedFd,
     output: Output,
 }
 
-/// Where what the child writes can be read.
+/// Where the child's output can be read.
 enum Output {
-    /// Standard output and errors.
+    /// Standard output and standard error.
     Pipes(OwnedFd, OwnedFd),
-    /// Here the master of its terminal comes before it reports.
+    /// The socket on which the child sends its terminal's master before it reports.
     MasterFrom(UnixStream),
 }
 
-/// What failed before the child could report: the act and the kernel's reason.
-type Early = (String, i32);
+/// A failure before the child could report: the operation and the errno.
+type SetupError = (String, i32);
 
-/// Makes the container of a plan.
+/// Creates the container that `plan` describes.
 ///
 /// # Errors
-/// The plan again, and what could not be done. Nothing is left running.
+/// Returns the plan and the failure. Nothing is left running.
 #[expect(
     clippy::result_large_err,
     reason = "built once in the life of the program"
@@ -63,7 +63,7 @@ pub fn launch(plan: LaunchPlan) -> Result<Container, (LaunchPlan, Failure)> {
         Ok(Ok((pid, pidfd, listener, ends, log))) => {
             let (start, report) = (Some(ends.start), Some(ends.report));
             let (output, errors) = ends.output.descriptors();
-            let note = Note::Created {
+            let note = StateRecord::Created {
                 pid,
                 supervisor: std::process::id().cast_signed(),
             };
@@ -78,12 +78,15 @@ pub fn launch(plan: LaunchPlan) -> Result<Container, (LaunchPlan, Failure)> {
                 errors,
                 log,
             };
-            match serve::leave_note(&container.plan.notes.created, &note) {
+            match serve::write_state_file(&container.plan.notes.created, &note) {
                 Ok(()) => Ok(container),
                 Err(error) => {
                     let _ = wait::signal(container.pidfd.as_fd(), libc::SIGKILL);
                     let _ = wait::reap(container.pidfd.as_fd());
-                    let failure = early("leave a note", error.raw_os_error().unwrap_or(0));
+                    let failure = early(
+                        "write the container's state file",
+                        error.raw_os_error().unwrap_or(0),
+                    );
                     Err((container.plan, failure))
                 }
             }
@@ -101,9 +104,9 @@ fn early(act: &str, errno: i32) -> Failure {
     }
 }
 
-type Launched = Result<(i32, OwnedFd, UnixListener, Ends, Log), Failure>;
+type Launched = Result<(i32, OwnedFd, UnixListener, ParentEnds, Log), Failure>;
 
-fn try_launch(plan: &LaunchPlan) -> Result<Launched, Early> {
+fn try_launch(plan: &LaunchPlan) -> Result<Launched, SetupError> {
     let listener = listen(plan)?;
     let log = Log::open(plan.log.as_ref()).map_err(|error| io("open the log file", &error))?;
     let cgroup = plan
@@ -127,14 +130,14 @@ fn try_launch(plan: &LaunchPlan) -> Result<Launched, Early> {
         Some(Report::Fault { act, step, errno }) => {
             report::explain(&plan.steps, &plan.program, (act, step, errno))
         }
-        None => early("set up the container: its first process was killed", 0),
+        None => early("set up the container: its main process was killed", 0),
     };
     let _ = wait::signal(pidfd.as_fd(), libc::SIGKILL);
     let _ = wait::reap(pidfd.as_fd());
     Ok(Err(failure))
 }
 
-fn listen(plan: &LaunchPlan) -> Result<UnixListener, Early> {
+fn listen(plan: &LaunchPlan) -> Result<UnixListener, SetupError> {
     for tasks in &plan.supervisor_groups {
         kernel::write_file(tasks, b"0").map_err(during("leave the daemon's cgroup"))?;
     }
@@ -146,7 +149,7 @@ fn listen(plan: &LaunchPlan) -> Result<UnixListener, Early> {
     Ok(listener)
 }
 
-/// Binds from inside its directory, since a socket's path may have 107 bytes at most.
+/// Binds from inside the socket's directory, since a socket path is limited to 107 bytes.
 fn bind(socket: &Path) -> std::io::Result<UnixListener> {
     let missing = || std::io::Error::from_raw_os_error(libc::EINVAL);
     std::env::set_current_dir(socket.parent().ok_or_else(missing)?)?;
@@ -155,8 +158,8 @@ fn bind(socket: &Path) -> std::io::Result<UnixListener> {
     Ok(listener)
 }
 
-fn prepare(plan: &LaunchPlan) -> Result<(Prepared, Ends), Early> {
-    let pipe = || kernel::pipe(0).map_err(during("make a pipe"));
+fn prepare(plan: &LaunchPlan) -> Result<(Prepared, ParentEnds), SetupError> {
+    let pipe = || kernel::pipe(0).map_err(during("create a pipe"));
     let ((report, reporting), (starting, start)) = (pipe()?, pipe()?);
     let (streams, output) = streams(plan)?;
     let network = plan
@@ -176,7 +179,7 @@ fn prepare(plan: &LaunchPlan) -> Result<(Prepared, Ends), Early> {
     };
     Ok((
         prepared,
-        Ends {
+        ParentEnds {
             start,
             report,
             output,
@@ -184,15 +187,15 @@ fn prepare(plan: &LaunchPlan) -> Result<(Prepared, Ends), Early> {
     ))
 }
 
-/// The child's side, and ours.
-fn streams(plan: &LaunchPlan) -> Result<(Streams, Output), Early> {
+/// Creates the child's standard streams and the supervisor's ends of them.
+fn streams(plan: &LaunchPlan) -> Result<(Streams, Output), SetupError> {
     if plan.terminal {
         let pair = UnixStream::pair().and_then(|(ours, theirs)| {
-            // It has come, or it never will.
+            // The master is sent before the report, so reading it must never block.
             ours.set_nonblocking(true)?;
             Ok((ours, theirs))
         });
-        let (ours, theirs) = pair.map_err(|error| io("make a socket", &error))?;
+        let (ours, theirs) = pair.map_err(|error| io("create a socket pair", &error))?;
         let master_to = theirs.into();
         let size = (0, 0);
         return Ok((
@@ -200,13 +203,13 @@ fn streams(plan: &LaunchPlan) -> Result<(Streams, Output), Early> {
             Output::MasterFrom(ours),
         ));
     }
-    let pipe = || kernel::pipe(0).map_err(during("make a pipe"));
+    let pipe = || kernel::pipe(0).map_err(during("create a pipe"));
     let ((output, child_output), (errors, child_errors)) = (pipe()?, pipe()?);
     for end in [&child_output, &child_errors] {
-        kernel::widen(end.as_fd(), OUTPUT_ROOM);
+        kernel::set_pipe_size(end.as_fd(), OUTPUT_PIPE_SIZE);
         // So that /dev/stdout can be opened by a program that does not run as root.
-        kernel::give(end.as_fd(), plan.program.uid, plan.program.gid)
-            .map_err(during("give the output to the user"))?;
+        kernel::chown(end.as_fd(), plan.program.uid, plan.program.gid)
+            .map_err(during("change the owner of the output pipes"))?;
     }
     let input =
         kernel::open(c"/dev/null", libc::O_RDONLY).map_err(during("open the null device"))?;
@@ -215,7 +218,7 @@ fn streams(plan: &LaunchPlan) -> Result<(Streams, Output), Early> {
 }
 
 impl Output {
-    /// What is read of the child, which has reported: its output, and its errors if they come apart.
+    /// Returns the child's stdout and, if separate, its stderr. Call after the child has reported.
     fn descriptors(self) -> (Option<OwnedFd>, Option<OwnedFd>) {
         match self {
             Self::Pipes(output, errors) => (Some(output), Some(errors)),
@@ -228,10 +231,10 @@ impl Output {
     }
 }
 
-fn during(act: &'static str) -> impl Fn(Errno) -> Early {
+fn during(act: &'static str) -> impl Fn(Errno) -> SetupError {
     move |errno| (act.to_owned(), errno.0)
 }
 
-fn io(act: &str, error: &std::io::Error) -> Early {
+fn io(act: &str, error: &std::io::Error) -> SetupError {
     (act.to_owned(), error.raw_os_error().unwrap_or(0))
 }

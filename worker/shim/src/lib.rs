@@ -1,10 +1,11 @@
-//! What the daemon and the supervisor beside each container say to each other.
+//! The interface between the daemon and each container's supervisor.
 //!
-//! [`plan`] is what the daemon hands over once: everything the container's first process does
-//! between clone and exec, in order, with nothing left to decide. [`protocol`] is what may be asked
-//! afterwards, also by a later release of the daemon, so it only ever grows at its ends.
+//! [`plan`] is what the daemon sends once: everything that the container's main process does between clone and exec, in
+//! order, with nothing left to decide. [`protocol`] holds the later requests, which a newer daemon may send too, so it
+//! may only be extended by appending.
 //!
-//! This library never touches the kernel: the daemon links it, and only the `skep-shim` binary acts.
+//! This library makes no system calls: the daemon links it, and only the `skep-shim` binary acts.
 
+mod compat;
 pub mod plan;
 pub mod protocol;

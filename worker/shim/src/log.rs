@@ -1,7 +1,7 @@
-//! The container's output as lines of JSON, in files of bounded size and number.
+//! Writes the container's output as JSON lines to files of limited size and number.
 //!
-//! A full or broken disk never stops the container: what cannot be written is dropped. A line
-//! longer than [`LINE_LIMIT`] is kept in pieces, of which only the last ends in a newline.
+//! A full or failing disk never stops the container: what cannot be written is dropped. A line longer than
+//! [`LINE_LIMIT`] is split into pieces, of which only the last ends in a newline.
 
 use memchr::memchr;
 use skep_shim::plan;
@@ -10,36 +10,36 @@ use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// Bytes of a line that are kept together.
+/// Maximum number of bytes of a line in one log record.
 const LINE_LIMIT: usize = 16 << 10;
 
-/// Which pipe it came from.
+/// The stream that output came from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stream {
     Output,
     Errors,
 }
 
-/// An open log; without bounds it keeps nothing.
+/// An open log. Without log settings it discards everything.
 pub struct Log {
-    open: Option<Open>,
+    open: Option<LogFile>,
     output: Vec<u8>,
     errors: Vec<u8>,
-    /// Kept, so that its memory is.
+    /// A buffer, kept to reuse its allocation.
     lines: Vec<u8>,
 }
 
-/// The file that is written.
-struct Open {
+/// The current log file.
+struct LogFile {
     bounds: plan::Log,
     file: File,
     written: u64,
 }
 
 impl Log {
-    /// Opens the log, going on where it ends.
+    /// Opens the log for appending.
     pub fn open(bounds: Option<&plan::Log>) -> io::Result<Self> {
-        let open = bounds.map(Open::new).transpose()?;
+        let open = bounds.map(LogFile::new).transpose()?;
         Ok(Self {
             open,
             output: Vec::new(),
@@ -48,7 +48,7 @@ impl Log {
         })
     }
 
-    /// Takes what was read from a pipe now.
+    /// Logs bytes that were just read from a pipe.
     pub fn take(&mut self, stream: Stream, bytes: &[u8]) {
         let Some(open) = &mut self.open else { return };
         let end = line_end(stream, since_epoch());
@@ -81,7 +81,7 @@ impl Log {
         open.write(&self.lines);
     }
 
-    /// Writes what is left of lines that never ended.
+    /// Flushes unterminated lines.
     pub fn finish(&mut self) {
         let Some(open) = &mut self.open else { return };
         let rests = [
@@ -99,7 +99,7 @@ impl Log {
     }
 }
 
-impl Open {
+impl LogFile {
     fn new(bounds: &plan::Log) -> io::Result<Self> {
         let file = open(&bounds.path)?;
         let written = file.metadata()?.len();
@@ -131,8 +131,8 @@ impl Open {
         self.written > 0 && self.written.saturating_add(more) > self.bounds.max_bytes
     }
 
-    /// Begins a new file, before the others make way for it. If that fails, the present one goes on under its name: too
-    /// long is better than lost.
+    /// Creates the new file first, then renames the older ones. On failure, logging continues in the current file: an
+    /// oversized log is better than lost output.
     fn rotate(&mut self) {
         let path = &self.bounds.path;
         let fresh = format!("{path}.new");
@@ -142,12 +142,12 @@ impl Open {
             let _ = rename(format!("{path}.{number}"), format!("{path}.{}", number + 1));
         }
         let moved = match oldest {
-            // The new one takes its place.
+            // The new file replaces the current one.
             0 => Ok(()),
             _ => rename(path, format!("{path}.1")),
         };
         let moved = moved.or_else(|error| match error.kind() {
-            // Somebody who wanted its room removed it.
+            // The file was deleted, for example to free space.
             io::ErrorKind::NotFound => Ok(()),
             _ => Err(error),
         });
@@ -173,7 +173,7 @@ pub fn since_epoch() -> Duration {
         .unwrap_or_default()
 }
 
-/// What follows the text in each line that is read at the same time.
+/// Returns the JSON suffix shared by all lines that are read at the same time.
 fn line_end(stream: Stream, at: Duration) -> Vec<u8> {
     let name = match stream {
         Stream::Output => "stdout",
@@ -192,7 +192,7 @@ fn push_line(to: &mut Vec<u8>, line: &[u8], end: &[u8]) {
     to.extend_from_slice(end);
 }
 
-/// Writes a text as JSON has it. Nearly all of it is copied as it is, in runs.
+/// Appends `text` with JSON escaping. Runs that need no escaping are copied whole.
 fn push_text(to: &mut Vec<u8>, mut text: &[u8]) {
     while !text.is_empty() {
         let (plain, rest) = text.split_at(plain(text));
@@ -212,7 +212,7 @@ fn push_text(to: &mut Vec<u8>, mut text: &[u8]) {
     }
 }
 
-/// How many bytes at the beginning mean themselves in JSON; looked at eight at a time.
+/// Returns the length of the prefix that needs no JSON escaping. Scans eight bytes at a time.
 fn plain(text: &[u8]) -> usize {
     const ONES: u64 = u64::MAX / 255;
     const HIGHS: u64 = ONES << 7;
@@ -230,7 +230,7 @@ fn plain(text: &[u8]) -> usize {
     skipped + rest.iter().position(special).unwrap_or(rest.len())
 }
 
-/// A time such as `2026-03-01T12:00:00.000000001Z`.
+/// Formats a time as in `2026-03-01T12:00:00.000000001Z`.
 fn rfc3339(at: Duration) -> String {
     let seconds = at.as_secs();
     let (days, rest) = (seconds / 86_400, seconds % 86_400);

@@ -1,13 +1,13 @@
-//! What a log file holds after a container has written.
+//! Tests the content of log files after a container has written to them.
 
 use super::*;
 use crate::kernel::mount;
 use std::os::fd::{AsFd, AsRawFd};
 use std::path::PathBuf;
 
-struct Place(PathBuf);
+struct LogDir(PathBuf);
 
-impl Place {
+impl LogDir {
     fn new(name: &str) -> Self {
         let path = std::env::temp_dir().join(format!("skep-log-{name}-{}", std::process::id()));
         std::fs::create_dir_all(&path).unwrap();
@@ -32,7 +32,7 @@ impl Place {
     }
 }
 
-impl Drop for Place {
+impl Drop for LogDir {
     fn drop(&mut self) {
         let _ = std::fs::remove_dir_all(&self.0);
     }
@@ -40,7 +40,7 @@ impl Drop for Place {
 
 #[test]
 fn lines_are_whole_whatever_the_reads() {
-    let place = Place::new("whole");
+    let place = LogDir::new("whole");
     let mut log = Log::open(Some(&place.bounds(1 << 20, 1))).unwrap();
     log.take(Stream::Output, b"one\ntw");
     log.take(Stream::Errors, b"bad \"\x01\\\t\xff\n");
@@ -81,7 +81,7 @@ fn without_bounds_nothing_is_kept() {
 
 #[test]
 fn endless_line_is_kept_in_pieces() {
-    let place = Place::new("endless");
+    let place = LogDir::new("endless");
     let mut log = Log::open(Some(&place.bounds(1 << 20, 1))).unwrap();
     let long = vec![b'x'; LINE_LIMIT * 2 + 5];
     log.take(Stream::Output, &long);
@@ -96,7 +96,7 @@ fn endless_line_is_kept_in_pieces() {
 
 #[test]
 fn files_are_bounded_in_size_and_number() {
-    let place = Place::new("bounded");
+    let place = LogDir::new("bounded");
     let mut log = Log::open(Some(&place.bounds(200, 3))).unwrap();
     for number in 0..20 {
         log.take(Stream::Output, format!("line {number}\n").as_bytes());
@@ -117,7 +117,7 @@ fn a_log_goes_on_where_no_file_can_be_made_and_is_bounded_again_once_one_can() {
     let context = mount::begin(c"tmpfs").unwrap();
     mount::configure(context.as_fd(), c"nr_inodes", Some(c"4")).unwrap();
     let small = mount::finish(context.as_fd(), 0).unwrap();
-    let place = Place(format!("/proc/self/fd/{}", small.as_raw_fd()).into());
+    let place = LogDir(format!("/proc/self/fd/{}", small.as_raw_fd()).into());
     let others = ["one", "other"].map(|name| place.0.join(name));
     for other in &others {
         std::fs::write(other, "").unwrap();
@@ -135,7 +135,7 @@ fn a_log_goes_on_where_no_file_can_be_made_and_is_bounded_again_once_one_can() {
             assert!(std::fs::metadata(place.0.join(file)).unwrap().len() <= 200);
         }
         assert!(place.lines("log").last().unwrap().contains(line.trim()));
-        // As people do who want its room.
+        // As an operator does to free space.
         std::fs::remove_file(place.0.join("log")).unwrap();
     }
 }

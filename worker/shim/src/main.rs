@@ -1,12 +1,12 @@
-//! The supervisor beside each container.
+//! The per-container supervisor (shim).
 //!
-//! It makes the container, keeps its output and its exit code, and answers on a socket. It outlives
-//! the daemon that started it, has one thread, and decides nothing: when to start, stop and remove
-//! is the daemon's business. It never restarts a container and never removes what it did not make.
+//! It creates the container, records its output and exit code, and serves requests on a socket. It outlives the daemon
+//! that started it, has one thread, and makes no decisions: the daemon decides when to start, stop and remove. It never
+//! restarts a container and never removes what it did not create.
 
 mod attach;
 mod child;
-mod further;
+mod exec_process;
 mod join;
 mod kernel;
 mod launch;
@@ -16,12 +16,12 @@ mod serve;
 mod steps;
 mod streams;
 
-use skep_shim::protocol::{self, Note, Reply, Request};
+use skep_shim::protocol::{self, Reply, Request, StateRecord};
 use std::io::{Read, Write};
 use std::os::unix::net::UnixStream;
 use std::process::ExitCode;
 
-/// The daemon's end of the first connection has this number.
+/// The descriptor number of the initial connection to the daemon.
 const FIRST_CONNECTION: i32 = 3;
 
 fn main() -> ExitCode {
@@ -33,10 +33,11 @@ fn main() -> ExitCode {
     }
     kernel::identity::set_name(c"skep-shim");
     kernel::identity::ignore_signals(child::IGNORED);
-    // Its container would die with it; without CAP_SYS_RESOURCE this is refused, and no worse.
+    // Avoid the OOM killer, since the container dies with its supervisor. Without `CAP_SYS_RESOURCE` this fails
+    // harmlessly.
     let _ = kernel::write_file(c"/proc/self/oom_score_adj", b"-999");
     let mut first = UnixStream::from(first);
-    // A daemon that died before it had asked leaves nothing to do.
+    // If the daemon died before sending the plan, there is nothing to do.
     let Some(plan) = read_plan(&mut first) else {
         return ExitCode::from(3);
     };
@@ -44,7 +45,7 @@ fn main() -> ExitCode {
         Ok(container) => serve::serve(container, first),
         Err((plan, failure)) => {
             let exit = serve::never_ran(failure.clone());
-            let _ = serve::leave_note(&plan.notes.ended, &Note::Ended(exit));
+            let _ = serve::write_state_file(&plan.notes.ended, &StateRecord::Ended(exit));
             let _ = std::fs::remove_file(&plan.notes.socket);
             send(&mut first, &Reply::Failed(failure));
             ExitCode::from(1)
@@ -52,7 +53,7 @@ fn main() -> ExitCode {
     }
 }
 
-/// Reads the one frame that a supervisor's life begins with.
+/// Reads the first frame, which must hold the launch plan.
 fn read_plan(first: &mut UnixStream) -> Option<skep_shim::plan::LaunchPlan> {
     let mut bytes = Vec::new();
     let mut chunk = vec![0; 64 << 10];
@@ -65,7 +66,7 @@ fn read_plan(first: &mut UnixStream) -> Option<skep_shim::plan::LaunchPlan> {
             Ok(Some(_)) | Err(_) => {
                 send(
                     first,
-                    &Reply::Refused("the first request must be to create".into()),
+                    &Reply::Refused("the first request must be a create request".into()),
                 );
                 return None;
             }
@@ -77,7 +78,7 @@ fn read_plan(first: &mut UnixStream) -> Option<skep_shim::plan::LaunchPlan> {
     }
 }
 
-/// Answers on a connection. A daemon that does not listen any more will find the notes.
+/// Sends a reply. A daemon that has disconnected finds the result in the state files.
 fn send(to: &mut UnixStream, reply: &Reply) -> bool {
     let mut frame = Vec::new();
     protocol::encode(reply, &mut frame) && to.write_all(&frame).is_ok()

@@ -1,31 +1,32 @@
-//! The launch plan: what the supervisor and the container's first process do, in order.
+//! The launch plan: what the supervisor and the container's main process do, in order.
 //!
-//! It is flat on purpose: every path is a C string ready for the kernel, every list is in the order
-//! of execution. Whoever compiles it (the daemon) decides; whoever follows it (the child after
-//! clone, which must not allocate) only obeys. A plan is read only by the supervisor that the same
-//! daemon carries, so its shape may change with [`VERSION`].
+//! It is deliberately flat: every path is a C string ready for the kernel, and every list is in execution order. The
+//! daemon makes all decisions when it compiles the plan; the child, which must not allocate after clone, only executes
+//! it. A plan is read only by the supervisor embedded in the same daemon, so its format may change with [`VERSION`].
 
+#[doc(hidden)]
+pub use crate::compat::in_plan::*;
 use serde::{Deserialize, Serialize};
 use std::ffi::{CStr, CString};
 
-/// The shape of the plan. A supervisor refuses any other.
+/// The format version of the plan. A supervisor rejects any other.
 pub const VERSION: u16 = 3;
 
-/// Most binds of one container that stay tied to the host's mounts.
-pub const MOST_TIED: usize = 32;
+/// Maximum number of bind mounts with shared or slave propagation per container.
+pub const MAX_PROPAGATED_BINDS: usize = 32;
 
-/// Everything for one container.
+/// Everything needed to launch one container.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct LaunchPlan {
     /// Always [`VERSION`].
     pub version: u16,
     /// The container's id, for messages only.
     pub id: String,
-    /// Where the supervisor listens and leaves its notes.
-    pub notes: Notes,
-    /// cgroup files into which the supervisor writes `0`, to leave its service's groups.
+    /// The supervisor's socket and state files.
+    pub notes: StatePaths,
+    /// cgroup files into which the supervisor writes `0` to leave the cgroups of the daemon's service.
     pub supervisor_groups: Vec<CString>,
-    /// `CLONE_NEW*` flags for the container's first process.
+    /// `CLONE_NEW*` flags for the container's main process.
     pub namespaces: u64,
     /// A network namespace to join, as a path; it excludes `CLONE_NEWNET`.
     pub join_network: Option<CString>,
@@ -37,22 +38,22 @@ pub struct LaunchPlan {
     pub steps: Vec<Step>,
     /// True if the root mount becomes read-only after the steps.
     pub root_read_only: bool,
-    /// What becomes of the child at last.
+    /// The program that the child finally executes.
     pub program: Program,
-    /// True if its input and output are a terminal of its own.
+    /// True if it gets its own pseudo-terminal for input and output.
     pub terminal: bool,
-    /// Where its output goes; nowhere if not given.
+    /// The log for its output; `None` discards the output.
     pub log: Option<Log>,
 }
 
 /// Paths on the host that outlive the supervisor.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Notes {
+pub struct StatePaths {
     /// The control socket; its directory is private to root.
     pub socket: String,
-    /// Written once the container exists: a [`crate::protocol::Note`].
+    /// Written once the container exists: a [`crate::protocol::StateRecord`].
     pub created: String,
-    /// Written once it has ended; this one decides what a later daemon believes.
+    /// Written once it has exited; authoritative for a restarted daemon.
     pub ended: String,
 }
 
@@ -63,18 +64,18 @@ pub struct Groups {
     pub unified: Option<CString>,
     /// `tasks` files of version 1 hierarchies, into which the child writes `0`.
     pub tasks: Vec<CString>,
-    /// The file that counts kills for lack of memory, by a line `oom_kill N`.
+    /// The file that counts OOM kills, in a line `oom_kill N`.
     pub oom: Option<String>,
     /// True if the child gets a cgroup namespace of its own.
     pub private: bool,
 }
 
-/// How the root comes to be. Both are mounted only inside the container's mount namespace.
+/// The source of the root file system. Either kind is mounted only inside the container's mount namespace.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Root {
-    /// A directory as it is.
+    /// An existing directory, used directly.
     Directory(CString),
-    /// Layers, the topmost first, below a writable one.
+    /// An overlay of read-only layers below a writable one.
     Overlay {
         /// Read-only layers, topmost first; at least one.
         lower: Vec<CString>,
@@ -87,8 +88,8 @@ pub enum Root {
     },
 }
 
-/// One act of the child. Targets are absolute paths inside the container and are resolved under
-/// its root, so no link of the image leads out. Missing targets are made.
+/// One setup step of the child. Targets are absolute paths inside the container and are resolved under its root, so no
+/// symlink in the image can escape. Missing targets are created.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Step {
     /// Mount a new file system instance.
@@ -99,53 +100,53 @@ pub enum Step {
         options: Vec<(CString, Option<CString>)>,
         /// `MOUNT_ATTR_*`.
         attributes: u64,
-        /// Where.
+        /// The mount point.
         target: CString,
     },
     /// Bind a file or directory of the host.
     Bind {
-        /// On the host.
+        /// The path on the host.
         source: CString,
-        /// What of it is bound, relative; links inside it are resolved as if `source` were the root.
+        /// Relative path within `source` to bind; symlinks in it are resolved as if `source` were the root.
         below: Option<CString>,
-        /// With everything mounted below it.
+        /// Include submounts.
         recursive: bool,
-        /// `MOUNT_ATTR_*` to set on all of it.
+        /// `MOUNT_ATTR_*` to set on the mount and its submounts.
         attributes: u64,
-        /// `MS_SHARED`, `MS_SLAVE` or `MS_PRIVATE`; all but the last keep the tie to the host's mounts.
+        /// `MS_SHARED`, `MS_SLAVE` or `MS_PRIVATE`; the first two keep receiving mounts from the host.
         propagation: u64,
-        /// True if the propagation is also that of the mounts below.
+        /// True if the propagation also applies to submounts.
         propagation_recursive: bool,
         /// True if the source is a directory.
         directory: bool,
-        /// Where.
+        /// The mount point.
         target: CString,
     },
-    /// Make a device node or a FIFO.
+    /// Create a device node or a FIFO.
     Node {
-        /// Where.
+        /// The path of the node.
         target: CString,
         /// File type and permission bits.
         mode: u32,
-        /// Device number as `makedev` gives it.
+        /// Device number, as returned by `makedev`.
         device: u64,
         /// Owner.
         uid: u32,
         /// Group.
         gid: u32,
     },
-    /// Make a symbolic link; one that is there already stays.
+    /// Create a symbolic link; an existing one is kept.
     Symlink {
-        /// The link.
+        /// The path of the link.
         target: CString,
-        /// What it says.
+        /// The path that it points to.
         text: CString,
     },
-    /// Make the path unreadable: nothing to see in a directory, an empty file otherwise.
+    /// Mask the path: a directory appears empty, anything else as an empty file.
     Mask(CString),
     /// Make everything below the path read-only. A missing path is left alone.
     ReadOnly(CString),
-    /// Make the one mount at the path read-only, and none below it.
+    /// Make the mount at the path read-only, but not its submounts.
     Seal(CString),
     /// Write a value to a kernel parameter; the target is a path below `/proc/sys`.
     Sysctl {
@@ -160,16 +161,16 @@ pub enum Step {
     Domainname(CString),
 }
 
-/// What the child turns into.
+/// The program to execute, and its process attributes.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Program {
     /// Paths to try in turn for exec.
     pub candidates: Vec<CString>,
-    /// Arguments, from the zeroth.
+    /// Arguments, including `argv[0]`.
     pub args: Vec<CString>,
     /// `NAME=value`.
     pub env: Vec<CString>,
-    /// Working directory; made if missing.
+    /// Working directory; created if missing.
     pub cwd: CString,
     /// User id.
     pub uid: u32,
@@ -183,7 +184,7 @@ pub struct Program {
     pub capabilities: Capabilities,
     /// `(resource, soft, hard)` for setrlimit.
     pub limits: Vec<(u32, u64, u64)>,
-    /// The kernel's preference when it is short of memory.
+    /// The OOM score adjustment.
     pub oom_score: i32,
     /// True if no exec may gain privileges.
     pub no_new_privileges: bool,
@@ -196,31 +197,31 @@ pub struct Program {
 /// Bit `n` is capability number `n`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Capabilities {
-    /// What can ever be had.
+    /// The upper limit on capabilities that can be gained.
     pub bounding: u64,
-    /// What is in force.
+    /// The capabilities in effect.
     pub effective: u64,
-    /// What may be put in force.
+    /// The capabilities that may be made effective.
     pub permitted: u64,
-    /// What exec of a file with capabilities may keep.
+    /// The capabilities that exec of a file with capabilities may keep.
     pub inheritable: u64,
-    /// What exec keeps for users other than root.
+    /// The capabilities that exec keeps for non-root users.
     pub ambient: u64,
 }
 
-/// The log file and its bounds.
+/// The log file and its limits.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Log {
-    /// The file that is written; older ones end in `.1`, `.2` and so on.
+    /// The current file; rotated ones end in `.1`, `.2` and so on.
     pub path: String,
-    /// Bytes after which a new file is begun.
+    /// Size in bytes at which the file is rotated.
     pub max_bytes: u64,
-    /// How many files there are at most; at least one.
+    /// Maximum number of files; at least one.
     pub max_files: u32,
 }
 
 impl Step {
-    /// What the step is about, for an error message.
+    /// Describes the step for an error message.
     #[must_use]
     pub fn describe(&self) -> String {
         let show = |text: &CStr| text.to_string_lossy().into_owned();
@@ -229,8 +230,8 @@ impl Step {
             Self::Bind { source, target, .. } => {
                 format!("bind {} to {}", show(source), show(target))
             }
-            Self::Node { target, .. } => format!("make device {}", show(target)),
-            Self::Symlink { target, .. } => format!("make link {}", show(target)),
+            Self::Node { target, .. } => format!("create device {}", show(target)),
+            Self::Symlink { target, .. } => format!("create symlink {}", show(target)),
             Self::Mask(path) => format!("mask {}", show(path)),
             Self::ReadOnly(path) | Self::Seal(path) => format!("make {} read-only", show(path)),
             Self::Sysctl { target, value } => format!("write {} to {}", show(value), show(target)),

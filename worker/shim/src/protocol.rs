@@ -1,50 +1,50 @@
-//! Requests, replies and notes, and how they are framed.
+//! Requests, replies and state files, and their framing.
 //!
-//! A frame is a length (u32, little endian, at most [`MAX_FRAME`]) and a postcard value. A daemon
-//! speaks to supervisors of every earlier release, so enums get new variants at their end only and
-//! a variant that has been released never changes; the tests pin the bytes. A supervisor that does
-//! not know a request answers [`Reply::Refused`] and goes on.
+//! A frame is a length (u32, little endian, at most [`MAX_FRAME`]) and a postcard value. A daemon talks to supervisors
+//! of every earlier release, so enum variants are only appended and a released variant never changes; the tests pin the
+//! bytes. A supervisor replies to an unknown request with [`Reply::Refused`] and continues.
 
+#[doc(hidden)]
+pub use crate::compat::in_protocol::*;
 use crate::plan::LaunchPlan;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use std::ffi::CString;
 
-/// The longest frame that is read: a plan with a long environment and a seccomp program.
+/// Maximum frame size: enough for a plan with a large environment and a seccomp program.
 pub const MAX_FRAME: usize = 4 << 20;
 
-/// What the daemon asks.
+/// A request from the daemon.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Request {
-    /// Make the container, up to the point before exec. Only on the inherited connection, once.
+    /// Create the container, up to just before exec. Allowed once, on the inherited connection only.
     Create(Box<LaunchPlan>),
     /// Run its program.
     Start,
-    /// How is it?
+    /// Query its state.
     State,
-    /// Send a signal to its first process.
+    /// Send a signal to its main process.
     Kill(i32),
-    /// Answer once it has ended.
+    /// Reply once it has exited.
     Wait,
-    /// Run a further program in the container. With a terminal one descriptor comes along with the
-    /// frame's first bytes, a socket to which the terminal's master is sent; without one three come:
-    /// standard input, output and errors. One for a connection, which is told [`Reply::Started`] or
-    /// [`Reply::Failed`], and [`Reply::Exited`] at the end. If the connection ends first, the program
-    /// is killed with its process group, unless it is detached.
+    /// Start an exec process in the container. Descriptors are passed with the frame's first bytes: with a terminal,
+    /// one socket to which the terminal's master is sent; without, stdin, stdout and stderr. Each connection may run
+    /// one process, and receives [`Reply::Started`] or [`Reply::Failed`], then [`Reply::Exited`]. If the connection
+    /// closes first, the process group is killed, unless the process is detached.
     Exec(Box<Exec>),
-    /// Send a signal to the further program of this connection.
+    /// Send a signal to this connection's exec process.
     Signal(i32),
 }
 
-/// A further program. Limits, capabilities and the system call filter are those of the container.
+/// An exec process. It gets the container's rlimits, capabilities and seccomp filter.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Exec {
     /// Paths to try in turn for exec.
     pub candidates: Vec<CString>,
-    /// Arguments, from the zeroth.
+    /// Arguments, including `argv[0]`.
     pub args: Vec<CString>,
     /// `NAME=value`.
     pub env: Vec<CString>,
-    /// Working directory, which must be there.
+    /// Working directory, which must exist.
     pub cwd: CString,
     /// User id.
     pub uid: u32,
@@ -52,66 +52,66 @@ pub struct Exec {
     pub gid: u32,
     /// Supplementary groups.
     pub groups: Vec<u32>,
-    /// True for all capabilities that there are, instead of the container's.
+    /// True to grant all capabilities instead of the container's.
     pub privileged: bool,
     /// Rows and columns of its terminal, if it gets one.
     pub terminal: Option<(u16, u16)>,
-    /// True if it goes on without its connection.
+    /// True if it keeps running after its connection closes.
     pub detached: bool,
 }
 
-/// What the supervisor answers.
+/// A reply from the supervisor.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Reply {
-    /// It exists and waits for [`Request::Start`]; its first process in the daemon's PID namespace.
+    /// The container is created and waits for [`Request::Start`].
     Created {
-        /// Process id.
+        /// PID of its main process in the daemon's PID namespace.
         pid: i32,
     },
     /// Done.
     Done,
-    /// Where it stands.
+    /// The container's state.
     State(Stage),
-    /// It has ended.
+    /// The container has exited.
     Ended(Exit),
-    /// It could not be made or its program could not be run.
+    /// The container could not be created, or its program could not be run.
     Failed(Failure),
-    /// The request makes no sense now, or is not known to this release.
+    /// The request is invalid in the current state, or unknown to this release.
     Refused(String),
-    /// The further program runs.
+    /// The exec process is running.
     Started {
         /// Its process id in the daemon's PID namespace.
         pid: i32,
     },
-    /// The further program has ended.
+    /// The exec process has exited.
     Exited(Exit),
 }
 
-/// Where a container stands.
+/// The state of a container.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Stage {
-    /// Waits for the start.
+    /// Created but not started.
     Created {
-        /// Process id of its first process.
+        /// PID of its main process.
         pid: i32,
     },
-    /// Its program runs.
+    /// Its program is running.
     Running {
-        /// Process id of its first process.
+        /// PID of its main process.
         pid: i32,
     },
-    /// It has ended.
+    /// It has exited.
     Ended(Exit),
 }
 
-/// How a container ended.
+/// How a container exited.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Exit {
-    /// The program's exit code, or 128 plus the signal that ended it.
+    /// The program's exit code, or 128 plus the signal that killed it.
     pub code: i32,
-    /// The signal that ended it, if one did.
+    /// The signal that killed it, if any.
     pub signal: Option<i32>,
-    /// How many of its processes the kernel killed because its memory limit was reached.
+    /// How many of its processes were OOM-killed at its memory limit.
     pub oom_kills: u64,
     /// When, in milliseconds since 1970 by the host's clock.
     pub at_ms: u64,
@@ -119,45 +119,44 @@ pub struct Exit {
     pub failure: Option<Failure>,
 }
 
-/// What could not be done.
+/// A failed operation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Failure {
-    /// What was being done, such as `mount proc on /proc: open the mount point`.
+    /// The operation, such as `mount proc on /proc: open the mount point`.
     pub act: String,
-    /// The kernel's reason.
+    /// The error number.
     pub errno: i32,
-    /// 127 if the command was not found, 126 if it cannot be executed, 125 for everything before.
+    /// 127 if the command was not found, 126 if it cannot be executed, 125 for any earlier failure.
     pub code: i32,
 }
 
-/// What a file below the container's directories says; each is written once and never replaced.
+/// The content of a container's state file. Each file is written once and never replaced.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Note {
+pub enum StateRecord {
     /// The container exists.
     Created {
-        /// Its first process.
+        /// PID of its main process.
         pid: i32,
-        /// The supervisor.
+        /// PID of the supervisor.
         supervisor: i32,
     },
-    /// It has ended.
+    /// It has exited.
     Ended(Exit),
 }
 
-/// A frame that cannot be read.
+/// A frame that cannot be decoded.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FrameError {
-    /// Its length is above [`MAX_FRAME`]: nothing behind it can be trusted.
+    /// Its length exceeds [`MAX_FRAME`], so nothing after it can be trusted.
     TooLong(usize),
-    /// Its content is of a newer release, or damaged; the next frame can be read.
+    /// Its content is from a newer release or corrupt; the next frame can be read.
     Unknown {
         /// How many bytes to skip to reach the next frame.
         length: usize,
     },
 }
 
-/// Writes a frame at the end of `to`. False if the value cannot be encoded or is too long; `to` is
-/// then as before.
+/// Appends a frame to `to`. Returns false and leaves `to` unchanged if the value cannot be encoded or is too long.
 #[must_use]
 pub fn encode<T: Serialize>(value: &T, to: &mut Vec<u8>) -> bool {
     let Ok(body) = postcard::to_stdvec(value) else {
@@ -174,11 +173,11 @@ pub fn encode<T: Serialize>(value: &T, to: &mut Vec<u8>) -> bool {
     true
 }
 
-/// Reads the frame at the beginning of `from`: its value and how many bytes it took, or `None`
-/// while it is not whole.
+/// Decodes the frame at the start of `from`. Returns its value and its length in bytes, or `None` while it is
+/// incomplete.
 ///
 /// # Errors
-/// [`FrameError`], which says whether the bytes behind the frame can still be read.
+/// Returns a [`FrameError`], which says whether the bytes after the frame can still be read.
 pub fn decode<T: DeserializeOwned>(from: &[u8]) -> Result<Option<(T, usize)>, FrameError> {
     let Some((head, rest)) = from.split_first_chunk::<4>() else {
         return Ok(None);
@@ -196,15 +195,15 @@ pub fn decode<T: DeserializeOwned>(from: &[u8]) -> Result<Option<(T, usize)>, Fr
     }
 }
 
-/// The bytes of a note's file.
+/// Encodes the content of a state file.
 #[must_use]
-pub fn note_bytes(note: &Note) -> Vec<u8> {
+pub fn encode_state(note: &StateRecord) -> Vec<u8> {
     postcard::to_stdvec(note).unwrap_or_default()
 }
 
-/// The note in a file, or `None` if it is damaged or of a newer release.
+/// Decodes a state file; `None` if it is corrupt or from a newer release.
 #[must_use]
-pub fn read_note(bytes: &[u8]) -> Option<Note> {
+pub fn decode_state(bytes: &[u8]) -> Option<StateRecord> {
     postcard::from_bytes(bytes).ok()
 }
 

@@ -1,4 +1,4 @@
-//! The protocol's bytes are a promise to running supervisors.
+//! Pins the protocol's bytes, on which running supervisors depend.
 
 use super::*;
 
@@ -32,7 +32,10 @@ fn released_bytes_never_change() {
     );
     let exited = bytes(&Reply::Exited(exit.clone()));
     assert_eq!(exited, [8, 0, 0, 0, 7, 146, 2, 1, 18, 1, 5, 0]);
-    assert_eq!(note_bytes(&Note::Ended(exit)), [1, 146, 2, 1, 18, 1, 5, 0]);
+    assert_eq!(
+        encode_state(&StateRecord::Ended(exit)),
+        [1, 146, 2, 1, 18, 1, 5, 0]
+    );
     assert_eq!(bytes(&Request::Signal(15)), [2, 0, 0, 0, 6, 30]);
     assert_eq!(bytes(&Reply::Started { pid: 7 }), [2, 0, 0, 0, 6, 14]);
     let exec = Exec {
@@ -94,6 +97,6 @@ fn endless_frame_is_refused_before_it_is_read() {
 
 #[test]
 fn damaged_note_is_no_note() {
-    assert_eq!(read_note(&[]), None);
-    assert_eq!(read_note(&[9, 9, 9]), None);
+    assert_eq!(decode_state(&[]), None);
+    assert_eq!(decode_state(&[9, 9, 9]), None);
 }

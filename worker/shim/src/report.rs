@@ -1,24 +1,24 @@
-//! How the child tells its supervisor what it was doing when the kernel refused.
+//! How the child reports a failed operation to its supervisor.
 //!
-//! A report is ten bytes on a pipe. The child only fills them; all words are made by the
-//! supervisor, which has the plan.
+//! A report is ten bytes on a pipe. The child only fills them in; the supervisor, which has the plan, builds the
+//! message.
 
 use crate::kernel::Errno;
 use skep_shim::plan::{Program, Step};
 use skep_shim::protocol::Failure;
 
-/// Bytes of a report.
+/// Size of a report in bytes.
 pub const LENGTH: usize = 10;
 
-/// The child stands before exec and waits.
+/// The child is ready and waits to exec.
 const READY: u8 = 1;
 const FAULT: u8 = 2;
 const NO_STEP: u32 = u32::MAX;
 
-/// What the child was doing. The order is private to one binary.
+/// The operation that the child was performing. The numbering is private to one binary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
-pub enum Act {
+pub enum Operation {
     DieWithParent,
     JoinCgroup,
     JoinNetwork,
@@ -57,15 +57,15 @@ pub enum Act {
     Exec,
 }
 
-/// A refusal of the kernel.
+/// A failed system call, with the operation and step that it belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Fault {
-    pub act: Act,
+    pub act: Operation,
     pub step: Option<u32>,
     pub errno: Errno,
 }
 
-/// What a report says.
+/// A decoded report.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Report {
     Ready,
@@ -76,13 +76,13 @@ pub enum Report {
     },
 }
 
-/// Ties an error to what was being done.
+/// Attaches the current operation to an error.
 pub trait During<T> {
-    fn during(self, act: Act) -> Result<T, Fault>;
+    fn during(self, act: Operation) -> Result<T, Fault>;
 }
 
 impl<T> During<T> for Result<T, Errno> {
-    fn during(self, act: Act) -> Result<T, Fault> {
+    fn during(self, act: Operation) -> Result<T, Fault> {
         self.map_err(|errno| Fault {
             act,
             step: None,
@@ -91,7 +91,7 @@ impl<T> During<T> for Result<T, Errno> {
     }
 }
 
-/// The bytes for "ready".
+/// Encodes a "ready" report.
 pub fn ready() -> [u8; LENGTH] {
     let mut bytes = [0; LENGTH];
     bytes[0] = READY;
@@ -99,7 +99,7 @@ pub fn ready() -> [u8; LENGTH] {
 }
 
 impl Fault {
-    /// The bytes for a fault.
+    /// Encodes the fault as a report.
     pub fn bytes(&self) -> [u8; LENGTH] {
         let mut bytes = [0; LENGTH];
         bytes[0] = FAULT;
@@ -110,7 +110,7 @@ impl Fault {
     }
 }
 
-/// Reads a report. `None` for bytes that no child writes.
+/// Decodes a report; `None` if the bytes are invalid.
 pub fn read(bytes: &[u8]) -> Option<Report> {
     let bytes: &[u8; LENGTH] = bytes.try_into().ok()?;
     match bytes[0] {
@@ -128,7 +128,7 @@ pub fn read(bytes: &[u8]) -> Option<Report> {
     }
 }
 
-/// The failure that a fault means for a user.
+/// Converts a fault into a failure with a message for the user.
 pub fn explain(
     steps: &[Step],
     program: &Program,
@@ -143,16 +143,16 @@ pub fn explain(
         .first()
         .map(|word| word.to_string_lossy().into_owned());
     let command = command.unwrap_or_default();
-    let is = |wanted: Act| act == wanted as u8;
+    let is = |wanted: Operation| act == wanted as u8;
     let not_found = matches!(errno, libc::ENOENT | libc::ENOTDIR);
-    let (act, code) = if is(Act::Exec) && not_found {
+    let (act, code) = if is(Operation::Exec) && not_found {
         (
             format!("run {command}: command not found in the container"),
             127,
         )
-    } else if is(Act::Exec) {
+    } else if is(Operation::Exec) {
         (format!("run {command}"), 126)
-    } else if is(Act::WorkingDirectory) {
+    } else if is(Operation::WorkingDirectory) {
         (format!("enter {}", program.cwd.to_string_lossy()), 126)
     } else {
         (format!("{step}{}", words(act)), 125)
@@ -161,44 +161,53 @@ pub fn explain(
 }
 
 fn words(act: u8) -> &'static str {
-    const WORDS: &[(Act, &str)] = &[
-        (Act::DieWithParent, "tie the container to its supervisor"),
-        (Act::JoinCgroup, "enter the container's cgroups"),
-        (Act::JoinNetwork, "join the network namespace"),
-        (Act::CgroupNamespace, "make a cgroup namespace"),
-        (Act::OomScore, "set the out-of-memory score"),
-        (Act::IsolateMounts, "make the host's mounts private"),
-        (Act::OpenRoot, "open the root file system"),
-        (Act::MountRoot, "mount the root file system"),
-        (Act::MakeTarget, "make the mount point"),
-        (Act::OpenTarget, "open the mount point"),
+    const WORDS: &[(Operation, &str)] = &[
+        (Operation::DieWithParent, "set the parent-death signal"),
+        (Operation::JoinCgroup, "enter the container's cgroups"),
+        (Operation::JoinNetwork, "join the network namespace"),
+        (Operation::CgroupNamespace, "create a cgroup namespace"),
+        (Operation::OomScore, "set the out-of-memory score"),
+        (Operation::IsolateMounts, "make the host's mounts private"),
+        (Operation::OpenRoot, "open the root file system"),
+        (Operation::MountRoot, "mount the root file system"),
+        (Operation::MakeTarget, "create the mount point"),
+        (Operation::OpenTarget, "open the mount point"),
         (
-            Act::PlainTarget,
-            "open the mount point, which must be a directory of the image and no link",
+            Operation::PlainTarget,
+            "open the mount point, which must be a directory of the image and not a symlink",
         ),
-        (Act::OpenSource, "open the source"),
-        (Act::NewFileSystem, "make the file system"),
-        (Act::Configure, "set a mount option"),
-        (Act::Change, "set mount attributes"),
-        (Act::Attach, "attach the mount"),
-        (Act::Write, "write the value"),
-        (Act::Name, "set the name"),
-        (Act::RootReadOnly, "make the root file system read-only"),
-        (Act::ChangeRoot, "change the root"),
-        (Act::Output, "connect standard input and output"),
-        (Act::Null, "open /dev/null, which every container needs"),
-        (Act::Session, "begin a session"),
-        (Act::Limits, "set resource limits"),
-        (Act::BoundCapabilities, "bound capabilities"),
-        (Act::Seccomp, "install the system call filter"),
-        (Act::User, "change the user"),
-        (Act::NoNewPrivileges, "give up new privileges"),
-        (Act::Capabilities, "set capabilities"),
-        (Act::Ready, "say that it is ready"),
-        (Act::AwaitStart, "wait for the start"),
-        (Act::Hide, "hide from the container"),
-        (Act::JoinContainer, "enter the container"),
-        (Act::Terminal, "make a terminal"),
+        (Operation::OpenSource, "open the source"),
+        (Operation::NewFileSystem, "create the file system"),
+        (Operation::Configure, "set a mount option"),
+        (Operation::Change, "set mount attributes"),
+        (Operation::Attach, "attach the mount"),
+        (Operation::Write, "write the value"),
+        (Operation::Name, "set the name"),
+        (
+            Operation::RootReadOnly,
+            "make the root file system read-only",
+        ),
+        (Operation::ChangeRoot, "change the root"),
+        (Operation::Output, "connect standard input and output"),
+        (
+            Operation::Null,
+            "open /dev/null, which every container needs",
+        ),
+        (Operation::Session, "start a session"),
+        (Operation::Limits, "set resource limits"),
+        (
+            Operation::BoundCapabilities,
+            "set the capability bounding set",
+        ),
+        (Operation::Seccomp, "install the seccomp filter"),
+        (Operation::User, "change the user"),
+        (Operation::NoNewPrivileges, "set no_new_privs"),
+        (Operation::Capabilities, "set capabilities"),
+        (Operation::Ready, "report that it is ready"),
+        (Operation::AwaitStart, "wait for the start request"),
+        (Operation::Hide, "make the process non-dumpable"),
+        (Operation::JoinContainer, "enter the container"),
+        (Operation::Terminal, "create a terminal"),
     ];
     WORDS
         .iter()
@@ -213,12 +222,12 @@ mod tests {
     #[test]
     fn a_fault_survives_the_pipe() {
         let fault = Fault {
-            act: Act::Attach,
+            act: Operation::Attach,
             step: Some(3),
             errno: Errno(libc::EPERM),
         };
         let expected = Report::Fault {
-            act: Act::Attach as u8,
+            act: Operation::Attach as u8,
             step: Some(3),
             errno: libc::EPERM,
         };
@@ -230,8 +239,8 @@ mod tests {
 
     #[test]
     fn every_act_has_words() {
-        for act in 0..=Act::Exec as u8 {
-            let spoken = act == Act::Exec as u8 || act == Act::WorkingDirectory as u8;
+        for act in 0..=Operation::Exec as u8 {
+            let spoken = act == Operation::Exec as u8 || act == Operation::WorkingDirectory as u8;
             assert!(spoken || words(act) != "an unknown act", "act {act}");
         }
     }

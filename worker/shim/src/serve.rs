@@ -1,61 +1,62 @@
-//! The supervisor's life after the container exists: one loop over pipes, the first process and
-//! connections.
+//! The supervisor's event loop once the container exists: it polls the pipes, the main process and the connections.
 //!
-//! It ends once the container has ended and the note about it is written (or, if the disk refuses
-//! the note, once a daemon has been told).
+//! It exits once the container has exited and the state file is written or, if that write fails, once a daemon has
+//! received the exit status.
 
-use crate::further::{self, Further};
+use crate::exec_process::{self, ExecProcess};
 use crate::kernel::pass;
-use crate::kernel::wait::{self, End, Watch};
+use crate::kernel::wait::{self, WaitStatus, Watch};
 use crate::kernel::{self, Errno};
 use crate::launch::Container;
 use crate::log::{self, Stream};
 use crate::report::{self, Report};
 use crate::send;
-use skep_shim::protocol::{self, Exec, Exit, Failure, FrameError, Note, Reply, Request, Stage};
+use skep_shim::protocol::{
+    self, Exec, Exit, Failure, FrameError, Reply, Request, Stage, StateRecord,
+};
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::UnixStream;
 use std::process::ExitCode;
 
-/// Connections beyond this are closed at once; a daemon needs three, and one for each further program.
-const CONNECTIONS: usize = 32 + further::LIMIT;
-/// Descriptors that may wait for their request.
-const DESCRIPTORS: usize = 4;
+/// Connections beyond this limit are closed at once. A daemon needs three, plus one per exec process.
+const MAX_CONNECTIONS: usize = 32 + exec_process::MAX_EXEC_PROCESSES;
+/// Maximum number of received descriptors waiting for their request.
+const MAX_DESCRIPTORS: usize = 4;
 /// Bytes read from a pipe at a time.
 const CHUNK: usize = 64 << 10;
-/// Reads at most this often from a pipe whose writers should all be gone.
-const LAST_READS: usize = 1024;
+/// Maximum number of reads when draining a pipe whose writers should all have exited.
+const MAX_DRAIN_READS: usize = 1024;
 
 struct Connection {
-    /// Never given to another.
+    /// Unique; never reused.
     number: u64,
     stream: UnixStream,
     unread: Vec<u8>,
     descriptors: Vec<OwnedFd>,
-    /// Wants to hear of the end.
+    /// Waits for the container's exit.
     waits: bool,
-    /// Wants to hear whether the program runs.
+    /// Waits for the result of its start request.
     starts: bool,
 }
 
 struct Supervisor {
     container: Container,
     connections: Vec<Connection>,
-    /// Of the connection before.
+    /// The number of the most recent connection.
     last_number: u64,
-    further: Vec<Further>,
+    further: Vec<ExecProcess>,
     stage: Stage,
     starting: bool,
     failure: Option<Failure>,
-    /// True once a daemon was told of the end.
+    /// True once a daemon has received the exit status.
     told: bool,
     /// True once SIGKILL was sent on request: then the memory limit is not what ended the container.
     killed: bool,
     chunk: Vec<u8>,
 }
 
-/// What the loop watches, in this order; connections follow.
+/// Which polled descriptors are ready, in poll order.
 struct Ready {
     listener: bool,
     first_process: bool,
@@ -63,11 +64,11 @@ struct Ready {
     errors: bool,
     report: bool,
     connections: Vec<bool>,
-    /// Of each further program: its end, and its report.
+    /// For each exec process: whether it has exited, and whether its report is readable.
     further: Vec<(bool, bool)>,
 }
 
-/// Serves until the container has ended.
+/// Serves requests until the container has exited.
 pub fn serve(container: Container, mut first: UnixStream) -> ExitCode {
     let pid = container.pid;
     send(&mut first, &Reply::Created { pid });
@@ -96,7 +97,7 @@ pub fn serve(container: Container, mut first: UnixStream) -> ExitCode {
     }
 }
 
-/// The end of a container whose program was never run.
+/// Returns the exit status of a container whose program never ran.
 pub fn never_ran(failure: Failure) -> Exit {
     let code = failure.code;
     Exit {
@@ -108,10 +109,10 @@ pub fn never_ran(failure: Failure) -> Exit {
     }
 }
 
-/// Writes a note, whole or not at all.
-pub fn leave_note(path: &str, note: &Note) -> io::Result<()> {
+/// Writes a state file atomically.
+pub fn write_state_file(path: &str, note: &StateRecord) -> io::Result<()> {
     let unfinished = format!("{path}.new");
-    std::fs::write(&unfinished, protocol::note_bytes(note))?;
+    std::fs::write(&unfinished, protocol::encode_state(note))?;
     std::fs::rename(&unfinished, path)
 }
 
@@ -122,7 +123,7 @@ pub fn now_ms() -> u64 {
 
 impl Supervisor {
     fn add(&mut self, stream: UnixStream) {
-        if self.connections.len() < CONNECTIONS && stream.set_nonblocking(true).is_ok() {
+        if self.connections.len() < MAX_CONNECTIONS && stream.set_nonblocking(true).is_ok() {
             self.last_number += 1;
             self.connections.push(Connection {
                 number: self.last_number,
@@ -164,7 +165,7 @@ impl Supervisor {
                 .map(|known| wait::watch(known.stream.as_fd())),
         );
         let programs = watches.len();
-        watches.extend(self.further.iter().flat_map(Further::watches));
+        watches.extend(self.further.iter().flat_map(ExecProcess::watches));
         wait::poll(&mut watches, -1)?;
         let woken = |index: usize| watches.get(index).is_some_and(|watch| watch.revents != 0);
         let further = (programs..watches.len()).step_by(2);
@@ -189,18 +190,18 @@ impl Supervisor {
         if ready.errors {
             self.copy(Stream::Errors);
         }
-        // From the last, so that removing one moves none that is still to come.
+        // Iterate backwards, so that a removal moves no entry that is still to be visited.
         for index in (0..ready.further.len()).rev() {
             self.follow(index, ready.further[index]);
         }
         for index in (0..ready.connections.len()).rev() {
             if ready.connections[index] && !self.listen_to(index) {
                 let gone = self.connections.swap_remove(index).number;
-                let its = |one: &&mut Further| one.connection == Some(gone);
+                let its = |one: &&mut ExecProcess| one.connection == Some(gone);
                 self.further
                     .iter_mut()
                     .filter(its)
-                    .for_each(Further::let_go);
+                    .for_each(ExecProcess::let_go);
             }
         }
         if ready.listener
@@ -228,7 +229,7 @@ impl Supervisor {
                 true
             }
             Err(Errno(libc::EAGAIN | libc::EINTR)) => false,
-            // A pipe ends with zero bytes, a terminal that nobody has open with a refusal.
+            // At the end a pipe returns zero bytes, and a terminal with no open peer returns an error.
             _ => {
                 *pipe = None;
                 false
@@ -236,7 +237,7 @@ impl Supervisor {
         }
     }
 
-    /// Reads what the child had to say about exec: nothing if it succeeded.
+    /// Reads the child's report on exec; EOF means success.
     fn learn_start(&mut self) {
         let Some(report) = self.container.report.take() else {
             return;
@@ -265,7 +266,7 @@ impl Supervisor {
         }
     }
 
-    /// Reaps the first process; with it the kernel has ended every other one of the container.
+    /// Reaps the main process. On its exit the kernel has killed all other processes of the container.
     fn learn_end(&mut self) {
         if self.starting {
             self.learn_start();
@@ -273,7 +274,7 @@ impl Supervisor {
         let end = wait::reap(self.container.pidfd.as_fd());
         let oom_kills = if self.killed { 0 } else { self.oom_kills() };
         for stream in [Stream::Output, Stream::Errors] {
-            for _ in 0..LAST_READS {
+            for _ in 0..MAX_DRAIN_READS {
                 if !self.is_readable(stream) || !self.copy(stream) {
                     break;
                 }
@@ -281,8 +282,8 @@ impl Supervisor {
         }
         self.container.log.finish();
         let (code, signal) = match end {
-            Ok(End::Code(code)) => (code, None),
-            Ok(End::Signal(signal)) => (128 + signal, Some(signal)),
+            Ok(WaitStatus::Code(code)) => (code, None),
+            Ok(WaitStatus::Signal(signal)) => (128 + signal, Some(signal)),
             Err(_) => (255, None),
         };
         self.stage = Stage::Ended(match self.failure.take() {
@@ -318,14 +319,14 @@ impl Supervisor {
             .unwrap_or(0)
     }
 
-    /// Reads from a connection and answers what is whole; false once it is of no more use.
+    /// Reads from a connection and handles its complete requests. Returns false if it should be closed.
     fn listen_to(&mut self, index: usize) -> bool {
         let Some(connection) = self.connections.get_mut(index) else {
             return true;
         };
         let descriptors = &mut connection.descriptors;
         let read = pass::receive(connection.stream.as_fd(), &mut self.chunk, descriptors);
-        connection.descriptors.truncate(DESCRIPTORS);
+        connection.descriptors.truncate(MAX_DESCRIPTORS);
         match read {
             Ok(0) => return false,
             Ok(count) => {
@@ -342,7 +343,7 @@ impl Supervisor {
                 Ok(None) => break,
                 Ok(Some((request, length))) => (self.answer(index, &request), length),
                 Err(FrameError::Unknown { length }) => {
-                    let text = "this supervisor does not know the request";
+                    let text = "this supervisor does not support the request";
                     (Some(Reply::Refused(text.into())), length)
                 }
                 Err(FrameError::TooLong(_)) => return false,
@@ -358,10 +359,10 @@ impl Supervisor {
         useful
     }
 
-    /// The answer, or `None` if it comes later.
+    /// Handles a request. Returns the reply, or `None` if it is sent later.
     fn answer(&mut self, index: usize, request: &Request) -> Option<Reply> {
         match request {
-            Request::Create(_) => Some(Reply::Refused("the container exists".into())),
+            Request::Create(_) => Some(Reply::Refused("the container already exists".into())),
             Request::State => Some(Reply::State(self.stage.clone())),
             Request::Kill(signal) => Some(match self.kill(*signal) {
                 Ok(()) => Reply::Done,
@@ -377,10 +378,10 @@ impl Supervisor {
         }
     }
 
-    /// Begins a further program for a connection; the answer comes when it runs.
+    /// Starts an exec process for a connection; the reply is sent once it runs.
     fn begin(&mut self, index: usize, exec: &Exec) -> Result<(), String> {
         if !matches!(self.stage, Stage::Running { .. }) {
-            return Err("the container does not run".into());
+            return Err("the container is not running".into());
         }
         let Some(connection) = self.connections.get_mut(index) else {
             return Ok(());
@@ -394,15 +395,15 @@ impl Supervisor {
             .iter()
             .any(|one| one.connection == Some(number))
         {
-            return Err("this connection has begun a program before".into());
+            return Err("this connection already has an exec process".into());
         }
-        if self.further.len() >= further::LIMIT {
-            let limit = further::LIMIT;
+        if self.further.len() >= exec_process::MAX_EXEC_PROCESSES {
+            let limit = exec_process::MAX_EXEC_PROCESSES;
             return Err(format!(
-                "{limit} programs were begun in the container already"
+                "the container already has the maximum of {limit} exec processes"
             ));
         }
-        let begun = Further::begin(&self.container, exec, descriptors, number)?;
+        let begun = ExecProcess::begin(&self.container, exec, descriptors, number)?;
         self.further.push(begun);
         Ok(())
     }
@@ -413,11 +414,11 @@ impl Supervisor {
         match found.map(|one| one.signal(signal)) {
             Some(Ok(())) => Reply::Done,
             Some(Err(errno)) => Reply::Refused(io::Error::from_raw_os_error(errno.0).to_string()),
-            None => Reply::Refused("this connection runs no program".into()),
+            None => Reply::Refused("this connection has no exec process".into()),
         }
     }
 
-    /// Hears of a further program and tells its connection.
+    /// Handles the start or exit of an exec process and notifies its connection.
     fn follow(&mut self, index: usize, (ended, reported): (bool, bool)) {
         let Some(further) = self.further.get_mut(index) else {
             return;
@@ -446,18 +447,21 @@ impl Supervisor {
 
     fn start(&mut self, index: usize) -> Option<Reply> {
         let Some(start) = self.container.start.take() else {
-            return Some(Reply::Refused("the container was started before".into()));
+            return Some(Reply::Refused("the container was already started".into()));
         };
-        // If the child is gone already, its end tells so.
+        // If the child has already exited, its exit status reports that.
         let _ = kernel::write(start.as_fd(), b"1");
         self.starting = true;
         self.connections.get_mut(index)?.starts = true;
         None
     }
 
-    /// Leaves the note, tells whoever waits, and goes.
+    /// Writes the state file, notifies the waiting connections and removes the socket.
     fn end(mut self, exit: &Exit) -> ExitCode {
-        let noted = leave_note(&self.container.plan.notes.ended, &Note::Ended(exit.clone()));
+        let noted = write_state_file(
+            &self.container.plan.notes.ended,
+            &StateRecord::Ended(exit.clone()),
+        );
         let ended = Reply::Ended(exit.clone());
         for connection in &mut self.connections {
             if connection.waits {
@@ -472,7 +476,7 @@ impl Supervisor {
         ExitCode::SUCCESS
     }
 
-    /// Waits for a daemon to ask, since the disk took no note.
+    /// Waits for a daemon to connect and sends it the exit status, since the state file could not be written.
     fn linger(&mut self, ended: &Reply) {
         let mut watches = [wait::watch(self.container.listener.as_fd())];
         if wait::poll(&mut watches, -1).is_err() {

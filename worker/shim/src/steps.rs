@@ -1,13 +1,13 @@
 //! The child's mounts: the root, and each step of the plan below it.
 //!
-//! Runs between clone and exec, so it never allocates. Every target is resolved below the root's
-//! descriptor, whatever links the image holds.
+//! Runs between clone and exec, so it never allocates. Every target is resolved below the root's descriptor, whatever
+//! symlinks the image contains.
 
 use crate::attach::Attacher;
 use crate::kernel::mount::{self, MOUNT_ATTR_NODEV, MOUNT_ATTR_NOEXEC};
 use crate::kernel::mount::{MOUNT_ATTR_NOSUID, MOUNT_ATTR_RDONLY};
 use crate::kernel::{self, Errno, identity};
-use crate::report::{Act, During, Fault};
+use crate::report::{During, Fault, Operation};
 use skep_shim::plan::{Root, Step};
 use std::ffi::{CStr, CString};
 use std::io::Write;
@@ -15,22 +15,22 @@ use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 
 /// Bytes of a path, with the zero at its end.
 pub const PATH_LIMIT: usize = 4096;
-/// Layers below one root: an image has 127, and one more of directories that they do not name.
-const MOST_LAYERS: usize = 128;
-/// Layers that are open.
-type Layers = [Option<OwnedFd>; MOST_LAYERS];
-/// What the old mount call takes of options, with the zero at their end: one page.
+/// Maximum number of lower layers: 127 of the image, plus one for directories that they do not list.
+const MAX_LAYERS: usize = 128;
+/// Open descriptors of the layers.
+type Layers = [Option<OwnedFd>; MAX_LAYERS];
+/// Maximum size of the options of mount(2), including the terminating zero: one page.
 const OPTIONS_LIMIT: usize = 4096;
-/// Binds of one container that stay tied to the host's mounts; the daemon refuses more.
-const TIED_LIMIT: usize = skep_shim::plan::MOST_TIED;
+/// Maximum number of bind mounts with shared or slave propagation per container; the daemon rejects more.
+const PROPAGATED_LIMIT: usize = skep_shim::plan::MAX_PROPAGATED_BINDS;
 
 /// Mounts the root in this namespace and returns a descriptor of it.
 pub fn mount_root(root: &Root) -> Result<OwnedFd, Fault> {
     match root {
         Root::Directory(path) => {
-            let copy = mount::copy(path, true).during(Act::OpenRoot)?;
+            let copy = mount::copy(path, true).during(Operation::OpenRoot)?;
             attach_at(copy.as_fd(), path)?;
-            kernel::open(path, libc::O_PATH | libc::O_DIRECTORY).during(Act::OpenRoot)
+            kernel::open(path, libc::O_PATH | libc::O_DIRECTORY).during(Operation::OpenRoot)
         }
         Root::Overlay {
             lower,
@@ -40,13 +40,13 @@ pub fn mount_root(root: &Root) -> Result<OwnedFd, Fault> {
         } => {
             match new_overlay(lower, upper, work) {
                 Ok(mounted) => attach_at(mounted.as_fd(), at)?,
-                // Kernels before 6.7 do not take layers one by one.
+                // Kernels before 6.7 do not accept layers one by one.
                 Err(Errno(libc::EINVAL)) => {
-                    old_overlay(lower, (upper, work), at).during(Act::MountRoot)?;
+                    old_overlay(lower, (upper, work), at).during(Operation::MountRoot)?;
                 }
-                Err(errno) => return Err(errno).during(Act::MountRoot),
+                Err(errno) => return Err(errno).during(Operation::MountRoot),
             }
-            kernel::open(at, libc::O_PATH | libc::O_DIRECTORY).during(Act::OpenRoot)
+            kernel::open(at, libc::O_PATH | libc::O_DIRECTORY).during(Operation::OpenRoot)
         }
     }
 }
@@ -62,13 +62,14 @@ fn new_overlay(lower: &[CString], upper: &CStr, work: &CStr) -> kernel::Result<O
 }
 
 fn old_overlay(lower: &[CString], own: (&CStr, &CStr), at: &CStr) -> kernel::Result<()> {
-    let mut open: Layers = [const { None }; MOST_LAYERS];
+    let mut open: Layers = [const { None }; MAX_LAYERS];
     let mut text = [0; OPTIONS_LIMIT];
     mount::mount_overlay(at, old_options(lower, own, &mut open, &mut text)?)
 }
 
-/// All options in one string. Paths of some forty layers would fill it, and the kernel cuts off the rest without a word: so
-/// each layer goes by its descriptor, which stays in `open`. They are of this mount namespace, as overlayfs wants them.
+/// Builds the option string for mount(2). The paths of some forty layers would fill it, and the kernel silently
+/// truncates the rest, so each layer is named by a descriptor, which stays in `open`. They are opened in this mount
+/// namespace, as overlayfs requires.
 fn old_options<'t>(
     lower: &[CString],
     (upper, work): (&CStr, &CStr),
@@ -96,17 +97,17 @@ fn old_options<'t>(
 }
 
 fn attach_at(mounted: BorrowedFd<'_>, path: &CStr) -> Result<(), Fault> {
-    let at = kernel::open(path, libc::O_PATH | libc::O_DIRECTORY).during(Act::OpenRoot)?;
-    mount::attach(mounted, at.as_fd()).during(Act::MountRoot)
+    let at = kernel::open(path, libc::O_PATH | libc::O_DIRECTORY).during(Operation::OpenRoot)?;
+    mount::attach(mounted, at.as_fd()).during(Operation::MountRoot)
 }
 
-/// Copies of mounts that were made while they were still tied to those of the host, by the number of their step.
-pub struct Tied([Option<(u32, OwnedFd)>; TIED_LIMIT]);
+/// Bind sources that were cloned while they still had propagation with the host, by step number.
+pub struct PropagatedBinds([Option<(u32, OwnedFd)>; PROPAGATED_LIMIT]);
 
-/// Copies the sources of binds that are to stay tied to the host's mounts. It has to happen before the
-/// namespace is cut off.
-pub fn copy_tied(steps: &[Step]) -> Result<Tied, Fault> {
-    let mut tied = Tied([const { None }; TIED_LIMIT]);
+/// Clones the sources of binds with shared or slave propagation. Must run before the namespace's mounts are made
+/// private.
+pub fn clone_propagated(steps: &[Step]) -> Result<PropagatedBinds, Fault> {
+    let mut tied = PropagatedBinds([const { None }; PROPAGATED_LIMIT]);
     let mut free = tied.0.iter_mut();
     for (number, step) in (0_u32..).zip(steps) {
         let Step::Bind { propagation, .. } = step else {
@@ -119,7 +120,9 @@ pub fn copy_tied(steps: &[Step]) -> Result<Tied, Fault> {
             step: Some(number),
             ..fault
         };
-        let too_many = Err(Errno(libc::E2BIG)).during(Act::OpenSource).map_err(at);
+        let too_many = Err(Errno(libc::E2BIG))
+            .during(Operation::OpenSource)
+            .map_err(at);
         let Some(place) = free.next() else {
             return too_many;
         };
@@ -128,7 +131,7 @@ pub fn copy_tied(steps: &[Step]) -> Result<Tied, Fault> {
     Ok(tied)
 }
 
-impl Tied {
+impl PropagatedBinds {
     fn take(&mut self, number: u32) -> Option<OwnedFd> {
         let is_it = |place: &&mut Option<(u32, OwnedFd)>| {
             place.as_ref().is_some_and(|(known, _)| *known == number)
@@ -146,18 +149,25 @@ fn copy_source(step: &Step) -> Result<OwnedFd, Fault> {
         ..
     } = step
     else {
-        return Err(Errno(libc::EINVAL)).during(Act::OpenSource);
+        return Err(Errno(libc::EINVAL)).during(Operation::OpenSource);
     };
     let Some(below) = below else {
-        return mount::copy(source, *recursive).during(Act::OpenSource);
+        return mount::copy(source, *recursive).during(Operation::OpenSource);
     };
-    let whole = kernel::open(source, libc::O_PATH | libc::O_DIRECTORY).during(Act::OpenSource)?;
-    let part = mount::open_in(whole.as_fd(), below, libc::O_PATH, 0).during(Act::OpenSource)?;
-    mount::copy_of(part.as_fd(), *recursive).during(Act::OpenSource)
+    let whole =
+        kernel::open(source, libc::O_PATH | libc::O_DIRECTORY).during(Operation::OpenSource)?;
+    let part =
+        mount::open_in(whole.as_fd(), below, libc::O_PATH, 0).during(Operation::OpenSource)?;
+    mount::copy_of(part.as_fd(), *recursive).during(Operation::OpenSource)
 }
 
-/// Follows one step.
-pub fn follow(to: Attacher<'_>, number: u32, step: &Step, tied: &mut Tied) -> Result<(), Fault> {
+/// Executes one step.
+pub fn follow(
+    to: Attacher<'_>,
+    number: u32,
+    step: &Step,
+    tied: &mut PropagatedBinds,
+) -> Result<(), Fault> {
     let root = to.root;
     match step {
         Step::Mount {
@@ -167,13 +177,15 @@ pub fn follow(to: Attacher<'_>, number: u32, step: &Step, tied: &mut Tied) -> Re
             target,
         } => {
             let at = new_point(root, kind, target)?;
-            let context = mount::begin(kind).during(Act::NewFileSystem)?;
+            let operation = Operation::NewFileSystem;
+            let context = mount::begin(kind).during(operation)?;
             for (key, value) in options {
-                mount::configure(context.as_fd(), key, value.as_deref()).during(Act::Configure)?;
+                mount::configure(context.as_fd(), key, value.as_deref())
+                    .during(Operation::Configure)?;
             }
-            let made = mount::finish(context.as_fd(), *attributes).during(Act::NewFileSystem)?;
+            let made = mount::finish(context.as_fd(), *attributes).during(operation)?;
             to.attach(made.as_fd(), at.as_fd(), target)
-                .during(Act::Attach)
+                .during(Operation::Attach)
         }
         Step::Bind {
             recursive,
@@ -184,21 +196,19 @@ pub fn follow(to: Attacher<'_>, number: u32, step: &Step, tied: &mut Tied) -> Re
             target,
             ..
         } => {
-            let copy = match tied.take(number) {
-                Some(copy) => copy,
-                None => copy_source(step)?,
-            };
+            let copy = tied.take(number).map_or_else(|| copy_source(step), Ok)?;
             if propagation_recursive == recursive {
                 mount::change(copy.as_fd(), *attributes, *propagation, *recursive)
-                    .during(Act::Change)?;
+                    .during(Operation::Change)?;
             } else {
-                mount::change(copy.as_fd(), *attributes, 0, *recursive).during(Act::Change)?;
+                mount::change(copy.as_fd(), *attributes, 0, *recursive)
+                    .during(Operation::Change)?;
                 mount::change(copy.as_fd(), 0, *propagation, *propagation_recursive)
-                    .during(Act::Change)?;
+                    .during(Operation::Change)?;
             }
             let at = mount_point(root, target, *directory)?;
             to.attach(copy.as_fd(), at.as_fd(), target)
-                .during(Act::Attach)
+                .during(Operation::Attach)
         }
         Step::Node {
             target,
@@ -220,70 +230,70 @@ pub fn follow(to: Attacher<'_>, number: u32, step: &Step, tied: &mut Tied) -> Re
         Step::Mask(path) => mask(to, path),
         Step::ReadOnly(path) => read_only(to, path),
         Step::Seal(path) => {
-            let at = mount::open_in(root, path, libc::O_PATH, 0).during(Act::OpenTarget)?;
-            mount::change(at.as_fd(), MOUNT_ATTR_RDONLY, 0, false).during(Act::Change)
+            let at = mount::open_in(root, path, libc::O_PATH, 0).during(Operation::OpenTarget)?;
+            mount::change(at.as_fd(), MOUNT_ATTR_RDONLY, 0, false).during(Operation::Change)
         }
         Step::Sysctl { target, value } => sysctl(root, target, value),
-        Step::Hostname(name) => identity::set_hostname(name).during(Act::Name),
-        Step::Domainname(name) => identity::set_domainname(name).during(Act::Name),
+        Step::Hostname(name) => identity::set_hostname(name).during(Operation::Name),
+        Step::Domainname(name) => identity::set_domainname(name).during(Operation::Name),
     }
 }
 
 fn sysctl(root: BorrowedFd<'_>, target: &CStr, value: &CStr) -> Result<(), Fault> {
-    // A link that a volume has there would lead to a parameter of the node.
-    let file = mount::open_plain(root, target, libc::O_WRONLY).during(Act::OpenTarget)?;
-    kernel::write(file.as_fd(), value.to_bytes()).during(Act::Write)
+    // A symlink in a volume mounted there could redirect the write to a host parameter.
+    let file = mount::open_plain(root, target, libc::O_WRONLY).during(Operation::OpenTarget)?;
+    kernel::write(file.as_fd(), value.to_bytes()).during(Operation::Write)
 }
 
 fn mask(to: Attacher<'_>, path: &CStr) -> Result<(), Fault> {
     let Some(at) = existing(to.root, path)? else {
         return Ok(());
     };
-    let cover = if mount::is_directory(at.as_fd()).during(Act::OpenTarget)? {
+    let cover = if mount::is_directory(at.as_fd()).during(Operation::OpenTarget)? {
         let locked = MOUNT_ATTR_RDONLY | MOUNT_ATTR_NOSUID | MOUNT_ATTR_NODEV | MOUNT_ATTR_NOEXEC;
-        let context = mount::begin(c"tmpfs").during(Act::NewFileSystem)?;
-        mount::finish(context.as_fd(), locked).during(Act::NewFileSystem)?
+        let context = mount::begin(c"tmpfs").during(Operation::NewFileSystem)?;
+        mount::finish(context.as_fd(), locked).during(Operation::NewFileSystem)?
     } else {
-        // The host's own node: nothing of the image can stand in for it.
-        mount::null_device().during(Act::OpenSource)?
+        // Use the host's device node, so that the image cannot substitute its own.
+        mount::null_device().during(Operation::OpenSource)?
     };
     to.attach(cover.as_fd(), at.as_fd(), path)
-        .during(Act::Attach)
+        .during(Operation::Attach)
 }
 
 fn read_only(to: Attacher<'_>, path: &CStr) -> Result<(), Fault> {
     let Some(at) = existing(to.root, path)? else {
         return Ok(());
     };
-    let copy = mount::copy_of(at.as_fd(), true).during(Act::OpenSource)?;
-    mount::change(copy.as_fd(), MOUNT_ATTR_RDONLY, 0, true).during(Act::Change)?;
+    let copy = mount::copy_of(at.as_fd(), true).during(Operation::OpenSource)?;
+    mount::change(copy.as_fd(), MOUNT_ATTR_RDONLY, 0, true).during(Operation::Change)?;
     to.attach(copy.as_fd(), at.as_fd(), path)
-        .during(Act::Attach)
+        .during(Operation::Attach)
 }
 
 fn existing(root: BorrowedFd<'_>, path: &CStr) -> Result<Option<OwnedFd>, Fault> {
     match mount::open_in(root, path, libc::O_PATH, 0) {
         Ok(found) => Ok(Some(found)),
         Err(Errno(libc::ENOENT | libc::ENOTDIR)) => Ok(None),
-        Err(errno) => Err(errno).during(Act::OpenTarget),
+        Err(errno) => Err(errno).during(Operation::OpenTarget),
     }
 }
 
-/// Opens the mount point of a new file system, making it where it is missing.
+/// Opens the mount point of a new file system, creating it if it is missing.
 ///
-/// That of one which shows the kernel has to be a directory and no link: a link may lead elsewhere once /dev and volumes
-/// are mounted, and what is to be masked or read-only would be open to the container (CVE-2023-28642).
+/// For proc and sysfs it must be a directory, not a symlink: a symlink may resolve elsewhere once /dev and volumes are
+/// mounted, which would expose paths that must be masked or read-only (CVE-2023-28642).
 fn new_point(root: BorrowedFd<'_>, kind: &CStr, target: &CStr) -> Result<OwnedFd, Fault> {
     if kind != c"proc" && kind != c"sysfs" {
         return mount_point(root, target, true);
     }
     match mount::open_plain(root, target, libc::O_PATH | libc::O_DIRECTORY) {
         Err(Errno(libc::ENOENT)) => make_directories(root, target),
-        other => other.during(Act::PlainTarget),
+        other => other.during(Operation::PlainTarget),
     }
 }
 
-/// Opens a mount point, making it (and what leads to it) where it is missing.
+/// Opens a mount point, creating it and its parents if they are missing.
 fn mount_point(root: BorrowedFd<'_>, path: &CStr, directory: bool) -> Result<OwnedFd, Fault> {
     if let Some(found) = existing(root, path)? {
         return Ok(found);
@@ -294,8 +304,8 @@ fn mount_point(root: BorrowedFd<'_>, path: &CStr, directory: bool) -> Result<Own
     let make = || mount::open_in(root, path, libc::O_CREAT | libc::O_RDONLY, 0o644).map(|_| ());
     let link = || mount::open_in(root, path, libc::O_PATH | libc::O_NOFOLLOW, 0);
     in_parent(root, path, |parent, name| match make() {
-        // A link into a directory that is missing: /etc/resolv.conf is one in an image made of a machine with systemd. It gives
-        // way as with Docker, but in the container's own layer alone: a volume's belongs to somebody.
+        // A symlink into a missing directory, such as /etc/resolv.conf in an image built from a systemd host. Replace
+        // it, as Docker does, but only in the container's own layer: a symlink in a volume is user data.
         Err(Errno(libc::ENOENT)) if mount::is_same_file_system(parent, root) => {
             mount::remove(parent, name)?;
             make()
@@ -305,14 +315,14 @@ fn mount_point(root: BorrowedFd<'_>, path: &CStr, directory: bool) -> Result<Own
         other => other,
     })?;
     let found = mount::open_in(root, path, libc::O_PATH, 0).or_else(|_| link());
-    found.during(Act::OpenTarget)
+    found.during(Operation::OpenTarget)
 }
 
-/// Makes a directory below the root and all that lead to it.
+/// Creates a directory below the root, including its parents.
 pub fn make_directories(root: BorrowedFd<'_>, path: &CStr) -> Result<OwnedFd, Fault> {
     let flags = libc::O_PATH | libc::O_DIRECTORY;
     let bytes = path.to_bytes();
-    let mut parent = mount::open_in(root, c"/", flags, 0).during(Act::MakeTarget)?;
+    let mut parent = mount::open_in(root, c"/", flags, 0).during(Operation::MakeTarget)?;
     let mut end = 0;
     while end < bytes.len() {
         let start = end
@@ -330,21 +340,21 @@ pub fn make_directories(root: BorrowedFd<'_>, path: &CStr) -> Result<OwnedFd, Fa
         }
         let mut whole = [0; PATH_LIMIT];
         let mut name = [0; PATH_LIMIT];
-        let prefix = terminated(&mut whole, &bytes[..end]).during(Act::MakeTarget)?;
-        let name = terminated(&mut name, &bytes[start..end]).during(Act::MakeTarget)?;
+        let prefix = terminated(&mut whole, &bytes[..end]).during(Operation::MakeTarget)?;
+        let name = terminated(&mut name, &bytes[start..end]).during(Operation::MakeTarget)?;
         parent = match mount::open_in(root, prefix, flags, 0) {
             Err(Errno(libc::ENOENT)) => {
-                mount::make_directory(parent.as_fd(), name, 0o755).during(Act::MakeTarget)?;
+                mount::make_directory(parent.as_fd(), name, 0o755).during(Operation::MakeTarget)?;
                 mount::open_in(root, prefix, flags, 0)
             }
             other => other,
         }
-        .during(Act::MakeTarget)?;
+        .during(Operation::MakeTarget)?;
     }
     Ok(parent)
 }
 
-/// Acts on a path's parent directory and last name. That the name is taken is no error.
+/// Calls `act` with a path's parent directory and last component. `EEXIST` is not an error.
 fn in_parent(
     root: BorrowedFd<'_>,
     path: &CStr,
@@ -356,12 +366,12 @@ fn in_parent(
         .rposition(|byte| *byte == b'/')
         .map_or(0, |slash| slash + 1);
     let (mut leading, mut last) = ([0; PATH_LIMIT], [0; PATH_LIMIT]);
-    let leading = terminated(&mut leading, &bytes[..cut]).during(Act::MakeTarget)?;
-    let name = terminated(&mut last, &bytes[cut..]).during(Act::MakeTarget)?;
+    let leading = terminated(&mut leading, &bytes[..cut]).during(Operation::MakeTarget)?;
+    let name = terminated(&mut last, &bytes[cut..]).during(Operation::MakeTarget)?;
     let parent = make_directories(root, leading)?;
     match act(parent.as_fd(), name) {
         Err(Errno(libc::EEXIST)) => Ok(()),
-        other => other.during(Act::MakeTarget),
+        other => other.during(Operation::MakeTarget),
     }
 }
 
@@ -383,13 +393,13 @@ mod tests {
     fn old_kernels_are_given_as_many_layers_as_an_image_may_have() {
         // As long as a layer's below /var/lib/skep.
         let path = CString::new("/.".repeat(46)).expect("a path");
-        let lower = vec![path.clone(); MOST_LAYERS];
-        let mut open: Layers = [const { None }; MOST_LAYERS];
+        let lower = vec![path.clone(); MAX_LAYERS];
+        let mut open: Layers = [const { None }; MAX_LAYERS];
         let mut text = [0; OPTIONS_LIMIT];
         let options = old_options(&lower, (&path, &path), &mut open, &mut text).expect("options");
         let options = options.to_str().expect("text");
         let (layers, own) = options.split_once(',').expect("two parts");
-        assert_eq!(layers.matches("/proc/self/fd/").count(), MOST_LAYERS);
+        assert_eq!(layers.matches("/proc/self/fd/").count(), MAX_LAYERS);
         let path = path.to_str().expect("text");
         assert_eq!(own, format!("upperdir={path},workdir={path}"));
     }

@@ -11,8 +11,8 @@ use skep_proto::file::{FileId, FileKind};
 use skep_proto::time::WallTime;
 
 use crate::drill::{DrillRecord, UndoneRecord};
-use crate::health::Known;
-use crate::step::{Cause, Checked, Ending, Local, Moment, Stage};
+use crate::health::PriorHealth;
+use crate::step::{Cause, Ending, HealthState, Local, Moment, Stage};
 
 /// The first byte of a record.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -218,14 +218,14 @@ impl TaskRecord {
             stage: self.ending.map_or(Stage::Absent, EndingRecord::stage),
             since: WallTime::from_unix_millis(self.since_ms),
             settled: false,
-            // The grace period starts again: nobody knows how long the daemon was away.
+            // Restart the grace period, because it is unknown how long the daemon was down.
             stopped: self.stopped.then_some(now),
             killed: self.killed,
             lacking: None,
             note: String::new(),
-            health: Checked::Unknown(match self.healthy {
-                true => Known::Well,
-                false => Known::Nothing,
+            health: HealthState::Unknown(match self.healthy {
+                true => PriorHealth::Well,
+                false => PriorHealth::Nothing,
             }),
             unwell: self.unhealthy,
             contents: BTreeSet::new(),

@@ -1,6 +1,6 @@
-//! Fills the file system of this node's data, for as long as somebody holds it.
+//! Fills the file system of this node's data root for as long as the filler exists.
 //!
-//! The file has no name: the kernel takes it back with the daemon, however that ends.
+//! The file is anonymous (`O_TMPFILE`), so the kernel frees it however the daemon exits.
 
 use std::fs::File;
 use std::io;
@@ -11,51 +11,51 @@ use rustix::fs::{self, FallocateFlags, Mode, OFlags};
 use rustix::io::Errno;
 use skep_proto::drill::Fill;
 
-/// Where the system itself lives.
+/// The host's root file system.
 const SYSTEM: &str = "/";
-/// Bytes that are taken at once: a drill that is called off ends between two such pieces.
-const PIECE: u64 = 1 << 30;
-/// Pieces that are taken before somebody else may look at the clock.
-const PIECES: usize = 16;
-/// Less than this is not worth a file's block.
-const SMALLEST: u64 = 4 << 10;
+/// Bytes allocated at once; a cancelled drill stops between two allocations.
+const CHUNK_BYTES: u64 = 1 << 30;
+/// Number of allocations before the caller gets to check its timer.
+const CHUNKS_PER_CALL: usize = 16;
+/// The smallest allocation worth trying: one block.
+const MIN_CHUNK_BYTES: u64 = 4 << 10;
 
-/// A file system that is full; dropping it gives back what was taken.
+/// Keeps a file system full; dropping it frees the space.
 pub(crate) struct Filler {
     file: File,
     length: u64,
     reserve: u64,
 }
 
-/// How a look at a full file system ended.
+/// The result of one round of filling.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Filled {
-    /// There is nothing more to take.
+    /// No space is left to allocate.
     Whole,
-    /// There may be more.
+    /// There may be more free space.
     Partly,
 }
 
 impl Filler {
-    /// Makes a file below `data_root` that takes nothing yet.
+    /// Creates an empty anonymous file below `data_root`.
     ///
     /// # Errors
-    /// When the system itself would be full too and nobody allowed it, or the file system cannot do it.
+    /// Fails if that is on the root file system and this was not allowed, or if the file cannot be created.
     pub(crate) fn open(data_root: &Path, fill: Fill) -> Result<Self, String> {
         let shown = data_root.display();
         let device = |path: &Path| {
             let found = std::fs::metadata(path).map(|it| it.dev());
-            found.map_err(|error| format!("cannot look at {}: {error}", path.display()))
+            found.map_err(|error| format!("cannot stat {}: {error}", path.display()))
         };
         if !fill.shared && device(data_root)? == device(Path::new(SYSTEM))? {
             return Err(format!(
-                "{shown} is on the file system of the system itself, which would be full too: give skep's data one of \
-                 its own, or allow it with --allow-shared and a --reserve"
+                "{shown} is on the root file system, which would be filled too: give skep's data its own file \
+                 system, or allow it with --allow-shared and a --reserve"
             ));
         }
         let flags = OFlags::TMPFILE | OFlags::RDWR | OFlags::CLOEXEC;
         let file = fs::open(data_root, flags, Mode::RUSR | Mode::WUSR)
-            .map_err(|error| format!("cannot make a file without a name in {shown}: {error}"))?;
+            .map_err(|error| format!("cannot create an anonymous file in {shown}: {error}"))?;
         Ok(Self {
             file: File::from(file),
             length: 0,
@@ -63,12 +63,12 @@ impl Filler {
         })
     }
 
-    /// Takes what is free but for the reserve, or some of it. Blocks.
+    /// Allocates some or all of the free space, except the reserve. Blocks.
     ///
     /// # Errors
-    /// When the file system cannot do it.
+    /// Fails if the file system cannot allocate space this way.
     pub(crate) fn fill(&mut self) -> io::Result<Filled> {
-        for _ in 0..PIECES {
+        for _ in 0..CHUNKS_PER_CALL {
             if !self.piece()? {
                 return Ok(Filled::Whole);
             }
@@ -76,16 +76,16 @@ impl Filler {
         Ok(Filled::Partly)
     }
 
-    /// Takes one piece more; `false` when there is none.
+    /// Allocates one more chunk. Returns `false` if no space is left.
     fn piece(&mut self) -> io::Result<bool> {
-        let mut wanted = self.free()?.saturating_sub(self.reserve).min(PIECE);
-        while wanted >= SMALLEST {
+        let mut wanted = self.free()?.saturating_sub(self.reserve).min(CHUNK_BYTES);
+        while wanted >= MIN_CHUNK_BYTES {
             match fs::fallocate(&self.file, FallocateFlags::empty(), self.length, wanted) {
                 Ok(()) => {
                     self.length = self.length.saturating_add(wanted);
                     return Ok(true);
                 }
-                // What a file system needs besides for its own lists is not known from outside.
+                // The file system's metadata overhead is unknown, so retry with half the size.
                 Err(Errno::NOSPC | Errno::DQUOT | Errno::FBIG) => wanted /= 2,
                 Err(Errno::INTR) => {}
                 Err(error) => return Err(error.into()),
@@ -94,7 +94,7 @@ impl Filler {
         Ok(false)
     }
 
-    /// Bytes that this daemon, which is root, could still take.
+    /// Returns the free bytes available to this daemon, which runs as root.
     fn free(&self) -> io::Result<u64> {
         let at = fs::fstatvfs(&self.file)?;
         Ok(at.f_bfree.saturating_mul(at.f_frsize))
@@ -133,8 +133,8 @@ mod tests {
         let mut filler = Filler::open(place, fill(1 << 20, false)).unwrap();
         assert_eq!(free(), before, "nothing is taken yet");
         assert_eq!(filler.fill().unwrap(), Filled::Whole);
-        assert!(free() <= (1 << 20) + SMALLEST, "{} are free", free());
-        assert!(free() >= (1 << 20) - SMALLEST, "{} are free", free());
+        assert!(free() <= (1 << 20) + MIN_CHUNK_BYTES, "{} are free", free());
+        assert!(free() >= (1 << 20) - MIN_CHUNK_BYTES, "{} are free", free());
         assert_eq!(std::fs::read_dir(place).unwrap().count(), 0);
         drop(filler);
         assert_eq!(free(), before);

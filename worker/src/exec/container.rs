@@ -1,4 +1,4 @@
-//! The real [`Exec`]: image, bundle and runtime put together.
+//! The real [`Exec`]: combines image, bundle and runtime.
 
 mod devices;
 mod files;
@@ -25,45 +25,46 @@ use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
 use super::containers::Containers;
-use super::image::registry::Registries;
-use super::image::{Source, Store};
-use super::obtain::Origins;
-use super::runtime::{Container, Ended, ExecPlan, RunEnd, Runtime, State};
-use super::{Exec, ExecError, Exit, Found, GivenFile, shown};
+use super::pull::ImagePuller;
+use super::{Exec, ExecError, Exit, InjectedFile, RecoveredContainer, inject};
 use crate::health::Check;
-use crate::measures::measures;
+use crate::metrics::metrics;
 use crate::volumes::Volumes;
 use placeholders::Placeholders;
+use skep_image::registry::Registries;
+use skep_image::{Source, Store};
+use skep_runtime::runtime::{Container, Ended, ExecPlan, RunOutcome, Runtime, State};
 use volumes::Acquired;
 
-/// Containers made at once: making one is work for the kernel, more at once only wait for each other.
-const MAKING: usize = 4;
-/// For a volume to be mounted and filled: as long as an image of some GiB takes to copy.
-const MOUNTING: Duration = Duration::from_secs(300);
-/// For the kernel to end what was not to run.
-const ENDING: Duration = Duration::from_secs(10);
+/// Maximum number of containers created concurrently. The work is in the kernel, where more would only wait for each
+/// other.
+const MAX_CONCURRENT_CREATES: usize = 4;
+/// Timeout for mounting and populating a volume: long enough to copy an image of several GiB.
+const MOUNT_TIMEOUT: Duration = Duration::from_secs(300);
+/// Timeout for killing a container that must not run.
+const KILL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Containers of this node.
 pub struct ContainerExec<S> {
     store: Store,
-    origins: Origins<S>,
+    origins: ImagePuller<S>,
     runtime: Runtime,
     /// Below the data root: `TASK/{hostname,hosts,resolv.conf}`.
     files: PathBuf,
     volumes: Volumes,
     placeholders: Placeholders,
     containers: Containers,
-    /// What users are to know of running tasks.
+    /// Notices about running tasks, shown to users.
     notes: Mutex<BTreeMap<TaskId, String>>,
     making: Semaphore,
 }
 
 impl<S: Source + 'static> ContainerExec<S> {
-    /// With images from `store`, fetched as `origins` says where they are missing. Blocks: the built-in image
-    /// is made here.
+    /// Creates an executor that takes images from `store` and pulls missing ones from `source` or `registries`. Blocks
+    /// while it creates the built-in image.
     ///
     /// # Errors
-    /// When directories or the built-in image cannot be made.
+    /// Fails if the directories or the built-in image cannot be created.
     pub fn open(
         store: Store,
         source: S,
@@ -77,7 +78,7 @@ impl<S: Source + 'static> ContainerExec<S> {
             .map_err(|error| ExecError::from_chain(&error))?;
         files::open(&files)?;
         Ok(Self {
-            origins: Origins::new(store.clone(), source, registries, built_in.digest),
+            origins: ImagePuller::new(store.clone(), source, registries, built_in.digest),
             store,
             runtime,
             placeholders: Placeholders::new(files.clone()),
@@ -85,11 +86,11 @@ impl<S: Source + 'static> ContainerExec<S> {
             volumes,
             containers: Containers::default(),
             notes: Mutex::default(),
-            making: Semaphore::new(MAKING),
+            making: Semaphore::new(MAX_CONCURRENT_CREATES),
         })
     }
 
-    /// The containers, for whoever looks at them.
+    /// Returns a shared handle to the containers, for inspection.
     pub fn shared(&self) -> Containers {
         self.containers.clone()
     }
@@ -114,8 +115,7 @@ impl<S: Source + 'static> ContainerExec<S> {
         self.notes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Looks at what a task binds of this node, and gives it its volumes; a server of files that does not answer is not
-    /// waited for for ever.
+    /// Checks a task's bind sources and acquires its volumes. Times out if a file server does not respond.
     async fn acquire(&self, task: &AssignedTask, image: Digest) -> Result<Acquired, ExecError> {
         let held = self.store.image(&image);
         let held = held.ok_or_else(|| ExecError::new("the image is not on this node"))?;
@@ -124,46 +124,46 @@ impl<S: Source + 'static> ContainerExec<S> {
         let given_up = CancellationToken::new();
         let _waits = given_up.clone().drop_guard();
         let acquired = off_runtime(move || {
-            mounts::look(&owned.spec.container.mounts)?;
+            mounts::check_sources(&owned.spec.container.mounts)?;
             let acquired = volumes::acquire(&known, &owned, &held, &files);
             let acquired = acquired.map(|mut acquired| {
                 placeholders.create(owned.id, &mut acquired.mounts);
                 acquired
             });
-            // Its task was released before it had this: nobody else would do it again.
+            // The task was released before it got these resources, so nothing else would release them.
             if given_up.is_cancelled() {
                 placeholders.remove(owned.id);
                 if let Err(error) = known.release(owned.id) {
-                    tracing::warn!(task.id = %owned.id, %error, "left over until the next start");
+                    tracing::warn!(task.id = %owned.id, %error, "cannot release the task's volumes until the next daemon start");
                 }
             }
             acquired
         });
-        let late = tokio::time::timeout(MOUNTING, acquired).await;
+        let late = tokio::time::timeout(MOUNT_TIMEOUT, acquired).await;
         let late = late.unwrap_or_else(|_| {
-            let seconds = MOUNTING.as_secs();
+            let seconds = MOUNT_TIMEOUT.as_secs();
             let reason = format!(
-                "a volume or mount source was not ready within {seconds} s: does its server answer?"
+                "a volume or mount source was not ready within {seconds} s: check that its server responds"
             );
             Err(ExecError::new(reason))
         });
         late.inspect(|acquired| {
             if !acquired.note.is_empty() {
-                // It stays shown after a restart of the daemon too.
-                files::keep_note(&self.files, task.id, &acquired.note);
+                // Saved so that it survives a daemon restart.
+                files::save_note(&self.files, task.id, &acquired.note);
                 self.notes().insert(task.id, acquired.note.clone());
             }
         })
     }
 
-    /// A container, up to the point before its program runs.
+    /// Creates a container without starting its program.
     async fn make(
         &self,
         task: &AssignedTask,
         image: Digest,
         netns: &Path,
     ) -> Result<Container, ExecError> {
-        // Before its turn: others need not wait for a server of files.
+        // Before taking a permit, so that other containers do not wait for a file server.
         let acquired = self.acquire(task, image).await?;
         let (store, files) = (self.store.clone(), self.files.clone());
         let (owned, netns) = (task.clone(), netns.to_owned());
@@ -177,11 +177,11 @@ impl<S: Source + 'static> ContainerExec<S> {
         let plan = plan.await?;
         let begin = Instant::now();
         let container = self.runtime.create(&plan.bundle()).await.map_err(chain)?;
-        measures().creations.observe(begin.elapsed().as_secs_f64());
+        metrics().creations.observe(begin.elapsed().as_secs_f64());
         Ok(container)
     }
 
-    /// Takes away all that a task without a container has here.
+    /// Releases all resources of a task that has no container.
     async fn release(&self, task: TaskId) -> Result<(), ExecError> {
         let (store, files) = (self.store.clone(), self.files.clone());
         let (volumes, placeholders) = (self.volumes.clone(), self.placeholders.clone());
@@ -212,37 +212,37 @@ impl<S: Source + 'static> Exec for ContainerExec<S> {
             }
             Err(error) => {
                 if let Err(left) = self.release(task.id).await {
-                    tracing::warn!(task.id = %task.id, error = %left, "left over of a failed container");
+                    tracing::warn!(task.id = %task.id, error = %left, "cannot clean up after a failed container creation");
                 }
                 Err(error)
             }
         }
     }
 
-    async fn give(&self, task: TaskId, given: Vec<GivenFile>) -> Result<(), ExecError> {
+    async fn give(&self, task: TaskId, given: Vec<InjectedFile>) -> Result<(), ExecError> {
         let container = self.container(task)?;
         let gone = || ExecError::new(format!("task {task} has no process"));
-        let inside = shown::open(container.pid().ok_or_else(gone)?)?;
-        // It is there now, so it was when its number was looked up.
+        let inside = inject::open(container.pid().ok_or_else(gone)?)?;
+        // The process is still alive, so the PID was not reused when it was opened.
         match container.state().await.map_err(chain)? {
             State::Created | State::Running => {}
             State::Ended(_) => return Err(gone()),
         }
-        off_runtime(move || shown::show(&inside, &given)).await
+        off_runtime(move || inject::show(&inside, &given)).await
     }
 
     async fn start(&self, task: TaskId) -> Result<i32, ExecError> {
         let container = self.container(task)?;
         let begin = Instant::now();
         if let Err(error) = container.start().await {
-            // Perhaps only the answer was late, from a disk that is busy: what runs all the same would be nobody's, beside
-            // the task that takes its place.
-            if let Err(left) = container.group().kill(ENDING).await {
-                tracing::warn!(task.id = %task, error = %left, "what could not be started may run");
+            // The reply may only have been late, for example on a busy disk. Kill the container, or it could run
+            // untracked beside the task that replaces it.
+            if let Err(left) = container.group().kill(KILL_TIMEOUT).await {
+                tracing::warn!(task.id = %task, error = %left, "cannot kill a container whose start failed; it may still be running");
             }
             return Err(chain(error));
         }
-        measures().starts.observe(begin.elapsed().as_secs_f64());
+        metrics().starts.observe(begin.elapsed().as_secs_f64());
         Ok(container.pid().unwrap_or_default())
     }
 
@@ -284,7 +284,7 @@ impl<S: Source + 'static> Exec for ContainerExec<S> {
         plan: &ExecPlan,
         within: Duration,
         keep: usize,
-    ) -> Result<RunEnd, ExecError> {
+    ) -> Result<RunOutcome, ExecError> {
         let container = self.container(task)?;
         container.run(plan, within, keep).await.map_err(chain)
     }
@@ -302,9 +302,9 @@ impl<S: Source + 'static> Exec for ContainerExec<S> {
         if let Ok(container) = self.container(task)
             && container.ended().is_none()
         {
-            let killed = container.group().kill(ENDING).await;
+            let killed = container.group().kill(KILL_TIMEOUT).await;
             killed.map_err(|error| ExecError::from_chain(&error))?;
-            let _ = tokio::time::timeout(ENDING, container.wait()).await;
+            let _ = tokio::time::timeout(KILL_TIMEOUT, container.wait()).await;
         }
         let (volumes, placeholders) = (self.volumes.clone(), self.placeholders.clone());
         off_runtime(move || {
@@ -324,7 +324,7 @@ impl<S: Source + 'static> Exec for ContainerExec<S> {
         Ok(())
     }
 
-    async fn recover(&self) -> Result<Vec<Found>, ExecError> {
+    async fn recover(&self) -> Result<Vec<RecoveredContainer>, ExecError> {
         self.find_containers().await
     }
 
@@ -341,7 +341,7 @@ impl<S: Source + 'static> Exec for ContainerExec<S> {
 
     fn volumes(&self) -> Vec<String> {
         self.volumes.names().unwrap_or_else(|error| {
-            tracing::warn!(%error, "the volumes of this node cannot be listed");
+            tracing::warn!(%error, "cannot list the volumes of this node");
             Vec::new()
         })
     }
@@ -355,7 +355,7 @@ impl<S: Source + 'static> Exec for ContainerExec<S> {
     }
 }
 
-fn chain(error: super::runtime::RuntimeError) -> ExecError {
+fn chain(error: skep_runtime::runtime::RuntimeError) -> ExecError {
     ExecError::from_chain(&error)
 }
 
@@ -366,7 +366,7 @@ async fn off_runtime<T: Send + 'static>(
         .await
         .unwrap_or_else(|error| match error.is_panic() {
             true => Err(ExecError::new(format!("internal error: {error}"))),
-            false => Err(ExecError::new("the daemon is ending")),
+            false => Err(ExecError::new("the daemon is shutting down")),
         })
 }
 

@@ -3,7 +3,10 @@
 use super::mounting::{run, volume, with};
 use super::*;
 
-async fn restart(rig: &Rig, exec: ContainerExec<Peers>) -> (ContainerExec<Peers>, Vec<Found>) {
+async fn restart(
+    rig: &Rig,
+    exec: ContainerExec<Peers>,
+) -> (ContainerExec<Peers>, Vec<RecoveredContainer>) {
     drop(exec);
     let exec = rig.exec();
     let found = exec.recover().await.unwrap();
@@ -55,8 +58,8 @@ async fn a_damaged_file_costs_a_container_neither_its_life_nor_its_data() {
             (exec, found) = restart(&rig, exec).await;
             let runs = matches!(
                 &found[..],
-                [Found {
-                    stage: FoundStage::Running { .. },
+                [RecoveredContainer {
+                    stage: RecoveredStage::Running { .. },
                     broken: None,
                     ..
                 }]
@@ -69,7 +72,10 @@ async fn a_damaged_file_costs_a_container_neither_its_life_nor_its_data() {
     // Without any trace of the container its files wait for the task's removal.
     exec.container(TASK).unwrap().delete().await.unwrap();
     let (exec, found) = restart(&rig, exec).await;
-    assert!(matches!(found[0].stage, FoundStage::Ended(_)), "{found:?}");
+    assert!(
+        matches!(found[0].stage, RecoveredStage::Ended(_)),
+        "{found:?}"
+    );
     assert!(written.iter().all(|it| it.exists()));
     exec.remove(TASK).await.unwrap();
     rig.is_empty();

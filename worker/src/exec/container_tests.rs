@@ -1,4 +1,4 @@
-//! The built-in image run for real: this needs root, and leaves nothing behind.
+//! Runs the built-in image in real containers. Needs root, and leaves nothing behind.
 
 use std::fs::{self, File};
 use std::io;
@@ -16,9 +16,9 @@ use skep_proto::task::TaskState;
 use super::*;
 use crate::agent::tests::{TASK, task};
 use crate::blobs::Peers;
-use crate::exec::FoundStage;
-use crate::exec::runtime::RuntimePaths;
+use crate::exec::RecoveredStage;
 use skep_proto::image::BUILT_IN;
+use skep_runtime::runtime::RuntimePaths;
 
 #[path = "container_mount_tests.rs"]
 mod mounting;
@@ -91,7 +91,7 @@ impl Rig {
 
 impl Drop for Rig {
     fn drop(&mut self) {
-        let hierarchies = crate::exec::cgroup::Hierarchies::detect().unwrap();
+        let hierarchies = skep_runtime::cgroup::Hierarchies::detect().unwrap();
         let roots = hierarchies
             .legacy
             .values()
@@ -177,8 +177,8 @@ async fn the_built_in_image_of_another_release_is_that_of_this_one() {
     assert!(exec.store.in_use(&exec.origins.built_in));
 }
 
-fn shown(target: &str, text: &str, kind: FileKind) -> GivenFile {
-    GivenFile {
+fn shown(target: &str, text: &str, kind: FileKind) -> InjectedFile {
+    InjectedFile {
         target: target.to_owned(),
         content: Content::new(text.as_bytes().to_vec()),
         kind,
@@ -272,7 +272,7 @@ async fn a_server_is_found_again_and_ends_at_once_when_asked() {
     let found = exec.recover().await.unwrap();
     assert_eq!(found.len(), 1);
     assert_eq!(found[0].task, TASK);
-    assert_eq!(found[0].stage, FoundStage::Running { pid });
+    assert_eq!(found[0].stage, RecoveredStage::Running { pid });
     assert!(found[0].since <= started, "it has run since before");
     let root = format!("/proc/{pid}/root/etc");
     let hostname = fs::read_to_string(format!("{root}/hostname")).unwrap();
@@ -389,7 +389,7 @@ async fn a_mount_source_that_is_missing_is_named_with_the_node() {
         read_only: false,
     }];
     // It is looked at before its turn: a server that does not answer would keep all others from theirs.
-    let turns = u32::try_from(MAKING).unwrap();
+    let turns = u32::try_from(MAX_CONCURRENT_CREATES).unwrap();
     let _others = exec.making.acquire_many(turns).await.unwrap();
     let netns = rig.netns();
     let made = tokio::time::timeout(SOON, exec.create(&task, &netns)).await;

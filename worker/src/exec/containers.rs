@@ -1,40 +1,40 @@
-//! The containers of this node, for all that look at them; only [`super::container`] makes and removes them.
+//! The shared registry of this node's containers; only [`super::container`] creates and removes them.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use skep_proto::ids::TaskId;
 
-use super::runtime::Container;
+use skep_runtime::runtime::Container;
 
-/// The label that carries a container's name, as `web.1.ID`.
+/// The label that holds a container's name, such as `web.1.ID`.
 pub const NAME: &str = "skep.task.name";
 
-/// The containers of this node. Clones are the same.
+/// The containers of this node; clones share the same state.
 #[derive(Clone, Debug, Default)]
 pub struct Containers(Arc<Mutex<BTreeMap<TaskId, Container>>>);
 
-/// How many containers there are by what they do.
+/// Container counts by state.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Counts {
-    /// They run, or wait for their start.
+    /// Running, or created but not started.
     pub running: u32,
-    /// They are frozen.
+    /// Frozen.
     pub paused: u32,
-    /// They have ended.
+    /// Exited.
     pub stopped: u32,
 }
 
-/// Why a reference means no container.
+/// Why a reference does not identify a container.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum NotFound {
-    /// There is none.
+    /// No container matches.
     #[error(
-        "there is no container \"{0}\" on this node; see what there is with: skep container ls -a"
+        "there is no container \"{0}\" on this node; list containers with: skep container ls -a"
     )]
     None(String),
-    /// There are several.
-    #[error("more than one container on this node begins with \"{0}\"; give more of the id")]
+    /// Several containers match.
+    #[error("more than one container id on this node begins with \"{0}\"; use a longer prefix")]
     Several(String),
 }
 
@@ -43,14 +43,14 @@ impl Containers {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// All, by the ids of their tasks.
+    /// Returns all containers, ordered by task id.
     pub fn all(&self) -> Vec<Container> {
         self.lock().values().cloned().collect()
     }
 
-    /// How many there are by what they do.
+    /// Counts the containers by state.
     ///
-    /// It reads files of control groups, so it belongs on a blocking thread.
+    /// It reads cgroup files, so call it on a blocking thread.
     pub fn counts(&self) -> Counts {
         let mut counts = Counts::default();
         for container in self.all() {
@@ -66,10 +66,10 @@ impl Containers {
         counts
     }
 
-    /// The container of a task, of the beginning of a task's id, or with a name.
+    /// Finds a container by task id, task id prefix or name.
     ///
     /// # Errors
-    /// When there is none, or more than one.
+    /// Fails if none or more than one matches.
     pub fn find(&self, reference: &str) -> Result<Container, NotFound> {
         let all = self.lock();
         let named = |one: &&Container| {

@@ -1,20 +1,12 @@
-//! Containers on this node: their images, from a description to processes, and back to nothing.
+//! Containers on this node: their images, and their life cycle from creation to removal.
 //!
-//! [`Exec`] is the seam between what a task needs and how it is done: the simulation has one in memory. Each
-//! file below does one thing to a container and knows nothing of services or managers.
+//! [`Exec`] is the interface between a task's needs and their implementation; the simulation has an in-memory one. Each
+//! submodule handles one aspect of a container and knows nothing of services or managers.
 
-pub mod bundle;
-pub mod cgroup;
 pub mod container;
 pub mod containers;
-pub mod image;
-pub mod logs;
-pub mod mounts;
-mod obtain;
-pub mod runtime;
-pub mod seccomp;
-pub mod shim;
-mod shown;
+mod inject;
+mod pull;
 
 use std::future::Future;
 use std::path::Path;
@@ -28,9 +20,11 @@ use skep_proto::time::WallTime;
 
 use crate::health::Check;
 
-use runtime::{ExecPlan, RunEnd};
+#[doc(hidden)]
+pub use crate::compat::in_exec::*;
+use skep_runtime::runtime::{ExecPlan, RunOutcome};
 
-/// Why something could not be done to a container, for a person.
+/// A failed container operation, with a message for the user.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("{words}")]
 pub struct ExecError {
@@ -38,7 +32,7 @@ pub struct ExecError {
     kind: Kind,
 }
 
-/// What may come of trying again.
+/// Whether a retry may succeed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Kind {
     Final,
@@ -47,7 +41,7 @@ enum Kind {
 }
 
 impl ExecError {
-    /// With these words.
+    /// Creates a permanent error.
     pub fn new(words: impl Into<String>) -> Self {
         Self {
             words: words.into(),
@@ -55,7 +49,7 @@ impl ExecError {
         }
     }
 
-    /// With these words, for what may go well later without anybody doing anything here.
+    /// Creates a transient error: a later retry may succeed.
     pub fn passing(words: impl Into<String>) -> Self {
         Self {
             words: words.into(),
@@ -63,7 +57,7 @@ impl ExecError {
         }
     }
 
-    /// With these words, for a registry that asks for another login, which may yet come.
+    /// Creates an error for a registry that requires different credentials, which may still arrive.
     pub fn refused(words: impl Into<String>) -> Self {
         Self {
             words: words.into(),
@@ -71,42 +65,42 @@ impl ExecError {
         }
     }
 
-    /// Whether it may go well later.
+    /// Returns whether a later retry may succeed.
     pub fn passes(&self) -> bool {
         self.kind != Kind::Final
     }
 
-    /// Whether it goes well with another login at the earliest.
+    /// Returns whether only different credentials can help.
     pub fn wants_login(&self) -> bool {
         self.kind == Kind::Refused
     }
 
-    /// From an error and all that caused it.
+    /// Creates a permanent error from an error and its causes.
     pub fn from_chain(error: &dyn std::error::Error) -> Self {
-        Self::new(crate::report::with_causes(error))
+        Self::new(skep_proto::error::with_causes(error))
     }
 }
 
-/// How a container ended.
+/// How a container exited.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Exit {
-    /// 0 to 255, 128 + signal when a signal ended it; none when nobody knows.
+    /// 0 to 255, or 128 + signal if a signal killed it; `None` if unknown.
     pub code: Option<i32>,
-    /// When.
+    /// The exit time.
     pub at: WallTime,
-    /// For a person, when there is something to say.
+    /// A message for the user; may be empty.
     pub error: String,
 }
 
 /// A container that was found when the daemon started.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Found {
-    /// Whose it is.
+pub struct RecoveredContainer {
+    /// Its task.
     pub task: TaskId,
-    /// When it came to this.
+    /// When it entered this state.
     pub since: WallTime,
-    /// Where it stands.
-    pub stage: FoundStage,
+    /// Its state.
+    pub stage: RecoveredStage,
     /// Its stop grace period, if that is stored with it.
     pub grace: Option<Duration>,
     /// Whether it may hold volume or bind mounts.
@@ -115,28 +109,28 @@ pub struct Found {
     pub broken: Option<String>,
 }
 
-/// Where a found container stands.
+/// The state of a recovered container.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum FoundStage {
-    /// Made and not started.
+pub enum RecoveredStage {
+    /// Created but not started.
     Created,
-    /// Its program runs.
+    /// Its program is running.
     Running {
-        /// Its first process.
+        /// Its init process.
         pid: i32,
     },
-    /// It has ended.
+    /// It has exited.
     Ended(Exit),
 }
 
-/// A secret or config as a container shows it.
+/// A secret or config as a file in a container.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct GivenFile {
-    /// Absolute, in the container.
+pub struct InjectedFile {
+    /// Absolute path in the container.
     pub target: String,
-    /// What it holds.
+    /// The file's content.
     pub content: Content,
-    /// Secrets cannot be run.
+    /// Secret or config. Secrets cannot be executed.
     pub kind: FileKind,
     /// Owner.
     pub uid: u32,
@@ -146,60 +140,59 @@ pub struct GivenFile {
     pub mode: u32,
 }
 
-/// What a task needs of this machine besides its network.
+/// The container operations that a task needs from this machine, apart from networking.
 pub trait Exec: Send + Sync + 'static {
-    /// Makes the task's image be here, whole and verified, and stay until the task is removed. May be dropped
-    /// half way.
+    /// Pulls and verifies the task's image, and keeps it until the task is removed. Cancel-safe.
     fn fetch(&self, task: &AssignedTask) -> impl Future<Output = Result<(), ExecError>> + Send;
 
-    /// Makes a task's container in the network namespace at `netns`, up to the point before its program
-    /// runs. When it fails nothing is left.
+    /// Creates a task's container in the network namespace at `netns`, without starting its program. Leaves nothing
+    /// behind on failure.
     fn create(
         &self,
         task: &AssignedTask,
         netns: &Path,
     ) -> impl Future<Output = Result<(), ExecError>> + Send;
 
-    /// Shows files in its container, made or running; each takes the place of what was shown there, at once. What
-    /// they hold is on no disk.
+    /// Mounts files into the task's created or running container, each atomically replacing the previous one at its
+    /// path. Their content is never written to disk.
     fn give(
         &self,
         task: TaskId,
-        files: Vec<GivenFile>,
+        files: Vec<InjectedFile>,
     ) -> impl Future<Output = Result<(), ExecError>> + Send;
 
-    /// Runs its program and gives its process id.
+    /// Starts the container's program and returns its process id.
     fn start(&self, task: TaskId) -> impl Future<Output = Result<i32, ExecError>> + Send;
 
-    /// Sends a signal, or the one that its image wants, to its first process.
+    /// Sends a signal to the container's init process; `None` sends the image's stop signal.
     fn signal(
         &self,
         task: TaskId,
         signal: Option<i32>,
     ) -> impl Future<Output = Result<(), ExecError>> + Send;
 
-    /// How many connections its programs have not accepted yet.
+    /// Returns the number of connections that the container has not accepted yet.
     fn waiting(&self, _task: TaskId) -> impl Future<Output = usize> + Send {
         std::future::ready(0)
     }
 
-    /// Ends all of its processes at once.
+    /// Kills all processes of the container.
     fn kill(&self, task: TaskId) -> impl Future<Output = Result<(), ExecError>> + Send;
 
-    /// Waits until it has ended. May be dropped and asked again.
+    /// Waits until the container exits. Cancel-safe, and may be called again.
     fn wait(&self, task: TaskId) -> impl Future<Output = Exit> + Send;
 
-    /// Runs a further program in its container to the end, such as a health check, and gives the last `keep`
-    /// bytes of what it wrote. One that takes longer than `within` is killed and has no exit code.
+    /// Runs an exec process, such as a health check, to completion and returns the last `keep` bytes of its output. A
+    /// process that takes longer than `within` is killed and has no exit code.
     fn run(
         &self,
         task: TaskId,
         plan: &ExecPlan,
         within: Duration,
         keep: usize,
-    ) -> impl Future<Output = Result<RunEnd, ExecError>> + Send;
+    ) -> impl Future<Output = Result<RunOutcome, ExecError>> + Send;
 
-    /// Whether somebody has paused it.
+    /// Returns whether the container is paused.
     fn is_paused(&self, _task: TaskId) -> impl Future<Output = bool> + Send {
         std::future::ready(false)
     }
@@ -210,27 +203,28 @@ pub trait Exec: Send + Sync + 'static {
         std::future::ready(Ok(()))
     }
 
-    /// Takes away all that is left of it; what is not there is gone already.
+    /// Removes everything that is left of the container. Missing parts are not an error.
     fn remove(&self, task: TaskId) -> impl Future<Output = Result<(), ExecError>> + Send;
 
-    /// Finds the containers that a former daemon left, and takes away what belongs to none.
-    fn recover(&self) -> impl Future<Output = Result<Vec<Found>, ExecError>> + Send;
+    /// Finds the containers that a previous daemon left, and removes orphaned resources.
+    fn recover(&self) -> impl Future<Output = Result<Vec<RecoveredContainer>, ExecError>> + Send;
 
-    /// What a task's user is to know while it runs, such as that its volume is a new one; empty if there is nothing.
+    /// Returns a notice for the user of a running task, for example that its volume was newly created; empty if there
+    /// is none.
     fn note(&self, _task: TaskId) -> String {
         String::new()
     }
 
-    /// The health check of a task: its service's, else its image's.
+    /// Returns a task's health check: the service's, or else the image's.
     fn check(&self, _task: &AssignedTask) -> impl Future<Output = Option<Check>> + Send {
         std::future::ready(None)
     }
 
-    /// Volumes of this node that have a name of the user's, ascending. Blocks shortly.
+    /// Lists this node's named volumes in ascending order. Blocks briefly.
     fn volumes(&self) -> Vec<String> {
         Vec::new()
     }
 
-    /// Manifests of the images that are here whole, ascending.
+    /// Lists the manifest digests of the complete images in ascending order.
     fn images(&self) -> Vec<Digest>;
 }

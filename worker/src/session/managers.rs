@@ -7,12 +7,15 @@ use skep_proto::ids::NodeId;
 use skep_proto::level::Feature;
 use skep_proto::wire::{self, v1};
 
-use super::{Broken, Session};
+use super::{Session, SessionError};
 use crate::exec::Exec;
 
 impl<E: Exec, K: Kernel> Session<E, K> {
     /// Remembers who and where the managers are. An empty list is ignored.
-    pub(super) async fn learn(&mut self, managers: Option<v1::Managers>) -> Result<(), Broken> {
+    pub(super) async fn learn(
+        &mut self,
+        managers: Option<v1::Managers>,
+    ) -> Result<(), SessionError> {
         let managers = managers.unwrap_or_default();
         self.learn_level(managers.feature_level).await;
         let nodes = managers.nodes.iter().map(|node| wire::id(node, "nodes"));

@@ -1,21 +1,20 @@
-//! A node that was removed from its cluster while it was away ends its tasks: others have them.
+//! Stops the tasks of a node that was removed from its cluster while disconnected; other nodes run them now.
 //!
-//! It never does so since it is refused, or reaches nobody. Managers may know less than it does, as after a restored
-//! backup; those that know of the removal say so.
+//! A mere rejection or unreachable managers never trigger this, since managers may know less than the node does, as
+//! after a restore from backup. Managers that know of the removal report it explicitly.
 
 use skep_netd::Kernel;
 use skep_proto::channel;
 
-use super::{Broken, Session};
+use super::{Session, SessionError};
 use crate::exec::Exec;
 
-/// What a removed node says of itself.
-pub const REMOVED: &str = "this node was removed from its cluster, so its containers were told to end: other nodes \
-                           have its tasks. Its named volumes stay. To join again: skep swarm leave --force, then \
-                           skep swarm join";
+/// The message that a removed node logs and shows.
+pub const REMOVED: &str = "this node was removed from its cluster, so its containers were told to stop: other nodes run its tasks. Its named \
+ volumes are kept. To join again: skep swarm leave --force, then skep swarm join";
 
-impl Broken {
-    /// The incarnation of the cluster that this node was removed from, where the manager says so.
+impl SessionError {
+    /// Returns the incarnation of the cluster that removed this node, if the manager reports a removal.
     fn removed_from(&self) -> Option<u64> {
         let Self::Status(status) = self else {
             return None;
@@ -26,9 +25,9 @@ impl Broken {
 }
 
 impl<E: Exec, K: Kernel> Session<E, K> {
-    /// Obeys a manager that takes no session for that reason. What cannot be done, as on a full disk, is tried again
-    /// with the next refusal.
-    pub(super) async fn retire(&self, refusal: &Broken) {
+    /// Stops all tasks if the manager refused the session because this node was removed. A failure, such as a full
+    /// disk, is retried on the next refusal.
+    pub(super) async fn retire(&self, refusal: &SessionError) {
         let Some(incarnation) = refusal.removed_from() else {
             return;
         };
@@ -40,7 +39,9 @@ impl<E: Exec, K: Kernel> Session<E, K> {
                 tracing::error!("{REMOVED}");
                 self.told.send_modify(|told| told.removed = true);
             }
-            Err(error) => tracing::warn!(%error, "this node was removed, and its tasks go on"),
+            Err(error) => {
+                tracing::warn!(%error, "this node was removed, but its tasks could not be stopped")
+            }
         }
     }
 }

@@ -4,7 +4,7 @@ use skep_proto::assignment::{AssignedFile, AssignedTask};
 use skep_proto::file::FileId;
 use skep_proto::task::{TaskState, TaskStatus};
 
-use super::{Action, Cause, Checked, Ending, Local, Mounts, Stage, ungiven};
+use super::{Action, Cause, Ending, HealthState, Local, Mounts, Stage, pending_files};
 
 pub(super) fn status(task: &AssignedTask, local: &Local, next: Action) -> TaskStatus {
     let of = |state, message: &str| TaskStatus {
@@ -19,9 +19,9 @@ pub(super) fn status(task: &AssignedTask, local: &Local, next: Action) -> TaskSt
         },
         Stage::Fetched => of(TaskState::Preparing, "attaching networks"),
         Stage::Attached if next == Action::Rest => of(TaskState::Ready, "waiting to be started"),
-        Stage::Attached => of(TaskState::Preparing, "making the container"),
+        Stage::Attached => of(TaskState::Preparing, "creating the container"),
         Stage::Created if next == Action::Give => {
-            of(TaskState::Preparing, "giving it its secrets and configs")
+            of(TaskState::Preparing, "mounting its secrets and configs")
         }
         Stage::Created
             if task.desired <= TaskState::Running && waits_for(task, local).is_some() =>
@@ -42,7 +42,7 @@ pub(super) fn status(task: &AssignedTask, local: &Local, next: Action) -> TaskSt
     }
 }
 
-/// A task with a check is starting until its first success.
+/// A task with a health check is starting until its first success.
 fn running(local: &Local) -> TaskStatus {
     let state = match local.health.is_well() {
         true => TaskState::Running,
@@ -51,7 +51,7 @@ fn running(local: &Local) -> TaskStatus {
     let (message, error) = match (&local.unwell, &local.health) {
         (Some(reason), _) => ("stopping", reason.clone()),
         _ if local.stopped.is_some() => ("stopping", String::new()),
-        (None, Checked::By(health)) if !health.is_well() => {
+        (None, HealthState::By(health)) if !health.is_well() => {
             let error = match health.last() {
                 "" => String::new(),
                 last => format!("not healthy yet; the last check: {last}"),
@@ -67,8 +67,7 @@ fn running(local: &Local) -> TaskStatus {
     }
 }
 
-/// A task that was told to end has shut down, whatever its code; one that ended by itself is complete or
-/// has failed.
+/// A task that was told to stop is shut down, whatever its exit code; one that exited by itself is complete or failed.
 fn ended(local: &Local, ending: &Ending) -> TaskStatus {
     let told = (local.stopped.is_some() || local.killed) && local.unwell.is_none();
     let (state, exit_code) = match ending.cause {
@@ -108,10 +107,10 @@ fn unmounting(local: &Local) -> TaskStatus {
     }
 }
 
-/// The first secret or config that is waited for, as its user knows it.
+/// Describes the first secret or config that the task is waiting for, by name.
 fn waits_for(task: &AssignedTask, local: &Local) -> Option<String> {
     let missing = |it: &&AssignedFile| !local.contents.contains(&(it.file, it.revision));
-    let file = ungiven(task, local).find(missing)?.file;
+    let file = pending_files(task, local).find(missing)?.file;
     let container = &task.spec.container;
     let secrets = container.secrets.iter();
     let secrets = secrets.map(|used| (FileId::from(used.id), &used.name));

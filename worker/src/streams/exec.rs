@@ -1,4 +1,4 @@
-//! A further program in a container, with its streams on the wire.
+//! Runs an exec process in a container and relays its streams over gRPC.
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -8,44 +8,47 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::mpsc;
 use tonic::{Status, Streaming};
 
-use super::Answers;
-use crate::exec::runtime::{
+use super::ResponseStream;
+use skep_proto::error::with_causes;
+use skep_runtime::runtime::{
     Container, ExecPlan, Privileges, Process, ProcessControl, Reader, RuntimeError, Streams,
     TerminalSize, Writer,
 };
-use crate::report::with_causes;
 
-/// Messages that wait for a slow reader.
-const AHEAD: usize = 4;
+/// Messages buffered for a slow reader.
+const QUEUE_LEN: usize = 4;
 /// Bytes read from a program at a time.
 const CHUNK: usize = 32 << 10;
-/// The most that a program can have left in its pipe: as far as it may widen one (pipe(7)).
-const HELD: usize = 1 << 20;
-/// For what is in a pipe to be read, without the time that sending it takes.
-const AT_ONCE: Duration = Duration::from_millis(50);
-/// For the first message to come.
-const PATIENCE: Duration = Duration::from_secs(10);
+/// Maximum bytes that a process can leave in its pipe: the largest pipe size that it may set (pipe(7)).
+const MAX_PIPE_BYTES: usize = 1 << 20;
+/// Time allowed for draining a pipe, not counting the time spent sending.
+const DRAIN_TIMEOUT: Duration = Duration::from_millis(50);
+/// Timeout for the first message.
+const START_TIMEOUT: Duration = Duration::from_secs(10);
 
 type Sender = mpsc::Sender<Result<v1::ExecOutput, Status>>;
 
-/// The start, which is the first message.
+/// Reads the start message, which must come first.
 pub(super) async fn first(input: &mut Streaming<v1::ExecInput>) -> Result<v1::ExecStart, Status> {
-    let message = tokio::time::timeout(PATIENCE, input.message()).await;
-    let message = message.map_err(|_| Status::deadline_exceeded("no start came"))??;
+    let message = tokio::time::timeout(START_TIMEOUT, input.message()).await;
+    let message = message
+        .map_err(|_| Status::deadline_exceeded("timed out waiting for the exec start message"))??;
     match message.and_then(|message| message.what) {
         Some(v1::exec_input::What::Start(start)) => Ok(start),
-        _ => Err(Status::invalid_argument("the first message is no start")),
+        _ => Err(Status::invalid_argument(
+            "the first exec message is not a start message",
+        )),
     }
 }
 
-/// Runs what the start says, and sends what comes of it.
+/// Starts the requested process and streams its output.
 pub(super) fn begin(
     container: Container,
     start: v1::ExecStart,
     input: Streaming<v1::ExecInput>,
-) -> Result<Answers<v1::ExecOutput>, Status> {
+) -> Result<ResponseStream<v1::ExecOutput>, Status> {
     let plan = plan(start)?;
-    let (sender, receiver) = mpsc::channel(AHEAD);
+    let (sender, receiver) = mpsc::channel(QUEUE_LEN);
     tokio::spawn(async move {
         match container.exec(&plan).await {
             Ok(process) => {
@@ -67,7 +70,7 @@ pub(super) fn begin(
             }
         }
     });
-    Ok(Answers::new(receiver))
+    Ok(ResponseStream::new(receiver))
 }
 
 fn plan(start: v1::ExecStart) -> Result<ExecPlan, Status> {
@@ -93,7 +96,8 @@ fn plan(start: v1::ExecStart) -> Result<ExecPlan, Status> {
 
 fn terminal_size(size: &v1::TerminalSize) -> Result<TerminalSize, Status> {
     let number = |number: u32| {
-        u16::try_from(number).map_err(|_| Status::invalid_argument("no terminal is so large"))
+        u16::try_from(number)
+            .map_err(|_| Status::invalid_argument("the terminal size is too large"))
     };
     Ok(TerminalSize {
         rows: number(size.rows)?,
@@ -101,21 +105,21 @@ fn terminal_size(size: &v1::TerminalSize) -> Result<TerminalSize, Status> {
     })
 }
 
-/// False if nobody listens any more.
+/// Sends a message. Returns false if the client is gone.
 async fn tell(sender: &Sender, what: v1::exec_output::What) -> bool {
     let output = v1::ExecOutput { what: Some(what) };
     sender.send(Ok(output)).await.is_ok()
 }
 
-/// What became of the side that asks.
-enum Asked {
-    /// It is gone, and the program goes with it.
+/// How the client left.
+enum ClientExit {
+    /// It disconnected, so the process is killed.
     Gone,
-    /// The program goes on without it.
+    /// It detached, and the process keeps running.
     Detached,
 }
 
-/// Serves a program to its end. When the other side goes, it is dropped, which kills it.
+/// Relays a process's streams until it exits. If the client disconnects, the process is dropped, which kills it.
 async fn serve(mut process: Process, input: Streaming<v1::ExecInput>, sender: &Sender) {
     use v1::exec_output::What;
     let control = process.control.clone();
@@ -134,20 +138,20 @@ async fn serve(mut process: Process, input: Streaming<v1::ExecInput>, sender: &S
             tell(sender, What::Exit(v1::ExecExit { code })).await;
             false
         }
-        asked = &mut asking => matches!(asked, Asked::Detached),
+        asked = &mut asking => matches!(asked, ClientExit::Detached),
         () = sender.closed() => false,
     };
     if detached {
-        // It is told that it may go: nobody waits for an end any more.
+        // Confirm the detach, so that the client stops waiting for the exit.
         tell(sender, What::Started(v1::ExecNothing {})).await;
-        // What is written from now on is read by nobody, and stops nothing: sending fails at once.
+        // Further output is discarded without blocking the process: sending fails at once.
         code.await;
     }
     drop(process);
 }
 
-/// Sends what a program writes, to its end. What it left running may hold the pipe for ever: when `lingers` is over,
-/// only what is in the pipe by then still goes, however slowly it is taken.
+/// Sends a process's output until the pipe closes. Background processes may hold it open forever, so once `lingers`
+/// completes only the data already in the pipe is sent, however slowly the client reads.
 async fn copy(
     from: Option<Reader>,
     sender: &Sender,
@@ -157,7 +161,7 @@ async fn copy(
     let Some(mut from) = from else { return };
     let mut chunk = vec![0; CHUNK];
     let mut lingers = std::pin::pin!(lingers);
-    let (mut over, mut held, mut patience) = (false, HELD, AT_ONCE);
+    let (mut over, mut held, mut patience) = (false, MAX_PIPE_BYTES, DRAIN_TIMEOUT);
     while held > 0 {
         let begin = Instant::now();
         let count = tokio::select! {
@@ -181,26 +185,26 @@ async fn copy(
     }
 }
 
-/// Takes what the other side sends until it is gone.
+/// Handles the client's messages until it disconnects or detaches.
 async fn take(
     mut input: Streaming<v1::ExecInput>,
     mut to: Option<Writer>,
     control: ProcessControl,
-) -> Asked {
+) -> ClientExit {
     use v1::exec_input::What;
     loop {
         let message = match input.message().await {
             Ok(Some(message)) => message,
-            // It has nothing more to say, and may go on listening.
+            // The client closed its input but may still be reading.
             Ok(None) => {
                 drop(to.take());
                 return std::future::pending().await;
             }
-            Err(_) => return Asked::Gone,
+            Err(_) => return ClientExit::Gone,
         };
         match message.what {
             Some(What::Bytes(bytes)) => {
-                // A program that reads no more loses what is written, as in a shell.
+                // Input for a process that has closed its stdin is discarded, as in a shell.
                 if let Some(pipe) = &mut to
                     && pipe.write_all(&bytes).await.is_err()
                 {
@@ -210,12 +214,12 @@ async fn take(
             Some(What::End(_)) => drop(to.take()),
             Some(What::Resize(size)) => {
                 if let Ok(size) = terminal_size(&size) {
-                    // Its terminal may have just gone.
+                    // The terminal may have just closed.
                     let _ = control.resize(size);
                 }
             }
             Some(What::Signal(signal)) => control.signal(signal).await,
-            Some(What::Detach(_)) => return Asked::Detached,
+            Some(What::Detach(_)) => return ClientExit::Detached,
             Some(What::Start(_)) | None => {}
         }
     }

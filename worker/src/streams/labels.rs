@@ -1,4 +1,4 @@
-//! Labels of a container as people are shown them. Pure.
+//! The labels shown for a container. Pure.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +6,7 @@ use skep_proto::ids::NodeId;
 
 use crate::exec::containers::NAME;
 
-/// What Docker calls a label of ours.
+/// Docker's label names and the skep labels that they map to.
 const DOCKER: [(&str, &str); 4] = [
     ("com.docker.swarm.service.id", "skep.service"),
     ("com.docker.swarm.service.name", "skep.service.name"),
@@ -14,8 +14,8 @@ const DOCKER: [(&str, &str); 4] = [
     ("com.docker.swarm.task.name", NAME),
 ];
 
-/// A container's labels and those that Docker gives a swarm's containers, by which scripts find them. They are made when
-/// they are asked for: what an earlier release has started has them too.
+/// Returns a container's labels plus Docker's Swarm labels, which scripts use to find containers. They are derived on
+/// demand, so containers started by an earlier release have them too.
 pub(super) fn shown(own: &BTreeMap<String, String>, node: NodeId) -> BTreeMap<String, String> {
     let mut shown = own.clone();
     for (docker, ours) in DOCKER {

@@ -1,16 +1,16 @@
-//! What containers there are, what is known of one, and what can be done to it.
+//! Lists and inspects containers, and signals, pauses and unpauses them.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use skep_proto::wire::v1;
 use skep_proto::wire::v1::container_act_request::What;
 
-use super::about::{self, About, Sources};
+use super::details::{self, ContainerDetails, Sources};
 use crate::exec::containers::NAME;
-use crate::exec::runtime::{Container, State};
-use crate::report::with_causes;
+use skep_proto::error::with_causes;
+use skep_runtime::runtime::{Container, State};
 
-/// All, newest first.
+/// Lists all containers, newest first.
 pub(super) async fn entries(
     containers: Vec<Container>,
     sources: &Sources,
@@ -30,7 +30,7 @@ pub(super) fn name(container: &Container) -> String {
     name.map_or_else(|| container.id().to_owned(), Clone::clone)
 }
 
-/// All that is known of one. A task's spec names secrets and never holds them.
+/// Returns all details of a container. A task's spec refers to secrets but never contains them.
 pub(super) async fn inspect(
     container: &Container,
     sources: &Sources,
@@ -41,7 +41,7 @@ pub(super) async fn inspect(
         .as_ref()
         .map(|task| v1::TaskSpec::from(&*task.spec));
     let tests = about.health.iter().flat_map(|health| &health.tests);
-    let runs: Vec<v1::HealthRun> = tests.map(about::run).collect();
+    let runs: Vec<v1::HealthRun> = tests.map(details::run).collect();
     let mut entry = entry(container, about).await;
     if let Some(health) = &mut entry.health {
         health.runs = runs;
@@ -65,7 +65,7 @@ fn millis(at: SystemTime) -> u64 {
     u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }
 
-async fn entry(container: &Container, about: About) -> v1::ContainerEntry {
+async fn entry(container: &Container, about: ContainerDetails) -> v1::ContainerEntry {
     let ended = container.ended();
     let state = match &ended {
         Some(_) => v1::ContainerState::Exited,
@@ -94,17 +94,17 @@ async fn entry(container: &Container, about: About) -> v1::ContainerEntry {
         command: container.command().to_vec(),
         log_path: container.log_path().display().to_string(),
         started_ms: container.started().map_or(0, millis),
-        health: about.health.as_ref().map(about::health),
+        health: about.health.as_ref().map(details::health),
         mounts: about.mounts,
         networks: about.networks,
         ports: about.ports,
     }
 }
 
-/// Does one thing to a container; the reason if it cannot be done.
+/// Signals, pauses or unpauses a container. Returns the reason on failure.
 pub(super) async fn act(container: &Container, what: &What) -> Result<(), String> {
     if container.ended().is_some() {
-        return Err("the container has ended".into());
+        return Err("the container is not running".into());
     }
     let group = container.group().clone();
     let frozen = match what {
@@ -118,6 +118,6 @@ pub(super) async fn act(container: &Container, what: &What) -> Result<(), String
         What::Unpause(_) => false,
     };
     let set = tokio::task::spawn_blocking(move || group.set_frozen(frozen)).await;
-    let set = set.map_err(|_| "the daemon is ending".to_owned())?;
+    let set = set.map_err(|_| "the daemon is shutting down".to_owned())?;
     set.map_err(|error| with_causes(&error))
 }

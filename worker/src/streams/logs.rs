@@ -1,4 +1,4 @@
-//! Sends a container's log: what is there, then, if asked, what follows until it has ended.
+//! Streams a container's log: the existing records, then, if requested, new ones until it exits.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -7,28 +7,28 @@ use skep_proto::wire::v1;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tonic::Status;
 
-use super::Answers;
-use crate::exec::logs::{Next, Range, Reader, Record, Stream};
-use crate::exec::runtime::Container;
+use super::ResponseStream;
+use skep_runtime::logs::{Next, Range, Reader, Record, Stream};
+use skep_runtime::runtime::Container;
 
-/// Answers read ahead of a slow reader.
-const AHEAD: usize = 2;
-/// Records of one answer: below gRPC's bound of 4 MiB even where every line is the longest, 48 KiB.
+/// Responses buffered for a slow reader.
+const QUEUE_LEN: usize = 2;
+/// Records per response: below gRPC's 4 MiB limit even if every line has the maximum 48 KiB.
 const RECORDS: usize = 64;
 
-/// Logs read at once, each by a thread of its own: a follower may stay for days, and must not keep the daemon's
-/// own work from its threads.
-const READERS: usize = 512;
+/// Maximum concurrent log readers. Each has its own thread: a follower may stay for days and must not occupy the
+/// daemon's thread pool.
+const MAX_READERS: usize = 512;
 
 type Sender = mpsc::Sender<Result<v1::ContainerLogs, Status>>;
 
-/// Who may read a log now.
+/// Limits the number of concurrent log readers.
 #[derive(Clone, Debug)]
 pub(super) struct Readers(Arc<Semaphore>);
 
 impl Default for Readers {
     fn default() -> Self {
-        Self(Arc::new(Semaphore::new(READERS)))
+        Self(Arc::new(Semaphore::new(MAX_READERS)))
     }
 }
 
@@ -37,18 +37,18 @@ impl Readers {
         let one = self.0.clone().try_acquire_owned();
         one.map_err(|_| {
             Status::resource_exhausted(format!(
-                "{READERS} logs are being read on this node already; end a follower first"
+                "{MAX_READERS} logs are already being read on this node; stop a follower first"
             ))
         })
     }
 }
 
-/// Sends what a range says.
+/// Streams the records in `range`.
 pub(super) fn send(
     readers: &Readers,
     container: &Container,
     range: &v1::LogRange,
-) -> Result<Answers<v1::ContainerLogs>, Status> {
+) -> Result<ResponseStream<v1::ContainerLogs>, Status> {
     if let Some(reason) = container.keeps_no_log() {
         return Err(Status::failed_precondition(reason));
     }
@@ -59,26 +59,26 @@ pub(super) fn send(
         since: at(range.since_ns),
         until: at(range.until_ns),
     };
-    let (sender, receiver) = mpsc::channel(AHEAD);
+    let (sender, receiver) = mpsc::channel(QUEUE_LEN);
     let (container, one) = (container.clone(), readers.one()?);
     let thread = std::thread::Builder::new().name("log reader".into());
     let begun = thread.spawn(move || {
         let _one = one;
         if let Err(error) = read(&container, range, follow, &sender) {
             let reason = format!("cannot read the log of {}: {error}", container.id());
-            // The reader may be gone; then nobody needs to know.
+            // The client may be gone, in which case the error does not matter.
             let _ = sender.blocking_send(Err(Status::internal(reason)));
         }
     });
-    begun.map_err(|error| Status::unavailable(format!("cannot begin a thread: {error}")))?;
-    Ok(Answers::new(receiver))
+    begun.map_err(|error| Status::unavailable(format!("cannot start a thread: {error}")))?;
+    Ok(ResponseStream::new(receiver))
 }
 
 fn read(container: &Container, range: Range, follow: bool, sender: &Sender) -> std::io::Result<()> {
     let mut reader = Reader::open(container.log_path(), range)?;
     let mut caught_up = false;
     loop {
-        // Asked before the log is read to its end: what it wrote before it ended is there then.
+        // Check before reading to the end, so that everything written before the exit is read.
         let ended = container.ended().is_some();
         match reader.read_on()? {
             Next::Records(records) => {

@@ -1,17 +1,17 @@
-//! The door to what this node's containers write, read and use.
+//! The RPC service for the logs, exec sessions and statistics of this node's containers.
 //!
-//! Users find it on the daemon's socket, managers of the cluster at the node's door. It makes and ends no
-//! container: only what runs in one, or is read of one, begins here. Every stream is bounded: who reads slowly
-//! slows what is read, and never fills the daemon's memory.
+//! Users reach it on the daemon's socket, and managers on the node's cluster port. It never creates or removes a
+//! container; it only runs processes in one or reads from one. Every stream is bounded: a slow client causes
+//! backpressure and never fills the daemon's memory.
 
-mod about;
+mod details;
 mod exec;
-mod figures;
 mod labels;
 mod list;
 mod logs;
 mod probes;
 mod processes;
+mod stats;
 
 use skep_proto::channel::{self, Connection};
 use skep_proto::node::Role;
@@ -20,28 +20,28 @@ use tokio::sync::watch;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
-use crate::Told;
+use crate::ClusterInfo;
 use crate::exec::containers::Containers;
-use crate::exec::runtime::Container;
-pub(crate) use about::Sources;
+pub(crate) use details::Sources;
+use skep_runtime::runtime::Container;
 
-/// Answers about the containers of this node.
+/// The RPC service for this node's containers.
 #[derive(Clone, Debug)]
 pub struct StreamServer {
     containers: Containers,
     readers: logs::Readers,
     probes: probes::Probes,
-    told: watch::Receiver<Told>,
+    told: watch::Receiver<ClusterInfo>,
     sources: Sources,
 }
 
-type Answers<T> = ReceiverStream<Result<T, Status>>;
+type ResponseStream<T> = ReceiverStream<Result<T, Status>>;
 
 impl StreamServer {
-    /// For these containers; `told` says who managers are.
+    /// Creates the service for these containers; `told` identifies the managers.
     pub(crate) fn new(
         containers: Containers,
-        told: watch::Receiver<Told>,
+        told: watch::Receiver<ClusterInfo>,
         sources: Sources,
     ) -> Self {
         Self {
@@ -53,12 +53,12 @@ impl StreamServer {
         }
     }
 
-    /// Those that it answers about.
+    /// Returns the containers that it serves.
     pub fn containers(&self) -> &Containers {
         &self.containers
     }
 
-    /// Lets users of this machine's socket through, and of other nodes managers alone: a certificate only claims it.
+    /// Admits local socket users and, from other nodes, only current managers: a certificate alone may be outdated.
     fn admit<T>(&self, request: &Request<T>) -> Result<(), Status> {
         if request.extensions().get::<Connection>().is_none() {
             return Ok(());
@@ -68,7 +68,7 @@ impl StreamServer {
             return Ok(());
         }
         Err(Status::permission_denied(format!(
-            "node {node} is not a manager (any more)"
+            "node {node} is not a manager, or is no longer one"
         )))
     }
 
@@ -80,10 +80,10 @@ impl StreamServer {
 
 #[tonic::async_trait]
 impl v1::containers_server::Containers for StreamServer {
-    type LogsStream = Answers<v1::ContainerLogs>;
-    type ExecStream = Answers<v1::ExecOutput>;
-    type StatsStream = Answers<v1::ContainerStatsAnswer>;
-    type ProbeStream = Answers<v1::Probed>;
+    type LogsStream = ResponseStream<v1::ContainerLogs>;
+    type ExecStream = ResponseStream<v1::ExecOutput>;
+    type StatsStream = ResponseStream<v1::ContainerStatsAnswer>;
+    type ProbeStream = ResponseStream<v1::Probed>;
 
     async fn list(
         &self,
@@ -140,10 +140,7 @@ impl v1::containers_server::Containers for StreamServer {
         for reference in &message.references {
             self.find(reference)?;
         }
-        Ok(Response::new(figures::send(
-            self.containers.clone(),
-            message,
-        )))
+        Ok(Response::new(stats::send(self.containers.clone(), message)))
     }
 
     async fn probe(
@@ -167,7 +164,7 @@ impl v1::containers_server::Containers for StreamServer {
         self.admit(&request)?;
         let container = self.find(&request.into_inner().reference)?;
         if container.ended().is_some() {
-            return Err(Status::failed_precondition("the container has ended"));
+            return Err(Status::failed_precondition("the container is not running"));
         }
         let processes = processes::of(container).await?;
         Ok(Response::new(v1::ContainerTopAnswer { processes }))
@@ -180,7 +177,7 @@ impl v1::containers_server::Containers for StreamServer {
         self.admit(&request)?;
         let message = request.into_inner();
         let what = message.what;
-        let what = what.ok_or_else(|| Status::invalid_argument("what: it is missing"))?;
+        let what = what.ok_or_else(|| Status::invalid_argument("what: the field is missing"))?;
         let mut answer = v1::ContainerActAnswer::default();
         for reference in message.references {
             let done = match self.find(&reference) {

@@ -1,6 +1,6 @@
-//! Requests that this node makes for a drill, from its own network or from that of a container.
+//! Probe requests that this node sends for a drill, from its own network namespace or a container's.
 //!
-//! Each place is asked by a thread of its own, which ends in the namespace that it entered.
+//! Each target is probed by a dedicated thread, which exits in the namespace that it entered.
 
 use std::fs::File;
 use std::io;
@@ -16,55 +16,62 @@ use skep_proto::wire::{self, v1};
 use tokio::sync::{Semaphore, mpsc};
 use tonic::Status;
 
-use super::Answers;
-use crate::exec::runtime::Container;
-use crate::probe::{FASTEST, How, Pace, Place};
+use super::ResponseStream;
+use crate::probe::{MAX_RATE, ProbeEndpoint, ProbeKind, ProbeTiming};
+use skep_runtime::runtime::Container;
 
-/// Places that are asked at a time.
-const PLACES: usize = 16;
-/// Ends of requests that wait for a slow reader.
-const AHEAD: usize = 256;
+/// Maximum number of targets probed at once.
+const MAX_TARGETS: usize = 16;
+/// Results buffered for a slow reader.
+const QUEUE_LEN: usize = 256;
 
-type Told = mpsc::Sender<Result<v1::Probed, Status>>;
+type ResultSender = mpsc::Sender<Result<v1::Probed, Status>>;
 
-/// Those that go on.
+/// Limits the number of running probes.
 #[derive(Clone, Debug)]
 pub(super) struct Probes(Arc<Semaphore>);
 
 impl Default for Probes {
     fn default() -> Self {
-        Self(Arc::new(Semaphore::new(PLACES)))
+        Self(Arc::new(Semaphore::new(MAX_TARGETS)))
     }
 }
 
 impl Probes {
-    /// Asks until nobody listens, or the container ends.
+    /// Probes until the client disconnects or the container exits.
     pub(super) fn begin(
         &self,
         message: v1::ProbeRequest,
         inside: Option<Container>,
-    ) -> Result<Answers<v1::Probed>, Status> {
+    ) -> Result<ResponseStream<v1::Probed>, Status> {
         let (place, pace) = read(message)?;
         let turn = Arc::clone(&self.0).try_acquire_owned();
         let turn = turn.map_err(|_| {
-            Status::resource_exhausted(format!("a node asks {PLACES} places at most"))
+            Status::resource_exhausted(format!(
+                "a node probes at most {MAX_TARGETS} targets at once"
+            ))
         })?;
-        let (told, answers) = mpsc::channel(AHEAD);
+        let (told, answers) = mpsc::channel(QUEUE_LEN);
         std::thread::Builder::new()
             .name("probe".to_owned())
             .spawn(move || {
                 if let Err(error) = ask(place, pace, inside.as_ref(), &told) {
-                    // Who does not read sees that the stream ends.
+                    // If the queue is full, the client just sees the stream end.
                     drop(told.try_send(Err(Status::aborted(error.to_string()))));
                 }
                 drop(turn);
             })?;
-        Ok(Answers::new(answers))
+        Ok(ResponseStream::new(answers))
     }
 }
 
-fn ask(place: Place, pace: Pace, inside: Option<&Container>, told: &Told) -> io::Result<()> {
-    let gone = || io::Error::other("the task that asks has ended");
+fn ask(
+    place: ProbeEndpoint,
+    pace: ProbeTiming,
+    inside: Option<&Container>,
+    told: &ResultSender,
+) -> io::Result<()> {
+    let gone = || io::Error::other("the probing task has ended");
     if let Some(container) = inside {
         let path = container
             .network_namespace()
@@ -93,10 +100,10 @@ fn ask(place: Place, pace: Pace, inside: Option<&Container>, told: &Told) -> io:
     })
 }
 
-fn read(message: v1::ProbeRequest) -> Result<(Place, Pace), Status> {
-    if !(1..=FASTEST).contains(&message.rate) {
+fn read(message: v1::ProbeRequest) -> Result<(ProbeEndpoint, ProbeTiming), Status> {
+    if !(1..=MAX_RATE).contains(&message.rate) {
         return Err(Status::invalid_argument(format!(
-            "rate: it must be from 1 to {FASTEST}"
+            "rate: it must be from 1 to {MAX_RATE}"
         )));
     }
     let within = Duration::from_millis(message.within_ms);
@@ -108,12 +115,12 @@ fn read(message: v1::ProbeRequest) -> Result<(Place, Pace), Status> {
     .and_then(|()| validate::duration("within_ms", within))
     .map_err(|error| Status::invalid_argument(error.to_string()))?;
     let address = wire::message(message.address, "address");
-    let place = Place {
+    let place = ProbeEndpoint {
         address: address.map_err(|error| Status::invalid_argument(error.to_string()))?,
-        how: message.http_path.map_or(How::Tcp, How::Http),
+        how: message.http_path.map_or(ProbeKind::Tcp, ProbeKind::Http),
         host: message.http_host,
     };
-    let pace = Pace {
+    let pace = ProbeTiming {
         rate: message.rate,
         within,
     };

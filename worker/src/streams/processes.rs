@@ -5,19 +5,19 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use skep_proto::wire::v1;
 use tonic::Status;
 
-use crate::exec::bundle::{RootSource, User};
-use crate::exec::runtime::Container;
+use skep_runtime::bundle::{RootSource, User};
+use skep_runtime::runtime::Container;
 
-/// Milliseconds of the unit in which the kernel tells users of time (USER_HZ), on every machine we run on.
+/// Milliseconds per clock tick (USER_HZ), the same on every supported machine.
 const TICK: u64 = 10;
 
-/// Its processes, by their ids on the node.
+/// Lists a container's processes, ordered by their PIDs on the node.
 pub(super) async fn of(container: Container) -> Result<Vec<v1::ContainerProcess>, Status> {
     let looked = tokio::task::spawn_blocking(move || {
         let root = RootSource::Directory(
             format!("/proc/{}/root", container.pid().unwrap_or_default()).into(),
         );
-        let beginning = beginning().unwrap_or_default();
+        let beginning = boot_time().unwrap_or_default();
         let mut pids = container.group().processes();
         pids.sort_unstable();
         let shown = pids
@@ -27,11 +27,11 @@ pub(super) async fn of(container: Container) -> Result<Vec<v1::ContainerProcess>
     });
     looked
         .await
-        .map_err(|_| Status::unavailable("the daemon is ending"))
+        .map_err(|_| Status::unavailable("the daemon is shutting down"))
 }
 
-/// When the machine began, in milliseconds since 1970.
-fn beginning() -> Option<u64> {
+/// Returns the boot time in milliseconds since 1970.
+fn boot_time() -> Option<u64> {
     let text = std::fs::read_to_string("/proc/stat").ok()?;
     let seconds = text.lines().find_map(|line| line.strip_prefix("btime "))?;
     seconds
@@ -41,11 +41,11 @@ fn beginning() -> Option<u64> {
         .map(|seconds| seconds * 1000)
 }
 
-/// `None` for one that has just ended.
+/// Returns `None` if the process has just exited.
 fn process(pid: i32, root: &RootSource, beginning: u64) -> Option<v1::ContainerProcess> {
     let read = |file: &str| std::fs::read_to_string(format!("/proc/{pid}/{file}")).ok();
     let stat = read("stat")?;
-    // The name stands in brackets and may hold anything.
+    // The name is in parentheses and may contain any character.
     let (head, rest) = stat.rsplit_once(')')?;
     let name = head.split_once('(').map_or("", |(_, name)| name);
     let fields: Vec<&str> = rest.split_whitespace().collect();

@@ -1,4 +1,4 @@
-//! A health test as a further program in a container, and what its end means.
+//! Runs a health check as an exec process and interprets its result.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,20 +7,20 @@ use skep_netd::Kernel;
 use skep_proto::task::TaskState;
 use skep_proto::time::WallTime;
 
-use super::{Driver, Wanted, wall_now};
-use crate::exec::runtime::{ExecPlan, Privileges, RunEnd, Streams};
+use super::{DesiredTask, Driver, wall_now};
 use crate::exec::{Exec, ExecError, Exit};
 use crate::health::{Check, Outcome};
-use crate::healths::{Condition, Test};
-use crate::step::Checked;
+use crate::health_log::{CheckRun, Condition};
+use crate::step::HealthState;
+use skep_runtime::runtime::{ExecPlan, Privileges, RunOutcome, Streams};
 
-/// Bytes of a test's output that are kept: they are shown with the task.
-const KEPT: usize = 1024;
+/// Bytes of a check's output that are kept and shown with the task.
+const MAX_OUTPUT: usize = 1024;
 
 impl<E: Exec, K: Kernel> Driver<E, K> {
-    /// Runs a test of its health, unless the task ends or is to end meanwhile.
+    /// Runs one health check, unless the task exits or must stop in the meantime.
     pub(super) async fn test(&mut self) {
-        let Checked::By(health) = &self.local.health else {
+        let HealthState::By(health) = &self.local.health else {
             return;
         };
         let (exec, check, id) = (
@@ -28,7 +28,7 @@ impl<E: Exec, K: Kernel> Driver<E, K> {
             health.check().clone(),
             self.id,
         );
-        let stop = |wanted: &Wanted| {
+        let stop = |wanted: &DesiredTask| {
             wanted
                 .as_ref()
                 .is_none_or(|order| order.task.desired > TaskState::Running)
@@ -36,24 +36,24 @@ impl<E: Exec, K: Kernel> Driver<E, K> {
         let (plan, began) = (plan(&check), wall_now());
         enum Ended {
             Exited(Exit),
-            Ran(Result<RunEnd, ExecError>),
+            Ran(Result<RunOutcome, ExecError>),
         }
         let ended = tokio::select! {
             biased;
             exit = exec.wait(id) => Ended::Exited(exit),
             is_going = async { self.wanted.wait_for(stop).await.is_err() } => {
                 if is_going {
-                    // The agent is going: nothing is to be done any more.
+                    // The agent is shutting down; do nothing more.
                     std::future::pending::<()>().await;
                 }
                 return;
             }
-            ran = exec.run(id, &plan, check.timeout, KEPT) => Ended::Ran(ran),
+            ran = exec.run(id, &plan, check.timeout, MAX_OUTPUT) => Ended::Ran(ran),
         };
         let paused = self.tools.exec.is_paused(self.id).await;
         match ended {
             Ended::Exited(exit) => self.exited(exit).await,
-            // Nothing runs in a paused container, which is no fault of its program. Docker tests none either.
+            // A check cannot run in a paused container, which is not its program's fault. Docker skips it too.
             Ended::Ran(_) if paused => self.pass_over(),
             Ended::Ran(ran) => self.tested(began, ran, check.timeout).await,
         }
@@ -61,15 +61,20 @@ impl<E: Exec, K: Kernel> Driver<E, K> {
 
     fn pass_over(&mut self) {
         let now = self.tools.clock.now();
-        if let Checked::By(health) = &mut self.local.health {
+        if let HealthState::By(health) = &mut self.local.health {
             health.pass_over(now);
         }
     }
 
-    /// Learns from a test that has ended.
-    async fn tested(&mut self, began: WallTime, ran: Result<RunEnd, ExecError>, timeout: Duration) {
+    /// Records the result of a finished check.
+    async fn tested(
+        &mut self,
+        began: WallTime,
+        ran: Result<RunOutcome, ExecError>,
+        timeout: Duration,
+    ) {
         let (test, now) = (test(began, &ran), self.tools.clock.now());
-        let Checked::By(health) = &mut self.local.health else {
+        let HealthState::By(health) = &mut self.local.health else {
             return;
         };
         let was_well = health.is_well();
@@ -77,17 +82,17 @@ impl<E: Exec, K: Kernel> Driver<E, K> {
         let is_well = health.is_well();
         self.tell_health(Some(test));
         if let Some(reason) = &self.local.unwell {
-            tracing::info!(task.id = %self.id, reason, "task is stopped");
+            tracing::info!(task.id = %self.id, reason, "stopping an unhealthy task");
         } else if !was_well && is_well {
             self.local.since = wall_now();
-            // A later daemon is to know it, as a task that ran does not start again.
+            // Persist this for a later daemon, since a running task must not go back to starting.
             self.keep().await;
         }
     }
 
-    /// Lets people see how well it is.
-    pub(super) fn tell_health(&self, test: Option<Test>) {
-        let Checked::By(health) = &self.local.health else {
+    /// Publishes the task's health for inspection.
+    pub(super) fn tell_health(&self, test: Option<CheckRun>) {
+        let HealthState::By(health) = &self.local.health else {
             return;
         };
         let condition = match &self.local.unwell {
@@ -100,12 +105,12 @@ impl<E: Exec, K: Kernel> Driver<E, K> {
     }
 }
 
-fn test(began: WallTime, ran: &Result<RunEnd, ExecError>) -> Test {
+fn test(began: WallTime, ran: &Result<RunOutcome, ExecError>) -> CheckRun {
     let (code, output) = match ran {
         Ok(end) => (end.code, String::from_utf8_lossy(&end.output).into_owned()),
         Err(error) => (None, error.to_string()),
     };
-    Test {
+    CheckRun {
         began,
         ended: wall_now(),
         code,
@@ -124,14 +129,14 @@ fn plan(check: &Check) -> ExecPlan {
     }
 }
 
-fn outcome(ran: Result<RunEnd, ExecError>, timeout: Duration) -> Outcome {
+fn outcome(ran: Result<RunOutcome, ExecError>, timeout: Duration) -> Outcome {
     let (what, output) = match ran {
-        Ok(RunEnd { code: Some(0), .. }) => return Outcome::Well,
-        Ok(RunEnd {
+        Ok(RunOutcome { code: Some(0), .. }) => return Outcome::Well,
+        Ok(RunOutcome {
             code: Some(code),
             output,
         }) => (format!("exit code {code}"), output),
-        Ok(RunEnd { code: None, output }) => (
+        Ok(RunOutcome { code: None, output }) => (
             format!("it took longer than {} ms", timeout.as_millis()),
             output,
         ),

@@ -6,13 +6,13 @@ use std::panic::AssertUnwindSafe;
 use futures_util::FutureExt;
 use skep_netd::Kernel;
 
-use super::{Driver, Order};
+use super::{Driver, TaskAssignment};
 use crate::exec::{Exec, ExecError};
 use crate::step::{Action, Stage};
 
 impl<E: Exec, K: Kernel> Driver<E, K> {
     /// Carries out an action. Without this a panic would end the driver, and nothing would stop or report the task.
-    pub(super) async fn act_guarded(&mut self, action: Action, order: Option<&Order>) {
+    pub(super) async fn act_guarded(&mut self, action: Action, order: Option<&TaskAssignment>) {
         let acting = AssertUnwindSafe(self.act(action, order));
         let Err(reason) = acting.catch_unwind().await.map_err(|it| reason(&*it)) else {
             return;
@@ -27,7 +27,7 @@ impl<E: Exec, K: Kernel> Driver<E, K> {
             Stage::Absent | Stage::Fetched | Stage::Attached | Stage::Created => {
                 if self.local.stage == Stage::Created {
                     let killed = self.tools.exec.kill(self.id).await;
-                    self.warn("cannot end a container that will not be started", killed);
+                    self.warn("cannot kill a container that will not be started", killed);
                 }
                 self.could_not_begin(&ExecError::new(reason)).await;
             }

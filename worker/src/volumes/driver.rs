@@ -1,8 +1,8 @@
-//! The `local` driver's options: what a volume stands for is mounted while it is used.
+//! Options of the `local` volume driver: mounts a volume's backing file system while it is in use.
 //!
-//! Its server may be gone for ever. Whatever may wait for one does so on a thread of its own.
+//! Its server may be gone forever, so anything that may wait for one runs on its own thread.
 
-mod answer;
+mod deadline;
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -18,23 +18,23 @@ use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx};
 use super::error::VolumeError;
 use super::redact;
 
-/// Types whose server may be named; the kernel wants its address.
-const NETWORK: [&str; 4] = ["nfs", "nfs4", "cifs", "smb3"];
-/// For a server to answer who wants its files: one that is started anew may.
-const ANSWER: Duration = Duration::from_secs(60);
-/// For the kernel to say goodbye to it. Without an answer that takes minutes, which nobody needs to wait for.
-const GOODBYE: Duration = Duration::from_secs(5);
+/// File system types whose server may be given by name; the kernel needs its address.
+const NETWORK_TYPES: [&str; 4] = ["nfs", "nfs4", "cifs", "smb3"];
+/// Timeout for a mount, long enough for a server that is restarting.
+const MOUNT_TIMEOUT: Duration = Duration::from_secs(60);
+/// Timeout for an unmount. With an unresponsive server it takes minutes, which is not worth waiting for.
+const UNMOUNT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What is to be mounted.
+/// What to mount for a volume.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct Wanted {
+pub(super) struct BackingMount {
     kind: String,
     device: String,
     options: String,
 }
 
-impl Wanted {
-    /// By a volume's options; none where it is a directory of ours.
+impl BackingMount {
+    /// Parses a volume's options. Returns `None` for a plain directory volume.
     pub(super) fn of(options: &BTreeMap<String, String>) -> Option<Self> {
         let text = |key: &str| options.get(key).cloned().unwrap_or_default();
         let wanted = Self {
@@ -52,9 +52,9 @@ impl Wanted {
         !split(&self.options).0.contains(MsFlags::MS_BIND) && types.lines().any(on_device)
     }
 
-    /// Mounts it at `at`, unless something is mounted there already, and has it answer.
+    /// Mounts it at `at` unless something is already mounted there, and checks that it responds.
     pub(super) fn mount(&self, name: &str, at: &Path) -> Result<(), VolumeError> {
-        self.mount_within(ANSWER, name, at)
+        self.mount_within(MOUNT_TIMEOUT, name, at)
     }
 
     fn mount_within(&self, time: Duration, name: &str, at: &Path) -> Result<(), VolumeError> {
@@ -64,14 +64,14 @@ impl Wanted {
                 make_mount_point(&path);
                 wanted.attach(&path)?;
             }
-            // One that was mounted for another task may be gone since.
+            // The server of a mount made for another task may have gone since.
             let flags = AtFlags::SYMLINK_NOFOLLOW | AtFlags::STATX_FORCE_SYNC;
             let about = statx(CWD, &path, flags, StatxFlags::BASIC_STATS);
             about.map(|_| ()).map_err(|errno| errno.to_string())
         };
         // An unmount that is still under way would take this mount away, and the task would write below it.
-        let ready = match answer::settled(time, "unmount", at) {
-            true => answer::within(time, "mount", at, mount),
+        let ready = match deadline::settled(time, "unmount", at) {
+            true => deadline::within(time, "mount", at, mount),
             false => Err(format!("its last unmount has not finished after {time:?}")),
         };
         ready
@@ -87,7 +87,7 @@ impl Wanted {
 
     fn attach(&self, at: &Path) -> Result<(), String> {
         let (flags, rest) = split(&self.options);
-        let rest = match NETWORK.contains(&self.kind.as_str()) {
+        let rest = match NETWORK_TYPES.contains(&self.kind.as_str()) {
             true => with_addresses(&rest)?,
             false => rest,
         };
@@ -96,7 +96,7 @@ impl Wanted {
         mount(Some(device), at, Some(kind), flags, rest).map_err(|errno| self.reason(errno))?;
         let further = flags & !(MsFlags::MS_BIND | MsFlags::MS_REC);
         if flags.contains(MsFlags::MS_BIND) && !further.is_empty() {
-            // A bind takes its attributes only when it is mounted again.
+            // A bind mount takes its flags only on remount.
             let again = flags | MsFlags::MS_REMOUNT;
             let mounted = mount(None::<&str>, at, None::<&str>, again, None::<&str>);
             mounted.map_err(|errno| {
@@ -111,10 +111,10 @@ impl Wanted {
         let said = errno.desc();
         match errno {
             Errno::ENODEV => format!(
-                "{said}: this node's kernel has no file system {}",
+                "{said}: this node's kernel does not support file system type {}",
                 self.kind
             ),
-            Errno::ENOENT => format!("{said}: is the device there?"),
+            Errno::ENOENT => format!("{said}: does the device exist?"),
             Errno::EINVAL if self.kind.starts_with("nfs") => {
                 format!("{said}: nfs needs o=addr=SERVER, and device=:/EXPORT")
             }
@@ -124,16 +124,16 @@ impl Wanted {
     }
 }
 
-/// Takes away all that is mounted there; programs that use it keep it until they end. A server that does not answer is
-/// not waited for.
+/// Lazily unmounts everything at `at`; processes that use it keep it until they exit. Does not wait for an unresponsive
+/// server.
 ///
 /// # Errors
-/// Of the kernel: something may be mounted there still.
+/// Returns the OS error; something may still be mounted there.
 pub(super) fn unmount(at: &Path) -> Result<(), Errno> {
     let path = at.to_owned();
-    match answer::within(GOODBYE, "unmount", at, move || detach(&path)) {
+    match deadline::within(UNMOUNT_TIMEOUT, "unmount", at, move || detach(&path)) {
         Ok(detached) => detached,
-        // The call that takes the last mount away returns when the server has heard of it.
+        // The last unmount returns only once the server has acknowledged it.
         Err(reason) if !is_mount_point(at) => {
             tracing::warn!(path = %at.display(), reason, "a volume is detached, but its unmount hangs");
             Ok(())
@@ -146,9 +146,9 @@ fn detach(at: &Path) -> Result<(), Errno> {
     loop {
         match umount2(at, MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW) {
             Ok(()) => {}
-            // The kernel's word for what is no mount point.
+            // The kernel's errors for a path that is not a mount point.
             Err(Errno::EINVAL | Errno::ENOENT) => return Ok(()),
-            // Who may not unmount says so whatever is there.
+            // Without the privilege to unmount, `EPERM` is returned even if nothing is mounted.
             Err(Errno::EPERM) if !is_mount_point(at) => return Ok(()),
             Err(errno) => return Err(errno),
         }
@@ -161,11 +161,11 @@ fn detach(at: &Path) -> Result<(), Errno> {
 /// # Errors
 /// For the user. An unmount that hangs goes on, and the next call waits for it.
 pub(super) fn unmount_device(at: &Path) -> Result<(), String> {
-    if !answer::settled(GOODBYE, "mount", at) {
+    if !deadline::settled(UNMOUNT_TIMEOUT, "mount", at) {
         return Err("its mount has not finished yet".to_owned());
     }
     let path = at.to_owned();
-    let unmounted = answer::within(GOODBYE, "unmount", at, move || {
+    let unmounted = deadline::within(UNMOUNT_TIMEOUT, "unmount", at, move || {
         while is_mount_point(&path) {
             // An unmount writes nothing back while another mount namespace has a copy of the mount.
             let synced = File::open(&path).and_then(|root| Ok(rustix::fs::syncfs(root)?));
@@ -182,7 +182,11 @@ pub(super) fn unmount_device(at: &Path) -> Result<(), String> {
             return Err("it is busy: a process of the node uses it (see fuser -m), or something is mounted below it".into());
         }
         Ok(Err(errno)) => return Err(errno.desc().to_owned()),
-        Err(_) => return Err(format!("its device has not responded for {GOODBYE:?}")),
+        Err(_) => {
+            return Err(format!(
+                "its device has not responded for {UNMOUNT_TIMEOUT:?}"
+            ));
+        }
     }
     // Containers that bind a parent directory, such as `/` for monitoring, have private copies of the mount. The kernel drops
     // those when the mount point is removed (mount_namespaces(7)).
@@ -197,15 +201,15 @@ fn make_mount_point(at: &Path) {
     let _ = fs::DirBuilder::new().mode(0o755).create(at);
 }
 
-/// By the kernel and not by its table of mounts: that has the real path, where a link may lead to the data root.
-/// It asks no server.
+/// Returns whether `path` is a mount point, without contacting any server. Uses `statx` rather than the mount table,
+/// which has resolved paths while the data root may be behind a symbolic link.
 pub(super) fn is_mount_point(path: &Path) -> bool {
     let flags = AtFlags::SYMLINK_NOFOLLOW | AtFlags::STATX_DONT_SYNC;
     let about = statx(CWD, path, flags, StatxFlags::empty());
     about.is_ok_and(|about| about.stx_attributes.contains(StatxAttributes::MOUNT_ROOT))
 }
 
-/// What of the options is for every mount, and what is for the file system.
+/// Splits mount options into generic flags and file system options.
 fn split(options: &str) -> (MsFlags, String) {
     let (mut flags, mut rest) = (MsFlags::empty(), Vec::new());
     let mut words = options.split(',');
@@ -231,7 +235,7 @@ fn split(options: &str) -> (MsFlags, String) {
     (flags, rest.join(","))
 }
 
-/// The flag of a word, and whether it is set or taken back (mount(8)).
+/// Returns an option's flag and whether it is set or cleared (mount(8)).
 fn flag(word: &str) -> Option<(MsFlags, bool)> {
     Some(match word {
         "defaults" => (MsFlags::empty(), true),
@@ -259,7 +263,7 @@ fn flag(word: &str) -> Option<(MsFlags, bool)> {
     })
 }
 
-/// The server's name in `addr=NAME` becomes its address.
+/// Resolves the host name in `addr=NAME` to an address.
 fn with_addresses(options: &str) -> Result<String, String> {
     let words = options.split(',').map(|word| {
         let Some(name) = word.strip_prefix("addr=") else {
@@ -297,7 +301,7 @@ mod tests {
     fn a_server_that_is_silent_is_named_and_not_waited_for() {
         let directory = tempfile::tempdir().unwrap();
         let server = silent(directory.path());
-        let wanted = Wanted {
+        let wanted = BackingMount {
             kind: "nfs".to_owned(),
             device: ":/srv".to_owned(),
             options: "addr=10.0.0.9".to_owned(),
@@ -306,7 +310,7 @@ mod tests {
             let time = Duration::from_millis(50);
             let refused = wanted.mount_within(time, "notes", directory.path());
             let reason = refused.unwrap_err().to_string();
-            for word in ["notes", "addr=10.0.0.9", "has not answered for 50ms"] {
+            for word in ["notes", "addr=10.0.0.9", "has not responded for 50ms"] {
                 assert!(reason.contains(word), "{reason}");
             }
         }
@@ -320,8 +324,8 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let (at, moment) = (directory.path(), Duration::from_millis(20));
         let (finish, hanging) = std::sync::mpsc::channel::<()>();
-        answer::within(moment, "unmount", at, move || hanging.recv()).unwrap_err();
-        let wanted = Wanted {
+        deadline::within(moment, "unmount", at, move || hanging.recv()).unwrap_err();
+        let wanted = BackingMount {
             kind: "tmpfs".to_owned(),
             device: "tmpfs".to_owned(),
             options: String::new(),

@@ -1,67 +1,67 @@
-//! Why something could not be done to a volume, for a person.
+//! Volume errors, worded for the user.
 
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// What is wrong.
+/// A failed volume operation.
 #[derive(Debug, thiserror::Error)]
 pub enum VolumeError {
-    /// There is none of that name here.
-    #[error("there is no volume {0} on this node; skep volume ls shows those there are")]
+    /// No volume with this name exists on this node.
+    #[error("there is no volume {0} on this node; list volumes with: skep volume ls")]
     Unknown(String),
-    /// A name that no volume can have.
+    /// The name is invalid.
     #[error(transparent)]
     Invalid(#[from] skep_proto::validate::Invalid),
-    /// There is one of that name, which is another.
+    /// A volume with this name exists with different options.
     #[error(
-        "volume {name} is on this node already, with other options ({held}): remove it or use another name"
+        "volume {name} already exists on this node with other options ({held}): remove it or use another name"
     )]
     Other {
-        /// Which.
+        /// The volume name.
         name: String,
-        /// What it was made with.
+        /// The existing volume's options.
         held: String,
     },
-    /// Somebody uses it.
+    /// The volume is in use.
     #[error("volume {name} is used by {users}: remove the service or task first")]
     InUse {
-        /// Which.
+        /// The volume name.
         name: String,
-        /// Names of tasks, with commas.
+        /// Comma-separated task names.
         users: String,
     },
-    /// A part of it that is not there.
-    #[error("volume {name} has no directory {subpath}: make it in the volume first")]
+    /// The requested subpath does not exist.
+    #[error("volume {name} has no directory {subpath}: create it in the volume first")]
     Subpath {
-        /// Which.
+        /// The volume name.
         name: String,
-        /// What was asked for.
+        /// The requested subpath.
         subpath: String,
     },
-    /// What it stands for cannot be mounted.
+    /// The backing file system cannot be mounted.
     #[error(
         "cannot mount volume {name} (type {kind}, device {device}, options \"{options}\"): {reason}"
     )]
     Mount {
-        /// Which.
+        /// The volume name.
         name: String,
         /// The file system's type.
         kind: String,
-        /// What is mounted.
+        /// The device.
         device: String,
-        /// How.
+        /// The mount options.
         options: String,
-        /// Why not.
+        /// The cause.
         reason: String,
     },
     /// Its block device may still be mounted.
     #[error("cannot unmount volume {name} at {path}: {reason}")]
     Unmount {
-        /// Which.
+        /// The volume name.
         name: String,
         /// Where it is mounted.
         path: PathBuf,
-        /// Why not.
+        /// The cause.
         reason: String,
     },
     /// A missing or damaged record that cannot be rebuilt: the volume may stand for a share or a disk.
@@ -70,7 +70,7 @@ pub enum VolumeError {
          with the volume's original options: skep volume create [--opt ...] {name}"
     )]
     Damaged {
-        /// Which.
+        /// The volume name.
         name: String,
         /// What is wrong with it.
         reason: String,
@@ -80,48 +80,49 @@ pub enum VolumeError {
     /// A record that a later release wrote.
     #[error("the record of volume {name} cannot be read ({reason}): {path} has its content")]
     Unreadable {
-        /// Which.
+        /// The volume name.
         name: String,
         /// What is wrong with it.
         reason: String,
-        /// Where it lies.
+        /// Its path.
         path: PathBuf,
     },
     /// The disk is full.
     #[error(
-        "there is no room in {place} for what the image has at {target} (at least {needs}), which volume {name} takes as it is \
-         new: {source}; make some there, such as with: skep image prune, or leave the volume empty: volume-nocopy"
+        "not enough space in {place} to copy the image's {target} (at least {needs}) into new volume {name}: \
+         {source}; free disk space there, for example with: skep image prune, or leave the volume empty with: \
+         volume-nocopy"
     )]
     Full {
-        /// Which.
+        /// The volume name.
         name: String,
-        /// Where it lies, and what is free there.
+        /// Its path and the free space there.
         place: String,
-        /// Where the image has it.
+        /// The path in the image.
         target: String,
-        /// How much that is.
+        /// The space needed.
         needs: String,
-        /// What did not go.
+        /// The OS error.
         source: io::Error,
     },
-    /// The disk says no.
+    /// A file system operation failed.
     #[error("cannot {act} {path}: {source}")]
     Files {
-        /// What was tried.
+        /// The operation.
         act: &'static str,
-        /// With what.
+        /// The path.
         path: PathBuf,
-        /// Why not.
+        /// The cause.
         source: io::Error,
     },
 }
 
-/// Says what was being done when a file could not be used.
-pub(super) trait Doing<T> {
+/// Adds the operation and the path to a file system error.
+pub(super) trait IoContext<T> {
     fn doing(self, act: &'static str, path: &Path) -> Result<T, VolumeError>;
 }
 
-impl<T, E: Into<io::Error>> Doing<T> for Result<T, E> {
+impl<T, E: Into<io::Error>> IoContext<T> for Result<T, E> {
     fn doing(self, act: &'static str, path: &Path) -> Result<T, VolumeError> {
         self.map_err(|source| VolumeError::Files {
             act,

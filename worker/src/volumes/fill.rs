@@ -1,8 +1,9 @@
-//! Gives a new volume what the image has at its target: owners, modes, times, extended attributes, links, devices.
+//! Copies the image's content at a new volume's target into the volume, with owners, modes, times, extended attributes,
+//! links and devices.
 //!
-//! A copy is made in a directory of its own in the volume and put in its place once it is whole, so that a failed one
-//! goes without a trace. What others write meanwhile is never replaced and never removed. Every step is by descriptor
-//! and follows no link, so that whoever writes into the volume cannot lead it astray.
+//! The copy goes to a staging directory in the volume and is moved into place once complete, so a failed copy leaves no
+//! trace. Concurrent writes by others are never replaced or removed. Every step uses descriptors and follows no links,
+//! so a writer in the volume cannot redirect it.
 
 use std::collections::HashMap;
 use std::ffi::{CStr, CString};
@@ -18,16 +19,16 @@ use rustix::fs::{
 };
 use rustix::io::Errno;
 
-/// Directories within each other; each holds two descriptors while it is copied.
-const DEEPEST: usize = 256;
-/// Overlayfs' own marks, which are the layer's and not the file's.
-const OVERLAYS: &[u8] = b"trusted.overlay.";
-/// What is called so in a volume is a copy that some node is making.
-const COPY: &str = ".skep-copy-";
+/// Maximum directory depth; each level holds two descriptors during the copy.
+const MAX_DEPTH: usize = 256;
+/// The prefix of overlayfs attributes, which belong to the layer and not to the file.
+const OVERLAY_XATTR_PREFIX: &[u8] = b"trusted.overlay.";
+/// The name prefix of a staging directory, which may belong to any node that shares the volume.
+const STAGING_PREFIX: &str = ".skep-copy-";
 
-/// Copies what `image` has at `target` into a directory of its own in `content`, with a number that no other copy has.
-/// Whatever comes of it, [`settle`] has to follow. False if there is no such directory in the image, or if others wrote
-/// into the volume meanwhile.
+/// Copies `target` of `image` into a staging directory in `content`, identified by the unique `number`. [`settle`] must
+/// follow, whatever the result. Returns false if the image has no such directory, or if others wrote to the volume in
+/// the meantime.
 pub(super) fn copy(
     image: BorrowedFd<'_>,
     target: &str,
@@ -62,8 +63,8 @@ pub(super) fn copy(
     Ok(true)
 }
 
-/// Ends a copy, also that of a daemon that was killed: a whole one is put in its place, and what is left of it goes.
-/// It may be repeated.
+/// Finishes a copy, including one of a killed daemon: moves a complete copy into place and removes the staging
+/// directory. Idempotent.
 pub(super) fn settle(content: &Path, number: u64) -> io::Result<()> {
     let volume = rustix::fs::open(content, DIRECTORY, Mode::empty())?;
     let (half, whole) = names_of(number);
@@ -71,7 +72,7 @@ pub(super) fn settle(content: &Path, number: u64) -> io::Result<()> {
         Err(Errno::NOENT) => {}
         copied => {
             let copied = copied?;
-            // All names first: a directory that changes while it is read may pass some over.
+            // Collect all names first: reading a directory while it changes may skip entries.
             let entries: Vec<_> = Dir::read_from(&copied)?.collect::<Result<_, _>>()?;
             for entry in &entries {
                 if !matches!(entry.file_name().to_bytes(), b"." | b"..") {
@@ -82,37 +83,37 @@ pub(super) fn settle(content: &Path, number: u64) -> io::Result<()> {
         }
     }
     for left in [whole, half] {
-        crate::tree::remove(&content.join(left))?;
+        skep_fs::tree::remove(&content.join(left))?;
     }
     Ok(())
 }
 
-/// What a copy is called until it is whole, and from then on.
+/// Returns the staging directory's names while the copy is incomplete and once it is complete.
 fn names_of(number: u64) -> (String, String) {
-    let half = format!("{COPY}{number:016x}");
+    let half = format!("{STAGING_PREFIX}{number:016x}");
     let whole = format!("{half}-whole");
     (half, whole)
 }
 
-/// Moves an entry to where nothing is: what is there stays.
+/// Moves an entry without replacing an existing one.
 fn put(from: &OwnedFd, to: &OwnedFd, name: &CStr) -> rustix::io::Result<()> {
     match rustix::fs::renameat_with(from, name, to, name, RenameFlags::NOREPLACE) {
-        // Nfs and others do not know the flag.
+        // NFS and others do not support the flag.
         Err(Errno::INVAL) => put_without_flag(from, to, name),
         Err(Errno::EXIST) => Ok(()),
         other => other,
     }
 }
 
-/// By a second name, which takes nobody's place. Where there is none it is looked first, and a directory takes the
-/// place of an empty one at most.
+/// Moves an entry with a hard link, which never replaces anything. Where hard links are impossible it checks first and
+/// then renames; a directory can replace at most an empty one.
 pub(super) fn put_without_flag(
     from: &OwnedFd,
     to: &OwnedFd,
     name: &CStr,
 ) -> rustix::io::Result<()> {
     match rustix::fs::linkat(from, name, to, name, AtFlags::empty()) {
-        // Directories have none, and on some file systems nothing has.
+        // Directories cannot be hard-linked, and some file systems have no hard links.
         Err(Errno::PERM | Errno::OPNOTSUPP | Errno::NOSYS) => {}
         Err(Errno::EXIST) => return Ok(()),
         other => return other,
@@ -123,18 +124,18 @@ pub(super) fn put_without_flag(
     }
 }
 
-/// Whether a directory holds nothing, save what a file system keeps in its root for itself and copies under way.
+/// Returns whether a directory is empty, ignoring `lost+found` and staging directories.
 pub(super) fn is_empty(directory: &Path) -> io::Result<bool> {
     for entry in std::fs::read_dir(directory)? {
         let name = entry?.file_name();
-        if name != "lost+found" && !name.as_bytes().starts_with(COPY.as_bytes()) {
+        if name != "lost+found" && !name.as_bytes().starts_with(STAGING_PREFIX.as_bytes()) {
             return Ok(false);
         }
     }
     Ok(true)
 }
 
-/// Bytes of the files that `image` has at `target`.
+/// Returns the total size of the files below `target` in `image`.
 pub(super) fn size(image: BorrowedFd<'_>, target: &str) -> io::Result<u64> {
     let resolve = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS;
     let top = rustix::fs::openat2(image, target, DIRECTORY, Mode::empty(), resolve)?;
@@ -147,7 +148,7 @@ pub(super) fn size(image: BorrowedFd<'_>, target: &str) -> io::Result<u64> {
             }
             let stat = rustix::fs::statat(&directory, &name, AtFlags::SYMLINK_NOFOLLOW)?;
             match FileType::from_raw_mode(stat.st_mode) {
-                FileType::Directory if left.len() < DEEPEST => {
+                FileType::Directory if left.len() < MAX_DEPTH => {
                     left.push(rustix::fs::openat(
                         &directory,
                         &name,
@@ -171,7 +172,7 @@ const DIRECTORY: OFlags = OFlags::DIRECTORY
 
 struct Copier<'r> {
     root: BorrowedFd<'r>,
-    /// Where a file with several names was put first.
+    /// The first copied path of each hard-linked file.
     links: HashMap<(u64, u64), PathBuf>,
     /// The entry that could not be copied.
     failed: Option<PathBuf>,
@@ -185,8 +186,8 @@ impl Copier<'_> {
         path: &Path,
         depth: usize,
     ) -> io::Result<()> {
-        if depth > DEEPEST {
-            let reason = format!("more than {DEEPEST} directories deep; use volume-nocopy");
+        if depth > MAX_DEPTH {
+            let reason = format!("more than {MAX_DEPTH} directories deep; use volume-nocopy");
             return Err(io::Error::other(reason));
         }
         for entry in Dir::read_from(from)? {
@@ -228,7 +229,7 @@ impl Copier<'_> {
                 rustix::fs::symlinkat(&text, to, name)?;
                 without_opening(to, name, &stat)
             }
-            // A whiteout: something that is not there.
+            // A whiteout marks a deleted file.
             FileType::CharacterDevice if stat.st_rdev == 0 => Ok(()),
             FileType::CharacterDevice | FileType::BlockDevice | FileType::Fifo => {
                 let mode = Mode::from_raw_mode(stat.st_mode);
@@ -236,7 +237,7 @@ impl Copier<'_> {
                 rustix::fs::chmodat(to, name, mode, AtFlags::empty())?;
                 without_opening(to, name, &stat)
             }
-            // Sockets belong to programs that do not run yet.
+            // Skip sockets: their programs are not running yet.
             _ => Ok(()),
         }
     }
@@ -291,20 +292,20 @@ fn copy_sparse(from: &File, mut to: &File, size: u64) -> io::Result<()> {
     Ok(())
 }
 
-/// Owner first: a change of owner takes set-user-id bits and capabilities away.
+/// Copies attributes. The owner comes first, since changing it clears set-user-id bits and capabilities.
 fn attributes(from: &OwnedFd, to: &OwnedFd, stat: &Stat) -> io::Result<()> {
     let (uid, gid) = owner(stat);
     rustix::fs::fchown(to, uid, gid)?;
     rustix::fs::fchmod(to, Mode::from_raw_mode(stat.st_mode))?;
     for name in names(from)? {
-        if name.to_bytes().starts_with(OVERLAYS) {
+        if name.to_bytes().starts_with(OVERLAY_XATTR_PREFIX) {
             continue;
         }
         let mut value = vec![0; rustix::fs::fgetxattr_query(from, &name)?];
         let length = rustix::fs::fgetxattr(from, &name, value.as_mut_slice())?;
         value.truncate(length);
         match rustix::fs::fsetxattr(to, &name, &value, XattrFlags::empty()) {
-            // The volume's file system has no place for it, as nfs has none for most.
+            // The volume's file system does not support this attribute; NFS supports few.
             Err(Errno::OPNOTSUPP) | Ok(()) => {}
             Err(errno) => return Err(errno.into()),
         }

@@ -15,13 +15,13 @@
 mod driver;
 mod error;
 mod fill;
+mod guard;
 mod mounting;
 mod populate;
 mod record;
 mod redact;
 #[cfg(test)]
 mod tests;
-mod turn;
 mod view;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -36,99 +36,101 @@ use skep_proto::spec::VolumeUse;
 use skep_proto::time::WallTime;
 use skep_proto::validate;
 
-use crate::cleanup;
-use driver::Wanted;
-use error::Doing;
+#[doc(hidden)]
+pub use crate::compat::in_volumes::*;
+use driver::BackingMount;
+use error::IoContext;
 pub use error::VolumeError;
-use record::{Place, Record, nameless, sync_directory};
-use turn::Turn;
+use guard::VolumeGuard;
+use record::{Record, VolumeDir, anonymous_name, sync_directory};
+use skep_fs::cleanup;
 
-/// Names that begin like this are volumes that are being made, or are going.
-const MAKING: &str = ".new-";
-const GOING: &str = ".gone-";
-const VIEW: &str = ".view-";
+/// Name prefixes of volumes that are being created or removed.
+const CREATING_PREFIX: &str = ".new-";
+const REMOVING_PREFIX: &str = ".gone-";
+const VIEW_PREFIX: &str = ".view-";
 
-/// The label of a volume without a name of the user's; Docker's.
+/// Docker's label for an anonymous volume.
 pub const ANONYMOUS: &str = "com.docker.volume.anonymous";
 
-/// The volumes below one directory; clones are the same ones.
+/// The volumes below one directory. Clones share the state.
 #[derive(Clone, Debug)]
 pub struct Volumes(Arc<Inner>);
 
 #[derive(Debug)]
 struct Inner {
     root: PathBuf,
-    /// One lock for each volume that is being worked on: mounting one may hang as long as its server is away.
+    /// One lock per volume in use: a mount may hang for as long as its server is down.
     locks: Mutex<BTreeMap<String, Arc<Mutex<()>>>>,
     /// Users whose container has ended: they need nothing mounted.
     stopped: Mutex<BTreeSet<String>>,
 }
 
-/// A volume as it is shown.
+/// A volume, as listed and inspected.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Volume {
     /// Its name.
     pub name: String,
-    /// Where its content is on this node.
+    /// The path of its content on this node.
     pub path: PathBuf,
     /// Options of the local driver.
     pub options: BTreeMap<String, String>,
     /// Labels.
     pub labels: BTreeMap<String, String>,
-    /// When it was made.
+    /// Its creation time.
     pub created: WallTime,
-    /// It has no name of the user's.
+    /// Whether it is an anonymous volume.
     pub anonymous: bool,
     /// Names of the tasks that use it.
     pub users: Vec<String>,
 }
 
-/// What a task asks for.
+/// A task's request for a volume.
 #[derive(Clone, Debug)]
-pub struct Asked<'a> {
-    /// Who asks.
+pub struct VolumeRequest<'a> {
+    /// The requesting task.
     pub task: TaskId,
-    /// Its name, for people.
+    /// The task's name, for messages.
     pub task_name: &'a str,
-    /// What it asks for.
+    /// The volume that it requests.
     pub wanted: &'a VolumeUse,
-    /// Where it will be in the container.
+    /// The mount target in the container.
     pub target: &'a str,
     /// The layers of its image, the topmost first.
     pub layers: &'a [PathBuf],
 }
 
-/// What a task got.
+/// A volume that a task has acquired.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Given {
-    /// The volume.
+pub struct AcquiredVolume {
+    /// The volume name.
     pub name: String,
-    /// Its content.
+    /// The path of its content.
     pub path: PathBuf,
-    /// Whether it is a new one.
-    pub made: Made,
+    /// Whether it was newly created.
+    pub made: VolumeOrigin,
 }
 
-/// Whether a volume was there before.
+/// Whether a volume already existed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Made {
-    /// It was.
+pub enum VolumeOrigin {
+    /// It already existed.
     Before,
-    /// It is new and has nothing.
+    /// It is new and empty.
     Empty,
-    /// It is new and has what the image has there.
+    /// It is new and was populated from the image.
     Filled,
 }
 
 impl Volumes {
-    /// Opens the volumes below `root`, which is made if it is missing. Blocks.
+    /// Opens the volumes below `root`, which is created if missing. Blocks.
     ///
     /// # Errors
     /// [`VolumeError::Files`].
     pub fn open(root: &Path) -> Result<Self, VolumeError> {
         let mut builder = fs::DirBuilder::new();
         let made = builder.recursive(true).mode(0o711).create(root);
-        made.doing("make the directory", root)?;
+        made.doing("create the directory", root)?;
         record::sweep(root)?;
         let volumes = Self(Arc::new(Inner {
             root: root.to_owned(),
@@ -144,22 +146,22 @@ impl Volumes {
                 place.restore_user(&task, &task);
                 continue;
             }
-            // Its last task may have let go of it during a turn that the daemon's end cut off.
+            // Its last task may have released it during an operation that the daemon's exit interrupted.
             volumes.look_after(&place);
         }
         Ok(volumes)
     }
 
-    /// Name of the volume whose content is at `path`, if it is one's.
+    /// Returns the name of the volume whose content is at `path`, if any.
     pub fn name_at(&self, path: &Path) -> Option<String> {
         let name = path.strip_prefix(&self.0.root).ok()?.parent()?.to_str()?;
         (self.place(name).content() == path).then(|| name.to_owned())
     }
 
-    /// Makes a volume, or finds the one there is. Without a name it gets one. Blocks.
+    /// Creates a volume, or returns the existing one. Generates a name if none is given. Blocks.
     ///
     /// # Errors
-    /// [`VolumeError::Other`] if there is one with other options.
+    /// [`VolumeError::Other`] if it exists with different options.
     pub fn create(
         &self,
         name: Option<&str>,
@@ -179,7 +181,7 @@ impl Volumes {
         validate::volume_sizes(options, &labels)?;
         validate::volume_driver("--opt", None, options)?;
         let (lock, place) = (self.lock_of(&name), self.place(&name));
-        let _turn = Turn::begin(self, &lock, &place);
+        let _turn = VolumeGuard::begin(self, &lock, &place);
         match place.read() {
             Ok(held) if held.options == *options => {}
             Ok(held) => return Err(other(&name, &held)),
@@ -198,7 +200,7 @@ impl Volumes {
         self.show(&place)
     }
 
-    /// All volumes, by name. One that cannot be read is passed over with a warning. Blocks.
+    /// Lists all volumes by name. An unreadable one is skipped with a warning. Blocks.
     ///
     /// # Errors
     /// [`VolumeError::Files`].
@@ -208,18 +210,20 @@ impl Volumes {
             match self.show(&place) {
                 Ok(volume) => found.push(volume),
                 Err(VolumeError::Unknown(_)) => {}
-                Err(error) => tracing::warn!(volume = place.name, %error, "left alone"),
+                Err(error) => {
+                    tracing::warn!(volume = place.name, %error, "skipping an unreadable volume")
+                }
             }
         }
         Ok(found)
     }
 
-    /// Names of the volumes that have one of the user's, ascending. Blocks.
+    /// Lists the names of the named volumes in ascending order. Blocks.
     ///
     /// # Errors
     /// [`VolumeError::Files`].
     pub fn names(&self) -> Result<Vec<String>, VolumeError> {
-        let named = |place: &Place| match place.read() {
+        let named = |place: &VolumeDir| match place.read() {
             Ok(record) => !record.is_anonymous(),
             Err(VolumeError::Unknown(_)) => false,
             // Its data is here all the same, and a sticky task must not start with an empty volume elsewhere.
@@ -260,7 +264,7 @@ impl Volumes {
     pub fn remove(&self, name: &str) -> Result<(), VolumeError> {
         validate::volume_name("VOLUME", name)?;
         let (lock, place) = (self.lock_of(name), self.place(name));
-        let _turn = Turn::begin(self, &lock, &place);
+        let _turn = VolumeGuard::begin(self, &lock, &place);
         place.read()?;
         let users = place.used_by()?;
         if !users.is_empty() {
@@ -275,20 +279,20 @@ impl Volumes {
         cleared.inspect_err(|_| cleanup::start(vec![gone.clone()], record::clear))
     }
 
-    /// Gives a task a volume, which is made, mounted and filled where it has to be. Asked again it gives the same one.
-    /// Blocks, and does so for as long as a server of files does not answer.
+    /// Acquires a volume for a task, creating, mounting and populating it as needed. Idempotent. Blocks, also while a
+    /// file server does not respond.
     ///
     /// # Errors
     /// [`VolumeError`]; the task counts as a user until it is released.
-    pub fn acquire(&self, asked: &Asked<'_>) -> Result<Given, VolumeError> {
+    pub fn acquire(&self, asked: &VolumeRequest<'_>) -> Result<AcquiredVolume, VolumeError> {
         let (task, wanted) = (asked.task.to_string(), asked.wanted);
         let name = match &wanted.name {
             Some(name) => name.clone(),
-            None => nameless(&task, asked.target),
+            None => anonymous_name(&task, asked.target),
         };
         validate::volume_name("--mount", &name)?;
         let (lock, place) = (self.lock_of(&name), self.place(&name));
-        let _turn = Turn::begin(self, &lock, &place);
+        let _turn = VolumeGuard::begin(self, &lock, &place);
         let (mut record, new) = match place.read() {
             Ok(record) => (record, false),
             Err(VolumeError::Unknown(_)) => {
@@ -307,29 +311,29 @@ impl Volumes {
             place.write(&record)?;
         }
         place.use_by(&task, asked.task_name)?;
-        if let Some(mounted) = Wanted::of(&record.options) {
+        if let Some(mounted) = BackingMount::of(&record.options) {
             mounted.mount(&name, &place.content())?;
         }
         let filled = self.fill(&place, &mut record, asked)?;
         if let Some(subpath) = &wanted.subpath {
             has(&place, subpath)?;
         }
-        Ok(Given {
+        Ok(AcquiredVolume {
             made: match (new, filled) {
-                (false, _) => Made::Before,
-                (true, true) => Made::Filled,
-                (true, false) => Made::Empty,
+                (false, _) => VolumeOrigin::Before,
+                (true, true) => VolumeOrigin::Filled,
+                (true, false) => VolumeOrigin::Empty,
             },
             path: place.content(),
             name,
         })
     }
 
-    /// A task needs its volumes no more: those without a name go, what nobody uses is unmounted. Blocks, but never for
-    /// a server of files that does not answer: where somebody waits for one, it is done after him.
+    /// Releases a task's volumes: anonymous ones are removed and unused ones unmounted. Blocks, but never on an
+    /// unresponsive file server: if another operation is waiting for one, the cleanup runs after it.
     ///
     /// # Errors
-    /// As [`Self::unmount`]; it can be repeated.
+    /// As [`Self::unmount`]; the call may be repeated.
     pub fn release(&self, task: TaskId) -> Result<(), VolumeError> {
         self.unmount(task)?;
         let task = task.to_string();
@@ -341,7 +345,7 @@ impl Volumes {
         Ok(())
     }
 
-    /// Tasks that use a volume: those that nobody knows any more are to be released. Blocks.
+    /// Lists the tasks that use a volume, so that orphaned ones can be released. Blocks.
     ///
     /// # Errors
     /// [`VolumeError::Files`].
@@ -354,14 +358,14 @@ impl Volumes {
         Ok(found)
     }
 
-    fn place(&self, name: &str) -> Place {
-        Place {
+    fn place(&self, name: &str) -> VolumeDir {
+        VolumeDir {
             name: name.to_owned(),
             root: self.0.root.join(name),
         }
     }
 
-    fn places(&self) -> Result<Vec<Place>, VolumeError> {
+    fn places(&self) -> Result<Vec<VolumeDir>, VolumeError> {
         let root = &self.0.root;
         let mut found = Vec::new();
         for entry in fs::read_dir(root).doing("list", root)? {
@@ -378,7 +382,7 @@ impl Volumes {
         Ok(found)
     }
 
-    fn show(&self, place: &Place) -> Result<Volume, VolumeError> {
+    fn show(&self, place: &VolumeDir) -> Result<Volume, VolumeError> {
         let record = place.read()?;
         Ok(Volume {
             name: place.name.clone(),
@@ -393,8 +397,8 @@ impl Volumes {
 
     fn make_for(
         &self,
-        place: &Place,
-        asked: &Asked<'_>,
+        place: &VolumeDir,
+        asked: &VolumeRequest<'_>,
         task: &str,
     ) -> Result<Record, VolumeError> {
         let mut labels = asked.wanted.labels.clone();
@@ -405,19 +409,19 @@ impl Volumes {
         self.make(place, asked.wanted.options.clone(), labels, goes_with)
     }
 
-    /// It is there whole after this, or not at all.
+    /// Creates a volume atomically.
     fn make(
         &self,
-        place: &Place,
+        place: &VolumeDir,
         options: BTreeMap<String, String>,
         labels: BTreeMap<String, String>,
         task: Option<String>,
     ) -> Result<Record, VolumeError> {
         let now = crate::task::wall_now().unix_millis();
         let record = Record::new(options, labels, now, task);
-        let fresh = self.place(&format!("{MAKING}{:032x}", rand::random::<u128>()));
+        let fresh = self.place(&format!("{CREATING_PREFIX}{:032x}", rand::random::<u128>()));
         let made = fresh.make(&record).and_then(|()| {
-            fs::rename(&fresh.root, &place.root).doing("make the volume", &place.root)
+            fs::rename(&fresh.root, &place.root).doing("create the volume", &place.root)
         });
         made.inspect_err(|_| cleanup::start(vec![fresh.root.clone()], record::clear))?;
         sync_directory(&self.0.root)?;
@@ -425,12 +429,12 @@ impl Volumes {
     }
 
     /// Removes a volume by one rename. Returns where its files are now, which are still to be cleared.
-    fn set_aside(&self, place: &Place) -> Result<PathBuf, VolumeError> {
+    fn set_aside(&self, place: &VolumeDir) -> Result<PathBuf, VolumeError> {
         place.unmount()?;
         let gone = self
             .0
             .root
-            .join(format!("{GOING}{:032x}", rand::random::<u128>()));
+            .join(format!("{REMOVING_PREFIX}{:032x}", rand::random::<u128>()));
         fs::rename(&place.root, &gone).doing("remove the volume", &place.root)?;
         sync_directory(&self.0.root)?;
         Ok(gone)
@@ -458,8 +462,8 @@ fn other(name: &str, held: &Record) -> VolumeError {
     }
 }
 
-/// That a part of a volume is there; no link leads out of the volume.
-fn has(place: &Place, subpath: &str) -> Result<(), VolumeError> {
+/// Checks that a subpath exists in a volume. Symbolic links cannot escape the volume.
+fn has(place: &VolumeDir, subpath: &str) -> Result<(), VolumeError> {
     let missing = |_| VolumeError::Subpath {
         name: place.name.clone(),
         subpath: subpath.to_owned(),

@@ -5,10 +5,10 @@ use std::sync::{MutexGuard, PoisonError, TryLockError};
 
 use skep_proto::ids::TaskId;
 
-use super::driver::{self, Wanted};
-use super::record::{self, Place};
+use super::driver::{self, BackingMount};
+use super::record::{self, VolumeDir};
 use super::{VolumeError, Volumes};
-use crate::cleanup;
+use skep_fs::cleanup;
 
 impl Volumes {
     /// Notes that a task's container has ended, and unmounts its volumes that no other task needs. It stays their user.
@@ -48,14 +48,14 @@ impl Volumes {
         stopped.unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn used_by(&self, task: &str) -> Result<Vec<Place>, VolumeError> {
+    pub(super) fn used_by(&self, task: &str) -> Result<Vec<VolumeDir>, VolumeError> {
         let mut places = self.places()?;
         places.retain(|place| place.is_used_by(task));
         Ok(places)
     }
 
     /// Whether all its users have stopped.
-    fn is_idle(&self, place: &Place) -> bool {
+    fn is_idle(&self, place: &VolumeDir) -> bool {
         place.used_by().is_ok_and(|users| {
             let stopped = self.stopped();
             users.keys().all(|task| stopped.contains(task))
@@ -64,8 +64,8 @@ impl Volumes {
 
     /// Unmounts an idle volume, and removes an anonymous one without a user. If the volume is locked, the holder of the lock
     /// does it afterwards.
-    pub(super) fn let_go(&self, place: &Place) -> Result<(), VolumeError> {
-        // Again only where somebody came between both looks, who may have gone during this turn.
+    pub(super) fn let_go(&self, place: &VolumeDir) -> Result<(), VolumeError> {
+        // Repeats only if a user arrived between the two checks; it may have left again while the lock was held.
         while self.is_idle(place) {
             let lock = self.lock_of(&place.name);
             let held = lock.try_lock();
@@ -85,10 +85,10 @@ impl Volumes {
         Ok(())
     }
 
-    fn let_go_locked(&self, place: &Place) -> Result<(), VolumeError> {
+    fn let_go_locked(&self, place: &VolumeDir) -> Result<(), VolumeError> {
         let record = place.read().ok();
         // What a person mounted in a volume without options is not ours to unmount.
-        let plain = (record.as_ref()).is_some_and(|it| Wanted::of(&it.options).is_none());
+        let plain = (record.as_ref()).is_some_and(|it| BackingMount::of(&it.options).is_none());
         if is_exclusive(place) {
             driver::unmount_device(&place.content()).map_err(|reason| stuck(place, reason))?;
         } else if !plain {
@@ -100,8 +100,8 @@ impl Volumes {
         Ok(())
     }
 
-    /// The same, where nobody waits for the result.
-    pub(super) fn look_after(&self, place: &Place) {
+    /// Like `let_go`, but logs an error instead of returning it.
+    pub(super) fn look_after(&self, place: &VolumeDir) {
         if let Err(error) = self.let_go(place) {
             tracing::warn!(volume = place.name, %error, "cannot release an unused volume");
         }
@@ -109,14 +109,14 @@ impl Volumes {
 }
 
 /// Whether two nodes that mount it at once could corrupt it. That is assumed of a mounted volume with an unreadable record.
-fn is_exclusive(place: &Place) -> bool {
+fn is_exclusive(place: &VolumeDir) -> bool {
     match place.read() {
-        Ok(record) => Wanted::of(&record.options).is_some_and(|it| it.is_block_device()),
+        Ok(record) => BackingMount::of(&record.options).is_some_and(|it| it.is_block_device()),
         Err(_) => driver::is_mount_point(&place.content()),
     }
 }
 
-fn stuck(place: &Place, reason: String) -> VolumeError {
+fn stuck(place: &VolumeDir, reason: String) -> VolumeError {
     VolumeError::Unmount {
         name: place.name.clone(),
         path: place.content(),

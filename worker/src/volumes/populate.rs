@@ -3,18 +3,19 @@
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd};
 
-use super::error::Doing;
-use super::record::{Place, Record};
-use super::{Asked, VolumeError, Volumes, fill, view};
-use crate::room::{self, Amount};
+use super::error::IoContext;
+use super::record::{Record, VolumeDir};
+use super::{VolumeError, VolumeRequest, Volumes, fill, view};
+use skep_fs::disk_space;
+use skep_fs::disk_space::HumanBytes;
 
 impl Volumes {
-    /// An empty volume takes what the image has at the target, unless it is told not to.
+    /// Populates an empty volume with the image's content at the target, unless that is disabled.
     pub(super) fn fill(
         &self,
-        place: &Place,
+        place: &VolumeDir,
         record: &mut Record,
-        asked: &Asked<'_>,
+        asked: &VolumeRequest<'_>,
     ) -> Result<bool, VolumeError> {
         let (wanted, content) = (asked.wanted, place.content());
         if record.filling {
@@ -26,16 +27,17 @@ impl Volumes {
         {
             return Ok(false);
         }
-        let image = view::open(asked.layers, &self.0.root).doing("show the image in", &content)?;
+        let image =
+            view::open(asked.layers, &self.0.root).doing("open the image to populate", &content)?;
         (record.filling, record.copy) = (true, rand::random());
         place.write(record)?;
         let copied = fill::copy(image.as_fd(), asked.target, &content, record.copy);
         let settled = settle(place, record);
         if let (Err(_), Err(error)) = (&copied, &settled) {
-            tracing::warn!(volume = place.name, %error, "half a copy stays until it is used again");
+            tracing::warn!(volume = place.name, %error, "an incomplete copy remains in the volume until its next use");
         }
         let filled = match copied {
-            Err(error) if room::is_full(error.kind()) => {
+            Err(error) if disk_space::is_full(error.kind()) => {
                 return Err(too_full(place, asked, image.as_fd(), error));
             }
             other => other.doing("fill", &content)?,
@@ -45,8 +47,8 @@ impl Volumes {
     }
 }
 
-/// Ends the copy that fills a volume, however far it came.
-fn settle(place: &Place, record: &mut Record) -> Result<(), VolumeError> {
+/// Finishes or rolls back the copy that populates a volume.
+fn settle(place: &VolumeDir, record: &mut Record) -> Result<(), VolumeError> {
     let content = place.content();
     fill::settle(&content, record.copy).doing("fill", &content)?;
     record.filling = false;
@@ -54,16 +56,16 @@ fn settle(place: &Place, record: &mut Record) -> Result<(), VolumeError> {
 }
 
 fn too_full(
-    place: &Place,
-    asked: &Asked<'_>,
+    place: &VolumeDir,
+    asked: &VolumeRequest<'_>,
     image: BorrowedFd<'_>,
     source: io::Error,
 ) -> VolumeError {
     VolumeError::Full {
         name: place.name.clone(),
-        place: room::place(&place.content()),
+        place: disk_space::path_with_free_space(&place.content()),
         target: asked.target.to_owned(),
-        needs: Amount(fill::size(image, asked.target).unwrap_or_default()).to_string(),
+        needs: HumanBytes(fill::size(image, asked.target).unwrap_or_default()).to_string(),
         source,
     }
 }

@@ -1,4 +1,4 @@
-//! What is kept of a volume beside its content.
+//! A volume's metadata, stored beside its content.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -9,17 +9,17 @@ use std::time::UNIX_EPOCH;
 
 use serde::{Deserialize, Serialize};
 
-use super::error::{Doing, VolumeError};
-use super::{ANONYMOUS, GOING, MAKING, VIEW, driver, fill};
-use crate::{cleanup, tree};
+use super::error::{IoContext, VolumeError};
+use super::{ANONYMOUS, CREATING_PREFIX, REMOVING_PREFIX, VIEW_PREFIX, driver, fill};
+use skep_fs::{cleanup, tree};
 
-/// The shape of a record; a daemon leaves a newer one alone.
+/// The record format version; a daemon leaves newer records untouched.
 const VERSION: u32 = 1;
-/// The content.
+/// The content directory.
 const CONTENT: &str = "_data";
-/// The record.
+/// The record file.
 const RECORD: &str = "volume.json";
-/// A file for each task that uses it, which holds the task's name.
+/// A directory with one file per task that uses the volume, containing the task's name.
 const USERS: &str = "users";
 
 /// Where Docker keeps the options of a volume that has some.
@@ -43,13 +43,13 @@ pub(super) struct Record {
     version: u32,
     pub(super) options: BTreeMap<String, String>,
     pub(super) labels: BTreeMap<String, String>,
-    /// When it was made, in milliseconds of the wall clock.
+    /// Creation time in milliseconds since 1970.
     pub(super) created_ms: u64,
-    /// The task with which it goes, for one without a name of the user's.
+    /// For an anonymous volume, the task with which it is removed.
     pub(super) task: Option<String>,
-    /// It is being filled, or was when the daemon ended.
+    /// It is being populated, or was when the daemon exited.
     pub(super) filling: bool,
-    /// The number of the copy that fills it.
+    /// The number of the copy that populates it.
     #[serde(default)]
     pub(super) copy: u64,
     /// It is derived from the directory, and not on disk yet.
@@ -83,12 +83,12 @@ impl Record {
 
 /// The directory of one volume.
 #[derive(Clone, Debug)]
-pub(super) struct Place {
+pub(super) struct VolumeDir {
     pub(super) name: String,
     pub(super) root: PathBuf,
 }
 
-impl Place {
+impl VolumeDir {
     pub(super) fn content(&self) -> PathBuf {
         self.root.join(CONTENT)
     }
@@ -97,15 +97,15 @@ impl Place {
         self.root.join(USERS)
     }
 
-    /// Makes all directories below `root`, which has a name that no volume can have.
+    /// Creates all directories below `root`, whose name is not a valid volume name.
     pub(super) fn make(&self, record: &Record) -> Result<(), VolumeError> {
         for directory in [&self.root, &self.content(), &self.users()] {
-            fs::create_dir(directory).doing("make the directory", directory)?;
+            fs::create_dir(directory).doing("create the directory", directory)?;
         }
-        // As Docker has it: users other than root may enter, whatever the daemon's mask.
+        // As in Docker, non-root users may enter it, whatever the daemon's umask.
         let content = self.content();
         let open = fs::Permissions::from_mode(0o755);
-        fs::set_permissions(&content, open).doing("open up", &content)?;
+        fs::set_permissions(&content, open).doing("set the permissions of", &content)?;
         self.write(record)
     }
 
@@ -195,7 +195,7 @@ impl Place {
         })
     }
 
-    /// Takes away what is mounted where its content is; programs that use it keep it until they end.
+    /// Lazily unmounts its content directory; processes that use it keep it until they exit.
     pub(super) fn unmount(&self) -> Result<(), VolumeError> {
         let content = self.content();
         driver::unmount(&content).doing("unmount", &content)
@@ -260,7 +260,10 @@ pub(super) fn sweep(root: &Path) -> Result<(), VolumeError> {
         let entry = entry.doing("list", root)?;
         let name = entry.file_name();
         let name = name.to_string_lossy();
-        if [VIEW, MAKING, GOING].iter().any(|it| name.starts_with(it)) {
+        if [VIEW_PREFIX, CREATING_PREFIX, REMOVING_PREFIX]
+            .iter()
+            .any(|it| name.starts_with(it))
+        {
             leftovers.push(entry.path());
         }
     }
@@ -278,8 +281,8 @@ pub(super) fn clear(path: &Path) -> io::Result<()> {
     tree::remove(path)
 }
 
-/// The name of a volume without one: the same for the same task and target.
-pub(super) fn nameless(task: &str, target: &str) -> String {
+/// Returns the name of an anonymous volume, derived from the task and the target.
+pub(super) fn anonymous_name(task: &str, target: &str) -> String {
     use aws_lc_rs::digest::{SHA256, digest};
     let digest = digest(&SHA256, format!("{task}:{target}").as_bytes());
     data_encoding::HEXLOWER.encode(digest.as_ref())
@@ -289,5 +292,5 @@ pub(super) fn nameless(task: &str, target: &str) -> String {
 pub(super) fn sync_directory(directory: &Path) -> Result<(), VolumeError> {
     File::open(directory)
         .and_then(|open| open.sync_all())
-        .doing("make durable", directory)
+        .doing("sync", directory)
 }

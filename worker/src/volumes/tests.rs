@@ -1,8 +1,8 @@
-//! Volumes on a real disk; those that mount need root.
+//! Tests of volumes on a real disk; those that mount need root.
 
 mod copies;
+mod locking;
 mod records;
-mod turns;
 mod unmounting;
 
 use std::io;
@@ -41,8 +41,8 @@ impl Rig {
         Volumes::open(&self.directory.path().join("volumes")).unwrap()
     }
 
-    fn acquire(&self, task: TaskId, wanted: &VolumeUse) -> Result<Given, VolumeError> {
-        self.volumes().acquire(&Asked {
+    fn acquire(&self, task: TaskId, wanted: &VolumeUse) -> Result<AcquiredVolume, VolumeError> {
+        self.volumes().acquire(&VolumeRequest {
             task,
             task_name: "web.1",
             wanted,
@@ -97,7 +97,7 @@ fn a_new_volume_takes_what_the_image_has_with_all_its_attributes() {
     )
     .unwrap();
     let given = rig.acquire(TASK, &named("data1")).unwrap();
-    assert_eq!(given.made, Made::Filled);
+    assert_eq!(given.made, VolumeOrigin::Filled);
     let rows = fs::metadata(given.path.join("rows")).unwrap();
     assert_eq!(
         (rows.uid(), rows.gid(), rows.mode() & 0o7777),
@@ -130,7 +130,7 @@ fn what_is_in_a_volume_stays_when_another_task_comes() {
     fs::write(given.path.join("rows"), "of the user").unwrap();
     rig.volumes().release(TASK).unwrap();
     let again = rig.acquire(LATER, &named("data1")).unwrap();
-    assert_eq!(again.made, Made::Before);
+    assert_eq!(again.made, VolumeOrigin::Before);
     assert_eq!(
         fs::read_to_string(again.path.join("rows")).unwrap(),
         "of the user"
@@ -146,7 +146,7 @@ fn a_volume_is_left_empty_where_that_is_asked() {
         ..named("data1")
     };
     let given = rig.acquire(TASK, &wanted).unwrap();
-    assert_eq!(given.made, Made::Empty);
+    assert_eq!(given.made, VolumeOrigin::Empty);
     assert!(fill::is_empty(&given.path).unwrap());
 }
 
@@ -339,7 +339,7 @@ fn what_cannot_be_removed_keeps_nobody_from_starting() {
     let rig = Rig::new();
     let given = rig.acquire(TASK, &named("data1")).unwrap();
     rig.volumes().release(TASK).unwrap();
-    // A directory cannot go while something is mounted on it, as a file cannot that nobody may change.
+    // A mount point cannot be removed, much like an immutable file.
     let held = given.path.join("held");
     fs::create_dir(&held).unwrap();
     let (none, kind) = (None::<&str>, Some("tmpfs"));
@@ -434,7 +434,7 @@ fn an_image_that_finds_no_room_in_a_new_volume_says_so_and_is_taken_once_there_i
     for words in [
         "volumes/small/_data (4.1 MB are free)",
         "at least 5.2 MB",
-        "the image has at /srv",
+        "the image's /srv",
         "No space left",
         "volume-nocopy",
     ] {

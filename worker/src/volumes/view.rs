@@ -13,15 +13,15 @@ use rustix::mount::{
     fsopen,
 };
 
-/// Opens the root of an image whose layers these are, the topmost first. It is mounted nowhere. `scratch` is where
-/// an empty directory may be made for a moment.
+/// Opens the merged root of an image's layers (topmost first), without leaving a mount attached. `scratch` is where a
+/// temporary directory may be created.
 pub(super) fn open(layers: &[PathBuf], scratch: &Path) -> std::io::Result<OwnedFd> {
     let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
     match layers {
         [] => Err(std::io::Error::other("the image has no layer")),
         [only] => Ok(rustix::fs::open(only, flags, Mode::empty())?),
         layers => match detached(layers) {
-            // Kernels before 6.7 do not take layers one by one.
+            // Kernels before 6.7 do not support adding layers one by one.
             Err(Errno::INVAL) => by_path(layers, scratch),
             other => Ok(other?),
         },
@@ -41,8 +41,8 @@ fn detached(layers: &[PathBuf]) -> rustix::io::Result<OwnedFd> {
     )
 }
 
-/// Mounts it for a moment: what is open stays usable after it is gone. The options may take one page, which paths of some
-/// forty layers would fill: they go by their descriptors.
+/// Mounts the overlay briefly: an open descriptor stays usable after the unmount. Mount options are limited to one
+/// page, which about forty layer paths would fill, so layers are passed by descriptor.
 fn by_path(layers: &[PathBuf], scratch: &Path) -> std::io::Result<OwnedFd> {
     let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
     let open = layers

@@ -9,8 +9,8 @@ use tokio::task::JoinSet;
 
 use super::Worker;
 use crate::exec::Exec;
-use crate::exec::runtime::Container;
-use crate::report::with_causes;
+use skep_proto::error::with_causes;
+use skep_runtime::runtime::Container;
 
 impl Worker {
     /// Stops all containers, each with its stop signal and grace period, and then itself.
@@ -38,7 +38,10 @@ impl Worker {
             stopping.spawn(async move {
                 if let Err(error) = container.interrupt(grace).await {
                     let error = with_causes(&error);
-                    tracing::warn!(error, "a container is left to the end of its machine");
+                    tracing::warn!(
+                        error,
+                        "cannot stop a container before the machine shuts down"
+                    );
                 } else if let Some(task) = task_of(&container)
                     && let Err(error) = agent.exec().unmount(task).await
                 {

@@ -1,7 +1,9 @@
-//! Reads options of containers as Docker's users write them.
+//! Parses container options in Docker's syntax.
 
 use std::net::IpAddr;
 
+#[doc(hidden)]
+pub use crate::compat::in_args_read_container::*;
 use skep_proto::spec::{Device, Seccomp, Ulimit};
 use skep_proto::validate;
 
@@ -9,14 +11,14 @@ use skep_proto::validate;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Words(pub Vec<String>);
 
-/// The signal that stops a container; none is the image's.
+/// The signal that stops a container; `None` uses the image's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StopSignal(pub Option<i32>);
 
-/// Reads a signal, or nothing at all.
+/// Parses a signal; an empty string means none.
 ///
 /// # Errors
-/// Says what is not understood.
+/// Fails if the signal is unknown.
 pub fn stop_signal(text: &str) -> Result<StopSignal, String> {
     match text {
         "" => Ok(StopSignal(None)),
@@ -24,19 +26,19 @@ pub fn stop_signal(text: &str) -> Result<StopSignal, String> {
     }
 }
 
-/// What `--security-opt` can say.
+/// A value of `--security-opt`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Security {
-    /// Whether programs are kept from gaining privileges.
+    /// Whether processes are prevented from gaining privileges.
     NoNewPrivileges(bool),
-    /// Which system calls may be made.
+    /// The seccomp profile.
     Seccomp(Seccomp),
 }
 
-/// Splits a command as a shell does: quotes and backslashes keep spaces. Nothing is expanded.
+/// Splits a command as a shell does: quotes and backslashes preserve spaces. Nothing is expanded.
 ///
 /// # Errors
-/// When a quote is open at the end.
+/// Fails on an unterminated quote or a trailing backslash.
 pub fn command(text: &str) -> Result<Words, String> {
     let (mut words, mut word, mut quote) = (Vec::new(), None::<String>, None);
     let mut chars = text.chars();
@@ -44,7 +46,7 @@ pub fn command(text: &str) -> Result<Words, String> {
         match (quote, c) {
             (Some(open), c) if c == open => quote = None,
             (Some('"') | None, '\\') => {
-                let escaped = chars.next().ok_or_else(|| open_end(text))?;
+                let escaped = chars.next().ok_or_else(|| unterminated(text))?;
                 word.get_or_insert_default().push(escaped);
             }
             (None, '\'' | '"') => {
@@ -56,20 +58,20 @@ pub fn command(text: &str) -> Result<Words, String> {
         }
     }
     if quote.is_some() {
-        return Err(open_end(text));
+        return Err(unterminated(text));
     }
     words.extend(word);
     Ok(Words(words))
 }
 
-fn open_end(text: &str) -> String {
-    format!("`{text}` ends within a quote or behind a backslash")
+fn unterminated(text: &str) -> String {
+    format!("`{text}` has an unterminated quote or a trailing backslash")
 }
 
-/// Reads a line of /etc/hosts as `NAME:ADDRESS` or `NAME=ADDRESS`; an address of version 6 may be in brackets.
+/// Parses an /etc/hosts entry as `NAME:ADDRESS` or `NAME=ADDRESS`; an IPv6 address may be in brackets.
 ///
 /// # Errors
-/// Says what is not understood.
+/// Fails if the name is empty or the address is invalid.
 pub fn host(text: &str) -> Result<(String, IpAddr), String> {
     let wrong = || format!("\"{text}\" is not NAME:ADDRESS, such as db:10.0.0.9");
     let (name, address) = text.split_once([':', '=']).ok_or_else(wrong)?;
@@ -83,21 +85,21 @@ pub fn host(text: &str) -> Result<(String, IpAddr), String> {
     }
 }
 
-/// Reads which lines of /etc/hosts go: all of `NAME`, or one as [`host`] reads it.
+/// Parses the /etc/hosts entries to remove: `NAME` for all with that name, or one entry as in [`host`].
 ///
 /// # Errors
-/// Says what is not understood.
-pub fn host_gone(text: &str) -> Result<(String, Option<IpAddr>), String> {
+/// Fails if the syntax is invalid.
+pub fn host_to_remove(text: &str) -> Result<(String, Option<IpAddr>), String> {
     if !text.is_empty() && !text.contains([':', '=']) {
         return Ok((text.to_owned(), None));
     }
     host(text).map(|(name, address)| (name, Some(address)))
 }
 
-/// Reads `NAME=SOFT[:HARD]`; without a hard limit it is the soft one.
+/// Parses `NAME=SOFT[:HARD]`; the hard limit defaults to the soft limit.
 ///
 /// # Errors
-/// Says what is not understood.
+/// Fails if the syntax is invalid.
 pub fn ulimit(text: &str) -> Result<Ulimit, String> {
     let wrong = || format!("\"{text}\" is not NAME=SOFT[:HARD], such as nofile=1024:2048");
     let (name, amounts) = text.split_once('=').ok_or_else(wrong)?;
@@ -110,10 +112,10 @@ pub fn ulimit(text: &str) -> Result<Ulimit, String> {
     })
 }
 
-/// Reads `NAME=VALUE` of a kernel parameter.
+/// Parses a sysctl as `NAME=VALUE`.
 ///
 /// # Errors
-/// Says what is not understood.
+/// Fails if the syntax is invalid.
 pub fn sysctl(text: &str) -> Result<(String, String), String> {
     match text.split_once('=') {
         Some((name, value)) if !name.is_empty() => Ok((name.to_owned(), value.to_owned())),
@@ -123,25 +125,25 @@ pub fn sysctl(text: &str) -> Result<(String, String), String> {
     }
 }
 
-/// Reads a capability, with or without `CAP_`, in any case.
+/// Parses a capability, ignoring case, with or without `CAP_`.
 ///
 /// # Errors
-/// Names those there are.
+/// Fails with a list of the known capabilities.
 pub fn capability(text: &str) -> Result<String, String> {
     validate::capability(text)
         .map(str::to_owned)
         .ok_or_else(|| {
             format!(
-                "\"{text}\" is no capability; known are ALL, {}",
+                "unknown capability \"{text}\"; expected one of ALL, {}",
                 validate::CAPABILITIES.join(", ")
             )
         })
 }
 
-/// Reads what `--security-opt` says.
+/// Parses a value of `--security-opt`.
 ///
 /// # Errors
-/// Says what is accepted.
+/// Fails with the accepted values.
 pub fn security(text: &str) -> Result<Security, String> {
     let (name, value) = text.split_once(['=', ':']).unwrap_or((text, "true"));
     match (name, value) {
@@ -150,7 +152,8 @@ pub fn security(text: &str) -> Result<Security, String> {
         ("seccomp", "unconfined") => Ok(Security::Seccomp(Seccomp::Unconfined)),
         ("seccomp", "builtin") => Ok(Security::Seccomp(Seccomp::Docker)),
         ("seccomp", _) => Err(
-            "the policies there are: seccomp=builtin, which is Docker's and the default, and seccomp=unconfined"
+            "unsupported seccomp profile; expected seccomp=builtin (Docker's profile, the default) or \
+             seccomp=unconfined"
                 .into(),
         ),
         _ => Err(format!(
@@ -159,12 +162,12 @@ pub fn security(text: &str) -> Result<Security, String> {
     }
 }
 
-/// Reads `PATH[:PATH-INSIDE[:rwm]]`; one path alone is the same inside.
+/// Parses `PATH[:CONTAINER-PATH[:rwm]]`; the container path defaults to the host path.
 ///
 /// # Errors
-/// Says what is not understood.
+/// Fails if the syntax is invalid or a path is not absolute.
 pub fn device(text: &str) -> Result<Device, String> {
-    let wrong = || format!("\"{text}\" is not PATH[:PATH-INSIDE[:rwm]], such as /dev/fuse");
+    let wrong = || format!("\"{text}\" is not PATH[:CONTAINER-PATH[:rwm]], such as /dev/fuse");
     let is_access = |text: &str| !text.is_empty() && text.chars().all(|c| "rwm".contains(c));
     let parts: Vec<&str> = text.split(':').collect();
     let (source, target, access) = match parts.as_slice() {
@@ -184,11 +187,11 @@ pub fn device(text: &str) -> Result<Device, String> {
     })
 }
 
-/// Reads the lines of an environment file: `NAME=VALUE`, or `NAME` alone; those that begin with # and empty ones do
-/// not count. Values are taken as they stand, quotes and all, as Docker does.
+/// Parses an environment file with lines of `NAME=VALUE` or `NAME`, skipping empty lines and `#` comments. As in
+/// Docker, values are taken literally, including quotes.
 ///
 /// # Errors
-/// Names the line.
+/// Fails with the number of the invalid line.
 pub fn env_file(text: &str) -> Result<Vec<String>, String> {
     let mut entries = Vec::new();
     for (number, line) in (1..).zip(text.trim_start_matches('\u{feff}').lines()) {

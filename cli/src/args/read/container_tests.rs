@@ -1,4 +1,4 @@
-//! What is understood, and what the refusal says.
+//! Tests of accepted container options and of the error messages.
 
 use super::*;
 
@@ -31,11 +31,11 @@ fn hosts_have_addresses_of_both_versions() {
 
 #[test]
 fn hosts_go_by_name_or_line_by_line() {
-    assert_eq!(host_gone("db"), Ok(("db".to_owned(), None)));
+    assert_eq!(host_to_remove("db"), Ok(("db".to_owned(), None)));
     let line = ("db".to_owned(), Some("10.0.0.9".parse().unwrap()));
-    assert_eq!(host_gone("db:10.0.0.9"), Ok(line));
+    assert_eq!(host_to_remove("db:10.0.0.9"), Ok(line));
     for wrong in ["", "db:", ":10.0.0.9"] {
-        assert!(host_gone(wrong).is_err(), "{wrong}");
+        assert!(host_to_remove(wrong).is_err(), "{wrong}");
     }
 }
 

@@ -1,31 +1,33 @@
-//! Reads uses of secrets and configs as Docker's users write them.
+//! Parses `--secret` and `--config` values in Docker's syntax.
 
-/// What `--secret` and `--config` understand, for whoever wrote something else.
+#[doc(hidden)]
+pub use crate::compat::in_args_read_file::*;
+/// The keys of `--secret` and `--config`, for error messages.
 const KEYS: &str = "source, target, uid, gid, mode";
-/// Permission bits by default.
+/// The default permission bits.
 pub const MODE: u32 = 0o444;
 
-/// A secret or config that a service is to be given.
+/// A secret or config to add to a service.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Wish {
-    /// Its name or id.
+pub struct FileOptions {
+    /// The name or ID of the secret or config.
     pub source: String,
-    /// Where it shows; relative to where files of its kind show.
+    /// The path in the container, relative to the default directory for secrets or configs.
     pub target: Option<String>,
-    /// Owner.
+    /// The owner's user ID.
     pub uid: u32,
-    /// Group.
+    /// The group ID.
     pub gid: u32,
     /// Permission bits.
     pub mode: u32,
 }
 
-/// Reads `NAME`, or `source=…,target=…,uid=…,gid=…,mode=…`; the mode is octal.
+/// Parses `NAME`, or `source=…,target=…,uid=…,gid=…,mode=…`; the mode is octal.
 ///
 /// # Errors
-/// Names the key and what is accepted.
-pub fn wish(text: &str) -> Result<Wish, String> {
-    let mut wish = Wish {
+/// Fails with the invalid key and what it accepts.
+pub fn wish(text: &str) -> Result<FileOptions, String> {
+    let mut wish = FileOptions {
         source: String::new(),
         target: None,
         uid: 0,
@@ -44,14 +46,12 @@ pub fn wish(text: &str) -> Result<Wish, String> {
         }
     }
     if wish.source.is_empty() {
-        return Err(format!(
-            "\"{text}\" names nothing; give NAME or source=NAME"
-        ));
+        return Err(format!("\"{text}\" has no source; use NAME or source=NAME"));
     }
     Ok(wish)
 }
 
-impl Wish {
+impl FileOptions {
     fn take(&mut self, key: &str, value: &str) -> Result<(), String> {
         let number = || {
             let wrong = |_| format!("{key} \"{value}\" is not a number such as 1000");
@@ -69,7 +69,11 @@ impl Wish {
                     format!("mode \"{value}\" is not octal permission bits such as 0444")
                 })?;
             }
-            _ => return Err(format!("\"{key}\" is not known; known are {KEYS}")),
+            _ => {
+                return Err(format!(
+                    "key \"{key}\" is not known; expected one of {KEYS}"
+                ));
+            }
         }
         Ok(())
     }
@@ -96,12 +100,12 @@ mod tests {
             let error = wish(text).unwrap_err();
             assert!(error.contains(part), "{text}: {error}");
         };
-        check("", "names nothing");
-        check("target=/x", "names nothing");
+        check("", "has no source");
+        check("target=/x", "has no source");
         check("source=a,mode=999", "mode \"999\"");
         check("source=a,mode=17777", "octal");
         check("source=a,uid=me", "uid \"me\"");
-        check("source=a,owner=me", "known are source, target");
+        check("source=a,owner=me", "expected one of source, target");
         check("source=a,target=", "target needs a value");
     }
 }

@@ -1,19 +1,19 @@
-//! Reads mounts as Docker's users write them: `--mount` and `-v`.
+//! Parses `--mount` and `-v` values in Docker's syntax.
 
 use skep_proto::spec::{Mount, MountSource, Propagation, VolumeUse};
 use skep_proto::validate::add_tmpfs_option;
 
-/// What `--mount` understands, for whoever wrote something else.
+/// The keys of `--mount`, for error messages.
 const KEYS: &str = "type, source, target, readonly, bind-propagation, bind-recursive, volume-subpath, \
                     volume-nocopy, volume-driver, volume-opt, volume-label, tmpfs-size, tmpfs-mode, \
                     tmpfs-opt, sticky";
 
-/// Bits of a tmpfs' root by default.
+/// The default permission bits of a tmpfs root.
 pub const TMPFS_MODE: u32 = 0o1777;
 
-/// What of a `--mount` has been read.
+/// A partly parsed `--mount` value.
 #[derive(Default)]
-struct Draft {
+struct MountBuilder {
     kind: Option<String>,
     source: Option<String>,
     target: Option<String>,
@@ -24,16 +24,16 @@ struct Draft {
     tmpfs_size: Option<u64>,
     tmpfs_mode: Option<u32>,
     tmpfs_options: Vec<String>,
-    /// First option that is for one type only, and which.
+    /// The given options that apply to only one mount type, each with that type.
     only_for: Vec<(String, &'static str)>,
 }
 
-/// Reads `type=volume|bind|tmpfs,source=…,target=…,…`: comma-separated, where a field in double quotes may hold commas.
+/// Parses `type=volume|bind|tmpfs,source=…,target=…,…`. A field in double quotes may contain commas.
 ///
 /// # Errors
-/// Names the key and what is accepted.
+/// Fails with the invalid key and what it accepts.
 pub fn mount(text: &str) -> Result<Mount, String> {
-    let mut draft = Draft::default();
+    let mut draft = MountBuilder::default();
     for field in fields(text)? {
         let (key, value) = match field.split_once('=') {
             Some((key, value)) => (key, Some(value)),
@@ -44,7 +44,7 @@ pub fn mount(text: &str) -> Result<Mount, String> {
     draft.finish()
 }
 
-impl Draft {
+impl MountBuilder {
     fn take(&mut self, key: &str, value: Option<&str>) -> Result<(), String> {
         let text = || match value {
             Some(value) if !value.is_empty() => Ok(value.to_owned()),
@@ -87,16 +87,16 @@ impl Draft {
         Ok(())
     }
 
-    /// What is read-only is so with all that is mounted below, so `readonly` asks for nothing more.
+    /// Read-only mounts are always recursively read-only, so `readonly` is the same as `enabled`.
     fn recursion(&self, text: &str) -> Result<bool, String> {
         match text {
             "enabled" | "readonly" => Ok(true),
             "disabled" => Ok(false),
             "writable" => Err(
-                "bind-recursive=writable is not offered: what is mounted read-only is so with all below it".into(),
+                "bind-recursive=writable is not supported: a read-only mount is always recursively read-only".into(),
             ),
             _ => Err(format!(
-                "bind-recursive \"{text}\" is neither enabled, disabled nor readonly"
+                "invalid bind-recursive \"{text}\"; expected enabled, disabled or readonly"
             )),
         }
     }
@@ -106,15 +106,15 @@ impl Draft {
         let odd = self.only_for.iter().find(|(_, only)| *only != kind);
         if let Some((key, only)) = odd {
             return Err(format!(
-                "{key} goes with type={only} only, not with type={kind}"
+                "{key} is valid for type={only} only, not with type={kind}"
             ));
         }
-        let target = self.target.ok_or("the mount names no target=PATH")?;
+        let target = self.target.ok_or("the mount has no target=PATH")?;
         let source = match kind {
             "bind" => MountSource::Bind {
                 path: self
                     .source
-                    .ok_or("the mount names no source=PATH on the node")?,
+                    .ok_or("the mount has no source=PATH on the node")?,
                 propagation: self.propagation.unwrap_or_default(),
                 recursive: self.recursive.unwrap_or(true),
             },
@@ -123,7 +123,7 @@ impl Draft {
                 ..self.volume
             }),
             "tmpfs" if self.source.is_some() => {
-                return Err("a tmpfs has no source: leave it out".to_owned());
+                return Err("a tmpfs has no source: remove it".to_owned());
             }
             "tmpfs" => MountSource::Tmpfs {
                 size: self.tmpfs_size,
@@ -148,7 +148,7 @@ fn flag(key: &str, value: Option<&str>) -> Result<bool, String> {
     match value {
         None | Some("true" | "1") => Ok(true),
         Some("false" | "0") => Ok(false),
-        Some(other) => Err(format!("{key} is true or false, not \"{other}\"")),
+        Some(other) => Err(format!("{key} must be true or false, not \"{other}\"")),
     }
 }
 
@@ -175,13 +175,13 @@ fn propagation(text: &str) -> Result<Propagation, String> {
         "rslave" => Propagation::Rslave,
         _ => {
             return Err(format!(
-                "propagation \"{text}\" is none of private, rprivate, shared, rshared, slave, rslave"
+                "invalid propagation \"{text}\"; expected one of private, rprivate, shared, rshared, slave, rslave"
             ));
         }
     })
 }
 
-/// Splits at commas; a field in double quotes keeps them, and `""` in it is one quote (RFC 4180).
+/// Splits at commas outside double quotes; `""` in a quoted field is one quote (RFC 4180).
 pub(super) fn fields(text: &str) -> Result<Vec<String>, String> {
     let (mut fields, mut field, mut quoted) = (Vec::new(), String::new(), false);
     let mut chars = text.chars().peekable();
@@ -197,13 +197,13 @@ pub(super) fn fields(text: &str) -> Result<Vec<String>, String> {
         }
     }
     if quoted {
-        return Err("the mount ends within a quote".to_owned());
+        return Err("the mount has an unterminated quote".to_owned());
     }
     fields.push(field);
     Ok(fields)
 }
 
-/// Joins them so that `fields` takes them apart again.
+/// Joins fields with commas, quoting as needed; the inverse of `fields`.
 pub fn joined(fields: &[String]) -> String {
     let written = fields.iter().map(|field| match field.contains([',', '"']) {
         true => format!("\"{}\"", field.replace('"', "\"\"")),
@@ -212,11 +212,11 @@ pub fn joined(fields: &[String]) -> String {
     written.collect::<Vec<_>>().join(",")
 }
 
-/// Reads `NAME:TARGET[:OPTIONS]`, `/PATH:TARGET[:OPTIONS]`, or `TARGET` alone for a volume without a name. Options are
-/// ro, rw, nocopy, sticky and the words of propagation.
+/// Parses `NAME:TARGET[:OPTIONS]`, `/PATH:TARGET[:OPTIONS]`, or `TARGET` for an anonymous volume. The options are `ro`,
+/// `rw`, `nocopy`, `sticky` and the propagation modes.
 ///
 /// # Errors
-/// Says what is not understood.
+/// Fails if the syntax or an option is invalid.
 pub fn short(text: &str) -> Result<Mount, String> {
     let parts: Vec<&str> = text.split(':').collect();
     let (source, target, options) = match parts.as_slice() {
@@ -228,13 +228,13 @@ pub fn short(text: &str) -> Result<Mount, String> {
     if target.is_empty() || source == Some("") {
         return Err(format!("\"{text}\" is not SOURCE:TARGET[:OPTIONS]"));
     }
-    let mut draft = Draft {
+    let mut draft = MountBuilder {
         kind: source
             .filter(|source| source.starts_with('/'))
             .map(|_| "bind".to_owned()),
         source: source.map(str::to_owned),
         target: Some(target.to_owned()),
-        ..Draft::default()
+        ..MountBuilder::default()
     };
     for option in options.split(',').filter(|option| !option.is_empty()) {
         match option {
@@ -244,7 +244,7 @@ pub fn short(text: &str) -> Result<Mount, String> {
             "sticky" => draft.take("sticky", None)?,
             word => {
                 let known = propagation(word).map_err(|_| {
-                    format!("\"{word}\" is none of ro, rw, nocopy, sticky, and no propagation such as rslave")
+                    format!("unknown option \"{word}\"; expected ro, rw, nocopy, sticky, or a propagation mode such as rslave")
                 })?;
                 draft.propagation = Some(known);
                 draft.only_for.push((word.to_owned(), "bind"));

@@ -1,4 +1,4 @@
-//! Docker's syntax, and refusals that show it.
+//! Tests of Docker's mount syntax and of the error messages.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! `skep container stats`: what containers use, again and again.
+//! `skep container stats`: streams the resource usage of containers.
 
 use std::io::{self, IsTerminal};
 use std::process::ExitCode;
@@ -6,18 +6,18 @@ use std::process::ExitCode;
 use serde::Serialize;
 use skep_proto::wire::v1;
 
-use crate::args::ListArgs;
-use crate::args::streams::StatsArgs;
+use super::args::StatsArgs;
+use crate::args::objects::ListArgs;
 use crate::commands::client::{Client, next_shown, said};
 use crate::output::size::{binary, decimal};
-use crate::output::{self, Column, Format, Shown};
+use crate::output::{self, Column, Format, ListLayout};
 
-/// What a container uses.
+/// The resource usage of a container.
 #[derive(Serialize, Debug)]
-struct Figures {
+struct StatsRow {
     id: String,
     name: String,
-    /// Hundredths of one processor's time.
+    /// Percent of one CPU.
     cpu_percent: f64,
     /// Bytes.
     memory: u64,
@@ -30,7 +30,7 @@ struct Figures {
     processes: u64,
 }
 
-impl Figures {
+impl StatsRow {
     fn read(it: v1::ContainerStats) -> Self {
         Self {
             id: it.id,
@@ -77,7 +77,7 @@ impl Figures {
     }
 }
 
-const COLUMNS: &[Column<Figures>] = &[
+const COLUMNS: &[Column<StatsRow>] = &[
     ("CONTAINER ID", |row, width| width.id(&row.id)),
     ("NAME", |row, _| row.name.clone()),
     ("CPU %", |row, _| row.cpu()),
@@ -88,7 +88,7 @@ const COLUMNS: &[Column<Figures>] = &[
     ("PIDS", |row, _| row.processes.to_string()),
 ];
 
-const FIELDS: &[Column<Figures>] = &[
+const FIELDS: &[Column<StatsRow>] = &[
     ("CONTAINER", |row, width| width.id(&row.id)),
     ("ID", |row, width| width.id(&row.id)),
     ("CPU PERC", |row, _| row.cpu()),
@@ -98,7 +98,7 @@ const FIELDS: &[Column<Figures>] = &[
     ("BLOCK IO", |row, _| row.block()),
 ];
 
-/// Shows what containers use until they have ended, or once.
+/// Prints the resource usage of containers until they exit, or once.
 pub(super) async fn run(client: &Client, args: StatsArgs) -> anyhow::Result<ExitCode> {
     let request = v1::ContainerStatsRequest {
         references: args.containers,
@@ -112,19 +112,19 @@ pub(super) async fn run(client: &Client, args: StatsArgs) -> anyhow::Result<Exit
         quiet: false,
         no_trunc: args.no_trunc,
     };
-    // On a terminal the figures stay where they are.
+    // On a terminal, redraw the table in place.
     let for_programs = matches!(form.format, Format::Json | Format::Array);
     let stays = io::stdout().is_terminal() && !args.no_stream && !for_programs;
     while let Some(answer) = next_shown(&mut answers)
         .await
         .map_err(|status| said(&status))?
     {
-        let rows = answer.containers.into_iter().map(Figures::read);
-        let rows: Vec<Figures> = rows.collect();
+        let rows = answer.containers.into_iter().map(StatsRow::read);
+        let rows: Vec<StatsRow> = rows.collect();
         if stays {
             output::clear()?;
         }
-        let shown = Shown {
+        let shown = ListLayout {
             columns: COLUMNS,
             fields: FIELDS,
         };

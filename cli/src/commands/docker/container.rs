@@ -1,4 +1,4 @@
-//! What a container is, as Docker's ContainerSpec.
+//! A container spec in the format of Docker's `ContainerSpec`.
 
 use serde_json::{Value, json};
 use skep_proto::image::ImageRef;
@@ -77,7 +77,7 @@ pub(super) fn ulimits(limits: &[Ulimit]) -> Value {
     shown.collect()
 }
 
-/// `SIGQUIT`.
+/// Returns the name of a signal, such as `SIGQUIT`.
 pub fn signal(number: i32) -> String {
     nix::sys::signal::Signal::try_from(number)
         .map_or_else(|_| number.to_string(), |signal| signal.to_string())
@@ -154,7 +154,7 @@ fn mount(mount: &Mount) -> Value {
     shown
 }
 
-/// The word of mount(8).
+/// Returns the name that mount(8) uses.
 pub fn propagation(propagation: Propagation) -> &'static str {
     match propagation {
         Propagation::Private => "private",

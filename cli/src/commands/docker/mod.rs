@@ -1,7 +1,7 @@
-//! Objects in the structure that Docker's API gives them: what templates of `inspect` look into.
+//! Objects in the format of Docker's API, for the templates of `inspect`.
 //!
-//! Fields keep Docker's names, units and defaults; durations are nanoseconds. What skep has and Docker has not
-//! is left to our own keys, which stand beside these.
+//! Fields keep Docker's names, units and defaults; durations are in nanoseconds. skep-specific data is under skep's own
+//! keys, next to these.
 
 mod container;
 mod network;
@@ -20,11 +20,13 @@ use skep_proto::time::WallTime;
 pub use container::{image, propagation, signal};
 pub use network::network;
 pub use node::node;
-pub use running::{condition, running, word};
+pub use running::{condition, running, state_name};
 pub use service::service;
 pub use task::task;
 
 use super::rows;
+#[doc(hidden)]
+pub use crate::compat::in_commands_docker::*;
 
 fn nanos(duration: Duration) -> Value {
     u64::try_from(duration.as_nanos())
@@ -40,7 +42,7 @@ pub(super) fn time(at: WallTime) -> Value {
     rows::time(at).into()
 }
 
-/// Each as the command line writes it.
+/// Formats each item in its command-line syntax.
 fn texts<T: ToString>(items: impl IntoIterator<Item = T>) -> Value {
     items.into_iter().map(|item| item.to_string()).collect()
 }

@@ -1,4 +1,4 @@
-//! A network as Docker's API gives it.
+//! A network in the format of Docker's API.
 
 use std::collections::BTreeMap;
 
@@ -9,13 +9,13 @@ use skep_proto::wire::v1;
 
 use super::time;
 
-/// The network of an answer.
+/// Converts a network entry.
 ///
 /// # Errors
-/// When the answer is not understood.
+/// Fails if the entry is malformed.
 pub fn network(entry: &v1::NetworkEntry) -> anyhow::Result<Value> {
     let message = entry.network.clone();
-    let it = Network::try_from(message.context("an answer without a network")?)?;
+    let it = Network::try_from(message.context("the response has no network")?)?;
     let vni = "com.docker.network.driver.overlay.vxlanid_list";
     let mtu = it.spec.mtu.map(|mtu| (MTU_OPTION, mtu.to_string()));
     let options = [(vni, it.vni.to_string())].into_iter().chain(mtu);

@@ -1,4 +1,4 @@
-//! A node as Docker's API gives it.
+//! A node in the format of Docker's API.
 
 use anyhow::Context;
 use serde_json::{Value, json};
@@ -7,12 +7,12 @@ use skep_proto::wire::v1;
 
 use super::{time, version};
 
-/// The node of an answer.
+/// Converts a node entry.
 ///
 /// # Errors
-/// When the answer is not understood.
+/// Fails if the entry is malformed.
 pub fn node(entry: &v1::NodeEntry) -> anyhow::Result<Value> {
-    let it = Node::try_from(entry.node.clone().context("an answer without a node")?)?;
+    let it = Node::try_from(entry.node.clone().context("the response has no node")?)?;
     let manager = it.manager.as_ref().map(|manager| {
         json!({
             "Leader": entry.leader,

@@ -1,4 +1,4 @@
-//! A container of this node as Docker's API gives it.
+//! A container of this node in the format of Docker's API.
 
 use anyhow::Context;
 use serde_json::{Map, Value, json};
@@ -11,18 +11,18 @@ use skep_proto::wire::{self, v1};
 use super::container::{health, signal, ulimits};
 use super::{texts, time};
 
-/// What Docker gives for a time that has not come.
+/// Docker's value for an unset time.
 const NEVER: &str = "0001-01-01T00:00:00Z";
-/// What stands before the command of a container that has an init; it was not typed.
+/// The init binary that skep prepends to the command of a container with `--init`.
 const INIT: &str = "/dev/skep-init";
 
-/// The container of an answer.
+/// Converts an inspect response.
 ///
 /// # Errors
-/// When the answer is not understood.
+/// Fails if the response is malformed.
 pub fn running(answer: &v1::InspectContainerAnswer) -> anyhow::Result<Value> {
     let entry = answer.container.as_ref();
-    let it = entry.context("an answer without a container")?;
+    let it = entry.context("the response has no container")?;
     let spec = answer.spec.clone().map(TaskSpec::try_from).transpose()?;
     let spec = spec.as_ref();
     let digest = spec.and_then(|spec| spec.container.image.digest);
@@ -67,7 +67,7 @@ fn state(it: &v1::ContainerEntry, out_of_memory: bool) -> Value {
     let state = it.state();
     let is = |one| state == one;
     json!({
-        "Status": word(state),
+        "Status": state_name(state),
         "Running": is(v1::ContainerState::Running) || is(v1::ContainerState::Paused),
         "Paused": is(v1::ContainerState::Paused),
         "Restarting": false,
@@ -91,8 +91,8 @@ fn state(it: &v1::ContainerEntry, out_of_memory: bool) -> Value {
     })
 }
 
-/// A container's state in Docker's words.
-pub fn word(state: v1::ContainerState) -> &'static str {
+/// Returns Docker's name for a container state.
+pub fn state_name(state: v1::ContainerState) -> &'static str {
     match state {
         v1::ContainerState::Running => "running",
         v1::ContainerState::Paused => "paused",
@@ -101,7 +101,7 @@ pub fn word(state: v1::ContainerState) -> &'static str {
     }
 }
 
-/// A container's health in Docker's words.
+/// Returns Docker's name for a health status.
 pub fn condition(health: &v1::ContainerHealth) -> &'static str {
     match health.condition() {
         v1::HealthCondition::Healthy => "healthy",
@@ -159,7 +159,7 @@ fn network(it: &v1::ContainerNetwork) -> anyhow::Result<Value> {
     }))
 }
 
-/// What was to run, cut into Docker's two parts.
+/// Splits the command into Docker's `Entrypoint` and `Cmd`.
 fn program<'a>(command: &'a [String], spec: Option<&TaskSpec>) -> (&'a [String], &'a [String]) {
     let typed = match command {
         [first, rest @ ..] if first == INIT => rest,

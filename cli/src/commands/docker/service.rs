@@ -1,4 +1,4 @@
-//! A service as Docker's API gives it.
+//! A service in the format of Docker's API.
 
 use anyhow::Context;
 use serde_json::{Value, json};
@@ -12,13 +12,13 @@ use skep_proto::wire::v1;
 use super::container::container;
 use super::{nanos, texts, time, version};
 
-/// The service of an answer.
+/// Converts a service entry.
 ///
 /// # Errors
-/// When the answer is not understood.
+/// Fails if the entry is malformed.
 pub fn service(entry: &v1::ServiceEntry) -> anyhow::Result<Value> {
     let message = entry.service.clone();
-    let it = Service::try_from(message.context("an answer without a service")?)?;
+    let it = Service::try_from(message.context("the response has no service")?)?;
     let mut shown = json!({
         "ID": it.id.to_string(),
         "Version": version(it.version),

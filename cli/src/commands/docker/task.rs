@@ -1,4 +1,4 @@
-//! A task as Docker's API gives it.
+//! A task in the format of Docker's API.
 
 use anyhow::Context;
 use serde_json::{Value, json};
@@ -9,12 +9,12 @@ use skep_proto::wire::v1;
 use super::service::task_spec;
 use super::{time, version};
 
-/// The task of an answer.
+/// Converts a task entry.
 ///
 /// # Errors
-/// When the answer is not understood.
+/// Fails if the entry is malformed.
 pub fn task(entry: &v1::TaskEntry) -> anyhow::Result<Value> {
-    let it = Task::try_from(entry.task.clone().context("an answer without a task")?)?;
+    let it = Task::try_from(entry.task.clone().context("the response has no task")?)?;
     let spec = entry.spec.clone().map(TaskSpec::try_from).transpose()?;
     let status = &it.status;
     Ok(json!({

@@ -10,7 +10,7 @@ use skep_proto::task::Task;
 use skep_proto::wire::{self, v1};
 use tonic::{Code, Response};
 
-use crate::commands::client::{Client, persist};
+use crate::commands::client::{Client, with_retries};
 use crate::commands::cluster;
 
 /// The cluster now.
@@ -49,7 +49,7 @@ async fn add_image_volumes(
 ) -> anyhow::Result<()> {
     for service in &plan.services {
         let id: ServiceId = wire::id(&service.id, "service")?;
-        let response = persist(|| {
+        let response = with_retries(|| {
             let (mut streams, service) = (client.streams.clone(), id.to_string());
             async move {
                 let request = v1::AnonymousVolumesRequest { service };

@@ -1,8 +1,8 @@
-//! The watcher's clock: wall time at its beginning, continued without a jump.
+//! The watcher's clock: monotonic, starting from the wall time at its creation.
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-/// Milliseconds since 1970 that never go back. Copies are the same one.
+/// A monotonic clock in milliseconds since the Unix epoch. Copies show the same time.
 #[derive(Clone, Copy, Debug)]
 pub struct Clock {
     begin: Instant,
@@ -10,7 +10,7 @@ pub struct Clock {
 }
 
 impl Clock {
-    /// Begins now.
+    /// Creates a clock that starts at the current wall time.
     pub fn new() -> Self {
         Self {
             begin: Instant::now(),
@@ -20,7 +20,7 @@ impl Clock {
         }
     }
 
-    /// The time now.
+    /// Returns the current time.
     pub fn now(self) -> u64 {
         let now = self.wall.saturating_add(self.begin.elapsed());
         u64::try_from(now.as_millis()).unwrap_or(u64::MAX)

@@ -1,16 +1,17 @@
-//! `skep drill`: looks first, begins, watches and asks, ends, and tells what came of it.
+//! `skep drill`: plans a drill, starts it, watches and probes, ends it and reports the result.
 //!
-//! A drill needs nobody to end: its node undoes what it did, and its lease ends by itself. So this command may be
-//! killed at any moment.
+//! A drill ends without this command: its node undoes the fault, and its lease expires. So the command may be killed at
+//! any time.
 
-mod asking;
+pub mod args;
 mod census;
 mod clock;
-mod doors;
 mod game_day;
 pub mod probe;
+mod prober;
 mod run;
 mod show;
+mod targets;
 
 use std::path::Path;
 use std::process::ExitCode;
@@ -18,27 +19,25 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use skep_deploy::drill::{Budget, Report, Verdict, html};
-use skep_proto::drill::{DrillKind, FUSE, Fill};
+use skep_proto::drill::{DrillKind, Fill, START_DELAY};
 use skep_proto::wire::v1;
 use tonic::Code;
 
 use self::run::Ending;
-use super::client::{Client, persist, request, said};
-use crate::args::drill::{
-    DrillCommand, FillArgs, KindArg, MeasureArgs, PlanArgs, ReportForm, StopArgs,
-};
+use super::client::{Client, request, said, with_retries};
 use crate::output;
+use args::{DrillCommand, FillArgs, KindArg, MeasureArgs, PlanArgs, ReportFormat, StopArgs};
 
-/// A drill that fails nothing for a time, such as a task's, may take so long besides its budget.
-const SETTLES: Duration = Duration::from_secs(45);
-/// Exit code: it cost more than its budget.
+/// The time added to the lease, beyond the fault's duration and the recovery budget, for the cluster to settle.
+const SETTLE_TIME: Duration = Duration::from_secs(45);
+/// Exit code: the drill exceeded its budget.
 const OVER_BUDGET: u8 = 1;
-/// Exit code: it was not begun.
+/// Exit code: the drill was not started.
 const REFUSED: u8 = 15;
 
-/// What is asked for.
+/// The options of one drill.
 #[derive(Clone, Debug)]
-struct Wanted {
+struct DrillOptions {
     kind: DrillKind,
     target: Option<String>,
     lasts: Duration,
@@ -46,8 +45,8 @@ struct Wanted {
     measure: MeasureArgs,
 }
 
-/// What a manager is asked for.
-struct Asked<'a> {
+/// The part of the options that is sent to a manager.
+struct DrillParams<'a> {
     kind: DrillKind,
     target: Option<&'a str>,
     lasts: Duration,
@@ -55,8 +54,8 @@ struct Asked<'a> {
     max_recovery: Duration,
 }
 
-impl Wanted {
-    /// One that fails nothing for a time.
+impl DrillOptions {
+    /// Creates the options for a drill without a fault duration.
     fn new(kind: DrillKind, target: Option<String>, measure: MeasureArgs) -> Self {
         Self {
             kind,
@@ -71,8 +70,8 @@ impl Wanted {
         Self { lasts, ..self }
     }
 
-    fn asked(&self) -> Asked<'_> {
-        Asked {
+    fn asked(&self) -> DrillParams<'_> {
+        DrillParams {
             kind: self.kind,
             target: self.target.as_deref(),
             lasts: self.lasts,
@@ -82,28 +81,28 @@ impl Wanted {
     }
 }
 
-/// Does what `skep drill …` says.
+/// Runs a `skep drill` command.
 ///
 /// # Errors
-/// What the user is to read.
+/// Returns an error to show to the user.
 pub async fn run(client: &Client, command: DrillCommand) -> anyhow::Result<ExitCode> {
     let wanted = match command {
-        DrillCommand::Task(args) => Wanted::new(DrillKind::Task, args.target, args.measure),
+        DrillCommand::Task(args) => DrillOptions::new(DrillKind::Task, args.target, args.measure),
         DrillCommand::RestartDaemon(args) => {
-            Wanted::new(DrillKind::RestartDaemon, args.node, args.measure)
+            DrillOptions::new(DrillKind::RestartDaemon, args.node, args.measure)
         }
         DrillCommand::Node(args) => {
-            Wanted::new(DrillKind::Node, args.node, args.measure).lasts(args.lasts)
+            DrillOptions::new(DrillKind::Node, args.node, args.measure).lasts(args.lasts)
         }
         DrillCommand::Link(args) => {
-            Wanted::new(DrillKind::Link, args.node, args.measure).lasts(args.lasts)
+            DrillOptions::new(DrillKind::Link, args.node, args.measure).lasts(args.lasts)
         }
-        DrillCommand::Disk(args) => Wanted {
+        DrillCommand::Disk(args) => DrillOptions {
             fill: Some(fill_of(args.fill)),
-            ..Wanted::new(DrillKind::Disk, args.node, args.measure).lasts(args.lasts)
+            ..DrillOptions::new(DrillKind::Disk, args.node, args.measure).lasts(args.lasts)
         },
         DrillCommand::Leader(args) => {
-            Wanted::new(DrillKind::Leader, None, args.measure).lasts(args.lasts)
+            DrillOptions::new(DrillKind::Leader, None, args.measure).lasts(args.lasts)
         }
         DrillCommand::GameDay(args) => return game_day::run(client, args).await,
         DrillCommand::Plan(args) => return plan(client, args).await,
@@ -116,21 +115,21 @@ pub async fn run(client: &Client, command: DrillCommand) -> anyhow::Result<ExitC
         writable(file)?;
     }
     let form = wanted.measure.output;
-    let (held, ending) = match run::hold(client, wanted).await {
+    let (held, ending) = match run::run_drill(client, wanted).await {
         Ok(held) => held,
-        Err(error) => return Ok(told_end(&error)),
+        Err(error) => return Ok(report_error(&error)),
     };
     if let Some(file) = &page {
         write_report(file, &held)?;
     }
     match form {
-        ReportForm::Json => output::line(&serde_json::to_string_pretty(&held)?)?,
-        ReportForm::Text => output::line(&skep_deploy::drill::text(&held))?,
+        ReportFormat::Json => output::line(&serde_json::to_string_pretty(&held)?)?,
+        ReportFormat::Text => output::line(&skep_deploy::drill::text(&held))?,
     }
     Ok(ExitCode::from(code(&held, ending)))
 }
 
-/// Exit code of a drill that was begun.
+/// Returns the exit code of a drill that was started.
 fn code(report: &Report, ending: Ending) -> u8 {
     match (report.verdict, ending) {
         (_, Ending::Refused) => REFUSED,
@@ -139,8 +138,8 @@ fn code(report: &Report, ending: Ending) -> u8 {
     }
 }
 
-/// Says why a drill was not begun: nothing was changed then, or nobody answers.
-fn told_end(error: &anyhow::Error) -> ExitCode {
+/// Prints why a drill was not started, and returns the exit code: refused, or no manager responds.
+fn report_error(error: &anyhow::Error) -> ExitCode {
     output::error(error);
     ExitCode::from(super::watch::end_of(error).code())
 }
@@ -174,8 +173,8 @@ fn budget(measure: &MeasureArgs) -> Budget {
     }
 }
 
-/// This node, from which the drill is asked for; none from outside.
-async fn here(client: &Client) -> anyhow::Result<Vec<u8>> {
+/// Returns the ID of the local node; empty with a remote context.
+async fn local_node_id(client: &Client) -> anyhow::Result<Vec<u8>> {
     let status = client.local.clone().status(v1::StatusRequest {}).await;
     match status {
         Ok(status) => Ok(status.into_inner().node.unwrap_or_default()),
@@ -184,27 +183,28 @@ async fn here(client: &Client) -> anyhow::Result<Vec<u8>> {
     }
 }
 
-async fn asked(client: &Client, asked: &Asked<'_>) -> anyhow::Result<v1::DrillRequest> {
+async fn asked(client: &Client, asked: &DrillParams<'_>) -> anyhow::Result<v1::DrillRequest> {
     Ok(v1::DrillRequest {
         request: request(),
         kind: v1::DrillKind::from(asked.kind).into(),
         target: asked.target.map(str::to_owned),
         lasts_ms: millis(asked.lasts),
         lease_ms: millis(lease(asked.lasts, asked.max_recovery)),
-        asked_on: here(client).await?,
+        asked_on: local_node_id(client).await?,
         fill: asked.fill.map(Into::into),
     })
 }
 
-/// For how long a drill is watched at most.
+/// Returns the maximum time for which a drill is watched.
 fn lease(lasts: Duration, max_recovery: Duration) -> Duration {
-    FUSE.saturating_add(lasts)
+    START_DELAY
+        .saturating_add(lasts)
         .saturating_add(max_recovery)
-        .saturating_add(SETTLES)
+        .saturating_add(SETTLE_TIME)
 }
 
-async fn looked_at(client: &Client, message: &v1::DrillRequest) -> anyhow::Result<v1::DrillPlan> {
-    persist(|| {
+async fn fetch_plan(client: &Client, message: &v1::DrillRequest) -> anyhow::Result<v1::DrillPlan> {
+    with_retries(|| {
         let (mut drills, message) = (client.drills.clone(), message.clone());
         async move { drills.plan_drill(message).await }
     })
@@ -215,7 +215,7 @@ async fn plan(client: &Client, args: PlanArgs) -> anyhow::Result<ExitCode> {
     let kind = kind_of(args.kind);
     let message = asked(
         client,
-        &Asked {
+        &DrillParams {
             kind,
             target: args.target.as_deref(),
             lasts: match kind.lasts() {
@@ -227,16 +227,16 @@ async fn plan(client: &Client, args: PlanArgs) -> anyhow::Result<ExitCode> {
         },
     )
     .await?;
-    let plan = match looked_at(client, &message).await {
+    let plan = match fetch_plan(client, &message).await {
         Ok(plan) => plan,
-        Err(error) => return Ok(told_end(&error)),
+        Err(error) => return Ok(report_error(&error)),
     };
     let warnings = census::warnings(client, kind, &plan).await?;
     match args.output {
-        ReportForm::Json => output::line(&serde_json::to_string_pretty(&show::planned(
+        ReportFormat::Json => output::line(&serde_json::to_string_pretty(&show::planned(
             &plan, &warnings,
         ))?)?,
-        ReportForm::Text => output::line(&show::plan_text(kind, &plan, &warnings))?,
+        ReportFormat::Text => output::line(&show::plan_text(kind, &plan, &warnings))?,
     }
     Ok(match plan.refusals.is_empty() {
         true => ExitCode::SUCCESS,
@@ -251,32 +251,32 @@ async fn stop(client: &Client, args: StopArgs) -> anyhow::Result<ExitCode> {
         verdict: "stopped".to_owned(),
         report: String::new(),
     };
-    let answer = persist(|| {
+    let answer = with_retries(|| {
         let (mut drills, message) = (client.drills.clone(), message.clone());
         async move { drills.end_drill(message).await }
     })
     .await?;
-    let drill = answer.drill.context("an answer without a drill")?;
+    let drill = answer.drill.context("the response has no drill")?;
     let drill = skep_proto::drill::Drill::try_from(drill)?;
     output::line(&drill.id.to_string())?;
     let undone = drill.undone();
     if drill.kind.cuts() && !undone {
         output::notice(&format!(
-            "{} may be cut off still: then it comes back by itself, {:?} after its failure",
+            "{} may still be cut off; it reconnects by itself {:?} after the fault started",
             drill.target, drill.lasts
         ));
     }
     Ok(ExitCode::SUCCESS)
 }
 
-/// Refuses a report's file before anything happens.
+/// Validates the report file before the drill starts.
 fn writable(file: &Path) -> anyhow::Result<()> {
     let known = file
         .extension()
         .is_some_and(|end| end == "html" || end == "json");
     if !known {
         bail!(
-            "--report {}: a report is a page (NAME.html) or JSON (NAME.json)",
+            "--report {}: the file name must end in .html or .json",
             file.display()
         );
     }
@@ -293,7 +293,7 @@ fn write_report(file: &Path, report: &Report) -> anyhow::Result<()> {
     write_text(file, json, || html(report))
 }
 
-/// Writes what the file's name asks for.
+/// Writes JSON or HTML, depending on the file extension.
 fn write_text(
     file: &Path,
     json: impl FnOnce() -> anyhow::Result<String>,

@@ -1,24 +1,24 @@
-//! A place to ask while a drill goes on, as `--probe` names it.
+//! Parses the `--probe` URL of a drill.
 
-use skep_worker::probe::How;
+use skep_worker::probe::ProbeKind;
 
-/// A place as it was typed.
+/// A parsed `--probe` URL.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Probe {
-    pub(super) how: How,
-    /// A service or a machine; nothing: every node that is not cut off.
+    pub(super) how: ProbeKind,
+    /// A service or host name; `None` means every node that is not cut off.
     pub(super) host: Option<String>,
     pub(super) port: u16,
 }
 
-/// Reads `http://HOST:PORT/PATH` or `tcp://HOST:PORT`.
+/// Parses `http://HOST:PORT/PATH` or `tcp://HOST:PORT`.
 ///
 /// # Errors
-/// What is wrong with it, and how it is written.
+/// Fails with the problem and the expected syntax.
 pub fn read(text: &str) -> Result<Probe, String> {
     let wrong = |why: &str| {
         Err(format!(
-            "{why}; write http://HOST:PORT/PATH or tcp://HOST:PORT, or leave HOST out to ask every node"
+            "{why}; use http://HOST:PORT/PATH or tcp://HOST:PORT, or omit HOST to probe every node"
         ))
     };
     let (place, path) = match text.split_once("://") {
@@ -31,7 +31,7 @@ pub fn read(text: &str) -> Result<Probe, String> {
             None => (rest, Some("/".to_owned())),
         },
         Some(("https", _)) => {
-            return wrong("https is not asked: what answers is not known to be meant");
+            return wrong("https is not supported: the server's identity cannot be verified");
         }
         _ => return wrong("it begins with neither http:// nor tcp://"),
     };
@@ -46,11 +46,11 @@ pub fn read(text: &str) -> Result<Probe, String> {
         .iter()
         .any(|path| path.chars().any(|c| c.is_control() || c == ' '))
     {
-        return wrong("its path holds what no path can");
+        return wrong("its path contains a space or control character");
     }
     let host = host.trim_start_matches('[').trim_end_matches(']');
     Ok(Probe {
-        how: path.map_or(How::Tcp, How::Http),
+        how: path.map_or(ProbeKind::Tcp, ProbeKind::Http),
         host: (!host.is_empty()).then(|| host.to_owned()),
         port,
     })
@@ -66,13 +66,13 @@ mod tests {
             let probe = read(text).unwrap();
             (probe.how, probe.host, probe.port)
         };
-        let http = |path: &str| How::Http(path.to_owned());
+        let http = |path: &str| ProbeKind::Http(path.to_owned());
         let host = |host: &str| Some(host.to_owned());
         assert_eq!(named("http://a:8080/x?y"), (http("/x?y"), host("a"), 8080));
         assert_eq!(named("http://a"), (http("/"), host("a"), 80));
         assert_eq!(named("http://:8080"), (http("/"), None, 8080));
-        assert_eq!(named("tcp://:53"), (How::Tcp, None, 53));
-        assert_eq!(named("tcp://[::1]:53"), (How::Tcp, host("::1"), 53));
+        assert_eq!(named("tcp://:53"), (ProbeKind::Tcp, None, 53));
+        assert_eq!(named("tcp://[::1]:53"), (ProbeKind::Tcp, host("::1"), 53));
         for text in [
             "",
             "a:80",

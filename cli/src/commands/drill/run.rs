@@ -1,48 +1,49 @@
-//! Holds one drill: asks its services before, begins it, watches until all is as before, and ends it.
+//! Runs one drill: starts the probes, starts the drill, watches until the cluster has recovered, and ends the drill.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::Context;
 use skep_deploy::drill::{
-    Audit, Census, Findings, Headline, Picture, Report, Requests, ServicePicture, Stage, Watch,
+    Audit, Census, DrillInfo, DrillSnapshot, Findings, Report, Requests, ServiceSnapshot, Stage,
+    Watch,
 };
-use skep_proto::drill::{Drill, FUSE, LEASE_AT_MOST};
+use skep_proto::drill::{Drill, MAX_LEASE, START_DELAY};
 use skep_proto::ids::{DrillId, NodeId};
 use skep_proto::node::{Node, NodeState};
 use skep_proto::wire::{self, WireId, v1};
-use skep_worker::probe::Pace;
+use skep_worker::probe::ProbeTiming;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
-use super::asking::{Progress, ask_all};
 use super::census;
 use super::clock::Clock;
-use super::doors::Ground;
-use super::{Wanted, asked, budget, lease, looked_at, millis};
-use crate::commands::client::{Client, persist, request};
+use super::prober::{Progress, probe_all};
+use super::targets::TargetSelector;
+use super::{DrillOptions, asked, budget, fetch_plan, lease, millis};
+use crate::commands::client::{Client, request, with_retries};
 use crate::commands::cluster;
 use crate::commands::rows::time;
 use crate::output;
 
 /// Services are asked so long before it begins.
-const CALM: Duration = Duration::from_secs(1);
-/// A node that can be heard accepts a drill within this time.
-const ACCEPTS: Duration = Duration::from_secs(8);
-/// A manager that says nothing for so long is not asked any more.
-const SILENT: Duration = Duration::from_millis(700);
-/// It answers the call for pictures within this time, an election included.
-const OPENS: Duration = Duration::from_secs(3);
-/// From one look at who leads to the next.
-const LOOK: Duration = Duration::from_millis(50);
-/// A call that finds no manager is made again after this time.
-const AGAIN: Duration = Duration::from_millis(50);
+const WARM_UP: Duration = Duration::from_secs(1);
+/// The time in which a reachable node accepts a drill.
+const ACCEPT_TIMEOUT: Duration = Duration::from_secs(8);
+/// A manager's stream is abandoned after this much silence.
+const IDLE_TIMEOUT: Duration = Duration::from_millis(700);
+/// The time allowed to open the snapshot stream, including an election.
+const OPEN_TIMEOUT: Duration = Duration::from_secs(3);
+/// The interval between polls for the leader.
+const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// The delay before retrying a call that reached no manager.
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 /// The shortest pause between two censuses.
-const CENSUS: Duration = Duration::from_millis(200);
-/// Requests that wait to be counted.
-const WAITING: usize = 4096;
+const MIN_CENSUS_INTERVAL: Duration = Duration::from_millis(200);
+/// The capacity of the queues of results that are not yet counted.
+const QUEUE_CAPACITY: usize = 4096;
 
-/// Who watches.
+/// Watches a running drill.
 struct Watcher<'a> {
     client: &'a Client,
     clock: Clock,
@@ -58,29 +59,29 @@ struct Watcher<'a> {
 /// How watching ended.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Ending {
-    /// Nothing more is to be seen.
+    /// The drill was watched to its end.
     Seen,
-    /// The node could not make the failure: nothing was changed.
+    /// The node could not inject the fault; nothing was changed.
     Refused,
-    /// The user wants no more of it.
+    /// The user pressed Ctrl-C.
     Interrupted,
 }
 
-/// Holds it and gives its report.
+/// Runs the drill and returns its report.
 ///
 /// # Errors
-/// When it is not begun: then nothing was changed.
-pub async fn hold(client: &Client, wanted: Wanted) -> anyhow::Result<(Report, Ending)> {
+/// Fails if the drill is not started; nothing is changed then.
+pub async fn run_drill(client: &Client, wanted: DrillOptions) -> anyhow::Result<(Report, Ending)> {
     let (kind, measure) = (wanted.kind, &wanted.measure);
     let mut message = asked(client, &wanted.asked()).await?;
-    let plan = looked_at(client, &message).await?;
+    let plan = fetch_plan(client, &message).await?;
     if plan.refusals.is_empty() {
-        // What was looked at is what is taken, also where it was chosen.
+        // Pin the planned target, even if the manager chose it.
         message.target = chosen(kind, &plan)?;
     }
     let nodes = cluster::nodes(client).await?;
     let nodes: Vec<Node> = nodes.into_iter().map(|(node, _)| node).collect();
-    let ground = Ground {
+    let ground = TargetSelector {
         kind,
         plan: &plan,
         nodes: &nodes,
@@ -95,11 +96,11 @@ pub async fn hold(client: &Client, wanted: Wanted) -> anyhow::Result<(Report, En
         .collect();
     let leader = name(&names, leader(client).await?);
     let clock = Clock::new();
-    let (told, requests) = mpsc::channel(WAITING);
+    let (told, requests) = mpsc::channel(QUEUE_CAPACITY);
     let (rate, within) = (measure.rate, measure.probe_timeout);
-    let asking = ask_all(client, &doors, Pace { rate, within }, clock, &told).await?;
+    let asking = probe_all(client, &doors, ProbeTiming { rate, within }, clock, &told).await?;
     if !asking.is_empty() {
-        tokio::time::sleep(CALM).await;
+        tokio::time::sleep(WARM_UP).await;
     }
     let audit = Audit::new(
         census::before(client, &plan).await?,
@@ -108,15 +109,15 @@ pub async fn hold(client: &Client, wanted: Wanted) -> anyhow::Result<(Report, En
     let watched = lease(wanted.lasts, measure.max_recovery);
     // A lease that is too long without the monitor time stays so, and is refused.
     let monitored = watched.saturating_add(audit.longest_monitor());
-    message.lease_ms = millis(monitored.min(LEASE_AT_MOST).max(watched));
-    let answer = persist(|| {
+    message.lease_ms = millis(monitored.min(MAX_LEASE).max(watched));
+    let answer = with_retries(|| {
         let (mut drills, message) = (client.drills.clone(), message.clone());
         async move { drills.begin_drill(message).await }
     })
     .await?;
-    let drill = answer.drill.context("an answer without a drill")?;
+    let drill = answer.drill.context("the response has no drill")?;
     let drill = Drill::try_from(drill)?;
-    let fuse = u64::try_from(FUSE.as_millis()).unwrap_or_default();
+    let fuse = u64::try_from(START_DELAY.as_millis()).unwrap_or_default();
     let mut watcher = Watcher {
         client,
         clock,
@@ -142,7 +143,7 @@ pub async fn hold(client: &Client, wanted: Wanted) -> anyhow::Result<(Report, En
     Ok((report, ending))
 }
 
-/// Which was chosen, so that it can be named.
+/// Returns the ID of the plan's target, to name in the request.
 fn chosen(
     kind: skep_proto::drill::DrillKind,
     plan: &v1::DrillPlan,
@@ -156,28 +157,28 @@ fn chosen(
     })
 }
 
-/// Who leads now.
+/// Returns the current leader.
 async fn leader(client: &Client) -> anyhow::Result<NodeId> {
-    let cluster = persist(|| {
+    let cluster = with_retries(|| {
         let mut control = client.control.clone();
         async move { control.get_cluster(v1::GetClusterRequest::default()).await }
     })
     .await?;
-    let leader = cluster.leader.context("an answer without a leader")?;
+    let leader = cluster.leader.context("the response has no leader")?;
     Ok(wire::id(&leader, "leader")?)
 }
 
 impl Watcher<'_> {
-    /// Watches until all is as before, or it is clear that it will not be.
+    /// Watches until the cluster is back to its previous state, or clearly will not be.
     async fn until_back(&mut self, lease: Duration, max_recovery: Duration) -> Ending {
         let begin = tokio::time::Instant::now();
-        let (unrecovered, accepts) = (begin + lease, begin + ACCEPTS);
+        let (unrecovered, accepts) = (begin + lease, begin + ACCEPT_TIMEOUT);
         let unverified = unrecovered + self.audit.longest_monitor();
-        let (sender, mut heard) = mpsc::channel(WAITING);
+        let (sender, mut heard) = mpsc::channel(QUEUE_CAPACITY);
         let mut hearing = JoinSet::new();
         let client = || self.client.clone();
-        hearing.spawn(hear_leaders(client(), self.clock, sender.clone()));
-        hearing.spawn(hear_pictures(
+        hearing.spawn(watch_leader(client(), self.clock, sender.clone()));
+        hearing.spawn(watch_snapshots(
             client(),
             self.drill.id,
             self.clock,
@@ -197,7 +198,7 @@ impl Watcher<'_> {
             }
             if let Some(findings) = self.findings(max_recovery) {
                 if findings.reasons.is_empty() {
-                    output::notice("all is as before");
+                    output::notice("the cluster is back to its previous state");
                 }
                 self.watch.audited(findings);
                 return Ending::Seen;
@@ -217,9 +218,9 @@ impl Watcher<'_> {
                 () = tokio::time::sleep_until(accepts), if unheard => return Ending::Seen,
                 Some(progress) = self.asked.recv() => self.count(progress),
                 Some(heard) = heard.recv() => match heard {
-                    Heard::Picture(at, picture) => self.see(*picture, at),
-                    Heard::Census(at, census) => self.audit.see(census, at),
-                    Heard::Leads(at, leader) => {
+                    WatchEvent::Picture(at, picture) => self.see(*picture, at),
+                    WatchEvent::Census(at, census) => self.audit.see(census, at),
+                    WatchEvent::Leads(at, leader) => {
                         self.watch.led_by(&name(&self.names, leader), at);
                     }
                 },
@@ -231,7 +232,7 @@ impl Watcher<'_> {
     async fn drain(&mut self, timeout: Duration) {
         let (now, until) = (
             self.clock.now(),
-            tokio::time::Instant::now() + timeout + CALM,
+            tokio::time::Instant::now() + timeout + WARM_UP,
         );
         while self.requests.settled() < now
             && let Ok(Some(progress)) = tokio::time::timeout_at(until, self.asked.recv()).await
@@ -261,28 +262,30 @@ impl Watcher<'_> {
     }
 
     fn see(&mut self, message: v1::DrillPicture, at: u64) {
-        match picture(message, at, &self.names) {
+        match convert_snapshot(message, at, &self.names) {
             Ok(picture) => self.watch.see(picture),
-            Err(error) => output::notice(&format!("a picture cannot be read: {error:#}")),
+            Err(error) => output::notice(&format!("cannot read a drill snapshot: {error:#}")),
         }
         let stage = self.watch.stage();
         if stage != self.stage {
             self.stage = stage;
             let word = match stage {
                 Stage::Asked => return,
-                Stage::Accepted => "its node has accepted it",
-                Stage::Detected => "the failure is seen",
-                Stage::Recovered => "everything runs again, and all nodes know where",
+                Stage::Accepted => "the node has accepted the drill",
+                Stage::Detected => "the failure is detected",
+                Stage::Recovered => {
+                    "all tasks run again, and service discovery is up to date on all nodes"
+                }
                 Stage::Back => "the fault is undone; comparing the cluster with its state before",
             };
             output::notice(word);
         }
     }
 
-    /// Ends the drill in the cluster and gives the report.
-    async fn end(self, wanted: &Wanted, ending: Ending) -> anyhow::Result<Report> {
+    /// Ends the drill in the cluster and returns the report.
+    async fn end(self, wanted: &DrillOptions, ending: Ending) -> anyhow::Result<Report> {
         let drill = &self.drill;
-        let headline = Headline {
+        let headline = DrillInfo {
             id: drill.id.to_string(),
             kind: drill.kind.to_string(),
             target: drill.target.clone(),
@@ -304,73 +307,80 @@ impl Watcher<'_> {
             },
             report: report.kept(),
         };
-        let ended = persist(|| {
+        let ended = with_retries(|| {
             let (mut drills, message) = (self.client.drills.clone(), message.clone());
             async move { drills.end_drill(message).await }
         });
         if ending == Ending::Interrupted && wanted.kind.cuts() {
             output::notice(&format!(
-                "{} comes back by itself, at most {:?} after its failure",
+                "{} reconnects by itself, at most {:?} after the fault started",
                 drill.target, drill.lasts
             ));
         }
         if let Err(error) = ended.await {
-            // What was measured is told all the same; the drill ends by itself.
-            output::notice(&format!("the report is not kept in the cluster: {error:#}"));
+            // The report is printed anyway, and the drill ends when its lease expires.
+            output::notice(&format!("cannot save the report in the cluster: {error:#}"));
         }
         Ok(report)
     }
 }
 
-/// What is heard while a drill goes on.
-enum Heard {
-    /// A picture, and when it arrived.
+/// An observation made during a drill.
+enum WatchEvent {
+    /// A snapshot, with its arrival time.
     Picture(u64, Box<v1::DrillPicture>),
-    /// This manager leads, as this node knew at this time.
+    /// The leader known to this node at this time.
     Leads(u64, NodeId),
     /// What ran at this time.
     Census(u64, Census),
 }
 
 /// Lists the whole cluster again and again, for at most a fifth of the time.
-async fn take_censuses(client: Client, clock: Clock, heard: mpsc::Sender<Heard>) {
+async fn take_censuses(client: Client, clock: Clock, heard: mpsc::Sender<WatchEvent>) {
     loop {
         let at = clock.now();
         // While no leader answers there is no census, and so no verdict of success.
         if let Ok(census) = census::now(&client).await
-            && heard.send(Heard::Census(at, census)).await.is_err()
+            && heard.send(WatchEvent::Census(at, census)).await.is_err()
         {
             return;
         }
         let took = Duration::from_millis(clock.now().saturating_sub(at));
-        tokio::time::sleep((took * 4).clamp(CENSUS, OPENS)).await;
+        tokio::time::sleep((took * 4).clamp(MIN_CENSUS_INTERVAL, OPEN_TIMEOUT)).await;
     }
 }
 
-/// Asks for pictures again and again: the manager that makes them may be the one that is cut off.
-async fn hear_pictures(client: Client, drill: DrillId, clock: Clock, heard: mpsc::Sender<Heard>) {
+/// Streams snapshots and reconnects as needed: the manager that sends them may be the one that is cut off.
+async fn watch_snapshots(
+    client: Client,
+    drill: DrillId,
+    clock: Clock,
+    heard: mpsc::Sender<WatchEvent>,
+) {
     loop {
         let message = v1::WatchDrillRequest {
             id: drill.to_bytes(),
         };
         let mut drills = client.drills.clone();
-        let opened = tokio::time::timeout(OPENS, drills.watch_drill(message)).await;
+        let opened = tokio::time::timeout(OPEN_TIMEOUT, drills.watch_drill(message)).await;
         if let Ok(Ok(answer)) = opened {
             let mut stream = answer.into_inner();
-            while let Ok(Ok(Some(picture))) = tokio::time::timeout(SILENT, stream.message()).await {
-                let picture = Heard::Picture(clock.now(), Box::new(picture));
+            while let Ok(Ok(Some(picture))) =
+                tokio::time::timeout(IDLE_TIMEOUT, stream.message()).await
+            {
+                let picture = WatchEvent::Picture(clock.now(), Box::new(picture));
                 if heard.send(picture).await.is_err() {
                     return;
                 }
             }
         }
-        tokio::time::sleep(AGAIN).await;
+        tokio::time::sleep(RETRY_DELAY).await;
     }
 }
 
-/// Asks this node again and again who leads, as far as it knows.
-async fn hear_leaders(client: Client, clock: Clock, heard: mpsc::Sender<Heard>) {
-    let mut looks = tokio::time::interval(LOOK);
+/// Polls the local node for the leader that it knows.
+async fn watch_leader(client: Client, clock: Clock, heard: mpsc::Sender<WatchEvent>) {
+    let mut looks = tokio::time::interval(LEADER_POLL_INTERVAL);
     looks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         looks.tick().await;
@@ -380,26 +390,26 @@ async fn hear_leaders(client: Client, clock: Clock, heard: mpsc::Sender<Heard>) 
         let Some(Ok(leader)) = leader.map(|bytes| wire::id::<NodeId>(&bytes, "leader")) else {
             continue;
         };
-        if heard.send(Heard::Leads(at, leader)).await.is_err() {
+        if heard.send(WatchEvent::Leads(at, leader)).await.is_err() {
             return;
         }
     }
 }
 
-/// A picture as it is judged.
-fn picture(
+/// Converts a snapshot from its wire format.
+fn convert_snapshot(
     from: v1::DrillPicture,
     arrived: u64,
     names: &BTreeMap<NodeId, String>,
-) -> anyhow::Result<Picture> {
-    let drill = Drill::try_from(from.drill.context("a picture without a drill")?)?;
+) -> anyhow::Result<DrillSnapshot> {
+    let drill = Drill::try_from(from.drill.context("the snapshot has no drill")?)?;
     let leader = wire::id::<NodeId>(&from.leader, "leader")?;
-    let services = from.services.into_iter().map(|it| ServicePicture {
+    let services = from.services.into_iter().map(|it| ServiceSnapshot {
         name: it.name,
         running: it.running,
         desired: it.desired,
     });
-    Ok(Picture {
+    Ok(DrillSnapshot {
         arrived,
         made: from.at_ms,
         leader: name(names, leader),

@@ -1,24 +1,24 @@
-//! Shows plans of drills, and the drills that were held.
+//! Prints drill plans and past drills.
 
 use std::process::ExitCode;
 
 use anyhow::Context;
 use serde::Serialize;
 use serde_json::Value;
-use skep_deploy::drill::{Past, Report, Trend, text, trends};
+use skep_deploy::drill::{PastDrill, Report, Trend, text, trends};
 use skep_proto::drill::{Drill, DrillKind};
 use skep_proto::wire::v1;
 
+use super::args::ReportArgs;
 use super::{writable, write_report};
-use crate::args::ListArgs;
-use crate::args::drill::ReportArgs;
-use crate::commands::client::{Client, persist};
+use crate::args::objects::ListArgs;
+use crate::commands::client::{Client, with_retries};
 use crate::commands::rows::{ago, time};
 use crate::output::{self, Column, Format};
 
-/// A plan for programs.
+/// A plan as JSON output.
 #[derive(Serialize)]
-pub struct Planned<'a> {
+pub struct PlanOutput<'a> {
     node: &'a str,
     target: &'a str,
     tasks: &'a [String],
@@ -37,8 +37,8 @@ struct PlannedService<'a> {
     touched: u32,
 }
 
-/// Where a plan's services can be asked.
-fn places(plan: &v1::DrillPlan) -> Vec<String> {
+/// Returns the addresses at which a plan's services can be probed.
+fn probe_targets(plan: &v1::DrillPlan) -> Vec<String> {
     let doors = plan.doors.iter().filter_map(|door| {
         let address = std::net::SocketAddr::try_from(door.address.clone()?).ok()?;
         let port = address.port();
@@ -47,27 +47,27 @@ fn places(plan: &v1::DrillPlan) -> Vec<String> {
     doors.collect()
 }
 
-/// A plan for programs.
-pub fn planned<'a>(plan: &'a v1::DrillPlan, warnings: &'a [String]) -> Planned<'a> {
+/// Returns a plan for JSON output.
+pub fn planned<'a>(plan: &'a v1::DrillPlan, warnings: &'a [String]) -> PlanOutput<'a> {
     let services = plan.services.iter().map(|it| PlannedService {
         name: &it.name,
         desired: it.desired,
         running: it.running,
         touched: it.touched,
     });
-    Planned {
+    PlanOutput {
         node: &plan.node_name,
         target: &plan.target,
         tasks: &plan.tasks,
         services: services.collect(),
-        asked: places(plan),
+        asked: probe_targets(plan),
         steps: &plan.steps,
         refusals: &plan.refusals,
         warnings,
     }
 }
 
-/// A plan for people.
+/// Formats a plan as text.
 pub fn plan_text(kind: DrillKind, plan: &v1::DrillPlan, warnings: &[String]) -> String {
     let mut lines = vec![format!("Drill {kind} of {}", plan.target)];
     let mut part = |title: &str, all: &[String]| {
@@ -81,24 +81,24 @@ pub fn plan_text(kind: DrillKind, plan: &v1::DrillPlan, warnings: &[String]) -> 
     let services = plan.services.iter().map(|it| {
         let (name, running, desired) = (&it.name, it.running, it.desired);
         format!(
-            "{name}: {} of its {running} tasks ({desired} are to run)",
+            "{name}: {} of its {running} tasks ({desired} desired)",
             it.touched
         )
     });
     let services: Vec<String> = services.collect();
-    part("Services it touches:", &services);
+    part("Affected services:", &services);
     part("Tasks:", &plan.tasks);
-    part("Asked meanwhile:", &places(plan));
+    part("Probed during the drill:", &probe_targets(plan));
     part("Warnings:", warnings);
     part("It would be refused:", &plan.refusals);
     if plan.refusals.is_empty() {
         lines.push(String::new());
-        lines.push("Nothing speaks against it, and nothing was changed.".to_owned());
+        lines.push("The drill is allowed; nothing was changed.".to_owned());
     }
     lines.join("\n")
 }
 
-/// A drill that was held.
+/// A past drill in a list.
 #[derive(Serialize)]
 struct Row {
     id: String,
@@ -109,28 +109,28 @@ struct Row {
     state: String,
     verdict: String,
     recovered_ms: Option<u64>,
-    /// Against those of its kind before it.
+    /// The comparison with earlier drills of its kind.
     #[serde(flatten)]
     trend: Trend,
     lost: Option<u64>,
     sent: Option<u64>,
 }
 
-/// The same with its report.
+/// A past drill with its report.
 #[derive(Serialize)]
-struct Sheet {
+struct DrillDetails {
     #[serde(flatten)]
     row: Row,
     report: Option<Report>,
 }
 
-fn sheet(entry: v1::DrillEntry) -> anyhow::Result<Sheet> {
-    let drill = Drill::try_from(entry.drill.context("an answer without a drill")?)?;
+fn details(entry: v1::DrillEntry) -> anyhow::Result<DrillDetails> {
+    let drill = Drill::try_from(entry.drill.context("the response has no drill")?)?;
     let end = drill.end.as_ref();
-    // A report of another release is not shown, and the drill is all the same.
+    // A report from another release may not parse; the drill is then shown without it.
     let report: Option<Report> = end.and_then(|end| serde_json::from_str(&end.report).ok());
     let requests = report.as_ref().map(|report| &report.requests);
-    Ok(Sheet {
+    Ok(DrillDetails {
         row: Row {
             id: drill.id.to_string(),
             kind: drill.kind.to_string(),
@@ -148,8 +148,11 @@ fn sheet(entry: v1::DrillEntry) -> anyhow::Result<Sheet> {
     })
 }
 
-async fn kept(client: &Client, reference: Option<&str>) -> anyhow::Result<Vec<Sheet>> {
-    let answer = persist(|| {
+async fn fetch_drills(
+    client: &Client,
+    reference: Option<&str>,
+) -> anyhow::Result<Vec<DrillDetails>> {
+    let answer = with_retries(|| {
         let mut drills = client.drills.clone();
         let reference = reference.map(str::to_owned);
         async move {
@@ -159,7 +162,7 @@ async fn kept(client: &Client, reference: Option<&str>) -> anyhow::Result<Vec<Sh
         }
     })
     .await?;
-    answer.drills.into_iter().map(sheet).collect()
+    answer.drills.into_iter().map(details).collect()
 }
 
 const COLUMNS: &[Column<Row>] = &[
@@ -188,44 +191,44 @@ const COLUMNS: &[Column<Row>] = &[
     }),
 ];
 
-/// Compares each with those of its kind before it; the newest is the first.
+/// Compares each drill with the earlier ones of its kind. `rows` are newest first.
 fn compare(rows: &mut [Row]) {
-    let past = rows.iter().map(|row| Past {
+    let past = rows.iter().map(|row| PastDrill {
         kind: row.kind.clone(),
         recovered_ms: row.recovered_ms,
     });
-    let past: Vec<Past> = past.collect();
+    let past: Vec<PastDrill> = past.collect();
     for (row, trend) in rows.iter_mut().zip(trends(&past)) {
         row.trend = trend;
     }
 }
 
-/// `skep drill ls`.
+/// Runs `skep drill ls`.
 ///
 /// # Errors
-/// When the cluster cannot be asked.
+/// Fails if the cluster cannot be queried.
 pub async fn ls(client: &Client, args: ListArgs) -> anyhow::Result<ExitCode> {
-    let sheets = kept(client, None).await?;
+    let sheets = fetch_drills(client, None).await?;
     let mut rows: Vec<Row> = sheets.into_iter().map(|sheet| sheet.row).collect();
     compare(&mut rows);
     output::list(&rows, COLUMNS, |row| &row.id, &args)?;
     Ok(ExitCode::SUCCESS)
 }
 
-/// `skep drill inspect`.
+/// Runs `skep drill inspect`.
 ///
 /// # Errors
-/// When the cluster cannot be asked, or does not know one.
+/// Fails if the cluster cannot be queried or a drill does not exist.
 pub async fn inspect(client: &Client, args: ReportArgs) -> anyhow::Result<ExitCode> {
     if let Some(file) = &args.report {
         writable(file)?;
     }
     let mut sheets = Vec::new();
     for reference in &args.inspect.objects {
-        sheets.extend(kept(client, Some(reference)).await?);
+        sheets.extend(fetch_drills(client, Some(reference)).await?);
     }
     if let Some(file) = &args.report {
-        let first = sheets.first().context("an answer without a drill")?;
+        let first = sheets.first().context("the response has no drill")?;
         let report = first.report.as_ref().with_context(|| {
             format!(
                 "drill {} has no report: it was not watched to its end",

@@ -8,21 +8,22 @@ use serde::Serialize;
 use serde_json::{Value, json};
 use skep_proto::wire::{self, v1};
 
-use crate::args::image::{DfArgs, HistoryArgs, PruneArgs, RmArgs, TagArgs};
-use crate::args::{Format, InspectArgs};
+use super::args::{DfArgs, HistoryArgs, PruneArgs, RmArgs, TagArgs};
+use crate::args::Format;
+use crate::args::objects::InspectArgs;
 use crate::commands::client::{Client, said};
-use crate::commands::for_each;
+use crate::commands::objects::for_each;
 use crate::commands::rows::{ago, stamp};
-use crate::output::{self, Column, Shown};
+use crate::output::{self, Column, ListLayout};
 
 pub(super) async fn inspect(client: &Client, args: InspectArgs) -> anyhow::Result<ExitCode> {
     let mut sheets: Vec<Value> = Vec::new();
     for reference in &args.objects {
-        sheets.push(sheet(client, reference).await?);
+        sheets.push(details(client, reference).await?);
     }
     match args.form() {
         form @ Format::Template(_) => {
-            // They have Docker's structure; the digest is found by both of its names.
+            // The details have Docker's structure; expose the digest as both `Id` and `ID`.
             let ids = sheets.iter().map(|sheet| json!({ "id": sheet["Id"] }));
             output::inspected(&ids.collect::<Vec<_>>(), &sheets, form)?;
         }
@@ -31,7 +32,7 @@ pub(super) async fn inspect(client: &Client, args: InspectArgs) -> anyhow::Resul
     Ok(ExitCode::SUCCESS)
 }
 
-async fn sheet(client: &Client, reference: &str) -> anyhow::Result<Value> {
+async fn details(client: &Client, reference: &str) -> anyhow::Result<Value> {
     let message = v1::ImageRequest {
         reference: reference.to_owned(),
     };
@@ -40,13 +41,13 @@ async fn sheet(client: &Client, reference: &str) -> anyhow::Result<Value> {
     Ok(serde_json::from_str(&json)?)
 }
 
-/// Docker's word.
+/// Docker's placeholder for a history entry without an image ID.
 const MISSING: &str = "<missing>";
 
-/// A step in which an image was made.
+/// An entry in the history of an image.
 #[derive(Serialize, Debug)]
 struct StepRow {
-    /// Of the image that it led to; `<missing>` where that has no name of its own.
+    /// The ID of the resulting image, or `<missing>` if it has none.
     id: String,
     created: String,
     created_by: String,
@@ -68,7 +69,7 @@ const STEP_FIELDS: &[Column<StepRow>] = &[
 ];
 
 pub(super) async fn history(client: &Client, args: HistoryArgs) -> anyhow::Result<ExitCode> {
-    let image = sheet(client, &args.image).await?;
+    let image = details(client, &args.image).await?;
     let newest = image["Id"].as_str().unwrap_or(MISSING).to_owned();
     let message = v1::ImageRequest {
         reference: args.image,
@@ -84,7 +85,7 @@ pub(super) async fn history(client: &Client, args: HistoryArgs) -> anyhow::Resul
         comment: step.comment,
     });
     let rows: Vec<StepRow> = rows.collect();
-    let shown = Shown {
+    let shown = ListLayout {
         columns: STEPS,
         fields: STEP_FIELDS,
     };
@@ -129,12 +130,12 @@ pub(super) async fn rm(client: &Client, args: RmArgs) -> anyhow::Result<ExitCode
 
 pub(super) async fn prune(client: &Client, args: PruneArgs) -> anyhow::Result<ExitCode> {
     let which = if args.all {
-        "all images that no task uses"
+        "all unused images"
     } else {
-        "all images that have no name and that no task uses"
+        "all unused untagged images"
     };
     if !args.force
-        && !sure(&format!(
+        && !confirm(&format!(
             "This removes {which} from this node. Are you sure? [y/N] "
         ))?
     {
@@ -145,8 +146,8 @@ pub(super) async fn prune(client: &Client, args: PruneArgs) -> anyhow::Result<Ex
     Ok(ExitCode::SUCCESS)
 }
 
-/// Removes images that no task uses and have no name, or `all` that no task uses, but none that was made at `before_ms`
-/// or later; gives the bytes that are free then.
+/// Removes unused untagged images, or with `all` every unused image, except those created at or after `before_ms`.
+/// Returns the reclaimed bytes.
 pub async fn prune_now(client: &Client, all: bool, before_ms: Option<u64>) -> anyhow::Result<u64> {
     let answer = client
         .images
@@ -158,11 +159,11 @@ pub async fn prune_now(client: &Client, all: bool, before_ms: Option<u64>) -> an
     Ok(answer.reclaimed)
 }
 
-/// Asks a person; whoever is none has to say --force.
-pub fn sure(question: &str) -> anyhow::Result<bool> {
+/// Prompts for confirmation. Fails without a terminal, where `--force` is required.
+pub fn confirm(question: &str) -> anyhow::Result<bool> {
     let stdin = std::io::stdin();
     if !stdin.is_terminal() {
-        bail!("the standard input is no terminal to ask at: use --force");
+        bail!("cannot prompt for confirmation: standard input is not a terminal; use --force");
     }
     output::ask(question)?;
     let mut line = String::new();
@@ -170,9 +171,9 @@ pub fn sure(question: &str) -> anyhow::Result<bool> {
     Ok(matches!(line.trim(), "y" | "Y" | "yes"))
 }
 
-/// What images take on disk.
+/// The disk usage of images.
 #[derive(Serialize, Debug)]
-struct UseRow {
+struct DiskUsageRow {
     kind: &'static str,
     total: u64,
     active: u64,
@@ -180,7 +181,7 @@ struct UseRow {
     reclaimable: u64,
 }
 
-const USES: &[Column<UseRow>] = &[
+const USES: &[Column<DiskUsageRow>] = &[
     ("TYPE", |row, _| row.kind.to_owned()),
     ("TOTAL", |row, _| row.total.to_string()),
     ("ACTIVE", |row, _| row.active.to_string()),
@@ -188,19 +189,19 @@ const USES: &[Column<UseRow>] = &[
     ("RECLAIMABLE", |row, _| size(row.reclaimable)),
 ];
 
-const USE_FIELDS: &[Column<UseRow>] = &[("TOTAL COUNT", |row, _| row.total.to_string())];
+const USE_FIELDS: &[Column<DiskUsageRow>] = &[("TOTAL COUNT", |row, _| row.total.to_string())];
 
 pub(super) async fn df(client: &Client, args: DfArgs) -> anyhow::Result<ExitCode> {
     let answer = client.images.clone().disk_use(v1::DiskUseRequest {}).await;
     let used = answer.map_err(|status| said(&status))?.into_inner();
-    let row = UseRow {
+    let row = DiskUsageRow {
         kind: "Images",
         total: used.images,
         active: used.active,
         size: used.bytes,
         reclaimable: used.reclaimable,
     };
-    let shown = Shown {
+    let shown = ListLayout {
         columns: USES,
         fields: USE_FIELDS,
     };
@@ -208,7 +209,7 @@ pub(super) async fn df(client: &Client, args: DfArgs) -> anyhow::Result<ExitCode
     Ok(ExitCode::SUCCESS)
 }
 
-/// Bytes for a person, in powers of ten as Docker's lists have them.
+/// Formats a size in decimal units, as Docker's lists do.
 pub(super) fn size(bytes: u64) -> String {
     let mut amount = bytes as f64;
     for unit in ["B", "kB", "MB"] {

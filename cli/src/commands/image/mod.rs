@@ -1,5 +1,6 @@
 //! `skep image`.
 
+pub mod args;
 pub(super) mod local;
 mod pull;
 mod save;
@@ -16,18 +17,18 @@ use tokio::io::AsyncRead;
 use tokio_stream::StreamExt;
 use tokio_util::io::ReaderStream;
 
-use crate::args::image::{ImageCommand, ImportArgs, LoadArgs, LsArgs};
-use crate::commands::client::{Client, persist, said};
+use crate::commands::client::{Client, said, with_retries};
 use crate::commands::rows::{ago, stamp};
-use crate::output::{self, Column, Shown, Width};
+use crate::output::{self, Column, ListLayout, Width};
+use args::{ImageCommand, ImportArgs, LoadArgs, LsArgs};
 
-/// Bytes of one message: well below gRPC's bound.
+/// The bytes per message; well below gRPC's message size limit.
 const CHUNK: usize = 256 * 1024;
 
-/// Does what `skep image …` says.
+/// Runs a `skep image` command.
 ///
 /// # Errors
-/// What the user is to read.
+/// Returns an error to show to the user.
 pub async fn run(client: &Client, command: ImageCommand) -> anyhow::Result<ExitCode> {
     match command {
         ImageCommand::Pull(args) => pull::run(client, args).await,
@@ -57,8 +58,8 @@ async fn open(path: Option<&Path>) -> anyhow::Result<Box<dyn AsyncRead + Send + 
     }
 }
 
-/// The file in chunks, the first of which names the image. It ends early where the file cannot be read: the
-/// daemon then refuses what is not whole.
+/// Streams the file in chunks, with the image name in the first. A read error ends the stream early, and the daemon
+/// then rejects the truncated archive.
 fn chunks(
     file: Box<dyn AsyncRead + Send + Unpin>,
     name: String,
@@ -100,7 +101,7 @@ fn show(answer: v1::LoadImageAnswer, quiet: bool) -> anyhow::Result<ExitCode> {
     for image in answer.images {
         let image = Image::try_from(image)?;
         if image.name.is_empty() {
-            // Docker's words; many tools write only a tag into an archive, which names nothing.
+            // Docker's wording. Many tools write only a tag into the archive, which is not a full name.
             let digest = image.digest;
             output::line(&format!("Loaded image ID: {digest}"))?;
             output::notice(&format!(
@@ -121,13 +122,13 @@ struct ImageRow {
     name: String,
     digest: String,
     size: u64,
-    /// That hold it, as far as the leader knows.
+    /// The number of nodes that have it, as far as the leader knows.
     nodes: usize,
-    /// It is on this node.
+    /// Whether it is on this node.
     here: bool,
-    /// As it says itself; known where it is here.
+    /// The creation time from the image config; known only if it is on this node.
     created: String,
-    /// It has no name.
+    /// Whether it is untagged.
     dangling: bool,
 }
 
@@ -150,9 +151,9 @@ const FIELDS: &[Column<ImageRow>] = &[
     ("CREATED AT", |row, _| stamp(&row.created)),
 ];
 
-/// Repository and tag of a familiar name; an image without one is `<none>` in both.
+/// Splits a familiar image name into repository and tag; a missing tag is `<none>`.
 fn named(name: &str) -> (&str, &str) {
-    // Before the last slash a colon is a port's.
+    // A colon before the last slash belongs to the registry's port.
     let from = name.rfind('/').map_or(0, |slash| slash + 1);
     match name.get(from..).and_then(|last| last.find(':')) {
         Some(colon) => {
@@ -163,7 +164,7 @@ fn named(name: &str) -> (&str, &str) {
     }
 }
 
-/// A digest as Docker shows an image's id: twelve digits, or all with what they are of.
+/// Formats a digest as a Docker image ID: twelve hex digits, or in full with the algorithm.
 fn id(digest: &str, width: Width) -> String {
     match width {
         Width::Short | Width::Terminal(_) => width.id(digest.trim_start_matches("sha256:")),
@@ -171,7 +172,7 @@ fn id(digest: &str, width: Width) -> String {
     }
 }
 
-/// What the cluster knows by name, and what this node holds besides.
+/// Lists the cluster's named images and the other images of this node.
 async fn ls(client: &Client, args: LsArgs) -> anyhow::Result<ExitCode> {
     let mut list = args.list;
     let of = args.name.map(|name| format!("reference={name}"));
@@ -208,7 +209,7 @@ async fn ls(client: &Client, args: LsArgs) -> anyhow::Result<ExitCode> {
         }
     }
     rows.sort_by(|a, b| (&a.name, &a.digest).cmp(&(&b.name, &b.digest)));
-    let shown = Shown {
+    let shown = ListLayout {
         columns: COLUMNS,
         fields: FIELDS,
     };
@@ -221,9 +222,9 @@ async fn ls(client: &Client, args: LsArgs) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Images with names that the whole cluster knows; none where this node cannot ask.
+/// Returns the cluster's named images; empty if this node cannot query the cluster.
 async fn in_cluster(client: &Client, here: &[v1::NodeImage]) -> anyhow::Result<Vec<ImageRow>> {
-    let known = persist(|| {
+    let known = with_retries(|| {
         let mut control = client.control.clone();
         async move { control.list_images(v1::ListImagesRequest::default()).await }
     })
@@ -231,7 +232,7 @@ async fn in_cluster(client: &Client, here: &[v1::NodeImage]) -> anyhow::Result<V
     let mut rows = Vec::new();
     for entry in known.map(|answer| answer.images).unwrap_or_default() {
         let nodes = entry.nodes.len();
-        let image = Image::try_from(entry.image.context("an answer without an image")?)?;
+        let image = Image::try_from(entry.image.context("the response has no image")?)?;
         let held = here.iter().find(|held| held.digest == image.digest.0);
         rows.push(ImageRow {
             digest: image.digest.to_string(),

@@ -1,4 +1,4 @@
-//! `skep image pull`: bars on a terminal, a line for each step of a layer elsewhere, in Docker's words.
+//! `skep image pull`: progress bars on a terminal, otherwise one line per layer phase, in Docker's wording.
 
 use std::collections::BTreeMap;
 use std::io::IsTerminal;
@@ -9,11 +9,11 @@ use indicatif::{MultiProgress, ProgressBar, ProgressDrawTarget, ProgressStyle};
 use skep_proto::image::Image;
 use skep_proto::wire::{self, v1};
 
-use crate::args::image::PullArgs;
+use super::args::PullArgs;
 use crate::commands::client::{Client, said};
 use crate::{login, output};
 
-/// Digits of a digest that name a layer.
+/// The number of digest digits in a layer's short ID.
 const SHORT: usize = 12;
 
 /// Pulls an image to this node.
@@ -26,7 +26,7 @@ pub(super) async fn run(client: &Client, args: PullArgs) -> anyhow::Result<ExitC
     };
     let answer = client.images.clone().pull(message).await;
     let mut news = answer.map_err(|status| said(&status))?.into_inner();
-    let mut shown = Shown::new(args.quiet);
+    let mut shown = PullProgress::new(args.quiet);
     while let Some(message) = news.message().await.map_err(|status| said(&status))? {
         for layer in &message.layers {
             shown.layer(layer)?;
@@ -45,18 +45,18 @@ pub(super) async fn run(client: &Client, args: PullArgs) -> anyhow::Result<ExitC
         return Ok(ExitCode::SUCCESS);
     }
     Err(anyhow::anyhow!(
-        "the daemon ended before the image was here; pull again: what came is kept"
+        "the daemon ended the pull before it finished; pull again: downloaded data is kept"
     ))
 }
 
-/// How far the layers are, as it is shown.
-enum Shown {
+/// The progress display of a pull.
+enum PullProgress {
     Quiet,
     Bars(MultiProgress, BTreeMap<Vec<u8>, ProgressBar>),
     Lines(BTreeMap<Vec<u8>, &'static str>),
 }
 
-impl Shown {
+impl PullProgress {
     fn new(quiet: bool) -> Self {
         match (quiet, std::io::stderr().is_terminal()) {
             (true, _) => Self::Quiet,

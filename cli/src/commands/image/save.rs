@@ -1,4 +1,4 @@
-//! `skep image save`: the archive is there whole, or not at all.
+//! `skep image save`. The archive file is written atomically.
 
 use std::fs::{self, File};
 use std::io::{ErrorKind, IsTerminal, Write};
@@ -9,30 +9,30 @@ use anyhow::{Context, bail};
 use skep_proto::wire::v1;
 use tonic::Streaming;
 
+use super::args::SaveArgs;
 use super::local::size;
-use crate::args::image::SaveArgs;
 use crate::commands::client::{Client, said};
 
-/// Writes images of this node as an archive.
+/// Writes images of this node to an archive.
 pub(super) async fn run(client: &Client, args: SaveArgs) -> anyhow::Result<ExitCode> {
     let message = v1::SaveImagesRequest {
         references: args.images,
     };
     if args.output.is_none() && std::io::stdout().is_terminal() {
-        bail!("an archive is not shown on a terminal: name a file with --output, or redirect");
+        bail!("refusing to write an archive to a terminal: use --output or redirect");
     }
     let answer = client.images.clone().save(message).await;
     let chunks = answer.map_err(|status| said(&status))?.into_inner();
     match args.output {
-        None => receive(chunks, &mut std::io::stdout(), "the standard output").await?,
-        // A pipe or a device is written into as it is.
+        None => receive(chunks, &mut std::io::stdout(), "standard output").await?,
+        // Write directly to a pipe or device.
         Some(path) if path.metadata().is_ok_and(|about| !about.is_file()) => {
             let file = fs::OpenOptions::new().write(true).open(&path);
             let mut file = file.with_context(|| format!("cannot open {}", path.display()))?;
             receive(chunks, &mut file, &path.display().to_string()).await?;
         }
         Some(path) => {
-            let (part, mut file) = Part::beside(&path)?;
+            let (part, mut file) = PartialFile::beside(&path)?;
             receive(chunks, &mut file, &path.display().to_string()).await?;
             part.put(&file, &path)?;
         }
@@ -58,38 +58,38 @@ fn failed(error: &std::io::Error, place: &str, written: u64) -> anyhow::Error {
     let written = size(written);
     match error.kind() {
         ErrorKind::StorageFull | ErrorKind::QuotaExceeded => anyhow::anyhow!(
-            "there is no room for the archive in {place}: {error} after {written}; make some there, or name a file \
-             elsewhere with --output"
+            "no space for the archive in {place}: {error} after {written}; free some, or choose another file with \
+             --output"
         ),
         _ => anyhow::anyhow!("cannot write the archive to {place}: {error} after {written}"),
     }
 }
 
-/// A file that goes again unless it is put in its place.
-struct Part(PathBuf);
+/// A temporary file that is removed on drop unless it was renamed into place.
+struct PartialFile(PathBuf);
 
-impl Part {
+impl PartialFile {
     fn beside(place: &Path) -> anyhow::Result<(Self, File)> {
         let mut name = place
             .file_name()
-            .with_context(|| format!("{} names no file", place.display()))?
+            .with_context(|| format!("{} has no file name", place.display()))?
             .to_owned();
         name.push(format!(".{}.part", std::process::id()));
         let path = place.with_file_name(name);
         let file = File::create_new(&path);
-        let file = file.with_context(|| format!("cannot make {}", path.display()))?;
+        let file = file.with_context(|| format!("cannot create {}", path.display()))?;
         Ok((Self(path), file))
     }
 
     fn put(self, file: &File, place: &Path) -> anyhow::Result<()> {
         let put = file.sync_all().and_then(|()| fs::rename(&self.0, place));
-        put.with_context(|| format!("cannot make {}", place.display()))
+        put.with_context(|| format!("cannot create {}", place.display()))
     }
 }
 
-impl Drop for Part {
+impl Drop for PartialFile {
     fn drop(&mut self) {
-        // Put in its place it is not there any more; what cannot be removed is named as a part.
+        // After the rename it no longer exists. If removal fails, the `.part` suffix marks it as incomplete.
         let _ = fs::remove_file(&self.0);
     }
 }

@@ -1,4 +1,4 @@
-//! Asks Docker's Engine API through its socket. It only reads.
+//! A read-only client for Docker's Engine API on a Unix socket.
 
 use std::io;
 use std::path::PathBuf;
@@ -14,27 +14,27 @@ use hyper_util::rt::TokioIo;
 use serde_json::Value;
 use tokio::net::UnixStream;
 
-/// Docker gets so long for one answer.
-const PATIENCE: Duration = Duration::from_secs(60);
-/// Bytes of one answer: configs, a megabyte each, come with their content.
-const MOST_BYTES: usize = 256 * 1024 * 1024;
+/// The timeout of one request.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
+/// The maximum response size: configs include their content, up to a megabyte each.
+const MAX_RESPONSE_BYTES: usize = 256 * 1024 * 1024;
 
-/// Where Docker listens.
+/// A client for one Docker socket.
 pub struct Docker {
     socket: PathBuf,
 }
 
 impl Docker {
-    /// At `unix:///PATH`.
+    /// Creates a client for `unix:///PATH`.
     ///
     /// # Errors
-    /// It is no socket of this machine.
+    /// Fails if the address is not a Unix socket path.
     pub fn at(address: &str) -> anyhow::Result<Self> {
         let path = address.strip_prefix("unix://").unwrap_or(address);
         if !path.starts_with('/') {
             bail!(
-                "--from {address}: Docker is asked through a socket, as in unix:///var/run/docker.sock; bring one \
-                 from another machine with: ssh -nNT -L /tmp/docker.sock:/var/run/docker.sock HOST"
+                "--from {address}: expected a socket, as in unix:///var/run/docker.sock; forward one from another \
+                 machine with: ssh -nNT -L /tmp/docker.sock:/var/run/docker.sock HOST"
             );
         }
         Ok(Self {
@@ -42,10 +42,10 @@ impl Docker {
         })
     }
 
-    /// All objects of a kind.
+    /// Lists all objects of a kind.
     ///
     /// # Errors
-    /// Docker does not answer, or says no.
+    /// Fails if Docker does not respond or returns an error.
     pub async fn list(&self, kind: &str) -> anyhow::Result<Vec<Value>> {
         let (status, answer) = self.ask(&format!("/{kind}")).await?;
         if !status.is_success() {
@@ -53,16 +53,19 @@ impl Docker {
         }
         match answer {
             Value::Array(items) => Ok(items),
-            // So does Docker say that there is none.
+            // Docker returns `null` for an empty list.
             Value::Null => Ok(Vec::new()),
-            _ => bail!("{}: its list of {kind} is none", self.socket.display()),
+            _ => bail!(
+                "{}: the list of {kind} is not a JSON array",
+                self.socket.display()
+            ),
         }
     }
 
-    /// One object, if it is there.
+    /// Returns one object, or `None` if it does not exist.
     ///
     /// # Errors
-    /// Docker does not answer, or says no.
+    /// Fails if Docker does not respond or returns an error.
     pub async fn one(&self, kind: &str, id: &str) -> anyhow::Result<Option<Value>> {
         let (status, answer) = self.ask(&format!("/{kind}/{id}")).await?;
         match status {
@@ -74,37 +77,44 @@ impl Docker {
 
     fn refusal(&self, kind: &str, status: StatusCode, answer: &Value) -> anyhow::Error {
         let said = answer["message"].as_str().unwrap_or_default();
-        // Docker's word for a node that is a worker or in no Swarm.
+        // Docker returns this status on a worker, or on a node that is not in a Swarm.
         let way_out = match status {
-            StatusCode::SERVICE_UNAVAILABLE => "; ask a manager of the Swarm with --from",
+            StatusCode::SERVICE_UNAVAILABLE => "; point --from at a manager of the Swarm",
             _ => "",
         };
         anyhow!(
-            "Docker at {} does not list its {kind}: {status}: {said}{way_out}",
+            "Docker at {} cannot list its {kind}: {status}: {said}{way_out}",
             self.socket.display()
         )
     }
 
     async fn ask(&self, path: &str) -> anyhow::Result<(StatusCode, Value)> {
-        let answer = tokio::time::timeout(PATIENCE, self.exchange(path)).await;
-        let answer = answer.unwrap_or_else(|_| Err(anyhow!("no answer in {PATIENCE:?}")));
-        answer.with_context(|| format!("cannot ask Docker at {} for {path}", self.socket.display()))
+        let answer = tokio::time::timeout(REQUEST_TIMEOUT, self.exchange(path)).await;
+        let answer = answer.unwrap_or_else(|_| Err(anyhow!("no answer in {REQUEST_TIMEOUT:?}")));
+        answer.with_context(|| {
+            format!(
+                "cannot query Docker at {} for {path}",
+                self.socket.display()
+            )
+        })
     }
 
     async fn exchange(&self, path: &str) -> anyhow::Result<(StatusCode, Value)> {
         let stream = UnixStream::connect(&self.socket).await.map_err(reason)?;
         let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
-        // It ends with the sender; what goes wrong with it is seen by the request.
+        // The task ends when the sender is dropped; its errors surface through the request.
         let connection = tokio::spawn(connection);
         let request = Request::get(path)
             .header(HOST, "docker")
             .body(Empty::<Bytes>::new())?;
         let answer = sender.send_request(request).await?;
         let status = answer.status();
-        let body = Limited::new(answer.into_body(), MOST_BYTES).collect().await;
+        let body = Limited::new(answer.into_body(), MAX_RESPONSE_BYTES)
+            .collect()
+            .await;
         connection.abort();
         let bytes = body.map_err(|error| anyhow!(error))?.to_bytes();
-        let value = serde_json::from_slice(&bytes).context("the answer is no JSON")?;
+        let value = serde_json::from_slice(&bytes).context("the response is not valid JSON")?;
         Ok((status, value))
     }
 }
@@ -112,9 +122,9 @@ impl Docker {
 fn reason(error: io::Error) -> anyhow::Error {
     let way_out = match error.kind() {
         io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused => {
-            "; is Docker running here? Name its socket with --from"
+            "; is Docker running here? Specify its socket with --from"
         }
-        io::ErrorKind::PermissionDenied => "; run this as root, or as a member of the group docker",
+        io::ErrorKind::PermissionDenied => "; run as root, or as a member of the docker group",
         _ => "",
     };
     anyhow!("{error}{way_out}")

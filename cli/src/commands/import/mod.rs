@@ -1,5 +1,6 @@
-//! `skep import`. It asks Docker and no cluster of ours.
+//! `skep import`. Queries Docker and needs no skep cluster.
 
+pub mod args;
 mod docker;
 
 use std::process::ExitCode;
@@ -7,14 +8,14 @@ use std::process::ExitCode;
 use anyhow::Context;
 use skep_deploy::import::{Imported, Swarm};
 
-use crate::args::import::{ImportCommand, SwarmArgs};
 use crate::output;
+use args::{ImportCommand, SwarmArgs};
 use docker::Docker;
 
-/// Does what `skep import …` says.
+/// Runs a `skep import` command.
 ///
 /// # Errors
-/// What the user is to read.
+/// Returns an error to show to the user.
 pub async fn run(command: ImportCommand) -> anyhow::Result<ExitCode> {
     match command {
         ImportCommand::Swarm(args) => swarm(args).await,
@@ -30,13 +31,13 @@ async fn swarm(args: SwarmArgs) -> anyhow::Result<ExitCode> {
             .with_context(|| format!("cannot write {}", path.display()))?,
         None => output::line(imported.file.trim_end())?,
     }
-    tell(&imported);
+    print_notes(&imported);
     Ok(ExitCode::SUCCESS)
 }
 
 async fn read(docker: &Docker) -> anyhow::Result<Swarm> {
     let mut swarm = Swarm {
-        // The first one says whether this is a manager.
+        // The first request fails if the node is not a manager.
         services: docker.list("services").await?,
         networks: docker.list("networks").await?,
         secrets: docker.list("secrets").await?,
@@ -44,16 +45,16 @@ async fn read(docker: &Docker) -> anyhow::Result<Swarm> {
         nodes: docker.list("nodes").await?,
     };
     for id in swarm.unlisted() {
-        // One that has gone meanwhile is told as missing.
+        // A network that was removed meanwhile is reported as missing.
         swarm.networks.extend(docker.one("networks", &id).await?);
     }
     Ok(swarm)
 }
 
-fn tell(imported: &Imported) {
+fn print_notes(imported: &Imported) {
     for (heading, lines) in [
-        ("To be done before the deploy:", &imported.first),
-        ("Not carried:", &imported.left_out),
+        ("Before deploying:", &imported.first),
+        ("Not imported:", &imported.left_out),
     ] {
         if !lines.is_empty() {
             output::notice(heading);

@@ -1,4 +1,4 @@
-//! From a spec and what was typed to the new spec. Pure, but for variables that are taken from here.
+//! Applies the flags of `service update` to a spec. Pure, except that it reads environment variables.
 
 use std::collections::BTreeMap;
 
@@ -7,21 +7,21 @@ use skep_proto::spec::{
     ContainerSpec, NetworkUse, PortSpec, RestartCondition, ServiceSpec, TaskSpec,
 };
 
+use super::args::{ConditionArg, UpdateArgs};
 use super::{change_container, change_placement, container};
-use crate::args::service::{ConditionArg, UpdateArgs};
-use crate::commands::labels;
+use crate::commands::objects::labels;
 
-/// Networks that were named, looked up.
+/// The resolved networks of `--network-add` and `--network-rm`.
 #[derive(Debug, Default)]
 pub(super) struct Networks {
     pub(super) add: Vec<NetworkUse>,
     pub(super) remove: Vec<skep_proto::ids::NetworkId>,
 }
 
-/// `spec` with what was typed.
+/// Returns `spec` with the flags applied.
 ///
 /// # Errors
-/// When a label cannot be read, or something does not go with the service's mode.
+/// Fails if a label is invalid or a flag conflicts with the service's mode.
 pub(super) fn changed(
     spec: &ServiceSpec,
     args: &UpdateArgs,
@@ -58,7 +58,7 @@ fn change_ports(ports: &mut Vec<PortSpec>, args: &UpdateArgs) {
         removed.remove_from(ports);
     }
     for added in args.publish_add.iter().flatten() {
-        // One that is published already is published anew, as in Docker.
+        // As in Docker, this replaces an entry with the same published port.
         let same = |port: &PortSpec| {
             let outside = port.published.is_some() && port.published == added.published;
             port.protocol == added.protocol && outside

@@ -1,13 +1,13 @@
-//! What changes about a service's containers. Pure.
+//! Applies the container flags of `service update`. Pure.
 
 use std::time::Duration;
 
 use skep_proto::spec::{ContainerSpec, HealthCheck, HealthTest, Privileges};
 
+use super::args::UpdateContainerArgs;
 use super::container::secure;
-use crate::args::service::UpdateContainerArgs;
 
-/// Puts what was typed into `spec`.
+/// Applies the flags to `spec`.
 pub(super) fn change(spec: &mut ContainerSpec, args: &UpdateContainerArgs) {
     let text = |typed: &Option<String>, had: &mut Option<String>| {
         if let Some(typed) = typed {
@@ -95,7 +95,7 @@ fn change_health(health: &mut Option<HealthCheck>, args: &UpdateContainerArgs) {
     }
     let had = health.clone().unwrap_or_default();
     let mut new = had.clone();
-    // What is zero is the image's again, as in Docker.
+    // As in Docker, zero restores the image's value.
     let time = |typed: Option<Duration>, had: Option<Duration>| match typed {
         None => had,
         some => some.filter(|time| !time.is_zero()),
@@ -108,7 +108,7 @@ fn change_health(health: &mut Option<HealthCheck>, args: &UpdateContainerArgs) {
     new.start_period = time(args.health_start_period, had.start_period);
     new.start_interval = time(args.health_start_interval, had.start_interval);
     if let Some(line) = &args.health_cmd {
-        // As Docker does: an empty command is the image's check again.
+        // As in Docker, an empty command restores the image's health check.
         new.test = (!line.is_empty()).then(|| HealthTest::Shell(line.clone()));
     } else if had.test == Some(HealthTest::None) && new != had {
         new.test = None;

@@ -1,13 +1,13 @@
-//! What changes about how many tasks a service has and where they go. Pure.
+//! Applies the mode and placement flags of `service update`. Pure.
 
 use skep_proto::spec::{Mode, ServiceSpec, TaskSpec};
 
-use crate::args::service::{ModeArg, UpdatePlacementArgs};
+use super::args::{ModeArg, UpdatePlacementArgs};
 
-/// The mode of the service called `name` with another number of tasks.
+/// Returns the mode of service `name` with a new number of replicas.
 ///
 /// # Errors
-/// When its tasks are not counted.
+/// Fails if the service is global.
 pub(super) fn scaled(name: &str, mode: Mode, replicas: u32) -> anyhow::Result<Mode> {
     match mode {
         Mode::Replicated { .. } => Ok(Mode::Replicated { replicas }),
@@ -22,8 +22,8 @@ pub(super) fn scaled(name: &str, mode: Mode, replicas: u32) -> anyhow::Result<Mo
     }
 }
 
-/// The spec's mode, if it is of the kind that was typed; or else one of that kind, which the manager refuses with the
-/// reason.
+/// Returns `mode` if it is of the requested kind. Otherwise returns a mode of that kind, so that the manager rejects
+/// the change with its reason.
 fn of_kind(mode: Mode, typed: ModeArg) -> Mode {
     match (mode, typed) {
         (Mode::Replicated { .. }, ModeArg::Replicated)
@@ -38,10 +38,10 @@ fn of_kind(mode: Mode, typed: ModeArg) -> Mode {
     }
 }
 
-/// Puts what was typed into `spec`.
+/// Applies the flags to `spec`.
 ///
 /// # Errors
-/// When something does not go with the service's mode.
+/// Fails if a flag conflicts with the service's mode.
 pub(super) fn change(spec: &mut ServiceSpec, args: &UpdatePlacementArgs) -> anyhow::Result<()> {
     if let Some(mode) = args.mode {
         spec.mode = of_kind(spec.mode, mode);
@@ -49,7 +49,7 @@ pub(super) fn change(spec: &mut ServiceSpec, args: &UpdatePlacementArgs) -> anyh
     if let Some(most) = args.max_concurrent {
         let Mode::ReplicatedJob { total, .. } = spec.mode else {
             anyhow::bail!(
-                "--max-concurrent: service \"{}\" is no replicated job",
+                "--max-concurrent: service \"{}\" is not a replicated job",
                 spec.name
             );
         };

@@ -2,8 +2,8 @@ use clap::Parser;
 use skep_proto::spec::{FailureAction, Mode, UpdateOrder};
 
 use super::*;
-use crate::args::service::ServiceCommand;
 use crate::args::{Cli, Command};
+use crate::commands::service::args::ServiceCommand;
 
 fn typed(words: &[&str]) -> UpdateArgs {
     let words = [&["skep", "service", "update", "web"], words].concat();
@@ -153,7 +153,12 @@ fn what_does_not_go_with_the_mode_is_refused() {
         &typed(&["--max-concurrent", "3"]),
         Networks::default(),
     );
-    assert!(error.unwrap_err().to_string().contains("no replicated job"));
+    assert!(
+        error
+            .unwrap_err()
+            .to_string()
+            .contains("not a replicated job")
+    );
     let job = ServiceSpec {
         mode: Mode::ReplicatedJob {
             total: 4,

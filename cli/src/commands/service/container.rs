@@ -1,17 +1,17 @@
-//! From what was typed about a service's containers to their spec.
+//! Converts the container flags of `service create` into a spec.
 
 use anyhow::Context;
 use skep_proto::limits::INPUT_FILE;
 use skep_proto::spec::{ContainerSpec, DnsConfig, HealthCheck, HealthTest, Privileges};
 
+use super::args::{ContainerArgs, HealthArgs};
 use crate::args::read::container::{Security, env_file};
-use crate::args::service::{ContainerArgs, HealthArgs};
-use crate::input;
+use skep_fs::input;
 
-/// Puts what was typed into `spec`, which has its own environment already.
+/// Applies the flags to `spec`, which already has the `--env` variables.
 ///
 /// # Errors
-/// When an environment file cannot be read.
+/// Fails if an environment file cannot be read.
 pub(super) fn fill(args: ContainerArgs, spec: &mut ContainerSpec) -> anyhow::Result<()> {
     let mut env = Vec::new();
     for path in &args.env_file {
@@ -44,10 +44,10 @@ pub(super) fn fill(args: ContainerArgs, spec: &mut ContainerSpec) -> anyhow::Res
     Ok(())
 }
 
-/// The health check that was typed; none if nothing was.
+/// Returns the health check that the flags describe, or `None` without any.
 ///
 /// # Errors
-/// When a check is both asked for and refused.
+/// Fails if `--no-healthcheck` is combined with a `--health` option.
 pub(super) fn health(args: HealthArgs) -> anyhow::Result<Option<HealthCheck>> {
     let check = HealthCheck {
         test: args.health_cmd.map(HealthTest::Shell),
@@ -60,7 +60,7 @@ pub(super) fn health(args: HealthArgs) -> anyhow::Result<Option<HealthCheck>> {
     let asked = check != HealthCheck::default();
     anyhow::ensure!(
         !(args.no_healthcheck && asked),
-        "--no-healthcheck takes the check away, so no --health option can go with it"
+        "--no-healthcheck cannot be combined with any --health option"
     );
     if args.no_healthcheck {
         let test = Some(HealthTest::None);
@@ -72,7 +72,7 @@ pub(super) fn health(args: HealthArgs) -> anyhow::Result<Option<HealthCheck>> {
     Ok(asked.then_some(check))
 }
 
-/// As Docker does: a bare name takes the value from here, and is left out where there is none.
+/// As in Docker, a bare name takes its value from this environment, and is omitted if unset.
 pub(super) fn with_value(entry: String) -> Option<String> {
     if entry.contains('=') {
         return Some(entry);
@@ -93,7 +93,7 @@ fn privileges(args: &ContainerArgs) -> Privileges {
     privileges
 }
 
-/// Puts what `--security-opt` said into `privileges`; the last word counts.
+/// Applies `--security-opt` values to `privileges`; the last value wins.
 pub(super) fn secure(privileges: &mut Privileges, options: &[Security]) {
     for option in options {
         match option {

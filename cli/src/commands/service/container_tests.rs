@@ -1,12 +1,12 @@
-//! Options typed as a user does reach the spec.
+//! Tests that command-line options reach the spec.
 
 use clap::Parser;
 use skep_proto::spec::{MountSource, Seccomp};
 use skep_proto::validate;
 
 use super::*;
-use crate::args::service::ServiceCommand;
 use crate::args::{Cli, Command};
+use crate::commands::service::args::ServiceCommand;
 
 fn typed(words: &[&str]) -> ContainerSpec {
     let line = ["skep", "service", "create"]

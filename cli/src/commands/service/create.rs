@@ -10,15 +10,15 @@ use skep_proto::spec::{
 };
 use skep_proto::wire::{self, v1};
 
+use super::args::{ConditionArg, CreateArgs};
 use super::files::{self, Files};
 use super::networks::network_id;
-use super::{container, finish, me};
-use crate::args::service::{ConditionArg, CreateArgs};
-use crate::commands::client::{Client, persist, request};
-use crate::commands::labels;
+use super::{container, current_user, finish};
+use crate::commands::client::{Client, request, with_retries};
+use crate::commands::objects::labels;
 use crate::{login, output};
 
-/// Makes the service that was typed, and waits until it runs unless told not to.
+/// Creates the service and, unless detached, waits until it runs.
 pub(super) async fn run(client: &Client, args: CreateArgs) -> anyhow::Result<ExitCode> {
     let (wait, why, origin) = (args.wait, args.reason.clone(), args.origin.clone());
     let registry_auth = login::for_image(args.image(), &origin)?;
@@ -28,10 +28,10 @@ pub(super) async fn run(client: &Client, args: CreateArgs) -> anyhow::Result<Exi
         spec: Some(spec),
         registry_auth,
         no_resolve_image: origin.no_resolve_image,
-        by: me(),
+        by: current_user(),
         why: why.unwrap_or_default(),
     };
-    let answer = persist(|| {
+    let answer = with_retries(|| {
         let (mut control, message) = (client.control.clone(), message.clone());
         async move { control.create_service(message).await }
     })
@@ -44,7 +44,7 @@ pub(super) async fn run(client: &Client, args: CreateArgs) -> anyhow::Result<Exi
     finish(client, &id, Request::new(1, RequestKind::Change), wait).await
 }
 
-/// The spec that was typed, with its networks looked up.
+/// Builds the spec from the flags, resolving networks, secrets and configs.
 async fn spec(client: &Client, args: CreateArgs) -> anyhow::Result<ServiceSpec> {
     let mut networks = Vec::new();
     for network in &args.network {
@@ -54,16 +54,16 @@ async fn spec(client: &Client, args: CreateArgs) -> anyhow::Result<ServiceSpec> 
         });
     }
     let files = files::find(client, &args.container.secret, &args.container.config).await?;
-    described(args, networks, files)
+    build_spec(args, networks, files)
 }
 
-/// The spec that was typed, with what it uses of the cluster. Pure, but for variables and files from here.
-pub(super) fn described(
+/// Builds the spec from the flags and the resolved objects. Pure, except that it reads environment variables and files.
+pub(super) fn build_spec(
     args: CreateArgs,
     networks: Vec<NetworkUse>,
     wanted: Files,
 ) -> anyhow::Result<ServiceSpec> {
-    let name = args.name.clone().unwrap_or_else(made_up_name);
+    let name = args.name.clone().unwrap_or_else(random_name);
     let (labels, ports) = (labels(&args.label)?, args.publish.concat());
     let (mut update, mut rollback) = (UpdateConfig::default(), UpdateConfig::default());
     args.rollout.fill(&mut update, &mut rollback);
@@ -135,8 +135,8 @@ fn container(args: CreateArgs) -> anyhow::Result<ContainerSpec> {
     Ok(spec)
 }
 
-/// A name that hardly clashes, for a service that was given none.
-fn made_up_name() -> String {
+/// Returns a random name for a service that was given none.
+fn random_name() -> String {
     let number: u32 = rand::random();
     format!("service-{number:08x}")
 }
@@ -147,9 +147,6 @@ mod tests {
 
     #[test]
     fn a_made_up_name_is_a_good_name() {
-        assert_eq!(
-            skep_proto::validate::name("--name", &made_up_name()),
-            Ok(())
-        );
+        assert_eq!(skep_proto::validate::name("--name", &random_name()), Ok(()));
     }
 }

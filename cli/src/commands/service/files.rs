@@ -1,16 +1,16 @@
-//! Secrets and configs of a service: looks up what was named.
+//! Resolves the secrets and configs of a service.
 
 use anyhow::Context;
 use skep_proto::file::{FileId, FileKind};
 use skep_proto::ids::{ConfigId, SecretId};
 use skep_proto::spec::{ContainerSpec, FileUse};
 
-use crate::args::read::file::{Wish, wish};
-use crate::args::service::UpdateContainerArgs;
+use super::args::UpdateContainerArgs;
+use crate::args::read::file::{FileOptions, wish};
 use crate::commands::client::Client;
 use crate::commands::file;
 
-/// What a service is to be given.
+/// The resolved secrets and configs of a service.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Files {
     /// Secrets.
@@ -19,11 +19,15 @@ pub struct Files {
     pub configs: Vec<FileUse<ConfigId>>,
 }
 
-/// Looks up what was named.
+/// Resolves secrets and configs by name or ID.
 ///
 /// # Errors
-/// When one is not there: with the names that are near.
-pub async fn find(client: &Client, secrets: &[Wish], configs: &[Wish]) -> anyhow::Result<Files> {
+/// Fails if one does not exist; the error suggests similar names.
+pub async fn find(
+    client: &Client,
+    secrets: &[FileOptions],
+    configs: &[FileOptions],
+) -> anyhow::Result<Files> {
     let mut files = Files::default();
     for wish in secrets {
         if let FileId::Secret(id) = one(client, FileKind::Secret, wish).await? {
@@ -38,15 +42,15 @@ pub async fn find(client: &Client, secrets: &[Wish], configs: &[Wish]) -> anyhow
     Ok(files)
 }
 
-async fn one(client: &Client, kind: FileKind, wish: &Wish) -> anyhow::Result<FileId> {
+async fn one(client: &Client, kind: FileKind, wish: &FileOptions) -> anyhow::Result<FileId> {
     let found = file::find(client, kind, &wish.source).await;
     let found = found.with_context(|| format!("--{kind} {}", wish.source))?;
     let file = found.file.and_then(|file| file.id);
-    Ok(FileId::try_from(file.context("an answer without an id")?)?)
+    Ok(FileId::try_from(file.context("the response has no ID")?)?)
 }
 
-/// How a service uses what was named and is called `id`.
-pub(super) fn used<I>(kind: FileKind, id: I, wish: &Wish) -> FileUse<I> {
+/// Returns a service's reference to the secret or config `id`, with the options in `wish`.
+pub(super) fn used<I>(kind: FileKind, id: I, wish: &FileOptions) -> FileUse<I> {
     let target = wish.target.as_deref().unwrap_or(&wish.source);
     FileUse {
         id,
@@ -62,7 +66,7 @@ pub(super) fn used<I>(kind: FileKind, id: I, wish: &Wish) -> FileUse<I> {
     }
 }
 
-/// Takes away and adds what was typed; a new one takes the place of what shows where it is to show.
+/// Removes and adds secrets and configs; an added one replaces any with the same target.
 pub fn change(spec: &mut ContainerSpec, args: &UpdateContainerArgs, added: Files) {
     exchange(
         FileKind::Secret,
@@ -84,10 +88,10 @@ fn exchange<I: ToString>(
     removed: &[String],
     added: Vec<FileUse<I>>,
 ) {
-    let removed: Vec<Wish> = removed.iter().filter_map(|it| wish(it).ok()).collect();
+    let removed: Vec<FileOptions> = removed.iter().filter_map(|it| wish(it).ok()).collect();
     held.retain(|used| {
         let anew = added.iter().any(|it| it.target == used.target);
-        let named = |it: &Wish| {
+        let named = |it: &FileOptions| {
             (it.source == used.name || it.source == used.id.to_string())
                 && (it.target.is_none() || self::used(kind, (), it).target == used.target)
         };

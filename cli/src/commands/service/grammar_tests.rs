@@ -1,10 +1,11 @@
-//! `service update` changes all that `service create` makes: a test that walks what can be typed.
+//! Walks all flags to test that `service update` can change everything that `service create` can set.
 
 use clap::{ArgAction, CommandFactory, Parser};
 use skep_proto::file::FileKind;
 use skep_proto::ids::{ConfigId, NetworkId, SecretId};
 use skep_proto::spec::{NetworkUse, ServiceSpec};
 
+use super::args::{CreateArgs, ServiceCommand, UpdateArgs};
 use super::change::{Networks, changed};
 use super::create;
 use super::files::{self, Files};
@@ -12,8 +13,7 @@ use super::networks::NetworkNames;
 use super::options::typed;
 use crate::args::read::NetworkArg;
 use crate::args::read::container::command;
-use crate::args::read::file::Wish;
-use crate::args::service::{CreateArgs, ServiceCommand, UpdateArgs};
+use crate::args::read::file::FileOptions;
 use crate::args::{Cli, Command};
 
 /// What create has and update has not, and why.
@@ -174,7 +174,7 @@ fn made(line: Vec<String>) -> ServiceSpec {
         networks(&args.network),
         wishes(&args.container.secret, &args.container.config),
     );
-    create::described(args, networks, files).unwrap()
+    create::build_spec(args, networks, files).unwrap()
 }
 
 fn updated(spec: &ServiceSpec, words: &[String]) -> ServiceSpec {
@@ -205,7 +205,7 @@ fn networks(named: &[NetworkArg]) -> Vec<NetworkUse> {
 }
 
 /// As if each name were of the first secret and config.
-fn wishes(secrets: &[Wish], configs: &[Wish]) -> Files {
+fn wishes(secrets: &[FileOptions], configs: &[FileOptions]) -> Files {
     let secret = |wish| files::used(FileKind::Secret, SecretId::new(1), wish);
     let config = |wish| files::used(FileKind::Config, ConfigId::new(1), wish);
     Files {

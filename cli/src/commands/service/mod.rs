@@ -1,11 +1,12 @@
 //! `skep service`.
 
+pub mod args;
 mod change;
 mod change_container;
 mod change_placement;
 mod container;
 mod create;
-mod differ;
+mod diff;
 pub mod files;
 #[cfg(test)]
 mod grammar_tests;
@@ -23,28 +24,31 @@ use skep_proto::service::Service;
 use skep_proto::spec::ServiceSpec;
 use skep_proto::wire::{self, v1};
 
-use super::client::{Client, is_not_found, persist, request};
-use super::rows::{ServiceRow, ServiceSheet};
-use super::{docker, for_each, logs, task, watch};
-use crate::args::service::{PsArgs, ScaleArgs, ServiceCommand, WaitArgs};
-use crate::args::{InspectArgs, ListArgs, RemoveArgs};
+use super::client::{Client, is_not_found, request, with_retries};
+use super::objects::for_each;
+use super::rows::{ServiceDetails, ServiceRow};
+use super::{docker, logs, task, watch};
+use crate::args::objects::{InspectArgs, ListArgs, RemoveArgs};
 use crate::output::{self, Column, Format};
+use args::{PsArgs, ScaleArgs, ServiceCommand, WaitArgs};
 
-pub use differ::differences;
+#[doc(hidden)]
+pub use crate::compat::in_commands_service::*;
+pub use diff::differences;
 pub use networks::NetworkNames;
 pub use options::typed;
-pub use update::{me, read, rollback};
+pub use update::{current_user, read, rollback};
 
-/// Does what `skep service …` says.
+/// Runs a `skep service` command.
 ///
 /// # Errors
-/// What the user is to read.
+/// Returns an error to show to the user.
 pub async fn run(client: &Client, command: ServiceCommand) -> anyhow::Result<ExitCode> {
     match command {
         ServiceCommand::Create(args) => create::run(client, *args).await,
         ServiceCommand::Ls(args) => ls(client, args).await,
         ServiceCommand::Ps(args) => ps(client, args).await,
-        ServiceCommand::Logs(args) => logs::run(client, args, logs::Of::Services).await,
+        ServiceCommand::Logs(args) => logs::run(client, args, logs::LogTarget::Services).await,
         ServiceCommand::Inspect(args) => inspect(client, args).await,
         ServiceCommand::Update(args) => update::run(client, *args).await,
         ServiceCommand::Rollback(args) => rollback(client, args).await,
@@ -53,7 +57,7 @@ pub async fn run(client: &Client, command: ServiceCommand) -> anyhow::Result<Exi
     }
 }
 
-/// Waits until the service is as asked for, unless told not to.
+/// Waits until the service has converged, unless detached.
 async fn finish(
     client: &Client,
     service: &str,
@@ -87,7 +91,7 @@ pub(super) const COLUMNS: &[Column<ServiceRow>] = &[
 
 async fn ls(client: &Client, args: ListArgs) -> anyhow::Result<ExitCode> {
     let pages = || super::cluster::service_pages(client, v1::ListServicesRequest::default());
-    let answer = persist(pages).await?;
+    let answer = with_retries(pages).await?;
     let mut rows = answer
         .services
         .into_iter()
@@ -103,7 +107,7 @@ async fn get(client: &Client, reference: &str) -> anyhow::Result<v1::ServiceEntr
         reference: reference.to_owned(),
         read: None,
     };
-    persist(|| {
+    with_retries(|| {
         let (mut control, message) = (client.control.clone(), message.clone());
         async move { control.get_service(message).await }
     })
@@ -126,7 +130,7 @@ async fn inspect(client: &Client, args: InspectArgs) -> anyhow::Result<ExitCode>
     let (form, mut rows, mut sheets) = (args.form(), Vec::new(), Vec::new());
     for reference in &args.objects {
         let entry = get(client, reference).await?;
-        // Programs get the ids of networks, as from Docker.
+        // Machine-readable formats show network IDs, as in Docker.
         let names = match &form {
             Format::Table => {
                 let service = update::of(entry.clone())?;
@@ -135,7 +139,7 @@ async fn inspect(client: &Client, args: InspectArgs) -> anyhow::Result<ExitCode>
             _ => NetworkNames::default(),
         };
         sheets.push(docker::service(&entry)?);
-        rows.push(ServiceSheet::read(entry, &names)?);
+        rows.push(ServiceDetails::read(entry, &names)?);
     }
     output::inspected(&rows, &sheets, form)?;
     Ok(ExitCode::SUCCESS)
@@ -147,7 +151,7 @@ async fn scale(client: &Client, args: ScaleArgs) -> anyhow::Result<ExitCode> {
         let entry = get(client, reference).await?;
         let service = entry
             .service
-            .ok_or_else(|| anyhow::anyhow!("an answer without a service"))?;
+            .ok_or_else(|| anyhow::anyhow!("the response has no service"))?;
         let service = Service::try_from(service)?;
         let (name, mode) = (&service.spec.name, service.spec.mode);
         let spec = ServiceSpec {
@@ -160,10 +164,10 @@ async fn scale(client: &Client, args: ScaleArgs) -> anyhow::Result<ExitCode> {
             version: None,
             spec: Some(v1::ServiceSpec::from(&spec)),
             revision: Some(service.revision),
-            by: me(),
+            by: current_user(),
             ..Default::default()
         };
-        let answer = persist(|| {
+        let answer = with_retries(|| {
             let (mut control, message) = (client.control.clone(), message.clone());
             async move { control.update_service(message).await }
         })
@@ -182,7 +186,7 @@ async fn scale(client: &Client, args: ScaleArgs) -> anyhow::Result<ExitCode> {
 }
 
 async fn rm(client: &Client, args: RemoveArgs) -> anyhow::Result<ExitCode> {
-    // Jobs before updates go with their services, which may be named before them.
+    // Removing a service also removes its `--before-update` job, which may be named later in the arguments.
     let gone = RefCell::new(Vec::<(String, String)>::new());
     for_each(&args.objects, |reference| {
         let gone = &gone;
@@ -191,7 +195,7 @@ async fn rm(client: &Client, args: RemoveArgs) -> anyhow::Result<ExitCode> {
                 request: request(),
                 reference: reference.clone(),
             };
-            let removed = persist(|| {
+            let removed = with_retries(|| {
                 let (mut control, message) = (client.control.clone(), message.clone());
                 async move { control.remove_service(message).await }
             })

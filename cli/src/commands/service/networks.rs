@@ -1,4 +1,4 @@
-//! Networks of services: people know their names, specs hold their ids.
+//! Maps between network names, which users know, and the network IDs in specs.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,17 +8,17 @@ use skep_proto::spec::ServiceSpec;
 use skep_proto::wire::v1;
 use tonic::Code;
 
-use crate::commands::client::{Client, Refusal, persist};
+use crate::commands::client::{Client, RpcError, with_retries};
 
-/// What networks are called. One that has no name here is shown by its id.
+/// Network names by ID. A network without an entry is shown by its ID.
 #[derive(Default, Debug)]
 pub struct NetworkNames(BTreeMap<NetworkId, String>);
 
 impl NetworkNames {
-    /// Asks what the networks of `specs` are called. One that is gone, or that the token is not for, has no name.
+    /// Fetches the names of the networks in `specs`, skipping those that are removed or that the token may not read.
     ///
     /// # Errors
-    /// When the cluster does not answer.
+    /// Fails if the cluster does not respond.
     pub async fn of<'a>(
         client: &Client,
         specs: impl IntoIterator<Item = &'a ServiceSpec>,
@@ -36,7 +36,7 @@ impl NetworkNames {
         Ok(Self(names))
     }
 
-    /// What people are shown of a network.
+    /// Returns the network's name, or its ID if the name is unknown.
     pub fn name(&self, network: NetworkId) -> String {
         let name = self.0.get(&network).cloned();
         name.unwrap_or_else(|| network.to_string())
@@ -52,11 +52,11 @@ impl<const N: usize> From<[(NetworkId, &str); N]> for NetworkNames {
 }
 
 fn is_not_shown(error: &anyhow::Error) -> bool {
-    let said = error.downcast_ref::<Refusal>().map(|said| said.code);
+    let said = error.downcast_ref::<RpcError>().map(|said| said.code);
     matches!(said, Some(Code::NotFound | Code::PermissionDenied))
 }
 
-/// The id of the network that was named.
+/// Resolves a network name to its ID.
 pub(super) async fn network_id(client: &Client, name: &str) -> anyhow::Result<NetworkId> {
     Ok(get(client, name).await?.id)
 }
@@ -67,12 +67,12 @@ async fn get(client: &Client, reference: &str) -> anyhow::Result<Network> {
         alone: true,
         ..Default::default()
     };
-    let entry = persist(|| {
+    let entry = with_retries(|| {
         let (mut control, message) = (client.control.clone(), message.clone());
         async move { control.get_network(message).await }
     })
     .await?;
     let network = entry.network;
-    let network = network.ok_or_else(|| anyhow::anyhow!("an answer without a network"))?;
+    let network = network.ok_or_else(|| anyhow::anyhow!("the response has no network"))?;
     Ok(Network::try_from(network)?)
 }

@@ -1,6 +1,6 @@
-//! A service as the options that make it: how people are shown what it is, and what differs between two. Pure.
+//! Describes a service as the options that create it, for `inspect` and diffs. Pure.
 //!
-//! Every field is named: the compiler says when one is new.
+//! Every struct is fully destructured, so a new field is a compile error here.
 
 use std::time::Duration;
 
@@ -15,14 +15,13 @@ use super::networks::NetworkNames;
 use super::values::{device, file, host, mount, network, pair, words};
 use crate::commands::docker;
 
-/// An option of `skep service create` without its dashes, and what is typed behind it: nothing for a mere flag.
+/// An option of `skep service create` without its dashes, and its value (empty for a boolean flag).
 ///
-/// What managers fill in has a name of its own here, though nobody can type it: `platform`, `force`, and the
-/// `revision` of a secret or config.
-pub type Typed = (String, String);
+/// Values that managers set appear as pseudo-options: `platform`, `force`, and the `revision` of a secret or config.
+pub type CliOption = (String, String);
 
-/// What was typed to get this spec: image, arguments and number of tasks, and whatever is not the default.
-pub fn typed(spec: &ServiceSpec, names: &NetworkNames) -> Vec<Typed> {
+/// Returns the options that create this spec: the image, arguments and replica count, and all non-default values.
+pub fn typed(spec: &ServiceSpec, names: &NetworkNames) -> Vec<CliOption> {
     let ServiceSpec {
         name: _,
         labels,
@@ -48,7 +47,7 @@ pub fn typed(spec: &ServiceSpec, names: &NetworkNames) -> Vec<Typed> {
 }
 
 #[derive(Default)]
-struct Options(Vec<Typed>);
+struct Options(Vec<CliOption>);
 
 impl Options {
     fn put(&mut self, name: &str, value: impl ToString) {
@@ -59,7 +58,7 @@ impl Options {
         values.into_iter().for_each(|value| self.put(name, value));
     }
 
-    /// `option` is a flag, or has the one value behind it that is not the default.
+    /// Adds `option` if `given`. It is a boolean flag, or `name=value` with the only non-default value.
     fn flag(&mut self, option: &str, given: bool) {
         if given {
             let (name, value) = option.split_once('=').unwrap_or((option, ""));

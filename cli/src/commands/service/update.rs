@@ -1,30 +1,30 @@
-//! `skep service update` and `skep service rollback`: plan, apply, watch, and an exit code that tells the end.
+//! `skep service update` and `skep service rollback`: plan, apply, watch, and report the result in the exit code.
 
 use std::process::ExitCode;
 
 use anyhow::{Context, anyhow, bail};
-use skep_deploy::rollout::{End, held};
+use skep_deploy::rollout::{RolloutResult, held};
 use skep_proto::level::Feature;
 use skep_proto::rollout::{Request, RequestKind};
 use skep_proto::service::Service;
 use skep_proto::spec::{ContainerSpec, NetworkUse, ServiceSpec, TaskSpec};
 use skep_proto::wire::v1;
 
+use super::args::{OutputArg, RollbackArgs, UpdateArgs, WaitArgs};
 use super::change::{Networks, changed};
-use super::differ::differences;
+use super::diff::differences;
 use super::networks::{NetworkNames, network_id};
 use super::{files, get};
-use crate::args::image::AuthFromArg;
 use crate::args::read;
-use crate::args::service::{OutputArg, RollbackArgs, UpdateArgs, WaitArgs};
-use crate::commands::client::{Client, all_know, persist, request};
+use crate::commands::client::{Client, request, require_feature, with_retries};
+use crate::commands::image::args::AuthFromArg;
 use crate::commands::watch;
 use crate::{login, output};
 
-/// Exit code of `--plan` where something would change.
-const DIFFERS: u8 = 2;
+/// The exit code of `--plan` if there are changes.
+const WOULD_CHANGE: u8 = 2;
 
-/// Changes a service as was typed, and waits for the end of it unless told not to.
+/// Updates a service and, unless detached, waits for the rollout.
 pub(super) async fn run(client: &Client, args: UpdateArgs) -> anyhow::Result<ExitCode> {
     let (service, wait) = (args.service.clone(), args.wait);
     let done = if args.rollback {
@@ -39,27 +39,27 @@ pub(super) async fn run(client: &Client, args: UpdateArgs) -> anyhow::Result<Exi
     } else {
         update(client, args).await
     };
-    done.or_else(|error| watch::tell(&service, &watch::end_of(&error), wait))
+    done.or_else(|error| watch::report(&service, &watch::end_of(&error), wait))
 }
 
-/// Takes a service back, and waits for the end of it unless told not to.
+/// Rolls a service back and, unless detached, waits for the rollout.
 ///
 /// # Errors
-/// When nothing can be written.
+/// Fails if the output cannot be written.
 pub async fn rollback(client: &Client, args: RollbackArgs) -> anyhow::Result<ExitCode> {
     let (service, wait) = (args.service.clone(), args.wait);
     let done = back(client, args).await;
-    done.or_else(|error| watch::tell(&service, &watch::end_of(&error), wait))
+    done.or_else(|error| watch::report(&service, &watch::end_of(&error), wait))
 }
 
 async fn update(client: &Client, args: UpdateArgs) -> anyhow::Result<ExitCode> {
     let entry = get(client, &args.service).await?;
     if args.canary.is_some() {
-        all_know(Feature::Canaries, entry.feature_level)?;
+        require_feature(Feature::Canaries, entry.feature_level)?;
     }
     let before = args.before_update.as_deref().map(job).transpose()?;
     if before.is_some() {
-        all_know(Feature::JobsBefore, entry.feature_level)?;
+        require_feature(Feature::JobsBefore, entry.feature_level)?;
     }
     let old = of(entry)?;
     let networks = networks(client, &args).await?;
@@ -68,7 +68,7 @@ async fn update(client: &Client, args: UpdateArgs) -> anyhow::Result<ExitCode> {
     let mut new = changed(&old.spec, &args, networks)?;
     files::change(&mut new.task.container, container, added);
     let scales = only_scales(&old.spec, &new, &args);
-    // Also without --image, as in Docker: what runs gets the login that it lacked.
+    // Sent even without `--image`, as in Docker, so that a running service can be given a missing login.
     let registry_auth = login::for_image(&new.task.container.image.name, &args.origin)?;
     let message = v1::UpdateServiceRequest {
         registry_auth,
@@ -79,14 +79,14 @@ async fn update(client: &Client, args: UpdateArgs) -> anyhow::Result<ExitCode> {
         version: None,
         spec: Some(v1::ServiceSpec::from(&new)),
         revision: Some(old.revision),
-        by: me(),
+        by: current_user(),
         why: args.reason.unwrap_or_default(),
         only_try: args.plan,
         canary: args.canary,
         before,
         newest_files: false,
     };
-    let answer = persist(|| {
+    let answer = with_retries(|| {
         let (mut control, message) = (client.control.clone(), message.clone());
         async move { control.update_service(message).await }
     })
@@ -128,7 +128,7 @@ fn only_scales(old: &ServiceSpec, new: &ServiceSpec, args: &UpdateArgs) -> bool 
 fn job(typed: &[String]) -> anyhow::Result<v1::JobBefore> {
     let [image, command] = typed else {
         bail!(
-            "--before-update takes an image and a command, as: --before-update shop:2 './migrate --all'"
+            "--before-update takes an image and a command, as in: --before-update shop:2 './migrate --all'"
         );
     };
     let words = read::container::command(command);
@@ -153,11 +153,11 @@ async fn back(client: &Client, args: RollbackArgs) -> anyhow::Result<ExitCode> {
         reference: old.id.to_string(),
         to: args.to,
         revision: Some(old.revision),
-        by: me(),
+        by: current_user(),
         why: args.reason.unwrap_or_default(),
         only_try: args.plan,
     };
-    let answer = persist(|| {
+    let answer = with_retries(|| {
         let (mut control, message) = (client.control.clone(), message.clone());
         async move { control.rollback_service(message).await }
     })
@@ -168,28 +168,28 @@ async fn back(client: &Client, args: RollbackArgs) -> anyhow::Result<ExitCode> {
     follow(client, &old, &answer, RequestKind::Change, args.wait).await
 }
 
-/// Says what would differ, and nothing else.
+/// Prints what would change, without changing it.
 async fn plan(
     client: &Client,
     old: &Service,
     answer: v1::UpdateServiceAnswer,
 ) -> anyhow::Result<ExitCode> {
     warn(&answer);
-    let new = ServiceSpec::try_from(answer.spec.context("an answer without a spec")?)?;
+    let new = ServiceSpec::try_from(answer.spec.context("the response has no spec")?)?;
     let names = NetworkNames::of(client, [&*old.spec, &new]).await?;
     let mut lines = differences(&old.spec, &new, &names);
     if lines.is_empty() && old.spec.as_ref() == &new {
-        // Nobody is shown a login: all that can be said is that there is another one.
+        // Logins are never shown, so report only that it differs.
         lines.push("the login for its image's registry".to_owned());
     }
     if answer.unchanged || lines.is_empty() {
-        output::line(&End::NothingToDo.text())?;
+        output::line(&RolloutResult::NothingToDo.text())?;
         return Ok(ExitCode::SUCCESS);
     }
     for line in lines {
         output::line(&line)?;
     }
-    Ok(ExitCode::from(DIFFERS))
+    Ok(ExitCode::from(WOULD_CHANGE))
 }
 
 async fn follow(
@@ -202,7 +202,7 @@ async fn follow(
     let name = &old.spec.name;
     warn(answer);
     if answer.unchanged && wait.detach {
-        return watch::tell(name, &held(old).unwrap_or(End::NothingToDo), wait);
+        return watch::report(name, &held(old).unwrap_or(RolloutResult::NothingToDo), wait);
     }
     // The same may have been asked for before, and may have failed or still be going on.
     let scales_an_update = kind == RequestKind::Scale && old.unfinished().is_some();
@@ -223,7 +223,7 @@ async fn follow(
     }
     if !wait.quiet && wait.output != Some(OutputArg::Json) {
         output::notice(&format!(
-            "revision {0}; to watch it from elsewhere: skep rollout status --revision {0} {name}",
+            "revision {0}; to watch it from another terminal: skep rollout status --revision {0} {name}",
             answer.revision
         ));
     }
@@ -236,16 +236,16 @@ fn warn(answer: &v1::UpdateServiceAnswer) {
     }
 }
 
-/// The service as it is.
+/// Fetches a service.
 ///
 /// # Errors
-/// What the user is to read.
+/// Returns an error to show to the user.
 pub async fn read(client: &Client, reference: &str) -> anyhow::Result<Service> {
     of(get(client, reference).await?)
 }
 
 pub(super) fn of(entry: v1::ServiceEntry) -> anyhow::Result<Service> {
-    let service = entry.service.context("an answer without a service")?;
+    let service = entry.service.context("the response has no service")?;
     Ok(Service::try_from(service)?)
 }
 
@@ -263,8 +263,8 @@ async fn networks(client: &Client, args: &UpdateArgs) -> anyhow::Result<Networks
     Ok(found)
 }
 
-/// Who asks, for the history: user and machine.
-pub fn me() -> String {
+/// Returns `user@host`, for the rollout history.
+pub fn current_user() -> String {
     let user = nix::unistd::User::from_uid(nix::unistd::getuid());
     let user = user.ok().flatten().map(|user| user.name);
     let user = user.unwrap_or_else(|| nix::unistd::getuid().to_string());
@@ -278,8 +278,8 @@ mod tests {
     use clap::Parser;
 
     use super::*;
-    use crate::args::service::ServiceCommand;
     use crate::args::{Cli, Command};
+    use crate::commands::service::args::ServiceCommand;
 
     #[test]
     fn naming_an_option_of_the_tasks_asks_for_that_version() {

@@ -1,4 +1,4 @@
-//! Values of options, as they are typed. Pure.
+//! Formats option values in command-line syntax. Pure.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -17,9 +17,9 @@ pub fn pair((name, value): (impl Display, impl Display)) -> String {
     format!("{name}={value}")
 }
 
-/// A command as a shell takes it apart; nothing for none.
+/// Formats a command with shell quoting; `None` if it is empty.
 pub fn words(words: &[String]) -> Option<String> {
-    // Only a zero byte cannot be quoted, and no argument of a program holds one.
+    // Only NUL cannot be quoted, and arguments never contain it.
     let joined = shlex::try_join(words.iter().map(String::as_str));
     Some(joined.unwrap_or_else(|_| words.join(" "))).filter(|text| !text.is_empty())
 }
@@ -29,7 +29,7 @@ pub fn host((name, address): &(String, IpAddr)) -> String {
     format!("{name}:{address}")
 }
 
-/// `PATH:PATH-INSIDE:rwm`.
+/// `PATH:CONTAINER-PATH:rwm`.
 pub fn device(device: &Device) -> String {
     format!("{}:{}:{}", device.source, device.target, device.permissions)
 }
@@ -44,7 +44,7 @@ pub fn network(used: &NetworkUse, names: &NetworkNames) -> String {
     }
 }
 
-/// `source=NAME,target=PATH`, and who owns it where that is not root.
+/// `source=NAME,target=PATH`, plus the owner and mode if they are not the default.
 pub fn file<I>(used: &FileUse<I>) -> String {
     let mut fields = vec![
         format!("source={}", used.name),
@@ -57,7 +57,7 @@ pub fn file<I>(used: &FileUse<I>) -> String {
     joined(&fields)
 }
 
-/// `type=…,source=…,target=…` with what is not the default.
+/// `type=…,source=…,target=…`, plus any non-default options.
 pub fn mount(mount: &Mount) -> String {
     let Mount {
         source,

@@ -1,13 +1,13 @@
-//! What a stack asks of the cluster, call by call.
+//! The control API calls that stack commands make.
 
 use std::collections::BTreeMap;
 use std::fmt;
 use std::future::Future;
-use std::time::{Duration, Instant};
 
 use anyhow::Context;
-use skep_deploy::rollout::End;
-use skep_deploy::stack::{NAMESPACE, Present, ServicePresent, Wanted};
+use skep_deploy::rollout::RolloutResult;
+use skep_deploy::stack::{DesiredStack, ExistingObjects, ExistingService, NAMESPACE};
+use skep_proto::channel::retry;
 use skep_proto::ids::{NetworkId, ServiceId};
 use skep_proto::network::{Network, NetworkSpec};
 use skep_proto::service::Service;
@@ -17,81 +17,67 @@ use tonic::{Code, Response, Status};
 
 use super::origin::Origin;
 use super::stored;
-use crate::commands::client::{Client, repeats, request, text_of};
-use crate::commands::service::me;
+use crate::commands::client::{Client, request, text_of};
+use crate::commands::service::current_user;
 use crate::output;
 
-/// A cluster without a leader gets so long to find one.
-const PATIENCE: Duration = Duration::from_secs(15);
-/// From one try to the next.
-const PAUSE: Duration = Duration::from_millis(50);
-
-/// Whether something is to happen.
+/// How an update is applied.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Run {
-    /// It is to happen.
+pub enum ApplyMode {
+    /// Apply the update.
     Change,
-    /// It is to happen, and is about the image and its login alone: secrets and configs keep their content.
+    /// Apply only changes to the image and its login; secrets and configs keep their content.
     Look,
-    /// Only say what would.
+    /// Dry run: only report what would change.
     Try,
 }
 
-/// Calls until there is an answer other than "no leader just now"; what is refused is an [`End`].
-pub async fn ask<T, F, Fut>(mut call: F) -> anyhow::Result<T>
+/// Retries `call` while the cluster has no leader. A failure is returned as an [`RolloutResult`].
+pub async fn call_with_retries<T, F, Fut>(call: F) -> anyhow::Result<T>
 where
     F: FnMut() -> Fut,
     Fut: Future<Output = Result<Response<T>, Status>>,
 {
-    let begin = Instant::now();
-    loop {
-        match call().await {
-            Ok(answer) => return Ok(answer.into_inner()),
-            Err(status) if repeats(&status) && begin.elapsed() < PATIENCE => {
-                tokio::time::sleep(PAUSE).await;
-            }
-            Err(status) => {
-                let error = anyhow::Error::from(end_of(&status));
-                return Err(match status.code() {
-                    Code::PermissionDenied => error.context(Why::Denied),
-                    Code::NotFound => error.context(Why::Missing),
-                    _ => error,
-                });
-            }
+    retry(call).await.map_err(|status| {
+        let error = anyhow::Error::from(end_of(&status));
+        match status.code() {
+            Code::PermissionDenied => error.context(RejectReason::Denied),
+            Code::NotFound => error.context(RejectReason::Missing),
+            _ => error,
         }
-    }
+    })
 }
 
-/// Why a call was refused, besides the [`End`] of it.
+/// The reason why a call was rejected, attached to its [`RolloutResult`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Why {
-    /// The token that was shown is not for this.
+pub enum RejectReason {
+    /// The token does not permit the call.
     Denied,
-    /// What was named is not there.
+    /// The object does not exist.
     Missing,
 }
 
-impl fmt::Display for Why {
+impl fmt::Display for RejectReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::Denied => "the token is not for this",
-            Self::Missing => "it is not there",
+            Self::Denied => "the token does not permit this",
+            Self::Missing => "not found",
         })
     }
 }
 
-/// What a call that failed means.
-pub fn end_of(status: &Status) -> End {
+/// Converts the status of a failed call into a rollout result.
+pub fn end_of(status: &Status) -> RolloutResult {
     let text = text_of(status);
     match status.code() {
-        Code::Unavailable | Code::Unknown | Code::DeadlineExceeded => End::NoAnswer(text),
-        // Of two who changed the same revision, one came first.
-        Code::Aborted => End::Superseded(text),
-        _ => End::Refused(text),
+        Code::Unavailable | Code::Unknown | Code::DeadlineExceeded => RolloutResult::NoAnswer(text),
+        // A concurrent update of the same revision came first.
+        Code::Aborted => RolloutResult::Superseded(text),
+        _ => RolloutResult::Refused(text),
     }
 }
 
-/// Services, of one stack or all.
+/// Lists the services of one stack, or all services.
 pub async fn services(
     client: &Client,
     stack: Option<&str>,
@@ -104,13 +90,15 @@ pub async fn services(
         labels,
         ..Default::default()
     };
-    let answer = ask(|| crate::commands::cluster::service_pages(client, message.clone())).await?;
+    let answer =
+        call_with_retries(|| crate::commands::cluster::service_pages(client, message.clone()))
+            .await?;
     Ok(answer.services)
 }
 
 /// All networks.
 pub async fn networks(client: &Client) -> anyhow::Result<Vec<Network>> {
-    let answer = ask(|| {
+    let answer = call_with_retries(|| {
         let mut control = client.control.clone();
         async move {
             control
@@ -120,14 +108,14 @@ pub async fn networks(client: &Client) -> anyhow::Result<Vec<Network>> {
     })
     .await?;
     let networks = answer.networks.into_iter().map(|entry| {
-        let network = entry.network.context("an answer without a network")?;
+        let network = entry.network.context("the response has no network")?;
         Ok(Network::try_from(network)?)
     });
     networks.collect()
 }
 
-/// What the cluster has.
-pub async fn present(client: &Client) -> anyhow::Result<Present> {
+/// Fetches the cluster's networks, secrets, configs and services.
+pub async fn present(client: &Client) -> anyhow::Result<ExistingObjects> {
     let (networks, files, entries) = tokio::try_join!(
         networks(client),
         stored::all(client),
@@ -135,24 +123,24 @@ pub async fn present(client: &Client) -> anyhow::Result<Present> {
     )?;
     let mut services = Vec::new();
     for entry in entries {
-        services.extend(there(entry)?);
+        services.extend(existing_service(entry)?);
     }
-    Ok(Present {
+    Ok(ExistingObjects {
         networks,
         files,
         services,
     })
 }
 
-/// A service as a plan sees it, unless it is being removed.
-fn there(entry: v1::ServiceEntry) -> anyhow::Result<Option<ServicePresent>> {
-    let service = Service::try_from(entry.service.context("an answer without a service")?)?;
+/// Converts a service for planning; `None` if it is being removed.
+fn existing_service(entry: v1::ServiceEntry) -> anyhow::Result<Option<ExistingService>> {
+    let service = Service::try_from(entry.service.context("the response has no service")?)?;
     let left = match service.spec.mode.is_job() {
         true => entry.desired > 0,
         false => entry.running < entry.desired,
     };
     let there = service.removed.is_none();
-    Ok(there.then(|| ServicePresent {
+    Ok(there.then(|| ExistingService {
         id: service.id,
         version: service.version,
         revision: service.revision,
@@ -164,18 +152,17 @@ fn there(entry: v1::ServiceEntry) -> anyhow::Result<Option<ServicePresent>> {
     }))
 }
 
-/// What there is of these services and the networks they are on, asked for one by one; one that is not there is left
-/// out.
-pub async fn present_of(client: &Client, wanted: &Wanted) -> anyhow::Result<Present> {
+/// Fetches the services in `wanted` and their networks one by one, skipping services that do not exist.
+pub async fn present_of(client: &Client, wanted: &DesiredStack) -> anyhow::Result<ExistingObjects> {
     let (mut services, mut networks) = (Vec::new(), BTreeMap::new());
     for service in &wanted.services {
-        let entry = ask(|| {
+        let entry = call_with_retries(|| {
             let (mut control, message) = (client.control.clone(), get(&service.spec.name));
             async move { control.get_service(message).await }
         });
         match entry.await {
-            Ok(entry) => services.extend(there(entry)?),
-            Err(error) if error.downcast_ref() == Some(&Why::Missing) => {}
+            Ok(entry) => services.extend(existing_service(entry)?),
+            Err(error) if error.downcast_ref() == Some(&RejectReason::Missing) => {}
             Err(error) => return Err(error),
         }
     }
@@ -183,7 +170,7 @@ pub async fn present_of(client: &Client, wanted: &Wanted) -> anyhow::Result<Pres
         if networks.contains_key(&used.network) {
             continue;
         }
-        let entry = ask(|| {
+        let entry = call_with_retries(|| {
             let message = v1::GetNetworkRequest {
                 reference: used.network.to_string(),
                 alone: true,
@@ -195,11 +182,15 @@ pub async fn present_of(client: &Client, wanted: &Wanted) -> anyhow::Result<Pres
         let network = entry
             .await?
             .network
-            .context("an answer without a network")?;
+            .context("the response has no network")?;
         networks.insert(used.network, Network::try_from(network)?);
     }
     let networks = networks.into_values().collect();
-    Ok(Present::of_services(&wanted.stack, services, networks))
+    Ok(ExistingObjects::of_services(
+        &wanted.stack,
+        services,
+        networks,
+    ))
 }
 
 fn get(reference: &str) -> v1::GetRequest {
@@ -209,13 +200,13 @@ fn get(reference: &str) -> v1::GetRequest {
     }
 }
 
-/// Makes a network.
+/// Creates a network.
 pub async fn create_network(client: &Client, spec: &NetworkSpec) -> anyhow::Result<NetworkId> {
     let message = v1::CreateNetworkRequest {
         request: request(),
         spec: Some(v1::NetworkSpec::from(spec)),
     };
-    let answer = ask(|| {
+    let answer = call_with_retries(|| {
         let (mut control, message) = (client.control.clone(), message.clone());
         async move { control.create_network(message).await }
     })
@@ -224,7 +215,7 @@ pub async fn create_network(client: &Client, spec: &NetworkSpec) -> anyhow::Resu
     Ok(wire::id(&answer.id, "id")?)
 }
 
-/// Makes a service.
+/// Creates a service.
 pub async fn create_service(
     client: &Client,
     spec: &ServiceSpec,
@@ -235,10 +226,10 @@ pub async fn create_service(
         registry_auth: origin.auth,
         no_resolve_image: origin.no_resolve_image,
         spec: Some(v1::ServiceSpec::from(spec)),
-        by: me(),
+        by: current_user(),
         why: String::new(),
     };
-    let answer = ask(|| {
+    let answer = call_with_retries(|| {
         let (mut control, message) = (client.control.clone(), message.clone());
         async move { control.create_service(message).await }
     })
@@ -247,27 +238,27 @@ pub async fn create_service(
     Ok(wire::id(&answer.id, "id")?)
 }
 
-/// Changes a service that is `old`, or only says what would come of it.
+/// Updates the service `old`, or does a dry run.
 pub async fn update_service(
     client: &Client,
-    old: &ServicePresent,
+    old: &ExistingService,
     spec: &ServiceSpec,
     origin: Origin,
-    run: Run,
+    run: ApplyMode,
 ) -> anyhow::Result<v1::UpdateServiceAnswer> {
     let message = v1::UpdateServiceRequest {
         request: request(),
         registry_auth: origin.auth,
         no_resolve_image: origin.no_resolve_image,
-        only_try: run == Run::Try,
+        only_try: run == ApplyMode::Try,
         reference: old.id.to_string(),
         revision: Some(old.revision),
         spec: Some(v1::ServiceSpec::from(spec)),
-        by: me(),
-        newest_files: run == Run::Change,
+        by: current_user(),
+        newest_files: run == ApplyMode::Change,
         ..Default::default()
     };
-    let answer = ask(|| {
+    let answer = call_with_retries(|| {
         let (mut control, message) = (client.control.clone(), message.clone());
         async move { control.update_service(message).await }
     })
@@ -282,7 +273,7 @@ pub async fn remove_service(client: &Client, reference: &str) -> anyhow::Result<
         request: request(),
         reference: reference.to_owned(),
     };
-    ask(|| {
+    call_with_retries(|| {
         let (mut control, message) = (client.control.clone(), message.clone());
         async move { control.remove_service(message).await }
     })
@@ -296,7 +287,7 @@ pub async fn remove_network(client: &Client, id: NetworkId) -> anyhow::Result<()
         request: request(),
         reference: id.to_string(),
     };
-    ask(|| {
+    call_with_retries(|| {
         let (mut control, message) = (client.control.clone(), message.clone());
         async move { control.remove_network(message).await }
     })

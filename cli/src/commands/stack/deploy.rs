@@ -1,4 +1,4 @@
-//! `skep stack deploy` and `diff`: from files to a plan, from a plan to calls, then wait.
+//! `skep stack deploy` and `diff`: builds a plan from Compose files, applies it, and waits.
 
 use std::collections::BTreeSet;
 use std::process::ExitCode;
@@ -6,63 +6,68 @@ use std::time::Instant;
 
 use anyhow::Context;
 use futures_util::{StreamExt, stream};
-use skep_deploy::rollout::{End, worst};
-use skep_deploy::stack::{FileStep, Plan, Step, Wanted, plan};
+use skep_deploy::rollout::{RolloutResult, worst};
+use skep_deploy::stack::{DesiredStack, FileStep, Plan, Step, plan};
 use skep_proto::spec::ServiceSpec;
 
-use super::board::{Act, Board};
-use super::cluster::{Run, Why};
-use super::order::{AT_ONCE, Ordered, looked_up, under_way};
-use super::wait::{Waiting, Watched};
+use super::args::{DeployArgs, DiffArgs, FileArgs, OriginArgs};
+use super::cluster::{ApplyMode, RejectReason};
+use super::display::{DeployAction, DeployProgress};
+use super::order::{CONCURRENCY, OrderedDeploy, existing_services, refresh_image};
+use super::wait::{Waiter, WatchedService};
 use super::{cluster, files, scoped, stored};
-use crate::args::service::OutputArg;
-use crate::args::stack::{DeployArgs, DiffArgs, FileArgs, OriginArgs};
-use crate::commands::client::{Client, reaches_nobody};
+use crate::commands::client::{Client, is_unreachable};
+use crate::commands::service::args::OutputArg;
 use crate::commands::service::{NetworkNames, differences};
 use crate::commands::watch;
+use crate::endpoint::TargetOptions;
 use crate::output;
-use crate::reach::Said;
 
-/// What `--plan` and `diff` end with when something would change.
+/// The exit code of `--plan` and `diff` if there are changes.
 const WOULD_CHANGE: u8 = 2;
-/// What is said to the bearer of a deploy token.
-const PRUNES_NOTHING: &str = "--prune: a deploy token may not remove services, and does not see which are left over; leave it out";
+/// The error for `--prune` with a deploy token.
+const PRUNE_DENIED: &str =
+    "--prune: a deploy token may not remove services or list the leftover ones; remove the option";
 
-/// Does what `skep stack deploy` says.
+/// Runs `skep stack deploy`.
 ///
 /// # Errors
-/// When nothing can be printed.
-pub async fn run(to: &Said, args: DeployArgs) -> anyhow::Result<ExitCode> {
+/// Fails if the output cannot be written.
+pub async fn run(to: &TargetOptions, args: DeployArgs) -> anyhow::Result<ExitCode> {
     if args.plan {
         let diff = DiffArgs {
             stack: args.stack,
             files: args.files,
             prune: args.prune,
         };
-        return shown(to, diff, Some(args.origin)).await;
+        return print_diff(to, diff, Some(args.origin)).await;
     }
-    let board = Board::new(args.quiet, args.output);
+    let board = DeployProgress::new(args.quiet, args.output);
     let end = match attempt(to, &args, &board).await {
         Ok(end) => end,
         Err(error) => failed(error),
     };
-    board.finish(&args.stack, &end, &sentence(&end))?;
+    board.finish(&args.stack, &end, &summary(&end))?;
     Ok(ExitCode::from(end.code()))
 }
 
-/// Does what `skep stack diff` says.
+/// Runs `skep stack diff`.
 ///
 /// # Errors
-/// When nothing can be printed.
-pub async fn diff(to: &Said, args: DiffArgs) -> anyhow::Result<ExitCode> {
-    shown(to, args, None).await
+/// Fails if the output cannot be written.
+pub async fn diff(to: &TargetOptions, args: DiffArgs) -> anyhow::Result<ExitCode> {
+    print_diff(to, args, None).await
 }
 
-/// Prints what would change; with `origin` also where an image's tag means something else now.
-async fn shown(to: &Said, args: DiffArgs, origin: Option<OriginArgs>) -> anyhow::Result<ExitCode> {
-    let told = |end: &End| {
-        let board = Board::new(false, Some(OutputArg::Lines));
-        board.finish(&args.stack, end, &sentence(end))?;
+/// Prints what would change; with `origin`, also the image tags that now resolve to another digest.
+async fn print_diff(
+    to: &TargetOptions,
+    args: DiffArgs,
+    origin: Option<OriginArgs>,
+) -> anyhow::Result<ExitCode> {
+    let told = |end: &RolloutResult| {
+        let board = DeployProgress::new(false, Some(OutputArg::Lines));
+        board.finish(&args.stack, end, &summary(end))?;
         anyhow::Ok(ExitCode::from(end.code()))
     };
     let differing = async {
@@ -72,7 +77,7 @@ async fn shown(to: &Said, args: DiffArgs, origin: Option<OriginArgs>) -> anyhow:
         if let Some(origin) = &origin {
             let same = plan.services.iter().filter(|step| step.same);
             let looking = same.map(|step| other_image(&client, &plan, step, origin));
-            let mut looking = stream::iter(looking).buffered(AT_ONCE);
+            let mut looking = stream::iter(looking).buffered(CONCURRENCY);
             while let Some(found) = looking.next().await {
                 lines.extend(found?);
             }
@@ -87,7 +92,7 @@ async fn shown(to: &Said, args: DiffArgs, origin: Option<OriginArgs>) -> anyhow:
         output::line(line)?;
     }
     if lines.is_empty() {
-        return told(&End::NothingToDo);
+        return told(&RolloutResult::NothingToDo);
     }
     Ok(ExitCode::from(WOULD_CHANGE))
 }
@@ -98,63 +103,64 @@ async fn other_image(
     step: &Step,
     args: &OriginArgs,
 ) -> anyhow::Result<Vec<String>> {
-    let found = looked_up(client, plan, step, args, Run::Try).await?;
+    let found = refresh_image(client, plan, step, args, ApplyMode::Try).await?;
     let Some((present, answer)) = found.filter(|(_, answer)| !answer.unchanged) else {
         return Ok(Vec::new());
     };
-    let spec = ServiceSpec::try_from(answer.spec.context("an answer without a spec")?)?;
+    let spec = ServiceSpec::try_from(answer.spec.context("the response has no spec")?)?;
     let mut lines = vec![format!("~ service {}", spec.name)];
-    // Its networks are the same.
+    // The networks are unchanged, so their names are not needed.
     let differences = differences(&present.spec, &spec, &NetworkNames::default());
     lines.extend(differences.iter().map(|line| format!("    {line}")));
     Ok(lines)
 }
 
-fn failed(error: anyhow::Error) -> End {
-    match error.downcast::<End>() {
+fn failed(error: anyhow::Error) -> RolloutResult {
+    match error.downcast::<RolloutResult>() {
         Ok(end) => end,
         Err(error) => watch::end_of(&error),
     }
 }
 
-/// How a stack ended, for people.
-fn sentence(end: &End) -> String {
+/// Returns the final message of a deploy.
+fn summary(end: &RolloutResult) -> String {
     match end {
-        End::Converged => "all services run as asked for".to_owned(),
-        End::NothingToDo => "nothing to do: the stack is as its files say".to_owned(),
+        RolloutResult::Converged => "all services run as asked for".to_owned(),
+        RolloutResult::NothingToDo => "nothing to do: the stack matches its files".to_owned(),
         end => end.text(),
     }
 }
 
-/// Reads the files and looks at the cluster; what cannot be is refused before anything happens.
+/// Reads the files and plans against the cluster. An invalid stack is rejected before anything changes.
 async fn planned(
-    to: &Said,
+    to: &TargetOptions,
     (stack, files): (&str, &FileArgs),
     prune: bool,
     origin: Option<&OriginArgs>,
-) -> anyhow::Result<(Client, Wanted, Plan)> {
+) -> anyhow::Result<(Client, DesiredStack, Plan)> {
     let wanted = files::wanted(stack, &files::read(files)?)?;
     let client = Client::connect(to)
         .await
-        .map_err(|error| match reaches_nobody(&error) {
-            true => End::NoAnswer(format!("{error:#}")),
-            false => End::Refused(format!("{error:#}")),
+        .map_err(|error| match is_unreachable(&error) {
+            true => RolloutResult::NoAnswer(format!("{error:#}")),
+            false => RolloutResult::Refused(format!("{error:#}")),
         })?;
     let plan = compared(&client, &wanted, prune, origin).await?;
     Ok((client, wanted, plan))
 }
 
-/// What takes the cluster to what is wanted. Only the cluster knows what is in a secret, so it is asked.
+/// Plans the changes from the current to the desired state. Only the cluster knows the content of secrets, so it
+/// compares them.
 async fn compared(
     client: &Client,
-    wanted: &Wanted,
+    wanted: &DesiredStack,
     prune: bool,
     origin: Option<&OriginArgs>,
 ) -> anyhow::Result<Plan> {
     let present = match cluster::present(client).await {
-        Err(error) if error.downcast_ref() == Some(&Why::Denied) => {
+        Err(error) if error.downcast_ref() == Some(&RejectReason::Denied) => {
             return match prune {
-                true => Err(End::Refused(PRUNES_NOTHING.to_owned()).into()),
+                true => Err(RolloutResult::Refused(PRUNE_DENIED.to_owned()).into()),
                 false => scoped::compared(client, wanted, origin).await,
             };
         }
@@ -168,7 +174,7 @@ async fn compared(
     Ok(plan)
 }
 
-/// What the networks of services that change are called.
+/// Fetches the network names of the services that change.
 async fn names(client: &Client, plan: &Plan) -> anyhow::Result<NetworkNames> {
     let changing = plan.services.iter().filter(|step| !step.same);
     let mut specs = Vec::new();
@@ -179,7 +185,7 @@ async fn names(client: &Client, plan: &Plan) -> anyhow::Result<NetworkNames> {
     NetworkNames::of(client, &specs).await
 }
 
-/// What would change, for a person.
+/// Formats the planned changes.
 fn lines(plan: &Plan, prune: bool, names: &NetworkNames) -> Vec<String> {
     let mut lines = Vec::new();
     for network in &plan.networks {
@@ -205,7 +211,7 @@ fn lines(plan: &Plan, prune: bool, names: &NetworkNames) -> Vec<String> {
                 let differences = differences(&present.spec, &spec, names);
                 lines.extend(differences.iter().map(|line| format!("    {line}")));
             }
-            None => lines.push("    a network, secret or config that is to be made".to_owned()),
+            None => lines.push("    a network, secret or config that will be created".to_owned()),
         }
     }
     if prune {
@@ -215,7 +221,11 @@ fn lines(plan: &Plan, prune: bool, names: &NetworkNames) -> Vec<String> {
     lines
 }
 
-async fn attempt(to: &Said, args: &DeployArgs, board: &Board) -> anyhow::Result<End> {
+async fn attempt(
+    to: &TargetOptions,
+    args: &DeployArgs,
+    board: &DeployProgress,
+) -> anyhow::Result<RolloutResult> {
     let deadline = args.timeout.map(|timeout| Instant::now() + timeout);
     let (client, wanted, mut plan) = planned(
         to,
@@ -226,20 +236,20 @@ async fn attempt(to: &Said, args: &DeployArgs, board: &Board) -> anyhow::Result<
     .await?;
     let prunes = args.prune && !plan.left_over.is_empty();
     let touched = !plan.is_empty() || prunes;
-    let waiting = Waiting {
+    let waiting = Waiter {
         client: &client,
         deadline,
         board,
     };
-    clear_ground(&client, &mut plan, prunes, board).await?;
+    prepare(&client, &mut plan, prunes, board).await?;
     let renewed = plan.files.iter().filter(|step| step.present && !step.same);
     let renewed: Vec<FileStep> = renewed.cloned().collect();
-    let rotated = keep_files(&client, &mut plan, board).await?;
+    let rotated = apply_files(&client, &mut plan, board).await?;
     if !rotated.is_empty() {
-        // Services are at other revisions now.
+        // The rotation created new service revisions, so plan again.
         plan = compared(&client, &wanted, args.prune, Some(&args.origin)).await?;
     }
-    let ordered = Ordered {
+    let ordered = OrderedDeploy {
         waiting: &waiting,
         plan: &plan,
         origin: &args.origin,
@@ -247,11 +257,11 @@ async fn attempt(to: &Said, args: &DeployArgs, board: &Board) -> anyhow::Result<
         rotated: &rotated,
     };
     let mut changed = ordered.apply_all().await?;
-    let mut known = under_way(&plan);
+    let mut known = existing_services(&plan);
     known.extend(changed.clone());
-    if stored::had_not_all(&client, &renewed).await? {
+    if stored::update_outdated(&client, &renewed).await? {
         let now = compared(&client, &wanted, args.prune, Some(&args.origin)).await?;
-        let mut later = under_way(&now);
+        let mut later = existing_services(&now);
         later.retain(|name, it| known.get(name).is_none_or(|was| was.revision < it.revision));
         changed.extend(later);
     }
@@ -259,26 +269,26 @@ async fn attempt(to: &Said, args: &DeployArgs, board: &Board) -> anyhow::Result<
     if args.detach {
         let goes_on = touched || known.values().any(|it| is_unsettled(&plan, it));
         return Ok(if goes_on {
-            End::Begun
+            RolloutResult::Begun
         } else {
-            End::NothingToDo
+            RolloutResult::NothingToDo
         });
     }
     // The request is the whole stack: what an earlier deploy asked for may have failed, or still be going on.
     known.extend(changed);
     let ends = waiting.all(known.into_values().collect()).await;
-    if !touched && ends.iter().all(|end| *end == End::NothingToDo) {
-        return Ok(End::NothingToDo);
+    if !touched && ends.iter().all(|end| *end == RolloutResult::NothingToDo) {
+        return Ok(RolloutResult::NothingToDo);
     }
     Ok(worst(ends))
 }
 
-/// Removes the services that the files have no more, where that is asked for, and makes networks.
-async fn clear_ground(
+/// Removes the services that are no longer in the files if `prunes` is set, and creates networks.
+async fn prepare(
     client: &Client,
     plan: &mut Plan,
     prunes: bool,
-    board: &Board,
+    board: &DeployProgress,
 ) -> anyhow::Result<()> {
     for left in plan.left_over.iter().filter(|_| prunes) {
         board.said("Removing", "service", &left.spec.name)?;
@@ -292,19 +302,19 @@ async fn clear_ground(
     Ok(())
 }
 
-/// Makes secrets and configs and gives those that are there their new content. Names of the services that are
-/// updated by that.
-async fn keep_files(
+/// Creates secrets and configs, and rotates the existing ones that changed. Returns the names of the services that this
+/// updates.
+async fn apply_files(
     client: &Client,
     plan: &mut Plan,
-    board: &Board,
+    board: &DeployProgress,
 ) -> anyhow::Result<BTreeSet<String>> {
     let mut updated = BTreeSet::new();
     for step in plan.files.clone().iter().filter(|step| !step.same) {
         let (kind, name) = (step.kind, &step.wanted.name);
-        let wrong = |error: anyhow::Error| match error.downcast::<End>() {
-            Ok(End::Refused(why)) => {
-                End::Refused(format!("{}: {kind} {name}: {why}", step.wanted.at)).into()
+        let wrong = |error: anyhow::Error| match error.downcast::<RolloutResult>() {
+            Ok(RolloutResult::Refused(why)) => {
+                RolloutResult::Refused(format!("{}: {kind} {name}: {why}", step.wanted.at)).into()
             }
             Ok(end) => end.into(),
             Err(error) => error.context(format!("{kind} {name}")),
@@ -313,10 +323,10 @@ async fn keep_files(
             let renewed = stored::renew(client, step, &plan.in_turn()).await;
             let services = renewed.map_err(wrong)?;
             let users = match services.is_empty() {
-                true => "nobody uses it".to_owned(),
+                true => "no service uses it".to_owned(),
                 false => format!("being updated: {}", services.join(", ")),
             };
-            let act = Act {
+            let act = DeployAction {
                 act: "Rotating",
                 kind: &kind.to_string(),
                 name,
@@ -332,7 +342,7 @@ async fn keep_files(
     Ok(updated)
 }
 
-fn is_unsettled(plan: &Plan, watched: &Watched) -> bool {
+fn is_unsettled(plan: &Plan, watched: &WatchedService) -> bool {
     let there = plan
         .services
         .iter()

@@ -1,23 +1,24 @@
-//! Reads compose files from this machine.
+//! Reads Compose files from this machine.
 
 use std::io;
 use std::path::Path;
 
 use anyhow::Context;
-use skep_deploy::stack::{Project, Request, Surroundings, Wanted, convert};
+use skep_deploy::stack::{DesiredStack, Project, ProjectEnv, Request, convert};
 use skep_proto::limits::STACK_FILE;
 
-use crate::args::stack::FileArgs;
-use crate::{input, output};
+use super::args::FileArgs;
+use crate::output;
+use skep_fs::input;
 
-fn surroundings() -> anyhow::Result<Surroundings<'static>> {
-    // What is not UTF-8 cannot stand in a compose file.
+fn surroundings() -> anyhow::Result<ProjectEnv<'static>> {
+    // Skip variables that are not UTF-8: a Compose file cannot contain them.
     let variables = std::env::vars_os()
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
-    Ok(Surroundings {
+    Ok(ProjectEnv {
         read: &read_file,
         variables: variables.collect(),
-        directory: std::env::current_dir().context("cannot tell the working directory")?,
+        directory: std::env::current_dir().context("cannot determine the working directory")?,
     })
 }
 
@@ -28,7 +29,7 @@ fn read_file(path: &Path) -> io::Result<Vec<u8>> {
     input::file(path, STACK_FILE)
 }
 
-/// The project that the files describe; warnings are shown.
+/// Loads the project from the Compose files, and prints its warnings.
 pub fn read(args: &FileArgs) -> anyhow::Result<Project> {
     let request = Request {
         files: args.files.clone(),
@@ -42,7 +43,7 @@ pub fn read(args: &FileArgs) -> anyhow::Result<Project> {
     Ok(project)
 }
 
-/// What the project asks of a cluster as stack `stack`.
-pub fn wanted(stack: &str, project: &Project) -> anyhow::Result<Wanted> {
+/// Converts the project into the desired state of stack `stack`.
+pub fn wanted(stack: &str, project: &Project) -> anyhow::Result<DesiredStack> {
     Ok(convert(stack, project, &surroundings()?)?)
 }

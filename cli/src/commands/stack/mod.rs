@@ -1,8 +1,9 @@
 //! `skep stack`.
 
-mod board;
+pub mod args;
 mod cluster;
 mod deploy;
+mod display;
 mod files;
 mod order;
 mod origin;
@@ -23,16 +24,16 @@ use skep_proto::wire::v1;
 use super::client::Client;
 use super::rows::ServiceRow;
 use super::{service, task};
-use crate::args::ListArgs;
-use crate::args::stack::{ConfigArgs, NamedArgs, StackCommand};
+use crate::args::objects::ListArgs;
+use crate::endpoint::TargetOptions;
 use crate::output::{self, Column};
-use crate::reach::Said;
+use args::{ConfigArgs, NamedArgs, StackCommand};
 
-/// Does what `skep stack …` says.
+/// Runs a `skep stack` command.
 ///
 /// # Errors
-/// What the user is to read.
-pub async fn run(said: &Said, command: StackCommand) -> anyhow::Result<ExitCode> {
+/// Returns an error to show to the user.
+pub async fn run(said: &TargetOptions, command: StackCommand) -> anyhow::Result<ExitCode> {
     match command {
         StackCommand::Deploy(args) => deploy::run(said, args).await,
         StackCommand::Diff(args) => deploy::diff(said, args).await,
@@ -44,10 +45,10 @@ pub async fn run(said: &Said, command: StackCommand) -> anyhow::Result<ExitCode>
     }
 }
 
-/// Needs no cluster.
+/// Runs `skep stack config`, which needs no cluster.
 fn config(args: &ConfigArgs) -> anyhow::Result<ExitCode> {
     let project = files::read(&args.files)?;
-    // Values are understood only when they are turned into specs.
+    // Values are validated only when they are converted into specs.
     files::wanted("stack", &project)?;
     if !args.quiet {
         output::line(project.canonical().trim_end())?;
@@ -87,11 +88,11 @@ fn stack_of(entry: &v1::ServiceEntry) -> Option<String> {
     spec.labels.get(NAMESPACE).cloned()
 }
 
-/// The services of a stack; one without any does not exist.
+/// Returns the services of a stack; a stack without services does not exist.
 async fn entries_of(client: &Client, stack: &str) -> anyhow::Result<Vec<v1::ServiceEntry>> {
     let entries = cluster::services(client, Some(stack)).await?;
     if entries.is_empty() {
-        bail!("there is no stack \"{stack}\"; see what there is with: skep stack ls");
+        bail!("there is no stack \"{stack}\"; list the stacks with: skep stack ls");
     }
     Ok(entries)
 }

@@ -1,50 +1,51 @@
-//! Makes and updates the services of a stack, each after those that it depends on.
+//! Creates and updates the services of a stack in dependency order.
 //!
-//! Tasks are replaced for three reasons: the files say something else, an image's tag does, or a secret or config has another
-//! content. None of them passes a `depends_on`.
+//! Tasks are replaced for three reasons: the Compose files changed, an image tag resolves to a new digest, or a secret
+//! or config has new content. `depends_on` applies in all three cases.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::{StreamExt, TryStreamExt, stream};
-use skep_deploy::rollout::End;
-use skep_deploy::stack::{FileStep, Plan, ServicePresent, Step};
+use skep_deploy::rollout::RolloutResult;
+use skep_deploy::stack::{ExistingService, FileStep, Plan, Step};
 use skep_proto::rollout::RequestKind;
 use skep_proto::wire::v1;
 
-use super::cluster::{self, Run};
-use super::wait::{Waiting, Watched};
+use super::args::OriginArgs;
+use super::cluster::{self, ApplyMode};
+use super::wait::{Waiter, WatchedService};
 use super::{origin, stored};
-use crate::args::stack::OriginArgs;
 use crate::commands::client::Client;
 use crate::commands::service;
 use crate::output;
 
-/// Services that are looked at at once: a manager may have to ask a registry for each.
-pub const AT_ONCE: usize = 8;
-/// What a new service begins with.
+/// The number of services checked concurrently: a manager may have to query a registry for each.
+pub const CONCURRENCY: usize = 8;
+/// The revision of a new service.
 const FIRST_REVISION: u64 = 1;
 
-/// What is to be done to services.
-pub struct Ordered<'a> {
-    /// The cluster, and how to wait for it.
-    pub waiting: &'a Waiting<'a>,
-    /// Its services stand behind those that they depend on.
+/// The service changes of a deploy, to apply in dependency order.
+pub struct OrderedDeploy<'a> {
+    /// The client, deadline and progress display.
+    pub waiting: &'a Waiter<'a>,
+    /// The plan; each service comes after its dependencies.
     pub plan: &'a Plan,
-    /// Where images come from.
+    /// The image resolution options.
     pub origin: &'a OriginArgs,
-    /// Secrets and configs that got another content, which [`Plan::in_turn`] have not yet.
+    /// The rotated secrets and configs, whose new content the services of [`Plan::in_turn`] do not have yet.
     pub renewed: &'a [FileStep],
     /// Names of the services that use them.
     pub rotated: &'a BTreeSet<String>,
 }
 
-impl Ordered<'_> {
-    /// Does it. Gives the services that were changed, by name.
+impl OrderedDeploy<'_> {
+    /// Applies all changes, and returns the changed services by name.
     ///
     /// # Errors
-    /// An [`End`], where something is refused or what others depend on does not come: those stay as they are.
-    pub async fn apply_all(&self) -> anyhow::Result<BTreeMap<String, Watched>> {
-        let (client, before) = (self.waiting.client, under_way(self.plan));
+    /// Fails with an [`RolloutResult`] if a change is rejected or a dependency does not become ready; its dependents are left
+    /// unchanged.
+    pub async fn apply_all(&self) -> anyhow::Result<BTreeMap<String, WatchedService>> {
+        let (client, before) = (self.waiting.client, existing_services(self.plan));
         let (moved, mut held) = (self.moved().await?, self.plan.in_turn());
         let mut changed = BTreeMap::new();
         for step in &self.plan.services {
@@ -62,11 +63,15 @@ impl Ordered<'_> {
                 changed.insert(name.clone(), self.apply(step).await?);
                 continue;
             };
-            // A new image does not begin with the old content.
-            let run = if rotated { Run::Change } else { Run::Look };
+            // A new image must not start with the old content.
+            let run = if rotated {
+                ApplyMode::Change
+            } else {
+                ApplyMode::Look
+            };
             if moved
                 && let Some((_, answer)) =
-                    looked_up(client, self.plan, step, self.origin, run).await?
+                    refresh_image(client, self.plan, step, self.origin, run).await?
             {
                 self.waiting.board.said("Updating", "service", name)?;
                 watched.revision = answer.revision;
@@ -85,12 +90,17 @@ impl Ordered<'_> {
         Ok(changed)
     }
 
-    /// Names of the services that are as their files say, while their image's tag means something else or they lack a login.
+    /// Returns the names of the services that match their files, but whose image tag has a new digest or that lack a
+    /// login.
     async fn moved(&self) -> anyhow::Result<BTreeSet<String>> {
         let client = self.waiting.client;
         let same = self.plan.services.iter().filter(|step| step.same);
-        let looks = same.map(|step| looked_up(client, self.plan, step, self.origin, Run::Try));
-        let found: Vec<_> = stream::iter(looks).buffered(AT_ONCE).try_collect().await?;
+        let looks =
+            same.map(|step| refresh_image(client, self.plan, step, self.origin, ApplyMode::Try));
+        let found: Vec<_> = stream::iter(looks)
+            .buffered(CONCURRENCY)
+            .try_collect()
+            .await?;
         let moved = found
             .into_iter()
             .flatten()
@@ -100,19 +110,19 @@ impl Ordered<'_> {
             .collect())
     }
 
-    /// Makes a service, or makes it what its files say.
-    async fn apply(&self, step: &Step) -> anyhow::Result<Watched> {
-        let Waiting { client, board, .. } = *self.waiting;
+    /// Creates a service, or updates it to match its files.
+    async fn apply(&self, step: &Step) -> anyhow::Result<WatchedService> {
+        let Waiter { client, board, .. } = *self.waiting;
         let name = step.wanted.spec.name.clone();
         let spec = self.plan.bind(&step.wanted, step.present.as_ref());
         let mut spec = spec.ok_or_else(|| {
-            End::Refused(format!(
+            RolloutResult::Refused(format!(
                 "service {name}: a network, secret or config is missing"
             ))
         })?;
-        let wrong = |error: anyhow::Error| match error.downcast::<End>() {
-            Ok(End::Refused(why)) => {
-                End::Refused(format!("{}: {name}: {why}", step.wanted.at)).into()
+        let wrong = |error: anyhow::Error| match error.downcast::<RolloutResult>() {
+            Ok(RolloutResult::Refused(why)) => {
+                RolloutResult::Refused(format!("{}: {name}: {why}", step.wanted.at)).into()
             }
             Ok(end) => end.into(),
             Err(error) => error.context(format!("service {name}")),
@@ -128,12 +138,13 @@ impl Ordered<'_> {
             Some(present) => {
                 board.said("Updating", "service", &name)?;
                 let answer =
-                    cluster::update_service(client, present, &spec, origin, Run::Change).await;
+                    cluster::update_service(client, present, &spec, origin, ApplyMode::Change)
+                        .await;
                 answer.map(|answer| (present.id, answer.revision))
             }
         };
         let (id, revision) = made.map_err(wrong)?;
-        Ok(Watched {
+        Ok(WatchedService {
             name,
             id,
             revision,
@@ -142,13 +153,13 @@ impl Ordered<'_> {
     }
 }
 
-/// The services of the files that are there, by name.
-pub fn under_way(plan: &Plan) -> BTreeMap<String, Watched> {
+/// Returns the planned services that already exist, by name.
+pub fn existing_services(plan: &Plan) -> BTreeMap<String, WatchedService> {
     let there = plan
         .services
         .iter()
         .filter_map(|step| step.present.as_ref());
-    let watched = there.map(|there| Watched {
+    let watched = there.map(|there| WatchedService {
         name: there.spec.name.clone(),
         id: there.id,
         revision: there.revision,
@@ -157,33 +168,33 @@ pub fn under_way(plan: &Plan) -> BTreeMap<String, Watched> {
     watched.map(|it| (it.name.clone(), it)).collect()
 }
 
-/// What a manager says to a service that is as its files say; nothing where it is not to be looked at. A registry that
-/// does not answer changes nothing.
+/// Resolves the image and login again for a service that matches its files; `None` if the flags do not ask for that. An
+/// unreachable registry changes nothing.
 ///
 /// # Errors
-/// When no manager answers, or the service was changed meanwhile.
-pub async fn looked_up<'a>(
+/// Fails if no manager responds or the service was changed concurrently.
+pub async fn refresh_image<'a>(
     client: &Client,
     plan: &Plan,
     step: &'a Step,
     args: &OriginArgs,
-    run: Run,
-) -> anyhow::Result<Option<(&'a ServicePresent, v1::UpdateServiceAnswer)>> {
+    run: ApplyMode,
+) -> anyhow::Result<Option<(&'a ExistingService, v1::UpdateServiceAnswer)>> {
     let bound = plan.bind(&step.wanted, step.present.as_ref());
     let (Some(present), Some(mut spec)) = (&step.present, bound) else {
         return Ok(None);
     };
-    if !origin::looks_again(args, step) {
+    if !origin::needs_refresh(args, step) {
         return Ok(None);
     }
     origin::follow_tag(args, step, &mut spec);
     let origin = origin::of(args, &spec)?;
     match cluster::update_service(client, present, &spec, origin, run).await {
         Ok(answer) => Ok(Some((present, answer))),
-        Err(error) => match error.downcast::<End>() {
-            Ok(End::Refused(why)) => {
+        Err(error) => match error.downcast::<RolloutResult>() {
+            Ok(RolloutResult::Refused(why)) => {
                 let name = &spec.name;
-                output::notice(&format!("Warning: service {name} stays as it is: {why}"));
+                output::notice(&format!("Warning: service {name} is left unchanged: {why}"));
                 Ok(None)
             }
             Ok(end) => Err(end.into()),

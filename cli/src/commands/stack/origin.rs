@@ -1,26 +1,26 @@
-//! Where the images of a stack come from: what `--resolve-image` and `--with-registry-auth` ask for.
+//! Implements `--resolve-image` and `--with-registry-auth` for the images of a stack.
 
 use skep_deploy::stack::Step;
 use skep_proto::spec::ServiceSpec;
 use skep_proto::wire::v1;
 
-use crate::args::stack::{OriginArgs, ResolveArg};
+use super::args::{OriginArgs, ResolveArg};
 use crate::login;
 
-/// How the image of one service is found.
+/// How the image of one service is resolved.
 #[derive(Clone, Debug, Default)]
 pub struct Origin {
     /// The login for its registry.
     pub auth: Option<v1::RegistryAuth>,
-    /// Each node finds out for itself what the tag means.
+    /// Whether each node resolves the tag itself.
     pub no_resolve_image: bool,
 }
 
-/// As was typed, for the image of `spec`. A registry without a login is asked without one, as in Docker: not every
-/// image of a stack is a private one.
+/// Returns the resolution options for the image of `spec`. As in Docker, a registry without a stored login is queried
+/// anonymously: a stack may mix public and private images.
 ///
 /// # Errors
-/// When the image's name is none, or logins cannot be read.
+/// Fails if the image name is invalid or the logins cannot be read.
 pub fn of(args: &OriginArgs, spec: &ServiceSpec) -> anyhow::Result<Origin> {
     let auth = match args.with_registry_auth {
         true => login::of_image(&spec.task.container.image.name)?,
@@ -32,12 +32,12 @@ pub fn of(args: &OriginArgs, spec: &ServiceSpec) -> anyhow::Result<Origin> {
     })
 }
 
-/// Whether a service whose files have not changed is to be looked at nevertheless.
-pub fn looks_again(args: &OriginArgs, step: &Step) -> bool {
+/// Returns whether an unchanged service needs its tag resolved or its login sent again.
+pub fn needs_refresh(args: &OriginArgs, step: &Step) -> bool {
     args.with_registry_auth || follows_tag(args, step)
 }
 
-/// The digest that the image had is forgotten where its tag is to be looked up again.
+/// Clears the image's digest if its tag is to be resolved again.
 pub fn follow_tag(args: &OriginArgs, step: &Step, spec: &mut ServiceSpec) {
     if follows_tag(args, step) {
         spec.task.container.image.digest = None;

@@ -6,19 +6,19 @@ use std::time::{Duration, Instant};
 use anyhow::bail;
 use skep_deploy::stack::NAMESPACE;
 
+use super::args::RmArgs;
 use super::{cluster, stored};
-use crate::args::stack::RmArgs;
 use crate::commands::client::Client;
-use crate::commands::for_each;
+use crate::commands::objects::for_each;
 use crate::output;
-use skep_deploy::rollout::End;
+use skep_deploy::rollout::RolloutResult;
 
-/// Tasks get so long to end, and networks to be free: the longest grace period that is usual, and some more.
-const PATIENCE: Duration = Duration::from_secs(60);
-/// From one look to the next.
-const PAUSE: Duration = Duration::from_millis(100);
+/// How long to wait for tasks to stop and release their networks: a little more than the longest usual grace period.
+const REMOVE_TIMEOUT: Duration = Duration::from_secs(60);
+/// The interval between attempts.
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Does what `skep stack rm` says.
+/// Runs `skep stack rm`.
 pub async fn run(client: &Client, args: RmArgs) -> anyhow::Result<ExitCode> {
     for_each(&args.stacks, |stack| {
         let client = client.clone();
@@ -46,7 +46,7 @@ async fn remove(client: &Client, stack: &str, detach: bool) -> anyhow::Result<()
     let files = present.files.iter().filter(|file| ours(&file.spec.labels));
     let files: Vec<_> = files.collect();
     if services.is_empty() && networks.is_empty() && files.is_empty() {
-        bail!("there is no stack \"{stack}\"; see what there is with: skep stack ls");
+        bail!("there is no stack \"{stack}\"; list the stacks with: skep stack ls");
     }
     for service in services {
         output::line(&format!("Removing service {}", service.spec.name))?;
@@ -57,7 +57,7 @@ async fn remove(client: &Client, stack: &str, detach: bool) -> anyhow::Result<()
         let (kind, name) = (file.id.kind(), &file.spec.name);
         output::line(&format!("Removing {kind} {name}"))?;
         if let Err(error) = stored::remove(client, file.id).await {
-            put_off(error.context(format!("{kind} {name}")), &mut in_use)?;
+            defer_error(error.context(format!("{kind} {name}")), &mut in_use)?;
         }
     }
     let begin = Instant::now();
@@ -65,23 +65,27 @@ async fn remove(client: &Client, stack: &str, detach: bool) -> anyhow::Result<()
         let name = &network.spec.name;
         output::line(&format!("Removing network {name}"))?;
         while let Err(error) = cluster::remove_network(client, network.id).await {
-            if detach || !is_refused(&error) || begin.elapsed() > PATIENCE {
-                put_off(error.context(format!("network {name}")), &mut in_use)?;
+            if detach || !is_refused(&error) || begin.elapsed() > REMOVE_TIMEOUT {
+                defer_error(error.context(format!("network {name}")), &mut in_use)?;
                 break;
             }
-            // Its tasks are ending.
-            tokio::time::sleep(PAUSE).await;
+            // Its tasks are still stopping.
+            tokio::time::sleep(RETRY_INTERVAL).await;
         }
     }
     in_use.map_or(Ok(()), Err)
 }
 
 fn is_refused(error: &anyhow::Error) -> bool {
-    matches!(error.downcast_ref::<End>(), Some(End::Refused(_)))
+    matches!(
+        error.downcast_ref::<RolloutResult>(),
+        Some(RolloutResult::Refused(_))
+    )
 }
 
-/// What services of others use stays, and the rest of the stack goes nevertheless. The last such error is for the end.
-fn put_off(error: anyhow::Error, last: &mut Option<anyhow::Error>) -> anyhow::Result<()> {
+/// Defers the error for an object that other services use, so that the rest of the stack is removed. The last such
+/// error is returned at the end.
+fn defer_error(error: anyhow::Error, last: &mut Option<anyhow::Error>) -> anyhow::Result<()> {
     if !is_refused(&error) {
         return Err(error);
     }

@@ -1,29 +1,28 @@
-//! A stack as the bearer of a deploy token deploys it: services that are there are changed within the token's bounds, and
-//! nothing else is done.
+//! Deploys a stack with a deploy token, which can only update existing services within its limits.
 
-use skep_deploy::rollout::End;
-use skep_deploy::stack::{Plan, Wanted, plan};
+use skep_deploy::rollout::RolloutResult;
+use skep_deploy::stack::{DesiredStack, Plan, plan};
 
-use super::cluster::{self, Run};
+use super::args::OriginArgs;
+use super::cluster::{self, ApplyMode};
 use super::origin::{self, Origin};
-use crate::args::stack::OriginArgs;
 use crate::commands::client::Client;
 use crate::output;
 
-/// What takes the services to what is wanted. What the token may not is refused before any of them is changed.
+/// Plans the service updates. Anything that the token does not permit is rejected before any service changes.
 pub async fn compared(
     client: &Client,
-    wanted: &Wanted,
+    wanted: &DesiredStack,
     origin: Option<&OriginArgs>,
 ) -> anyhow::Result<Plan> {
     let present = cluster::present_of(client, wanted).await?;
     let mut plan = plan(wanted, &present)?;
     if let Some(what) = plan.makes() {
         let text = format!(
-            "a deploy token may only change services that are there, and {what} is not: deploy the stack with the role \
-             admin, or on a manager, and then with this token"
+            "a deploy token can only update existing services, and {what} does not exist: first deploy the stack \
+             with the role admin, or on a manager"
         );
-        return Err(End::Refused(text).into());
+        return Err(RolloutResult::Refused(text).into());
     }
     let mut kept = Vec::new();
     for step in &mut plan.files {
@@ -32,7 +31,7 @@ pub async fn compared(
     }
     if !kept.is_empty() {
         output::notice(&format!(
-            "Warning: a deploy token is not for the content of secrets and configs; kept as they are: {}",
+            "Warning: a deploy token cannot change the content of secrets and configs; left unchanged: {}",
             kept.join(", ")
         ));
     }
@@ -41,18 +40,20 @@ pub async fn compared(
         let (Some(present), Some(spec)) = (&step.present, bound) else {
             continue;
         };
-        // With the logins that the change itself will have: they may be what is refused.
+        // Include the logins of the real update: they may be what is rejected.
         let origin =
             origin.map_or_else(|| Ok(Origin::default()), |args| origin::of(args, &spec))?;
-        let tried = cluster::update_service(client, present, &spec, origin, Run::Try);
-        tried.await.map_err(|error| match error.downcast::<End>() {
-            Ok(End::Refused(why)) => {
-                let (at, name) = (&step.wanted.at, &step.wanted.spec.name);
-                End::Refused(format!("{at}: {name}: {why}")).into()
-            }
-            Ok(end) => end.into(),
-            Err(error) => error,
-        })?;
+        let tried = cluster::update_service(client, present, &spec, origin, ApplyMode::Try);
+        tried
+            .await
+            .map_err(|error| match error.downcast::<RolloutResult>() {
+                Ok(RolloutResult::Refused(why)) => {
+                    let (at, name) = (&step.wanted.at, &step.wanted.spec.name);
+                    RolloutResult::Refused(format!("{at}: {name}: {why}")).into()
+                }
+                Ok(end) => end.into(),
+                Err(error) => error,
+            })?;
     }
     Ok(plan)
 }

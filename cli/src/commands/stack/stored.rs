@@ -1,14 +1,14 @@
-//! What a stack asks of the cluster about secrets and configs, call by call.
+//! The secret and config calls that stack commands make.
 
 use anyhow::Context;
-use skep_deploy::stack::{FileStep, FileWanted};
+use skep_deploy::stack::{DesiredFile, FileStep};
 use skep_proto::file::{File, FileId, FileKind, FileSpec, Rotation};
 use skep_proto::ids::ServiceId;
 use skep_proto::level::Feature;
 use skep_proto::wire::{WireId, v1};
 
-use super::cluster::ask;
-use crate::commands::client::{Client, cluster_knows, request};
+use super::cluster::call_with_retries;
+use crate::commands::client::{Client, request, require_cluster_feature};
 
 /// All secrets and configs.
 pub async fn all(client: &Client) -> anyhow::Result<Vec<File>> {
@@ -18,25 +18,25 @@ pub async fn all(client: &Client) -> anyhow::Result<Vec<File>> {
             kind: v1::FileKind::from(kind).into(),
             stale: false,
         };
-        let answer = ask(|| {
+        let answer = call_with_retries(|| {
             let mut control = client.control.clone();
             async move { control.list_files(message).await }
         })
         .await?;
         for entry in answer.files {
             found.push(File::try_from(
-                entry.file.context("an answer without a file")?,
+                entry.file.context("the response has no secret or config")?,
             )?);
         }
     }
     Ok(found)
 }
 
-/// Makes one.
+/// Creates a secret or config.
 pub async fn create(
     client: &Client,
     kind: FileKind,
-    wanted: &FileWanted,
+    wanted: &DesiredFile,
 ) -> anyhow::Result<FileId> {
     let spec = FileSpec {
         name: wanted.name.clone(),
@@ -44,7 +44,7 @@ pub async fn create(
         template: wanted.template,
     };
     if spec.template {
-        cluster_knows(client, Feature::Templates).await?;
+        require_cluster_feature(client, Feature::Templates).await?;
     }
     let message = v1::CreateFileRequest {
         request: request(),
@@ -52,49 +52,49 @@ pub async fn create(
         spec: Some((&spec).into()),
         content: wanted.content.clone().unwrap_or_default(),
     };
-    let answer = ask(|| {
+    let answer = call_with_retries(|| {
         let (mut control, message) = (client.control.clone(), message.clone());
         async move { control.create_file(message).await }
     })
     .await?;
     Ok(FileId::try_from(
-        answer.id.context("an answer without an id")?,
+        answer.id.context("the response has no ID")?,
     )?)
 }
 
-/// Whether what is there, or what services have of it, differs from what is wanted. Those that are `changing` are to
-/// fit it and get it then.
+/// Returns whether the stored content, or the revision that services use, differs from the desired content. The
+/// services in `changing` are about to be updated and get it then.
 pub async fn differs(
     client: &Client,
     step: &FileStep,
     changing: &[ServiceId],
 ) -> anyhow::Result<bool> {
-    let answer = rotate(client, step, changing, Try::Only).await?;
+    let answer = rotate(client, step, changing, DryRun::Only).await?;
     Ok(!answer.unchanged)
 }
 
-/// Gives one that is there the content that is wanted: services that use it are updated, save those that are
-/// `changing`, which get it next.
+/// Rotates an existing secret or config to the desired content. Updates the services that use it, except those in
+/// `changing`, which get it with their own update.
 pub async fn renew(
     client: &Client,
     step: &FileStep,
     changing: &[ServiceId],
 ) -> anyhow::Result<Vec<String>> {
-    Ok(rotate(client, step, changing, Try::No).await?.services)
+    Ok(rotate(client, step, changing, DryRun::No).await?.services)
 }
 
-/// Whether a service had not got the content that these were given before; it is updated now. A manager of an older
-/// release leaves some behind, and so may another deploy beside this one.
-pub async fn had_not_all(client: &Client, renewed: &[FileStep]) -> anyhow::Result<bool> {
+/// Updates any service that still lacks the new content, and returns whether there was one. An older manager skips
+/// some, and so may a concurrent deploy.
+pub async fn update_outdated(client: &Client, renewed: &[FileStep]) -> anyhow::Result<bool> {
     let mut updated = false;
     for step in renewed {
-        updated |= !rotate(client, step, &[], Try::No).await?.unchanged;
+        updated |= !rotate(client, step, &[], DryRun::No).await?.unchanged;
     }
     Ok(updated)
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Try {
+enum DryRun {
     Only,
     No,
 }
@@ -103,7 +103,7 @@ async fn rotate(
     client: &Client,
     step: &FileStep,
     changing: &[ServiceId],
-    run: Try,
+    run: DryRun,
 ) -> anyhow::Result<v1::RotateFileAnswer> {
     let message = v1::RotateFileRequest {
         request: request(),
@@ -114,24 +114,24 @@ async fn rotate(
         labels: Some(v1::FileLabels {
             labels: step.wanted.labels.clone(),
         }),
-        only_try: run == Try::Only,
+        only_try: run == DryRun::Only,
         changing: changing.iter().map(|id| id.to_bytes()).collect(),
     };
-    ask(|| {
+    call_with_retries(|| {
         let (mut control, message) = (client.control.clone(), message.clone());
         async move { control.rotate_file(message).await }
     })
     .await
 }
 
-/// Removes one.
+/// Removes a secret or config.
 pub async fn remove(client: &Client, id: FileId) -> anyhow::Result<()> {
     let message = v1::RemoveFileRequest {
         request: request(),
         kind: v1::FileKind::from(id.kind()).into(),
         reference: id.to_string(),
     };
-    ask(|| {
+    call_with_retries(|| {
         let (mut control, message) = (client.control.clone(), message.clone());
         async move { control.remove_file(message).await }
     })

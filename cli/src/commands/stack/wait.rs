@@ -1,71 +1,73 @@
-//! Waits for services: for one that another depends on, or for all side by side.
+//! Waits for services: for one dependency, or for all concurrently.
 
 use std::time::Instant;
 
 use futures_util::future::join_all;
-use skep_deploy::rollout::{End, Until};
+use skep_deploy::rollout::{RolloutResult, Until};
 use skep_deploy::stack::Condition;
 use skep_proto::ids::ServiceId;
 use skep_proto::rollout::{Request, RequestKind};
 
-use super::board::{self, Board};
+use super::display::{self, DeployProgress};
 use crate::commands::client::Client;
 use crate::commands::follow::{Snapshot, follow};
 use crate::commands::watch::end_of;
 
-/// How to wait.
-pub struct Waiting<'a> {
-    /// The cluster.
+/// Waits for the services of a deploy.
+pub struct Waiter<'a> {
+    /// The connection to the cluster.
     pub client: &'a Client,
-    /// Not longer than this.
+    /// When to stop waiting.
     pub deadline: Option<Instant>,
-    /// Where it is shown.
-    pub board: &'a Board,
+    /// The progress display.
+    pub board: &'a DeployProgress,
 }
 
-/// A service that is waited for.
+/// A service to wait for.
 #[derive(Clone)]
-pub struct Watched {
+pub struct WatchedService {
     /// Its name.
     pub name: String,
-    /// Which.
+    /// Its ID.
     pub id: ServiceId,
-    /// The revision that was asked for.
+    /// The requested revision.
     pub revision: u64,
     /// Whether this deploy made the revision or found it.
     pub kind: RequestKind,
 }
 
-impl Waiting<'_> {
-    /// Waits until something that a service depends on is there.
+impl Waiter<'_> {
+    /// Waits until a dependency meets `condition`.
     ///
     /// # Errors
-    /// An [`End`] that says why it will not be there.
-    pub async fn until(&self, before: &Watched, condition: Condition) -> anyhow::Result<()> {
+    /// Fails with an [`RolloutResult`] that says why it will not.
+    pub async fn until(&self, before: &WatchedService, condition: Condition) -> anyhow::Result<()> {
         let until = match condition {
             Condition::Started => Until::Started,
             Condition::Healthy => Until::There,
             Condition::Completed => Until::Completed,
         };
         match self.watch(before, until).await {
-            End::Converged | End::NothingToDo | End::Canary(_) => Ok(()),
+            RolloutResult::Converged | RolloutResult::NothingToDo | RolloutResult::Canary(_) => {
+                Ok(())
+            }
             end => Err(end.into()),
         }
     }
 
-    /// Waits for all services side by side and says how each of them ended.
-    pub async fn all(&self, services: Vec<Watched>) -> Vec<End> {
+    /// Waits for all services concurrently, and returns the result of each.
+    pub async fn all(&self, services: Vec<WatchedService>) -> Vec<RolloutResult> {
         let watches = services.iter();
         join_all(watches.map(|watched| self.watch(watched, Until::Stays))).await
     }
 
-    async fn watch(&self, of: &Watched, until: Until) -> End {
+    async fn watch(&self, of: &WatchedService, until: Until) -> RolloutResult {
         let mut shown = String::new();
         let mut show = |snapshot: &Snapshot| {
             let (running, desired) = (snapshot.running, snapshot.desired);
             let line = format!("{running} out of {desired} tasks{}", snapshot.waiting());
             if shown != line {
-                self.board.service(board::Standing {
+                self.board.service(display::ServiceSummary {
                     service: &of.name,
                     running,
                     desired,
@@ -89,16 +91,21 @@ impl Waiting<'_> {
         )
         .await;
         let end = match end.unwrap_or_else(|error| end_of(&error)) {
-            End::Stuck(why) if until == Until::Completed => End::Stuck(format!(
-                "it failed, and others wait for its end: {why}; begin it anew with: skep service update --force {}",
-                of.name
-            )),
+            RolloutResult::Stuck(why) if until == Until::Completed => {
+                RolloutResult::Stuck(format!(
+                    "it failed, and other services wait for it to complete: {why}; run it again with: skep service \
+                 update --force {}",
+                    of.name
+                ))
+            }
             end => end,
         };
         let end = end.of(&of.name);
         match end {
-            // The screen is for those that are not there yet.
-            End::Converged | End::NothingToDo => self.board.tasks(&of.name, &[]),
+            // Free the screen for the services that have not converged yet.
+            RolloutResult::Converged | RolloutResult::NothingToDo => {
+                self.board.tasks(&of.name, &[])
+            }
             _ => self.board.ended(&end),
         }
         end

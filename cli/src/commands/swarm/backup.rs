@@ -1,4 +1,4 @@
-//! `skep swarm backup`, `skep swarm restore` and what `--force-new-cluster` says.
+//! `skep swarm backup`, `skep swarm restore` and the output of `--force-new-cluster`.
 
 use std::fs::{File, OpenOptions};
 use std::io::{BufReader, IsTerminal, Read, Write};
@@ -8,40 +8,38 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::{Context, bail};
-use skep_manager::revival::Backup;
+use skep_manager::recovery::Backup;
 use skep_proto::ids::{ClusterId, NodeId};
 use skep_proto::wire::{self, v1};
 
-use super::door;
-use crate::args::swarm::{BackupArgs, RestoreArgs};
+use super::args::{BackupArgs, RestoreArgs};
+use super::listen_addr;
 use crate::commands::client::{Client, said};
 use crate::output;
 
-/// Bytes of a chunk.
+/// The chunk size in bytes.
 const CHUNK: usize = 256 << 10;
-/// Who else may read what is written: nobody.
+/// Only the owner may read a backup.
 const MODE: u32 = 0o600;
 
-/// Writes a backup beside its place, reads it back, and puts it there.
+/// Writes a backup to a temporary file, verifies it, and moves it into place.
 pub async fn save(client: &Client, args: &BackupArgs) -> anyhow::Result<ExitCode> {
     if args.output == Path::new("-") {
         if std::io::stdout().is_terminal() {
-            bail!(
-                "a backup is not for a terminal: name a file with -o FILE, or redirect the output"
-            );
+            bail!("refusing to write a backup to a terminal: use -o FILE, or redirect the output");
         }
         let (mut bytes, mut out) = (Vec::new(), std::io::stdout());
         receive(client, &mut bytes).await?;
-        Backup::read(&mut bytes.as_slice()).context("what came cannot be read back")?;
+        Backup::read(&mut bytes.as_slice()).context("cannot verify the received backup")?;
         let written = out.write_all(&bytes).and_then(|()| out.flush());
         written.context("cannot write the backup")?;
         return Ok(ExitCode::SUCCESS);
     }
     let place = &args.output;
     if place.symlink_metadata().is_ok() {
-        bail!("{} is there already: name another file", place.display());
+        bail!("{} already exists: choose another file", place.display());
     }
-    let beside = Beside::new(place)?;
+    let beside = PartialFile::new(place)?;
     let mut file = beside.create()?;
     receive(client, &mut file).await?;
     let failed = || format!("cannot write {}", beside.path.display());
@@ -49,10 +47,10 @@ pub async fn save(client: &Client, args: &BackupArgs) -> anyhow::Result<ExitCode
     let backup = read(&beside.path)?;
     beside.put(place)?;
     let (content, size) = (backup.content(), file.metadata().map_or(0, |it| it.len()));
-    let cluster = backup.cluster().context("there is no cluster in it")?;
+    let cluster = backup.cluster().context("the backup contains no cluster")?;
     output::line(&format!(
-        "Backup of cluster {} at revision {} in {}, read back and found whole: {size} bytes; {} nodes, {} services, \
-         {} networks, {} tasks.\nIt holds the cluster's keys: keep it where secrets are kept.",
+        "Backup of cluster {} at revision {} written to {} and verified: {size} bytes; {} nodes, {} services, {} \
+         networks, {} tasks.\nIt contains the cluster's keys: store it as a secret.",
         cluster.id,
         content.revision,
         place.display(),
@@ -80,16 +78,16 @@ fn read(path: &Path) -> anyhow::Result<Backup> {
     read.with_context(|| path.display().to_string())
 }
 
-/// A file that is removed again unless it is put in its place.
-struct Beside {
+/// A temporary file next to the destination, removed on drop.
+struct PartialFile {
     path: PathBuf,
 }
 
-impl Beside {
+impl PartialFile {
     fn new(place: &Path) -> anyhow::Result<Self> {
         let mut name = place
             .file_name()
-            .with_context(|| format!("{} names no file", place.display()))?
+            .with_context(|| format!("{} has no file name", place.display()))?
             .to_owned();
         name.push(format!(".{}.part", std::process::id()));
         let path = place.with_file_name(name);
@@ -100,30 +98,30 @@ impl Beside {
         let mut options = OpenOptions::new();
         let options = options.write(true).create_new(true).mode(MODE);
         let file = options.open(&self.path);
-        file.with_context(|| format!("cannot make {}", self.path.display()))
+        file.with_context(|| format!("cannot create {}", self.path.display()))
     }
 
-    /// Never replaces what has come there meanwhile.
+    /// Links the file to `place`, without overwriting a file that was created there meanwhile.
     fn put(&self, place: &Path) -> anyhow::Result<()> {
         std::fs::hard_link(&self.path, place)
-            .with_context(|| format!("cannot make {}", place.display()))?;
+            .with_context(|| format!("cannot create {}", place.display()))?;
         let directory = place.parent().filter(|it| !it.as_os_str().is_empty());
         let directory = directory.unwrap_or(Path::new("."));
         let synced = File::open(directory).and_then(|directory| directory.sync_all());
-        synced.with_context(|| format!("cannot make {} durable", directory.display()))
+        synced.with_context(|| format!("cannot sync {}", directory.display()))
     }
 }
 
-impl Drop for Beside {
+impl Drop for PartialFile {
     fn drop(&mut self) {
-        // What cannot be removed is named as a part.
+        // If removal fails, the `.part` suffix marks it as temporary.
         let _ = std::fs::remove_file(&self.path);
     }
 }
 
-/// Sends a backup to the daemon, once all of it was found whole.
+/// Verifies a backup and sends it to the daemon.
 pub async fn restore(client: &Client, args: &RestoreArgs) -> anyhow::Result<ExitCode> {
-    let (advertise, listen) = door::read(&args.door)?;
+    let (advertise, listen) = listen_addr::read(&args.door)?;
     read(&args.file)?;
     let file =
         File::open(&args.file).with_context(|| format!("cannot open {}", args.file.display()))?;
@@ -138,10 +136,10 @@ pub async fn restore(client: &Client, args: &RestoreArgs) -> anyhow::Result<Exit
         .clone()
         .restore(tokio_stream::iter(chunks))
         .await;
-    alone(&answer.map_err(|status| said(&status))?.into_inner())
+    report_recovered(&answer.map_err(|status| said(&status))?.into_inner())
 }
 
-/// The file in chunks. It ends early where it cannot be read: the daemon refuses what is not whole.
+/// Returns the file in chunks. A read error ends them early, and the daemon rejects the truncated backup.
 fn chunks(mut file: File) -> impl Iterator<Item = v1::RestoreChunk> {
     std::iter::from_fn(move || {
         let mut bytes = vec![0; CHUNK];
@@ -154,19 +152,18 @@ fn chunks(mut file: File) -> impl Iterator<Item = v1::RestoreChunk> {
     })
 }
 
-/// Says that this node is the only manager, and how to have more.
-pub fn alone(answer: &v1::InitAnswer) -> anyhow::Result<ExitCode> {
+/// Prints that this node is the only manager, and how to add more.
+pub fn report_recovered(answer: &v1::InitAnswer) -> anyhow::Result<ExitCode> {
     let node = wire::id::<NodeId>(&answer.node, "node")?;
     let cluster = wire::id::<ClusterId>(&answer.cluster, "cluster")?;
     let manager = SocketAddr::try_from(answer.advertise.clone().unwrap_or_default())?;
     output::line(&format!(
-        "Cluster {cluster} goes on: this node ({node}) is its only manager.\n\n\
-         A manager of before that comes back becomes a worker and keeps what it had stored aside. Where more than half\n\
-         of them come back together they are a cluster of their own: make those leave (skep swarm leave --force).\n\n\
-         To have more managers: skep node promote NODE, or run on another machine:\n\n    \
-         skep swarm join --token {} {manager}\n\n\
-         A node of before that looks for its managers at other addresses comes back by the same command.\n\
-         Nodes that are gone for good are removed with: skep node rm --force NODE",
+        "Cluster {cluster} is recovered: this node ({node}) is its only manager.\n\nA former manager that returns \
+         becomes a worker and keeps its old state aside. If more than half\nof them return together, they form a \
+         cluster of their own: make them leave (skep swarm leave --force).\n\nTo add managers: skep node promote \
+         NODE, or run on another machine:\n\n    skep swarm join --token {} {manager}\n\nA former node that knows \
+         only other manager addresses rejoins with the same command.\nRemove nodes that are permanently lost with: \
+         skep node rm --force NODE",
         answer.manager_token
     ))?;
     Ok(ExitCode::SUCCESS)

@@ -7,21 +7,21 @@ use data_encoding::{BASE64, HEXLOWER};
 use skep_proto::channel::root_digest;
 use skep_proto::wire::v1;
 
-use crate::args::swarm::CaArgs;
-use crate::commands::client::{Client, persist, request};
+use super::args::CaArgs;
+use crate::commands::client::{Client, request, with_retries};
 use crate::output;
 
-/// Characters on a line of PEM (RFC 7468).
+/// The line length of PEM (RFC 7468).
 const LINE: usize = 64;
-/// From one look at the nodes to the next.
-const LOOK: Duration = Duration::from_millis(250);
+/// The interval between polls of the rotation's progress.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Prints the cluster's root certificate.
 ///
 /// # Errors
-/// What the user is to read.
+/// Returns an error to show to the user.
 pub async fn print(client: &Client) -> anyhow::Result<ExitCode> {
-    let cluster = persist(|| {
+    let cluster = with_retries(|| {
         let mut control = client.control.clone();
         async move { control.get_cluster(v1::GetClusterRequest::default()).await }
     })
@@ -30,10 +30,10 @@ pub async fn print(client: &Client) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Lets another root take the place of the present one, and prints it once every node has followed.
+/// Rotates the root CA, and prints the new certificate once every node uses it.
 ///
 /// # Errors
-/// What the user is to read.
+/// Returns an error to show to the user.
 pub async fn rotate(client: &Client, args: &CaArgs) -> anyhow::Result<ExitCode> {
     let expiry = args.cert_expiry.map(|it| it.as_millis());
     let begin = v1::SwarmRootRequest {
@@ -41,13 +41,13 @@ pub async fn rotate(client: &Client, args: &CaArgs) -> anyhow::Result<ExitCode> 
         rotate: true,
         certificate_expiry_ms: expiry.map(|it| u64::try_from(it).unwrap_or(u64::MAX)),
     };
-    let mut state = ask(client, &begin).await?;
+    let mut state = request_root(client, &begin).await?;
     if args.detach {
         return Ok(ExitCode::SUCCESS);
     }
     let mut said = Vec::new();
     loop {
-        let now = told(&state);
+        let now = progress_lines(&state);
         if now != said && !args.quiet {
             now.iter().for_each(|line| output::notice(line));
             said = now;
@@ -55,26 +55,26 @@ pub async fn rotate(client: &Client, args: &CaArgs) -> anyhow::Result<ExitCode> 
         if state.settled {
             break;
         }
-        tokio::time::sleep(LOOK).await;
-        state = ask(client, &v1::SwarmRootRequest::default()).await?;
+        tokio::time::sleep(POLL_INTERVAL).await;
+        state = request_root(client, &v1::SwarmRootRequest::default()).await?;
     }
     output::line(pem(&state.root).trim_end())?;
     Ok(ExitCode::SUCCESS)
 }
 
-async fn ask(
+async fn request_root(
     client: &Client,
     message: &v1::SwarmRootRequest,
 ) -> anyhow::Result<v1::SwarmRootAnswer> {
-    persist(|| {
+    with_retries(|| {
         let (mut control, message) = (client.control.clone(), message.clone());
         async move { control.swarm_root(message).await }
     })
     .await
 }
 
-/// How far the nodes have come, with Docker's words.
-fn told(state: &v1::SwarmRootAnswer) -> Vec<String> {
+/// Formats the rotation's progress in Docker's wording.
+fn progress_lines(state: &v1::SwarmRootAnswer) -> Vec<String> {
     let newest = state.next.as_ref().unwrap_or(&state.root);
     let digest = HEXLOWER.encode(&root_digest(newest));
     let mut lines = vec![

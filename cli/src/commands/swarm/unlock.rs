@@ -1,4 +1,4 @@
-//! `skep swarm unlock`, `skep swarm unlock-key` and what is said where managers begin to be locked.
+//! `skep swarm unlock`, `skep swarm unlock-key` and the output when autolock is enabled.
 
 use std::io::{self, IsTerminal};
 use std::process::ExitCode;
@@ -7,19 +7,19 @@ use anyhow::{Context, bail};
 use skep_proto::unlock::UnlockKey;
 use skep_proto::wire::v1;
 
-use crate::args::swarm::UnlockKeyArgs;
-use crate::commands::client::{Client, persist, request, said};
-use crate::input;
+use super::args::UnlockKeyArgs;
+use crate::commands::client::{Client, request, said, with_retries};
 use crate::output;
-use crate::terminal::Silent;
+use crate::terminal::NoEcho;
+use skep_fs::input;
 
-/// Unlocks this node's manager with the key that is typed or piped in.
+/// Unlocks this manager with a key from the terminal or standard input.
 pub async fn unlock(client: &Client) -> anyhow::Result<ExitCode> {
     let status = client.local.clone().status(v1::StatusRequest {}).await;
     let status = status.map_err(|status| said(&status))?.into_inner();
     match status.state() {
         v1::LocalState::Locked => {}
-        v1::LocalState::Inactive => bail!("this node is in no cluster"),
+        v1::LocalState::Inactive => bail!("this node is not in a cluster"),
         _ => bail!("this node is not locked"),
     }
     let key = tokio::task::spawn_blocking(read).await??;
@@ -31,11 +31,11 @@ pub async fn unlock(client: &Client) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// The key is never an argument: those are seen by everybody on the machine.
+/// Reads the unlock key. It is never an argument, because all users of the machine can see those.
 fn read() -> anyhow::Result<UnlockKey> {
     let silent = if io::stdin().is_terminal() {
         output::ask("Enter unlock key: ")?;
-        Some(Silent::begin()?)
+        Some(NoEcho::begin()?)
     } else {
         None
     };
@@ -43,13 +43,13 @@ fn read() -> anyhow::Result<UnlockKey> {
     if silent.is_some() {
         output::notice("");
     }
-    let line = read.context("cannot read the unlock key from the standard input")?;
+    let line = read.context("cannot read the unlock key from standard input")?;
     Ok(line.parse()?)
 }
 
-/// Prints the key, made anew first if that is asked for.
+/// Prints the unlock key, after rotating it if requested.
 pub async fn key(client: &Client, args: &UnlockKeyArgs) -> anyhow::Result<ExitCode> {
-    let answer = ask(client, args.rotate).await?;
+    let answer = fetch_key(client, args.rotate).await?;
     if answer.key.is_empty() {
         bail!(
             "there is no unlock key: managers are not locked; turn autolock on with: skep swarm update --autolock=true"
@@ -65,32 +65,32 @@ pub async fn key(client: &Client, args: &UnlockKeyArgs) -> anyhow::Result<ExitCo
     if args.rotate {
         output::line("Successfully rotated manager unlock key.\n")?;
     }
-    tell(&answer.key)?;
+    print_key(&answer.key)?;
     Ok(ExitCode::SUCCESS)
 }
 
-async fn ask(client: &Client, rotate: bool) -> anyhow::Result<v1::UnlockKeyAnswer> {
+async fn fetch_key(client: &Client, rotate: bool) -> anyhow::Result<v1::UnlockKeyAnswer> {
     let message = v1::UnlockKeyRequest {
         request: request(),
         rotate,
     };
-    persist(|| {
+    with_retries(|| {
         let (mut control, message) = (client.control.clone(), message.clone());
         async move { control.unlock_key(message).await }
     })
     .await
 }
 
-/// Says what an update of autolock led to. An older manager passes over what it does not know.
-pub async fn turned(client: &Client, asked: bool, is: bool) -> anyhow::Result<()> {
+/// Reports the result of changing autolock. An older manager silently ignores the setting.
+pub async fn report_autolock(client: &Client, asked: bool, is: bool) -> anyhow::Result<()> {
     if asked != is {
-        bail!("the manager that leads knows no autolock: it is of an older release; upgrade it");
+        bail!("the leader runs an older release, which does not support autolock; upgrade it");
     }
-    let answer = ask(client, false).await?;
+    let answer = fetch_key(client, false).await?;
     warn_of(&answer.away);
     if asked {
         output::line("")?;
-        tell(&answer.key)?;
+        print_key(&answer.key)?;
     }
     Ok(())
 }
@@ -98,18 +98,19 @@ pub async fn turned(client: &Client, asked: bool, is: bool) -> anyhow::Result<()
 fn warn_of(away: &[String]) {
     if !away.is_empty() {
         output::notice(&format!(
-            "Managers that are down follow when they are back: {}. Until then they start as they were locked last.",
+            "Managers that are down apply the change when they return: {}. Until then they start with their \
+             previous autolock setting and key.",
             away.join(", ")
         ));
     }
 }
 
-/// Says what the key is for.
-pub fn tell(key: &str) -> anyhow::Result<()> {
+/// Prints the unlock key with instructions.
+pub fn print_key(key: &str) -> anyhow::Result<()> {
     output::line(&format!(
-        "A manager is locked when its daemon starts. To let it take part again, run 'skep swarm unlock' on it and\n\
-         enter this key:\n\n    {key}\n\n\
-         Keep it where passwords are kept: while no manager is unlocked, nobody can show it again."
+        "A manager is locked when its daemon starts. To unlock it, run 'skep swarm unlock' on it and\nenter this \
+         key:\n\n    {key}\n\nStore it in a password manager: it cannot be shown again while all managers are \
+         locked."
     ))?;
     Ok(())
 }

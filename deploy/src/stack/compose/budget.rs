@@ -8,7 +8,7 @@ use std::cell::Cell;
 use skep_proto::limits::STACK_EXPANDED;
 
 use super::tree::{Node, Value};
-use crate::stack::place::{Place, Trouble};
+use crate::stack::location::{ComposeError, SourceLocation};
 
 /// Charged for each value, besides its text.
 pub const VALUE: usize = 64;
@@ -22,10 +22,10 @@ impl Budget {
     ///
     /// # Errors
     /// When the budget is used up.
-    pub fn charge(&self, at: &Place, bytes: usize) -> Result<(), Trouble> {
+    pub fn charge(&self, at: &SourceLocation, bytes: usize) -> Result<(), ComposeError> {
         self.0.set(self.0.get().saturating_add(bytes));
         if self.0.get() > STACK_EXPANDED.max {
-            return Err(Trouble::new(at, STACK_EXPANDED.exceeded()));
+            return Err(ComposeError::new(at, STACK_EXPANDED.exceeded()));
         }
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! Brings every key into its long form, so that files can be merged and read in one way only. Pure.
+//! Normalizes every key to its long form, so that merging and conversion handle only one syntax. Pure.
 
 mod lists;
 mod ports;
@@ -9,20 +9,20 @@ pub use ports::charge_ports;
 use std::path::{Component, Path, PathBuf};
 
 use super::keys::join;
-use super::tree::{Entry, Map, Mark, Node, Value};
-use crate::stack::place::Trouble;
+use super::tree::{Entry, Map, MergeTag, Node, Value};
+use crate::stack::location::ComposeError;
 
-/// Where relative paths begin.
+/// The base for resolving relative paths.
 #[derive(Clone, Debug)]
-pub struct Base {
-    /// The directory of the file, absolute.
+pub struct PathBase {
+    /// The absolute directory of the compose file.
     pub directory: PathBuf,
-    /// What `~` stands for.
+    /// The home directory that `~` expands to.
     pub home: Option<String>,
 }
 
-impl Base {
-    /// `path` from the root, without `.` and `..`.
+impl PathBase {
+    /// Returns `path` as an absolute path without `.` and `..`.
     pub fn absolute(&self, path: &str) -> String {
         let home = self.home.as_deref().unwrap_or("~");
         let path = match path.strip_prefix('~') {
@@ -44,16 +44,16 @@ impl Base {
     }
 }
 
-/// Brings a file into its long form.
+/// Normalizes a file to long forms.
 ///
 /// # Errors
-/// Where a short form cannot be read.
-pub fn file(root: &mut Node, base: &Base) -> Result<(), Trouble> {
+/// Fails if a short form is invalid.
+pub fn file(root: &mut Node, base: &PathBase) -> Result<(), ComposeError> {
     let Value::Map(map) = &mut root.value else {
         return Err(root.unlike("the file", "a map"));
     };
     for (section, each) in [
-        ("services", service as Each),
+        ("services", service as Normalizer),
         ("networks", network),
         ("volumes", volume),
         ("secrets", filed),
@@ -69,16 +69,16 @@ pub fn file(root: &mut Node, base: &Base) -> Result<(), Trouble> {
                     each(&mut entry.node, &join(section, name), base)?;
                 }
             }
-            _ => return Err(entry.node.unlike(section, "a map from names")),
+            _ => return Err(entry.node.unlike(section, "a map keyed by name")),
         }
     }
     Ok(())
 }
 
-type Each = fn(&mut Node, &str, &Base) -> Result<(), Trouble>;
+type Normalizer = fn(&mut Node, &str, &PathBase) -> Result<(), ComposeError>;
 
-fn service(node: &mut Node, path: &str, base: &Base) -> Result<(), Trouble> {
-    if node.mark == Mark::Reset {
+fn service(node: &mut Node, path: &str, base: &PathBase) -> Result<(), ComposeError> {
+    if node.mark == MergeTag::Reset {
         return Ok(());
     }
     let Value::Map(map) = &mut node.value else {
@@ -132,18 +132,18 @@ fn service(node: &mut Node, path: &str, base: &Base) -> Result<(), Trouble> {
     })
 }
 
-fn network(node: &mut Node, path: &str, _: &Base) -> Result<(), Trouble> {
+fn network(node: &mut Node, path: &str, _: &PathBase) -> Result<(), ComposeError> {
     let map = named(node, path)?;
     external(map, path)?;
     change(map, "driver_opts", path, lists::table)?;
     change(map, "labels", path, lists::table)
 }
 
-fn volume(node: &mut Node, path: &str, base: &Base) -> Result<(), Trouble> {
+fn volume(node: &mut Node, path: &str, base: &PathBase) -> Result<(), ComposeError> {
     network(node, path, base)
 }
 
-fn filed(node: &mut Node, path: &str, base: &Base) -> Result<(), Trouble> {
+fn filed(node: &mut Node, path: &str, base: &PathBase) -> Result<(), ComposeError> {
     let map = named(node, path)?;
     external(map, path)?;
     change(map, "labels", path, lists::table)?;
@@ -153,8 +153,8 @@ fn filed(node: &mut Node, path: &str, base: &Base) -> Result<(), Trouble> {
     })
 }
 
-/// A thing that may be said by its name alone.
-fn named<'a>(node: &'a mut Node, path: &str) -> Result<&'a mut Map, Trouble> {
+/// Returns the map of an entry that may be declared by its name alone.
+fn named<'a>(node: &'a mut Node, path: &str) -> Result<&'a mut Map, ComposeError> {
     if node.is_null() {
         node.value = Value::Map(Map::new());
     }
@@ -162,13 +162,16 @@ fn named<'a>(node: &'a mut Node, path: &str) -> Result<&'a mut Map, Trouble> {
         return Err(node.unlike(path, "a map"));
     }
     let Value::Map(map) = &mut node.value else {
-        return Err(Trouble::new(&node.at, format!("{path}: expected a map")));
+        return Err(ComposeError::new(
+            &node.at,
+            format!("{path}: expected a map"),
+        ));
     };
     Ok(map)
 }
 
-/// `external: {name: X}` says the same as `external: true` beside `name: X`.
-fn external(map: &mut Map, path: &str) -> Result<(), Trouble> {
+/// `external: {name: X}` is equivalent to `external: true` with `name: X`.
+fn external(map: &mut Map, path: &str) -> Result<(), ComposeError> {
     let Some(entry) = map.get_mut("external") else {
         return Ok(());
     };
@@ -180,23 +183,26 @@ fn external(map: &mut Map, path: &str) -> Result<(), Trouble> {
     if let Some(name) = name
         && map.insert("name".into(), Entry::new(name)).is_some()
     {
-        return Err(Trouble::new(&at, format!("{path}: it has two names")));
+        return Err(ComposeError::new(
+            &at,
+            format!("{path}: both name and external.name are set"),
+        ));
     }
     Ok(())
 }
 
-/// Changes the value of a key, if it is there and says something; its mark stays.
+/// Replaces a key's value if it is present and not null, keeping its merge tag.
 fn change(
     map: &mut Map,
     key: &str,
     path: &str,
-    new: impl FnOnce(Node, &str) -> Result<Node, Trouble>,
-) -> Result<(), Trouble> {
+    new: impl FnOnce(Node, &str) -> Result<Node, ComposeError>,
+) -> Result<(), ComposeError> {
     let Some(entry) = map.get_mut(key) else {
         return Ok(());
     };
     let mark = entry.node.mark;
-    if mark == Mark::Reset || entry.node.is_null() {
+    if mark == MergeTag::Reset || entry.node.is_null() {
         return Ok(());
     }
     let node = entry.node.clone();
@@ -207,13 +213,13 @@ fn change(
     Ok(())
 }
 
-/// Goes on in the map of a key, if it is there.
+/// Calls `next` on a key's map, if the key is present.
 fn within(
     map: &mut Map,
     key: &str,
     path: &str,
-    next: impl FnOnce(&mut Map, &str) -> Result<(), Trouble>,
-) -> Result<(), Trouble> {
+    next: impl FnOnce(&mut Map, &str) -> Result<(), ComposeError>,
+) -> Result<(), ComposeError> {
     let Some(entry) = map.get_mut(key) else {
         return Ok(());
     };
@@ -225,7 +231,7 @@ fn within(
     }
 }
 
-/// The directory that holds `file`.
+/// Returns the directory that contains `file`.
 pub fn directory_of(file: &Path) -> PathBuf {
     file.parent().map_or_else(PathBuf::new, Path::to_path_buf)
 }

@@ -1,4 +1,4 @@
-//! `extends`: a service begins as a copy of another one. Pure.
+//! Resolves `extends`: a service starts as a copy of another one. Pure.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -10,15 +10,15 @@ use super::canonical::directory_of;
 use super::load::Loader;
 use super::merge;
 use super::tree::{Map, Node, Value};
-use crate::stack::place::{Place, Trouble, nearest};
+use crate::stack::location::{ComposeError, SourceLocation, nearest};
 
-/// Every service of a document with what it extends below it.
+/// Merges every service of a document onto the service that it extends.
 pub fn apply(
     loader: &mut Loader<'_>,
     mut document: Node,
     path: &Path,
     names: &BTreeMap<String, String>,
-) -> Result<Node, Trouble> {
+) -> Result<Node, ComposeError> {
     let Some(services) = document.get("services").and_then(Node::as_map).cloned() else {
         return Ok(document);
     };
@@ -48,17 +48,17 @@ fn resolved(
     path: &Path,
     names: &BTreeMap<String, String>,
     seen: &mut Vec<(PathBuf, String)>,
-) -> Result<Node, Trouble> {
+) -> Result<Node, ComposeError> {
     let Some(entry) = services.get(name) else {
-        let at = Place::whole(&path.to_string_lossy());
+        let at = SourceLocation::whole(&path.to_string_lossy());
         let near = nearest(name, services.keys().map(String::as_str));
-        return Err(Trouble::new(
+        return Err(ComposeError::new(
             &at,
             format!("there is no service \"{name}\" to extend{near}"),
         ));
     };
     if seen.len() > YAML_DEPTH.max {
-        return Err(Trouble::new(&entry.at, YAML_DEPTH.exceeded()));
+        return Err(ComposeError::new(&entry.at, YAML_DEPTH.exceeded()));
     }
     loader
         .budget
@@ -78,7 +78,7 @@ fn resolved(
     let file = text("file").map_or_else(|| path.to_path_buf(), PathBuf::from);
     if seen.iter().any(|(at, name)| *at == file && name == base) {
         let chain: Vec<&str> = seen.iter().map(|(_, name)| name.as_str()).collect();
-        return Err(Trouble::new(
+        return Err(ComposeError::new(
             &extends.at,
             format!("services extend each other: {} → {base}", chain.join(" → ")),
         ));
@@ -93,7 +93,7 @@ fn resolved(
     let below = match resolved(loader, services, base, &file, names, seen) {
         Ok(below) => below,
         Err(trouble) if trouble.at.line == 0 => {
-            return Err(Trouble::new(
+            return Err(ComposeError::new(
                 &extends.at,
                 format!("extends: {}", trouble.text),
             ));
@@ -104,12 +104,12 @@ fn resolved(
     Ok(merge::merge_service(below, node))
 }
 
-/// The services of another file, whose relative paths begin in its own directory.
+/// Loads the services of another file. Their relative paths resolve against that file's directory.
 fn services_of(
     loader: &mut Loader<'_>,
     file: &Path,
     names: &BTreeMap<String, String>,
-) -> Result<Map, Trouble> {
+) -> Result<Map, ComposeError> {
     let mut services = Map::new();
     for document in loader.documents(file, file, &directory_of(file), names)? {
         if let Some(found) = document.get("services").and_then(Node::as_map) {

@@ -1,4 +1,4 @@
-//! Puts values in the place of variables: `$NAME`, `${NAME}` and its operators, nested. Pure.
+//! Variable interpolation: `$NAME`, and `${NAME}` with its operators, which may be nested. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,22 +6,22 @@ use skep_proto::limits::VARIABLE_DEPTH;
 
 use super::budget::Budget;
 use super::tree::{Node, Value};
-use crate::stack::place::{Place, Trouble};
+use crate::stack::location::{ComposeError, SourceLocation};
 
 /// Names of variables that had no value and no default.
 #[derive(Default, Debug)]
 pub struct Missing(pub BTreeSet<String>);
 
-/// Replaces variables in all values below `node`; keys stay as they are.
+/// Interpolates variables in all values below `node`; keys are unchanged.
 ///
 /// # Errors
-/// Where a variable is written wrongly, or one that is required has no value.
+/// Fails on invalid syntax, or if a required variable has no value.
 pub fn interpolate(
     node: &mut Node,
     known: &BTreeMap<String, String>,
     missing: &mut Missing,
     budget: &Budget,
-) -> Result<(), Trouble> {
+) -> Result<(), ComposeError> {
     match &mut node.value {
         Value::Null => Ok(()),
         Value::Text { text, .. } => {
@@ -39,17 +39,17 @@ pub fn interpolate(
     }
 }
 
-/// `text` with values in the place of variables.
+/// Returns `text` with its variables interpolated.
 ///
 /// # Errors
-/// Where a variable is written wrongly, or one that is required has no value.
+/// Fails on invalid syntax, or if a required variable has no value.
 pub fn substitute(
     text: &str,
     known: &BTreeMap<String, String>,
     missing: &mut Missing,
     budget: &Budget,
-    at: &Place,
-) -> Result<String, Trouble> {
+    at: &SourceLocation,
+) -> Result<String, ComposeError> {
     let mut scan = Scan {
         rest: text,
         whole: text,
@@ -68,10 +68,10 @@ struct Scan<'a> {
     known: &'a BTreeMap<String, String>,
     missing: &'a mut Missing,
     budget: &'a Budget,
-    at: &'a Place,
+    at: &'a SourceLocation,
 }
 
-/// What follows a name in braces.
+/// The operator after a name in braces.
 #[derive(Clone, Copy)]
 enum Operator {
     Default,
@@ -80,11 +80,14 @@ enum Operator {
 }
 
 impl Scan<'_> {
-    fn wrong(&self, reason: impl Into<String>) -> Trouble {
+    fn wrong(&self, reason: impl Into<String>) -> ComposeError {
         let reason: String = reason.into();
-        Trouble::new(
+        ComposeError::new(
             self.at,
-            format!("\"{}\": {reason}; a dollar sign itself is $$", self.whole),
+            format!(
+                "\"{}\": {reason}; write $$ for a literal dollar sign",
+                self.whole
+            ),
         )
     }
 
@@ -111,8 +114,8 @@ impl Scan<'_> {
         Some(name.to_owned())
     }
 
-    /// Up to the end, or to the brace that closes what is `depth` deep.
-    fn until_end(&mut self, depth: usize) -> Result<String, Trouble> {
+    /// Interpolates up to the end of the text or, if `depth` is not zero, up to the closing brace.
+    fn until_end(&mut self, depth: usize) -> Result<String, ComposeError> {
         if depth > VARIABLE_DEPTH.max {
             return Err(self.wrong(format!(
                 "variables are nested too deeply: the limit is {VARIABLE_DEPTH}"
@@ -136,8 +139,8 @@ impl Scan<'_> {
         }
     }
 
-    /// What stands behind a dollar sign.
-    fn variable(&mut self, depth: usize) -> Result<String, Trouble> {
+    /// Interpolates the expression after a dollar sign.
+    fn variable(&mut self, depth: usize) -> Result<String, ComposeError> {
         if self.skip("$").is_some() {
             return Ok("$".into());
         }
@@ -149,27 +152,27 @@ impl Scan<'_> {
         }
         let name = self
             .name()
-            .ok_or_else(|| self.wrong("no variable's name stands behind \"$\""))?;
+            .ok_or_else(|| self.wrong("expected a variable name after \"$\""))?;
         self.value_of(&name)
     }
 
-    fn copy_of(&self, name: &str) -> Result<Option<String>, Trouble> {
+    fn copy_of(&self, name: &str) -> Result<Option<String>, ComposeError> {
         let value = self.known.get(name);
         self.budget.charge(self.at, value.map_or(0, String::len))?;
         Ok(value.cloned())
     }
 
-    fn value_of(&mut self, name: &str) -> Result<String, Trouble> {
+    fn value_of(&mut self, name: &str) -> Result<String, ComposeError> {
         Ok(self.copy_of(name)?.unwrap_or_else(|| {
             self.missing.0.insert(name.to_owned());
             String::new()
         }))
     }
 
-    fn braces(&mut self, depth: usize) -> Result<String, Trouble> {
+    fn braces(&mut self, depth: usize) -> Result<String, ComposeError> {
         let name = self
             .name()
-            .ok_or_else(|| self.wrong("no variable's name stands behind \"${\""))?;
+            .ok_or_else(|| self.wrong("expected a variable name after \"${\""))?;
         if self.rest.starts_with('}') {
             return self.value_of(&name);
         }
@@ -181,13 +184,13 @@ impl Scan<'_> {
             None => return Err(self.wrong("\"${\" has no closing \"}\"")),
             _ => {
                 return Err(self.wrong(format!(
-                    "behind {name} there may be :- - :? ? :+ + or the closing brace"
+                    "expected one of :- - :? ? :+ + or a closing brace after {name}"
                 )));
             }
         };
         let value = self.copy_of(&name)?;
         let value = value.filter(|value| !(counts_empty && value.is_empty()));
-        // What is not needed may name variables that have no value.
+        // An operand that is not used may refer to unset variables.
         let needed = matches!(
             (operator, &value),
             (Operator::Default | Operator::Required, None) | (Operator::Alternative, Some(_))
@@ -203,7 +206,7 @@ impl Scan<'_> {
                 } else {
                     word.as_str()
                 };
-                Err(Trouble::new(
+                Err(ComposeError::new(
                     self.at,
                     format!("variable {name}: {reason}; set it in the environment or in .env"),
                 ))
@@ -211,7 +214,7 @@ impl Scan<'_> {
         }
     }
 
-    fn word(&mut self, depth: usize, needed: Option<()>) -> Result<String, Trouble> {
+    fn word(&mut self, depth: usize, needed: Option<()>) -> Result<String, ComposeError> {
         if needed.is_some() {
             return self.until_end(depth + 1);
         }
@@ -222,7 +225,7 @@ impl Scan<'_> {
     }
 }
 
-/// Where the brace stands that closes what was opened before `text`.
+/// Returns the offset of the brace that closes the `${` before `text`.
 fn closing_brace(text: &str) -> Option<usize> {
     let mut open = 0usize;
     let mut before = ' ';
@@ -233,7 +236,7 @@ fn closing_brace(text: &str) -> Option<usize> {
             '}' => open -= 1,
             _ => {}
         }
-        // The second of two dollar signs opens nothing.
+        // An escaped dollar sign (`$$`) does not open an expression.
         before = if c == '$' && before == '$' { ' ' } else { c };
     }
     None

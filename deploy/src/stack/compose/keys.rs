@@ -1,37 +1,37 @@
-//! Which keys a compose file may have: those that apply, those that do not, and those that nobody knows. Pure.
+//! Checks the keys of a compose file: each is supported, ignored or unknown. Pure.
 //!
 //! The names are those of the Compose Specification and of schema 3.x.
 
 mod table;
 
 use super::tree::{Map, Node, Value};
-use crate::stack::place::{Trouble, nearest};
+use crate::stack::location::{ComposeError, nearest};
 
 /// The keys that a map may have.
-pub struct Shape {
-    /// Those that mean something here, with what is below them.
-    applies: &'static [(&'static str, Below)],
-    /// Those that the specification knows and a cluster has no use for.
+pub struct MapSchema {
+    /// The supported keys, with the schema of their values.
+    applies: &'static [(&'static str, ValueSchema)],
+    /// Keys that the specification defines but that do not apply to a cluster.
     ignored: &'static [&'static str],
 }
 
-/// What is below a key.
-pub enum Below {
-    /// Whatever it is: it is read where it is used.
+/// The schema of a key's value.
+pub enum ValueSchema {
+    /// Any value; it is validated where it is used.
     Value,
-    /// A map of this shape.
-    Map(&'static Shape),
-    /// A map from names to maps of this shape.
-    Named(&'static Shape),
-    /// A list of maps of this shape.
-    Listed(&'static Shape),
+    /// A map with this schema.
+    Map(&'static MapSchema),
+    /// A map from names to maps with this schema.
+    Named(&'static MapSchema),
+    /// A list of maps with this schema.
+    Listed(&'static MapSchema),
 }
 
-/// Removes the keys that do not apply and gives their paths.
+/// Removes the ignored keys and returns their paths.
 ///
 /// # Errors
-/// At the first key that is not known, with the nearest that is.
-pub fn check(root: &mut Node) -> Result<Vec<String>, Trouble> {
+/// Fails at the first unknown key, suggesting the nearest known one.
+pub fn check(root: &mut Node) -> Result<Vec<String>, ComposeError> {
     let mut ignored = Vec::new();
     walk(root, &table::FILE, "", &mut ignored)?;
     Ok(ignored)
@@ -39,11 +39,11 @@ pub fn check(root: &mut Node) -> Result<Vec<String>, Trouble> {
 
 fn walk(
     node: &mut Node,
-    shape: &'static Shape,
+    shape: &'static MapSchema,
     path: &str,
     ignored: &mut Vec<String>,
-) -> Result<(), Trouble> {
-    // Short forms are read where they are used.
+) -> Result<(), ComposeError> {
+    // Short forms are validated where they are used.
     let Value::Map(map) = &mut node.value else {
         return Ok(());
     };
@@ -61,8 +61,10 @@ fn walk(
         };
         let path = join(path, key);
         match (below, &mut entry.node.value) {
-            (Below::Map(shape), Value::Map(_)) => walk(&mut entry.node, shape, &path, ignored)?,
-            (Below::Named(shape), Value::Map(named)) => {
+            (ValueSchema::Map(shape), Value::Map(_)) => {
+                walk(&mut entry.node, shape, &path, ignored)?
+            }
+            (ValueSchema::Named(shape), Value::Map(named)) => {
                 for (name, entry) in named {
                     if name.starts_with("x-") && path != "services" {
                         continue;
@@ -70,7 +72,7 @@ fn walk(
                     walk(&mut entry.node, shape, &join(&path, name), ignored)?;
                 }
             }
-            (Below::Listed(shape), Value::List(list)) => {
+            (ValueSchema::Listed(shape), Value::List(list)) => {
                 for node in list {
                     walk(node, shape, &path, ignored)?;
                 }
@@ -81,7 +83,7 @@ fn walk(
     Ok(())
 }
 
-fn known(map: &Map, shape: &'static Shape, path: &str) -> Result<(), Trouble> {
+fn known(map: &Map, shape: &'static MapSchema, path: &str) -> Result<(), ComposeError> {
     let names = || {
         let applies = shape.applies.iter().map(|(name, _)| *name);
         applies.chain(shape.ignored.iter().copied())
@@ -94,7 +96,7 @@ fn known(map: &Map, shape: &'static Shape, path: &str) -> Result<(), Trouble> {
                 format!("{path}: ")
             };
             let near = nearest(key, names());
-            return Err(Trouble::new(
+            return Err(ComposeError::new(
                 &entry.at,
                 format!("{place}unknown key \"{key}\"{near}"),
             ));
@@ -103,7 +105,7 @@ fn known(map: &Map, shape: &'static Shape, path: &str) -> Result<(), Trouble> {
     Ok(())
 }
 
-/// The path of a key below `path`.
+/// Returns the dotted path of `key` below `path`.
 pub fn join(path: &str, key: &str) -> String {
     if path.is_empty() {
         key.to_owned()

@@ -1,4 +1,4 @@
-//! Reads a project: its files with what they include and extend, merged, with its variables put in. Pure.
+//! Loads a project: reads its files, resolves `include` and `extends`, interpolates variables and merges. Pure.
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -8,49 +8,49 @@ use std::path::{Path, PathBuf};
 use skep_proto::limits::{INCLUDE_DEPTH, STACK_READS};
 
 use super::budget::Budget;
-use super::canonical::{self, Base};
+use super::canonical::{self, PathBase};
 use super::interpolate::{Missing, interpolate};
 use super::tree::{Map, Node, Value};
 use super::{extend, keys, merge, parse, project, variables};
-use crate::stack::place::{Place, Trouble};
+use crate::stack::location::{ComposeError, SourceLocation};
 
-/// What is looked for where no file is named, the first that is there.
-const NAMES: [&str; 4] = [
+/// The files to look for if none is given; the first that exists is used.
+const DEFAULT_FILES: [&str; 4] = [
     "compose.yaml",
     "compose.yml",
     "docker-compose.yaml",
     "docker-compose.yml",
 ];
 
-/// What surrounds a project: its files and variables. The command line gives the machine's, a test its own.
-pub struct Surroundings<'a> {
+/// A project's access to files and environment variables. The CLI supplies the real ones, a test its own.
+pub struct ProjectEnv<'a> {
     /// Reads a file.
     pub read: &'a dyn Fn(&Path) -> io::Result<Vec<u8>>,
-    /// The environment of the one who asks.
+    /// The caller's environment variables.
     pub variables: BTreeMap<String, String>,
-    /// Where relative names of files begin.
+    /// The base directory for relative file names.
     pub directory: PathBuf,
 }
 
-/// What is asked for.
+/// What to load.
 #[derive(Clone, Debug, Default)]
 pub struct Request {
-    /// Compose files, the first one's directory being the project's. `-` is the standard input.
+    /// Compose files; the first one's directory is the project directory. `-` is the standard input.
     pub files: Vec<PathBuf>,
-    /// Files of variables instead of `.env`.
+    /// Environment files to use instead of `.env`.
     pub env_files: Vec<PathBuf>,
-    /// Profiles whose services are wanted too; `*` is all.
+    /// Profiles to enable; `*` enables all.
     pub profiles: BTreeSet<String>,
 }
 
-/// A project in its long form.
+/// A project, normalized to long forms.
 #[derive(Clone, Debug)]
 pub struct Project {
-    /// The whole.
+    /// The merged document.
     pub(in crate::stack) root: Node,
-    /// The environment and what `.env` adds to it: secrets and configs may come from there.
+    /// The environment plus `.env`; secrets and configs may take their content from it.
     pub(in crate::stack) variables: Variables,
-    /// What the user should know.
+    /// Warnings for the user.
     pub warnings: Vec<String>,
 }
 
@@ -65,7 +65,7 @@ impl std::fmt::Debug for Variables {
 }
 
 impl Project {
-    /// A project that was made in its long form and not read.
+    /// Wraps a tree that was built in long form rather than loaded.
     pub(crate) fn of(root: Node) -> Self {
         Self {
             root,
@@ -74,11 +74,11 @@ impl Project {
         }
     }
 
-    /// Reads the files of `request`.
+    /// Loads the files of `request`.
     ///
     /// # Errors
-    /// The first thing that is wrong, with its place.
-    pub fn load(request: &Request, around: &Surroundings<'_>) -> Result<Self, Trouble> {
+    /// Fails with the first error and its location.
+    pub fn load(request: &Request, around: &ProjectEnv<'_>) -> Result<Self, ComposeError> {
         let reads = Cell::new(0);
         let read = |path: &Path| {
             if reads.replace(reads.get() + 1) >= STACK_READS.max {
@@ -89,7 +89,7 @@ impl Project {
             }
             (around.read)(path)
         };
-        let around = &Surroundings {
+        let around = &ProjectEnv {
             read: &read,
             variables: around.variables.clone(),
             directory: around.directory.clone(),
@@ -120,33 +120,37 @@ impl Project {
     }
 }
 
-fn named_or_found(request: &Request, around: &Surroundings<'_>) -> Result<Vec<PathBuf>, Trouble> {
+fn named_or_found(
+    request: &Request,
+    around: &ProjectEnv<'_>,
+) -> Result<Vec<PathBuf>, ComposeError> {
     if !request.files.is_empty() {
         return Ok(request.files.clone());
     }
     // One that is too large is not passed over for the next.
-    let found = NAMES
-        .iter()
-        .find(|name| match (around.read)(&around.directory.join(name)) {
-            Ok(_) => true,
-            Err(error) => error.kind() == io::ErrorKind::FileTooLarge,
-        });
+    let found =
+        DEFAULT_FILES
+            .iter()
+            .find(|name| match (around.read)(&around.directory.join(name)) {
+                Ok(_) => true,
+                Err(error) => error.kind() == io::ErrorKind::FileTooLarge,
+            });
     found.map(|name| vec![PathBuf::from(name)]).ok_or_else(|| {
-        let place = Place::whole(&around.directory.to_string_lossy());
-        let names = NAMES.join(", ");
-        Trouble::new(
+        let place = SourceLocation::whole(&around.directory.to_string_lossy());
+        let names = DEFAULT_FILES.join(", ");
+        ComposeError::new(
             &place,
-            format!("there is none of {names}; name a file with -c"),
+            format!("there is none of the default compose files ({names}); specify a file with -c"),
         )
     })
 }
 
-/// Reads files and keeps what is to be said about them.
+/// Reads files and collects warnings about them.
 pub(super) struct Loader<'a> {
-    pub(super) around: &'a Surroundings<'a>,
+    pub(super) around: &'a ProjectEnv<'a>,
     pub(super) missing: Missing,
     ignored: Vec<String>,
-    /// What files of variables lose.
+    /// Warnings about unset variables in environment files.
     lost: Vec<String>,
     depth: usize,
     pub(super) budget: Budget,
@@ -165,19 +169,19 @@ impl Loader<'_> {
         }
         for name in &self.missing.0 {
             warnings.push(format!(
-                "variable {name} is not set; an empty text stands for it"
+                "variable {name} is not set; defaulting to an empty string"
             ));
         }
         warnings
     }
 
-    /// Variables of `files`, or of `.env` in `directory`; what `known` has goes before them.
+    /// Reads the variables of `files`, or of `.env` in `directory`. Those in `known` take precedence.
     fn variables(
         &mut self,
         directory: &Path,
         files: &[PathBuf],
         known: &BTreeMap<String, String>,
-    ) -> Result<BTreeMap<String, String>, Trouble> {
+    ) -> Result<BTreeMap<String, String>, ComposeError> {
         let default = [directory.join(".env")];
         let (files, optional) = if files.is_empty() {
             (&default[..], true)
@@ -190,26 +194,30 @@ impl Loader<'_> {
             let bytes = match (self.around.read)(file) {
                 Ok(bytes) => bytes,
                 Err(error) if optional && error.kind() == io::ErrorKind::NotFound => continue,
-                Err(error) => return Err(unreadable(&Place::whole(&shown), &shown, &error)),
+                Err(error) => {
+                    return Err(unreadable(&SourceLocation::whole(&shown), &shown, &error));
+                }
             };
             let text = utf8(&bytes, &shown)?;
             let read = variables::parse_within(&self.budget, &shown, &text, known, &mut self.lost)?;
             found.extend(read);
         }
         let copied = known.iter().map(|(name, value)| name.len() + value.len());
-        self.budget
-            .charge(&Place::whole(&directory.to_string_lossy()), copied.sum())?;
+        self.budget.charge(
+            &SourceLocation::whole(&directory.to_string_lossy()),
+            copied.sum(),
+        )?;
         found.extend(known.clone());
         Ok(found)
     }
 
-    /// Files merged one on top of the other, with what they include.
+    /// Merges files in order, and adds what they include.
     fn files(
         &mut self,
         files: &[PathBuf],
         directory: &Path,
         names: &BTreeMap<String, String>,
-    ) -> Result<Node, Trouble> {
+    ) -> Result<Node, ComposeError> {
         let mut whole: Option<Node> = None;
         for file in files {
             let path = self.around.directory.join(file);
@@ -221,33 +229,35 @@ impl Loader<'_> {
                 });
             }
         }
-        let mut whole =
-            whole.unwrap_or_else(|| Node::new(&Place::whole("nothing"), Value::Map(Map::new())));
+        let mut whole = whole.unwrap_or_else(|| {
+            Node::new(&SourceLocation::whole("nothing"), Value::Map(Map::new()))
+        });
         self.include(&mut whole, directory, names)?;
         Ok(whole)
     }
 
-    /// The documents of one file in their long form.
+    /// Loads the documents of one file, in long form.
     pub(super) fn documents(
         &mut self,
         path: &Path,
         shown: &Path,
         directory: &Path,
         names: &BTreeMap<String, String>,
-    ) -> Result<Vec<Node>, Trouble> {
+    ) -> Result<Vec<Node>, ComposeError> {
         let shown = shown.to_string_lossy();
         let bytes = (self.around.read)(path)
-            .map_err(|error| unreadable(&Place::whole(&shown), &shown, &error))?;
-        self.budget.charge(&Place::whole(&shown), bytes.len())?;
+            .map_err(|error| unreadable(&SourceLocation::whole(&shown), &shown, &error))?;
+        self.budget
+            .charge(&SourceLocation::whole(&shown), bytes.len())?;
         let mut documents = parse::parse(&shown, &utf8(&bytes, &shown)?, &self.budget)?;
         documents.retain(|document| !document.is_null());
         if documents.is_empty() {
-            return Err(Trouble::new(
-                &Place::whole(&shown),
+            return Err(ComposeError::new(
+                &SourceLocation::whole(&shown),
                 "the file is empty; it needs services",
             ));
         }
-        let base = Base {
+        let base = PathBase {
             directory: directory.to_path_buf(),
             home: names.get("HOME").cloned(),
         };
@@ -260,13 +270,13 @@ impl Loader<'_> {
         Ok(documents)
     }
 
-    /// Takes the files that `include` names; what they define may not be defined here too.
+    /// Loads the files listed in `include`. Their definitions must not conflict with those of the including file.
     fn include(
         &mut self,
         whole: &mut Node,
         directory: &Path,
         names: &BTreeMap<String, String>,
-    ) -> Result<(), Trouble> {
+    ) -> Result<(), ComposeError> {
         let Value::Map(map) = &mut whole.value else {
             return Ok(());
         };
@@ -280,7 +290,7 @@ impl Loader<'_> {
         };
         self.depth += 1;
         if self.depth > INCLUDE_DEPTH.max {
-            return Err(Trouble::new(
+            return Err(ComposeError::new(
                 &entry.at,
                 format!(
                     "include: files are nested more than {INCLUDE_DEPTH} deep; is there a cycle?"
@@ -305,8 +315,8 @@ struct Included {
 }
 
 impl Included {
-    fn read(item: &Node, directory: &Path) -> Result<Self, Trouble> {
-        let paths = |node: Option<&Node>| -> Result<Vec<PathBuf>, Trouble> {
+    fn read(item: &Node, directory: &Path) -> Result<Self, ComposeError> {
+        let paths = |node: Option<&Node>| -> Result<Vec<PathBuf>, ComposeError> {
             let Some(node) = node else {
                 return Ok(Vec::new());
             };
@@ -335,8 +345,8 @@ impl Included {
     }
 }
 
-/// Adds what an included file defines.
-fn take(map: &mut Map, included: Node) -> Result<(), Trouble> {
+/// Adds the definitions of an included file.
+fn take(map: &mut Map, included: Node) -> Result<(), ComposeError> {
     let Value::Map(sections) = included.value else {
         return Ok(());
     };
@@ -359,7 +369,7 @@ fn take(map: &mut Map, included: Node) -> Result<(), Trouble> {
             if let Some(before) = here.get(&name)
                 && !same(&before.node, &entry.node)
             {
-                return Err(Trouble::new(
+                return Err(ComposeError::new(
                     &before.at,
                     format!(
                         "{section}.{name}: an included file defines it too, at {}; rename one",
@@ -373,7 +383,7 @@ fn take(map: &mut Map, included: Node) -> Result<(), Trouble> {
     Ok(())
 }
 
-/// Whether both say the same, wherever they stand.
+/// Returns whether two nodes are equal, ignoring their source locations.
 fn same(one: &Node, other: &Node) -> bool {
     match (&one.value, &other.value) {
         (Value::Map(one), Value::Map(other)) => {
@@ -391,17 +401,17 @@ fn same(one: &Node, other: &Node) -> bool {
     }
 }
 
-/// A file cannot be read.
-pub(super) fn unreadable(at: &Place, file: &str, error: &io::Error) -> Trouble {
+/// Returns the error for a file that cannot be read.
+pub(super) fn unreadable(at: &SourceLocation, file: &str, error: &io::Error) -> ComposeError {
     let reason = match error.kind() {
         io::ErrorKind::NotFound => "does not exist".to_owned(),
         _ => format!("cannot be read: {error}"),
     };
-    Trouble::new(at, format!("file {file} {reason}"))
+    ComposeError::new(at, format!("file {file} {reason}"))
 }
 
-pub(super) fn utf8(bytes: &[u8], file: &str) -> Result<String, Trouble> {
+pub(super) fn utf8(bytes: &[u8], file: &str) -> Result<String, ComposeError> {
     let text = std::str::from_utf8(bytes);
     text.map(str::to_owned)
-        .map_err(|_| Trouble::new(&Place::whole(file), "the file is not UTF-8"))
+        .map_err(|_| ComposeError::new(&SourceLocation::whole(file), "the file is not UTF-8"))
 }

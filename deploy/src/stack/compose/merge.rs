@@ -1,17 +1,17 @@
-//! Joins what a later file says with what an earlier one said, by the specification's rules. Pure.
+//! Merges a later compose file onto an earlier one. Pure.
 //!
-//! Maps join key by key, lists one behind the other. Commands and tests are replaced; ports, mounts, secrets
-//! and configs are known by where they show. `!reset` and `!override` go before all rules. Source: Compose
-//! Specification, "Merge and override".
+//! Maps merge by key and lists are appended. Commands and health tests are replaced; ports, mounts, secrets and configs
+//! are matched by their target. `!reset` and `!override` take precedence over all rules. Source: Compose Specification,
+//! "Merge and override".
 
-use super::tree::{Map, Mark, Node, Value};
+use super::tree::{Map, MergeTag, Node, Value};
 
-/// `over` on top of `base`, both in their long form.
+/// Merges `over` onto `base`; both are in long form.
 pub fn merge(base: Node, over: Node) -> Node {
     join(base, over, &mut Vec::new())
 }
 
-/// What one service says on top of another that it extends.
+/// Merges a service onto the service that it extends.
 pub fn merge_service(base: Node, over: Node) -> Node {
     let mut path = vec!["services".to_owned(), "extended".to_owned()];
     join(base, over, &mut path)
@@ -19,22 +19,22 @@ pub fn merge_service(base: Node, over: Node) -> Node {
 
 fn join(base: Node, over: Node, path: &mut Vec<String>) -> Node {
     match over.mark {
-        Mark::Merge => {}
-        Mark::Reset => {
+        MergeTag::Merge => {}
+        MergeTag::Reset => {
             return Node {
                 value: Value::Null,
                 ..over
             };
         }
-        Mark::Override => return over,
+        MergeTag::Override => return over,
     }
-    if base.mark == Mark::Reset {
+    if base.mark == MergeTag::Reset {
         return over;
     }
     let rule = rule(path);
-    let (at, mark) = (over.at.clone(), Mark::Merge);
+    let (at, mark) = (over.at.clone(), MergeTag::Merge);
     let value = match (base.value, over.value) {
-        // A variable without a value takes it from the environment, which is not what was said before.
+        // A null keeps the base value, except for a variable: there it means "take it from the environment".
         (base, Value::Null) if rule != Rule::Replace => base,
         (Value::Map(base), Value::Map(over)) if rule != Rule::Replace => {
             if rule == Rule::Driver && drivers_differ(&base, &over) {
@@ -76,7 +76,8 @@ fn drivers_differ(base: &Map, over: &Map) -> bool {
     driver(over).is_some_and(|over| driver(base).is_some_and(|base| base != over))
 }
 
-/// Items that show at the same place replace each other whole: what a later one does not say, as `ro`, is not meant.
+/// Merges lists; an item replaces one with the same target entirely, so options that it omits, such as `ro`, are
+/// dropped.
 fn join_by<T: PartialEq>(
     base: Vec<Node>,
     over: Vec<Node>,
@@ -97,7 +98,7 @@ fn said(node: &Node, keys: &[&str]) -> Vec<Option<String>> {
     keys.iter().map(text).collect()
 }
 
-/// Where a secret or config shows in the container.
+/// Returns the path of a secret or config in the container.
 fn shown(node: &Node, folder: &str) -> String {
     let text = |key| node.get(key).and_then(Node::as_text);
     let name = text("target")
@@ -119,20 +120,20 @@ fn join_set(base: Vec<Node>, over: Vec<Node>) -> Vec<Node> {
     out
 }
 
-/// How the values at a path join.
+/// How the values at a path are merged.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Rule {
-    /// Maps by key, lists one behind the other.
+    /// Maps merge by key; lists are appended.
     Natural,
-    /// The later one stands.
+    /// The later value replaces the earlier one.
     Replace,
-    /// A list of maps that are known by these keys.
+    /// A list of maps that are identified by these keys.
     By(&'static [&'static str]),
-    /// A list of files, known by where they show: below this folder where they name no other.
+    /// A list of files identified by their target path; a relative target is in this directory.
     File(&'static str),
-    /// A list in which nothing stands twice.
+    /// A list without duplicates.
     Set,
-    /// As a map, if both have the same driver.
+    /// Merged as a map if both have the same driver, otherwise replaced.
     Driver,
 }
 
@@ -159,12 +160,12 @@ fn rule(path: &[String]) -> Rule {
     }
 }
 
-/// Removes what says nothing: values that were reset, empty keys, marks.
+/// Removes null and reset values, and clears the merge tags.
 pub fn settle(node: &mut Node) {
-    node.mark = Mark::Merge;
+    node.mark = MergeTag::Merge;
     match &mut node.value {
         Value::Map(map) => {
-            map.retain(|_, entry| !entry.node.is_null() && entry.node.mark != Mark::Reset);
+            map.retain(|_, entry| !entry.node.is_null() && entry.node.mark != MergeTag::Reset);
             map.values_mut().for_each(|entry| settle(&mut entry.node));
         }
         Value::List(list) => list.iter_mut().for_each(settle),

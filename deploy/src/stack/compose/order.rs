@@ -1,12 +1,11 @@
-//! Who comes before whom. Pure.
+//! Topological sort of dependencies. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Names in an order in which each stands behind all it waits for; those that nothing orders go by name.
-/// A name that is waited for and is not a key counts for nothing.
+/// Sorts names so that each follows its dependencies, and otherwise by name. A dependency that is not a key is ignored.
 ///
 /// # Errors
-/// The first circle that is found, its first name once more at its end.
+/// Returns the first cycle found, with its first name repeated at the end.
 pub fn order(waits: &BTreeMap<String, Vec<String>>) -> Result<Vec<String>, Vec<String>> {
     let mut walk = Walk {
         waits,

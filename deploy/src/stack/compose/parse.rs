@@ -1,4 +1,4 @@
-//! From YAML to trees: anchors, merge keys and tags are resolved, a key that stands twice is refused. Pure.
+//! Parses YAML into trees: resolves anchors, merge keys and tags, and rejects duplicate keys. Pure.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -7,14 +7,14 @@ use granit_parser::{Event, Options, Parser, ScalarStyle, Span, StrInput, Tag};
 use skep_proto::limits::{YAML_DEPTH, YAML_VALUES};
 
 use super::budget::{Budget, Extent, VALUE};
-use super::tree::{Entry, Map, Mark, Node, Value};
-use crate::stack::place::{Place, Trouble};
+use super::tree::{Entry, Map, MergeTag, Node, Value};
+use crate::stack::location::{ComposeError, SourceLocation};
 
-/// Reads the documents of a file.
+/// Parses the documents of a file.
 ///
 /// # Errors
-/// Where YAML's rules are broken, a key stands twice, or aliases grow without bound.
-pub fn parse(file: &str, text: &str, budget: &Budget) -> Result<Vec<Node>, Trouble> {
+/// Fails on invalid YAML, a duplicate key, or aliases that expand beyond the limits.
+pub fn parse(file: &str, text: &str, budget: &Budget) -> Result<Vec<Node>, ComposeError> {
     let mut options = Options::default();
     options.set_emit_comments(false);
     let mut reader = Reader {
@@ -48,34 +48,34 @@ struct Reader<'a> {
 }
 
 impl<'a> Reader<'a> {
-    fn next(&mut self) -> Result<Option<(Event<'a>, Span)>, Trouble> {
+    fn next(&mut self) -> Result<Option<(Event<'a>, Span)>, ComposeError> {
         let event = self.events.next_event().transpose();
         event.map_err(|error| {
             let marker = error.marker();
-            let at = Place {
+            let at = SourceLocation {
                 file: self.file.clone(),
                 line: marker.line(),
                 column: marker.col() + 1,
             };
-            Trouble::new(&at, format!("this is not YAML: {}", error.info()))
+            ComposeError::new(&at, format!("invalid YAML: {}", error.info()))
         })
     }
 
-    fn more(&mut self, at: &Place) -> Result<(Event<'a>, Span), Trouble> {
+    fn more(&mut self, at: &SourceLocation) -> Result<(Event<'a>, Span), ComposeError> {
         self.next()?
-            .ok_or_else(|| Trouble::new(at, "the file ends within this"))
+            .ok_or_else(|| ComposeError::new(at, "the file ends before this value is complete"))
     }
 
-    fn place(&self, span: &Span) -> Place {
-        Place {
+    fn place(&self, span: &Span) -> SourceLocation {
+        SourceLocation {
             file: self.file.clone(),
             line: span.start.line(),
             column: span.start.col() + 1,
         }
     }
 
-    /// The node that begins with `event`.
-    fn node(&mut self, event: Event<'a>, span: &Span) -> Result<Node, Trouble> {
+    /// Parses the node that starts with `event`.
+    fn node(&mut self, event: Event<'a>, span: &Span) -> Result<Node, ComposeError> {
         let at = self.place(span);
         self.count(&at, 1, 1)?;
         self.depth += 1;
@@ -101,10 +101,10 @@ impl<'a> Reader<'a> {
                 self.depth -= 1;
                 return self.alias(anchor, &at);
             }
-            _ => return Err(Trouble::new(&at, "expected a value")),
+            _ => return Err(ComposeError::new(&at, "expected a value")),
         };
         self.depth -= 1;
-        let mark = tag.map_or(Ok(Mark::Merge), |tag| mark(&tag, &at))?;
+        let mark = tag.map_or(Ok(MergeTag::Merge), |tag| mark(&tag, &at))?;
         let node = Node { at, value, mark };
         if anchor > 0 {
             self.budget.charge(&node.at, Extent::of(&node).bytes)?;
@@ -113,9 +113,9 @@ impl<'a> Reader<'a> {
         Ok(node)
     }
 
-    fn alias(&mut self, anchor: usize, at: &Place) -> Result<Node, Trouble> {
+    fn alias(&mut self, anchor: usize, at: &SourceLocation) -> Result<Node, ComposeError> {
         let Some(node) = self.anchors.get(&anchor) else {
-            return Err(Trouble::new(at, "this alias stands within its own anchor"));
+            return Err(ComposeError::new(at, "this alias is inside its own anchor"));
         };
         let extent = Extent::of(node);
         self.budget.charge(at, extent.bytes)?;
@@ -125,20 +125,25 @@ impl<'a> Reader<'a> {
     }
 
     /// Counts values that are nested `depth` levels below this place.
-    fn count(&mut self, at: &Place, values: usize, depth: usize) -> Result<(), Trouble> {
+    fn count(
+        &mut self,
+        at: &SourceLocation,
+        values: usize,
+        depth: usize,
+    ) -> Result<(), ComposeError> {
         self.values = self.values.saturating_add(values);
         if self.values > YAML_VALUES.max {
             let text =
                 format!("entries and aliases make more than {YAML_VALUES} values of this file");
-            return Err(Trouble::new(at, text));
+            return Err(ComposeError::new(at, text));
         }
         if self.depth + depth > YAML_DEPTH.max {
-            return Err(Trouble::new(at, YAML_DEPTH.exceeded()));
+            return Err(ComposeError::new(at, YAML_DEPTH.exceeded()));
         }
         Ok(())
     }
 
-    fn list(&mut self, at: &Place) -> Result<Value, Trouble> {
+    fn list(&mut self, at: &SourceLocation) -> Result<Value, ComposeError> {
         let mut list = Vec::new();
         loop {
             match self.more(at)? {
@@ -148,7 +153,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    fn map(&mut self, at: &Place) -> Result<Value, Trouble> {
+    fn map(&mut self, at: &SourceLocation) -> Result<Value, ComposeError> {
         let (mut map, mut below) = (Map::new(), Vec::new());
         loop {
             let (key, span) = match self.more(at)? {
@@ -159,9 +164,9 @@ impl<'a> Reader<'a> {
             let node = self.node(event, &value_span)?;
             let at = self.place(&span);
             let Value::Text { text, quoted } = key.value else {
-                return Err(Trouble::new(
+                return Err(ComposeError::new(
                     &at,
-                    format!("a key must be a text, this is {}", key.kind()),
+                    format!("a key must be a string, found {}", key.kind()),
                 ));
             };
             if text == "<<" && !quoted {
@@ -169,9 +174,9 @@ impl<'a> Reader<'a> {
                 continue;
             }
             if let Some(before) = map.get(&text).map(|entry: &Entry| &entry.at) {
-                return Err(Trouble::new(
+                return Err(ComposeError::new(
                     &at,
-                    format!("\"{text}\" stands here twice, first at {before}; remove one"),
+                    format!("duplicate key \"{text}\", first defined at {before}; remove one"),
                 ));
             }
             map.insert(text, Entry { at, node });
@@ -183,8 +188,8 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// `<<`: adds what is not said yet.
-fn merge_below(map: &mut Map, below: Node) -> Result<(), Trouble> {
+/// Applies a `<<` merge key: adds the keys that are not set yet.
+fn merge_below(map: &mut Map, below: Node) -> Result<(), ComposeError> {
     match below.value {
         Value::Map(entries) => {
             for (key, entry) in entries {
@@ -205,17 +210,17 @@ fn core_name(tag: &Tag) -> Option<&str> {
     tag.core_suffix()
 }
 
-fn mark(tag: &Tag, at: &Place) -> Result<Mark, Trouble> {
+fn mark(tag: &Tag, at: &SourceLocation) -> Result<MergeTag, ComposeError> {
     if tag.is_yaml_core_schema() {
-        return Ok(Mark::Merge);
+        return Ok(MergeTag::Merge);
     }
     match tag.original().as_str() {
-        "!" => Ok(Mark::Merge),
-        "!reset" => Ok(Mark::Reset),
-        "!override" => Ok(Mark::Override),
-        other => Err(Trouble::new(
+        "!" => Ok(MergeTag::Merge),
+        "!reset" => Ok(MergeTag::Reset),
+        "!override" => Ok(MergeTag::Override),
+        other => Err(ComposeError::new(
             at,
-            format!("unknown tag {other}; there are !reset and !override"),
+            format!("unknown tag {other}; expected !reset or !override"),
         )),
     }
 }

@@ -1,31 +1,31 @@
-//! The last steps of reading: profiles, the variables of services, and whether all that is named is there. Pure.
+//! The last steps of loading: profiles, service environments and reference checks. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
 use std::path::Path;
 
 use super::budget::Budget;
-use super::load::{Request, Surroundings, unreadable, utf8};
+use super::load::{ProjectEnv, Request, unreadable, utf8};
 use super::order::order;
 use super::tree::{Entry, Map, Node, Value};
 use super::{merge, variables};
-use crate::stack::place::{Place, Trouble, nearest};
+use crate::stack::location::{ComposeError, SourceLocation, nearest};
 
-/// The network of services that name none.
+/// The network for services that specify none.
 pub const DEFAULT: &str = "default";
 
 /// Finishes a merged project.
 ///
 /// # Errors
-/// Where something is named that is not there, or services wait for each other in a circle.
+/// Fails on a reference to something undefined, or a dependency cycle.
 pub fn finish(
     mut root: Node,
     request: &Request,
-    around: &Surroundings<'_>,
+    around: &ProjectEnv<'_>,
     names: &BTreeMap<String, String>,
     warnings: &mut Vec<String>,
     budget: &Budget,
-) -> Result<Node, Trouble> {
+) -> Result<Node, ComposeError> {
     version(&root)?;
     resolve_bare(&mut root, names, budget)?;
     merge::settle(&mut root);
@@ -37,13 +37,13 @@ pub fn finish(
     map.retain(|_, entry| !entry.node.as_map().is_some_and(Map::is_empty));
     let Some(Value::Map(services)) = map.get_mut("services").map(|entry| &mut entry.node.value)
     else {
-        return Err(Trouble::new(&at, "there are no services"));
+        return Err(ComposeError::new(&at, "there are no services"));
     };
     let all: BTreeSet<String> = services.keys().cloned().collect();
     select(services, request, names);
     if services.is_empty() {
-        let text = "every service has a profile and none of them is asked for; use --profile";
-        return Err(Trouble::new(&at, text));
+        let text = "every service has a profile and none of the profiles is enabled; use --profile";
+        return Err(ComposeError::new(&at, text));
     }
     for (name, entry) in services.iter_mut() {
         let at = entry.at.clone();
@@ -59,7 +59,7 @@ pub fn finish(
     Ok(root)
 }
 
-fn version(root: &Node) -> Result<(), Trouble> {
+fn version(root: &Node) -> Result<(), ComposeError> {
     let Some(node) = root.get("version") else {
         return Ok(());
     };
@@ -68,26 +68,26 @@ fn version(root: &Node) -> Result<(), Trouble> {
         return Ok(());
     }
     let text = format!("version \"{text}\" is not known; leave the line out");
-    Err(Trouble::new(&node.at, text))
+    Err(ComposeError::new(&node.at, text))
 }
 
-fn service_name(name: &str, at: &Place) -> Result<(), Trouble> {
+fn service_name(name: &str, at: &SourceLocation) -> Result<(), ComposeError> {
     let good = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-');
     let ends = |c: Option<char>| c.is_some_and(|c| c.is_ascii_alphanumeric());
     let (first, last) = (name.chars().next(), name.chars().next_back());
     if name.chars().all(good) && ends(first) && ends(last) {
         return Ok(());
     }
-    Err(Trouble::new(
+    Err(ComposeError::new(
         at,
         format!(
-            "services: \"{name}\" may hold letters, digits, \"-\", \"_\" and \".\" only, and must begin \
-             and end with a letter or digit"
+            "services: \"{name}\" may contain only letters, digits, \"-\", \"_\" and \".\", and must start and end \
+             with a letter or digit"
         ),
     ))
 }
 
-/// Leaves the services that have no profile or one that is asked for.
+/// Keeps the services that have no profile or an enabled one.
 fn select(services: &mut Map, request: &Request, names: &BTreeMap<String, String>) {
     let mut wanted = request.profiles.clone();
     if let Some(more) = names.get("COMPOSE_PROFILES") {
@@ -106,12 +106,12 @@ fn select(services: &mut Map, request: &Request, names: &BTreeMap<String, String
     });
 }
 
-/// A variable or label without a value: a variable takes it from the environment, or goes.
+/// Fills variables without a value from the environment. Those that are not set there stay null and are dropped later.
 fn resolve_bare(
     root: &mut Node,
     names: &BTreeMap<String, String>,
     budget: &Budget,
-) -> Result<(), Trouble> {
+) -> Result<(), ComposeError> {
     let Value::Map(map) = &mut root.value else {
         return Ok(());
     };
@@ -138,15 +138,15 @@ fn resolve_bare(
     Ok(())
 }
 
-/// Puts what the files of variables say below what the service says.
+/// Adds a service's `env_file` variables to its `environment`, which takes precedence.
 fn environment(
     service: &mut Map,
     name: &str,
-    around: &Surroundings<'_>,
+    around: &ProjectEnv<'_>,
     names: &BTreeMap<String, String>,
     warnings: &mut Vec<String>,
     budget: &Budget,
-) -> Result<(), Trouble> {
+) -> Result<(), ComposeError> {
     let Some(files) = service.remove("env_file") else {
         return Ok(());
     };
@@ -169,11 +169,11 @@ fn environment(
 fn file_of(
     item: &Node,
     path: &str,
-    around: &Surroundings<'_>,
+    around: &ProjectEnv<'_>,
     names: &BTreeMap<String, String>,
     warnings: &mut Vec<String>,
     budget: &Budget,
-) -> Result<Vec<(String, String)>, Trouble> {
+) -> Result<Vec<(String, String)>, ComposeError> {
     let text = |key| item.get(key).and_then(Node::as_text);
     let file = text("path").unwrap_or_default();
     let bytes = match (around.read)(Path::new(file)) {
@@ -185,21 +185,24 @@ fn file_of(
         }
         Err(error) => {
             let trouble = unreadable(&item.at, file, &error);
-            return Err(Trouble::new(&item.at, format!("{path}: {}", trouble.text)));
+            return Err(ComposeError::new(
+                &item.at,
+                format!("{path}: {}", trouble.text),
+            ));
         }
     };
     let content = utf8(&bytes, file)?;
     match text("format") {
         None => variables::parse_within(budget, file, &content, names, warnings),
         Some("raw") => variables::parse_raw(budget, file, &content),
-        Some(other) => Err(Trouble::new(
+        Some(other) => Err(ComposeError::new(
             &item.at,
-            format!("{path}: unknown format \"{other}\"; there is raw"),
+            format!("{path}: unknown format \"{other}\"; the only supported format is raw"),
         )),
     }
 }
 
-fn add_default_network(service: &mut Map, at: &Place) {
+fn add_default_network(service: &mut Map, at: &SourceLocation) {
     if !service.contains_key("networks") {
         let empty = Node::new(at, Value::Map(Map::new()));
         let node = Node::map(at, [(DEFAULT, empty)]);
@@ -207,12 +210,12 @@ fn add_default_network(service: &mut Map, at: &Place) {
     }
 }
 
-/// All that is waited for must be there, and nothing waits for itself.
+/// Checks that every required dependency exists and that there is no cycle.
 fn dependencies(
     services: &mut Map,
     all: &BTreeSet<String>,
     warnings: &mut Vec<String>,
-) -> Result<(), Trouble> {
+) -> Result<(), ComposeError> {
     let active: BTreeSet<String> = services.keys().cloned().collect();
     let mut waits = BTreeMap::new();
     for (name, entry) in services.iter_mut() {
@@ -232,19 +235,20 @@ fn dependencies(
                 continue;
             }
             if optional {
-                let text =
-                    format!("services.{name}: {other} is not there; it does not wait for it");
+                let text = format!(
+                    "services.{name}: optional dependency {other} is not available; it does not wait for it"
+                );
                 warnings.push(text);
                 continue;
             }
             let reason = if all.contains(other) {
-                format!("service \"{other}\" has a profile that is not asked for")
+                format!("service \"{other}\" has a profile that is not enabled")
             } else {
                 let near = nearest(other, active.iter().map(String::as_str));
                 format!("there is no service \"{other}\"{near}")
             };
             let text = format!("services.{name}.depends_on: {reason}");
-            return Err(Trouble::new(&entry.at, text));
+            return Err(ComposeError::new(&entry.at, text));
         }
         map.retain(|other, _| active.contains(other));
         waits.insert(name.clone(), map.keys().cloned().collect());
@@ -259,8 +263,8 @@ fn dependencies(
             .get("depends_on")
             .map_or(&entry.at, |node| &node.at)
     });
-    let whole = Place::whole("services");
-    Err(Trouble::new(
+    let whole = SourceLocation::whole("services");
+    Err(ComposeError::new(
         at.unwrap_or(&whole),
         format!(
             "services wait for each other: {}; remove one of these from depends_on",
@@ -269,8 +273,8 @@ fn dependencies(
     ))
 }
 
-/// Networks, volumes, secrets and configs that services use must be defined; those nobody uses go.
-fn references(root: &mut Map, services: &Map) -> Result<(), Trouble> {
+/// Checks that the networks, volumes, secrets and configs that services use are defined, and removes the unused ones.
+fn references(root: &mut Map, services: &Map) -> Result<(), ComposeError> {
     for section in ["networks", "volumes", "secrets", "configs"] {
         let mut used = BTreeMap::new();
         for (name, entry) in services {
@@ -293,7 +297,7 @@ fn references(root: &mut Map, services: &Map) -> Result<(), Trouble> {
         for (target, (service, at)) in &used {
             if !defined.is_some_and(|map| map.contains_key(target)) {
                 let names = defined.into_iter().flat_map(Map::keys).map(String::as_str);
-                return Err(Trouble::new(
+                return Err(ComposeError::new(
                     at,
                     format!(
                         "services.{service}.{section}: \"{target}\" is not defined under {section}{}",
@@ -312,8 +316,8 @@ fn references(root: &mut Map, services: &Map) -> Result<(), Trouble> {
     Ok(())
 }
 
-/// What a service uses of a section, and where it says so.
-fn uses(service: &Node, section: &str) -> Vec<(String, Place)> {
+/// Returns the entries of a section that a service uses, with the location of each reference.
+fn uses(service: &Node, section: &str) -> Vec<(String, SourceLocation)> {
     let Some(node) = service.get(section) else {
         return Vec::new();
     };

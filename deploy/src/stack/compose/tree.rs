@@ -1,66 +1,66 @@
-//! A file as a tree in which every value knows where it stands. Pure.
+//! A compose file as a tree in which every value has its source location. Pure.
 //!
-//! Scalars stay text: `0444`, `1.10` and `22:22` mean what the key that holds them says, not what YAML guesses.
+//! Scalars stay strings: `0444`, `1.10` and `22:22` are interpreted by their key, not by YAML's type inference.
 
 use std::collections::BTreeMap;
 
-use crate::stack::place::{Place, Trouble};
+use crate::stack::location::{ComposeError, SourceLocation};
 
-/// A value and where it stands.
+/// A value with its source location.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Node {
-    /// Where it begins.
-    pub at: Place,
-    /// What it is.
+    /// Where it starts.
+    pub at: SourceLocation,
+    /// The value.
     pub value: Value,
-    /// How it joins what an earlier file says.
-    pub mark: Mark,
+    /// How it merges with an earlier file.
+    pub mark: MergeTag,
 }
 
-/// How a value joins what an earlier file says.
+/// How a value merges with the value from an earlier file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub enum Mark {
+pub enum MergeTag {
     /// By the rules of its key.
     #[default]
     Merge,
-    /// `!reset`: what was said is gone.
+    /// `!reset`: removes the earlier value.
     Reset,
-    /// `!override`: this stands instead.
+    /// `!override`: replaces the earlier value.
     Override,
 }
 
 /// A value.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Value {
-    /// Nothing: `null`, `~` or an empty place.
+    /// `null`, `~` or an empty value.
     Null,
-    /// A text.
+    /// A scalar.
     Text {
         /// As written, without quotes.
         text: String,
-        /// It stood in quotes or was made by us: it is a text even if it looks like a number.
+        /// Whether it was quoted or generated, and so is a string even if it looks like a number.
         quoted: bool,
     },
     /// A list.
     List(Vec<Node>),
-    /// Keys with values.
+    /// A mapping.
     Map(Map),
 }
 
-/// Keys with values, by key.
+/// A mapping, sorted by key.
 pub type Map = BTreeMap<String, Entry>;
 
-/// What a key leads to.
+/// An entry of a mapping.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Entry {
-    /// Where the key stands.
-    pub at: Place,
+    /// The location of the key.
+    pub at: SourceLocation,
     /// The value.
     pub node: Node,
 }
 
 impl Entry {
-    /// A value that stands where its key does.
+    /// Creates an entry whose key has the same location as its value.
     pub fn new(node: Node) -> Self {
         Self {
             at: node.at.clone(),
@@ -70,43 +70,46 @@ impl Entry {
 }
 
 impl Node {
-    /// A value that joins by the rules of its key.
-    pub fn new(at: &Place, value: Value) -> Self {
+    /// Creates a node without a merge tag.
+    pub fn new(at: &SourceLocation, value: Value) -> Self {
         Self {
             at: at.clone(),
             value,
-            mark: Mark::Merge,
+            mark: MergeTag::Merge,
         }
     }
 
-    /// A text.
-    pub fn text(at: &Place, text: impl Into<String>) -> Self {
+    /// Creates a string node.
+    pub fn text(at: &SourceLocation, text: impl Into<String>) -> Self {
         let text = text.into();
         Self::new(at, Value::Text { text, quoted: true })
     }
 
-    /// A number, `true` or `false`.
-    pub fn plain(at: &Place, text: impl ToString) -> Self {
+    /// Creates a plain scalar node: a number, `true` or `false`.
+    pub fn plain(at: &SourceLocation, text: impl ToString) -> Self {
         let text = text.to_string();
         let quoted = false;
         Self::new(at, Value::Text { text, quoted })
     }
 
-    /// A list of texts.
-    pub fn texts(at: &Place, texts: impl IntoIterator<Item = String>) -> Self {
+    /// Creates a list of strings.
+    pub fn texts(at: &SourceLocation, texts: impl IntoIterator<Item = String>) -> Self {
         let texts = texts.into_iter().map(|text| Self::text(at, text));
         Self::new(at, Value::List(texts.collect()))
     }
 
-    /// Keys with values that all stand at one place.
-    pub fn map<'a>(at: &Place, entries: impl IntoIterator<Item = (&'a str, Node)>) -> Self {
+    /// Creates a mapping at one location.
+    pub fn map<'a>(
+        at: &SourceLocation,
+        entries: impl IntoIterator<Item = (&'a str, Node)>,
+    ) -> Self {
         let entries = entries
             .into_iter()
             .map(|(key, node)| (key.to_owned(), Entry::new(node)));
         Self::new(at, Value::Map(entries.collect()))
     }
 
-    /// The text, if it is one.
+    /// Returns the text, if this is a scalar.
     pub fn as_text(&self) -> Option<&str> {
         match &self.value {
             Value::Text { text, .. } => Some(text),
@@ -114,7 +117,7 @@ impl Node {
         }
     }
 
-    /// The keys, if it has some.
+    /// Returns the entries, if this is a mapping.
     pub fn as_map(&self) -> Option<&Map> {
         match &self.value {
             Value::Map(map) => Some(map),
@@ -122,7 +125,7 @@ impl Node {
         }
     }
 
-    /// The items, if it is a list.
+    /// Returns the items, if this is a list.
     pub fn as_list(&self) -> Option<&[Node]> {
         match &self.value {
             Value::List(list) => Some(list),
@@ -130,33 +133,33 @@ impl Node {
         }
     }
 
-    /// The value of a key.
+    /// Returns the value of a key.
     pub fn get(&self, key: &str) -> Option<&Node> {
         self.as_map()?.get(key).map(|entry| &entry.node)
     }
 
-    /// It is `null`.
+    /// Returns whether this is `null`.
     pub fn is_null(&self) -> bool {
         self.value == Value::Null
     }
 
-    /// What it is, for a sentence.
+    /// Returns the kind of value, for error messages.
     pub fn kind(&self) -> &'static str {
         match &self.value {
             Value::Null => "nothing",
-            Value::Text { .. } => "a text",
+            Value::Text { .. } => "a string",
             Value::List(_) => "a list",
             Value::Map(_) => "a map",
         }
     }
 
-    /// It is of the wrong kind.
-    pub fn unlike(&self, path: &str, expected: &str) -> Trouble {
+    /// Returns the error for a value of the wrong kind.
+    pub fn unlike(&self, path: &str, expected: &str) -> ComposeError {
         let found = match self.as_text() {
             Some(text) => format!("\"{text}\""),
             None => self.kind().to_owned(),
         };
-        Trouble::new(
+        ComposeError::new(
             &self.at,
             format!("{path}: expected {expected}, found {found}"),
         )

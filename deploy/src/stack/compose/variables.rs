@@ -1,29 +1,29 @@
-//! Reads files of variables, as `.env` and `env_file` are. Pure.
+//! Parses environment files such as `.env` and `env_file`. Pure.
 //!
-//! A line is `NAME=VALUE`, with an optional `export` before it. A value in single quotes stands as it is; in
-//! double quotes it may have escapes; in double quotes or none it may name variables. `#` begins a comment.
+//! A line is `NAME=VALUE`, optionally prefixed with `export`. Single-quoted values are literal; double-quoted values
+//! may contain escapes; double-quoted and unquoted values are interpolated. `#` starts a comment.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::budget::{Budget, VALUE};
 use super::interpolate::{Missing, substitute};
-use crate::stack::place::{Place, Trouble};
+use crate::stack::location::{ComposeError, SourceLocation};
 
 /// Further warnings about variables that are not set would not be read.
 const MAX_WARNINGS: usize = 100;
 
-/// Reads variables from `text`. A name without a value takes it from `known`, and is left out where there is none. What a
-/// value loses since it names a variable that nobody has set is told in `warnings`: a password may hold a dollar sign.
+/// Parses variables from `text`. A name without a value takes it from `known`, or is skipped. A reference to an unset
+/// variable adds to `warnings`, since it may be a dollar sign in a password.
 ///
 /// # Errors
-/// Names file, line and what is wrong there.
+/// Fails with the file, line and cause.
 pub fn parse_variables(
     file: &str,
     text: &str,
     known: &BTreeMap<String, String>,
     warnings: &mut Vec<String>,
-) -> Result<Vec<(String, String)>, Trouble> {
+) -> Result<Vec<(String, String)>, ComposeError> {
     parse_within(&Budget::default(), file, text, known, warnings)
 }
 
@@ -34,17 +34,20 @@ pub fn parse_within(
     text: &str,
     known: &BTreeMap<String, String>,
     warnings: &mut Vec<String>,
-) -> Result<Vec<(String, String)>, Trouble> {
+) -> Result<Vec<(String, String)>, ComposeError> {
     let copied = known.iter().map(|(name, value)| name.len() + value.len());
-    budget.charge(&Place::whole(file), text.len() + copied.sum::<usize>())?;
-    // Several services may have the same file.
+    budget.charge(
+        &SourceLocation::whole(file),
+        text.len() + copied.sum::<usize>(),
+    )?;
+    // Several services may use the same file.
     let mut warned: BTreeSet<String> = warnings.iter().cloned().collect();
     let file: Arc<str> = file.into();
     let mut found: Vec<(String, String)> = Vec::new();
     let mut names = known.clone();
     let mut lines = text.lines().enumerate();
     while let Some((number, line)) = lines.next() {
-        let at = Place {
+        let at = SourceLocation {
             file: file.clone(),
             line: number + 1,
             column: 1,
@@ -56,9 +59,9 @@ pub fn parse_within(
         let line = line.strip_prefix("export ").map_or(line, str::trim_start);
         let (name, rest) = split(line);
         if !good_name(name) {
-            return Err(Trouble::new(
+            return Err(ComposeError::new(
                 &at,
-                format!("\"{name}\" is not the name of a variable; write NAME=VALUE"),
+                format!("\"{name}\" is not a valid variable name; write NAME=VALUE"),
             ));
         }
         let value = match rest {
@@ -86,24 +89,24 @@ pub fn parse_within(
     Ok(found)
 }
 
-fn warning(at: &Place, name: &str) -> String {
+fn warning(at: &SourceLocation, name: &str) -> String {
     format!(
-        "{at}: variable {name} is not set; an empty text stands for ${name}; if it is no variable, put the value \
-         in single quotes"
+        "{at}: variable {name} is not set; ${name} is replaced by an empty string; if it is not a variable, put \
+         the value in single quotes"
     )
 }
 
-/// Reads lines that stand as they are: `NAME=VALUE`, nothing is quoted and nothing replaced.
+/// Parses `NAME=VALUE` lines literally, without quoting or interpolation.
 ///
 /// # Errors
-/// Names file, line and what is wrong there.
+/// Fails with the file, line and cause.
 pub fn parse_raw(
     budget: &Budget,
     file: &str,
     text: &str,
-) -> Result<Vec<(String, String)>, Trouble> {
+) -> Result<Vec<(String, String)>, ComposeError> {
     budget.charge(
-        &Place::whole(file),
+        &SourceLocation::whole(file),
         text.len() + VALUE * text.lines().count(),
     )?;
     let mut found = Vec::new();
@@ -113,14 +116,14 @@ pub fn parse_raw(
         }
         let (name, value) = line.split_once('=').unwrap_or((line, ""));
         if !good_name(name.trim()) {
-            let at = Place {
+            let at = SourceLocation {
                 file: file.into(),
                 line: number + 1,
                 column: 1,
             };
-            return Err(Trouble::new(
+            return Err(ComposeError::new(
                 &at,
-                format!("\"{name}\" is not the name of a variable; write NAME=VALUE"),
+                format!("\"{name}\" is not a valid variable name; write NAME=VALUE"),
             ));
         }
         found.push((name.trim().to_owned(), value.to_owned()));
@@ -147,10 +150,10 @@ fn value(
     rest: &str,
     mut more: impl FnMut() -> Option<String>,
     known: &BTreeMap<String, String>,
-    at: &Place,
+    at: &SourceLocation,
     missing: &mut Missing,
     budget: &Budget,
-) -> Result<String, Trouble> {
+) -> Result<String, ComposeError> {
     let trimmed = rest.trim_start();
     let Some(quote @ ('"' | '\'')) = trimmed.chars().next() else {
         return substitute(plain(rest), known, missing, budget, at);
@@ -162,7 +165,7 @@ fn value(
             break line_start + end;
         }
         let Some(next) = more() else {
-            return Err(Trouble::new(
+            return Err(ComposeError::new(
                 at,
                 format!("a value begins with {quote} and never ends"),
             ));
@@ -173,9 +176,9 @@ fn value(
     };
     let behind = text.get(end + 1..).unwrap_or_default().trim();
     if !behind.is_empty() && !behind.starts_with('#') {
-        return Err(Trouble::new(
+        return Err(ComposeError::new(
             at,
-            format!("\"{behind}\" stands behind the closing {quote}"),
+            format!("unexpected \"{behind}\" after the closing {quote}"),
         ));
     }
     let inner = text.get(..end).unwrap_or_default();
@@ -185,7 +188,7 @@ fn value(
     substitute(&unescape(inner), known, missing, budget, at)
 }
 
-/// A value without quotes ends at ` #` or the line's end.
+/// An unquoted value ends at ` #` or at the end of the line.
 fn plain(rest: &str) -> &str {
     if rest.trim_start().starts_with('#') && rest.starts_with(char::is_whitespace) {
         return "";
@@ -207,7 +210,7 @@ fn closing(text: &str, quote: char) -> Option<usize> {
     None
 }
 
-/// Escapes of a value in double quotes; `\$` is a dollar sign that names nothing.
+/// Resolves the escapes of a double-quoted value; `\$` is a literal dollar sign.
 fn unescape(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     let mut chars = text.chars();

@@ -1,10 +1,10 @@
-//! Writes a project in one canonical form: keys in order, long forms, a text in quotes where it could be
-//! taken for something else. Reading it gives the same project. Pure.
+//! Writes a project in canonical form: sorted keys, long forms, and quotes around strings that YAML could read as
+//! another type. Loading the output gives the same project. Pure.
 
 use super::load::Project;
 use super::tree::{Map, Node, Value};
 
-/// The order of what a file is made of; everything else follows by name.
+/// The order of the top-level sections; other keys follow by name.
 const SECTIONS: [&str; 6] = [
     "name", "services", "networks", "volumes", "secrets", "configs",
 ];
@@ -38,11 +38,11 @@ fn pair(key: &str, node: &Node, depth: usize, out: &mut String) {
         out.push_str(&key);
     }
     out.push(':');
-    behind(node, depth, out);
+    write_value(node, depth, out);
 }
 
-/// The value behind a key, on its line or below.
-fn behind(node: &Node, depth: usize, out: &mut String) {
+/// Writes a key's value, on the same line or below it.
+fn write_value(node: &Node, depth: usize, out: &mut String) {
     match &node.value {
         Value::Map(map) if !map.is_empty() => {
             out.push('\n');
@@ -103,9 +103,9 @@ fn inline(node: &Node) -> String {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Style {
     Key,
-    /// It must be read as a text.
+    /// It must be read back as a string.
     Text,
-    /// It may be read as a number or `true`.
+    /// It may be read back as a number or boolean.
     Plain,
 }
 
@@ -138,7 +138,7 @@ fn scalar(text: &str, style: Style) -> String {
     out
 }
 
-/// It can stand without quotes.
+/// Returns whether the text can be written without quotes.
 fn is_plain(text: &str) -> bool {
     let inner = |c: char| {
         c.is_ascii_alphanumeric()
@@ -151,7 +151,7 @@ fn is_plain(text: &str) -> bool {
         && !text.ends_with([':', ' '])
 }
 
-/// YAML would take it for something other than a text.
+/// Returns whether YAML would read the text as something other than a string.
 fn looks_typed(text: &str) -> bool {
     let words = [
         "true", "false", "yes", "no", "on", "off", "y", "n", "null", ".inf", ".nan",

@@ -1,4 +1,4 @@
-//! The container of a service. Pure.
+//! Converts a service's container settings. Pure.
 
 use std::net::IpAddr;
 
@@ -11,10 +11,10 @@ use skep_proto::unit;
 
 use super::fields::Fields;
 use super::{Names, mounts};
-use crate::stack::place::{Trouble, nearest};
-use crate::stack::wanted::NAMESPACE;
+use crate::stack::desired::NAMESPACE;
+use crate::stack::location::{ComposeError, nearest};
 
-/// Limits of processes that Linux knows.
+/// The resource limits that Linux supports.
 const ULIMITS: [&str; 16] = [
     "as",
     "core",
@@ -34,8 +34,8 @@ const ULIMITS: [&str; 16] = [
     "stack",
 ];
 
-/// The container.
-pub fn container(fields: &Fields<'_>, names: &Names<'_>) -> Result<ContainerSpec, Trouble> {
+/// Returns the container spec.
+pub fn container(fields: &Fields<'_>, names: &Names<'_>) -> Result<ContainerSpec, ComposeError> {
     let mut labels = fields.table("labels")?;
     labels.insert(NAMESPACE.into(), names.stack.to_owned());
     let environment = fields.table("environment")?.into_iter();
@@ -81,10 +81,10 @@ pub fn container(fields: &Fields<'_>, names: &Names<'_>) -> Result<ContainerSpec
     })
 }
 
-fn image(fields: &Fields<'_>) -> Result<ImageRef, Trouble> {
+fn image(fields: &Fields<'_>) -> Result<ImageRef, ComposeError> {
     let Some(text) = fields.text("image")?.filter(|text| !text.is_empty()) else {
         return Err(fields.wrong(
-            "image is missing; a cluster builds none: build it, push it, and name it here",
+            "image is missing; a cluster does not build images: build it, push it, and name it here",
         ));
     };
     if text.contains(char::is_whitespace) {
@@ -105,7 +105,7 @@ fn image(fields: &Fields<'_>) -> Result<ImageRef, Trouble> {
     }
 }
 
-fn workdir(fields: &Fields<'_>) -> Result<Option<String>, Trouble> {
+fn workdir(fields: &Fields<'_>) -> Result<Option<String>, ComposeError> {
     fields.read("working_dir", |text| {
         if text.starts_with('/') {
             Ok(text.to_owned())
@@ -115,18 +115,18 @@ fn workdir(fields: &Fields<'_>) -> Result<Option<String>, Trouble> {
     })
 }
 
-fn score(fields: &Fields<'_>) -> Result<i32, Trouble> {
+fn score(fields: &Fields<'_>) -> Result<i32, ComposeError> {
     let score = fields.number("oom_score_adj")?.unwrap_or(0);
     if (-1000..=1000).contains(&score) {
         return Ok(score);
     }
     Err(fields.wrong_at(
         "oom_score_adj",
-        format!("{score} is not from -1000 to 1000"),
+        format!("{score} is outside the range -1000 to 1000"),
     ))
 }
 
-fn health(fields: &Fields<'_>) -> Result<Option<HealthCheck>, Trouble> {
+fn health(fields: &Fields<'_>) -> Result<Option<HealthCheck>, ComposeError> {
     let Some(check) = fields.below("healthcheck")? else {
         return Ok(None);
     };
@@ -140,7 +140,7 @@ fn health(fields: &Fields<'_>) -> Result<Option<HealthCheck>, Trouble> {
             ("NONE" | "CMD" | "CMD-SHELL", _) => {
                 return Err(check.wrong_at(
                     "test",
-                    "NONE stands alone, CMD before a program, CMD-SHELL before one line",
+                    "expected NONE alone, CMD before a program, or CMD-SHELL before one command line",
                 ));
             }
             (other, _) => {
@@ -159,7 +159,10 @@ fn health(fields: &Fields<'_>) -> Result<Option<HealthCheck>, Trouble> {
                 ..HealthCheck::default()
             }));
         }
-        return Err(check.wrong_at("disable", "it has a test as well; leave one of them out"));
+        return Err(check.wrong_at(
+            "disable",
+            "the health check has a test as well; remove either test or disable",
+        ));
     }
     Ok(Some(HealthCheck {
         test,
@@ -176,7 +179,7 @@ fn address(text: &str) -> Result<IpAddr, String> {
         .map_err(|_| format!("\"{text}\" is not an address such as 10.0.0.1"))
 }
 
-fn hosts(fields: &Fields<'_>) -> Result<Vec<(String, IpAddr)>, Trouble> {
+fn hosts(fields: &Fields<'_>) -> Result<Vec<(String, IpAddr)>, ComposeError> {
     let mut found = Vec::new();
     let Some(hosts) = fields.below("extra_hosts")? else {
         return Ok(found);
@@ -190,7 +193,7 @@ fn hosts(fields: &Fields<'_>) -> Result<Vec<(String, IpAddr)>, Trouble> {
     Ok(found)
 }
 
-fn privileges(fields: &Fields<'_>) -> Result<Privileges, Trouble> {
+fn privileges(fields: &Fields<'_>) -> Result<Privileges, ComposeError> {
     let mut found = Privileges {
         cap_add: fields.each("cap_add", capability)?,
         cap_drop: fields.each("cap_drop", capability)?,
@@ -203,11 +206,12 @@ fn privileges(fields: &Fields<'_>) -> Result<Privileges, Trouble> {
             ("no-new-privileges", "" | "true") => found.no_new_privileges = true,
             ("no-new-privileges", "false") => found.no_new_privileges = false,
             ("seccomp", "unconfined") => found.seccomp = Seccomp::Unconfined,
-            // Nodes confine by neither; to ask for less of it changes nothing.
+            // Nodes use neither AppArmor nor SELinux, so disabling them changes nothing.
             ("apparmor", "unconfined") | ("label", "disable") => {}
             _ => {
                 let reason = format!(
-                    "\"{text}\" is not understood; there are no-new-privileges:true and seccomp:unconfined"
+                    "\"{text}\" is not understood; the supported options are no-new-privileges:true and \
+                     seccomp:unconfined"
                 );
                 return Err(fields.wrong_at("security_opt", reason));
             }
@@ -218,7 +222,7 @@ fn privileges(fields: &Fields<'_>) -> Result<Privileges, Trouble> {
         let permissions = item.text("permissions")?.unwrap_or("rwm");
         let known = |c: char| matches!(c, 'r' | 'w' | 'm');
         if permissions.is_empty() || !permissions.chars().all(known) {
-            let reason = format!("permissions \"{permissions}\" are not made of r, w and m");
+            let reason = format!("permissions \"{permissions}\" must consist of r, w and m");
             return Err(item.wrong(reason));
         }
         found.devices.push(Device {
@@ -230,7 +234,7 @@ fn privileges(fields: &Fields<'_>) -> Result<Privileges, Trouble> {
     Ok(found)
 }
 
-/// A capability without `CAP_`, in capitals.
+/// Normalizes a capability to upper case without `CAP_`.
 fn capability(text: &str) -> Result<String, String> {
     let upper = text.to_ascii_uppercase();
     let name = upper.strip_prefix("CAP_").unwrap_or(&upper);
@@ -241,17 +245,17 @@ fn capability(text: &str) -> Result<String, String> {
     Ok(name.to_owned())
 }
 
-fn ulimits(fields: &Fields<'_>) -> Result<Vec<Ulimit>, Trouble> {
+fn ulimits(fields: &Fields<'_>) -> Result<Vec<Ulimit>, ComposeError> {
     let mut found = Vec::new();
     for (name, item) in fields.named("ulimits")? {
         if !ULIMITS.contains(&name) {
             let near = nearest(name, ULIMITS);
-            return Err(item.wrong(format!("no limit is called so{near}")));
+            return Err(item.wrong(format!("unknown ulimit{near}")));
         }
         let soft: Option<i64> = item.number("soft")?;
         let hard: Option<i64> = item.number("hard")?;
         let (Some(soft), Some(hard)) = (soft, hard) else {
-            return Err(item.wrong("it needs soft and hard"));
+            return Err(item.wrong("both soft and hard are required"));
         };
         if hard >= 0 && (soft > hard || soft < 0) {
             return Err(item.wrong(format!("soft {soft} is more than hard {hard}")));
@@ -265,8 +269,8 @@ fn ulimits(fields: &Fields<'_>) -> Result<Vec<Ulimit>, Trouble> {
     Ok(found)
 }
 
-/// Where the output goes.
-pub fn log(fields: &Fields<'_>) -> Result<Option<LogDriver>, Trouble> {
+/// Returns the log driver.
+pub fn log(fields: &Fields<'_>) -> Result<Option<LogDriver>, ComposeError> {
     let Some(logging) = fields.below("logging")? else {
         return Ok(None);
     };
@@ -274,14 +278,14 @@ pub fn log(fields: &Fields<'_>) -> Result<Option<LogDriver>, Trouble> {
     let name = match logging.owned("driver")? {
         Some(name) => name,
         None if options.is_empty() => return Ok(None),
-        // As in Docker, options alone are for the driver that is usual there.
+        // As in Docker, options without a driver apply to Docker's default driver.
         None => "json-file".to_owned(),
     };
     Ok(Some(LogDriver { name, options }))
 }
 
-/// What the image must run on: `OS/ARCH` or `OS`.
-pub fn platform(fields: &Fields<'_>) -> Result<Vec<Platform>, Trouble> {
+/// Returns the required platform, given as `OS/ARCH`.
+pub fn platform(fields: &Fields<'_>) -> Result<Vec<Platform>, ComposeError> {
     let Some(text) = fields.text("platform")? else {
         return Ok(Vec::new());
     };

@@ -1,4 +1,4 @@
-//! What stands under `deploy`: how many, where, with what, and how they are replaced. Pure.
+//! Converts a service's `deploy` section: mode, updates, restart policy, resources and placement. Pure.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,7 @@ use skep_proto::spec::{
 use skep_proto::unit;
 
 use super::fields::Fields;
-use crate::stack::place::Trouble;
+use crate::stack::location::ComposeError;
 
 /// The modes of a service.
 #[derive(Clone, Copy)]
@@ -21,8 +21,8 @@ enum Kind {
     GlobalJob,
 }
 
-/// Puts what `deploy` says into the spec.
-pub fn apply(deploy: &Fields<'_>, spec: &mut ServiceSpec) -> Result<(), Trouble> {
+/// Applies the `deploy` section to the spec.
+pub fn apply(deploy: &Fields<'_>, spec: &mut ServiceSpec) -> Result<(), ComposeError> {
     spec.mode = mode(deploy, spec.mode)?;
     let endpoints = [("vip", EndpointMode::Vip), ("dnsrr", EndpointMode::Dnsrr)];
     spec.endpoint = deploy
@@ -50,7 +50,7 @@ pub fn apply(deploy: &Fields<'_>, spec: &mut ServiceSpec) -> Result<(), Trouble>
     Ok(())
 }
 
-fn mode(deploy: &Fields<'_>, said: Mode) -> Result<Mode, Trouble> {
+fn mode(deploy: &Fields<'_>, said: Mode) -> Result<Mode, ComposeError> {
     let kinds = [
         ("replicated", Kind::Replicated),
         ("global", Kind::Global),
@@ -77,7 +77,7 @@ fn mode(deploy: &Fields<'_>, said: Mode) -> Result<Mode, Trouble> {
     }
 }
 
-fn update(fields: &Fields<'_>) -> Result<UpdateConfig, Trouble> {
+fn update(fields: &Fields<'_>) -> Result<UpdateConfig, ComposeError> {
     let usual = UpdateConfig::default();
     let actions = [
         ("pause", FailureAction::Pause),
@@ -94,7 +94,7 @@ fn update(fields: &Fields<'_>) -> Result<UpdateConfig, Trouble> {
         failure_action: fields
             .word("failure_action", &actions)?
             .unwrap_or(usual.failure_action),
-        // Docker takes zero for the default.
+        // As in Docker, zero means the default.
         monitor: fields
             .duration("monitor")?
             .filter(|monitor| !monitor.is_zero())
@@ -107,7 +107,7 @@ fn update(fields: &Fields<'_>) -> Result<UpdateConfig, Trouble> {
     })
 }
 
-fn restart(fields: &Fields<'_>, task: &mut TaskSpec) -> Result<(), Trouble> {
+fn restart(fields: &Fields<'_>, task: &mut TaskSpec) -> Result<(), ComposeError> {
     let policy = &mut task.restart;
     let conditions = [
         ("none", RestartCondition::None),
@@ -129,7 +129,7 @@ fn restart(fields: &Fields<'_>, task: &mut TaskSpec) -> Result<(), Trouble> {
     Ok(())
 }
 
-fn resources(fields: &Fields<'_>, task: &mut TaskSpec) -> Result<(), Trouble> {
+fn resources(fields: &Fields<'_>, task: &mut TaskSpec) -> Result<(), ComposeError> {
     if let Some(limits) = fields.below("limits")? {
         let (cpus, memory) = (limits.cpus("cpus")?, limits.bytes("memory")?);
         task.limits.nano_cpus = cpus.or(task.limits.nano_cpus).filter(|cpus| *cpus > 0);
@@ -150,7 +150,7 @@ fn resources(fields: &Fields<'_>, task: &mut TaskSpec) -> Result<(), Trouble> {
     Ok(())
 }
 
-fn generic(reserved: &Fields<'_>) -> Result<BTreeMap<String, u64>, Trouble> {
+fn generic(reserved: &Fields<'_>) -> Result<BTreeMap<String, u64>, ComposeError> {
     let mut found = BTreeMap::new();
     for item in reserved.items("generic_resources")? {
         let Some(discrete) = item.below("discrete_resource_spec")? else {
@@ -166,14 +166,14 @@ fn generic(reserved: &Fields<'_>) -> Result<BTreeMap<String, u64>, Trouble> {
     Ok(found)
 }
 
-fn placement(fields: &Fields<'_>, task: &mut TaskSpec) -> Result<(), Trouble> {
+fn placement(fields: &Fields<'_>, task: &mut TaskSpec) -> Result<(), ComposeError> {
     task.constraints = fields.each("constraints", |text| {
         let read: Result<Constraint, _> = text.parse();
         read.map_err(|error| error.to_string())
     })?;
     for item in fields.items("preferences")? {
         let spread = item.read("spread", |text| {
-            // The key is what stands before an operator in a constraint.
+            // Parse it as the key of a constraint, which has the same syntax.
             let read: Result<Constraint, _> = format!("{text}==any").parse();
             read.map(|constraint| constraint.key)
                 .map_err(|_| format!("\"{text}\" is not a key such as node.labels.zone"))

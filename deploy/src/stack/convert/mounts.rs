@@ -1,13 +1,13 @@
-//! The file systems of a container. Pure.
+//! Converts a container's mounts. Pure.
 
 use skep_proto::spec::{Mount, MountSource, Propagation, VolumeUse};
 use skep_proto::validate::add_tmpfs_option;
 
 use super::Names;
 use super::fields::Fields;
-use crate::stack::place::Trouble;
+use crate::stack::location::ComposeError;
 
-/// Permission bits of a tmpfs.
+/// Default permission bits of a tmpfs.
 const TMPFS_MODE: u32 = 0o1777;
 
 #[derive(Clone, Copy)]
@@ -17,8 +17,8 @@ enum Kind {
     Tmpfs,
 }
 
-/// `volumes` and `tmpfs`, the outer ones first.
-pub fn all(fields: &Fields<'_>, names: &Names<'_>) -> Result<Vec<Mount>, Trouble> {
+/// Converts `volumes` and `tmpfs`, sorted so that parent directories come first.
+pub fn all(fields: &Fields<'_>, names: &Names<'_>) -> Result<Vec<Mount>, ComposeError> {
     let mut mounts: Vec<Mount> = Vec::new();
     let mut add = |mount: Mount| match mounts.iter().any(|other| other.target == mount.target) {
         true => Err(mount.target),
@@ -39,7 +39,7 @@ pub fn all(fields: &Fields<'_>, names: &Names<'_>) -> Result<Vec<Mount>, Trouble
     Ok(mounts)
 }
 
-fn mount(item: &Fields<'_>, names: &Names<'_>) -> Result<Mount, Trouble> {
+fn mount(item: &Fields<'_>, names: &Names<'_>) -> Result<Mount, ComposeError> {
     let kinds = [
         ("bind", Kind::Bind),
         ("volume", Kind::Volume),
@@ -82,7 +82,7 @@ fn mount(item: &Fields<'_>, names: &Names<'_>) -> Result<Mount, Trouble> {
     })
 }
 
-fn bind(item: &Fields<'_>) -> Result<MountSource, Trouble> {
+fn bind(item: &Fields<'_>) -> Result<MountSource, ComposeError> {
     let path = item.needed("source")?.to_owned();
     let options = item.below("bind")?;
     let words = [
@@ -111,7 +111,7 @@ fn bind(item: &Fields<'_>) -> Result<MountSource, Trouble> {
     })
 }
 
-fn volume(item: &Fields<'_>, names: &Names<'_>) -> Result<VolumeUse, Trouble> {
+fn volume(item: &Fields<'_>, names: &Names<'_>) -> Result<VolumeUse, ComposeError> {
     let mut found = VolumeUse::default();
     if let Some(defined) = item
         .text("source")?
@@ -130,7 +130,7 @@ fn volume(item: &Fields<'_>, names: &Names<'_>) -> Result<VolumeUse, Trouble> {
     Ok(found)
 }
 
-/// `PATH[:OPTION,…]`
+/// Parses `PATH[:OPTION,…]`.
 fn tmpfs(text: &str) -> Result<Mount, String> {
     let (target, options) = text.split_once(':').unwrap_or((text, ""));
     if !target.starts_with('/') {

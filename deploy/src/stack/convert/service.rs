@@ -1,8 +1,8 @@
-//! A service of a stack. Pure.
+//! Converts the services of a stack. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use skep_proto::port::is_everywhere;
+use skep_proto::port::is_wildcard_address;
 use skep_proto::spec::{
     EndpointMode, FileUse, Mode, PortSpec, Protocol, PublishMode, RestartCondition, RestartPolicy,
     ServiceSpec, TaskSpec, UpdateConfig,
@@ -11,18 +11,18 @@ use skep_proto::spec::{
 use super::fields::Fields;
 use super::{Names, container, deploy};
 use crate::stack::compose;
-use crate::stack::place::Trouble;
-use crate::stack::wanted::{Condition, Dependency, NAMESPACE, ServiceWanted};
+use crate::stack::desired::{Condition, Dependency, DesiredService, NAMESPACE};
+use crate::stack::location::ComposeError;
 
-/// The label that keeps the image as the file names it.
+/// The label that records the image as written in the file.
 const IMAGE: &str = "com.docker.stack.image";
-/// Permission bits of a secret or config.
+/// Default permission bits of a secret or config.
 const MODE: u32 = 0o444;
-/// The condition of who waits for another one's end.
+/// The `depends_on` condition that waits for a service to complete.
 const COMPLETED: &str = "service_completed_successfully";
 
-/// All services, each behind those it waits for.
-pub fn all(root: &Fields<'_>, names: &Names<'_>) -> Result<Vec<ServiceWanted>, Trouble> {
+/// Converts all services, ordered so that each follows its dependencies.
+pub fn all(root: &Fields<'_>, names: &Names<'_>) -> Result<Vec<DesiredService>, ComposeError> {
     let mut found = BTreeMap::new();
     let mut waits = BTreeMap::new();
     let services = root.named("services")?;
@@ -30,20 +30,20 @@ pub fn all(root: &Fields<'_>, names: &Names<'_>) -> Result<Vec<ServiceWanted>, T
     for (key, fields) in services {
         let mut service = one(key, &fields, names)?;
         if jobs.contains(key) {
-            end_well(&mut service.spec);
+            convert_to_job(&mut service.spec);
         }
         let before = service.after.iter().map(|after| after.service.clone());
         waits.insert(service.spec.name.clone(), before.collect());
         found.insert(service.spec.name.clone(), service);
     }
-    // The project was read, so there is no circle.
+    // Loading the project has already rejected cycles.
     let order = compose::order(&waits).unwrap_or_else(|_| found.keys().cloned().collect());
     Ok(order.iter().filter_map(|name| found.remove(name)).collect())
 }
 
-/// Services that others wait for the end of and whose file says no mode. Where Compose runs them once, a service would
-/// begin again whenever it ends, and the others would wait for ever.
-fn jobs(services: &[(&str, Fields<'_>)]) -> Result<BTreeSet<String>, Trouble> {
+/// Returns the services that others wait for to complete and that have no `deploy.mode`. Compose runs them once; as
+/// services they would restart on every exit, and their dependents would wait forever.
+fn jobs(services: &[(&str, Fields<'_>)]) -> Result<BTreeSet<String>, ComposeError> {
     let mut found = BTreeSet::new();
     for (_, fields) in services {
         for (other, item) in fields.named("depends_on")? {
@@ -61,8 +61,9 @@ fn jobs(services: &[(&str, Fields<'_>)]) -> Result<BTreeSet<String>, Trouble> {
     Ok(found)
 }
 
-fn end_well(spec: &mut ServiceSpec) {
-    // What is not to begin again ends as it is, and a service that an earlier deploy made cannot become a job.
+fn convert_to_job(spec: &mut ServiceSpec) {
+    // A service that is not always restarted completes anyway, and one created by an earlier deploy cannot become a
+    // job.
     if spec.task.restart.condition != RestartCondition::Any {
         return;
     }
@@ -71,13 +72,13 @@ fn end_well(spec: &mut ServiceSpec) {
             total: replicas,
             max_concurrent: replicas.max(1),
         };
-        // They may come with an anchor that all services share, and a job is not updated task by task.
+        // These may come from an anchor shared by all services, and a job has no rolling updates.
         spec.update = UpdateConfig::default();
         spec.rollback = UpdateConfig::default();
     }
 }
 
-fn one(key: &str, fields: &Fields<'_>, names: &Names<'_>) -> Result<ServiceWanted, Trouble> {
+fn one(key: &str, fields: &Fields<'_>, names: &Names<'_>) -> Result<DesiredService, ComposeError> {
     let deploy = fields.below("deploy")?;
     let mut spec = ServiceSpec::new(
         names.prefixed(key),
@@ -108,10 +109,10 @@ fn one(key: &str, fields: &Fields<'_>, names: &Names<'_>) -> Result<ServiceWante
             .any(|port| port.mode == PublishMode::Ingress)
     {
         return Err(fields.wrong(
-            "endpoint_mode dnsrr has no virtual address for a port in mode ingress; publish with mode: host",
+            "endpoint_mode dnsrr has no VIP for a port in ingress mode; publish with mode: host",
         ));
     }
-    Ok(ServiceWanted {
+    Ok(DesiredService {
         at: fields.place().clone(),
         networks: networks(key, fields, names)?,
         secrets: uses(fields, "secrets", &names.secrets, "/run/secrets/")?,
@@ -121,8 +122,8 @@ fn one(key: &str, fields: &Fields<'_>, names: &Names<'_>) -> Result<ServiceWante
     })
 }
 
-/// The names that limits have outside of `deploy`, which goes before them.
-fn old_limits(fields: &Fields<'_>, task: &mut TaskSpec) -> Result<(), Trouble> {
+/// Reads the service-level resource keys. Those under `deploy` take precedence.
+fn old_limits(fields: &Fields<'_>, task: &mut TaskSpec) -> Result<(), ComposeError> {
     task.limits.nano_cpus = fields.cpus("cpus")?.filter(|cpus| *cpus > 0);
     task.limits.memory = fields.bytes("mem_limit")?.filter(|bytes| *bytes > 0);
     task.reservations.memory = fields.bytes("mem_reservation")?.unwrap_or(0);
@@ -133,8 +134,8 @@ fn old_limits(fields: &Fields<'_>, task: &mut TaskSpec) -> Result<(), Trouble> {
     Ok(())
 }
 
-/// `restart`, which `deploy.restart_policy` goes before.
-fn restart(fields: &Fields<'_>) -> Result<RestartPolicy, Trouble> {
+/// Reads `restart`. `deploy.restart_policy` takes precedence.
+fn restart(fields: &Fields<'_>) -> Result<RestartPolicy, ComposeError> {
     let mut policy = RestartPolicy::default();
     let Some(text) = fields.text("restart")? else {
         return Ok(policy);
@@ -152,24 +153,24 @@ fn restart(fields: &Fields<'_>) -> Result<RestartPolicy, Trouble> {
     };
     if !most.is_empty() {
         let most: u32 = most.parse().map_err(|_| {
-            fields.wrong_at("restart", format!("\"{most}\" is not a number of times"))
+            fields.wrong_at("restart", format!("\"{most}\" is not a number of attempts"))
         })?;
         policy.max_attempts = Some(most).filter(|most| *most > 0);
     }
     Ok(policy)
 }
 
-fn ports(fields: &Fields<'_>) -> Result<Vec<PortSpec>, Trouble> {
+fn ports(fields: &Fields<'_>) -> Result<Vec<PortSpec>, ComposeError> {
     let mut ports: Vec<PortSpec> = Vec::new();
     for item in fields.items("ports")? {
         if let Some(address) = item.text("host_ip")?
-            && !is_everywhere(address)
+            && !is_wildcard_address(address)
         {
             return Err(item.wrong_at(
                 "host_ip",
                 format!(
-                    "\"{address}\": a port of a stack is open on every address of its nodes; leave the \
-                     address out, or do not publish the port"
+                    "\"{address}\": a stack's ports are published on every address of its nodes; leave the address \
+                     out, or do not publish the port"
                 ),
             ));
         }
@@ -202,7 +203,7 @@ fn ports(fields: &Fields<'_>) -> Result<Vec<PortSpec>, Trouble> {
         };
         if let Some(other) = ports.iter().find(|other| clash(other)) {
             return Err(item.wrong(format!(
-                "port {} is published twice, also for {}",
+                "port {} is published twice, also for target port {}",
                 port.published.unwrap_or_default(),
                 other.target
             )));
@@ -212,14 +213,14 @@ fn ports(fields: &Fields<'_>) -> Result<Vec<PortSpec>, Trouble> {
     Ok(ports)
 }
 
-/// Nothing and 0 let a manager choose.
+/// Parses a port. Empty and 0 let the manager choose one.
 fn port(text: &str) -> Result<Option<u16>, String> {
     if text.is_empty() {
         return Ok(None);
     }
     let port: u16 = text.parse().map_err(|_| {
         if text.contains('-') {
-            format!("\"{text}\": a range needs as many ports inside; write both in the short form")
+            format!("\"{text}\": a port range needs a target range of the same size; write both in the short form")
         } else {
             format!("\"{text}\" is not a port from 1 to 65535")
         }
@@ -227,12 +228,12 @@ fn port(text: &str) -> Result<Option<u16>, String> {
     Ok(Some(port).filter(|port| *port > 0))
 }
 
-/// Networks in the order of their priority, then by name; the service's own key is an alias on each.
+/// Returns the networks by descending priority, then by name. The service's key is an alias on each.
 fn networks(
     key: &str,
     fields: &Fields<'_>,
     names: &Names<'_>,
-) -> Result<Vec<(String, Vec<String>)>, Trouble> {
+) -> Result<Vec<(String, Vec<String>)>, ComposeError> {
     let mut found = Vec::new();
     for (network, used) in fields.named("networks")? {
         let priority: i64 = used.number("priority")?.unwrap_or(0);
@@ -255,7 +256,7 @@ fn uses(
     section: &str,
     names: &BTreeMap<String, String>,
     folder: &str,
-) -> Result<Vec<FileUse<String>>, Trouble> {
+) -> Result<Vec<FileUse<String>>, ComposeError> {
     let mut found: Vec<FileUse<String>> = Vec::new();
     for item in fields.items(section)? {
         let source = item.needed("source")?;
@@ -267,7 +268,7 @@ fn uses(
             format!("{folder}{target}")
         };
         if found.iter().any(|other| other.target == target) {
-            return Err(item.wrong(format!("two of them would be the file {target}")));
+            return Err(item.wrong(format!("two of them would be mounted as the file {target}")));
         }
         found.push(FileUse {
             id: name.clone(),
@@ -283,7 +284,7 @@ fn uses(
     Ok(found)
 }
 
-fn after(fields: &Fields<'_>, names: &Names<'_>) -> Result<Vec<Dependency>, Trouble> {
+fn after(fields: &Fields<'_>, names: &Names<'_>) -> Result<Vec<Dependency>, ComposeError> {
     let mut found = Vec::new();
     for (service, item) in fields.named("depends_on")? {
         let words = [

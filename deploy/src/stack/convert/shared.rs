@@ -1,22 +1,23 @@
-//! What services share: networks, volumes, secrets, configs. Pure.
+//! Converts the objects that services share: networks, volumes, secrets and configs. Pure.
 
 use std::collections::BTreeMap;
 use std::io;
 use std::net::Ipv4Addr;
 
 use ipnet::Ipv4Net;
-use skep_proto::expand::readable;
+use skep_proto::expand::check_file_template;
 use skep_proto::file::{Content, FileKind};
 use skep_proto::network::NetworkSpec;
 use skep_proto::validate;
 
 use super::Names;
 use super::fields::Fields;
-use crate::stack::place::Trouble;
-use crate::stack::wanted::{FileWanted, NAMESPACE, NetworkWanted};
+use crate::stack::desired::{DesiredFile, DesiredNetwork, NAMESPACE};
+use crate::stack::location::ComposeError;
 
-/// The name in the cluster: the one that is said, else `STACK_KEY`; one that is not ours keeps its own.
-fn name(key: &str, fields: &Fields<'_>, names: &Names<'_>) -> Result<(String, bool), Trouble> {
+/// Returns the cluster name and whether the object is external. The name is `name` if given, else the key if external,
+/// else `STACK_KEY`.
+fn name(key: &str, fields: &Fields<'_>, names: &Names<'_>) -> Result<(String, bool), ComposeError> {
     let external = fields.flag("external")?;
     let name = match fields.text("name")? {
         Some(name) => name.to_owned(),
@@ -26,18 +27,21 @@ fn name(key: &str, fields: &Fields<'_>, names: &Names<'_>) -> Result<(String, bo
     Ok((name, external))
 }
 
-fn labels(fields: &Fields<'_>, names: &Names<'_>) -> Result<BTreeMap<String, String>, Trouble> {
+fn labels(
+    fields: &Fields<'_>,
+    names: &Names<'_>,
+) -> Result<BTreeMap<String, String>, ComposeError> {
     let mut labels = fields.table("labels")?;
     labels.insert(NAMESPACE.into(), names.stack.to_owned());
     Ok(labels)
 }
 
-/// A network.
+/// Converts a network.
 pub fn network(
     key: &str,
     fields: &Fields<'_>,
     names: &Names<'_>,
-) -> Result<NetworkWanted, Trouble> {
+) -> Result<DesiredNetwork, ComposeError> {
     let (name, external) = name(key, fields, names)?;
     let driver = fields.text("driver")?.unwrap_or("overlay");
     if !matches!(driver, "overlay" | "") {
@@ -58,28 +62,34 @@ pub fn network(
         mtu: mtu(fields)?,
     };
     validate::network(&spec).map_err(|error| fields.wrong(error))?;
-    Ok(NetworkWanted {
+    Ok(DesiredNetwork {
         at: fields.place().clone(),
         spec,
         external,
     })
 }
 
-fn mtu(fields: &Fields<'_>) -> Result<Option<u16>, Trouble> {
+fn mtu(fields: &Fields<'_>) -> Result<Option<u16>, ComposeError> {
     let options = fields.table("driver_opts")?;
     validate::network_options(&options).map_err(|reason| fields.wrong_at("driver_opts", reason))
 }
 
-fn ranges(fields: &Fields<'_>) -> Result<(Option<Ipv4Net>, Option<Ipv4Addr>), Trouble> {
+fn ranges(fields: &Fields<'_>) -> Result<(Option<Ipv4Net>, Option<Ipv4Addr>), ComposeError> {
     let Some(ipam) = fields.below("ipam")? else {
         return Ok((None, None));
     };
     if let Some(driver) = ipam.text("driver")?.filter(|driver| *driver != "default") {
-        return Err(ipam.wrong_at("driver", format!("\"{driver}\": there is only default")));
+        return Err(ipam.wrong_at(
+            "driver",
+            format!("\"{driver}\": only the default driver is supported"),
+        ));
     }
     let configs = ipam.items("config")?;
     if configs.len() > 1 {
-        return Err(ipam.wrong_at("config", "a network has one range; leave the others out"));
+        return Err(ipam.wrong_at(
+            "config",
+            "a network can have only one subnet; remove the others",
+        ));
     }
     let Some(config) = configs.first() else {
         return Ok((None, None));
@@ -95,22 +105,26 @@ fn ranges(fields: &Fields<'_>) -> Result<(Option<Ipv4Net>, Option<Ipv4Addr>), Tr
     Ok((subnet, gateway))
 }
 
-/// A volume as the file defines it.
-pub struct VolumeDefined {
+/// A volume as defined in the file.
+pub struct VolumeDefinition {
     /// Its name on the node.
     pub name: String,
     /// Its driver.
     pub driver: Option<String>,
-    /// Options for it.
+    /// Its driver options.
     pub options: BTreeMap<String, String>,
     /// Its labels.
     pub labels: BTreeMap<String, String>,
 }
 
-/// A volume. It is made where a task needs it.
-pub fn volume(key: &str, fields: &Fields<'_>, names: &Names<'_>) -> Result<VolumeDefined, Trouble> {
+/// Converts a volume. It is created on each node where a task needs it.
+pub fn volume(
+    key: &str,
+    fields: &Fields<'_>,
+    names: &Names<'_>,
+) -> Result<VolumeDefinition, ComposeError> {
     let (name, external) = name(key, fields, names)?;
-    Ok(VolumeDefined {
+    Ok(VolumeDefinition {
         name,
         driver: fields.owned("driver")?.filter(|driver| !driver.is_empty()),
         options: fields.table("driver_opts")?,
@@ -122,15 +136,15 @@ pub fn volume(key: &str, fields: &Fields<'_>, names: &Names<'_>) -> Result<Volum
     })
 }
 
-/// A secret or config, with its content.
-pub fn filed(
+/// Converts a secret or config, and reads its content.
+pub fn secret_or_config(
     kind: FileKind,
     key: &str,
     fields: &Fields<'_>,
     names: &Names<'_>,
     variables: &BTreeMap<String, String>,
     read: &dyn Fn(&str) -> io::Result<Vec<u8>>,
-) -> Result<FileWanted, Trouble> {
+) -> Result<DesiredFile, ComposeError> {
     let (name, external) = name(key, fields, names)?;
     let sources = ["file", "environment", "content"];
     let given: Vec<&str> = sources
@@ -140,12 +154,14 @@ pub fn filed(
     let content = match given[..] {
         [] if external => None,
         [] => {
-            return Err(fields.wrong(
-                "where its content comes from is missing: file, environment or content, or external: true",
-            ));
+            return Err(fields
+                .wrong("no content source: set file, environment or content, or external: true"));
         }
         [source] if external => {
-            return Err(fields.wrong_at(source, "it is external: its content is in the cluster"));
+            return Err(fields.wrong_at(
+                source,
+                "it is external, so its content is already in the cluster",
+            ));
         }
         ["file"] => Some(read(fields.needed("file")?).map_err(|error| {
             let reason = if error.kind() == io::ErrorKind::NotFound {
@@ -165,7 +181,10 @@ pub fn filed(
         }
         ["content"] => Some(fields.needed("content")?.as_bytes().to_vec()),
         [first, second, ..] => {
-            return Err(fields.wrong_at(second, format!("its content comes from {first} already")));
+            return Err(fields.wrong_at(
+                second,
+                format!("its content comes from {first} already; set only one source"),
+            ));
         }
         [_] => None,
     };
@@ -173,17 +192,17 @@ pub fn filed(
         None | Some("") => false,
         Some("golang") => true,
         Some(other) => {
-            let reason = format!("\"{other}\": there is only golang");
+            let reason = format!("\"{other}\": the only supported driver is golang");
             return Err(fields.wrong_at("template_driver", reason));
         }
     };
     if let Some(content) = &content {
         validate::content(kind, &name, content.len())
             .map_err(|error| fields.wrong(error.reason))?;
-        let read = template.then(|| readable(&Content::new(content.clone())));
+        let read = template.then(|| check_file_template(&Content::new(content.clone())));
         read.transpose().map_err(|error| fields.wrong(error))?;
     }
-    Ok(FileWanted {
+    Ok(DesiredFile {
         at: fields.place().clone(),
         name,
         template,

@@ -9,10 +9,10 @@ use skep_proto::service::Service;
 use skep_proto::spec::RestartCondition;
 use skep_proto::task::{Task, TaskState};
 
-use super::{Drilled, Look, Touched, Voters, has_container, is_up, name, runs};
-use crate::plan::drain::left_without_place;
+use super::{AffectedService, DrillImpact, DrillPlanner, Voters, has_container, is_up, name, runs};
+use crate::plan::drain::unschedulable_after_drain;
 use crate::plan::restart::tries_again;
-use crate::plan::standing;
+use crate::plan::service_summary;
 use crate::state::State;
 
 /// Why the fault of a drill that has started must not happen after all.
@@ -57,7 +57,7 @@ pub fn recheck(state: &State, voters: &Voters, drill: &Drill) -> Vec<String> {
         found.extend(below_minimum(
             service,
             left,
-            standing(state, service).desired,
+            service_summary(state, service).desired,
         ));
     }
     found
@@ -70,8 +70,7 @@ fn quorum(state: &State, voters: &Voters, node: NodeId) -> Option<String> {
     let (all, needed) = (voters.count, (voters.count / 2).saturating_add(1));
     (manages && left < needed).then(|| {
         format!(
-            "{} is a manager: without it {left} of {all} would be left, and the cluster needs {needed} to decide \
-             anything",
+            "{} is a manager: without it {left} of {all} would be left, and the cluster needs {needed} for a quorum",
             name(state, node)
         )
     })
@@ -88,7 +87,7 @@ fn below_minimum(service: &Service, left: u32, of: u32) -> Option<String> {
     let minimum = service.spec.labels.get(MINIMUM).map_or("1", String::as_str);
     let Ok(minimum) = minimum.parse::<u32>() else {
         return Some(format!(
-            "service \"{name}\" has the label {MINIMUM}={minimum}, which is no number"
+            "service \"{name}\" has the label {MINIMUM}={minimum}, which is not a number"
         ));
     };
     (left < minimum).then(|| {
@@ -103,8 +102,8 @@ fn never(label: Option<&String>) -> bool {
     label.is_some_and(|value| value == "never")
 }
 
-impl Look<'_> {
-    pub(super) fn refusals(&self, drilled: &Drilled) -> Vec<String> {
+impl DrillPlanner<'_> {
+    pub(super) fn refusals(&self, drilled: &DrillImpact) -> Vec<String> {
         let mut found = Vec::new();
         found.extend(self.state.drill_before(self.now).map(|it| self.before(it)));
         found.extend(self.against_node(drilled.node));
@@ -121,15 +120,15 @@ impl Look<'_> {
             }
         }
         if self.wish.kind.cuts() {
-            let left = left_without_place(self.state, self.seen, self.now, drilled.node);
+            let left = unschedulable_after_drain(self.state, self.seen, self.now, drilled.node);
             found.extend(left.into_iter().take(3).map(|(task, why)| {
-                format!("{task} would find no other place: {why}; make room for it first")
+                format!("{task} could not be rescheduled: {why}; add capacity for it first")
             }));
         }
         found
     }
 
-    /// What another drill says against this one.
+    /// Explains why another drill blocks this one.
     fn before(&self, other: &Drill) -> String {
         let left = other.begun_at.after(other.lease).since(self.now);
         let left = left.as_secs().saturating_add(1);
@@ -138,11 +137,11 @@ impl Look<'_> {
         } = other;
         match other.end {
             None => format!(
-                "another drill goes on: {kind} of {target}, begun by {by}; it ends by itself within {left} s, or \
-                 with: skep drill stop"
+                "another drill is running: {kind} of {target}, started by {by}; it ends by itself within {left} s, \
+                 or with: skep drill stop"
             ),
             Some(_) => format!(
-                "{} has not said yet that the drill {kind} of {target} is over there; it ends by itself within \
+                "{} has not confirmed yet that the drill {kind} of {target} is over; it ends by itself within \
                  {left} s",
                 name(self.state, other.node)
             ),
@@ -151,20 +150,20 @@ impl Look<'_> {
 
     fn against_node(&self, node: NodeId) -> Vec<String> {
         let Some(node) = self.state.node(node) else {
-            return vec!["its node is not of the cluster any more".to_owned()];
+            return vec!["its node is no longer in the cluster".to_owned()];
         };
         let host = &node.description.hostname;
         let mut found = Vec::new();
         if !is_up(node) {
             found.push(format!(
-                "{host} is {}: only a node that is there can fail",
+                "{host} is {}: a drill needs a node that is up",
                 node.status.state
             ));
         }
         if !node.description.knows(Feature::Drills) {
             let release = &node.description.engine;
             found.push(format!(
-                "{host} runs release {release}, which knows no drills: install this release there first"
+                "{host} runs release {release}, which does not support drills: upgrade it to this release first"
             ));
         }
         if never(node.spec.labels.get(LABEL)) {
@@ -172,8 +171,8 @@ impl Look<'_> {
         }
         if self.wish.kind != DrillKind::Task && self.wish.asked_on == Some(node.id) {
             found.push(format!(
-                "you ask through {host} itself, which could not tell you how it goes: ask on another manager, or \
-                 name another node"
+                "you are connected through {host} itself, which could not report the drill's progress: run the \
+                 command on another manager, or choose another node"
             ));
         }
         found
@@ -187,13 +186,13 @@ impl Look<'_> {
             return Vec::new();
         }
         vec![format!(
-            "{} is {}: only a task that runs can fail",
+            "{} is {}: only a task that runs can be the target of a drill",
             self.task_name(task),
             task.status.state
         )]
     }
 
-    fn against_service(&self, service: &Service, touched: &Touched) -> Vec<String> {
+    fn against_service(&self, service: &Service, touched: &AffectedService) -> Vec<String> {
         let spec = &service.spec;
         let name = &spec.name;
         let mut found = Vec::from_iter(excluded(service));
@@ -202,20 +201,21 @@ impl Look<'_> {
         }
         if spec.mode.is_job() {
             found.push(format!(
-                "service \"{name}\" is a job, and its task would begin again: wait for its end"
+                "service \"{name}\" is a job, and its task would start over: wait for it to finish"
             ));
             return found;
         }
         let ends = matches!(self.wish.kind, DrillKind::Task | DrillKind::Node);
         if ends && spec.task.restart.condition == RestartCondition::None {
             found.push(format!(
-                "service \"{name}\" restarts none of its tasks (--restart-condition none): what is killed would \
-                 stay away"
+                "service \"{name}\" does not restart its tasks (--restart-condition none): a killed task would not \
+                 come back"
             ));
         }
-        if !standing(self.state, service).converged {
+        if !service_summary(self.state, service).converged {
             found.push(format!(
-                "service \"{name}\" is not whole: {} of {} tasks run, or it is being updated; wait until it is",
+                "service \"{name}\" has not converged: {} of {} tasks are running, or it is being updated; wait \
+                 until it converges",
                 touched.running, touched.desired
             ));
         }
@@ -225,7 +225,7 @@ impl Look<'_> {
     }
 
     /// Tasks that the fault would kill during their stop, or for good.
-    fn against_kill(&self, drilled: &Drilled) -> Vec<String> {
+    fn against_kill(&self, drilled: &DrillImpact) -> Vec<String> {
         let on_node = self.state.tasks_on(drilled.node);
         let killed =
             on_node.filter(|it| has_container(it) && drilled.task.is_none_or(|id| id == it.id));

@@ -1,7 +1,7 @@
-//! Updates that replace some slots first and hold until somebody says how it goes on. Pure.
+//! Canary updates: replace some slots first, then hold until the user promotes or aborts. Pure.
 //!
-//! How many come first stands in the update; which they are follows from the tasks: those that are of the new spec, then
-//! the first in the order of slots. So one that is lost with its node or scaled away is made up for.
+//! The update stores the number of canary slots. Which slots they are follows from the tasks: those with the new spec,
+//! then the lowest slots. So a canary that is lost with its node or scaled away is replaced.
 
 use std::collections::BTreeSet;
 
@@ -10,69 +10,68 @@ use skep_proto::task::{Slot, TaskState};
 
 use super::held::keep_before;
 use super::revise::{self, Author};
-use crate::plan::standing::standing;
+use crate::plan::summary::service_summary;
 use crate::state::State;
 
-/// Why a canary is not to be had.
+/// Why a canary operation fails.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum CanaryError {
-    /// None would come first.
-    #[error("--canary 0: at least one comes first; leave --canary out to replace all")]
+    /// The canary would have no tasks.
+    #[error("--canary 0: a canary needs at least one task; omit --canary to replace all tasks")]
     None,
-    /// Nothing would be left to hold for.
+    /// The canary would cover all tasks.
     #[error(
-        "--canary {wanted}: service \"{service}\" has {there} to replace, so nothing would be left for later; use a \
-         smaller number, or a plain update without --canary"
+        "--canary {wanted}: service \"{service}\" has {there} to replace, so the canary would cover all tasks; use \
+         a smaller number, or update without --canary"
     )]
     All {
         /// Name of the service.
         service: String,
-        /// How many were to come first.
+        /// The requested number of canary tasks.
         wanted: u32,
-        /// How many there are.
+        /// The total number of tasks.
         there: u32,
     },
-    /// What a job does is done once.
+    /// The service is a job, whose work is done only once.
     #[error(
         "--canary: service \"{0}\" is a job, whose tasks are not replaced; update it without --canary"
     )]
     Job(String),
-    /// No task is replaced.
+    /// The update replaces no task.
     #[error(
-        "--canary: nothing changes in what the tasks of service \"{0}\" run, so none is replaced; update it without \
-         --canary"
+        "--canary: nothing changes for the tasks of service \"{0}\", so none is replaced; update it without --canary"
     )]
     NothingReplaced(String),
-    /// There is none.
+    /// The service has no canary.
     #[error(
-        "service \"{0}\" has no canary; see what it does with: skep rollout status {0}; go back with: skep rollout \
-         undo {0}"
+        "service \"{0}\" has no canary; check its status with: skep rollout status {0}; roll back with: skep \
+         rollout undo {0}"
     )]
     NoCanary(String),
-    /// It is not through yet.
+    /// The canary has not finished deploying.
     #[error(
-        "the canary of service \"{service}\" does not hold yet ({message}); wait for it with: skep rollout status \
+        "the canary of service \"{service}\" is not ready yet ({message}); wait for it with: skep rollout status \
          {service}"
     )]
     NotThrough {
         /// Name of the service.
         service: String,
-        /// What the update does.
+        /// The update's status message.
         message: String,
     },
-    /// The revision before is gone, or the same.
+    /// The previous revision is no longer stored, or is identical.
     #[error(
-        "service \"{0}\" cannot go back: the revision before is not kept, or is what its canary runs; go on with: skep \
-         rollout promote {0}"
+        "service \"{0}\" cannot be rolled back: the previous revision is not kept, or is identical to the canary; \
+         continue with: skep rollout promote {0}"
     )]
     NotKept(String),
 }
 
-/// `new`, which was just made from `old`, with so many slots that come first.
+/// Gives the update of `new`, just revised from `old`, a canary of `first` slots.
 ///
 /// # Errors
-/// When there is nothing to hold for.
-pub fn comes_first(
+/// Fails if the canary would cover no tasks or all of them.
+pub fn with_canary(
     state: &State,
     old: &Service,
     mut new: Service,
@@ -85,10 +84,10 @@ pub fn comes_first(
     if first == 0 {
         return Err(CanaryError::None);
     }
-    // A number of replicas that changes along with it counts as it will be.
+    // If the same update changes the replica count, the new count applies.
     let there = match new.spec.mode.replicas() {
         Some(replicas) => replicas,
-        None => standing(state, old).desired,
+        None => service_summary(state, old).desired,
     };
     if first >= there {
         let wanted = first;
@@ -106,10 +105,10 @@ pub fn comes_first(
     Ok(new)
 }
 
-/// The service with its canary going on with the rest.
+/// Returns the service with its canary promoted to the remaining slots.
 ///
 /// # Errors
-/// When there is none that holds.
+/// Fails if there is no canary, or it is not ready.
 pub fn promoted(service: &Service, message: String) -> Result<Service, CanaryError> {
     let name = || service.spec.name.clone();
     let canary = service.unfinished().filter(|it| it.canary_of().is_some());
@@ -127,11 +126,11 @@ pub fn promoted(service: &Service, message: String) -> Result<Service, CanaryErr
     })
 }
 
-/// The service with its canary undone: what the update changed is as before, what was changed since stays. `None`
-/// if it is on its way back already.
+/// Returns the service with its canary rolled back: the update's changes are reverted, and later changes stay. Returns
+/// `None` if it is already rolling back.
 ///
 /// # Errors
-/// When there is no canary, or nothing to go back to.
+/// Fails if there is no canary, or no revision to roll back to.
 pub fn aborted(
     state: &State,
     service: &Service,
@@ -157,8 +156,8 @@ pub fn aborted(
     Ok(Some(back))
 }
 
-/// How many slots more may get the new spec now.
-pub(super) fn room(state: &State, service: &Service, update: &Update) -> usize {
+/// Returns how many more slots may get the new spec now.
+pub(super) fn remaining_slots(state: &State, service: &Service, update: &Update) -> usize {
     let Some(first) = update.canary_of() else {
         return usize::MAX;
     };
@@ -168,9 +167,9 @@ pub(super) fn room(state: &State, service: &Service, update: &Update) -> usize {
     first.saturating_sub(taken.len())
 }
 
-/// Whether a slot that had the new spec gets it again. One whose node was drained and takes tasks again may find that
-/// others came first in its place.
-pub(super) fn comes_first_still(state: &State, service: &Service, slot: Slot) -> bool {
+/// Whether a slot that had the new spec gets it again. While its node was drained, other slots may have taken its place
+/// in the canary.
+pub(super) fn is_still_canary(state: &State, service: &Service, slot: Slot) -> bool {
     let Some(update) = service.unfinished() else {
         return true;
     };
@@ -190,7 +189,7 @@ fn new_slots<'a>(state: &'a State, service: &'a Service) -> impl Iterator<Item =
     new.map(|task| task.slot)
 }
 
-/// One that held lost a slot and takes another.
+/// Resumes a holding canary that lost a slot and starts on another.
 pub(super) fn begins(update: &mut Update) {
     if update.state == UpdateState::Canary {
         update.state = UpdateState::Updating;
@@ -198,20 +197,20 @@ pub(super) fn begins(update: &mut Update) {
     }
 }
 
-/// Those that come first are of the new spec and were watched.
+/// Holds the update once the canary tasks have the new spec and have been monitored.
 pub(super) fn hold(state: &State, service: &Service, update: &mut Update) {
     if update.state == UpdateState::Canary {
         return;
     }
     let new: BTreeSet<Slot> = new_slots(state, service).collect();
-    let of = standing(state, service).desired;
+    let of = service_summary(state, service).desired;
     let failed = match update.failed.len() {
         0 => String::new(),
         failed => format!("; {failed} of them failed"),
     };
     update.state = UpdateState::Canary;
     update.message = format!(
-        "canary holds: {} of {of} tasks are of revision {}{failed}",
+        "canary ready: {} of {of} tasks are of revision {}{failed}",
         new.len(),
         update.to
     );

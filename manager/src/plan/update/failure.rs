@@ -1,25 +1,25 @@
-//! Which new tasks failed, and what follows when too many did. Pure.
+//! Detects failed tasks of an update, and applies the failure action if there are too many. Pure.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use skep_proto::service::{BY_ITSELF, Service, Update, UpdateState};
+use skep_proto::service::{AUTO_ROLLBACK_AUTHOR, Service, Update, UpdateState};
 use skep_proto::spec::FailureAction;
 use skep_proto::task::{Slot, Task, TaskState};
 use skep_proto::time::ClusterTime;
 
 use super::revise::{self, Author};
-use super::{Standing, Turned, revoked};
+use super::{Reversal, SlotTasks, revoked};
 use crate::plan::attempt;
 use crate::plan::draft::Draft;
 use crate::plan::orchestrate::{Claim, claim};
 use crate::state::{Change, State};
 
-/// Adds slots whose new task failed; gives the reason of the last of them.
+/// Records the slots whose new task failed. Returns the reason for the last one.
 pub(super) fn note(
     draft: &mut Draft<'_>,
     service: &Service,
-    slots: &[Standing],
+    slots: &[SlotTasks],
     update: &mut Update,
 ) -> Option<String> {
     let mut found = None;
@@ -41,7 +41,7 @@ pub(super) fn note(
     found
 }
 
-/// Why a new task counts as failed.
+/// Returns why a new task counts as failed, if it does.
 fn failed(
     draft: &mut Draft<'_>,
     service: &Service,
@@ -121,9 +121,9 @@ pub(super) fn first_end(state: &State, service: &Service, slot: Slot) -> Cluster
     ends.min().unwrap_or(ClusterTime::ZERO)
 }
 
-/// Whether more failed than may.
+/// Whether the failures exceed the maximum failure ratio.
 pub(in crate::plan) fn too_many(update: &Update) -> bool {
-    // Of a canary all that may come first are at stake, and no more.
+    // For a canary, the ratio applies to the canary slots only.
     let of = update
         .canary_of()
         .map_or(update.total, |first| first.min(update.total));
@@ -132,38 +132,38 @@ pub(in crate::plan) fn too_many(update: &Update) -> bool {
     failed.saturating_mul(1_000_000) > may
 }
 
-/// Stops an update that failed, or turns it back; `None` if it goes on nevertheless.
+/// Pauses or rolls back a failed update. Returns `None` if its failure action is to continue.
 pub(super) fn stop(
     draft: &mut Draft<'_>,
     service: &Service,
     update: &mut Update,
     found: Option<&str>,
-) -> Option<Turned> {
+) -> Option<Reversal> {
     let reason = found.unwrap_or("too many new tasks failed");
     let back = update.state == UpdateState::RollbackStarted;
     match update.config.failure_action {
         FailureAction::Continue => return None,
         FailureAction::Rollback if !back => {
             let Err(why) = roll_back(draft, service, update, reason) else {
-                return Some(Turned::Back);
+                return Some(Reversal::Back);
             };
             pause(draft, service, update, &format!("{reason}; {why}"));
         }
         FailureAction::Pause | FailureAction::Rollback => pause(draft, service, update, reason),
     }
-    Some(Turned::No)
+    Some(Reversal::No)
 }
 
-/// Stops an update that may not go on nevertheless, or turns it back.
+/// Pauses or rolls back an update, even if its failure action is to continue.
 pub(super) fn stop_now(
     draft: &mut Draft<'_>,
     service: &Service,
     update: &mut Update,
     reason: &str,
-) -> Turned {
+) -> Reversal {
     stop(draft, service, update, Some(reason)).unwrap_or_else(|| {
         pause(draft, service, update, reason);
-        Turned::No
+        Reversal::No
     })
 }
 
@@ -181,7 +181,7 @@ fn pause(draft: &mut Draft<'_>, service: &Service, update: &mut Update, reason: 
     });
 }
 
-/// Goes back to what was before, or says why that cannot be.
+/// Rolls back to the previous revision, or returns why that is impossible.
 fn roll_back(
     draft: &mut Draft<'_>,
     service: &Service,
@@ -189,7 +189,7 @@ fn roll_back(
     reason: &str,
 ) -> Result<(), String> {
     let author = Author {
-        by: BY_ITSELF.to_owned(),
+        by: AUTO_ROLLBACK_AUTHOR.to_owned(),
         why: format!("revision {} failed: {reason}", update.to),
         at: draft.wall,
     };
@@ -198,7 +198,7 @@ fn roll_back(
         ..service.clone()
     };
     let Some(mut new) = revise::undone(&draft.state, &old, update, author) else {
-        return Err("there is no other version to go back to".to_owned());
+        return Err("there is no other version to roll back to".to_owned());
     };
     // The reason of the revision is what `service update` and `rollout history` print.
     let warnings = revoked(&draft.state, &old, &new.spec);
@@ -210,8 +210,8 @@ fn roll_back(
         update.message =
             format!("update rolled back due to failure or early termination: {reason}");
     }
-    // Others may have taken since what the version before had, such as a port.
+    // Another service may since have taken a resource of the previous version, such as a port.
     let back = revise::shortened(draft.base, new);
     let back = back.and_then(|new| draft.attempt(Change::PutService(Arc::new(new))));
-    back.map_err(|misfit| format!("it cannot go back: {misfit}"))
+    back.map_err(|misfit| format!("it cannot be rolled back: {misfit}"))
 }

@@ -1,5 +1,5 @@
-//! Who of several tasks in a slot stays, when one that is held may start, and what a slot gets that lost its
-//! task while an update is not at its end. Pure.
+//! Decides which of several tasks in a slot stays, when a held task may start, and which spec a slot gets if it loses
+//! its task during an update. Pure.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -12,13 +12,13 @@ use skep_proto::task::{Slot, Task, TaskState};
 
 use super::canary;
 use crate::plan::attempt;
-use crate::plan::draft::{Draft, With};
+use crate::plan::draft::{Draft, SlotFilter};
 use crate::state::{Change, State};
 
-/// Where two tasks of a slot are to run, the old one goes once the new one runs, and what was begun and is no
-/// longer wanted goes at once.
-pub(super) fn one_stays(draft: &mut Draft<'_>) {
-    for (id, slot) in draft.slots(With::Several) {
+/// In a slot with two tasks desired to run, stops the old one once the new one runs. A task that was started and is no
+/// longer wanted is stopped immediately.
+pub(super) fn stop_superfluous(draft: &mut Draft<'_>) {
+    for (id, slot) in draft.slots(SlotFilter::Several) {
         let Some(service) = draft.state.service(id).cloned() else {
             continue;
         };
@@ -31,7 +31,7 @@ pub(super) fn one_stays(draft: &mut Draft<'_>) {
             .any(|it| is_done(&draft.state, &service, it));
         for task in superfluous(&draft.state, &service, slot) {
             if task.status.state == TaskState::Running && !done {
-                draft.replace(task.id, leads_to(&service));
+                draft.replace(task.id, target_revision(&service));
             } else {
                 draft.change(Change::SetDesired {
                     task: task.id,
@@ -42,8 +42,8 @@ pub(super) fn one_stays(draft: &mut Draft<'_>) {
     }
 }
 
-/// The revision that the last update of a service leads to; 0 if there was none.
-pub(in crate::plan) fn leads_to(service: &Service) -> u64 {
+/// Returns the target revision of a service's last update, or 0 if there was none.
+pub(in crate::plan) fn target_revision(service: &Service) -> u64 {
     service.update.as_ref().map_or(0, |update| update.to)
 }
 
@@ -54,13 +54,13 @@ fn is_done(state: &State, service: &Service, task: &Task) -> bool {
 }
 
 fn superfluous(state: &State, service: &Service, slot: Slot) -> Vec<Arc<Task>> {
-    // One that gives way to a drain ends when another runs: that is not decided here.
+    // A task displaced by a drain stops when its replacement runs; that is decided elsewhere.
     let to_run = |task: &&Arc<Task>| task.desired <= TaskState::Running && !state.gives_way(task);
     let mut all: Vec<&Arc<Task>> = state.tasks_in(service.id, slot).filter(to_run).collect();
     if all.len() < 2 {
         return Vec::new();
     }
-    // The best first: one that has not ended, that got furthest, the oldest.
+    // Best first: not terminated, then furthest along, then oldest.
     all.sort_by_key(|task| {
         let ended = task.status.state.ended();
         (ended, Reverse(task.status.state), task.created, task.id)
@@ -78,7 +78,7 @@ fn superfluous(state: &State, service: &Service, slot: Slot) -> Vec<Arc<Task>> {
     goes.cloned().collect()
 }
 
-/// Tasks that are held start when nothing of their slot runs any more on a node that is there.
+/// Starts each held task once no other task of its slot runs on a node that is not down.
 pub(super) fn start(draft: &mut Draft<'_>) {
     let held: Vec<Arc<Task>> = draft.state.held().cloned().collect();
     for task in held {
@@ -94,8 +94,8 @@ pub(super) fn start(draft: &mut Draft<'_>) {
     }
 }
 
-/// Whether nothing of its slot runs any more on a node that is there. Where tasks start first, one that has not
-/// been told to end is no hindrance: it came to run when it was about to be replaced, and goes after this one.
+/// Whether no other task of the slot runs on a node that is not down. With start-first, a task that has not been told
+/// to stop does not block: it started running just as it was about to be replaced, and stops after this one starts.
 fn alone(state: &State, task: &Task) -> bool {
     let starts_first = state.service(task.service).is_some_and(|service| {
         let update = service.updating();
@@ -111,8 +111,8 @@ fn alone(state: &State, task: &Task) -> bool {
     })
 }
 
-/// The template that a new task of a slot is made from. While an update is not at its end a slot keeps the one
-/// it has: what is replaced, and when, is the update's to say.
+/// Returns the template for a new task of a slot. During an unfinished update a slot keeps its template: only the
+/// update decides what is replaced, and when.
 pub(in crate::plan) fn template_for(state: &State, service: &Service, slot: Slot) -> u64 {
     if service.unfinished().is_none() {
         return service.template;
@@ -121,12 +121,12 @@ pub(in crate::plan) fn template_for(state: &State, service: &Service, slot: Slot
     let tasks = state.tasks_in(service.id, slot);
     let last = tasks
         .filter(|task| service.templates.contains_key(&task.template))
-        // A slot that was scaled away and comes anew is not among those that come first for that.
+        // A slot that was scaled away and is created again does not become a canary because of its old task.
         .filter(|task| before.is_none() || task.desired < TaskState::Remove)
         .max_by_key(|task| (state.gives_way(task), task.created, task.id));
     match (last.map(|task| task.template), before) {
         (Some(last), Some(before)) if last == service.template => {
-            match canary::comes_first_still(state, service, slot) {
+            match canary::is_still_canary(state, service, slot) {
                 true => last,
                 false => before,
             }
@@ -135,8 +135,7 @@ pub(in crate::plan) fn template_for(state: &State, service: &Service, slot: Slot
     }
 }
 
-/// While a canary is not promoted or a job runs first: the template of what was before, which slots get that come
-/// anew.
+/// Returns the previous template, which new slots get while a canary is not promoted or a pre-update job runs.
 pub(in crate::plan) fn template_before(service: &Service) -> Option<u64> {
     let update = service.unfinished().filter(|it| it.holds_back())?;
     let before = &service.kept(update.from)?.spec.task;
@@ -148,7 +147,7 @@ pub(in crate::plan) fn template_before(service: &Service) -> Option<u64> {
     same.map(|(number, _)| *number)
 }
 
-/// Keeps what was before for slots that come anew, also where no task of it is left.
+/// Keeps the previous template for new slots, even if no task uses it any more.
 pub(super) fn keep_before(service: &mut Service) {
     let holds_back = service.unfinished().filter(|it| it.holds_back());
     let Some(from) = holds_back.map(|update| update.from) else {
@@ -162,9 +161,9 @@ pub(super) fn keep_before(service: &mut Service) {
     }
 }
 
-/// Whether a task that ended gets no new attempt: its update does not go on, and the one that it was to replace
-/// is there. One that gives way to a drain is to be replaced all the same: given up here, attempt would follow attempt
-/// without the delay that the service asks for.
+/// Whether a terminated task is not restarted, because its update is not progressing and the task that it was to
+/// replace still exists. A task displaced by a drain does not count, as it must be replaced anyway: giving up here
+/// would cause attempts without the service's restart delay.
 pub(in crate::plan) fn given_up(state: &State, service: &Service, task: &Task) -> bool {
     if service.updating().is_some() {
         return false;

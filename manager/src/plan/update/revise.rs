@@ -1,6 +1,6 @@
-//! A service with another spec: its new revision, and the update that leads there. Pure.
+//! Revises a service: creates the revision for a new spec, and the update that rolls it out. Pure.
 //!
-//! Used by the door for users, and by the plan when an update fails and goes back by itself.
+//! Used by the control API, and by the planner for the automatic rollback of a failed update.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -13,37 +13,37 @@ use skep_proto::task::{Slot, Task, TaskState};
 use skep_proto::time::{ClusterTime, WallTime};
 
 use super::before;
-use super::served::served;
-use crate::plan::{LARGEST_ENTRY, LARGEST_PASS, level};
+use super::served::{passed_over, served};
+use crate::plan::{MAX_ENTRY_BYTES, MAX_PASS_OBJECTS, level};
 use crate::record::encode_entry;
-use crate::state::{Change, Entry, Misfit, State};
+use crate::state::{ApplyError, Change, Entry, State};
 
-/// Bytes of a service that goes back by itself, at most. Its update needs some more of the entry, for each slot that it
-/// replaces and each that fails.
-const LONGEST: usize = LARGEST_ENTRY - (64 << 10);
+/// Maximum size in bytes of a service that is rolled back automatically. The rest of the entry is left for its update,
+/// which grows with each slot that it replaces or that fails.
+const MAX_SERVICE_BYTES: usize = MAX_ENTRY_BYTES - (64 << 10);
 
 /// Who changes a service, when and why.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Author {
-    /// Such as `user@host`; empty when nobody said.
+    /// For example `user@host`; empty if not given.
     pub by: String,
-    /// In the user's words.
+    /// The reason that the user gave.
     pub why: String,
-    /// By the clock of the manager that was asked.
+    /// The time on the manager that handled the request.
     pub at: WallTime,
 }
 
-/// Why a service cannot go back.
+/// Why a service cannot be rolled back.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum RollbackError {
-    /// There is nothing before.
+    /// There is no earlier revision.
     #[error(
-        "service \"{service}\" has no revision before {current}: there is nothing to go back to"
+        "service \"{service}\" has no revision before {current}: there is nothing to roll back to"
     )]
     NoneBefore {
         /// Name of the service.
         service: String,
-        /// The revision in force.
+        /// The current revision.
         current: u64,
     },
     /// The revision before did not run, and no other version that did is left to go to.
@@ -57,22 +57,22 @@ pub enum RollbackError {
         /// The revision before the one in force.
         failed: u64,
     },
-    /// The revision is not kept.
+    /// The revision is not in the history.
     #[error(
-        "revision {wanted} of service \"{service}\" is not kept (there are {kept}); see them with: skep \
-         rollout history {service}"
+        "revision {wanted} of service \"{service}\" is not kept (available: {kept}); list them with: skep rollout \
+         history {service}"
     )]
     NotKept {
         /// Name of the service.
         service: String,
-        /// What was asked for.
+        /// The requested revision.
         wanted: u64,
-        /// Numbers of those that are kept.
+        /// The numbers of the revisions in the history.
         kept: String,
     },
 }
 
-/// The first revision of a service.
+/// Returns the first revision of a service.
 pub fn first_revision(spec: &Arc<ServiceSpec>, author: Author) -> Revision {
     Revision {
         number: 1,
@@ -84,9 +84,9 @@ pub fn first_revision(spec: &Arc<ServiceSpec>, author: Author) -> Revision {
     }
 }
 
-/// `old` with another spec, made by `author`. Tasks are replaced where what they run has changed.
+/// Returns `old` revised to `spec` by `author`. Tasks are replaced if their spec has changed.
 pub fn revised(state: &State, old: &Service, spec: ServiceSpec, author: Author) -> Service {
-    follow(state, old, spec, author, Way::Forth)
+    follow(state, old, spec, author, Direction::Forth)
 }
 
 /// `old` as it was at an earlier revision, by default the last one that ran.
@@ -100,7 +100,7 @@ pub fn rolled_back(
     author: Author,
 ) -> Result<Service, RollbackError> {
     let spec = earlier(old, to)?.spec.as_ref().clone();
-    Ok(follow(state, old, spec, author, Way::Back))
+    Ok(follow(state, old, spec, author, Direction::Back))
 }
 
 /// The revision that a rollback takes up: `to`, or the last one that ran.
@@ -134,8 +134,8 @@ pub fn earlier(service: &Service, to: Option<u64>) -> Result<&Revision, Rollback
     })
 }
 
-/// The way back that an update takes by itself: what it changed is undone, what was changed since (the number
-/// of replicas) stays. `None` if one of the two revisions is no longer kept, or if tasks would run what they run now.
+/// Builds the automatic rollback of an update: its changes are reverted, and later changes (such as the replica count)
+/// stay. Returns `None` if either revision is no longer in the history, or if the tasks would not change.
 pub(super) fn undone(
     state: &State,
     old: &Service,
@@ -144,7 +144,7 @@ pub(super) fn undone(
 ) -> Option<Service> {
     let (from, to) = (old.kept(update.from)?, old.kept(update.to)?);
     let (now, from, to) = (&*old.spec, &*from.spec, &*to.spec);
-    // What it goes back to may be several changes ago; how many tasks there are goes back by this one only.
+    // The rollback target may be several revisions old, but the replica count is reverted for this update only.
     let before = old.history.iter().rev().find(|it| it.number < update.to);
     let before = before.map_or(now.mode, |it| it.spec.mode);
     let spec = ServiceSpec {
@@ -161,7 +161,7 @@ pub(super) fn undone(
     if spec.same_tasks(now) {
         return None;
     }
-    let mut new = follow(state, old, spec, author, Way::Back);
+    let mut new = follow(state, old, spec, author, Direction::Back);
     if let Some(back) = &mut new.update {
         back.from = update.to;
         back.canary = update.canary;
@@ -169,18 +169,24 @@ pub(super) fn undone(
     Some(new)
 }
 
-/// What was before, unless it was changed again since.
+/// Returns the previous value, unless the field was changed again after the update.
 fn merged<T: Clone + PartialEq>(now: &T, changed: &T, before: &T) -> T {
     if now == changed { before } else { now }.clone()
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Way {
+enum Direction {
     Forth,
     Back,
 }
 
-fn follow(state: &State, old: &Service, spec: ServiceSpec, author: Author, way: Way) -> Service {
+fn follow(
+    state: &State,
+    old: &Service,
+    spec: ServiceSpec,
+    author: Author,
+    way: Direction,
+) -> Service {
     let revision = old.revision.saturating_add(1);
     let spec = Arc::new(spec);
     let mut new = Service {
@@ -190,12 +196,12 @@ fn follow(state: &State, old: &Service, spec: ServiceSpec, author: Author, way: 
         ..old.clone()
     };
     if spec.endpoint == EndpointMode::Dnsrr {
-        // A name that has a virtual address leads there, and not to the tasks. Release 0.1.0 gave one in this mode too.
-        // Taken away by an upgrade alone, it would fail who is connected by it, or has looked the name up for good.
+        // A name with a VIP resolves to the VIP, not to the tasks, and release 0.1.0 allocated one in this mode too.
+        // Removing it on upgrade alone would break clients that are connected to it or have cached it.
         new.vips.clear();
     }
     if !spec.same_tasks(&old.spec) {
-        let served = served(state, old);
+        let served = served(state, old) && !passed_over(old, &spec);
         if !served && level::reached(state, Feature::RollbackTargets).is_ok() {
             let history = new.history.iter_mut().rev();
             for revision in history.take_while(|it| it.spec.same_tasks(&old.spec)) {
@@ -203,7 +209,7 @@ fn follow(state: &State, old: &Service, spec: ServiceSpec, author: Author, way: 
             }
         }
         let from = match way {
-            Way::Forth if !served => fallback(old),
+            Direction::Forth if !served => fallback(old),
             _ => old.revision,
         };
         take_template(&mut new, old);
@@ -233,7 +239,7 @@ fn fallback(service: &Service) -> u64 {
         .unwrap_or(service.revision)
 }
 
-/// A task spec of which there still are tasks is taken up again, so that those can stay.
+/// Reuses an identical task spec that still has tasks, so that those can keep running.
 fn take_template(new: &mut Service, old: &Service) {
     let same = |number: u64| {
         let ports = old.kept(number).map(|it| &it.spec.ports);
@@ -248,15 +254,15 @@ fn take_template(new: &mut Service, old: &Service) {
     }
 }
 
-fn begin(state: &State, old: &Service, new: &Service, at: WallTime, way: Way) -> Update {
+fn begin(state: &State, old: &Service, new: &Service, at: WallTime, way: Direction) -> Update {
     let unfinished = old.unfinished();
     let (update_state, config, message) = match way {
-        Way::Forth => (
+        Direction::Forth => (
             UpdateState::Updating,
             new.spec.update.clone(),
             "update in progress",
         ),
-        Way::Back => (
+        Direction::Back => (
             UpdateState::RollbackStarted,
             old.spec.rollback.clone(),
             "rollback in progress",
@@ -274,11 +280,11 @@ fn begin(state: &State, old: &Service, new: &Service, at: WallTime, way: Way) ->
         replacing: unfinished.map_or_else(BTreeSet::new, |update| update.replacing.clone()),
         failed: BTreeSet::new(),
         canary: None,
-        before: before::taken_on(state, old),
+        before: before::inherited_job(state, old),
     }
 }
 
-/// Slots whose task is of another template than the one in force.
+/// Counts the slots whose task is not of the current template.
 fn stale_slots(state: &State, service: &Service) -> u32 {
     let tasks = state.tasks_of(service.id);
     let stale = tasks
@@ -287,7 +293,7 @@ fn stale_slots(state: &State, service: &Service) -> u32 {
     u32::try_from(slots.len()).unwrap_or(u32::MAX)
 }
 
-/// Writes the new revision down and lets the oldest go, save the one an update may have to go back to.
+/// Adds the new revision to the history and drops the oldest, except those that a rollback may need.
 fn remember(new: &mut Service, old: &Service, author: Author) {
     if old.kept(old.revision).is_none() {
         new.history.push(Revision {
@@ -323,12 +329,12 @@ fn forget_oldest(service: &mut Service) -> bool {
     oldest.map(|at| service.history.remove(at)).is_some()
 }
 
-/// The service without the oldest revisions, where an entry has no room for them: no plan would be committed any more,
-/// for any service.
+/// Drops the oldest revisions until the service fits in an entry. Otherwise no plan could be committed any more, for
+/// any service.
 ///
 /// # Errors
-/// When it is too long without them.
-pub(super) fn shortened(state: &State, mut service: Service) -> Result<Service, Misfit> {
+/// Fails if it is still too large without them.
+pub(super) fn shortened(state: &State, mut service: Service) -> Result<Service, ApplyError> {
     loop {
         let put = state.compacted(Change::PutService(Arc::new(service.clone())));
         let entry = Entry {
@@ -336,20 +342,20 @@ pub(super) fn shortened(state: &State, mut service: Service) -> Result<Service, 
             ..Entry::default()
         };
         let bytes = encode_entry(&entry).len();
-        if bytes <= LONGEST {
+        if bytes <= MAX_SERVICE_BYTES {
             return Ok(service);
         }
         if !forget_oldest(&mut service) {
-            return Err(Misfit::TooLong {
+            return Err(ApplyError::TooLong {
                 object: format!("service \"{}\"", service.spec.name),
                 bytes,
-                most: LONGEST,
+                most: MAX_SERVICE_BYTES,
             });
         }
     }
 }
 
-/// The service with its update paused; `None` if none goes on.
+/// Returns the service with its update paused, or `None` if no update is in progress.
 pub fn paused(service: &Service, message: String) -> Option<Service> {
     let mut update = service.updating()?.clone();
     update.state = match update.state {
@@ -363,7 +369,7 @@ pub fn paused(service: &Service, message: String) -> Option<Service> {
     })
 }
 
-/// The service with its update going on, failures so far forgiven; `None` if none is paused.
+/// Returns the service with its update resumed and its failures cleared, or `None` if no update is paused.
 pub fn resumed(service: &Service, message: String) -> Option<Service> {
     let mut update = service.unfinished().filter(|it| it.state.paused())?.clone();
     update.state = match update.state {
@@ -378,9 +384,9 @@ pub fn resumed(service: &Service, message: String) -> Option<Service> {
     })
 }
 
-/// For an update that is resumed at `now`: ends the new tasks that do not run, where their slot has failed or their deadline
-/// has passed. They would fail it again at once; their slots get others.
-pub fn forgiven(state: &State, service: &Service, now: ClusterTime) -> Vec<Change> {
+/// For an update resumed at `now`, stops the new tasks that are not running and whose slot has failed or whose deadline
+/// has passed. They would fail the update again immediately; their slots get new tasks.
+pub fn stop_failed_tasks(state: &State, service: &Service, now: ClusterTime) -> Vec<Change> {
     let Some(update) = &service.update else {
         return Vec::new();
     };
@@ -397,5 +403,5 @@ pub fn forgiven(state: &State, service: &Service, now: ClusterTime) -> Vec<Chang
         task: task.id,
         desired: TaskState::Shutdown,
     };
-    stuck.take(LARGEST_PASS).map(end).collect()
+    stuck.take(MAX_PASS_OBJECTS).map(end).collect()
 }

@@ -2,19 +2,20 @@
 
 use std::sync::Arc;
 
-use skep_proto::service::{Service, Update};
+use skep_proto::service::{Revision, Service, Update};
+use skep_proto::spec::ServiceSpec;
 use skep_proto::task::{Task, TaskState};
 
 use super::failure;
 use crate::plan::attempt;
 use crate::plan::orchestrate::{Claim, claim};
-use crate::plan::standing::standing;
+use crate::plan::summary::service_summary;
 use crate::state::{STEADY_AFTER, State};
 
 /// Whether the task spec in force has run successfully, at the time of `state`.
 pub(super) fn served(state: &State, service: &Service) -> bool {
     if service.spec.mode.is_job() {
-        let standing = standing(state, service);
+        let standing = service_summary(state, service);
         return standing.converged && standing.given_up.is_empty();
     }
     match &service.update {
@@ -24,6 +25,17 @@ pub(super) fn served(state: &State, service: &Service) -> bool {
         }
         _ => !never_worked(state, service),
     }
+}
+
+/// Whether the version in force never had a replica, unlike the one before it and `next`. It is then no rollback target.
+pub(super) fn passed_over(service: &Service, next: &ServiceSpec) -> bool {
+    let empty = |spec: &ServiceSpec| spec.mode.replicas() == Some(0);
+    let history = || service.history.iter().rev();
+    let same = |it: &&Revision| it.spec.same_tasks(&service.spec);
+    !empty(next)
+        && empty(&service.spec)
+        && history().take_while(same).all(|it| empty(&it.spec))
+        && history().any(|it| !it.abandoned && !empty(&it.spec))
 }
 
 fn wanted<'a>(state: &'a State, service: &'a Service) -> impl Iterator<Item = &'a Arc<Task>> {

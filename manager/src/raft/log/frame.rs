@@ -1,21 +1,21 @@
-//! The shape of the log on disk, as pure functions over bytes.
+//! The on-disk format of the log, as pure functions over bytes.
 //!
-//! A segment is a file of fixed length holding one or more *runs*. A run begins at a multiple of 4 KiB
-//! with a header (written twice in that block, so that no single bad sector hides a run) which draws
-//! a random incarnation and a salt, and names the run before it and where that one ended. Behind it stand
-//! frames, each one batch that was written and synced as one, at multiples of 512 bytes: a sector that
-//! holds an acknowledged record is never written again. A frame names its run's incarnation and counts
-//! up, so that what an earlier life of a recycled segment left behind is never taken for its own.
+//! A segment is a fixed-length file that holds one or more *runs*. A run starts at a multiple of 4 KiB with a header,
+//! written twice in that block so that one bad sector cannot hide the run. The header holds a random incarnation and a
+//! salt, and identifies the previous run and where it ended. Frames follow at multiples of 512 bytes, each one batch
+//! that was written and synced together, so a sector with an acknowledged record is never rewritten. A frame carries
+//! its run's incarnation and a sequence number, so that stale data in a recycled segment is never mistaken for current
+//! data.
 
 use crate::raft::seal::{SaltBytes, SealError, Sealer};
 
-/// Where a run may begin: a page, which is what file systems write.
+/// Alignment of runs: one page, the unit that file systems write.
 pub(crate) const BLOCK: u64 = 4096;
-/// Where a frame may begin: what disks write as one.
+/// Alignment of frames: the unit that disks write atomically.
 pub(crate) const SECTOR: u64 = 512;
-/// Bytes of a frame before its payload.
+/// Size of a frame header in bytes.
 pub(crate) const FRAME_HEAD: usize = 32;
-/// Most bytes that sealing adds to a payload.
+/// Maximum number of bytes that encryption adds to a payload.
 pub(crate) const SEAL_OVERHEAD: usize = 16;
 
 const BLOCK_LEN: usize = 4096;
@@ -27,7 +27,7 @@ const RUN_COPY: usize = 2048;
 const FRAME_MAGIC: &[u8; 4] = b"skfr";
 const FRAME_VERSION: u8 = 1;
 
-/// Why a run's header could not be used although it is intact.
+/// A run header is intact but has an unknown format version.
 #[derive(Debug, thiserror::Error)]
 #[error("log format {0} is not known: written by a newer skep, upgrade this manager")]
 pub(crate) struct UnknownVersion(u32);
@@ -35,15 +35,15 @@ pub(crate) struct UnknownVersion(u32);
 /// The header of a run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Run {
-    /// Position among all runs of this log, without holes.
+    /// Sequence number among all runs of this log, without gaps.
     pub order: u64,
-    /// Random, never seen again.
+    /// A random id that is never reused.
     pub incarnation: u64,
-    /// Incarnation of the run before; 0 before the first.
+    /// Incarnation of the previous run; 0 for the first run.
     pub before: u64,
-    /// Where in its file the run before ended.
+    /// The offset in its file at which the previous run ended.
     pub before_end: u64,
-    /// Salt of the key its frames are sealed with.
+    /// Salt for the key that encrypts its frames.
     pub salt: SaltBytes,
 }
 
@@ -52,13 +52,13 @@ pub(crate) fn align(at: u64, unit: u64) -> u64 {
     at.next_multiple_of(unit)
 }
 
-/// The bytes a payload of `len` takes on disk, sealed and padded.
+/// Returns the on-disk size of a payload of `len` bytes, encrypted and padded.
 pub(crate) fn frame_len(len: usize) -> u64 {
     align((FRAME_HEAD + SEAL_OVERHEAD + len) as u64, SECTOR)
 }
 
 impl Run {
-    /// The header block.
+    /// Encodes the header block.
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut one = Vec::with_capacity(RUN_LEN);
         one.extend_from_slice(RUN_MAGIC);
@@ -76,7 +76,7 @@ impl Run {
         block
     }
 
-    /// The header in the block at `at`, if an intact one stands there.
+    /// Decodes the header in the block at `at`, if there is an intact one.
     pub(crate) fn decode(bytes: &[u8], at: u64) -> Result<Option<Self>, UnknownVersion> {
         let Ok(at) = usize::try_from(at) else {
             return Ok(None);
@@ -120,12 +120,12 @@ impl Run {
     }
 }
 
-/// An intact frame of one run, its payload still sealed.
+/// An intact frame of a run, with its payload still encrypted.
 #[derive(Debug)]
 pub(crate) struct Frame<'a> {
     /// Its number in the run, from 0.
     pub count: u64,
-    /// Where the next frame begins.
+    /// The offset of the next frame.
     pub end: u64,
     cipher: u8,
     bound: &'a [u8],
@@ -133,7 +133,7 @@ pub(crate) struct Frame<'a> {
 }
 
 impl<'a> Frame<'a> {
-    /// The frame of run `incarnation` at `at`, if an intact one stands there.
+    /// Decodes the frame of run `incarnation` at `at`, if there is an intact one.
     pub(crate) fn decode(bytes: &'a [u8], at: u64, incarnation: u64) -> Option<Self> {
         let start = usize::try_from(at).ok()?;
         let head = bytes.get(start..start.checked_add(FRAME_HEAD)?)?;
@@ -161,7 +161,7 @@ impl<'a> Frame<'a> {
         })
     }
 
-    /// The payload in clear.
+    /// Decrypts the payload.
     pub(crate) fn open(&self, sealer: &Sealer) -> Result<Vec<u8>, SealError> {
         let mut payload = self.sealed.to_vec();
         sealer.open(self.cipher, self.count, self.bound, &mut payload)?;
@@ -169,7 +169,7 @@ impl<'a> Frame<'a> {
     }
 }
 
-/// Seals `payload` as frame number `count` of run `incarnation`, padded to whole sectors.
+/// Encrypts `payload` as frame number `count` of run `incarnation`, padded to whole sectors.
 pub(crate) fn encode_frame(
     sealer: &Sealer,
     incarnation: u64,
@@ -193,8 +193,13 @@ pub(crate) fn encode_frame(
     Ok(frame)
 }
 
-/// Where behind `from` an intact frame of this run with a number of at least `count` stands.
-pub(crate) fn find_behind(bytes: &[u8], from: u64, incarnation: u64, count: u64) -> Option<u64> {
+/// Returns the offset of the first intact frame of this run at or after `from` whose number is at least `count`.
+pub(crate) fn find_frame_after(
+    bytes: &[u8],
+    from: u64,
+    incarnation: u64,
+    count: u64,
+) -> Option<u64> {
     let end = bytes.len() as u64;
     (align(from, SECTOR)..end)
         .step_by(SECTOR_LEN)

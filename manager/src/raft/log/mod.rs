@@ -1,8 +1,8 @@
-//! The durable log: votes, entries, and how far they are committed and purged.
+//! The durable Raft log: votes, entries, and the commit and purge positions.
 //!
-//! All entries that are not purged are also in memory, where Raft reads them; the disk is only written,
-//! by one thread, and read once at start. Nothing here interprets what an entry holds. A disk that
-//! is full is seen in `has_room` before Raft is asked to write; a disk that fails ends the log.
+//! All unpurged entries are also kept in memory, where Raft reads them; the disk is written by one thread and read only
+//! at startup. The content of entries is not interpreted here. `has_room` detects a full disk before Raft is asked to
+//! write; a disk failure stops the log.
 
 mod frame;
 mod newest;
@@ -31,13 +31,14 @@ use store::Memory;
 use writer::Writer;
 
 pub(crate) use recover::is_fresh;
-pub(crate) use store::Kept;
+pub(crate) use store::Retention;
 
-/// Length of a segment: 20 ms to pre-write on a plain disk, and eight of the largest entries.
+/// Size of a segment: takes 20 ms to prewrite on an ordinary disk, and holds eight of the largest entries.
 pub(crate) const SEGMENT_LEN: u64 = 8 << 20;
-const SEGMENT_LEAST: u64 = 16 << 10;
+const MIN_SEGMENT_LEN: u64 = 16 << 10;
 const LOCK_FILE: &str = "lock";
-/// Kept free for what is written without asking: votes, membership, purges.
+/// The fraction of a segment (one in this many) reserved for writes that skip the space check: votes, membership
+/// changes and purges.
 const RESERVE_PARTS: u64 = 8;
 
 /// The remedy for a missing or damaged file in a manager's directory.
@@ -45,34 +46,33 @@ pub(crate) const RESTORE: &str = "Restore the file and start again. If there is 
     data root, start again, and on another manager run skep node demote, then skep node promote; if no other manager is \
     left, restore a backup.";
 
-/// A cause that is for reading, not for matching.
+/// An opaque error cause, for display only.
 pub type Cause = Box<dyn std::error::Error + Send + Sync>;
 
 /// Why a log could not be opened.
 #[derive(Debug, thiserror::Error)]
 pub enum LogError {
-    /// Another daemon runs on this data root.
+    /// Another daemon is using this data root.
     #[error("the raft log is in use: another skep daemon runs on this data root; stop it first")]
     InUse,
-    /// The disk refused.
+    /// An I/O operation failed.
     #[error("cannot {act}: {source}")]
     Io {
-        /// What was being done.
+        /// The operation.
         act: &'static str,
-        /// What the system said.
+        /// The OS error.
         source: io::Error,
     },
-    /// Something acknowledged is damaged on disk.
+    /// Acknowledged data is corrupt on disk.
     #[error(
-        "raft log segment {segment} is damaged at byte {at} although newer records follow; \
-         refusing to start with an older state: move the directory \"manager\" out of the data root, start \
-         again, and on another manager: skep node demote, then skep node promote; where no other one is \
-         left, restore a backup"
+        "raft log segment {segment} is damaged at byte {at} although newer records follow; refusing to start with \
+         an older state: move the directory \"manager\" out of the data root, start again, and on another manager \
+         run skep node demote, then skep node promote; if no other manager is left, restore a backup"
     )]
     Corrupt {
         /// The segment's file.
         segment: String,
-        /// Where in it.
+        /// The byte offset in the file.
         at: u64,
     },
     /// The segment with the end of the log is gone or cut.
@@ -85,28 +85,28 @@ pub enum LogError {
         /// The segment's file.
         segment: String,
     },
-    /// Records are intact but do not make a log.
+    /// The records are intact but inconsistent.
     #[error("raft log segment {segment}, byte {at}: {source}. {RESTORE}")]
     Damaged {
         /// The segment's file.
         segment: String,
-        /// Where in it.
+        /// The byte offset in the file.
         at: u64,
-        /// What does not fit.
+        /// The inconsistency.
         source: Cause,
     },
-    /// It cannot be decrypted.
+    /// A segment cannot be decrypted.
     #[error("cannot read raft log segment {segment}: {source}")]
     Sealed {
         /// The segment's file.
         segment: String,
-        /// Why.
+        /// The decryption error.
         source: Cause,
     },
-    /// It was written by a newer skep.
+    /// The log was written by a newer skep.
     #[error(transparent)]
     Version(Cause),
-    /// Too small for the largest entry.
+    /// The segment size is too small for the largest entry.
     #[error("log segments of {0} bytes are too small")]
     SegmentTooSmall(u64),
 }
@@ -123,18 +123,18 @@ impl LogError {
     }
 }
 
-/// Why nothing more can be written for now.
+/// Why the log cannot accept writes right now.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum NoRoom {
+pub enum NoSpace {
     /// The disk under the log is full.
-    #[error("the disk under the raft log gives no more room ({0}); free some and try again")]
+    #[error("no space left on the disk of the raft log ({0}); free some and try again")]
     DiskFull(String),
-    /// More is being written than the disk takes.
-    #[error("the disk under the raft log does not keep up; try again")]
+    /// Writes arrive faster than the disk can take them.
+    #[error("the disk of the raft log cannot keep up with the writes; try again")]
     Busy,
 }
 
-/// The log. Clones are the same log; it is closed when the last one is dropped.
+/// The log. Clones share it, and it is closed when the last one is dropped.
 #[derive(Clone)]
 pub(crate) struct LogStore {
     memory: Arc<Mutex<Memory>>,
@@ -144,7 +144,7 @@ pub(crate) struct LogStore {
     segment_len: u64,
 }
 
-/// Ends the writer and the spare maker, then releases the directory.
+/// Stops the writer and preallocation threads, then unlocks the directory.
 struct Owner {
     queue: Arc<Queue>,
     pool: Arc<Pool>,
@@ -152,7 +152,7 @@ struct Owner {
     lock: Mutex<Option<Lock>>,
 }
 
-/// A directory taken for this daemon, until dropped.
+/// A directory lock held by this daemon until dropped.
 pub(crate) type Lock = Box<dyn std::any::Any + Send + Sync>;
 
 impl Owner {
@@ -177,7 +177,7 @@ fn lock_mutex<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Takes the directory for this daemon. Done before anything in it is read or made.
+/// Locks the directory for this daemon. Call before reading or creating anything in it.
 pub(crate) fn lock(disk: &dyn Disk) -> Result<Lock, LogError> {
     disk.lock(LOCK_FILE).map_err(|error| match error.kind() {
         io::ErrorKind::WouldBlock => LogError::InUse,
@@ -189,14 +189,14 @@ pub(crate) fn lock(disk: &dyn Disk) -> Result<Lock, LogError> {
 }
 
 impl LogStore {
-    /// Opens the log on `disk`, with segments of `segment_len` bytes from now on.
+    /// Opens the log on `disk`. New segments have `segment_len` bytes.
     pub(crate) fn open(
         disk: Arc<dyn Disk>,
         lock: Lock,
         keys: Keys,
         segment_len: u64,
     ) -> Result<Self, LogError> {
-        if segment_len < SEGMENT_LEAST || !segment_len.is_multiple_of(BLOCK) {
+        if segment_len < MIN_SEGMENT_LEN || !segment_len.is_multiple_of(BLOCK) {
             return Err(LogError::SegmentTooSmall(segment_len));
         }
         let known = keys.borrow().clone();
@@ -205,7 +205,7 @@ impl LogStore {
         let tip = found.replay.tip;
         let memory = Arc::new(Mutex::new(Memory::new(tip, found.replay.entries)));
         let pool = Pool::start(disk.clone(), segment_len, found.free, found.next_name)
-            .map_err(LogError::io("start the log's spare maker"))?;
+            .map_err(LogError::io("start the log's preallocation thread"))?;
         let (queue, pool) = (Arc::new(Queue::new()), Arc::new(pool));
         let writer = Writer::new(
             (disk, keys),
@@ -215,11 +215,11 @@ impl LogStore {
             found.end,
             tip,
         )
-        .map_err(LogError::io("begin a run of the raft log"))?;
+        .map_err(LogError::io("start a new run in the raft log"))?;
         let thread = std::thread::Builder::new()
             .name("skep-log".to_owned())
             .spawn(move || writer.run())
-            .map_err(LogError::io("start the log's writer"))?;
+            .map_err(LogError::io("start the log's writer thread"))?;
         let writer = Mutex::new(Some(thread));
         let lock = Mutex::new(Some(lock));
         let owner = Arc::new(Owner {
@@ -237,42 +237,42 @@ impl LogStore {
         })
     }
 
-    /// Whether `bytes` more can be written. False as soon as no spare segment can be made, while
-    /// what was accepted before still fits.
-    pub(crate) fn has_room(&self, bytes: usize) -> Result<(), NoRoom> {
+    /// Checks that `bytes` more can be written. Fails as soon as no spare segment can be created, while the writes
+    /// already accepted still fit.
+    pub(crate) fn has_room(&self, bytes: usize) -> Result<(), NoSpace> {
         let stock = self.pool.stock();
         if let Some(why) = stock.blocked
             && stock.spares == 0
         {
-            return Err(NoRoom::DiskFull(why));
+            return Err(NoSpace::DiskFull(why));
         }
         let free = self.queue.free() + stock.spares * (self.segment_len - BLOCK);
         let wanted = self.queue.pending() + frame::frame_len(bytes + record::RECORD_MARGIN);
         if wanted + self.segment_len / RESERVE_PARTS > free {
-            return Err(NoRoom::Busy);
+            return Err(NoSpace::Busy);
         }
         Ok(())
     }
 
-    /// The first of the keys is a new one: the log goes on in another segment, and those that are there now are removed
-    /// once they are purged.
+    /// Switches to a new first key: the log continues in another segment, and the existing segments are deleted once
+    /// they are purged.
     pub(crate) fn renew(&self) {
         self.pool.renew();
     }
 
-    /// Whether none is left of the segments that were there when it was last renewed.
+    /// Whether all segments from before the last key rotation have been deleted.
     pub(crate) fn is_renewed(&self) -> io::Result<bool> {
         self.pool.is_renewed()
     }
 
-    /// Writes what is queued, ends the writer and releases the directory. Waits for the disk.
+    /// Flushes the queue, stops the writer and unlocks the directory. Blocks on disk I/O.
     pub(crate) fn close(&self) {
         self.owner.end();
     }
 
-    /// The largest command an entry can carry.
+    /// Returns the maximum size of a command in an entry.
     pub(crate) fn command_most(&self) -> usize {
-        writer::record_most(self.segment_len) - record::RECORD_HEAD - record::RECORD_MARGIN
+        writer::max_record_len(self.segment_len) - record::RECORD_HEAD - record::RECORD_MARGIN
     }
 
     /// Becomes `Some` with the reason once the log cannot be written any more.

@@ -1,7 +1,6 @@
-//! Spare segments: full of zeroes and synced before anyone needs them, on a thread of their own, so that
-//! the log never waits for the file system to find room, and so that a full disk is seen while there is
-//! still a whole segment to write into. Retired segments come back here with what they hold, and are removed where the
-//! key that opens it is to be forgotten.
+//! Spare segments, zero-filled and synced in advance on a separate thread. The log thus never waits for the file system
+//! to allocate space, and a full disk is detected while a whole segment is still writable. Retired segments are
+//! recycled with their old content, or deleted if the key that encrypts it is being discarded.
 
 use std::collections::VecDeque;
 use std::io;
@@ -11,14 +10,14 @@ use std::time::{Duration, Instant};
 
 use crate::raft::disk::{Disk, DiskFile, is_full};
 
-/// How a segment's file name ends.
+/// The file name suffix of a segment.
 pub(crate) const SUFFIX: &str = ".seg";
-/// Retired segments beyond this many are removed.
-const KEEP: usize = 2;
-/// A disk that was full is asked again this often.
+/// Maximum number of spare segments; further retired ones are deleted.
+const MAX_SPARES: usize = 2;
+/// Retry interval while the disk is full.
 const RETRY: Duration = Duration::from_millis(500);
-/// Longer than any disk that still works needs for one segment.
-const MAKE_BOUND: Duration = Duration::from_secs(30);
+/// Timeout for creating one segment: longer than any working disk needs.
+const CREATE_TIMEOUT: Duration = Duration::from_secs(30);
 const ZEROES: usize = 1 << 20;
 
 /// A file of the log.
@@ -28,20 +27,20 @@ pub(crate) struct Segment {
     pub file: Box<dyn DiskFile>,
 }
 
-/// The number in a segment's name; 0 where it has none.
+/// Returns the number in a segment's name, or 0 if it has none.
 pub(crate) fn number(name: &str) -> u64 {
     let number = name.strip_suffix(SUFFIX);
     number.and_then(|it| it.parse().ok()).unwrap_or(0)
 }
 
-/// What the pool can give right now.
-pub(crate) struct Stock {
+/// The current availability of spare segments.
+pub(crate) struct PoolStatus {
     pub spares: u64,
-    /// Why no spare could be made the last time, as long as it could not.
+    /// Why the last attempt to create a spare failed, until one succeeds.
     pub blocked: Option<String>,
 }
 
-/// The spare segments and the thread that makes them.
+/// The spare segments and the thread that creates them.
 pub(crate) struct Pool {
     shared: Arc<Shared>,
     maker: Mutex<Option<JoinHandle<()>>>,
@@ -58,16 +57,16 @@ struct State {
     spares: VecDeque<Segment>,
     doomed: Vec<Segment>,
     blocked: Option<String>,
-    /// Whether that was for lack of room.
+    /// Whether that failure was a full disk.
     full: bool,
     closing: bool,
     next_name: u64,
-    /// Segments with lower numbers are to go.
+    /// Segments with lower numbers are obsolete and must be deleted.
     since: u64,
 }
 
 impl Pool {
-    /// Starts with the segments in `free`; `next_name` has never named a segment.
+    /// Starts the pool with the segments in `free`. `next_name` is a segment number that has never been used.
     pub(crate) fn start(
         disk: Arc<dyn Disk>,
         segment_len: u64,
@@ -78,7 +77,7 @@ impl Pool {
             .into_iter()
             .partition(|segment: &Segment| segment.len == segment_len);
         let mut spares = VecDeque::from(fit);
-        doomed.extend(spares.drain(KEEP.min(spares.len())..));
+        doomed.extend(spares.drain(MAX_SPARES.min(spares.len())..));
         let state = State {
             spares,
             doomed,
@@ -104,16 +103,16 @@ impl Pool {
         })
     }
 
-    /// What it can give right now.
-    pub(crate) fn stock(&self) -> Stock {
+    /// Returns the current availability of spare segments.
+    pub(crate) fn stock(&self) -> PoolStatus {
         let state = self.shared.lock();
-        Stock {
+        PoolStatus {
             spares: state.spares.len() as u64,
             blocked: state.blocked.clone(),
         }
     }
 
-    /// A spare; waits while one is being made, and for `patience` when the disk is full.
+    /// Takes a spare. Waits while one is being created, and for up to `patience` if the disk is full.
     pub(crate) fn take(&self, patience: Duration) -> io::Result<Segment> {
         let asked = Instant::now();
         let mut state = self.shared.lock();
@@ -123,9 +122,9 @@ impl Pool {
                 return Ok(segment);
             }
             let bound = match state.blocked {
-                None => MAKE_BOUND,
+                None => CREATE_TIMEOUT,
                 Some(_) if state.full => patience,
-                // Only a full disk heals by itself.
+                // Only a full disk can recover by itself.
                 Some(_) => Duration::ZERO,
             };
             let left = bound.saturating_sub(asked.elapsed());
@@ -142,11 +141,11 @@ impl Pool {
         }
     }
 
-    /// Takes back a segment that nothing needs any more.
+    /// Takes back a segment that is no longer needed.
     pub(crate) fn give(&self, segment: Segment) {
         let mut state = self.shared.lock();
         let fits = segment.len == self.shared.segment_len && !state.is_to_go(&segment);
-        if state.spares.len() < KEEP && fits {
+        if state.spares.len() < MAX_SPARES && fits {
             state.add(segment);
         } else {
             state.doomed.push(segment);
@@ -154,21 +153,22 @@ impl Pool {
         self.shared.changed.notify_all();
     }
 
-    /// All segments that are there now are to go: spares once there is another, the others when they are given back.
+    /// Marks all existing segments as obsolete: spares are deleted once there is a new one, the others when they are
+    /// returned.
     pub(crate) fn renew(&self) {
         let mut state = self.shared.lock();
         state.since = state.next_name;
         self.shared.changed.notify_all();
     }
 
-    /// Whether `segment` is to go and a spare that is not could take its place.
+    /// Whether `segment` is obsolete and a spare that is not could replace it.
     pub(crate) fn replaces(&self, segment: &Segment) -> bool {
         let state = self.shared.lock();
         let spare = state.spares.front();
         state.is_to_go(segment) && spare.is_some_and(|spare| !state.is_to_go(spare))
     }
 
-    /// Whether all that were to go are gone.
+    /// Whether all obsolete segments have been deleted.
     pub(crate) fn is_renewed(&self) -> io::Result<bool> {
         let since = self.shared.lock().since;
         let names = self.shared.disk.names()?;
@@ -176,7 +176,7 @@ impl Pool {
         Ok(segments.all(|name| number(name) >= since))
     }
 
-    /// Makes and removes no more segments, whatever it is asked: the directory may be another log's from now on.
+    /// Stops creating and deleting segments for good: the directory may belong to another log from now on.
     pub(crate) fn close(&self) {
         self.shared.lock().closing = true;
         self.shared.changed.notify_all();
@@ -192,7 +192,7 @@ impl State {
         number(&segment.name) < self.since
     }
 
-    /// Adds a spare. Those that are to go were kept for want of it.
+    /// Adds a spare. Obsolete spares were kept only until there is a current one.
     fn add(&mut self, segment: Segment) {
         if !self.is_to_go(&segment) {
             let spares = std::mem::take(&mut self.spares).into_iter();
@@ -256,7 +256,7 @@ impl Shared {
                 if state.blocked.is_none() {
                     tracing::error!(
                         %error,
-                        "no room for another log segment; writes are refused while there is none"
+                        "cannot allocate another log segment; writes are refused while there is none"
                     );
                 }
                 state.full = is_full(&error);
@@ -271,7 +271,7 @@ impl Shared {
     fn make(&self, name: &str) -> io::Result<Segment> {
         let made = self.write_zeroes(name);
         if made.is_err() {
-            // What could not be finished would only take room away.
+            // A partial segment would only waste space.
             let _ = self.disk.remove(name);
         }
         made

@@ -1,5 +1,5 @@
-//! What lies between Raft and the log's writer: jobs in order, how much of them is not yet on disk, and whether the
-//! writer has given up. It is bounded by bytes: who appends waits when the disk does not keep up.
+//! The queue between Raft and the log writer: ordered jobs, the number of bytes not yet on disk, and whether the writer
+//! has failed. It is bounded in bytes: appends wait if the disk cannot keep up.
 
 use std::collections::VecDeque;
 use std::io;
@@ -14,18 +14,18 @@ use super::frame::frame_len;
 use super::record::Record;
 use crate::raft::types::Types;
 
-/// Bytes that may wait for the disk before appending waits too.
-const PENDING_MOST: u64 = 64 << 20;
+/// Maximum number of queued bytes before appends wait.
+const MAX_PENDING_BYTES: u64 = 64 << 20;
 
-/// Who wants to know that a job is on disk.
-pub(crate) enum Done {
+/// How to signal that a job is on disk.
+pub(crate) enum Completion {
     Nobody,
     Flushed(IOFlushed<Types>),
     Saved(oneshot::Sender<io::Result<()>>),
 }
 
-impl Done {
-    /// Tells it.
+impl Completion {
+    /// Signals the result.
     pub(crate) fn tell(self, result: io::Result<()>) {
         match self {
             Self::Nobody => {}
@@ -37,17 +37,17 @@ impl Done {
     }
 }
 
-/// Records that go to disk together and in order.
+/// Records that are written together and in order.
 pub(crate) struct Job {
     pub records: Vec<Record>,
-    pub done: Done,
-    /// The most bytes they take on disk.
+    pub done: Completion,
+    /// An upper bound on their size on disk, in bytes.
     pub weight: u64,
 }
 
 impl Job {
-    /// A job for `records`.
-    pub(crate) fn new(records: Vec<Record>, done: Done) -> Self {
+    /// Creates a job for `records`.
+    pub(crate) fn new(records: Vec<Record>, done: Completion) -> Self {
         let weight = records.iter().map(|r| frame_len(r.size_bound())).sum();
         Self {
             records,
@@ -64,7 +64,7 @@ struct State {
     failed: Option<Arc<str>>,
 }
 
-/// The queue.
+/// The write queue.
 pub(crate) struct Queue {
     state: Mutex<State>,
     wake: Condvar,
@@ -75,7 +75,7 @@ pub(crate) struct Queue {
 }
 
 impl Queue {
-    /// An empty one.
+    /// Creates an empty queue.
     pub(crate) fn new() -> Self {
         Self {
             state: Mutex::default(),
@@ -91,7 +91,7 @@ impl Queue {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Queues a job behind all others. After a failure or a close it is told so at once.
+    /// Appends a job. After a failure or a close, the job fails immediately.
     pub(crate) fn push(&self, job: Job) {
         let mut state = self.lock();
         if state.closed {
@@ -108,19 +108,19 @@ impl Queue {
         self.wake.notify_one();
     }
 
-    /// Waits until less is pending than the disk may be behind.
+    /// Waits until the pending bytes are within the limit.
     pub(crate) async fn wait_drained(&self) {
         loop {
             let drained = self.drained.notified();
-            if self.pending() <= PENDING_MOST || self.failed.borrow().is_some() {
+            if self.pending() <= MAX_PENDING_BYTES || self.failed.borrow().is_some() {
                 return;
             }
             drained.await;
         }
     }
 
-    /// All jobs queued since the last call, waiting for one (with `patience`: no longer than that), and
-    /// whether more may come.
+    /// Returns all jobs queued since the last call, and whether more may follow. Waits for a job, for at most
+    /// `patience` if given.
     pub(crate) fn next(&self, patience: Option<Duration>) -> (VecDeque<Job>, bool) {
         let mut state = self.lock();
         while state.jobs.is_empty() && !state.closed {
@@ -155,25 +155,25 @@ impl Queue {
         self.free.load(Ordering::Relaxed)
     }
 
-    /// The writer says how much is left in its segment.
+    /// Records how many bytes are left in the writer's segment.
     pub(crate) fn room(&self, free: u64) {
         self.free.store(free, Ordering::Relaxed);
     }
 
-    /// The writer says that jobs of `weight` bytes are dealt with.
+    /// Records that the writer has finished jobs of `weight` bytes.
     pub(crate) fn written(&self, weight: u64) {
         self.pending.fetch_sub(weight, Ordering::Relaxed);
         self.drained.notify_waiters();
     }
 
-    /// Takes no more jobs; what is queued will still be written.
+    /// Stops accepting jobs; queued jobs are still written.
     pub(crate) fn close(&self) {
         self.lock().closed = true;
         self.wake.notify_all();
     }
 
-    /// The writer gives up: everyone waiting is told, now and from now on.
-    pub(crate) fn fail(&self, error: &io::Error, waiting: Vec<Done>) {
+    /// Records a writer failure, and fails all waiting and future jobs.
+    pub(crate) fn fail(&self, error: &io::Error, waiting: Vec<Completion>) {
         let why: Arc<str> = error.to_string().into();
         let mut state = self.lock();
         state.closed = true;
@@ -190,7 +190,7 @@ impl Queue {
         }
     }
 
-    /// Becomes `Some` once the writer has given up.
+    /// Becomes `Some` once the writer has failed.
     pub(crate) fn failed(&self) -> watch::Receiver<Option<Arc<str>>> {
         self.failed.subscribe()
     }

@@ -1,5 +1,5 @@
-//! The records of the log and what they add up to. Pure: the writer and recovery both go through
-//! `Tip` and `Replay`, so that what is read back is what was meant.
+//! The log's records and the state that they produce. Pure: the writer and recovery both go through `Tip` and `Replay`,
+//! so that what is read back matches what was written.
 
 use std::collections::VecDeque;
 
@@ -17,36 +17,36 @@ const KIND_TRUNCATE: u8 = 4;
 const KIND_PURGE: u8 = 5;
 const KIND_COMMITTED: u8 = 6;
 
-/// Bytes of a record before its body: kind, version, length.
+/// Size of a record header in bytes: kind, version and length.
 pub(crate) const RECORD_HEAD: usize = 6;
-/// More than any body but an entry's takes, and more than what surrounds an entry's payload.
+/// An upper bound on the size of any non-entry body, and on the overhead around an entry's payload.
 pub(crate) const RECORD_MARGIN: usize = 128;
 
 /// One record.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Record {
-    /// Where the log stood when its run began; always the first of a run.
+    /// The state of the log at the start of a run; always a run's first record.
     Checkpoint(Tip),
     Vote(Vote),
     Entry(LogEntry),
-    /// Entries behind this one are dropped, all of them for `None`.
+    /// Drops the entries after this one, or all entries for `None`.
     Truncate(Option<LogId>),
     /// Entries up to this one are in a snapshot.
     Purge(LogId),
     Committed(Option<LogId>),
 }
 
-/// All of the log save its entries.
+/// The state of the log, apart from its entries.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Tip {
     pub vote: Option<Vote>,
     pub committed: Option<LogId>,
     pub purged: Option<LogId>,
-    /// The last entry, or what was purged last when there is none.
+    /// The last entry, or the last purged one if the log is empty.
     pub last: Option<LogId>,
 }
 
-/// Why records do not make a log.
+/// Why a sequence of records is not a valid log.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum RecordError {
     #[error("record cut short")]
@@ -61,7 +61,7 @@ pub(crate) enum RecordError {
     Hole { last: Option<u64>, found: u64 },
     #[error("entries up to {upto} are missing, although only those up to {purged:?} were purged")]
     Missing { upto: u64, purged: Option<u64> },
-    #[error("a run begins at {said:?} but the one before it ended at {found:?}")]
+    #[error("a run starts at {said:?} but the previous run ended at {found:?}")]
     Checkpoint { said: Box<Tip>, found: Box<Tip> },
 }
 
@@ -84,7 +84,7 @@ struct MaybeLogId {
 }
 
 impl Tip {
-    /// Follows one record.
+    /// Applies one record.
     pub(crate) fn follow(&mut self, record: &Record) {
         match record {
             Record::Checkpoint(tip) => *self = *tip,
@@ -124,7 +124,7 @@ impl Tip {
 }
 
 impl Record {
-    /// The most bytes it can take when encoded.
+    /// Returns an upper bound on its encoded size in bytes.
     pub(crate) fn size_bound(&self) -> usize {
         let body = match self {
             Self::Entry(entry) => match &entry.payload {
@@ -152,7 +152,7 @@ impl Record {
         }
     }
 
-    /// Takes the next record off `bytes`.
+    /// Decodes and consumes the next record in `bytes`.
     pub(crate) fn decode(bytes: &mut Bytes) -> Result<Self, RecordError> {
         if bytes.remaining() < RECORD_HEAD {
             return Err(RecordError::Short);
@@ -201,18 +201,18 @@ fn put(out: &mut Vec<u8>, kind: u8, body: &impl Message) {
     out.extend_from_slice(&body.encode_to_vec());
 }
 
-/// What the records read so far add up to.
+/// The log rebuilt from the records read so far.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Replay {
     pub tip: Tip,
     pub entries: VecDeque<LogEntry>,
-    /// Entries up to this index lie in segments that are no longer there.
+    /// Entries up to this index were in segments that no longer exist.
     absent: Option<u64>,
     begun: bool,
 }
 
 impl Replay {
-    /// Follows one record.
+    /// Applies one record.
     pub(crate) fn follow(&mut self, record: Record) -> Result<(), RecordError> {
         if let Record::Checkpoint(said) = &record {
             if !self.begun {
@@ -260,7 +260,7 @@ impl Replay {
         Ok(())
     }
 
-    /// Checks that nothing but what was purged is absent.
+    /// Checks that only purged entries are missing.
     pub(crate) fn check_whole(&self) -> Result<(), RecordError> {
         let purged = self.tip.purged.map(|id| id.index);
         match self.absent {

@@ -1,25 +1,25 @@
-//! Reads a log back. It changes nothing on disk, so that a refused start loses nothing.
+//! Reads the log at startup. Changes nothing on disk, so that a failed start loses nothing.
 //!
-//! Only the end of the last run may be broken: what stood there was never acknowledged. Anywhere else, or
-//! with a good frame of the same run behind it, a broken frame is damage to something acknowledged, and
-//! the start is refused rather than going back in time.
+//! Only the end of the last run may be torn, because it was never acknowledged. A broken frame anywhere else, or
+//! followed by a good frame of the same run, means that acknowledged data is corrupt, and startup fails rather than
+//! reverting to an older state.
 
 use std::collections::VecDeque;
 
 use bytes::Bytes;
 
 use super::LogError;
-use super::frame::{BLOCK, Frame, Run, align, find_behind};
+use super::frame::{BLOCK, Frame, Run, align, find_frame_after};
 use super::pool::{SUFFIX, Segment, number};
 use super::record::{Record, Replay};
 use crate::raft::disk::Disk;
 use crate::raft::seal::{Key, SealError, Sealer};
 
-/// What keys of log runs are derived for.
+/// The key derivation context for log runs.
 pub(crate) const PURPOSE: &[u8] = b"skep raft log run";
 
 /// A segment that holds part of the log.
-pub(crate) struct Live {
+pub(crate) struct LiveSegment {
     pub segment: Segment,
     /// The highest index of an entry that was ever written to it.
     pub max_index: Option<u64>,
@@ -27,23 +27,23 @@ pub(crate) struct Live {
 
 /// Where the last run ended, in the last live segment.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct End {
+pub(crate) struct RunEnd {
     pub order: u64,
     pub incarnation: u64,
     pub at: u64,
 }
 
-/// The log as it was found.
+/// The recovered log.
 pub(crate) struct Recovered {
     pub replay: Replay,
-    pub live: VecDeque<Live>,
+    pub live: VecDeque<LiveSegment>,
     pub free: Vec<Segment>,
-    pub end: Option<End>,
-    /// Names no segment yet.
+    pub end: Option<RunEnd>,
+    /// The next unused segment number.
     pub next_name: u64,
 }
 
-/// Whether there is any segment on `disk`.
+/// Whether `disk` has no segments.
 pub(crate) fn is_fresh(disk: &dyn Disk) -> std::io::Result<bool> {
     Ok(!disk.names()?.iter().any(|name| name.ends_with(SUFFIX)))
 }
@@ -66,7 +66,7 @@ pub(crate) fn recover(disk: &dyn Disk, keys: &[Key]) -> Result<Recovered, LogErr
         .collect();
     for ((run, segment), next) in begun.into_iter().zip(follows.into_iter().chain([None])) {
         if !found.end.is_none_or(|end| chained(&end, &run)) {
-            // What comes before a missing run was purged; if not, `check_whole` says so below.
+            // Everything before a missing run was purged; otherwise `check_whole` fails below.
             found.replay = Replay::default();
             found
                 .free
@@ -81,7 +81,7 @@ pub(crate) fn recover(disk: &dyn Disk, keys: &[Key]) -> Result<Recovered, LogErr
         };
         found.end = Some(scan.segment(run, next.as_ref(), &mut found.replay)?);
         let max_index = scan.max_index;
-        found.live.push_back(Live { segment, max_index });
+        found.live.push_back(LiveSegment { segment, max_index });
     }
     found
         .replay
@@ -97,11 +97,11 @@ pub(crate) fn recover(disk: &dyn Disk, keys: &[Key]) -> Result<Recovered, LogErr
     Ok(found)
 }
 
-fn chained(end: &End, run: &Run) -> bool {
+fn chained(end: &RunEnd, run: &Run) -> bool {
     run.order == end.order + 1 && run.before == end.incarnation
 }
 
-/// The segments with a run at their head; the others go to `found.free`.
+/// Returns the segments that start with a run header; the others go to `found.free`.
 fn begun_segments(disk: &dyn Disk, found: &mut Recovered) -> Result<Vec<(Run, Segment)>, LogError> {
     let mut begun = Vec::new();
     let mut names = disk
@@ -142,17 +142,17 @@ struct Scan<'a> {
 }
 
 impl Scan<'_> {
-    /// Follows every run of the segment; `next` is the run at the head of the segment behind it.
+    /// Replays every run of the segment. `next` is the first run of the following segment.
     fn segment(
         &mut self,
         first: Run,
         next: Option<&Run>,
         replay: &mut Replay,
-    ) -> Result<End, LogError> {
+    ) -> Result<RunEnd, LogError> {
         let (mut run, mut at) = (first, 0);
         loop {
             let end_of = |follower: &Run| {
-                let end = End {
+                let end = RunEnd {
                     order: run.order,
                     incarnation: run.incarnation,
                     at: 0,
@@ -165,7 +165,7 @@ impl Scan<'_> {
             let said = follower.as_ref().map(|(_, f)| f.before_end).or(next_end);
             let broken = match said {
                 Some(said) => said != end,
-                None => find_behind(self.bytes, end, run.incarnation, count).is_some(),
+                None => find_frame_after(self.bytes, end, run.incarnation, count).is_some(),
             };
             if broken {
                 return Err(LogError::Corrupt {
@@ -176,7 +176,7 @@ impl Scan<'_> {
             match follower {
                 Some((there, follower)) => (run, at) = (follower, there),
                 None => {
-                    return Ok(End {
+                    return Ok(RunEnd {
                         order: run.order,
                         incarnation: run.incarnation,
                         at: end,
@@ -186,7 +186,7 @@ impl Scan<'_> {
         }
     }
 
-    /// Follows one run's frames from `at`; where the first one that is not intact would stand, and its number.
+    /// Replays the frames of one run from `at`. Returns the offset and number of the first frame that is not intact.
     fn run(
         &mut self,
         run: &Run,
@@ -223,7 +223,7 @@ impl Scan<'_> {
         Ok((at, count))
     }
 
-    /// The run that begins in this segment behind `end`, where `run` ended.
+    /// Finds the next run in this segment after `end`, where `run` ended.
     fn follower(&self, run: &Run, end: u64) -> Result<Option<(u64, Run)>, LogError> {
         let mut at = align(end, BLOCK);
         while at < self.bytes.len() as u64 {

@@ -1,4 +1,4 @@
-//! The log as openraft asks for it.
+//! Implements openraft's log storage traits.
 
 use std::collections::VecDeque;
 use std::fmt::Debug;
@@ -11,23 +11,23 @@ use openraft::{EntryPayload, OptionalSend, RaftLogReader};
 use tokio::sync::oneshot;
 
 use super::LogStore;
-use super::queue::{Done, Job};
+use super::queue::{Completion, Job};
 use super::record::{Record, Tip};
 use crate::raft::types::{LogEntry, LogId, Types, Vote};
 
-/// Entries of one replication message add up to at most this, but at least one is given.
-const READ_MOST: usize = 1 << 20;
+/// Maximum bytes of entries in one replication message; at least one entry is always returned.
+const MAX_READ_BYTES: usize = 1 << 20;
 
-/// What stays in the log of that which a snapshot covers, for those who lag: the newest entries.
+/// How many of the newest entries covered by a snapshot stay in the log for lagging followers.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Kept {
-    /// How many at most.
+pub(crate) struct Retention {
+    /// Maximum number of entries.
     pub entries: u64,
-    /// Bytes of them at most.
+    /// Maximum total size in bytes.
     pub bytes: usize,
 }
 
-/// What Raft reads.
+/// The in-memory copy of the log, which Raft reads.
 pub(crate) struct Memory {
     tip: Tip,
     entries: VecDeque<LogEntry>,
@@ -69,7 +69,7 @@ impl Memory {
             .collect()
     }
 
-    fn surplus(&self, covered: u64, kept: Kept) -> Option<u64> {
+    fn surplus(&self, covered: u64, kept: Retention) -> Option<u64> {
         let behind = self
             .entries
             .partition_point(|entry| entry.log_id.index <= covered);
@@ -138,7 +138,7 @@ impl RaftLogReader<Types> for LogReader {
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<LogEntry>> {
-        Ok(lock(&self.0).read(&(start..end), READ_MOST))
+        Ok(lock(&self.0).read(&(start..end), MAX_READ_BYTES))
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
@@ -157,20 +157,20 @@ impl LogStore {
         lock(&self.memory).bytes
     }
 
-    /// The last entry that nobody is to be sent any more, where a snapshot covers those up to `covered` and `kept` of them
-    /// stay; `None` where all stay.
-    pub(crate) fn surplus(&self, covered: u64, kept: Kept) -> Option<u64> {
+    /// Returns the index of the last entry that can be purged, given a snapshot up to `covered` and the retention
+    /// `kept`. Returns `None` if all entries stay.
+    pub(crate) fn surplus(&self, covered: u64, kept: Retention) -> Option<u64> {
         lock(&self.memory).surplus(covered, kept)
     }
 
-    /// Writes a little, where there may be nothing to write for long.
+    /// Queues a small write, in case nothing else is written for a long time.
     pub(crate) fn touch(&self) {
         let committed = lock(&self.memory).tip.committed;
-        self.queue(vec![Record::Committed(committed)], Done::Nobody);
+        self.queue(vec![Record::Committed(committed)], Completion::Nobody);
     }
 
-    /// Follows the records in memory and queues them, in one order for both.
-    fn queue(&self, records: Vec<Record>, done: Done) {
+    /// Applies the records in memory and queues them for the disk, in the same order.
+    fn queue(&self, records: Vec<Record>, done: Completion) {
         let mut memory = lock(&self.memory);
         for record in &records {
             memory.follow(record);
@@ -196,14 +196,14 @@ impl RaftLogStorage<Types> for LogStore {
 
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
         let (done, saved) = oneshot::channel();
-        self.queue(vec![Record::Vote(*vote)], Done::Saved(done));
+        self.queue(vec![Record::Vote(*vote)], Completion::Saved(done));
         saved
             .await
-            .map_err(|_| io::Error::other("the log's writer has ended"))?
+            .map_err(|_| io::Error::other("the log writer has stopped"))?
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
-        self.queue(vec![Record::Committed(committed)], Done::Nobody);
+        self.queue(vec![Record::Committed(committed)], Completion::Nobody);
         Ok(())
     }
 
@@ -218,18 +218,18 @@ impl RaftLogStorage<Types> for LogStore {
     {
         let records = entries.into_iter().map(Record::Entry).collect();
         self.queue.wait_drained().await;
-        self.queue(records, Done::Flushed(callback));
+        self.queue(records, Completion::Flushed(callback));
         Ok(())
     }
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
-        // It need not be on disk before the next append is: both lie in one queue.
-        self.queue(vec![Record::Truncate(last)], Done::Nobody);
+        // No need to wait for the disk: the next append goes through the same queue.
+        self.queue(vec![Record::Truncate(last)], Completion::Nobody);
         Ok(())
     }
 
     async fn purge(&mut self, upto: LogId) -> io::Result<()> {
-        self.queue(vec![Record::Purge(upto)], Done::Nobody);
+        self.queue(vec![Record::Purge(upto)], Completion::Nobody);
         Ok(())
     }
 }
@@ -245,7 +245,7 @@ mod tests {
             Tip::default(),
             (1..=10).map(|at| entry(1, at, 1_000)).collect(),
         );
-        let surplus = |covered, entries, bytes| log.surplus(covered, Kept { entries, bytes });
+        let surplus = |covered, entries, bytes| log.surplus(covered, Retention { entries, bytes });
         assert_eq!(surplus(8, 3, usize::MAX), Some(5));
         assert_eq!(surplus(8, 100, 2_500), Some(6));
         assert_eq!(surplus(8, 8, 100_000), None);

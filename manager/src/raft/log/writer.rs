@@ -1,8 +1,8 @@
-//! The thread that writes the log. It takes all that was queued since the last write, seals it as one frame,
-//! writes it, syncs once and only then tells those who wait: under load one sync serves many.
+//! The log writer thread. It takes everything queued since the last write, encrypts it as one frame, writes it, syncs
+//! once and only then notifies the waiters, so under load one sync serves many (group commit).
 //!
-//! A frame is only written when the one before it is on disk. A failed write or sync ends the writer for
-//! good: what the kernel then holds is unknown, so nothing is ever tried again.
+//! A frame is written only after the previous one is on disk. A failed write or sync stops the writer for good: the
+//! state of the page cache is then unknown, so nothing is retried.
 
 use std::collections::VecDeque;
 use std::io;
@@ -13,28 +13,28 @@ use std::time::Instant;
 use super::frame::{BLOCK, Run, SECTOR, align, encode_frame, frame_len};
 use super::newest;
 use super::pool::{Pool, Segment};
-use super::queue::{Done, Job, Queue};
+use super::queue::{Completion, Job, Queue};
 use super::record::{RECORD_HEAD, RECORD_MARGIN, Record, Tip};
-use super::recover::{End, Live, PURPOSE};
-use crate::measures::{measures, seconds_since};
+use super::recover::{LiveSegment, PURPOSE, RunEnd};
+use crate::metrics::{metrics, seconds_since};
 use crate::raft::disk::Disk;
 use crate::raft::seal::{Keys, Sealer, random};
 
-/// A batch is written when it has grown to this, even if more is queued.
+/// A batch is written once it reaches this size, even if more is queued.
 const BATCH: usize = 1 << 20;
-/// Small batches must not wait behind a huge one.
-const FRAME_MOST: u64 = 4 << 20;
-/// How long the writer waits for a full disk to get room before it gives up.
-const FULL_BOUND: Duration = Duration::from_secs(10);
-/// How long a committed index may stay unwritten when nothing else is to be written.
-const LAZY: Duration = Duration::from_millis(50);
+/// Maximum frame size, so that small batches do not wait behind a huge one.
+const MAX_FRAME_BYTES: u64 = 4 << 20;
+/// How long the writer waits for space on a full disk before it fails.
+const DISK_FULL_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a commit index may stay unwritten if there is nothing else to write.
+const COMMIT_FLUSH_DELAY: Duration = Duration::from_millis(50);
 
-/// The largest record a segment of `len` bytes can hold.
-pub(crate) fn record_most(len: u64) -> usize {
+/// Returns the size of the largest record that a segment of `len` bytes can hold.
+pub(crate) fn max_record_len(len: u64) -> usize {
     let checkpoint = frame_len(RECORD_HEAD + RECORD_MARGIN);
     usize::try_from(
         len.saturating_sub(BLOCK + checkpoint + SECTOR)
-            .min(FRAME_MOST),
+            .min(MAX_FRAME_BYTES),
     )
     .unwrap_or(0)
 }
@@ -50,17 +50,17 @@ struct Active {
     count: u64,
 }
 
-/// All the writer owns.
+/// The state of the writer thread.
 pub(crate) struct Writer {
     disk: Arc<dyn Disk>,
     keys: Keys,
     queue: Arc<Queue>,
     pool: Arc<Pool>,
     active: Active,
-    live: VecDeque<Live>,
-    /// What is on disk.
+    live: VecDeque<LiveSegment>,
+    /// The log state on disk.
     flushed: Tip,
-    /// What will be once the batch is.
+    /// The log state once the batch is on disk.
     staged: Tip,
     batch: Batch,
     record_most: usize,
@@ -70,28 +70,28 @@ pub(crate) struct Writer {
 struct Batch {
     payload: Vec<u8>,
     max_index: Option<u64>,
-    done: Vec<Done>,
+    done: Vec<Completion>,
     weight: u64,
     lazy: Option<Record>,
 }
 
 impl Writer {
-    /// Goes on where `end` says, or in a segment of its own when there is no place left.
+    /// Continues after `end`, or in a new segment if the last one has no space left.
     pub(crate) fn new(
         (disk, keys): (Arc<dyn Disk>, Keys),
         queue: Arc<Queue>,
         pool: Arc<Pool>,
-        mut live: VecDeque<Live>,
-        end: Option<End>,
+        mut live: VecDeque<LiveSegment>,
+        end: Option<RunEnd>,
         tip: Tip,
     ) -> io::Result<Self> {
         let order = end.map_or(0, |end| end.order + 1);
         let before = end.map_or((0, 0), |end| (end.incarnation, end.at));
         let fits =
-            |end: End, len| align(end.at, BLOCK) + BLOCK + frame_len(RECORD_MARGIN * 4) <= len;
+            |end: RunEnd, len| align(end.at, BLOCK) + BLOCK + frame_len(RECORD_MARGIN * 4) <= len;
         let active = match (end, live.pop_back()) {
             (Some(end), Some(last)) if fits(end, last.segment.len) => {
-                // Frames that a killed daemon wrote but did not sync were read back as good.
+                // Recovery accepted frames that a killed daemon wrote but did not sync.
                 last.segment.file.sync()?;
                 begin_run(&keys, last, align(end.at, BLOCK), order, before)?
             }
@@ -100,14 +100,14 @@ impl Writer {
                     last.segment.file.sync()?;
                     live.push_back(last);
                 }
-                let fresh = Live {
+                let fresh = LiveSegment {
                     segment: pool.take(Duration::ZERO)?,
                     max_index: None,
                 };
                 begin_run(&keys, fresh, 0, order, before)?
             }
         };
-        let record_most = record_most(active.segment.len);
+        let record_most = max_record_len(active.segment.len);
         let batch = Batch::default();
         let writer = Self {
             disk,
@@ -128,10 +128,10 @@ impl Writer {
     /// Writes until the queue is closed and empty.
     pub(crate) fn run(mut self) {
         loop {
-            let patience = self.batch.lazy.as_ref().map(|_| LAZY);
+            let patience = self.batch.lazy.as_ref().map(|_| COMMIT_FLUSH_DELAY);
             let (mut jobs, open) = self.queue.next(patience);
             if let Err(error) = self.write_all(&mut jobs) {
-                tracing::error!(%error, "the raft log cannot be written; the daemon must end");
+                tracing::error!(%error, "cannot write the raft log; the daemon must exit");
                 let waiting = self
                     .batch
                     .done
@@ -151,7 +151,7 @@ impl Writer {
         while let Some(job) = jobs.pop_front() {
             let weight = job.weight;
             if let [record @ Record::Committed(_)] = job.records.as_slice()
-                && matches!(job.done, Done::Nobody)
+                && matches!(job.done, Completion::Nobody)
             {
                 self.batch.lazy = Some(record.clone());
                 self.queue.written(weight);
@@ -189,7 +189,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Writes and syncs the batch, then tells those who wait for it.
+    /// Writes and syncs the batch, then notifies its waiters.
     fn flush(&mut self) -> io::Result<()> {
         if let Some(record) = self.batch.lazy.take() {
             self.staged.follow(&record);
@@ -225,7 +225,7 @@ impl Writer {
         let begin = Instant::now();
         active.segment.file.write_at(active.at, &frame)?;
         active.segment.file.sync()?;
-        measures().syncs.observe(seconds_since(begin));
+        metrics().syncs.observe(seconds_since(begin));
         active.at += frame.len() as u64;
         active.count += 1;
         // A full disk must not stop the log: the previous record stays a valid lower bound.
@@ -239,8 +239,8 @@ impl Writer {
         Ok(())
     }
 
-    /// Whether a segment that is to go is left before it is full. Not while others are there to be purged, so that a
-    /// manager that dies again and again uses up one; and not while more waits to be written, which counts on its room.
+    /// Whether to leave an obsolete segment before it is full. Not while older segments await purging, so that a
+    /// manager in a crash loop uses up only one; and not while more writes are queued, because they count on its space.
     fn leaves_early(&self) -> bool {
         self.live.is_empty()
             && self.queue.pending() <= self.batch.weight
@@ -248,29 +248,29 @@ impl Writer {
     }
 
     fn rotate(&mut self) -> io::Result<()> {
-        let fresh = Live {
-            segment: self.pool.take(FULL_BOUND)?,
+        let fresh = LiveSegment {
+            segment: self.pool.take(DISK_FULL_TIMEOUT)?,
             max_index: None,
         };
         let full = &self.active;
         if full.count == 0 {
-            // Nothing synced its header yet, and the next run names it.
+            // Its header has not been synced yet, and the next run refers to it.
             full.segment.file.sync()?;
         }
         let before = (full.incarnation, full.at);
         let next = begin_run(&self.keys, fresh, 0, full.order + 1, before)?;
         let full = std::mem::replace(&mut self.active, next);
-        self.live.push_back(Live {
+        self.live.push_back(LiveSegment {
             segment: full.segment,
             max_index: full.max_index,
         });
         Ok(())
     }
 
-    /// Gives back the oldest segments all of whose entries are purged.
+    /// Returns the oldest fully purged segments to the pool.
     fn retire(&mut self) {
         let purged = self.flushed.purged.map(|id| id.index);
-        // The first frame of the active run holds what older segments hold besides entries.
+        // The active run's first frame holds a checkpoint of everything in older segments except the entries.
         while self.active.count > 0
             && self
                 .live
@@ -292,7 +292,7 @@ impl Writer {
 /// Writes the header of a new run at `at`; the sync of its first frame covers it.
 fn begin_run(
     keys: &Keys,
-    live: Live,
+    live: LiveSegment,
     at: u64,
     order: u64,
     (before, before_end): (u64, u64),
@@ -311,7 +311,7 @@ fn begin_run(
     };
     let sealer = Sealer::new(&keys.borrow(), &run.salt, PURPOSE).map_err(io::Error::other)?;
     live.segment.file.write_at(at, &run.encode())?;
-    let Live { segment, max_index } = live;
+    let LiveSegment { segment, max_index } = live;
     Ok(Active {
         segment,
         max_index,

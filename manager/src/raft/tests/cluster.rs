@@ -1,4 +1,4 @@
-//! What a cluster promises, while managers and links fail.
+//! Cluster guarantees under manager and link failures.
 
 use super::*;
 
@@ -200,7 +200,7 @@ async fn leadership_is_handed_over_at_once() {
         let to = from.transfer_leader(Some(chosen)).await.unwrap();
         world.write("after", 2).await;
         println!("handed over and written after {:?}", asked.elapsed());
-        // An election that was waited for would have taken whoever woke first.
+        // An election after a timeout would have chosen the manager that timed out first.
         assert_eq!((to.id, from.leader().borrow().term), (chosen, term + 1));
     }
 }
@@ -295,11 +295,11 @@ async fn entry_that_is_too_large_is_refused_and_second_cluster_too() {
     let world = World::new(1, plain).await;
     let only = &world.manager(0).consensus;
     let refused = only
-        .propose(&("x".repeat(ENTRY_MOST + 1), 1))
+        .propose(&("x".repeat(MAX_ENTRY_LEN + 1), 1))
         .await
         .unwrap_err();
     assert!(matches!(refused, ProposeError::TooLarge(_)), "{refused}");
-    let largest = "x".repeat(ENTRY_MOST - 2);
+    let largest = "x".repeat(MAX_ENTRY_LEN - 2);
     only.propose(&(largest, 1)).await.unwrap();
     let refused = only.initialize("again").await.unwrap_err();
     assert!(matches!(refused, MembershipError::Initialized), "{refused}");
@@ -428,7 +428,7 @@ async fn a_large_snapshot_reaches_a_slow_newcomer_while_writes_go_on() {
     assert_eq!(world.switch.snapshots(), 1, "it was sent again and again");
 }
 
-/// A snapshot for it is tried again and again, and reaches nobody.
+/// Sending it a snapshot fails and is retried repeatedly.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_manager_that_is_down_holds_up_no_snapshot() {
     let mut world = World::new(3, |config| patient(short_log(config))).await;

@@ -1,4 +1,4 @@
-//! What a cluster does when one manager's disk is full, fails, or is read by others.
+//! Cluster behaviour when one manager's disk is full, fails, or is read by a third party.
 
 use std::os::unix::fs::PermissionsExt;
 
@@ -33,7 +33,7 @@ async fn leader_with_a_full_disk_refuses_and_hands_over() {
     };
     // It refuses, or has handed over already.
     match &refused {
-        ProposeError::NoRoom(NoRoom::DiskFull(_)) => {
+        ProposeError::NoRoom(NoSpace::DiskFull(_)) => {
             assert!(refused.to_string().contains("free some"), "{refused}");
         }
         ProposeError::NotLeader { .. } => {}
@@ -51,7 +51,7 @@ async fn leader_with_a_full_disk_refuses_and_hands_over() {
         .await;
 }
 
-/// Nobody stands while a manager starts again.
+/// A long election timeout, so that no election starts while a manager restarts.
 fn patient(config: Config) -> Config {
     Config {
         election_timeout: ElectionTimeout::new(Duration::from_secs(1)).unwrap(),
@@ -154,7 +154,7 @@ async fn failing_disk_ends_its_manager_and_nobody_else() {
     let broken = world.manager(0).consensus.clone();
     let mut fatal = broken.fatal();
     disk.fail_syncs(true);
-    // Whoever leads, an entry reaches the broken disk.
+    // An entry reaches the broken disk regardless of which manager leads.
     let others: Vec<_> = world.managers.iter().flatten().skip(1).collect();
     let _ = broken.propose(&("during".to_owned(), 2)).await;
     let write = async {
@@ -194,7 +194,7 @@ async fn data_root_is_for_its_owner_and_for_one_daemon() {
         let path = file.unwrap().path();
         assert_eq!(mode(&path), 0o600, "{path:?}");
     }
-    let plug = Plug {
+    let plug = SwitchPort {
         switch: Switch::default(),
         from: Arc::default(),
     };
@@ -208,7 +208,7 @@ async fn data_root_is_for_its_owner_and_for_one_daemon() {
     world.manager(0).consensus.shutdown().await;
     std::fs::rename(&dir, &without).unwrap();
     std::fs::remove_file(without.join("key")).unwrap();
-    let plug = Plug {
+    let plug = SwitchPort {
         switch: Switch::default(),
         from: Arc::default(),
     };

@@ -1,4 +1,4 @@
-//! The same over gRPC on the loopback.
+//! Cluster tests over gRPC on loopback.
 
 use std::net::SocketAddr;
 use std::sync::OnceLock;

@@ -1,13 +1,14 @@
-//! Whole managers in one process: real logs in temporary directories, a network in memory that can be cut.
+//! Complete managers in one process, with real logs in temporary directories and an in-memory network that can be
+//! partitioned.
 
+mod chaos;
 mod cluster;
 mod disks;
 mod grpc;
-mod kept;
-mod renewal;
+mod key_rotation;
+mod retention;
 mod seeds;
 mod snapshots;
-mod storm;
 mod suite;
 
 use std::collections::{BTreeMap, HashMap, HashSet};
@@ -82,10 +83,10 @@ impl Replicated for Numbers {
 
 /// A network in memory.
 #[derive(Clone, Default)]
-pub(crate) struct Switch(Arc<Mutex<Plugs>>);
+pub(crate) struct Switch(Arc<Mutex<SwitchState>>);
 
 #[derive(Default)]
-struct Plugs {
+struct SwitchState {
     inbound: HashMap<u64, Arc<dyn Inbound>>,
     cut: HashSet<u64>,
     /// Answers take up to so long.
@@ -151,14 +152,14 @@ impl Switch {
     }
 }
 
-/// A manager's plug in the switch; its id is known once it is open.
+/// A manager's port on the switch. Its id is known once the manager is open.
 #[derive(Clone)]
-struct Plug {
+struct SwitchPort {
     switch: Switch,
     from: Arc<std::sync::OnceLock<u64>>,
 }
 
-impl Transport for Plug {
+impl Transport for SwitchPort {
     fn call(
         &self,
         target: &Target,
@@ -185,7 +186,7 @@ impl Transport for Plug {
                     answer
                 }
                 Err(TransportError::Late(_)) => {
-                    // A cut swallows; nobody is told.
+                    // A partition drops messages silently.
                     tokio::time::sleep(within).await;
                     Err(TransportError::Late(within))
                 }
@@ -198,7 +199,7 @@ impl Transport for Plug {
         &self,
         target: &Target,
         head: Bytes,
-        pieces: Pieces,
+        pieces: ChunkStream,
         _within: Duration,
     ) -> BoxFuture<'static, Result<Bytes, TransportError>> {
         let (plug, target) = (self.clone(), target.clone());
@@ -309,7 +310,7 @@ impl World {
 
     async fn open(&self, dir: TempDir) -> Manager {
         let from = Arc::new(std::sync::OnceLock::new());
-        let plug = Plug {
+        let plug = SwitchPort {
             switch: self.switch.clone(),
             from: from.clone(),
         };
@@ -366,7 +367,7 @@ impl World {
         }
     }
 
-    /// Writes through whoever leads, as often as it takes.
+    /// Writes through the current leader, retrying until it succeeds.
     pub(crate) async fn write(&self, name: &str, number: u64) {
         let deadline = Instant::now() + Duration::from_secs(20);
         loop {

@@ -1,4 +1,4 @@
-//! States taken out of a directory and put into another.
+//! Salvaging the state from one directory and seeding another with it.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! Snapshots against a disk that does all a disk may do, and the cluster's real state in them.
+//! Snapshots under all simulated disk faults, and with the real cluster state.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! openraft's own suite, on our log and machine.
+//! Runs openraft's storage test suite against our log and state machine.
 
 use openraft::StorageError;
 use openraft::testing::log::{StoreBuilder, Suite};

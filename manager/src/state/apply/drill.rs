@@ -1,19 +1,19 @@
-//! Writes drills: one at a time, and of those that are over the last few of each kind. Pure.
+//! Applies drill changes. Only one drill runs at a time, and the last few of each kind are kept. Pure.
 
 use std::sync::Arc;
 
-use skep_proto::drill::{Drill, DrillKind, REPORT_AT_MOST};
+use skep_proto::drill::{Drill, DrillKind, MAX_REPORT_BYTES};
 use skep_proto::ids::DrillId;
 
 use super::check_version;
-use crate::state::{DRILLS_KEPT, Misfit, State};
+use crate::state::{ApplyError, DRILLS_KEPT, State};
 
 impl State {
-    pub(super) fn put_drill(&mut self, drill: &Arc<Drill>) -> Result<(), Misfit> {
+    pub(super) fn put_drill(&mut self, drill: &Arc<Drill>) -> Result<(), ApplyError> {
         let old = self.drills.get(&drill.id).cloned();
         let object = || format!("drill {}", drill.id);
         check_version(object, drill.version, old.as_ref().map(|old| old.version))?;
-        let set_once = |what| Misfit::SetOnce {
+        let set_once = |what| ApplyError::SetOnce {
             object: object(),
             what,
         };
@@ -26,23 +26,23 @@ impl State {
                     ..Drill::clone(drill)
                 };
                 if as_before != **old {
-                    return Err(set_once("what is asked for"));
+                    return Err(set_once("the definition"));
                 }
                 if old.end.is_some() && drill.end != old.end {
-                    return Err(set_once("the end"));
+                    return Err(set_once("the result"));
                 }
                 if old.undone() && drill.obeyed != old.obeyed {
-                    return Err(set_once("what its node said"));
+                    return Err(set_once("the node's acknowledgement"));
                 }
             }
             None => self.alone(drill)?,
         }
         let report = drill.end.as_ref().map_or(0, |end| end.report.len());
-        if report > REPORT_AT_MOST {
-            return Err(Misfit::TooLong {
+        if report > MAX_REPORT_BYTES {
+            return Err(ApplyError::TooLong {
                 object: format!("the report of {}", object()),
                 bytes: report,
-                most: REPORT_AT_MOST,
+                most: MAX_REPORT_BYTES,
             });
         }
         let mut new = Drill::clone(drill);
@@ -52,15 +52,15 @@ impl State {
         Ok(())
     }
 
-    /// Two drills at once would tell nothing of either.
-    fn alone(&self, drill: &Drill) -> Result<(), Misfit> {
+    /// Checks that no other drill is active: concurrent drills would invalidate each other's results.
+    fn alone(&self, drill: &Drill) -> Result<(), ApplyError> {
         if self.nodes.get(&drill.node).is_none() {
-            return Err(Misfit::Missing {
+            return Err(ApplyError::Missing {
                 object: format!("node {}", drill.node),
             });
         }
         match self.drill_before(self.meta.time.max(drill.begun_at)) {
-            Some(other) => Err(Misfit::Drilled {
+            Some(other) => Err(ApplyError::Drilled {
                 kind: other.kind,
                 target: other.target.clone(),
                 by: other.by.clone(),
@@ -69,7 +69,7 @@ impl State {
         }
     }
 
-    /// Of each kind the last ones are kept, so that many of one push out none of another.
+    /// Prunes old drills per kind, so that many of one kind do not evict those of another.
     fn forget_drills(&mut self, kind: DrillKind) {
         let mut own: Vec<_> = self.drills.values().filter(|it| it.kind == kind).collect();
         own.sort_by_key(|it| (it.begun_at, it.id));

@@ -1,19 +1,19 @@
-//! Writes secrets and configs, and guards what still uses them. Pure.
+//! Applies changes to secrets and configs, and refuses to remove those in use. Pure.
 
 use std::sync::Arc;
 
 use skep_proto::file::{Content, File, FileId, FileRevision};
 
 use super::check_version;
-use crate::state::{Misfit, State};
+use crate::state::{ApplyError, State};
 
 impl State {
-    /// `content` is that of the newest revision, when it is new.
+    /// `content` is given only when the newest revision is new.
     pub(super) fn put_file(
         &mut self,
         file: &Arc<File>,
         content: Option<&Content>,
-    ) -> Result<(), Misfit> {
+    ) -> Result<(), ApplyError> {
         let old = self.files.get(&file.id).cloned();
         let object = || name(file);
         check_version(object, file.version, old.as_ref().map(|old| old.version))?;
@@ -33,9 +33,9 @@ impl State {
         file: &File,
         old: Option<&File>,
         content: Option<&Content>,
-    ) -> Result<(), Misfit> {
+    ) -> Result<(), ApplyError> {
         let set_once = |what| {
-            Err(Misfit::SetOnce {
+            Err(ApplyError::SetOnce {
                 object: name(file),
                 what,
             })
@@ -46,7 +46,7 @@ impl State {
         for revision in &file.revisions {
             let known = before.iter().find(|it| it.number == revision.number);
             if known.is_some_and(|known| known != revision) {
-                return set_once("what a revision was");
+                return set_once("an existing revision");
             }
             if known.is_none() {
                 expected = expected.saturating_add(1);
@@ -81,7 +81,7 @@ impl State {
         }
         let kind = file.id.kind();
         match self.file_named(kind, &file.spec.name) {
-            Some(other) if other.id != file.id => Err(Misfit::NameTaken {
+            Some(other) if other.id != file.id => Err(ApplyError::NameTaken {
                 kind: match kind {
                     skep_proto::file::FileKind::Secret => "secret",
                     skep_proto::file::FileKind::Config => "config",
@@ -92,7 +92,7 @@ impl State {
         }
     }
 
-    pub(super) fn delete_file(&mut self, id: FileId, version: u64) -> Result<(), Misfit> {
+    pub(super) fn delete_file(&mut self, id: FileId, version: u64) -> Result<(), ApplyError> {
         let file = self.files.get(&id).cloned();
         let file = file.ok_or_else(|| missing(id))?;
         check_version(|| name(&file), version, Some(file.version))?;
@@ -106,7 +106,7 @@ impl State {
             } else {
                 "services"
             };
-            return Err(Misfit::InUse {
+            return Err(ApplyError::InUse {
                 object: name(&file),
                 user: format!("{plural} {}", users.join(", ")),
             });
@@ -119,13 +119,13 @@ impl State {
         Ok(())
     }
 
-    /// Lets an old content go.
-    pub(super) fn drop_content(&mut self, id: FileId, revision: u64) -> Result<(), Misfit> {
+    /// Drops the content of an old revision.
+    pub(super) fn drop_content(&mut self, id: FileId, revision: u64) -> Result<(), ApplyError> {
         let there = self.content(id, revision).is_some();
         let file = self.files.get(&id).filter(|_| there).cloned();
         let file = file.ok_or_else(|| missing(id))?;
         if self.content_used(id, revision) {
-            return Err(Misfit::InUse {
+            return Err(ApplyError::InUse {
                 object: format!("revision {revision} of {}", name(&file)),
                 user: "a task".to_owned(),
             });
@@ -139,8 +139,8 @@ fn name(file: &File) -> String {
     format!("{} \"{}\"", file.id.kind(), file.spec.name)
 }
 
-pub(super) fn missing(id: FileId) -> Misfit {
-    Misfit::Missing {
+pub(super) fn missing(id: FileId) -> ApplyError {
+    ApplyError::Missing {
         object: format!("{id:?}"),
     }
 }

@@ -1,7 +1,7 @@
-//! The one writer. Pure.
+//! The only writer of the state. Pure.
 //!
-//! `apply` takes any entry, in any order, and never panics: what does not fit is dropped with a reason.
-//! Submodules check and write one kind of object each; indexes are kept by `index`.
+//! `apply` accepts any entry in any order and never panics: a change that conflicts with the state is dropped with a
+//! reason. Each submodule validates and writes one kind of object; `index` maintains the indexes.
 
 mod drill;
 mod file;
@@ -20,11 +20,12 @@ use skep_proto::service::Service;
 use skep_proto::time::ClusterTime;
 
 use super::{
-    Answered, Change, Dropped, Entry, Mark, Misfit, NAMES_MOST, Outcome, REQUESTS_KEPT, State,
+    AppliedRequest, ApplyError, Change, Dropped, Entry, MAX_IMAGE_NAMES, Mark, Outcome,
+    REQUESTS_KEPT, State,
 };
 
 impl State {
-    /// Applies the entry at `index` of the log. Replicas that do so for the same log are equal.
+    /// Applies the log entry at `index`. Replicas that apply the same log reach the same state.
     pub fn apply(&mut self, index: u64, entry: &Entry) -> Outcome {
         self.meta.index = self.meta.index.max(index);
         self.meta.time = self.meta.time.max(entry.time);
@@ -37,8 +38,8 @@ impl State {
             };
         }
         self.note_looked(entry.looked);
-        // While a clone is held, each write copies its way through a table. A change that does not fit has written
-        // nothing, so one alone needs no way back.
+        // While a clone exists, each write copies a path through its table. A rejected change writes nothing, so a
+        // single change needs no rollback copy.
         let before = (entry.atomic && entry.changes.len() > 1).then(|| self.clone());
         let dropped = self.apply_all(entry);
         if entry.atomic && !dropped.is_empty() {
@@ -50,7 +51,7 @@ impl State {
             self.index.requests.insert((at, id));
             self.requests.insert(
                 id,
-                Answered {
+                AppliedRequest {
                     at,
                     index,
                     answer: entry.answer.clone(),
@@ -80,13 +81,13 @@ impl State {
         dropped
     }
 
-    /// Applies one change of a plan's draft, as part of the entry that will be at `index`.
+    /// Applies one change to a plan's draft state, as part of the entry that will be at `index`.
     pub(crate) fn try_change(
         &mut self,
         index: u64,
         time: ClusterTime,
         change: &Change,
-    ) -> Result<(), Misfit> {
+    ) -> Result<(), ApplyError> {
         self.meta.index = self.meta.index.max(index);
         self.meta.time = self.meta.time.max(time);
         let done = self.apply_one(change);
@@ -96,7 +97,7 @@ impl State {
         done
     }
 
-    fn apply_one(&mut self, change: &Change) -> Result<(), Misfit> {
+    fn apply_one(&mut self, change: &Change) -> Result<(), ApplyError> {
         match change {
             Change::PutCluster(cluster) => self.put_cluster(cluster),
             Change::PutNode(node) => self.put_node(node),
@@ -135,7 +136,7 @@ impl State {
         }
     }
 
-    fn put_cluster(&mut self, cluster: &Arc<Cluster>) -> Result<(), Misfit> {
+    fn put_cluster(&mut self, cluster: &Arc<Cluster>) -> Result<(), ApplyError> {
         let current = self.cluster.as_ref().map(|cluster| cluster.version);
         check_version(|| "the cluster".into(), cluster.version, current)?;
         let mut cluster = Cluster::clone(cluster);
@@ -145,18 +146,18 @@ impl State {
         Ok(())
     }
 
-    /// A worker gives new names only, and not too many.
-    fn put_image(&mut self, image: &Arc<Image>) -> Result<(), Misfit> {
+    /// A worker may only add new names, up to a limit.
+    fn put_image(&mut self, image: &Arc<Image>) -> Result<(), ApplyError> {
         if image.named_by.is_some() {
             if self.images.contains_key(&image.name) {
                 let object = format!("image \"{}\"", image.name);
-                return Err(Misfit::Exists { object });
+                return Err(ApplyError::Exists { object });
             }
             let its = |it: &&Arc<Image>| it.named_by == image.named_by;
-            if self.images.values().filter(its).count() >= NAMES_MOST {
-                return Err(Misfit::TooMany {
-                    what: "names of images from this node",
-                    most: NAMES_MOST,
+            if self.images.values().filter(its).count() >= MAX_IMAGE_NAMES {
+                return Err(ApplyError::TooMany {
+                    what: "image names from this node",
+                    most: MAX_IMAGE_NAMES,
                 });
             }
         }
@@ -164,9 +165,9 @@ impl State {
         Ok(())
     }
 
-    fn delete_image(&mut self, name: &str) -> Result<(), Misfit> {
+    fn delete_image(&mut self, name: &str) -> Result<(), ApplyError> {
         let gone = self.images.remove(name);
-        gone.map(drop).ok_or_else(|| Misfit::Missing {
+        gone.map(drop).ok_or_else(|| ApplyError::Missing {
             object: format!("image \"{name}\""),
         })
     }
@@ -186,24 +187,24 @@ impl State {
             return;
         };
         self.meta.looked = looked;
-        // Nearly all go.
+        // Rebuild the map, since nearly all marks are removed.
         let unseen = self.marks.iter().filter(|(_, at)| **at > looked);
         self.marks = unseen.map(|(mark, at)| (*mark, *at)).collect();
     }
 
-    /// A plan has to look at `mark` again.
+    /// Marks an object as dirty, so that the planner visits it again.
     fn mark(&mut self, mark: Mark) {
         self.marks.insert(mark, self.meta.index);
     }
 
-    /// Something in the view of `network` changed.
+    /// Bumps the revision of `network` after a change to its view.
     fn touch(&mut self, network: NetworkId) {
         if self.networks.contains_key(&network) {
             self.revisions.insert(network, self.meta.index);
         }
     }
 
-    /// What a dropped change was about has to be looked at again: its plan counted on it.
+    /// Marks the subject of a dropped change as dirty, because its plan assumed that the change would apply.
     fn mark_subject(&mut self, change: &Change) {
         let of_task = |id: &_| {
             self.task(*id)
@@ -246,18 +247,18 @@ impl State {
     }
 }
 
-/// Whether a change made from `made_from` (0: new) fits on what is there.
+/// Checks that a change based on version `made_from` (0 for a new object) matches the current version.
 fn check_version(
     object: impl Fn() -> String,
     made_from: u64,
     current: Option<u64>,
-) -> Result<(), Misfit> {
+) -> Result<(), ApplyError> {
     match current {
         None if made_from == 0 => Ok(()),
-        None => Err(Misfit::Missing { object: object() }),
+        None => Err(ApplyError::Missing { object: object() }),
         Some(current) if made_from == current => Ok(()),
-        Some(_) if made_from == 0 => Err(Misfit::Exists { object: object() }),
-        Some(current) => Err(Misfit::Stale {
+        Some(_) if made_from == 0 => Err(ApplyError::Exists { object: object() }),
+        Some(current) => Err(ApplyError::Stale {
             object: object(),
             made_from,
             current,

@@ -1,4 +1,4 @@
-//! Writes networks and guards their addresses. Pure.
+//! Applies network changes and validates addresses. Pure.
 
 use std::net::Ipv4Addr;
 use std::sync::Arc;
@@ -10,10 +10,10 @@ use skep_proto::network::Network;
 use skep_proto::service::Service;
 
 use super::check_version;
-use crate::state::{Holder, Mark, Misfit, State};
+use crate::state::{ApplyError, Holder, Mark, State};
 
 impl State {
-    pub(super) fn put_network(&mut self, network: &Arc<Network>) -> Result<(), Misfit> {
+    pub(super) fn put_network(&mut self, network: &Arc<Network>) -> Result<(), ApplyError> {
         let old = self.networks.get(&network.id).cloned();
         let object = || format!("network \"{}\"", network.spec.name);
         check_version(object, network.version, old.as_ref().map(|old| old.version))?;
@@ -34,10 +34,10 @@ impl State {
         Ok(())
     }
 
-    fn check_network(&self, network: &Network, old: Option<&Network>) -> Result<(), Misfit> {
+    fn check_network(&self, network: &Network, old: Option<&Network>) -> Result<(), ApplyError> {
         let name = &network.spec.name;
         let set_once = |what| {
-            Err(Misfit::SetOnce {
+            Err(ApplyError::SetOnce {
                 object: format!("network \"{name}\""),
                 what,
             })
@@ -45,17 +45,17 @@ impl State {
         if let Some(old) = old {
             if (old.subnet, old.gateway, old.vni) != (network.subnet, network.gateway, network.vni)
             {
-                return set_once("the range, gateway or VXLAN identifier");
+                return set_once("the subnet, gateway or VXLAN identifier");
             }
             if old.spec.ingress != network.spec.ingress {
-                return set_once("being the ingress network");
+                return set_once("the ingress flag");
             }
         }
         if self
             .network_named(name)
             .is_some_and(|found| found.id != network.id)
         {
-            return Err(Misfit::NameTaken {
+            return Err(ApplyError::NameTaken {
                 kind: "network",
                 name: name.clone(),
             });
@@ -65,7 +65,7 @@ impl State {
             .is_some_and(|id| id != network.id)
         {
             let number = u64::from(network.vni);
-            return Err(Misfit::NumberTaken {
+            return Err(ApplyError::NumberTaken {
                 kind: "VXLAN identifier",
                 number,
             });
@@ -76,12 +76,12 @@ impl State {
             .filter(|other| other.id != network.id)
         {
             if network.spec.ingress && other.spec.ingress {
-                return Err(Misfit::Exists {
+                return Err(ApplyError::Exists {
                     object: "an ingress network".into(),
                 });
             }
             if overlap(network.subnet, other.subnet) {
-                return Err(Misfit::Overlaps {
+                return Err(ApplyError::Overlaps {
                     subnet: network.subnet.to_string(),
                     other: other.subnet.to_string(),
                     network: other.spec.name.clone(),
@@ -91,27 +91,27 @@ impl State {
         Ok(())
     }
 
-    pub(super) fn delete_network(&mut self, id: NetworkId, version: u64) -> Result<(), Misfit> {
+    pub(super) fn delete_network(&mut self, id: NetworkId, version: u64) -> Result<(), ApplyError> {
         let network = self.networks.get(&id).cloned();
-        let network = network.ok_or_else(|| Misfit::Missing {
+        let network = network.ok_or_else(|| ApplyError::Missing {
             object: format!("network {id}"),
         })?;
         let object = || format!("network \"{}\"", network.spec.name);
         check_version(object, version, Some(network.version))?;
-        // Managers that know no better have to come to the same end.
+        // Gated by feature level, because older managers must reach the same result.
         let level = self.cluster().map_or(FIRST, |it| it.feature_level);
         let past_lets_go = level >= Feature::PastNetworks.level();
         let holds = |it: &&Arc<Service>| !past_lets_go || self.is_on(it, id);
         if let Some(service) = self.services_on(id).find(holds) {
             let user = format!("service \"{}\"", service.spec.name);
-            return Err(Misfit::InUse {
+            return Err(ApplyError::InUse {
                 object: object(),
                 user,
             });
         }
         let of_task = |(_, holder): &(Ipv4Addr, Holder)| !matches!(holder, Holder::Vip(_));
         if let Some((address, _)) = self.addresses(id).find(of_task) {
-            return Err(Misfit::InUse {
+            return Err(ApplyError::InUse {
                 object: object(),
                 user: format!("address {address}"),
             });
@@ -123,7 +123,7 @@ impl State {
         Ok(())
     }
 
-    /// Services that were on a network once hold no virtual address there any more.
+    /// Releases the VIPs that services formerly attached to `network` still hold there.
     fn drop_vips(&mut self, network: NetworkId) {
         let holds = |service: &&Arc<Service>| service.vips.contains_key(&network);
         let holders: Vec<Arc<Service>> = self.services_on(network).filter(holds).cloned().collect();
@@ -135,26 +135,26 @@ impl State {
         }
     }
 
-    /// Whether `address` may be held by `who` on `network`.
+    /// Checks that `who` may hold `address` on `network`.
     pub(super) fn check_address(
         &self,
         network: NetworkId,
         address: Ipv4Addr,
         who: Option<Holder>,
-    ) -> Result<(), Misfit> {
+    ) -> Result<(), ApplyError> {
         let found = self.networks.get(&network);
-        let found = found.ok_or_else(|| Misfit::Missing {
+        let found = found.ok_or_else(|| ApplyError::Missing {
             object: format!("network {network}"),
         })?;
         let holder = self.holder(network, address);
         let reserved = address == found.gateway || !found.subnet.contains(&address);
         if reserved || (holder.is_some() && holder != who) {
-            return Err(Misfit::AddressTaken { address });
+            return Err(ApplyError::AddressTaken { address });
         }
         Ok(())
     }
 
-    /// Remembers the address given last, so that the next search goes on behind it.
+    /// Records the last allocated address, so that the next search starts after it.
     pub(super) fn note_given(&mut self, id: NetworkId, address: Ipv4Addr) {
         if let Some(found) = self.networks.get(&id) {
             let mut network = Network::clone(found);

@@ -1,4 +1,4 @@
-//! Writes nodes. Pure.
+//! Applies node changes. Pure.
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
@@ -8,10 +8,10 @@ use skep_proto::ids::{NetworkId, NodeId};
 use skep_proto::node::{Node, NodeState, NodeStatus};
 
 use super::check_version;
-use crate::state::{Mark, Misfit, State};
+use crate::state::{ApplyError, Mark, State};
 
 impl State {
-    pub(super) fn put_node(&mut self, node: &Arc<Node>) -> Result<(), Misfit> {
+    pub(super) fn put_node(&mut self, node: &Arc<Node>) -> Result<(), ApplyError> {
         let old = self.nodes.get(&node.id).cloned();
         check_version(
             || name(node.id),
@@ -24,7 +24,7 @@ impl State {
                 .is_some_and(|id| id != node.id)
         {
             let number = u64::from(node.number);
-            return Err(Misfit::NumberTaken {
+            return Err(ApplyError::NumberTaken {
                 kind: "node number",
                 number,
             });
@@ -43,9 +43,9 @@ impl State {
         Ok(())
     }
 
-    pub(super) fn turn_node(&mut self, id: NodeId, status: &NodeStatus) -> Result<(), Misfit> {
+    pub(super) fn turn_node(&mut self, id: NodeId, status: &NodeStatus) -> Result<(), ApplyError> {
         let old = self.nodes.get(&id).cloned();
-        let old = old.ok_or_else(|| Misfit::Missing { object: name(id) })?;
+        let old = old.ok_or_else(|| ApplyError::Missing { object: name(id) })?;
         let mut node = Node::clone(&old);
         node.version = self.meta.index;
         node.status = status.clone();
@@ -70,9 +70,9 @@ impl State {
         }
     }
 
-    pub(super) fn delete_node(&mut self, id: NodeId, version: u64) -> Result<(), Misfit> {
+    pub(super) fn delete_node(&mut self, id: NodeId, version: u64) -> Result<(), ApplyError> {
         let current = self.nodes.get(&id).cloned();
-        let current = current.ok_or_else(|| Misfit::Missing { object: name(id) })?;
+        let current = current.ok_or_else(|| ApplyError::Missing { object: name(id) })?;
         check_version(|| name(id), version, Some(current.version))?;
         if current.manages() {
             self.check_another_manages(id)?;
@@ -90,16 +90,16 @@ impl State {
         Ok(())
     }
 
-    pub(super) fn give_ingress(&mut self, id: NodeId, at: Ipv4Addr) -> Result<(), Misfit> {
+    pub(super) fn give_ingress(&mut self, id: NodeId, at: Ipv4Addr) -> Result<(), ApplyError> {
         if !self.nodes.contains_key(&id) {
-            return Err(Misfit::Missing { object: name(id) });
+            return Err(ApplyError::Missing { object: name(id) });
         }
         let ingress = self.ingress().cloned();
-        let ingress = ingress.ok_or_else(|| Misfit::Missing {
+        let ingress = ingress.ok_or_else(|| ApplyError::Missing {
             object: "ingress".into(),
         })?;
         if self.gateways.contains_key(&id) {
-            return Err(Misfit::SetOnce {
+            return Err(ApplyError::SetOnce {
                 object: name(id),
                 what: "the ingress address",
             });
@@ -112,15 +112,15 @@ impl State {
         Ok(())
     }
 
-    fn check_another_manages(&self, node: NodeId) -> Result<(), Misfit> {
+    fn check_another_manages(&self, node: NodeId) -> Result<(), ApplyError> {
         if self.managers().any(|other| other.id != node) {
             Ok(())
         } else {
-            Err(Misfit::LastManager { node })
+            Err(ApplyError::LastManager { node })
         }
     }
 
-    /// Networks on which something of this node shows.
+    /// Bumps the revision of every network on which this node has an endpoint.
     fn touch_networks_of(&mut self, id: NodeId) {
         let on = self.tasks_on(id).filter(|task| !task.status.state.ended());
         let attached = on.flat_map(|task| task.attachments.iter().map(|at| at.network));

@@ -1,4 +1,4 @@
-//! Writes services. Pure.
+//! Applies service changes. Pure.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -10,10 +10,10 @@ use skep_proto::task::Slot;
 
 use super::check_version;
 use crate::state::index::{held_ports, networks_of};
-use crate::state::{Holder, Mark, Misfit, State, uses};
+use crate::state::{ApplyError, Holder, Mark, State, uses};
 
 impl State {
-    pub(super) fn put_service(&mut self, mut new: Service) -> Result<(), Misfit> {
+    pub(super) fn put_service(&mut self, mut new: Service) -> Result<(), ApplyError> {
         let old = self.services.get(&new.id).cloned();
         check_version(
             || name(&new),
@@ -23,7 +23,7 @@ impl State {
         self.check_service(&new, old.as_deref())?;
         self.mark(Mark::Service(new.id));
         new.version = self.meta.index;
-        let touched = shown_changes(old.as_deref(), &new);
+        let touched = affected_networks(old.as_deref(), &new);
         let ports_changed = old
             .as_ref()
             .is_none_or(|old| old.ports != new.ports || old.removed != new.removed);
@@ -47,8 +47,12 @@ impl State {
         Ok(())
     }
 
-    /// What stays of the history is taken from the version that the change was made from.
-    pub(super) fn revise(&mut self, service: &Arc<Service>, kept: &[u64]) -> Result<(), Misfit> {
+    /// Puts `service`, taking the revisions listed in `kept` from the stored history.
+    pub(super) fn revise(
+        &mut self,
+        service: &Arc<Service>,
+        kept: &[u64],
+    ) -> Result<(), ApplyError> {
         let old = self.services.get(&service.id);
         let history = old.map_or(&[][..], |old| &old.history);
         let stays = history.iter().filter(|it| kept.contains(&it.number));
@@ -59,16 +63,16 @@ impl State {
         self.put_service(whole)
     }
 
-    fn check_service(&self, new: &Service, old: Option<&Service>) -> Result<(), Misfit> {
+    fn check_service(&self, new: &Service, old: Option<&Service>) -> Result<(), ApplyError> {
         let set_once = |what| {
-            Err(Misfit::SetOnce {
+            Err(ApplyError::SetOnce {
                 object: name(new),
                 what,
             })
         };
         if let Some(old) = old {
             if old.removed.is_some() && new.removed != old.removed {
-                return set_once("the removal");
+                return set_once("the removal time");
             }
             for (revision, spec) in &old.templates {
                 match new.templates.get(revision) {
@@ -79,7 +83,7 @@ impl State {
             }
         }
         if !new.templates.contains_key(&new.template) {
-            return Err(Misfit::Missing {
+            return Err(ApplyError::Missing {
                 object: format!("the newest task spec of {}", name(new)),
             });
         }
@@ -95,7 +99,7 @@ impl State {
             .service_named(&new.spec.name)
             .is_some_and(|found| found.id != new.id)
         {
-            return Err(Misfit::NameTaken {
+            return Err(ApplyError::NameTaken {
                 kind: "service",
                 name: new.spec.name.clone(),
             });
@@ -106,8 +110,9 @@ impl State {
         self.check_ports(new)
     }
 
-    /// The networks of a task spec that is new, or comes into force, are there. One of the past may outlive them.
-    fn check_networks(&self, new: &Service, old: Option<&Service>) -> Result<(), Misfit> {
+    /// Checks that the networks of each new or newly current task spec exist. A past task spec may outlive its
+    /// networks.
+    fn check_networks(&self, new: &Service, old: Option<&Service>) -> Result<(), ApplyError> {
         let of_the_past = |number: &u64| {
             old.is_some_and(|old| {
                 let stays = *number != new.template || new.template == old.template;
@@ -119,14 +124,14 @@ impl State {
         let mut used = specs.flat_map(|(_, spec)| &spec.networks);
         let missing = used.find(|used| !self.networks.contains_key(&used.network));
         missing.map_or(Ok(()), |used| {
-            Err(Misfit::Missing {
+            Err(ApplyError::Missing {
                 object: format!("network {}", used.network),
             })
         })
     }
 
-    /// What a new task spec names is there. One that was there before may outlive a file when it is removed.
-    fn check_files(&self, new: &Service, old: Option<&Service>) -> Result<(), Misfit> {
+    /// Checks that the secrets and configs of each new task spec exist. An existing task spec may outlive them.
+    fn check_files(&self, new: &Service, old: Option<&Service>) -> Result<(), ApplyError> {
         let before = |number: &u64| old.is_some_and(|old| old.templates.contains_key(number));
         let specs = new.templates.iter().filter(|(number, _)| !before(number));
         let missing = specs
@@ -135,20 +140,20 @@ impl State {
         missing.map_or(Ok(()), |(id, _)| Err(super::file::missing(id)))
     }
 
-    fn check_unused(&self, service: &Service, revision: u64) -> Result<(), Misfit> {
+    fn check_unused(&self, service: &Service, revision: u64) -> Result<(), ApplyError> {
         match self
             .tasks_of(service.id)
             .find(|task| task.template == revision)
         {
             None => Ok(()),
-            Some(task) => Err(Misfit::InUse {
+            Some(task) => Err(ApplyError::InUse {
                 object: format!("task spec {revision} of {}", name(service)),
                 user: format!("task {}", task.id),
             }),
         }
     }
 
-    fn check_ports(&self, service: &Service) -> Result<(), Misfit> {
+    fn check_ports(&self, service: &Service) -> Result<(), ApplyError> {
         for (protocol, port, mode) in held_ports(service) {
             let clash = self.port_holders(protocol, port).find(|(id, other)| {
                 let shared = mode == PublishMode::Host && *other == PublishMode::Host;
@@ -159,7 +164,7 @@ impl State {
                     .services
                     .get(&holder)
                     .map(|found| found.spec.name.clone());
-                return Err(Misfit::PortTaken {
+                return Err(ApplyError::PortTaken {
                     port: format!("{port}/{protocol:?}").to_lowercase(),
                     service: holder.unwrap_or_default(),
                 });
@@ -173,9 +178,9 @@ impl State {
         id: ServiceId,
         version: u64,
         update: &Arc<Update>,
-    ) -> Result<(), Misfit> {
+    ) -> Result<(), ApplyError> {
         let service = self.services.get(&id).cloned();
-        let service = service.ok_or_else(|| Misfit::Missing {
+        let service = service.ok_or_else(|| ApplyError::Missing {
             object: format!("service {id}"),
         })?;
         check_version(|| name(&service), version, Some(service.version))?;
@@ -187,15 +192,15 @@ impl State {
         Ok(())
     }
 
-    pub(super) fn delete_service(&mut self, id: ServiceId, version: u64) -> Result<(), Misfit> {
+    pub(super) fn delete_service(&mut self, id: ServiceId, version: u64) -> Result<(), ApplyError> {
         let service = self.services.get(&id).cloned();
-        let service = service.ok_or_else(|| Misfit::Missing {
+        let service = service.ok_or_else(|| ApplyError::Missing {
             object: format!("service {id}"),
         })?;
         check_version(|| name(&service), version, Some(service.version))?;
         if let Some(task) = self.tasks_of(id).next() {
             let user = format!("task {}", task.id);
-            return Err(Misfit::InUse {
+            return Err(ApplyError::InUse {
                 object: name(&service),
                 user,
             });
@@ -227,8 +232,8 @@ impl State {
     }
 }
 
-/// Networks on which the service shows otherwise than before.
-fn shown_changes(old: Option<&Service>, new: &Service) -> BTreeSet<NetworkId> {
+/// Returns the networks whose view is changed by this change to the service.
+fn affected_networks(old: Option<&Service>, new: &Service) -> BTreeSet<NetworkId> {
     let mut networks = networks_of(new);
     if let Some(old) = old {
         let aliases = |service: &Service| {

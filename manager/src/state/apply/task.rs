@@ -1,4 +1,4 @@
-//! Writes tasks and guards the ladder. Pure.
+//! Applies task changes and ensures that task states only advance. Pure.
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -11,12 +11,12 @@ use skep_proto::task::{Slot, Task, TaskState, TaskStatus};
 
 use super::check_version;
 use crate::state::{
-    FAILURES_KEPT, Holder, Mark, Misfit, RESTARTS_KEPT, Restarts, STEADY_AFTER, State, Times,
-    endpoint_at_home,
+    ApplyError, FAILURES_KEPT, Holder, Mark, RESTARTS_KEPT, Restarts, STEADY_AFTER, State,
+    TaskTimes, local_endpoint,
 };
 
 impl State {
-    pub(super) fn put_task(&mut self, task: &Arc<Task>) -> Result<(), Misfit> {
+    pub(super) fn put_task(&mut self, task: &Arc<Task>) -> Result<(), ApplyError> {
         let old = self.task(task.id).cloned();
         check_version(
             || name(task.id),
@@ -24,12 +24,12 @@ impl State {
             old.as_ref().map(|old| old.version),
         )?;
         let Some(spec) = self.template(task.service, task.template).cloned() else {
-            return Err(Misfit::Missing {
+            return Err(ApplyError::Missing {
                 object: format!("the service or spec of task {}", task.id),
             });
         };
         match old.as_deref() {
-            Some(old) => check_climb(self.as_kept(old, task)?.as_ref(), task)?,
+            Some(old) => check_transition(self.as_kept(old, task)?.as_ref(), task)?,
             None => self.check_slot(task)?,
         }
         for at in &task.attachments {
@@ -50,7 +50,7 @@ impl State {
 
     /// `old` with the slot and task spec of `new`, where it may take them without a new container: a lower slot when its
     /// own is scaled away, and the task spec in force when only the constraints differ.
-    fn as_kept<'a>(&self, old: &'a Task, new: &Task) -> Result<Cow<'a, Task>, Misfit> {
+    fn as_kept<'a>(&self, old: &'a Task, new: &Task) -> Result<Cow<'a, Task>, ApplyError> {
         let mut kept = Cow::Borrowed(old);
         let differs = (old.slot, old.template) != (new.slot, new.template);
         let Some(service) = self.services.get(&old.service).filter(|_| differs) else {
@@ -73,9 +73,9 @@ impl State {
         Ok(kept)
     }
 
-    /// A slot has one task that is to run. Beside it may be one that gives way once the other runs, and an
-    /// update that starts first puts one of the new spec beside it.
-    fn check_slot(&self, task: &Task) -> Result<(), Misfit> {
+    /// Checks that a slot has at most one task that should run. The exceptions are a task that stops once its
+    /// replacement runs, and a task with the new spec during a start-first update.
+    fn check_slot(&self, task: &Task) -> Result<(), ApplyError> {
         let wanted = |task: &Task| task.desired <= TaskState::Running;
         let others = self.tasks_in(task.service, task.slot);
         let others: Vec<_> = others
@@ -87,7 +87,7 @@ impl State {
             _ => false,
         };
         if wanted(task) && !beside {
-            return Err(Misfit::SlotTaken {
+            return Err(ApplyError::SlotTaken {
                 slot: task.slot.to_string(),
             });
         }
@@ -103,9 +103,9 @@ impl State {
         })
     }
 
-    /// A task is given only to a node that is up, active and has room.
-    fn check_room(&self, id: NodeId, spec: &TaskSpec) -> Result<(), Misfit> {
-        let refuses = |reason| Err(Misfit::NodeRefuses { node: id, reason });
+    /// Checks that the node is up, is active and has enough free resources for the task.
+    fn check_room(&self, id: NodeId, spec: &TaskSpec) -> Result<(), ApplyError> {
+        let refuses = |reason| Err(ApplyError::NodeRefuses { node: id, reason });
         let Some(node) = self.nodes.get(&id) else {
             return refuses("it does not exist");
         };
@@ -117,7 +117,7 @@ impl State {
         }
         let free = node.description.resources.less(self.load_of(id).reserved);
         if !free.holds(spec.reservations) {
-            return refuses("it has not enough room");
+            return refuses("insufficient resources");
         }
         let lacks = |(kind, amount): (&String, &u64)| {
             let has = node.description.generic.get(kind).copied();
@@ -127,15 +127,15 @@ impl State {
             free < *amount
         };
         if spec.generic.iter().any(lacks) {
-            return refuses("it has not enough generic resources");
+            return refuses("insufficient generic resources");
         }
         Ok(())
     }
 
-    pub(super) fn set_desired(&mut self, id: TaskId, desired: TaskState) -> Result<(), Misfit> {
+    pub(super) fn set_desired(&mut self, id: TaskId, desired: TaskState) -> Result<(), ApplyError> {
         let old = self.found(id)?;
         if desired < old.desired {
-            return Err(Misfit::Backwards {
+            return Err(ApplyError::Backwards {
                 task: id,
                 from: old.desired,
                 to: desired,
@@ -147,7 +147,7 @@ impl State {
         Ok(())
     }
 
-    pub(super) fn replaced(&mut self, id: TaskId, revision: u64) -> Result<(), Misfit> {
+    pub(super) fn replaced(&mut self, id: TaskId, revision: u64) -> Result<(), ApplyError> {
         let old = self.found(id)?;
         let service = self.services.get(&old.service);
         let update = service.and_then(|service| service.update.as_ref());
@@ -158,13 +158,13 @@ impl State {
         });
         let leads_to = update.map_or(0, |update| update.to);
         if leads_to != revision || !(goes_on || self.successor_runs(&old)) {
-            return Err(Misfit::NotReplaced { task: id, revision });
+            return Err(ApplyError::NotReplaced { task: id, revision });
         }
         self.set_desired(id, TaskState::Shutdown.max(old.desired))
     }
 
-    /// Whether a task runs in the slot of `old` that may take its place: of the template in force, of the same
-    /// one, or any where `old` gives way to a drain.
+    /// Returns whether a valid replacement is running in the slot of `old`: a task with the current template or that of
+    /// `old`, or any task if `old` is being replaced for a drain.
     fn successor_runs(&self, old: &Task) -> bool {
         let in_force = self.services.get(&old.service).map(|it| it.template);
         let gives_way = self.gives_way(old);
@@ -177,10 +177,10 @@ impl State {
         })
     }
 
-    pub(super) fn observe(&mut self, id: TaskId, status: &TaskStatus) -> Result<(), Misfit> {
+    pub(super) fn observe(&mut self, id: TaskId, status: &TaskStatus) -> Result<(), ApplyError> {
         let old = self.found(id)?;
         if status.state < old.status.state || status.state == TaskState::Remove {
-            return Err(Misfit::Backwards {
+            return Err(ApplyError::Backwards {
                 task: id,
                 from: old.status.state,
                 to: status.state,
@@ -190,9 +190,9 @@ impl State {
             return Ok(());
         }
         if old.status.state.ended() {
-            return Err(Misfit::SetOnce {
+            return Err(ApplyError::SetOnce {
                 object: name(id),
-                what: "how it ended",
+                what: "the final status",
             });
         }
         let mut task = Task::clone(&old);
@@ -201,21 +201,21 @@ impl State {
         Ok(())
     }
 
-    pub(super) fn drained(&mut self, id: TaskId) -> Result<(), Misfit> {
+    pub(super) fn drained(&mut self, id: TaskId) -> Result<(), ApplyError> {
         let old = self.found(id)?;
         if old.desired <= TaskState::Running {
-            return Err(Misfit::NotEnded {
+            return Err(ApplyError::NotEnded {
                 task: id,
                 state: old.status.state,
             });
         }
-        let times = Times {
+        let times = TaskTimes {
             drained: true,
             ..self.times(id)
         };
         self.write_task(Some(&old), Task::clone(&old), times);
         if times.lost {
-            // It served until now.
+            // It was a live backend until now.
             for at in &old.attachments {
                 self.touch(at.network);
             }
@@ -223,10 +223,10 @@ impl State {
         Ok(())
     }
 
-    pub(super) fn release(&mut self, id: TaskId) -> Result<(), Misfit> {
+    pub(super) fn release(&mut self, id: TaskId) -> Result<(), ApplyError> {
         let old = self.found(id)?;
         if !old.status.state.ended() {
-            return Err(Misfit::NotEnded {
+            return Err(ApplyError::NotEnded {
                 task: id,
                 state: old.status.state,
             });
@@ -237,11 +237,11 @@ impl State {
         Ok(())
     }
 
-    pub(super) fn delete_task(&mut self, id: TaskId, version: u64) -> Result<(), Misfit> {
+    pub(super) fn delete_task(&mut self, id: TaskId, version: u64) -> Result<(), ApplyError> {
         let old = self.found(id)?;
         check_version(|| name(id), version, Some(old.version))?;
         if old.node.is_some() && !old.status.state.ended() {
-            return Err(Misfit::NotEnded {
+            return Err(ApplyError::NotEnded {
                 task: id,
                 state: old.status.state,
             });
@@ -255,13 +255,13 @@ impl State {
         Ok(())
     }
 
-    fn found(&self, id: TaskId) -> Result<Arc<Task>, Misfit> {
+    fn found(&self, id: TaskId) -> Result<Arc<Task>, ApplyError> {
         let found = self.task(id).cloned();
-        found.ok_or_else(|| Misfit::Missing { object: name(id) })
+        found.ok_or_else(|| ApplyError::Missing { object: name(id) })
     }
 
     fn replace_task(&mut self, old: Option<&Arc<Task>>, task: Task) {
-        let mut times = old.map_or_else(Times::default, |old| self.times(old.id));
+        let mut times = old.map_or_else(TaskTimes::default, |old| self.times(old.id));
         let now = self.meta.time;
         if task.desired > TaskState::Running && times.stopping.is_none() {
             times.stopping = Some(now);
@@ -276,7 +276,8 @@ impl State {
         if task.status.state.ended() && times.ended.is_none() {
             times.ended = Some(now);
             let failed = matches!(task.status.state, TaskState::Failed | TaskState::Rejected);
-            // What was asked to stop, or was lost with its node, tells nothing about the service there.
+            // A task that was told to stop, or was lost with its node, does not count as a failure of the service on
+            // that node.
             if failed && times.stopping.is_none() && !self.killed_by_drill(&task, times.ended) {
                 self.note_failure(&task);
             }
@@ -289,7 +290,7 @@ impl State {
         self.write_task(old.map(AsRef::as_ref), task, times);
     }
 
-    fn write_task(&mut self, old: Option<&Task>, mut task: Task, times: Times) {
+    fn write_task(&mut self, old: Option<&Task>, mut task: Task, times: TaskTimes) {
         task.version = self.meta.index;
         self.mark(Mark::Slot(task.service, task.slot));
         let task = Arc::new(task);
@@ -306,7 +307,7 @@ impl State {
         self.index_task(task.id, Some((task, times)));
     }
 
-    /// The networks on which the task shows otherwise than before have a new revision.
+    /// Bumps the revision of the networks on which the task's endpoint changed.
     fn touch_endpoints(&mut self, old: Option<&Task>, new: Option<&Task>) {
         if old
             .into_iter()
@@ -317,7 +318,7 @@ impl State {
         }
         let shown = |task: Option<&Task>| {
             let task = task?;
-            Some((endpoint_at_home(task)?, self.endpoint(task), task.node))
+            Some((local_endpoint(task)?, self.endpoint(task), task.node))
         };
         let same_place = old.map(|task| &task.attachments) == new.map(|task| &task.attachments);
         let (before, after) = (shown(old), shown(new));
@@ -334,7 +335,7 @@ impl State {
         }
     }
 
-    /// What was lost with its node shows no more once a later task of its slot runs.
+    /// Bumps the networks of earlier tasks in the slot: a lost task's endpoint is removed once a later task runs.
     fn touch_replaced(&mut self, task: &Task) {
         let earlier = self.tasks_in(task.service, task.slot);
         let earlier = earlier.filter(|it| it.id != task.id && !it.status.state.ended());
@@ -383,8 +384,8 @@ impl State {
 }
 
 impl State {
-    /// Attempts of its spec in its slot that failed in a row up to this one; 0 if it did not fail, or only
-    /// after it had been there for long.
+    /// Returns the number of consecutive failures of this task's spec in its slot, including this task. Returns 0 if it
+    /// did not fail, or failed only after `STEADY_AFTER`.
     pub fn failures_in_row(&self, task: &Task) -> u32 {
         let failed = matches!(task.status.state, TaskState::Failed | TaskState::Rejected);
         let begun = task.start_at.unwrap_or(task.created);
@@ -399,8 +400,8 @@ impl State {
     }
 }
 
-/// A task keeps what it is, its node once it has one, and never goes down.
-fn check_climb(old: &Task, new: &Task) -> Result<(), Misfit> {
+/// Checks that a task keeps its identity and its assigned node, and that its states never go backwards.
+fn check_transition(old: &Task, new: &Task) -> Result<(), ApplyError> {
     let same = (
         old.service,
         old.slot,
@@ -415,30 +416,30 @@ fn check_climb(old: &Task, new: &Task) -> Result<(), Misfit> {
         new.start_at,
     );
     let set_once = |what| {
-        Err(Misfit::SetOnce {
+        Err(ApplyError::SetOnce {
             object: name(old.id),
             what,
         })
     };
     if !same {
-        return set_once("what it is");
+        return set_once("the identity");
     }
     if old.status.state.ended() && old.status != new.status {
-        return set_once("how it ended");
+        return set_once("the final status");
     }
     if old.node.is_some() && old.node != new.node {
         return set_once("the node");
     }
     if new.status.state < old.status.state {
         let (from, to) = (old.status.state, new.status.state);
-        return Err(Misfit::Backwards {
+        return Err(ApplyError::Backwards {
             task: old.id,
             from,
             to,
         });
     }
     if new.desired < old.desired {
-        return Err(Misfit::Backwards {
+        return Err(ApplyError::Backwards {
             task: old.id,
             from: old.desired,
             to: new.desired,

@@ -1,34 +1,34 @@
-//! Writes tokens. What a token is for is set once: who has it counts on that, and so does who gave it. Pure.
+//! Applies token changes. A token's spec is immutable, because both its holder and its issuer rely on it. Pure.
 
 use std::sync::Arc;
 
 use skep_proto::ids::TokenId;
-use skep_proto::token::{MOST_TOKENS, StoredToken, Token};
+use skep_proto::token::{MAX_TOKENS, StoredToken, Token};
 
 use super::check_version;
-use crate::state::{Misfit, State};
+use crate::state::{ApplyError, State};
 
 impl State {
-    pub(super) fn put_token(&mut self, stored: &Arc<StoredToken>) -> Result<(), Misfit> {
+    pub(super) fn put_token(&mut self, stored: &Arc<StoredToken>) -> Result<(), ApplyError> {
         let token = &stored.token;
         let old = self.token(token.id).map(|old| old.token.version);
         check_version(|| name(token), token.version, old)?;
         if old.is_some() {
-            return Err(Misfit::SetOnce {
+            return Err(ApplyError::SetOnce {
                 object: name(token),
-                what: "what it is for",
+                what: "the spec",
             });
         }
         if self.token_named(&token.spec.name).is_some() {
-            return Err(Misfit::NameTaken {
+            return Err(ApplyError::NameTaken {
                 kind: "token",
                 name: token.spec.name.clone(),
             });
         }
-        if self.tokens().count() >= MOST_TOKENS {
-            return Err(Misfit::TooMany {
+        if self.tokens().count() >= MAX_TOKENS {
+            return Err(ApplyError::TooMany {
                 what: "tokens",
-                most: MOST_TOKENS,
+                most: MAX_TOKENS,
             });
         }
         let mut new = StoredToken::clone(stored);
@@ -37,9 +37,9 @@ impl State {
         Ok(())
     }
 
-    pub(super) fn delete_token(&mut self, id: TokenId, version: u64) -> Result<(), Misfit> {
+    pub(super) fn delete_token(&mut self, id: TokenId, version: u64) -> Result<(), ApplyError> {
         let Some(stored) = self.token(id).cloned() else {
-            return Err(Misfit::Missing {
+            return Err(ApplyError::Missing {
                 object: format!("token {id}"),
             });
         };

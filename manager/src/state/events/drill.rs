@@ -1,11 +1,11 @@
-//! What is told of drills. One that a manager refuses changes nothing and is not told. Pure.
+//! Drill events. A drill that a manager refuses changes no state and has no event. Pure.
 
-use skep_proto::drill::{Drill, Undone};
+use skep_proto::drill::{Drill, UndoReport};
 use skep_proto::event::{Action, EventKind};
 
-use super::Note;
+use super::PendingEvent;
 
-pub(super) fn notes(old: Option<&Drill>, new: Option<&Drill>) -> Vec<Note> {
+pub(super) fn notes(old: Option<&Drill>, new: Option<&Drill>) -> Vec<PendingEvent> {
     let Some(new) = new else { return Vec::new() };
     let mut notes = Vec::new();
     if old.is_none() {
@@ -19,7 +19,7 @@ pub(super) fn notes(old: Option<&Drill>, new: Option<&Drill>) -> Vec<Note> {
         }
         let known = before.is_some_and(|before| before.undone.is_some());
         if let Some(undone) = undone.filter(|_| !known) {
-            notes.push(over(new, undone));
+            notes.push(undo_event(new, undone));
         }
     }
     if let Some(end) = new
@@ -32,8 +32,8 @@ pub(super) fn notes(old: Option<&Drill>, new: Option<&Drill>) -> Vec<Note> {
     notes
 }
 
-fn note(action: Action, drill: &Drill) -> Note {
-    Note::new(EventKind::Drill, action, drill.id, &drill.target)
+fn note(action: Action, drill: &Drill) -> PendingEvent {
+    PendingEvent::new(EventKind::Drill, action, drill.id, &drill.target)
         .tell("kind", drill.kind)
         .tell("node.id", drill.node)
         .tell(
@@ -42,8 +42,8 @@ fn note(action: Action, drill: &Drill) -> Note {
         )
 }
 
-/// What its node says at the end: that it was put back, or why it was never made.
-fn over(drill: &Drill, undone: &Undone) -> Note {
+/// Returns the event for the node's final report: the fault was undone, or why it was never injected.
+fn undo_event(drill: &Drill, undone: &UndoReport) -> PendingEvent {
     let lasted = undone.undone_after.saturating_sub(undone.failed_after);
     let never = lasted.is_zero() && !undone.error.is_empty();
     let action = if never {

@@ -1,17 +1,17 @@
-//! What is told of secrets and configs: never what is in them. Pure.
+//! Secret and config events, which never include the content. Pure.
 
 use skep_proto::event::{Action, EventKind};
 use skep_proto::file::{File, FileKind};
 
-use super::Note;
+use super::PendingEvent;
 
-pub(super) fn notes(old: Option<&File>, new: Option<&File>) -> Vec<Note> {
+pub(super) fn notes(old: Option<&File>, new: Option<&File>) -> Vec<PendingEvent> {
     let note = |action, it: &File| {
         let kind = match it.id.kind() {
             FileKind::Secret => EventKind::Secret,
             FileKind::Config => EventKind::Config,
         };
-        Note::new(kind, action, it.id, &it.spec.name).labels(&it.spec.labels)
+        PendingEvent::new(kind, action, it.id, &it.spec.name).labels(&it.spec.labels)
     };
     match (old, new) {
         (None, Some(new)) => vec![note(Action::Create, new)],

@@ -1,15 +1,15 @@
-//! What is told of a node. Pure.
+//! Node events. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use skep_proto::event::{Action, EventKind};
 use skep_proto::node::{Node, NodeState};
 
-use super::Note;
+use super::PendingEvent;
 
-pub(super) fn notes(old: Option<&Node>, new: Option<&Node>) -> Vec<Note> {
+pub(super) fn notes(old: Option<&Node>, new: Option<&Node>) -> Vec<PendingEvent> {
     let note = |action, node: &Node| {
-        Note::new(EventKind::Node, action, node.id, &node.description.hostname)
+        PendingEvent::new(EventKind::Node, action, node.id, &node.description.hostname)
             .labels(&node.spec.labels)
     };
     let (old, new) = match (old, new) {
@@ -48,14 +48,14 @@ pub(super) fn notes(old: Option<&Node>, new: Option<&Node>) -> Vec<Note> {
     notes
 }
 
-/// Volumes with names of their own that came to a node or went from it. Each is its node's alone: two nodes can have
-/// one of the same name.
-fn volumes(old: &Node, new: &Node) -> Vec<Note> {
+/// Returns events for named volumes created or removed on a node. Volumes are local: two nodes can each have one with
+/// the same name.
+fn volumes(old: &Node, new: &Node) -> Vec<PendingEvent> {
     if old.description.volumes == new.description.volumes {
         return Vec::new();
     }
     let note = |action, name: &str| {
-        Note::new(EventKind::Volume, action, name, name)
+        PendingEvent::new(EventKind::Volume, action, name, name)
             .tell("driver", "local")
             .tell("node", &new.description.hostname)
             .tell("node.id", new.id)
@@ -67,7 +67,7 @@ fn volumes(old: &Node, new: &Node) -> Vec<Note> {
     made.chain(gone).collect()
 }
 
-/// Where its managers' door is, while it is in the Raft group.
+/// Returns the node's manager address while it is in the Raft group, or an empty string.
 fn manager(node: &Node) -> String {
     let manager = node.manager.as_ref();
     manager.map_or_else(String::new, |manager| manager.address.to_string())

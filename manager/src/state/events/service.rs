@@ -1,15 +1,15 @@
-//! What is told of a service. Pure.
+//! Service events. Pure.
 
 use skep_proto::event::{Action, EventKind};
 use skep_proto::image::ImageRef;
 use skep_proto::service::Service;
 use skep_proto::spec::Mode;
 
-use super::Note;
+use super::PendingEvent;
 
-pub(super) fn notes(old: Option<&Service>, new: Option<&Service>) -> Vec<Note> {
+pub(super) fn notes(old: Option<&Service>, new: Option<&Service>) -> Vec<PendingEvent> {
     let note = |action, service: &Service| {
-        Note::new(EventKind::Service, action, service.id, &service.spec.name)
+        PendingEvent::new(EventKind::Service, action, service.id, &service.spec.name)
             .labels(&service.spec.labels)
     };
     match (old, new) {
@@ -19,7 +19,7 @@ pub(super) fn notes(old: Option<&Service>, new: Option<&Service>) -> Vec<Note> {
                 .tell("replicas", replicas(new));
             vec![created]
         }
-        // It is told when it is removed, not when the last of it is gone.
+        // The event is emitted when removal starts, not when the object is finally deleted.
         (Some(old), None) if old.removed.is_none() => vec![note(Action::Remove, old)],
         (Some(old), Some(new)) if old.removed.is_none() && new.removed.is_some() => {
             vec![note(Action::Remove, new)]
@@ -35,17 +35,17 @@ pub(super) fn notes(old: Option<&Service>, new: Option<&Service>) -> Vec<Note> {
                     image(&is.task.container.image),
                 )
                 .turned("revision", old.revision, new.revision);
-            vec![stepped(update, old, new)]
+            vec![with_update_state(update, old, new)]
         }
         (Some(old), Some(new)) if state(old) != state(new) => {
-            vec![stepped(note(Action::Update, new), old, new)]
+            vec![with_update_state(note(Action::Update, new), old, new)]
         }
         _ => Vec::new(),
     }
 }
 
-/// Tells where the update stands, by Docker's name, and why it does not go on where it does not.
-fn stepped(note: Note, old: &Service, new: &Service) -> Note {
+/// Adds the update state, under Docker's attribute name, and the reason for a pause or rollback.
+fn with_update_state(note: PendingEvent, old: &Service, new: &Service) -> PendingEvent {
     if state(old) == state(new) {
         return note;
     }

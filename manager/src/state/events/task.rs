@@ -1,16 +1,16 @@
-//! What is told of a task: the rungs that people ask about, not each one. Pure.
+//! Task events, only for the state transitions that matter to users. Pure.
 
 use std::fmt::Display;
 
 use skep_proto::event::{Action, EventKind};
 use skep_proto::task::{Task, TaskState};
 
-use super::{Note, State};
+use super::{PendingEvent, State};
 
 impl State {
-    pub(super) fn task_notes(&self, old: Option<&Task>, new: Option<&Task>) -> Vec<Note> {
+    pub(super) fn task_notes(&self, old: Option<&Task>, new: Option<&Task>) -> Vec<PendingEvent> {
         let Some(new) = new else {
-            // How it ended was told; one that never had a node ends here.
+            // Its final state already had an event, unless it was never assigned to a node.
             let unplaced = old.filter(|old| old.node.is_none() && !old.status.state.ended());
             return unplaced
                 .map(|old| note(self.described(old), Action::Remove, old))
@@ -27,7 +27,7 @@ impl State {
             actions.push(Action::Assigned);
         }
         if was != Some(is) {
-            actions.extend(told(is));
+            actions.extend(action_for(is));
         }
         if is_blocked(new) && old.is_none_or(|old| old.status.error != new.status.error) {
             actions.push(Action::Update);
@@ -42,12 +42,12 @@ impl State {
             .collect()
     }
 
-    /// Whose task it is, where, and of what image.
-    fn described(&self, task: &Task) -> Note {
+    /// Returns an event with the task's service, node and image.
+    fn described(&self, task: &Task) -> PendingEvent {
         let service = self.services.get(&task.service);
         let owner: &dyn Display = service.map_or(&task.service, |it| &it.spec.name);
         let name = format_args!("{owner}.{}", task.slot);
-        let mut note = Note::new(EventKind::Task, Action::New, task.id, name)
+        let mut note = PendingEvent::new(EventKind::Task, Action::New, task.id, name)
             .with("service", owner)
             .with("service.id", task.service)
             .with("slot", task.slot);
@@ -69,9 +69,9 @@ fn is_blocked(task: &Task) -> bool {
     task.status.state == TaskState::New && !task.status.error.is_empty()
 }
 
-fn note(described: Note, action: Action, task: &Task) -> Note {
+fn note(described: PendingEvent, action: Action, task: &Task) -> PendingEvent {
     let (note, status) = (
-        Note {
+        PendingEvent {
             action,
             ..described
         },
@@ -83,7 +83,7 @@ fn note(described: Note, action: Action, task: &Task) -> Note {
         &status.error
     };
     if !status.state.ended() {
-        // What its user is to know while it runs, such as that its volume is a new and empty one.
+        // A notice about a running task, for example that its volume is new and empty.
         return match action {
             Action::Running => note.tell("note", &status.message),
             Action::Update => note.tell("reason", reason),
@@ -95,7 +95,7 @@ fn note(described: Note, action: Action, task: &Task) -> Note {
         .tell("reason", reason)
 }
 
-fn told(state: TaskState) -> Option<Action> {
+fn action_for(state: TaskState) -> Option<Action> {
     match state {
         TaskState::Running => Some(Action::Running),
         TaskState::Complete => Some(Action::Complete),

@@ -1,14 +1,14 @@
-//! What is told of tokens: never what proves one. Pure.
+//! Token events, which never include the token's secret. Pure.
 
 use skep_proto::event::{Action, EventKind};
 use skep_proto::token::{StoredToken, TokenRole};
 
-use super::Note;
+use super::PendingEvent;
 
-pub(super) fn notes(old: Option<&StoredToken>, new: Option<&StoredToken>) -> Vec<Note> {
+pub(super) fn notes(old: Option<&StoredToken>, new: Option<&StoredToken>) -> Vec<PendingEvent> {
     let note = |action, it: &StoredToken| {
         let (token, spec) = (&it.token, &it.token.spec);
-        let note = Note::new(EventKind::Token, action, token.id, &spec.name);
+        let note = PendingEvent::new(EventKind::Token, action, token.id, &spec.name);
         let note = note.tell("role", spec.role.word());
         match &spec.role {
             TokenRole::Admin | TokenRole::Read => note,

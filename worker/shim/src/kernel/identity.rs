@@ -1,4 +1,4 @@
-//! Who a process is: namespaces, names, ids, capabilities, limits, filters.
+//! Process attributes: namespaces, names, ids, capabilities, rlimits and seccomp filters.
 #![expect(unsafe_code, reason = "these are the system calls themselves")]
 
 use super::{Errno, Result, done};
@@ -25,7 +25,7 @@ fn low(bits: u64) -> u32 {
     u32::try_from(bits & u64::from(u32::MAX)).unwrap_or(0)
 }
 
-/// Enters the namespace behind a descriptor.
+/// Enters the namespace that a descriptor refers to.
 pub fn join(namespace: BorrowedFd<'_>, kind: i32) -> Result<()> {
     // SAFETY: no memory is involved; the caller has one thread.
     done(i64::from(unsafe {
@@ -33,13 +33,13 @@ pub fn join(namespace: BorrowedFd<'_>, kind: i32) -> Result<()> {
     }))
 }
 
-/// Leaves a namespace for a new one.
+/// Moves the caller into new namespaces.
 pub fn unshare(flags: i32) -> Result<()> {
     // SAFETY: no memory is involved; the caller has one thread.
     done(i64::from(unsafe { libc::unshare(flags) }))
 }
 
-/// Begins a session of its own.
+/// Starts a new session.
 pub fn own_session() -> Result<()> {
     // SAFETY: always sound.
     done(i64::from(unsafe { libc::setsid() }))
@@ -80,7 +80,7 @@ pub fn set_limit(resource: u32, soft: u64, hard: u64) -> Result<()> {
 }
 
 fn prctl(option: i32, argument: u64, second: u64) -> Result<()> {
-    // SAFETY: the options used here take numbers only.
+    // SAFETY: the options used here take only integers.
     done(i64::from(unsafe {
         libc::prctl(option, argument, second, 0_u64, 0_u64)
     }))
@@ -92,7 +92,7 @@ pub fn set_name(name: &CStr) {
     unsafe { libc::prctl(libc::PR_SET_NAME, name.as_ptr(), 0_u64, 0_u64, 0_u64) };
 }
 
-/// Wants SIGKILL when the parent ends. Changing ids clears it again.
+/// Requests SIGKILL when the parent exits. Changing ids clears this setting.
 pub fn die_with_parent() -> Result<()> {
     prctl(
         libc::PR_SET_PDEATHSIG,
@@ -101,23 +101,23 @@ pub fn die_with_parent() -> Result<()> {
     )
 }
 
-/// Makes the calling process and its children opaque: nobody without CAP_SYS_PTRACE looks into what they
-/// have open, map or run, until they exec.
+/// Makes the calling process and its children non-dumpable: until they exec, inspecting their open files, mappings or
+/// binary needs `CAP_SYS_PTRACE`.
 pub fn hide() -> Result<()> {
     prctl(libc::PR_SET_DUMPABLE, 0, 0)
 }
 
-/// Keeps permitted capabilities while the user changes.
+/// Keeps the permitted capabilities across a user change.
 pub fn keep_capabilities() -> Result<()> {
     prctl(libc::PR_SET_KEEPCAPS, 1, 0)
 }
 
-/// Never again gains a privilege by exec.
+/// Sets `no_new_privs`: exec can never grant privileges again.
 pub fn no_new_privileges() -> Result<()> {
     prctl(libc::PR_SET_NO_NEW_PRIVS, 1, 0)
 }
 
-/// Takes every capability that is not in `keep` out of the bounding set.
+/// Drops every capability that is not in `keep` from the bounding set.
 pub fn bound_capabilities(keep: u64) -> Result<()> {
     for number in 0..64_u32 {
         if keep & (1 << number) != 0 {
@@ -151,7 +151,7 @@ pub fn set_ambient(keep: u64) -> Result<()> {
     Ok(())
 }
 
-/// Sets the three sets of the calling thread.
+/// Sets the effective, permitted and inheritable sets of the calling thread.
 pub fn set_capabilities(effective: u64, permitted: u64, inheritable: u64) -> Result<()> {
     let header = CapHeader {
         version: CAPABILITY_VERSION_3,
@@ -188,13 +188,13 @@ pub fn become_user(uid: u32, gid: u32, groups: &[u32]) -> Result<()> {
     done(i64::from(unsafe {
         libc::setgroups(groups.len(), groups.as_ptr())
     }))?;
-    // SAFETY: numbers only; raw calls, since there is one thread.
+    // SAFETY: takes only integers. Raw system calls suffice, since there is one thread.
     done(unsafe { libc::syscall(libc::SYS_setresgid, gid, gid, gid) })?;
     // SAFETY: as above.
     done(unsafe { libc::syscall(libc::SYS_setresuid, uid, uid, uid) })
 }
 
-/// Installs a system call filter: a classic BPF program of eight-byte instructions.
+/// Installs a seccomp filter: a classic BPF program of eight-byte instructions.
 pub fn filter_calls(program: &[u8], flags: u64) -> Result<()> {
     let length = u16::try_from(program.len() / 8).map_err(|_| Errno(libc::EINVAL))?;
     let filter = program.as_ptr().cast_mut().cast::<libc::sock_filter>();
@@ -213,10 +213,10 @@ pub fn filter_calls(program: &[u8], flags: u64) -> Result<()> {
     })
 }
 
-/// Gives the signals that a supervisor ignores their default meaning back.
+/// Restores the default action of signals that the supervisor ignores.
 pub fn default_signals(signals: &[i32]) {
     for signal in signals {
-        // SAFETY: the default action needs no code of ours.
+        // SAFETY: the default action installs no handler.
         unsafe { libc::signal(*signal, libc::SIG_DFL) };
     }
 }
@@ -224,7 +224,7 @@ pub fn default_signals(signals: &[i32]) {
 /// Ignores signals.
 pub fn ignore_signals(signals: &[i32]) {
     for signal in signals {
-        // SAFETY: ignoring needs no code of ours.
+        // SAFETY: ignoring installs no handler.
         unsafe { libc::signal(*signal, libc::SIG_IGN) };
     }
 }

@@ -1,7 +1,7 @@
-//! The kernel's doors, one thin function each.
+//! Thin wrappers around system calls.
 //!
-//! Nothing here allocates, formats or panics, so all of it may be called between clone and exec.
-//! No function keeps state, and no other file of this binary is unsafe.
+//! Nothing here allocates, formats or panics, so all of it may be called between clone and exec. No function keeps
+//! state, and no other file of this binary is unsafe.
 #![expect(unsafe_code, reason = "these are the system calls themselves")]
 
 pub mod identity;
@@ -13,16 +13,16 @@ pub mod wait;
 use std::ffi::CStr;
 use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
 
-/// The kernel's reason for a refusal.
+/// The error number of a failed system call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Errno(pub i32);
 
 /// The result of a system call.
 pub type Result<T> = std::result::Result<T, Errno>;
 
-/// What the calling thread's last failed call left behind.
+/// Returns the calling thread's `errno`.
 pub(crate) fn last() -> Errno {
-    // SAFETY: errno's address is the thread's own and always readable.
+    // SAFETY: `errno` is thread-local and always readable.
     Errno(unsafe { *libc::__errno_location() })
 }
 
@@ -37,21 +37,21 @@ pub(crate) fn done(ret: libc::c_long) -> Result<()> {
 /// Takes ownership of a descriptor that a system call has just returned.
 pub(crate) fn owned(ret: libc::c_long) -> Result<OwnedFd> {
     let raw = RawFd::try_from(check(ret)?).map_err(|_| Errno(libc::EBADF))?;
-    // SAFETY: the kernel has just handed this descriptor to us alone.
+    // SAFETY: the kernel has just returned this descriptor, so nothing else owns it.
     Ok(unsafe { OwnedFd::from_raw_fd(raw) })
 }
 
-/// Takes over a descriptor that was given to this program at its start.
+/// Takes ownership of a descriptor inherited at startup.
 ///
-/// To be called once for a number, before anything else is opened.
+/// Call at most once per number, before anything else is opened.
 pub fn inherited(number: RawFd) -> Result<OwnedFd> {
-    // SAFETY: only asks for the flags of a number.
+    // SAFETY: only reads the descriptor's flags.
     done(i64::from(unsafe { libc::fcntl(number, libc::F_GETFD) }))?;
-    // SAFETY: it is open, and by contract nobody else in this program owns it.
+    // SAFETY: it is open, and by contract nothing else in this program owns it.
     Ok(unsafe { OwnedFd::from_raw_fd(number) })
 }
 
-/// Opens a path of the caller's own namespace; the descriptor closes at exec.
+/// Opens a path in the caller's mount namespace, with close-on-exec.
 pub fn open(path: &CStr, flags: i32) -> Result<OwnedFd> {
     // SAFETY: the path is a C string and outlives the call.
     owned(i64::from(unsafe {
@@ -73,7 +73,7 @@ pub fn write(fd: BorrowedFd<'_>, bytes: &[u8]) -> Result<()> {
     }
 }
 
-/// Reads once; zero is the end.
+/// Reads once; zero means EOF.
 pub fn read(fd: BorrowedFd<'_>, buffer: &mut [u8]) -> Result<usize> {
     loop {
         // SAFETY: the buffer is valid for its length and borrowed mutably.
@@ -93,30 +93,30 @@ pub fn write_file(path: &CStr, value: &[u8]) -> Result<()> {
     write(open(path, libc::O_WRONLY)?.as_fd(), value)
 }
 
-/// A pipe, reading end first. Both ends close at exec.
+/// Creates a pipe and returns the read end first. Both ends are close-on-exec.
 pub fn pipe(flags: i32) -> Result<(OwnedFd, OwnedFd)> {
     let mut ends = [0; 2];
     // SAFETY: the array holds the two descriptors the kernel writes.
     done(i64::from(unsafe {
         libc::pipe2(ends.as_mut_ptr(), libc::O_CLOEXEC | flags)
     }))?;
-    // SAFETY: both have just been handed to us alone.
+    // SAFETY: the kernel has just returned both descriptors, so nothing else owns them.
     Ok(unsafe { (OwnedFd::from_raw_fd(ends[0]), OwnedFd::from_raw_fd(ends[1])) })
 }
 
-/// Gives a pipe room for so many bytes, as far as this is allowed: without it a writer stops more often.
-pub fn widen(pipe: BorrowedFd<'_>, bytes: libc::c_int) {
-    // SAFETY: takes a number, and a refusal changes nothing.
+/// Tries to set a pipe's capacity to `bytes`, so that writers block less often.
+pub fn set_pipe_size(pipe: BorrowedFd<'_>, bytes: libc::c_int) {
+    // SAFETY: takes an integer, and a failure changes nothing.
     unsafe { libc::fcntl(pipe.as_raw_fd(), libc::F_SETPIPE_SZ, bytes) };
 }
 
-/// Makes `fd` the descriptor number `number`, which stays open at exec.
+/// Duplicates `fd` onto descriptor `number`, which stays open across exec.
 pub fn place(fd: BorrowedFd<'_>, number: RawFd) -> Result<()> {
-    // SAFETY: plain descriptor arithmetic; the caller owns the standard descriptors it replaces.
+    // SAFETY: takes only descriptor numbers; the caller owns the standard descriptors that it replaces.
     done(i64::from(unsafe { libc::dup2(fd.as_raw_fd(), number) }))
 }
 
-/// Lets every descriptor from `first` on close at exec.
+/// Marks every descriptor from `first` on as close-on-exec.
 pub fn close_at_exec(first: u32) -> Result<()> {
     // SAFETY: only flags change.
     done(unsafe {
@@ -129,16 +129,16 @@ pub fn close_at_exec(first: u32) -> Result<()> {
     })
 }
 
-/// Closes what a careless parent left open, from the descriptor number `first` on.
+/// Closes descriptors leaked by the parent, from number `first` on.
 ///
-/// To be called before anything is opened.
+/// Call before anything is opened.
 pub fn close_from(first: u32) -> Result<()> {
-    // SAFETY: by contract nothing of ours has such a number yet.
+    // SAFETY: by contract this program owns no such descriptor yet.
     done(unsafe { libc::syscall(libc::SYS_close_range, first, u32::MAX, 0) })
 }
 
-/// Gives a descriptor's file to another owner.
-pub fn give(fd: BorrowedFd<'_>, uid: u32, gid: u32) -> Result<()> {
+/// Changes the owner of a descriptor's file.
+pub fn chown(fd: BorrowedFd<'_>, uid: u32, gid: u32) -> Result<()> {
     // SAFETY: no memory is involved.
     done(i64::from(unsafe { libc::fchown(fd.as_raw_fd(), uid, gid) }))
 }
@@ -152,7 +152,7 @@ pub fn exec(path: &CStr, args: &[*const libc::c_char], env: &[*const libc::c_cha
     last()
 }
 
-/// The null-terminated array that [`exec`] wants. Allocates: to be made before clone.
+/// Builds the null-terminated array for [`exec`]. It allocates, so call it before clone.
 pub fn pointers(strings: &[std::ffi::CString]) -> Vec<*const libc::c_char> {
     strings
         .iter()
@@ -161,7 +161,7 @@ pub fn pointers(strings: &[std::ffi::CString]) -> Vec<*const libc::c_char> {
         .collect()
 }
 
-/// Ends the calling process at once: no destructor, no buffer is written.
+/// Exits immediately, without running destructors or flushing buffers.
 pub fn leave(code: i32) -> ! {
     // SAFETY: always sound.
     unsafe { libc::_exit(code) }

@@ -1,4 +1,4 @@
-//! Mounts by descriptor, and paths that cannot leave a root.
+//! The descriptor-based mount API, and path resolution confined to a root.
 #![expect(unsafe_code, reason = "these are the system calls themselves")]
 
 use super::{Result, done, owned};
@@ -18,9 +18,9 @@ const MOVE_MOUNT_F_EMPTY_PATH: u32 = 4;
 const MOVE_MOUNT_T_EMPTY_PATH: u32 = 0x40;
 const MOVE_MOUNT_SET_GROUP: u32 = 0x100;
 
-/// Opened for writing it refuses: the mount is read-only.
+/// The mount is read-only.
 pub const MOUNT_ATTR_RDONLY: u64 = 1;
-/// Set-user-id bits mean nothing.
+/// Set-user-id bits are ignored.
 pub const MOUNT_ATTR_NOSUID: u64 = 2;
 /// Device nodes cannot be opened.
 pub const MOUNT_ATTR_NODEV: u64 = 4;
@@ -35,18 +35,18 @@ struct MountAttr {
     userns_fd: u64,
 }
 
-/// Opens a path below `root` as if `root` were the root directory: no link and no `..` leads out,
-/// and no link of procfs is followed.
+/// Opens a path as if `root` were the root directory: symlinks and `..` cannot escape, and procfs magic links are not
+/// followed.
 pub fn open_in(root: BorrowedFd<'_>, path: &CStr, flags: i32, mode: u32) -> Result<OwnedFd> {
     resolve(root, path, (flags, libc::RESOLVE_NO_MAGICLINKS), mode)
 }
 
-/// Opens what is at a path below `root`, and follows no link on the way: one is refused (`ELOOP`).
+/// Opens a path below `root` without following any symlink; a symlink fails with `ELOOP`.
 pub fn open_plain(root: BorrowedFd<'_>, path: &CStr, flags: i32) -> Result<OwnedFd> {
     resolve(root, path, (flags, libc::RESOLVE_NO_SYMLINKS), 0)
 }
 
-/// Opens a path below `root`; `refused` are the links that are not followed.
+/// Opens a path below `root`; `refused` selects the kinds of link that are not followed.
 fn resolve(
     root: BorrowedFd<'_>,
     path: &CStr,
@@ -79,7 +79,7 @@ pub fn open_parent(directory: BorrowedFd<'_>) -> Result<OwnedFd> {
     }))
 }
 
-/// Makes a directory in `parent`; `name` has no slash.
+/// Creates a directory in `parent`; `name` has no slash.
 pub fn make_directory(parent: BorrowedFd<'_>, name: &CStr, mode: u32) -> Result<()> {
     // SAFETY: the name is a C string.
     done(i64::from(unsafe {
@@ -87,7 +87,7 @@ pub fn make_directory(parent: BorrowedFd<'_>, name: &CStr, mode: u32) -> Result<
     }))
 }
 
-/// Makes a node in `parent`; the creation mask applies.
+/// Creates a node in `parent`; the umask applies.
 pub fn make_node(parent: BorrowedFd<'_>, name: &CStr, mode: u32, device: u64) -> Result<()> {
     // SAFETY: the name is a C string.
     done(i64::from(unsafe {
@@ -95,7 +95,7 @@ pub fn make_node(parent: BorrowedFd<'_>, name: &CStr, mode: u32, device: u64) ->
     }))
 }
 
-/// Gives a name in `parent` to an owner, without following it.
+/// Changes the owner of `name` in `parent`, without following a symlink.
 pub fn own(parent: BorrowedFd<'_>, name: &CStr, uid: u32, gid: u32) -> Result<()> {
     let flags = libc::AT_SYMLINK_NOFOLLOW;
     // SAFETY: the name is a C string.
@@ -104,7 +104,7 @@ pub fn own(parent: BorrowedFd<'_>, name: &CStr, uid: u32, gid: u32) -> Result<()
     }))
 }
 
-/// Makes a symbolic link in `parent`.
+/// Creates a symbolic link in `parent`.
 pub fn make_link(parent: BorrowedFd<'_>, name: &CStr, text: &CStr) -> Result<()> {
     // SAFETY: both are C strings.
     done(i64::from(unsafe {
@@ -112,7 +112,7 @@ pub fn make_link(parent: BorrowedFd<'_>, name: &CStr, text: &CStr) -> Result<()>
     }))
 }
 
-/// Removes what is no directory from `parent`; a link is not followed.
+/// Removes a non-directory from `parent`, without following a symlink.
 pub fn remove(parent: BorrowedFd<'_>, name: &CStr) -> Result<()> {
     // SAFETY: the name is a C string.
     done(i64::from(unsafe {
@@ -120,7 +120,7 @@ pub fn remove(parent: BorrowedFd<'_>, name: &CStr) -> Result<()> {
     }))
 }
 
-/// True if both descriptors are known to be of one file system.
+/// True if both descriptors are known to be on the same file system.
 pub fn is_same_file_system(one: BorrowedFd<'_>, other: BorrowedFd<'_>) -> bool {
     matches!((status(one), status(other)), (Ok(one), Ok(other)) if one.st_dev == other.st_dev)
 }
@@ -155,7 +155,7 @@ fn status(fd: BorrowedFd<'_>) -> Result<libc::stat> {
     Ok(unsafe { stat.assume_init() })
 }
 
-/// A file system context of the given type.
+/// Creates a file system context of the given type (`fsopen`).
 pub fn begin(kind: &CStr) -> Result<OwnedFd> {
     // SAFETY: the type is a C string.
     owned(unsafe { libc::syscall(libc::SYS_fsopen, kind.as_ptr(), FSOPEN_CLOEXEC) })
@@ -167,7 +167,7 @@ pub fn configure(context: BorrowedFd<'_>, key: &CStr, value: Option<&CStr>) -> R
         Some(value) => (FSCONFIG_SET_STRING, value.as_ptr()),
         None => (FSCONFIG_SET_FLAG, std::ptr::null()),
     };
-    // SAFETY: key and value are C strings or null, as the command wants them.
+    // SAFETY: key and value are C strings or null, as the command requires.
     done(unsafe {
         libc::syscall(
             libc::SYS_fsconfig,
@@ -180,23 +180,23 @@ pub fn configure(context: BorrowedFd<'_>, key: &CStr, value: Option<&CStr>) -> R
     })
 }
 
-/// Makes the file system of a context and a mount of it that is nowhere yet.
+/// Creates the file system of a context and returns a detached mount of it.
 pub fn finish(context: BorrowedFd<'_>, attributes: u64) -> Result<OwnedFd> {
     let (fd, none) = (context.as_raw_fd(), std::ptr::null::<libc::c_char>());
     // SAFETY: this command takes no key and no value.
     done(unsafe { libc::syscall(libc::SYS_fsconfig, fd, FSCONFIG_CMD_CREATE, none, none, 0) })?;
-    // SAFETY: numbers only.
+    // SAFETY: takes only integers.
     owned(unsafe { libc::syscall(libc::SYS_fsmount, fd, FSMOUNT_CLOEXEC, attributes) })
 }
 
-/// A copy of the mount at a path of the caller's namespace, attached nowhere yet.
+/// Clones the mount at a path in the caller's namespace, as a detached mount.
 pub fn copy(path: &CStr, recursive: bool) -> Result<OwnedFd> {
     let flags = OPEN_TREE_CLONE | OPEN_TREE_CLOEXEC | if recursive { AT_RECURSIVE } else { 0 };
     // SAFETY: the path is a C string.
     owned(unsafe { libc::syscall(libc::SYS_open_tree, libc::AT_FDCWD, path.as_ptr(), flags) })
 }
 
-/// A copy of the mount that a descriptor stands on.
+/// Clones the mount at a descriptor, as a detached mount.
 pub fn copy_of(fd: BorrowedFd<'_>, recursive: bool) -> Result<OwnedFd> {
     let flags = OPEN_TREE_CLONE
         | OPEN_TREE_CLOEXEC
@@ -206,15 +206,15 @@ pub fn copy_of(fd: BorrowedFd<'_>, recursive: bool) -> Result<OwnedFd> {
     owned(unsafe { libc::syscall(libc::SYS_open_tree, fd.as_raw_fd(), c"".as_ptr(), flags) })
 }
 
-/// The host's null device, to cover something in a container: a read-only mount of its own, attached nowhere yet. Nobody
-/// inside changes its mode and owner by that, which are those of the whole machine.
+/// Returns a detached, read-only mount of the host's null device, for masking a path in a container. Read-only, so that
+/// the container cannot change the host device's mode or owner.
 pub fn null_device() -> Result<OwnedFd> {
     let device = copy(c"/dev/null", false)?;
     change(device.as_fd(), MOUNT_ATTR_RDONLY, 0, false)?;
     Ok(device)
 }
 
-/// Changes attributes and propagation (zero leaves it) of a mount, or of all mounts below it.
+/// Sets attributes and propagation (zero keeps it) on a mount, and on its submounts if `recursive`.
 pub fn change(fd: BorrowedFd<'_>, set: u64, propagation: u64, recursive: bool) -> Result<()> {
     let attr = MountAttr {
         set,
@@ -236,7 +236,7 @@ pub fn change(fd: BorrowedFd<'_>, set: u64, propagation: u64, recursive: bool) -
     })
 }
 
-/// Attaches a mount that is nowhere yet.
+/// Attaches a detached mount.
 pub fn attach(mount: BorrowedFd<'_>, at: BorrowedFd<'_>) -> Result<()> {
     move_mount(mount, at, 0)
 }
@@ -280,36 +280,36 @@ fn move_mount(mount: BorrowedFd<'_>, at: BorrowedFd<'_>, flags: u32) -> Result<(
     })
 }
 
-/// The old mount call, for overlayfs on kernels whose context takes no long list of layers.
+/// Mounts an overlay with mount(2), for kernels whose `fsconfig` does not accept a long list of layers.
 pub fn mount_overlay(at: &CStr, options: &CStr) -> Result<()> {
     let (kind, flags) = (c"overlay".as_ptr(), 0);
-    // SAFETY: all are C strings; overlayfs reads its options as one.
+    // SAFETY: all arguments are C strings; overlayfs reads its options as a C string.
     done(i64::from(unsafe {
         libc::mount(kind, at.as_ptr(), kind, flags, options.as_ptr().cast())
     }))
 }
 
-/// Cuts all mounts of this namespace off from those of the host.
+/// Makes all mounts of this namespace private, so that nothing propagates to or from the host.
 pub fn isolate_mounts() -> Result<()> {
     let (root, none) = (c"/".as_ptr(), std::ptr::null());
     let flags = libc::MS_REC | libc::MS_PRIVATE;
-    // SAFETY: a change of propagation reads the target alone.
+    // SAFETY: a propagation change reads only the target.
     done(i64::from(unsafe {
         libc::mount(none, root, none, flags, std::ptr::null())
     }))
 }
 
-/// Makes the working directory, which is a mount point, the root, and lets go of the old one.
+/// Pivots the root to the working directory, which must be a mount point, and detaches the old root.
 pub fn pivot_here() -> Result<()> {
     let here = c".".as_ptr();
-    // SAFETY: C strings. The old root lands on top of the new one and is what is detached.
+    // SAFETY: both are C strings. The old root is stacked on the new one, so it is the mount that is detached.
     done(unsafe { libc::syscall(libc::SYS_pivot_root, here, here) })?;
     // SAFETY: as above.
     done(i64::from(unsafe { libc::umount2(here, libc::MNT_DETACH) }))?;
     enter_path(c"/")
 }
 
-/// Changes the working directory to an open one.
+/// Changes the working directory to an open directory.
 pub fn enter(fd: BorrowedFd<'_>) -> Result<()> {
     // SAFETY: no memory is involved.
     done(i64::from(unsafe { libc::fchdir(fd.as_raw_fd()) }))

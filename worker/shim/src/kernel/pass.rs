@@ -1,13 +1,13 @@
-//! Descriptors that travel over sockets.
+//! Passes file descriptors over Unix sockets.
 #![expect(unsafe_code, reason = "these are the system calls themselves")]
 
 use super::{Errno, Result, check};
 use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
 
-/// Room for control messages, aligned as the kernel wants it.
+/// A buffer for control messages, aligned as the kernel requires.
 type Control = [u64; 16];
 
-/// Reads once from a socket; zero is the end. Descriptors that came along are added to `descriptors`.
+/// Reads once from a socket; zero means EOF. Appends received descriptors to `descriptors`.
 pub fn receive(
     socket: BorrowedFd<'_>,
     buffer: &mut [u8],
@@ -18,27 +18,27 @@ pub fn receive(
         iov_base: buffer.as_mut_ptr().cast(),
         iov_len: buffer.len(),
     };
-    // SAFETY: a msghdr is plain old bytes.
+    // SAFETY: all zeros is a valid `msghdr`.
     let mut message = unsafe { std::mem::zeroed::<libc::msghdr>() };
     message.msg_iov = &raw mut part;
     message.msg_iovlen = 1;
     message.msg_control = control.as_mut_ptr().cast();
     message.msg_controllen = size_of::<Control>();
     let flags = libc::MSG_CMSG_CLOEXEC;
-    // SAFETY: all that `message` points to lives and is borrowed mutably.
+    // SAFETY: everything that `message` points to is valid and borrowed mutably.
     let count = unsafe { libc::recvmsg(socket.as_raw_fd(), &raw mut message, flags) };
     let count = usize::try_from(check(i64::try_from(count).unwrap_or(-1))?).unwrap_or(0);
     // SAFETY: the kernel has just filled the control messages that `message` describes.
     let mut head = unsafe { libc::CMSG_FIRSTHDR(&raw const message) };
     while !head.is_null() {
-        // SAFETY: the macros give headers inside the control buffer only.
+        // SAFETY: the macros return only headers inside the control buffer.
         let (level, kind, length) =
             unsafe { ((*head).cmsg_level, (*head).cmsg_type, (*head).cmsg_len) };
         if level == libc::SOL_SOCKET && kind == libc::SCM_RIGHTS {
             // SAFETY: no memory is involved.
             let empty = usize::try_from(unsafe { libc::CMSG_LEN(0) }).unwrap_or(0);
             for index in 0..length.saturating_sub(empty) / size_of::<RawFd>() {
-                // SAFETY: the message holds that many descriptors, which are ours alone from now on.
+                // SAFETY: the message holds that many descriptors, and nothing else owns them.
                 descriptors.push(unsafe {
                     let at = libc::CMSG_DATA(head).cast::<RawFd>().add(index);
                     OwnedFd::from_raw_fd(at.read_unaligned())
@@ -51,7 +51,7 @@ pub fn receive(
     Ok(count)
 }
 
-/// Sends a descriptor, and one byte to carry it. Allocates nothing.
+/// Sends a descriptor with a one-byte payload. Does not allocate.
 pub fn send(socket: BorrowedFd<'_>, descriptor: BorrowedFd<'_>) -> Result<()> {
     let mut control: Control = [0; 16];
     let byte = [0_u8];
@@ -60,14 +60,14 @@ pub fn send(socket: BorrowedFd<'_>, descriptor: BorrowedFd<'_>) -> Result<()> {
         iov_len: 1,
     };
     let one = u32::try_from(size_of::<RawFd>()).map_err(|_| Errno(libc::EINVAL))?;
-    // SAFETY: a msghdr is plain old bytes.
+    // SAFETY: all zeros is a valid `msghdr`.
     let mut message = unsafe { std::mem::zeroed::<libc::msghdr>() };
     message.msg_iov = &raw mut part;
     message.msg_iovlen = 1;
     message.msg_control = control.as_mut_ptr().cast();
     // SAFETY: no memory is involved.
     message.msg_controllen = usize::try_from(unsafe { libc::CMSG_SPACE(one) }).unwrap_or(0);
-    // SAFETY: the control buffer has room for one header and one descriptor.
+    // SAFETY: the control buffer is large enough for one header and one descriptor.
     unsafe {
         let head = libc::CMSG_FIRSTHDR(&raw const message);
         (*head).cmsg_level = libc::SOL_SOCKET;
@@ -77,7 +77,7 @@ pub fn send(socket: BorrowedFd<'_>, descriptor: BorrowedFd<'_>) -> Result<()> {
         at.write_unaligned(descriptor.as_raw_fd());
     }
     let flags = libc::MSG_NOSIGNAL;
-    // SAFETY: all that `message` points to lives; the kernel only reads it.
+    // SAFETY: everything that `message` points to is valid; the kernel only reads it.
     let sent = unsafe { libc::sendmsg(socket.as_raw_fd(), &raw const message, flags) };
     check(i64::try_from(sent).unwrap_or(-1)).map(|_| ())
 }

@@ -1,15 +1,15 @@
-//! Pseudo-terminals of the container's own.
+//! Pseudo-terminals from the container's own devpts.
 #![expect(unsafe_code, reason = "these are the system calls themselves")]
 
 use super::{Errno, Result, check, done, open, owned};
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 
-/// What `statfs` says of a devpts.
+/// The `statfs` magic number of devpts.
 const DEVPTS: i64 = 0x1cd1;
 
-/// Opens a new terminal of the devpts at `/dev/pts`: master first.
+/// Opens a new pseudo-terminal on the devpts at `/dev/pts` and returns the master first.
 ///
-/// An image or a container may have put anything there, so what was opened is looked at before it is used.
+/// An image or a container may have put anything at that path, so the opened file is verified before use.
 pub fn open_new() -> Result<(OwnedFd, OwnedFd)> {
     let master = open(
         c"/dev/pts/ptmx",
@@ -22,7 +22,7 @@ pub fn open_new() -> Result<(OwnedFd, OwnedFd)> {
         libc::ioctl(master.as_raw_fd(), libc::TIOCSPTLCK, &raw const unlock)
     }))?;
     let flags = libc::O_RDWR | libc::O_NOCTTY | libc::O_CLOEXEC;
-    // SAFETY: takes flags and gives a descriptor.
+    // SAFETY: takes flags and returns a descriptor.
     let peer = owned(i64::from(unsafe {
         libc::ioctl(master.as_raw_fd(), libc::TIOCGPTPEER, flags)
     }))?;
@@ -64,9 +64,9 @@ pub fn resize(terminal: BorrowedFd<'_>, (rows, columns): (u16, u16)) -> Result<(
     }))
 }
 
-/// Makes it the controlling terminal of the calling process, which leads a session.
+/// Makes `terminal` the controlling terminal of the calling process, which must be a session leader.
 pub fn control(terminal: BorrowedFd<'_>) -> Result<()> {
-    // SAFETY: takes a number.
+    // SAFETY: takes an integer.
     check(i64::from(unsafe {
         libc::ioctl(terminal.as_raw_fd(), libc::TIOCSCTTY, 0)
     }))

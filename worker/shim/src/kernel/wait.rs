@@ -1,4 +1,4 @@
-//! Making a child, waiting for events, learning how it ended.
+//! Clones, signals and reaps children, and polls descriptors.
 #![expect(unsafe_code, reason = "these are the system calls themselves")]
 
 use super::{Errno, Result, check, done, last};
@@ -6,22 +6,22 @@ use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd};
 
 const CLONE_INTO_CGROUP: u64 = 0x2_0000_0000;
 
-/// On which side of a clone we woke up.
+/// Which side of a clone this process is on.
 pub enum Side {
     /// In the new process.
     Child,
-    /// In the old one.
+    /// In the parent.
     Parent {
-        /// The new process, in the namespace of the old one.
+        /// The child's PID in the parent's namespace.
         pid: i32,
-        /// It, for ever: its number may be used again.
+        /// A stable handle to the child, whose PID may be reused.
         pidfd: OwnedFd,
     },
 }
 
-/// Makes a child in new namespaces, and in the given version 2 cgroup.
+/// Creates a child in new namespaces and in the given v2 cgroup.
 ///
-/// The caller has one thread; the child owns a copy of its memory.
+/// The caller must have only one thread; the child gets a copy of its memory.
 pub fn clone(namespaces: u64, cgroup: Option<BorrowedFd<'_>>) -> Result<Side> {
     let mut pidfd: libc::c_int = -1;
     let pidfd_flag = u64::from(libc::CLONE_PIDFD.unsigned_abs());
@@ -44,13 +44,13 @@ pub fn clone(namespaces: u64, cgroup: Option<BorrowedFd<'_>>) -> Result<Side> {
         return Ok(Side::Child);
     }
     let pid = i32::try_from(check(ret)?).map_err(|_| Errno(libc::EINVAL))?;
-    // SAFETY: the kernel has just handed this descriptor to us alone. It was written behind the
-    // compiler's back through the address above.
+    // SAFETY: the kernel has just created this descriptor, so nothing else owns it. The read is volatile because the
+    // kernel wrote it through the address above.
     let pidfd = unsafe { OwnedFd::from_raw_fd(std::ptr::read_volatile(&raw const pidfd)) };
     Ok(Side::Parent { pid, pidfd })
 }
 
-/// Sends a signal to the process behind a pidfd.
+/// Sends a signal to the process that a pidfd refers to.
 pub fn signal(pidfd: BorrowedFd<'_>, signal: i32) -> Result<()> {
     let none = std::ptr::null::<libc::siginfo_t>();
     // SAFETY: no siginfo is given.
@@ -65,44 +65,44 @@ pub fn signal(pidfd: BorrowedFd<'_>, signal: i32) -> Result<()> {
     })
 }
 
-/// Sends a signal to the process group that a child leads which has not been reaped.
+/// Sends a signal to the process group led by a child that has not been reaped.
 pub fn signal_group(pid: i32, signal: i32) -> Result<()> {
     // SAFETY: no memory is involved. The number cannot belong to another group: its leader is not reaped.
     done(unsafe { libc::kill(-pid, signal) }.into())
 }
 
-/// Ends a child that has not been reaped, and its process group.
-pub fn end_group(pid: i32, pidfd: BorrowedFd<'_>) {
+/// Kills a child that has not been reaped, and its process group.
+pub fn kill_group(pid: i32, pidfd: BorrowedFd<'_>) {
     let _ = signal_group(pid, libc::SIGKILL);
-    // It may not have come to a session of its own.
+    // It may not have its own session yet.
     let _ = signal(pidfd, libc::SIGKILL);
 }
 
-/// How a child ended.
+/// How a child terminated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum End {
-    /// By itself, with this code.
+pub enum WaitStatus {
+    /// It exited with this code.
     Code(i32),
-    /// By this signal.
+    /// It was killed by this signal.
     Signal(i32),
 }
 
-/// Reaps the child behind a pidfd, waiting for it if it lives.
-pub fn reap(pidfd: BorrowedFd<'_>) -> Result<End> {
+/// Reaps the child that a pidfd refers to, waiting until it exits.
+pub fn reap(pidfd: BorrowedFd<'_>) -> Result<WaitStatus> {
     let id = libc::id_t::try_from(pidfd.as_raw_fd()).map_err(|_| Errno(libc::EBADF))?;
     loop {
-        // SAFETY: siginfo is plain old bytes; the kernel fills it.
+        // SAFETY: all zeros is a valid `siginfo_t`; the kernel fills it.
         let mut found = unsafe { std::mem::zeroed::<libc::siginfo_t>() };
-        // SAFETY: the struct lives and is borrowed mutably.
+        // SAFETY: the struct is valid and borrowed mutably.
         let ret = unsafe { libc::waitid(libc::P_PIDFD, id, &raw mut found, libc::WEXITED) };
         if ret == 0 {
-            // SAFETY: after success of waitid the child's fields are the ones filled.
+            // SAFETY: a successful `waitid` fills the fields for a child.
             let status = unsafe { found.si_status() };
             let by_itself = found.si_code == libc::CLD_EXITED;
             return Ok(if by_itself {
-                End::Code(status)
+                WaitStatus::Code(status)
             } else {
-                End::Signal(status)
+                WaitStatus::Signal(status)
             });
         }
         if last() != Errno(libc::EINTR) {
@@ -111,10 +111,10 @@ pub fn reap(pidfd: BorrowedFd<'_>) -> Result<End> {
     }
 }
 
-/// What is waited for on one descriptor, and whether it came.
+/// A poll entry: a descriptor with its requested and returned events.
 pub type Watch = libc::pollfd;
 
-/// Watches a descriptor for something to read (or its end).
+/// Returns a poll entry that waits for input or EOF.
 pub fn watch(fd: BorrowedFd<'_>) -> Watch {
     Watch {
         fd: fd.as_raw_fd(),
@@ -123,7 +123,7 @@ pub fn watch(fd: BorrowedFd<'_>) -> Watch {
     }
 }
 
-/// Waits for one of the watched descriptors, at most `milliseconds` (-1: without end).
+/// Polls the descriptors for at most `milliseconds`; -1 waits indefinitely.
 pub fn poll(watches: &mut [Watch], milliseconds: i32) -> Result<()> {
     let count = libc::nfds_t::try_from(watches.len()).unwrap_or(0);
     loop {

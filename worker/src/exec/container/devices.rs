@@ -1,4 +1,4 @@
-//! Devices of this node that a container is to see.
+//! Finds the host devices to expose to a container.
 
 use std::fs;
 use std::io;
@@ -8,15 +8,15 @@ use std::path::Path;
 use skep_proto::spec::Privileges;
 
 use super::super::ExecError;
-use super::super::bundle::Device;
 use crate::resources::hostname as node;
+use skep_runtime::bundle::Device;
 
-/// Most devices of one container; a directory may hold any number.
-const MOST: usize = 4096;
-/// Directories of /dev that every container has of its own.
-const OWN: [&str; 4] = ["pts", "shm", "mqueue", "fd"];
+/// Maximum number of devices per container; a directory may contain any number.
+const MAX_DEVICES: usize = 4096;
+/// Directories in /dev that are private to each container.
+const PRIVATE_DIRS: [&str; 4] = ["pts", "shm", "mqueue", "fd"];
 
-/// The devices that are asked for; for a privileged container all.
+/// Returns the requested devices, or all devices for a privileged container.
 pub(super) fn find(privileges: &Privileges) -> Result<Vec<Device>, ExecError> {
     let mut found = Vec::new();
     if privileges.privileged {
@@ -36,7 +36,7 @@ pub(super) fn find(privileges: &Privileges) -> Result<Vec<Device>, ExecError> {
         })?;
         if found.len() == before {
             return Err(ExecError::new(format!(
-                "{} on node {} is no device and holds none",
+                "{} on node {} is not a device and contains no devices",
                 device.source,
                 node()
             )));
@@ -45,7 +45,7 @@ pub(super) fn find(privileges: &Privileges) -> Result<Vec<Device>, ExecError> {
     Ok(found)
 }
 
-/// A device, or all in a directory.
+/// Adds a device, or all devices in a directory.
 fn walk(source: &Path, target: &Path, access: &str, found: &mut Vec<Device>) -> io::Result<()> {
     let metadata = fs::metadata(source)?;
     let kind = metadata.file_type();
@@ -53,8 +53,9 @@ fn walk(source: &Path, target: &Path, access: &str, found: &mut Vec<Device>) -> 
         for entry in fs::read_dir(source)? {
             let entry = entry?;
             let name = entry.file_name();
-            let standard = source == Path::new("/dev") && OWN.iter().any(|own| name == *own);
-            // Links lead to what is listed elsewhere, or nowhere.
+            let standard =
+                source == Path::new("/dev") && PRIVATE_DIRS.iter().any(|own| name == *own);
+            // Skip symlinks: they point to devices that are listed anyway, or dangle.
             if !standard && !entry.file_type()?.is_symlink() {
                 walk(&entry.path(), &target.join(&name), access, found)?;
             }
@@ -64,9 +65,9 @@ fn walk(source: &Path, target: &Path, access: &str, found: &mut Vec<Device>) -> 
     if !kind.is_block_device() && !kind.is_char_device() {
         return Ok(());
     }
-    if found.len() >= MOST {
+    if found.len() >= MAX_DEVICES {
         return Err(io::Error::other(format!(
-            "there are more than {MOST} devices"
+            "there are more than {MAX_DEVICES} devices"
         )));
     }
     found.push(Device {

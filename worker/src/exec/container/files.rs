@@ -1,4 +1,4 @@
-//! Small files that a container gets of its own: names, resolver, and the init that it may ask for.
+//! Per-container files: hostname, hosts, resolv.conf and the optional init.
 
 use std::fs;
 use std::io::Write;
@@ -10,38 +10,38 @@ use skep_proto::ids::TaskId;
 use skep_proto::spec::{ContainerSpec, DnsConfig};
 
 use super::super::ExecError;
-use super::super::bundle::{Attachment, Bind};
 use super::mounts::{Owner, Planned};
+use skep_runtime::bundle::{Attachment, Bind};
 
-/// The init inside a container; /dev is memory, so the image's files stay as they are.
+/// The path of the init in a container. /dev is a tmpfs, so the image's files stay unchanged.
 const INIT: &str = "/dev/skep-init";
 /// Where it is if the user mounts something at /dev: no mount can cover the root.
 const INIT_OUTSIDE_DEV: &str = "/.skep-init";
 
-/// The program, as the build script made it.
-static PROGRAM: &[u8] = include_bytes!(env!("SKEP_INIT"));
+/// The init binary, built by the build script.
+static PROGRAM: &[u8] = skep_embedded::INIT;
 
-/// Its name beside the tasks' directories; no task has it.
+/// Its file name next to the task directories; it cannot clash with a task id.
 const INIT_FILE: &str = "init";
-/// What the task's user is to know.
+/// The file that holds the task's notice for the user.
 const NOTE: &str = "note";
-/// An empty file.
-const PLACE: &str = "place";
-/// Files of each container, and where below /etc.
+/// An empty placeholder file for secrets and configs.
+const PLACEHOLDER_FILE: &str = "place";
+/// The per-container files, mounted under the same names in /etc.
 const FILES: [&str; 3] = ["hostname", "hosts", "resolv.conf"];
-/// Where netd answers in every container.
+/// The address of netd's DNS server in every container.
 const RESOLVER: &str = "127.0.0.11";
-/// What the node itself asks by.
-const NODES: &str = "/etc/resolv.conf";
-/// Where a container without a network finds itself: as Debian writes it on a machine without an address that stays.
-const ITSELF: &str = "127.0.1.1";
+/// The node's own resolver configuration.
+const HOST_RESOLV_CONF: &str = "/etc/resolv.conf";
+/// The address of a container's host name if it has no network, as on a Debian machine without a permanent address.
+const FALLBACK_ADDRESS: &str = "127.0.1.1";
 
 fn failed(path: &Path, error: &std::io::Error) -> ExecError {
     ExecError::new(format!("cannot write {}: {error}", path.display()))
 }
 
-/// Makes the directory and what all containers share. Where it is there already nothing is written: a node is to start on a
-/// full disk too.
+/// Creates the directory and the shared init binary. Writes nothing if they are up to date, so that a node can start on
+/// a full disk.
 pub(super) fn open(files: &Path) -> Result<(), ExecError> {
     fs::create_dir_all(files).map_err(|error| failed(files, &error))?;
     let (init, fresh) = (files.join(INIT_FILE), files.join("init.new"));
@@ -57,31 +57,31 @@ pub(super) fn open(files: &Path) -> Result<(), ExecError> {
             .mode(0o555)
             .open(&fresh)?;
         file.write_all(PROGRAM)?;
-        // A container of before goes on with the file that it has.
+        // Existing containers keep the old file.
         fs::rename(&fresh, &init)
     };
     write().map_err(|error| failed(&init, &error))
 }
 
-/// Keeps what a task's user is to know for as long as its container is there.
-pub(super) fn keep_note(files: &Path, task: TaskId, note: &str) {
+/// Saves a task's notice for the lifetime of its container.
+pub(super) fn save_note(files: &Path, task: TaskId, note: &str) {
     let directory = files.join(task.to_string());
     let path = directory.join(NOTE);
     let kept = fs::create_dir_all(&directory).and_then(|()| fs::write(&path, note));
     if let Err(error) = kept {
-        tracing::warn!(task.id = %task, %error, "a note is lost with the next restart");
+        tracing::warn!(task.id = %task, %error, "cannot save the task's notice; it will be lost when the daemon restarts");
     }
 }
 
-/// What was kept.
+/// Returns the saved notice.
 pub(super) fn note(files: &Path, task: TaskId) -> Option<String> {
     fs::read_to_string(files.join(task.to_string()).join(NOTE)).ok()
 }
 
-/// Takes a container's own files away.
+/// Removes a container's own files.
 pub(super) fn remove(files: &Path, task: TaskId) -> Result<(), ExecError> {
     let directory = files.join(task.to_string());
-    crate::tree::remove(&directory)
+    skep_fs::tree::remove(&directory)
         .map_err(|error| ExecError::new(format!("cannot remove {}: {error}", directory.display())))
 }
 
@@ -103,7 +103,7 @@ pub(super) fn mounts(files: &Path, task: &AssignedTask) -> Vec<(Attachment, Owne
     let places = targets.map(|target| {
         let bind = Bind {
             read_only: true,
-            ..Bind::new(directory.join(PLACE), target)
+            ..Bind::new(directory.join(PLACEHOLDER_FILE), target)
         };
         (Attachment::Bind(bind), Owner::Secret)
     });
@@ -125,7 +125,7 @@ pub(super) fn init(files: &Path, others: &[Planned]) -> (Attachment, &'static st
 pub(super) fn write(files: &Path, task: &AssignedTask, hostname: &str) -> Result<(), ExecError> {
     let spec = &task.spec.container;
     let own = own_addresses(&task.attachments);
-    let nodes = fs::read_to_string(NODES).unwrap_or_default();
+    let nodes = fs::read_to_string(HOST_RESOLV_CONF).unwrap_or_default();
     let contents = [
         format!("{hostname}\n"),
         hosts(spec, &own, hostname),
@@ -134,7 +134,7 @@ pub(super) fn write(files: &Path, task: &AssignedTask, hostname: &str) -> Result
     let directory = files.join(task.id.to_string());
     fs::create_dir_all(&directory).map_err(|error| failed(&directory, &error))?;
     let has_places = !spec.secrets.is_empty() || !spec.configs.is_empty();
-    let place = has_places.then(|| (PLACE, String::new()));
+    let place = has_places.then(|| (PLACEHOLDER_FILE, String::new()));
     for (name, content) in FILES.into_iter().zip(contents).chain(place) {
         let path = directory.join(name);
         fs::write(&path, content).map_err(|error| failed(&path, &error))?;
@@ -142,8 +142,9 @@ pub(super) fn write(files: &Path, task: &AssignedTask, hostname: &str) -> Result
     Ok(())
 }
 
-/// Where a container's own host name leads. It always leads somewhere: many a program, such as RabbitMQ, does not start
-/// where it finds no address for it, and no resolver knows it. Others reach nobody on ingress, so that comes last.
+/// Returns the addresses of a container's own host name. There is always one: programs such as RabbitMQ do not start if
+/// it does not resolve, and no DNS server knows it. Ingress addresses are a last resort, since other tasks cannot reach
+/// them.
 fn own_addresses(attachments: &[AssignedAttachment]) -> Vec<String> {
     let (ingress, networks): (Vec<_>, Vec<_>) = attachments.iter().partition(|one| one.ingress);
     let own = match networks.is_empty() {
@@ -151,7 +152,7 @@ fn own_addresses(attachments: &[AssignedAttachment]) -> Vec<String> {
         false => networks,
     };
     match own.is_empty() {
-        true => vec![ITSELF.to_owned()],
+        true => vec![FALLBACK_ADDRESS.to_owned()],
         false => own.iter().map(|one| one.address.to_string()).collect(),
     }
 }
@@ -161,7 +162,7 @@ fn hosts(spec: &ContainerSpec, own: &[String], hostname: &str) -> String {
     for (name, address) in &spec.hosts {
         text.push_str(&format!("{address}\t{name}\n"));
     }
-    // RabbitMQ and others go by what is before the first dot alone, and no resolver knows that.
+    // RabbitMQ and others look up the short name before the first dot, which no DNS server knows.
     let names = match hostname.split_once('.') {
         Some((short, _)) => format!("{hostname} {short}"),
         None => hostname.to_owned(),
@@ -172,15 +173,15 @@ fn hosts(spec: &ContainerSpec, own: &[String], hostname: &str) -> String {
     text
 }
 
-/// Names are asked of netd, which passes on what it does not know. Search domains and options are the service's,
-/// else the node's; a search domain `.` is none.
+/// Builds resolv.conf. Queries go to netd, which forwards unknown names. Search domains and options are the service's,
+/// or else the node's; the search domain `.` means none.
 fn resolv_conf(dns: &DnsConfig, nodes: &str) -> String {
     let of_node = |word: &str| -> Vec<String> {
         let mut lines = nodes.lines().filter_map(|line| {
             let mut words = line.split_whitespace();
             (words.next() == Some(word)).then(|| words.map(str::to_owned).collect::<Vec<_>>())
         });
-        // The last line counts, as for the C library.
+        // The last line wins, as in the C library.
         lines.next_back().unwrap_or_default()
     };
     let search = match dns.search.as_slice() {
@@ -196,7 +197,7 @@ fn resolv_conf(dns: &DnsConfig, nodes: &str) -> String {
         own => own.to_vec(),
     };
     if !options.iter().any(|option| option.starts_with("ndots:")) {
-        // A service's name has no dot: it is asked as it stands, before any search domain.
+        // A service name has no dot, and must be tried as is before any search domain.
         options.push("ndots:0".to_owned());
     }
     let mut text = format!("nameserver {RESOLVER}\n");

@@ -1,4 +1,4 @@
-//! From the mounts of a service to what is mounted on this node.
+//! Converts the mounts of a service to mounts on this node.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -6,17 +6,17 @@ use std::path::{Path, PathBuf};
 use skep_proto::spec::{Mount, MountSource, Propagation, VolumeUse};
 
 use super::super::ExecError;
-use super::super::bundle::{Attachment, Bind};
-use super::super::image::Held;
 use super::targets::{self, Target};
 use crate::resources::hostname as node;
-use crate::volumes::Given;
+use crate::volumes::AcquiredVolume;
+use skep_image::StoredImage;
+use skep_runtime::bundle::{Attachment, Bind};
 
 /// `VOLUME`s of an image. Each costs a directory and several syncs for every task.
 const MAX_DECLARED: usize = 256;
 
-/// Looks whether what is bound of this node is there. Blocks for as long as a server of files does not answer.
-pub(super) fn look(mounts: &[Mount]) -> Result<(), ExecError> {
+/// Checks that the bind sources exist. Blocks while a file server does not respond.
+pub(super) fn check_sources(mounts: &[Mount]) -> Result<(), ExecError> {
     mounts.iter().try_for_each(|mount| match &mount.source {
         MountSource::Bind { path, .. } => exists(path),
         _ => Ok(()),
@@ -49,7 +49,7 @@ pub(super) enum Owner {
 /// of them is at.
 pub(super) fn with_targets(
     mounts: &[Mount],
-    image: &Held,
+    image: &StoredImage,
 ) -> Result<Vec<(Mount, Target)>, ExecError> {
     if image.config.volumes.len() > MAX_DECLARED {
         let reason = format!("the image declares more than {MAX_DECLARED} volumes");
@@ -89,7 +89,7 @@ pub(super) fn with_targets(
 pub(super) fn planned(
     mount: &Mount,
     target: Target,
-    given: Option<Given>,
+    given: Option<AcquiredVolume>,
 ) -> Result<Planned, ExecError> {
     Ok(Planned {
         at: target.resolved,
@@ -101,7 +101,7 @@ pub(super) fn planned(
 fn attachment(
     mount: &Mount,
     target: PathBuf,
-    given: Option<Given>,
+    given: Option<AcquiredVolume>,
 ) -> Result<Attachment, ExecError> {
     match &mount.source {
         MountSource::Bind {
@@ -109,7 +109,7 @@ fn attachment(
             propagation,
             recursive,
         } => {
-            passes_on(path, *propagation)?;
+            check_propagation(path, *propagation)?;
             Ok(Attachment::Bind(Bind {
                 read_only: mount.read_only,
                 recursive: *recursive,
@@ -130,7 +130,7 @@ fn attachment(
         }),
         MountSource::Volume(wanted) => {
             let given = given.ok_or_else(|| {
-                ExecError::new(format!("no volume was given for {}", mount.target))
+                ExecError::new(format!("no volume was acquired for {}", mount.target))
             })?;
             Ok(Attachment::Bind(Bind {
                 below: wanted.subpath.clone(),
@@ -145,7 +145,8 @@ fn exists(path: &str) -> Result<(), ExecError> {
     fs::metadata(path).map(|_| ()).map_err(|error| {
         let reason = match error.kind() {
             std::io::ErrorKind::NotFound => {
-                "does not exist: make it there, or let the service run where it is".to_owned()
+                "does not exist: create it there, or constrain the service to nodes that have it"
+                    .to_owned()
             }
             _ => format!("cannot be used: {error}"),
         };
@@ -153,8 +154,8 @@ fn exists(path: &str) -> Result<(), ExecError> {
     })
 }
 
-/// Mounts pass on only from a mount that the node shares.
-fn passes_on(path: &str, propagation: Propagation) -> Result<(), ExecError> {
+/// Checks that the host mount of `path` supports the requested propagation.
+fn check_propagation(path: &str, propagation: Propagation) -> Result<(), ExecError> {
     let needed: &[&str] = match propagation {
         Propagation::Private | Propagation::Rprivate => return Ok(()),
         Propagation::Shared | Propagation::Rshared => &["shared:"],
@@ -170,13 +171,14 @@ fn passes_on(path: &str, propagation: Propagation) -> Result<(), ExecError> {
         return Ok(());
     }
     Err(ExecError::new(format!(
-        "{path} is on the mount {point} of node {}, which is private: no later mount passes on from it; \
-         make it shared there (mount --make-rshared {point}) or use bind-propagation=rprivate",
+        "{path} is on the mount {point} of node {}, which is private and propagates no mounts; make it shared \
+         there (mount --make-rshared {point}) or use bind-propagation=rprivate",
         node()
     )))
 }
 
-/// The mount point a path lies on and its tags, by the text of a mountinfo (proc_pid_mountinfo(5)).
+/// Returns the mount point that contains `path` and its optional fields, from the text of a mountinfo file
+/// (proc_pid_mountinfo(5)).
 fn mounted_on<'t>(table: &'t str, path: &Path) -> Option<(&'t str, Vec<&'t str>)> {
     let lines = table.lines().filter_map(|line| {
         let (fields, _) = line.split_once(" - ")?;
@@ -185,7 +187,7 @@ fn mounted_on<'t>(table: &'t str, path: &Path) -> Option<(&'t str, Vec<&'t str>)
         let tags = fields.skip(1).collect();
         path.starts_with(point).then_some((point, tags))
     });
-    // Of two on the same point the later one is on top.
+    // Of two mounts on the same point, the later one is on top.
     lines.max_by_key(|(point, _): &(&str, Vec<&str>)| point.len())
 }
 

@@ -1,4 +1,4 @@
-//! Words of a service that the kernel knows by numbers: capabilities, limits, the system call policy.
+//! Converts a service's capabilities, ulimits and seccomp setting to the runtime's types.
 
 use std::collections::HashSet;
 
@@ -7,10 +7,10 @@ use skep_proto::spec::{Privileges, Seccomp as Asked, Ulimit};
 use skep_proto::validate::{self, CAPABILITIES};
 
 use super::super::ExecError;
-use super::super::bundle::{ContainerPlan, Seccomp};
+use skep_runtime::bundle::{ContainerPlan, Seccomp};
 
-/// As Docker reckons: with `ALL` added, all but what is dropped; with `ALL` dropped, what is added; else Docker's
-/// own list, plus what is added, less what is dropped.
+/// Computes the capabilities as Docker does. If `ALL` is added: all except the dropped ones. If `ALL` is dropped: only
+/// the added ones. Otherwise: Docker's defaults plus the added ones, minus the dropped ones.
 pub(super) fn capabilities(privileges: &Privileges) -> HashSet<Capability> {
     let named = |names: &[String]| -> Vec<&'static str> {
         let known = names.iter().filter_map(|name| validate::capability(name));
@@ -38,7 +38,7 @@ fn capability(name: &str) -> Option<Capability> {
     name.parse().ok()
 }
 
-/// A privileged container may make all calls.
+/// Returns the seccomp policy; a privileged container is unconfined.
 pub(super) fn seccomp(privileges: &Privileges) -> Seccomp {
     match privileges.seccomp {
         _ if privileges.privileged => Seccomp::Unconfined,
@@ -47,13 +47,13 @@ pub(super) fn seccomp(privileges: &Privileges) -> Seccomp {
     }
 }
 
-/// Limits of single processes.
+/// Converts ulimits to rlimits.
 pub(super) fn rlimits(limits: &[Ulimit]) -> Result<Vec<PosixRlimit>, ExecError> {
-    // -1 is no limit, which the kernel writes as the largest number.
+    // -1 means unlimited, which the kernel represents as the largest value.
     let amount = |value: i64| u64::try_from(value).unwrap_or(u64::MAX);
     let one = |limit: &Ulimit| {
         let kind = rlimit(&limit.name)
-            .ok_or_else(|| ExecError::new(format!("there is no ulimit {}", limit.name)))?;
+            .ok_or_else(|| ExecError::new(format!("unknown ulimit {}", limit.name)))?;
         let built = PosixRlimitBuilder::default()
             .typ(kind)
             .soft(amount(limit.soft))

@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use skep_proto::ids::TaskId;
 
 use super::mounts::{Owner, Planned};
-use crate::exec::bundle::Attachment;
+use skep_runtime::bundle::Attachment;
 
 /// Lists a task's placeholders, among its own files.
 const LIST: &str = "placeholders";

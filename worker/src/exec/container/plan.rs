@@ -1,23 +1,23 @@
-//! From an assigned task and its image to what its container is to be. Reads and writes small files.
+//! Builds the container plan from an assigned task and its image. Reads and writes small files.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use skep_proto::assignment::AssignedTask;
-use skep_proto::log::LogKeeping;
+use skep_proto::log::LogRetention;
 use skep_proto::spec::ContainerSpec;
 
 use super::super::ExecError;
-use super::super::bundle::{ContainerPlan, LogBounds, Network, Resources, RootSource, User};
 use super::super::containers::NAME;
-use super::super::image::{ImageConfig, Rootfs};
 use super::volumes::Acquired;
 use super::{devices, files, options};
+use skep_image::{ImageConfig, Rootfs};
+use skep_runtime::bundle::{ContainerPlan, LogLimits, Network, Resources, RootSource, User};
 
-/// Bytes of /dev/shm when nobody says otherwise.
+/// Default size of /dev/shm in bytes.
 const SHM: u64 = 64 << 20;
 
-/// What the container is to be. `files` is where containers get small files of their own.
+/// Builds the container plan. `files` is the directory of the per-container files.
 pub(super) fn plan(
     task: &AssignedTask,
     rootfs: &Rootfs,
@@ -109,14 +109,14 @@ fn workdir(image: &ImageConfig, spec: &ContainerSpec) -> PathBuf {
     }
 }
 
-/// How its output is kept; none to keep nothing.
-fn log_bounds(task: &AssignedTask) -> Result<Option<LogBounds>, ExecError> {
-    match LogKeeping::of(task.spec.log.as_ref()).map_err(ExecError::new)? {
-        LogKeeping::None => Ok(None),
-        LogKeeping::Files {
+/// Returns the log limits; `None` discards the output.
+fn log_bounds(task: &AssignedTask) -> Result<Option<LogLimits>, ExecError> {
+    match LogRetention::of(task.spec.log.as_ref()).map_err(ExecError::new)? {
+        LogRetention::None => Ok(None),
+        LogRetention::Files {
             max_bytes,
             max_files,
-        } => Ok(Some(LogBounds {
+        } => Ok(Some(LogLimits {
             max_bytes,
             max_files,
         })),
@@ -138,8 +138,8 @@ fn labels(task: &AssignedTask) -> BTreeMap<String, String> {
     labels
 }
 
-/// The entrypoint, then the arguments: the service's where it has some, else the image's. With an entrypoint of
-/// the service the image's arguments do not count, as they were meant for another program.
+/// Returns the entrypoint followed by the arguments: the service's if set, or else the image's. If the service sets an
+/// entrypoint, the image's arguments are ignored, since they were meant for another program.
 fn arguments(image: &ImageConfig, spec: &ContainerSpec) -> Result<Vec<String>, ExecError> {
     let (entrypoint, default) = match spec.entrypoint.as_slice() {
         [] => (&image.entrypoint, image.cmd.as_slice()),
@@ -152,13 +152,13 @@ fn arguments(image: &ImageConfig, spec: &ContainerSpec) -> Result<Vec<String>, E
     let all: Vec<String> = entrypoint.iter().chain(rest).cloned().collect();
     if all.is_empty() {
         return Err(ExecError::new(
-            "the image names no command: give one behind the image's name",
+            "the image has no default command: specify one after the image name",
         ));
     }
     Ok(all)
 }
 
-/// Later ones count; each name once.
+/// Builds the environment. For each name, the last entry wins.
 fn environment(
     image: &ImageConfig,
     spec: &ContainerSpec,
@@ -171,7 +171,7 @@ fn environment(
     let name = |entry: &str| entry.split('=').next().unwrap_or_default().to_owned();
     for entry in image.env.iter().chain(&spec.env) {
         all.retain(|known| name(known) != name(entry));
-        // A name without a value takes a variable away.
+        // A name without a value unsets the variable.
         if entry.contains('=') {
             all.push(entry.clone());
         }

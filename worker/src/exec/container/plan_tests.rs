@@ -1,4 +1,4 @@
-//! What of image and service counts.
+//! Tests the precedence of image and service settings.
 
 use super::*;
 

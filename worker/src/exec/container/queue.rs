@@ -1,14 +1,15 @@
-//! Connections that a container's programs have not accepted yet, from the kernel's table of sockets.
+//! Counts the connections that a container has not accepted yet, from the kernel's socket table.
 
 use std::fs;
 use std::path::PathBuf;
 
-/// A socket that listens, as the kernel writes its state.
-const LISTENS: &str = "0A";
-/// A connection whose handshake is under way.
-const GREETS: &str = "03";
+/// The state `TCP_LISTEN`, as the kernel prints it.
+const TCP_LISTEN: &str = "0A";
+/// The state `TCP_SYN_RECV`: the handshake is in progress.
+const TCP_SYN_RECV: &str = "03";
 
-/// How many wait in the network namespace of a process. A process that is gone has none. Blocks shortly.
+/// Returns the number of pending connections in a process's network namespace; zero if the process is gone. Blocks
+/// briefly.
 pub(super) fn of_process(pid: i32) -> usize {
     let tables = ["tcp", "tcp6"].map(|name| PathBuf::from(format!("/proc/{pid}/net/{name}")));
     let read = tables
@@ -17,18 +18,18 @@ pub(super) fn of_process(pid: i32) -> usize {
     read.fold(0, |sum, table| sum.saturating_add(waiting(&table)))
 }
 
-/// How many wait by a table as `/proc/net/tcp`: for a socket that listens, the receive queue counts connections
-/// (proc(5)).
+/// Counts the pending connections in a table such as `/proc/net/tcp`. For a listening socket, the receive queue counts
+/// connections (proc(5)).
 fn waiting(table: &str) -> usize {
     let rows = table.lines().skip(1);
     let waiting = rows.map(|row| {
         let mut columns = row.split_whitespace().skip(3);
         match (columns.next(), columns.next()) {
-            (Some(LISTENS), Some(queues)) => queues
+            (Some(TCP_LISTEN), Some(queues)) => queues
                 .split_once(':')
                 .and_then(|(_, received)| usize::from_str_radix(received, 16).ok())
                 .unwrap_or_default(),
-            (Some(GREETS), _) => 1,
+            (Some(TCP_SYN_RECV), _) => 1,
             _ => 0,
         }
     });

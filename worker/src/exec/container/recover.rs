@@ -8,18 +8,18 @@ use skep_proto::ids::TaskId;
 
 use super::{ContainerExec, chain, exit, files, off_runtime, wall};
 use crate::exec::containers::NAME;
-use crate::exec::image::Source;
-use crate::exec::runtime::{Anchor, Container, State};
-use crate::exec::{Exec, ExecError, Exit, Found, FoundStage};
+use crate::exec::{Exec, ExecError, Exit, RecoveredContainer, RecoveredStage};
+use skep_image::Source;
+use skep_runtime::runtime::{Anchor, Container, State};
 
 impl<S: Source + 'static> ContainerExec<S> {
-    pub(super) async fn find_containers(&self) -> Result<Vec<Found>, ExecError> {
+    pub(super) async fn find_containers(&self) -> Result<Vec<RecoveredContainer>, ExecError> {
         let mut found = Vec::new();
         for container in self.runtime.recover().await.map_err(chain)? {
             let Ok(task) = container.id().parse::<TaskId>() else {
                 tracing::warn!(
                     container.id = container.id(),
-                    "a container of nobody is left alone"
+                    "ignoring a container whose id is not a task id"
                 );
                 continue;
             };
@@ -33,16 +33,16 @@ impl<S: Source + 'static> ContainerExec<S> {
         &self,
         task: TaskId,
         container: Container,
-    ) -> Result<Option<Found>, ExecError> {
+    ) -> Result<Option<RecoveredContainer>, ExecError> {
         let (stage, since) = match container.state().await.map_err(chain)? {
-            State::Created => (FoundStage::Created, SystemTime::now()),
+            State::Created => (RecoveredStage::Created, SystemTime::now()),
             State::Running => {
                 let pid = container.pid().unwrap_or_default();
-                // It is no younger for the daemon that starts.
+                // Keep the original start time across a daemon restart.
                 let since = container.started().unwrap_or_else(SystemTime::now);
-                (FoundStage::Running { pid }, since)
+                (RecoveredStage::Running { pid }, since)
             }
-            State::Ended(ended) => (FoundStage::Ended(exit(&ended)), ended.at),
+            State::Ended(ended) => (RecoveredStage::Ended(exit(&ended)), ended.at),
         };
         self.containers().insert(task, container.clone());
         let sources = container.mounts().iter();
@@ -56,15 +56,17 @@ impl<S: Source + 'static> ContainerExec<S> {
         let has_mounts =
             sources.is_empty() || sources.iter().any(|it| !it.starts_with(&self.files));
         let moved = match stage {
-            FoundStage::Ended(_) => {
+            RecoveredStage::Ended(_) => {
                 self.volumes.mark_stopped(task);
                 None
             }
-            FoundStage::Created | FoundStage::Running { .. } => self.moved(task, &container),
+            RecoveredStage::Created | RecoveredStage::Running { .. } => {
+                self.moved(task, &container)
+            }
         };
         self.placeholders.recover(task);
         // Earlier releases mounted before a task was to start. It has not run, so it is simply created again.
-        if stage == FoundStage::Created && (has_mounts || moved.is_some()) {
+        if stage == RecoveredStage::Created && (has_mounts || moved.is_some()) {
             match self.remove(task).await {
                 Ok(()) => return Ok(None),
                 Err(error) => {
@@ -75,7 +77,7 @@ impl<S: Source + 'static> ContainerExec<S> {
         if let Some(note) = files::note(&self.files, task) {
             self.notes().insert(task, note);
         }
-        Ok(Some(Found {
+        Ok(Some(RecoveredContainer {
             task,
             since: wall(since),
             stage,
@@ -102,7 +104,7 @@ impl<S: Source + 'static> ContainerExec<S> {
 
     /// Deals with the files and volumes of tasks that have no container. Where one may have run, only its record is lost or its
     /// removal was cut off. It is returned as ended then, and its files stay until the task is to be removed.
-    async fn sweep(&self) -> Result<Vec<Found>, ExecError> {
+    async fn sweep(&self) -> Result<Vec<RecoveredContainer>, ExecError> {
         let known: BTreeSet<TaskId> = self.containers().keys().copied().collect();
         let (store, volumes) = (self.store.clone(), self.volumes.clone());
         let (own, placeholders) = (self.files.clone(), self.placeholders.clone());
@@ -149,12 +151,12 @@ fn is_replaced(container: &Container, current: &Path) -> bool {
     deleted || !Anchor::of(original).is_some_and(|it| it.is_at(current))
 }
 
-fn lost(task: TaskId, error: String) -> Found {
+fn lost(task: TaskId, error: String) -> RecoveredContainer {
     let at = wall(SystemTime::now());
-    Found {
+    RecoveredContainer {
         task,
         since: at,
-        stage: FoundStage::Ended(Exit {
+        stage: RecoveredStage::Ended(Exit {
             code: None,
             at,
             error,

@@ -8,7 +8,7 @@ use std::io;
 use std::path::{Component, Path, PathBuf};
 
 use crate::exec::ExecError;
-use crate::exec::image::merged_at;
+use skep_image::merged_at;
 
 /// Links that one path may pass, as in the kernel.
 const MAX_LINKS: usize = 40;

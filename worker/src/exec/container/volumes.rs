@@ -6,19 +6,19 @@ use skep_proto::assignment::AssignedTask;
 use skep_proto::spec::{MountSource, VolumeUse};
 
 use super::super::ExecError;
-use super::super::image::Held;
 use super::mounts::{self, Owner, Planned};
 use super::{files, targets};
-use crate::volumes::{Asked, Given, Made, Volumes};
+use crate::volumes::{AcquiredVolume, VolumeOrigin, VolumeRequest, Volumes};
+use skep_image::StoredImage;
 
-/// What a task got.
+/// The mounts and volumes acquired for a task.
 #[derive(Debug, Default)]
 pub(super) struct Acquired {
     /// In the order in which they are mounted.
     pub(super) mounts: Vec<Planned>,
     /// The content directories of its volumes.
     pub(super) volumes: Vec<PathBuf>,
-    /// What the user is to know of it; empty when there is nothing.
+    /// A notice for the user; empty if there is none.
     pub(super) note: String,
 }
 
@@ -27,7 +27,7 @@ pub(super) struct Acquired {
 pub(super) fn acquire(
     volumes: &Volumes,
     task: &AssignedTask,
-    image: &Held,
+    image: &StoredImage,
     own: &Path,
 ) -> Result<Acquired, ExecError> {
     let mut acquired = Acquired::default();
@@ -36,7 +36,7 @@ pub(super) fn acquire(
     for (mount, target) in mounts::with_targets(&task.spec.container.mounts, image)? {
         let mut given = None;
         if let MountSource::Volume(wanted) = &mount.source {
-            let asked = Asked {
+            let asked = VolumeRequest {
                 task: task.id,
                 task_name: &task_name,
                 wanted,
@@ -80,14 +80,14 @@ pub(super) fn acquire(
     Ok(acquired)
 }
 
-/// A volume with a name that is new here: its user may have expected another node's.
-fn note(wanted: &VolumeUse, given: &Given) -> Option<String> {
+/// Returns a notice if a named volume was just created here, since the user may have expected another node's data.
+fn note(wanted: &VolumeUse, given: &AcquiredVolume) -> Option<String> {
     wanted.name.as_ref()?;
     let name = &given.name;
     match given.made {
-        Made::Before => None,
-        Made::Empty => Some(format!("volume {name} is new on this node, and empty")),
-        Made::Filled => Some(format!(
+        VolumeOrigin::Before => None,
+        VolumeOrigin::Empty => Some(format!("volume {name} is new on this node, and empty")),
+        VolumeOrigin::Filled => Some(format!(
             "volume {name} is new on this node, with the image's content"
         )),
     }

@@ -1,4 +1,4 @@
-//! Copies that a daemon's end cut off, and what others write beside one.
+//! Tests of copies interrupted by a daemon exit, and of concurrent writes.
 
 use super::*;
 

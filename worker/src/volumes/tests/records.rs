@@ -28,7 +28,7 @@ fn docker_volumes_are_adopted_with_their_options() {
     let expected = options(&[("type", "nfs"), ("o", "addr=a"), ("device", ":/srv")]);
     assert_eq!(volumes.inspect("share").unwrap().options, expected);
     let given = rig.acquire(TASK, &named("plain")).unwrap();
-    assert_eq!(given.made, Made::Before);
+    assert_eq!(given.made, VolumeOrigin::Before);
     volumes.release(TASK).unwrap();
     assert_eq!(fs::read(given.path.join("rows")).unwrap(), b"from docker");
     assert!(root.join("plain/volume.json").exists());

@@ -1,4 +1,4 @@
-//! `skep drill game-day`: several drills one after another, by a file, told as one.
+//! `skep drill game-day`: runs the drills of a file in order and writes one report.
 
 mod script;
 
@@ -11,30 +11,30 @@ use skep_proto::time::WallTime;
 use skep_proto::wire::v1;
 
 use self::script::{Script, Step};
+use super::args::{GameDayArgs, ReportFormat};
 use super::run::{self, Ending};
-use super::{OVER_BUDGET, REFUSED, asked, code, looked_at, show, writable, write_text};
-use crate::args::drill::{GameDayArgs, ReportForm};
+use super::{OVER_BUDGET, REFUSED, asked, code, fetch_plan, show, writable, write_text};
 use crate::commands::client::Client;
 use crate::commands::rows::time;
 use crate::commands::watch;
 use crate::output;
 
-/// From one look at a drill that would be refused to the next.
-const LOOK: Duration = Duration::from_secs(1);
+/// The interval between checks of a drill that would be refused.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How a step ended, and what it means for the next.
-struct Held {
+/// The result of a step, and whether to continue.
+struct StepOutcome {
     step: StepReport,
-    /// Exit code of the whole, where no earlier step has given one.
+    /// The exit code of the game day, unless an earlier step has failed.
     code: u8,
-    /// The user wants no more.
+    /// Whether the user pressed Ctrl-C.
     interrupted: bool,
 }
 
-/// Does what `skep drill game-day FILE` says.
+/// Runs `skep drill game-day FILE`.
 ///
 /// # Errors
-/// What is wrong with the file, or that nothing can be written.
+/// Fails if the file is invalid or the report cannot be written.
 pub async fn run(client: &Client, args: GameDayArgs) -> anyhow::Result<ExitCode> {
     let script = script::load(&args.file)?;
     if args.plan {
@@ -44,7 +44,7 @@ pub async fn run(client: &Client, args: GameDayArgs) -> anyhow::Result<ExitCode>
         writable(file)?;
     }
     let begun = time(WallTime::from_unix_millis(super::clock::Clock::new().now()));
-    let (steps, code) = hold(client, &script, args.keep_going).await;
+    let (steps, code) = run_steps(client, &script, args.keep_going).await;
     let day = GameDay::new(script.name, begun, steps);
     if let Some(file) = &args.report {
         write_text(
@@ -54,13 +54,13 @@ pub async fn run(client: &Client, args: GameDayArgs) -> anyhow::Result<ExitCode>
         )?;
     }
     match args.output {
-        ReportForm::Json => output::line(&serde_json::to_string_pretty(&day)?)?,
-        ReportForm::Text => output::line(&day.text())?,
+        ReportFormat::Json => output::line(&serde_json::to_string_pretty(&day)?)?,
+        ReportFormat::Text => output::line(&day.text())?,
     }
     Ok(ExitCode::from(code))
 }
 
-async fn hold(client: &Client, script: &Script, keep_going: bool) -> (Vec<StepReport>, u8) {
+async fn run_steps(client: &Client, script: &Script, keep_going: bool) -> (Vec<StepReport>, u8) {
     let count = script.steps.len();
     let (mut told, mut code) = (Vec::new(), 0);
     let mut over = false;
@@ -73,10 +73,10 @@ async fn hold(client: &Client, script: &Script, keep_going: bool) -> (Vec<StepRe
         let kind = step.wanted.kind;
         output::notice(&format!("step {number} of {count}: drill {kind}"));
         let held = match place {
-            0 => held(client, number, step).await,
+            0 => run_step(client, number, step).await,
             _ => match paused(step.pause).await {
-                true => held(client, number, step).await,
-                false => Held {
+                true => run_step(client, number, step).await,
+                false => StepOutcome {
                     step: skipped(number, step),
                     code: OVER_BUDGET,
                     interrupted: true,
@@ -90,10 +90,13 @@ async fn hold(client: &Client, script: &Script, keep_going: bool) -> (Vec<StepRe
     (told, code)
 }
 
-/// Waits; whether the user wants to go on.
+/// Sleeps for `pause`. Returns `false` if interrupted.
 async fn paused(pause: Duration) -> bool {
     if !pause.is_zero() {
-        output::notice(&format!("a pause of {}", humantime::format_duration(pause)));
+        output::notice(&format!(
+            "pausing for {}",
+            humantime::format_duration(pause)
+        ));
     }
     tokio::select! {
         () = tokio::time::sleep(pause) => true,
@@ -112,20 +115,20 @@ fn skipped(number: usize, step: &Step) -> StepReport {
     }
 }
 
-async fn held(client: &Client, number: usize, step: &Step) -> Held {
+async fn run_step(client: &Client, number: usize, step: &Step) -> StepOutcome {
     let ended = skipped(number, step);
-    if !clear(client, step).await {
-        return Held {
+    if !wait_until_allowed(client, step).await {
+        return StepOutcome {
             step: ended,
             code: OVER_BUDGET,
             interrupted: true,
         };
     }
-    let (report, ending) = match run::hold(client, step.wanted.clone()).await {
+    let (report, ending) = match run::run_drill(client, step.wanted.clone()).await {
         Ok(held) => held,
         Err(error) => {
             output::error(&error);
-            return Held {
+            return StepOutcome {
                 step: StepReport {
                     end: StepEnd::Refused,
                     refused: Some(format!("{error:#}")),
@@ -143,7 +146,7 @@ async fn held(client: &Client, number: usize, step: &Step) -> Held {
         _ => StepEnd::Failed,
     };
     output::notice(&format!("step {number}: {}", end.word()));
-    Held {
+    StepOutcome {
         step: StepReport {
             end,
             report: Some(report),
@@ -154,49 +157,49 @@ async fn held(client: &Client, number: usize, step: &Step) -> Held {
     }
 }
 
-async fn look(client: &Client, step: &Step) -> anyhow::Result<v1::DrillPlan> {
+async fn plan_step(client: &Client, step: &Step) -> anyhow::Result<v1::DrillPlan> {
     let message = asked(client, &step.wanted.asked()).await?;
-    looked_at(client, &message).await
+    fetch_plan(client, &message).await
 }
 
-/// Waits until nothing speaks against a step, for as long as its file says: what is said then is said by the drill.
-/// Whether the user wants to go on.
-async fn clear(client: &Client, step: &Step) -> bool {
+/// Waits up to the step's `wait` time until it would not be refused; the drill itself reports any remaining refusal.
+/// Returns `false` if interrupted.
+async fn wait_until_allowed(client: &Client, step: &Step) -> bool {
     let end = tokio::time::Instant::now() + step.wait;
     let mut said = false;
     loop {
-        match look(client, step).await {
+        match plan_step(client, step).await {
             Ok(plan) if plan.refusals.is_empty() => return true,
             Ok(plan) if !said => {
                 said = true;
                 let wait = humantime::format_duration(step.wait);
                 output::notice(&format!(
-                    "it would be refused, and is looked at again for {wait}: {}",
+                    "the drill would be refused; retrying for {wait}: {}",
                     plan.refusals.join("; ")
                 ));
             }
             Ok(_) => {}
-            // What is wrong now may be right later, as a service that is still to be made.
+            // The error may be temporary, such as a service that has not been created yet.
             Err(_) if said => {}
             Err(error) => {
                 said = true;
-                output::notice(&format!("it cannot be held yet: {error:#}"));
+                output::notice(&format!("the drill cannot run yet: {error:#}"));
             }
         }
         tokio::select! {
             () = tokio::time::sleep_until(end) => return true,
-            () = tokio::time::sleep(LOOK) => {}
+            () = tokio::time::sleep(RECHECK_INTERVAL) => {}
             _ = tokio::signal::ctrl_c() => return false,
         }
     }
 }
 
-async fn plan(client: &Client, script: &Script, form: ReportForm) -> anyhow::Result<ExitCode> {
+async fn plan(client: &Client, script: &Script, form: ReportFormat) -> anyhow::Result<ExitCode> {
     let mut refused = false;
     let (mut texts, mut values) = (Vec::new(), Vec::new());
     for (place, step) in script.steps.iter().enumerate() {
         let (number, kind) = (place.saturating_add(1), step.wanted.kind);
-        let plan = match look(client, step).await {
+        let plan = match plan_step(client, step).await {
             Ok(plan) => plan,
             Err(error) => {
                 let code = watch::end_of(&error).code();
@@ -211,8 +214,10 @@ async fn plan(client: &Client, script: &Script, form: ReportForm) -> anyhow::Res
         };
         let warnings = super::census::warnings(client, kind, &plan).await?;
         match form {
-            ReportForm::Json => values.push(serde_json::to_value(show::planned(&plan, &warnings))?),
-            ReportForm::Text => texts.push(format!(
+            ReportFormat::Json => {
+                values.push(serde_json::to_value(show::planned(&plan, &warnings))?)
+            }
+            ReportFormat::Text => texts.push(format!(
                 "Step {number} of {}, after a pause of {}\n{}",
                 script.steps.len(),
                 humantime::format_duration(pause),
@@ -221,8 +226,8 @@ async fn plan(client: &Client, script: &Script, form: ReportForm) -> anyhow::Res
         }
     }
     match form {
-        ReportForm::Json => output::line(&serde_json::to_string_pretty(&values)?),
-        ReportForm::Text => output::line(&texts.join("\n\n")),
+        ReportFormat::Json => output::line(&serde_json::to_string_pretty(&values)?),
+        ReportFormat::Text => output::line(&texts.join("\n\n")),
     }
     .context("cannot print the plan")?;
     Ok(match refused {

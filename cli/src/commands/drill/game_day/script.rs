@@ -1,4 +1,4 @@
-//! Reads the file of a game day, and refuses it before anything happens.
+//! Parses and validates a game day file before any drill runs.
 
 use std::path::Path;
 use std::time::Duration;
@@ -6,93 +6,93 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use clap::ValueEnum;
 use serde::Deserialize;
-use skep_proto::drill::{DrillKind, Fill, LASTS_AT_MOST};
+use skep_proto::drill::{DrillKind, Fill, MAX_DURATION};
 use skep_proto::limits::INPUT_FILE;
 
 use super::super::probe::{self, Probe};
-use super::super::{Wanted, kind_of};
-use crate::args::drill::{KindArg, MeasureArgs, ReportForm};
+use super::super::{DrillOptions, kind_of};
 use crate::args::read;
-use crate::input;
+use crate::commands::drill::args::{KindArg, MeasureArgs, ReportFormat};
+use skep_fs::input;
 
-/// Steps of a game day at most.
-const STEPS: usize = 64;
-/// A pause is no longer than this.
-const PAUSE_AT_MOST: Duration = Duration::from_secs(24 * 60 * 60);
-/// Where nothing else is written: the same as of a single drill.
-const LASTS: Duration = Duration::from_secs(15);
+/// The maximum number of steps.
+const MAX_STEPS: usize = 64;
+/// The maximum pause or wait.
+const MAX_PAUSE: Duration = Duration::from_secs(24 * 60 * 60);
+/// The defaults, which match those of a single drill.
+const FAULT_DURATION: Duration = Duration::from_secs(15);
 const PAUSE: Duration = Duration::from_secs(10);
 const WAIT: Duration = Duration::from_secs(60);
 const MAX_RECOVERY: Duration = Duration::from_secs(30);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 const RATE: u32 = 20;
-/// Requests a second are between these.
+/// The allowed requests per second.
 const RATES: std::ops::RangeInclusive<u32> = 1..=200;
 
-/// A game day, ready to be held.
+/// A validated game day.
 #[derive(Debug)]
 pub struct Script {
     /// Its name; may be empty.
     pub name: String,
-    /// What is done, in its order; at least one.
+    /// The steps in order; at least one.
     pub steps: Vec<Step>,
 }
 
 /// A step.
 #[derive(Debug)]
 pub struct Step {
-    /// Which drill.
-    pub wanted: Wanted,
-    /// Before it.
+    /// The drill to run.
+    pub wanted: DrillOptions,
+    /// The pause before the step.
     pub pause: Duration,
-    /// A drill that would be refused is looked at again for so long.
+    /// How long a drill that would be refused is retried.
     pub wait: Duration,
 }
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "kebab-case")]
-struct ScriptForm {
+struct RawScript {
     #[serde(default)]
     name: String,
-    pause: Option<Span>,
-    wait: Option<Span>,
+    pause: Option<DurationValue>,
+    wait: Option<DurationValue>,
     #[serde(rename = "for")]
-    lasts: Option<Span>,
-    max_recovery: Option<Span>,
+    lasts: Option<DurationValue>,
+    max_recovery: Option<DurationValue>,
     max_lost: Option<u64>,
-    probe: Option<Vec<Place>>,
+    probe: Option<Vec<ProbeUrl>>,
     no_probe: Option<bool>,
     rate: Option<u32>,
-    probe_timeout: Option<Span>,
+    probe_timeout: Option<DurationValue>,
     #[serde(default, rename = "step")]
-    steps: Vec<StepForm>,
+    steps: Vec<RawStep>,
 }
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "kebab-case")]
-struct StepForm {
+struct RawStep {
     drill: Kind,
     target: Option<String>,
-    pause: Option<Span>,
-    wait: Option<Span>,
+    pause: Option<DurationValue>,
+    wait: Option<DurationValue>,
     #[serde(rename = "for")]
-    lasts: Option<Span>,
-    max_recovery: Option<Span>,
+    lasts: Option<DurationValue>,
+    max_recovery: Option<DurationValue>,
     max_lost: Option<u64>,
-    probe: Option<Vec<Place>>,
+    probe: Option<Vec<ProbeUrl>>,
     no_probe: Option<bool>,
     rate: Option<u32>,
-    probe_timeout: Option<Span>,
+    probe_timeout: Option<DurationValue>,
     reserve: Option<Size>,
     allow_shared: Option<bool>,
 }
 
-/// A duration as flags write it.
+/// A duration in flag syntax.
 #[derive(Debug, Clone, Copy, Deserialize)]
 #[serde(try_from = "String")]
-struct Span(Duration);
+struct DurationValue(Duration);
 
-impl TryFrom<String> for Span {
+impl TryFrom<String> for DurationValue {
     type Error = String;
 
     fn try_from(text: String) -> Result<Self, String> {
@@ -100,7 +100,7 @@ impl TryFrom<String> for Span {
     }
 }
 
-/// A size as flags write it.
+/// A size in flag syntax.
 #[derive(Debug, Clone, Copy, Deserialize)]
 #[serde(try_from = "String")]
 struct Size(u64);
@@ -113,12 +113,12 @@ impl TryFrom<String> for Size {
     }
 }
 
-/// A place to ask, as `--probe` writes it.
+/// A probe URL in the syntax of `--probe`.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(try_from = "String")]
-struct Place(Probe);
+struct ProbeUrl(Probe);
 
-impl TryFrom<String> for Place {
+impl TryFrom<String> for ProbeUrl {
     type Error = String;
 
     fn try_from(text: String) -> Result<Self, String> {
@@ -137,35 +137,38 @@ impl TryFrom<String> for Kind {
         let found = KindArg::from_str(&text, false);
         found.map(|kind| Self(kind_of(kind))).map_err(|_| {
             let all: Vec<String> = DrillKind::ALL.iter().map(ToString::to_string).collect();
-            format!("\"{text}\" is no drill; expected one of {}", all.join(", "))
+            format!(
+                "unknown drill \"{text}\"; expected one of {}",
+                all.join(", ")
+            )
         })
     }
 }
 
-/// Reads a file.
+/// Loads a game day file.
 ///
 /// # Errors
-/// What is wrong with it, where, and what is expected.
+/// Fails with the location of the problem and what is expected.
 pub fn load(file: &Path) -> anyhow::Result<Script> {
-    let named = || format!("the game day {}", file.display());
+    let named = || format!("game day file {}", file.display());
     let text = input::text_file(file, INPUT_FILE).with_context(named)?;
-    parse(&text).with_context(|| format!("{} is wrong", named()))
+    parse(&text).with_context(|| format!("{} is invalid", named()))
 }
 
-/// Reads what is in a file.
+/// Parses the content of a game day file.
 ///
 /// # Errors
-/// What is wrong with it, where, and what is expected.
+/// Fails with the location of the problem and what is expected.
 pub fn parse(text: &str) -> anyhow::Result<Script> {
-    let form: ScriptForm = toml::from_str(text)?;
+    let form: RawScript = toml::from_str(text)?;
     match form.steps.len() {
         0 => bail!("it has no steps; write each as [[step]] with drill = \"KIND\""),
-        count if count > STEPS => bail!("it has {count} steps; at most {STEPS} are held"),
+        count if count > MAX_STEPS => bail!("it has {count} steps; the maximum is {MAX_STEPS}"),
         _ => {}
     }
     let steps = form.steps.iter().enumerate().map(|(place, step)| {
         let number = place.saturating_add(1);
-        of_form(&form, step).with_context(|| format!("step {number} ({})", step.drill.0))
+        build_step(&form, step).with_context(|| format!("step {number} ({})", step.drill.0))
     });
     Ok(Script {
         steps: steps.collect::<Result<_, _>>()?,
@@ -173,42 +176,39 @@ pub fn parse(text: &str) -> anyhow::Result<Script> {
     })
 }
 
-fn of_form(all: &ScriptForm, step: &StepForm) -> anyhow::Result<Step> {
+fn build_step(all: &RawScript, step: &RawStep) -> anyhow::Result<Step> {
     let kind = step.drill.0;
     if kind == DrillKind::Leader && step.target.is_some() {
-        bail!("target: a drill of the leader takes none: whoever leads is taken");
+        bail!("target: a leader drill always targets the current leader; remove it");
     }
     if kind != DrillKind::Disk && (step.reserve.is_some() || step.allow_shared.is_some()) {
-        bail!("reserve, allow-shared: a drill of kind {kind} fills no disk; leave them out");
+        bail!("reserve, allow-shared: a drill of kind {kind} fills no disk; remove them");
     }
     if !kind.lasts() && step.lasts.is_some() {
-        bail!("for: a drill of kind {kind} does not last; leave it out");
+        bail!("for: a drill of kind {kind} has no duration; remove it");
     }
-    let or = |own: Option<Span>, of_all: Option<Span>, default: Duration| {
+    let or = |own: Option<DurationValue>, of_all: Option<DurationValue>, default: Duration| {
         own.or(of_all).map_or(default, |span| span.0)
     };
     let lasts = match kind.lasts() {
-        true => or(step.lasts, all.lasts, LASTS),
+        true => or(step.lasts, all.lasts, FAULT_DURATION),
         false => Duration::ZERO,
     };
-    if kind.lasts() && !(Duration::from_secs(1)..=LASTS_AT_MOST).contains(&lasts) {
+    if kind.lasts() && !(Duration::from_secs(1)..=MAX_DURATION).contains(&lasts) {
         bail!(
-            "for: a failure lasts between 1 s and {} s",
-            LASTS_AT_MOST.as_secs()
+            "for: the duration must be between 1 s and {} s",
+            MAX_DURATION.as_secs()
         );
     }
     let (pause, wait) = (
         or(step.pause, all.pause, PAUSE),
         or(step.wait, all.wait, WAIT),
     );
-    if pause.max(wait) > PAUSE_AT_MOST {
-        bail!(
-            "pause, wait: at most {} h",
-            PAUSE_AT_MOST.as_secs() / 60 / 60
-        );
+    if pause.max(wait) > MAX_PAUSE {
+        bail!("pause, wait: at most {} h", MAX_PAUSE.as_secs() / 60 / 60);
     }
     Ok(Step {
-        wanted: Wanted {
+        wanted: DrillOptions {
             kind,
             target: step.target.clone(),
             lasts,
@@ -223,22 +223,22 @@ fn of_form(all: &ScriptForm, step: &StepForm) -> anyhow::Result<Step> {
     })
 }
 
-fn measured(all: &ScriptForm, step: &StepForm) -> anyhow::Result<MeasureArgs> {
-    let or = |own: Option<Span>, of_all: Option<Span>, default: Duration| {
+fn measured(all: &RawScript, step: &RawStep) -> anyhow::Result<MeasureArgs> {
+    let or = |own: Option<DurationValue>, of_all: Option<DurationValue>, default: Duration| {
         own.or(of_all).map_or(default, |span| span.0)
     };
-    // What a step says itself counts before what the file says of all.
+    // A step's own settings override the file's defaults.
     let asks = step.probe.is_some() || step.max_lost.is_some();
     let no_probe = step.no_probe.unwrap_or(!asks && all.no_probe == Some(true));
     if no_probe && asks {
-        bail!("no-probe: nothing is asked then; leave out probe and max-lost");
+        bail!("no-probe: no requests are sent; leave out probe and max-lost");
     }
     let places = step.probe.as_ref().or(all.probe.as_ref());
     let places = places.filter(|_| !no_probe);
     let rate = step.rate.or(all.rate).unwrap_or(RATE);
     if !RATES.contains(&rate) {
         bail!(
-            "rate: {rate} requests a second; between {} and {} are made",
+            "rate: {rate} requests a second; expected between {} and {}",
             RATES.start(),
             RATES.end()
         );
@@ -252,7 +252,7 @@ fn measured(all: &ScriptForm, step: &StepForm) -> anyhow::Result<MeasureArgs> {
         no_probe,
         rate,
         probe_timeout: or(step.probe_timeout, all.probe_timeout, PROBE_TIMEOUT),
-        output: ReportForm::Text,
+        output: ReportFormat::Text,
         report: None,
     })
 }
@@ -333,7 +333,7 @@ mod tests {
             ("[[step]]\ntarget = \"web\"", "missing field `drill`"),
             (
                 "[[step]]\ndrill = \"disc\"",
-                "\"disc\" is no drill; expected one of task",
+                "unknown drill \"disc\"; expected one of task",
             ),
             (&format!("{step}fro = \"3s\""), "unknown field `fro`"),
             (&format!("{step}for = \"soon\""), "soon"),
@@ -350,11 +350,14 @@ mod tests {
             (&format!("{step}pause = \"90h\""), "at most 24 h"),
             (
                 "[[step]]\ndrill = \"leader\"\ntarget = \"n1\"",
-                "whoever leads",
+                "the current leader",
             ),
-            ("[[step]]\ndrill = \"task\"\nfor = \"3s\"", "does not last"),
+            (
+                "[[step]]\ndrill = \"task\"\nfor = \"3s\"",
+                "has no duration",
+            ),
             (&format!("{step}reserve = \"1m\""), "fills no disk"),
-            (&step.repeat(STEPS + 1), "at most 64"),
+            (&step.repeat(MAX_STEPS + 1), "at most 64"),
         ] {
             let error = format!("{:#}", parse(text).unwrap_err());
             assert!(error.contains(why), "{text}: no \"{why}\" in {error}");

@@ -1,25 +1,25 @@
-//! Long forms of keys that may be a text, a list or a map. Pure.
+//! Long forms of keys that may be a string, a list or a map. Pure.
 
-use super::Base;
+use super::PathBase;
 use crate::stack::compose::tree::{Entry, Map, Node, Value};
-use crate::stack::place::Trouble;
+use crate::stack::location::ComposeError;
 
-/// A command: a text is split as a shell would.
-pub fn words(node: Node, path: &str) -> Result<Node, Trouble> {
+/// Normalizes a command; a string is split as a shell would.
+pub fn words(node: Node, path: &str) -> Result<Node, ComposeError> {
     let Some(text) = node.as_text() else {
         return texts(node, path);
     };
     let words = shlex::split(text).ok_or_else(|| {
-        Trouble::new(
+        ComposeError::new(
             &node.at,
-            format!("{path}: \"{text}\" has a quote that never ends"),
+            format!("{path}: \"{text}\" has an unterminated quote"),
         )
     })?;
     Ok(Node::texts(&node.at, words))
 }
 
-/// A text or a list of texts.
-pub fn texts(node: Node, path: &str) -> Result<Node, Trouble> {
+/// Normalizes a string or a list of strings to a list.
+pub fn texts(node: Node, path: &str) -> Result<Node, ComposeError> {
     let at = node.at.clone();
     let list = match node.value {
         Value::Text { text, .. } => vec![Node::text(&at, text)],
@@ -27,16 +27,16 @@ pub fn texts(node: Node, path: &str) -> Result<Node, Trouble> {
             .into_iter()
             .map(|item| match item.value {
                 Value::Text { text, .. } => Ok(Node::text(&item.at, text)),
-                _ => Err(item.unlike(path, "a text")),
+                _ => Err(item.unlike(path, "a string")),
             })
             .collect::<Result<_, _>>()?,
-        _ => return Err(node.unlike(path, "a text or a list of texts")),
+        _ => return Err(node.unlike(path, "a string or a list of strings")),
     };
     Ok(Node::new(&at, Value::List(list)))
 }
 
-/// As [`variables`]; a name alone has an empty value.
-pub fn table(node: Node, path: &str) -> Result<Node, Trouble> {
+/// Like [`variables`], but a bare name has an empty value.
+pub fn table(node: Node, path: &str) -> Result<Node, ComposeError> {
     let mut node = variables(node, path)?;
     if let Value::Map(map) = &mut node.value {
         for entry in map.values_mut().filter(|entry| entry.node.is_null()) {
@@ -47,8 +47,8 @@ pub fn table(node: Node, path: &str) -> Result<Node, Trouble> {
     Ok(node)
 }
 
-/// `NAME=VALUE` texts or a map, as a map of texts. A name alone has no value.
-pub fn variables(node: Node, path: &str) -> Result<Node, Trouble> {
+/// Normalizes a map or a list of `NAME=VALUE` to a map of strings. A bare name has a null value.
+pub fn variables(node: Node, path: &str) -> Result<Node, ComposeError> {
     let mut map = Map::new();
     match node.value {
         Value::Map(entries) => {
@@ -59,7 +59,7 @@ pub fn variables(node: Node, path: &str) -> Result<Node, Trouble> {
                     _ => {
                         return Err(entry
                             .node
-                            .unlike(&format!("{path}.{key}"), "a text, a number or nothing"));
+                            .unlike(&format!("{path}.{key}"), "a string, a number or null"));
                     }
                 };
                 map.insert(key, entry);
@@ -85,15 +85,15 @@ pub fn variables(node: Node, path: &str) -> Result<Node, Trouble> {
     Ok(Node::new(&node.at, Value::Map(map)))
 }
 
-fn items(node: Node, path: &str) -> Result<Vec<Node>, Trouble> {
+fn items(node: Node, path: &str) -> Result<Vec<Node>, ComposeError> {
     match node.value {
         Value::List(list) => Ok(list),
         _ => Err(node.unlike(path, "a list")),
     }
 }
 
-/// Files of variables, with absolute paths.
-pub fn env_files(node: Node, path: &str, base: &Base) -> Result<Node, Trouble> {
+/// Normalizes `env_file`, making paths absolute.
+pub fn env_files(node: Node, path: &str, base: &PathBase) -> Result<Node, ComposeError> {
     let at = node.at.clone();
     let list = match node.value {
         Value::List(list) => list,
@@ -122,8 +122,8 @@ pub fn env_files(node: Node, path: &str, base: &Base) -> Result<Node, Trouble> {
     Ok(Node::new(&at, Value::List(out)))
 }
 
-/// Where a service takes what it does not say itself.
-pub fn extends(node: Node, path: &str, base: &Base) -> Result<Node, Trouble> {
+/// Normalizes `extends`, which names the service to inherit from.
+pub fn extends(node: Node, path: &str, base: &PathBase) -> Result<Node, ComposeError> {
     let at = node.at.clone();
     if let Some(service) = node.as_text() {
         let service = Node::text(&at, service);
@@ -140,8 +140,8 @@ pub fn extends(node: Node, path: &str, base: &Base) -> Result<Node, Trouble> {
     Ok(Node::map(&at, entries))
 }
 
-/// What must be there first, by name.
-pub fn dependencies(node: Node, path: &str) -> Result<Node, Trouble> {
+/// Normalizes `depends_on` to a map by service name.
+pub fn dependencies(node: Node, path: &str) -> Result<Node, ComposeError> {
     let at = node.at.clone();
     let mut map = Map::new();
     let conditions = |node: &Node| {
@@ -180,8 +180,8 @@ pub fn dependencies(node: Node, path: &str) -> Result<Node, Trouble> {
     Ok(Node::new(&at, Value::Map(map)))
 }
 
-/// Networks by name.
-pub fn networks(node: Node, path: &str) -> Result<Node, Trouble> {
+/// Normalizes a service's `networks` to a map by name.
+pub fn networks(node: Node, path: &str) -> Result<Node, ComposeError> {
     let at = node.at.clone();
     let mut map = Map::new();
     let empty = |node: &Node| Node::new(&node.at, Value::Map(Map::new()));
@@ -209,8 +209,8 @@ pub fn networks(node: Node, path: &str) -> Result<Node, Trouble> {
     Ok(Node::new(&at, Value::Map(map)))
 }
 
-/// Secrets or configs that a service is given.
-pub fn uses(node: Node, path: &str) -> Result<Node, Trouble> {
+/// Normalizes a service's `secrets` or `configs`.
+pub fn uses(node: Node, path: &str) -> Result<Node, ComposeError> {
     let at = node.at.clone();
     let mut out = Vec::new();
     for item in items(node, path)? {
@@ -220,7 +220,10 @@ pub fn uses(node: Node, path: &str) -> Result<Node, Trouble> {
             }
             Value::Map(map) if map.contains_key("source") => item,
             Value::Map(_) => {
-                return Err(Trouble::new(&item.at, format!("{path}: source is missing")));
+                return Err(ComposeError::new(
+                    &item.at,
+                    format!("{path}: source is missing"),
+                ));
             }
             _ => return Err(item.unlike(path, "a name or a map")),
         });
@@ -228,8 +231,8 @@ pub fn uses(node: Node, path: &str) -> Result<Node, Trouble> {
     Ok(Node::new(&at, Value::List(out)))
 }
 
-/// Further lines of /etc/hosts: name → addresses.
-pub fn hosts(node: Node, path: &str) -> Result<Node, Trouble> {
+/// Normalizes `extra_hosts` to a map from name to addresses.
+pub fn hosts(node: Node, path: &str) -> Result<Node, ComposeError> {
     let at = node.at.clone();
     let mut map = Map::new();
     let mut add = |name: &str, address: Node| {
@@ -268,8 +271,8 @@ pub fn hosts(node: Node, path: &str) -> Result<Node, Trouble> {
     Ok(Node::new(&at, Value::Map(map)))
 }
 
-/// Limits of processes: a number is both of them.
-pub fn ulimits(node: Node, path: &str) -> Result<Node, Trouble> {
+/// Normalizes `ulimits`; a single number is both the soft and the hard limit.
+pub fn ulimits(node: Node, path: &str) -> Result<Node, ComposeError> {
     let at = node.at.clone();
     let Value::Map(mut map) = node.value else {
         return Err(node.unlike(path, "a map of limits"));
@@ -283,8 +286,8 @@ pub fn ulimits(node: Node, path: &str) -> Result<Node, Trouble> {
     Ok(Node::new(&at, Value::Map(map)))
 }
 
-/// Devices: `SOURCE[:TARGET[:PERMISSIONS]]`.
-pub fn devices(node: Node, path: &str) -> Result<Node, Trouble> {
+/// Normalizes `devices`: `SOURCE[:TARGET[:PERMISSIONS]]`.
+pub fn devices(node: Node, path: &str) -> Result<Node, ComposeError> {
     let at = node.at.clone();
     let mut out = Vec::new();
     for item in items(node, path)? {
@@ -310,8 +313,8 @@ pub fn devices(node: Node, path: &str) -> Result<Node, Trouble> {
     Ok(Node::new(&at, Value::List(out)))
 }
 
-/// A text is a line for the shell.
-pub fn health_test(node: Node, path: &str) -> Result<Node, Trouble> {
+/// Normalizes a health check's `test`; a string is a shell command.
+pub fn health_test(node: Node, path: &str) -> Result<Node, ComposeError> {
     if let Some(text) = node.as_text() {
         let words = ["CMD-SHELL".to_owned(), text.to_owned()];
         return Ok(Node::texts(&node.at, words));

@@ -1,16 +1,16 @@
 //! Long forms of ports. Pure.
 
-use skep_proto::port::{self, Written};
+use skep_proto::port::{self, ParsedPort};
 
 use crate::stack::compose::budget::{Budget, VALUE};
 use crate::stack::compose::tree::{Map, Node, Value};
-use crate::stack::place::Trouble;
+use crate::stack::location::ComposeError;
 
 /// Values and keys in the long form of a port.
 const LONG_FORM: usize = 10;
 
 /// Charges what the ranges of a file's ports expand to, before they are expanded.
-pub fn charge_ports(file: &Node, budget: &Budget) -> Result<(), Trouble> {
+pub fn charge_ports(file: &Node, budget: &Budget) -> Result<(), ComposeError> {
     let services = file.get("services").and_then(Node::as_map);
     let services = services.into_iter().flat_map(Map::values);
     let lists = services.filter_map(|it| it.node.get("ports")?.as_list());
@@ -25,8 +25,8 @@ pub fn charge_ports(file: &Node, budget: &Budget) -> Result<(), Trouble> {
     Ok(())
 }
 
-/// A list of ports, each of them one map with one target.
-pub fn all(node: Node, path: &str) -> Result<Node, Trouble> {
+/// Normalizes `ports` to a list of maps with one target port each.
+pub fn all(node: Node, path: &str) -> Result<Node, ComposeError> {
     let at = node.at.clone();
     let Value::List(list) = node.value else {
         return Err(node.unlike(path, "a list of ports"));
@@ -36,7 +36,7 @@ pub fn all(node: Node, path: &str) -> Result<Node, Trouble> {
         match &item.value {
             Value::Text { text, .. } => {
                 let ports = port::ports(text).map_err(|reason| {
-                    Trouble::new(&item.at, format!("{path}: \"{text}\" {reason}"))
+                    ComposeError::new(&item.at, format!("{path}: \"{text}\" {reason}"))
                 })?;
                 out.extend(ports.iter().map(|port| written(port, &item)));
             }
@@ -47,11 +47,11 @@ pub fn all(node: Node, path: &str) -> Result<Node, Trouble> {
     Ok(Node::new(&at, Value::List(out)))
 }
 
-fn long(item: &Node, map: &Map, path: &str) -> Result<Node, Trouble> {
+fn long(item: &Node, map: &Map, path: &str) -> Result<Node, ComposeError> {
     let mut map = map.clone();
     if !map.contains_key("target") {
         let text = format!("{path}: target is missing: the port inside the container");
-        return Err(Trouble::new(&item.at, text));
+        return Err(ComposeError::new(&item.at, text));
     }
     for (key, default) in [("protocol", "tcp"), ("mode", "ingress")] {
         map.entry(key.to_owned())
@@ -65,7 +65,7 @@ fn long(item: &Node, map: &Map, path: &str) -> Result<Node, Trouble> {
     Ok(Node::new(&item.at, Value::Map(map)))
 }
 
-fn written(port: &Written, item: &Node) -> Node {
+fn written(port: &ParsedPort, item: &Node) -> Node {
     let text = |text: &str| Node::text(&item.at, text);
     let mut entries = vec![
         ("target", Node::plain(&item.at, port.target)),

@@ -1,11 +1,11 @@
 //! Long forms of volumes: `[SOURCE:]TARGET[:MODE,…]`. Pure.
 
-use super::Base;
+use super::PathBase;
 use crate::stack::compose::tree::{Entry, Node, Value};
-use crate::stack::place::Trouble;
+use crate::stack::location::ComposeError;
 
-/// A list of mounts, each of them a map with its type.
-pub fn all(node: Node, path: &str, base: &Base) -> Result<Node, Trouble> {
+/// Normalizes `volumes` to a list of maps, each with its `type`.
+pub fn all(node: Node, path: &str, base: &PathBase) -> Result<Node, ComposeError> {
     let at = node.at.clone();
     let Value::List(list) = node.value else {
         return Err(node.unlike(path, "a list of volumes"));
@@ -21,14 +21,14 @@ pub fn all(node: Node, path: &str, base: &Base) -> Result<Node, Trouble> {
     Ok(Node::new(&at, Value::List(out)))
 }
 
-fn long(mut item: Node, path: &str, base: &Base) -> Result<Node, Trouble> {
+fn long(mut item: Node, path: &str, base: &PathBase) -> Result<Node, ComposeError> {
     for (key, meaning) in [
         ("type", "bind, volume or tmpfs"),
-        ("target", "a path inside"),
+        ("target", "a path inside the container"),
     ] {
         if item.get(key).is_none() {
             let text = format!("{path}: {key} is missing: {meaning}");
-            return Err(Trouble::new(&item.at, text));
+            return Err(ComposeError::new(&item.at, text));
         }
     }
     let bind = item.get("type").and_then(Node::as_text) == Some("bind");
@@ -46,8 +46,9 @@ fn long(mut item: Node, path: &str, base: &Base) -> Result<Node, Trouble> {
     Ok(item)
 }
 
-fn short(item: &Node, text: &str, path: &str, base: &Base) -> Result<Node, Trouble> {
-    let wrong = |reason: String| Trouble::new(&item.at, format!("{path}: \"{text}\": {reason}"));
+fn short(item: &Node, text: &str, path: &str, base: &PathBase) -> Result<Node, ComposeError> {
+    let wrong =
+        |reason: String| ComposeError::new(&item.at, format!("{path}: \"{text}\": {reason}"));
     let parts: Vec<&str> = text.split(':').collect();
     let (source, target, modes) = match parts[..] {
         [target] => (None, target, ""),
@@ -86,7 +87,7 @@ fn short(item: &Node, text: &str, path: &str, base: &Base) -> Result<Node, Troub
             }
             other => {
                 return Err(wrong(format!(
-                    "unknown mode \"{other}\"; there are ro, rw, nocopy and the propagations"
+                    "unknown mode \"{other}\"; expected ro, rw, nocopy or a bind propagation mode"
                 )));
             }
         }

@@ -1,10 +1,10 @@
-//! The keys by the map that holds them. Pure.
+//! The keys of each map in a compose file. Pure.
 
-use super::Below::{Listed, Map, Named, Value};
-use super::Shape;
+use super::MapSchema;
+use super::ValueSchema::{Listed, Map, Named, Value};
 
-/// A whole file.
-pub const FILE: Shape = Shape {
+/// The top level of a file.
+pub const FILE: MapSchema = MapSchema {
     applies: &[
         ("version", Value),
         ("name", Value),
@@ -12,13 +12,13 @@ pub const FILE: Shape = Shape {
         ("services", Named(&SERVICE)),
         ("networks", Named(&NETWORK)),
         ("volumes", Named(&VOLUME)),
-        ("secrets", Named(&FILED)),
-        ("configs", Named(&FILED)),
+        ("secrets", Named(&SECRET_OR_CONFIG)),
+        ("configs", Named(&SECRET_OR_CONFIG)),
     ],
     ignored: &["models"],
 };
 
-const INCLUDE: Shape = Shape {
+const INCLUDE: MapSchema = MapSchema {
     applies: &[
         ("path", Value),
         ("project_directory", Value),
@@ -27,7 +27,7 @@ const INCLUDE: Shape = Shape {
     ignored: &[],
 };
 
-const SERVICE: Shape = Shape {
+const SERVICE: MapSchema = MapSchema {
     applies: &[
         ("cap_add", Value),
         ("cap_drop", Value),
@@ -126,22 +126,22 @@ const SERVICE: Shape = Shape {
     ],
 };
 
-const DEPENDENCY: Shape = Shape {
+const DEPENDENCY: MapSchema = MapSchema {
     applies: &[("condition", Value), ("required", Value)],
     ignored: &["restart"],
 };
 
-const EXTENDS: Shape = Shape {
+const EXTENDS: MapSchema = MapSchema {
     applies: &[("service", Value), ("file", Value)],
     ignored: &[],
 };
 
-const ENV_FILE: Shape = Shape {
+const ENV_FILE: MapSchema = MapSchema {
     applies: &[("path", Value), ("required", Value), ("format", Value)],
     ignored: &[],
 };
 
-const FILE_USE: Shape = Shape {
+const FILE_USE: MapSchema = MapSchema {
     applies: &[
         ("source", Value),
         ("target", Value),
@@ -152,12 +152,12 @@ const FILE_USE: Shape = Shape {
     ignored: &[],
 };
 
-const DEVICE: Shape = Shape {
+const DEVICE: MapSchema = MapSchema {
     applies: &[("source", Value), ("target", Value), ("permissions", Value)],
     ignored: &[],
 };
 
-const HEALTHCHECK: Shape = Shape {
+const HEALTHCHECK: MapSchema = MapSchema {
     applies: &[
         ("test", Value),
         ("interval", Value),
@@ -170,12 +170,12 @@ const HEALTHCHECK: Shape = Shape {
     ignored: &[],
 };
 
-const LOGGING: Shape = Shape {
+const LOGGING: MapSchema = MapSchema {
     applies: &[("driver", Value), ("options", Value)],
     ignored: &[],
 };
 
-const NETWORK_USE: Shape = Shape {
+const NETWORK_USE: MapSchema = MapSchema {
     applies: &[("aliases", Value), ("priority", Value)],
     ignored: &[
         "driver_opts",
@@ -188,7 +188,7 @@ const NETWORK_USE: Shape = Shape {
     ],
 };
 
-const PORT: Shape = Shape {
+const PORT: MapSchema = MapSchema {
     applies: &[
         ("target", Value),
         ("published", Value),
@@ -199,12 +199,12 @@ const PORT: Shape = Shape {
     ignored: &["name", "app_protocol"],
 };
 
-const ULIMIT: Shape = Shape {
+const ULIMIT: MapSchema = MapSchema {
     applies: &[("soft", Value), ("hard", Value)],
     ignored: &[],
 };
 
-const MOUNT: Shape = Shape {
+const MOUNT: MapSchema = MapSchema {
     applies: &[
         ("type", Value),
         ("source", Value),
@@ -217,22 +217,22 @@ const MOUNT: Shape = Shape {
     ignored: &["consistency", "image"],
 };
 
-const MOUNT_BIND: Shape = Shape {
+const MOUNT_BIND: MapSchema = MapSchema {
     applies: &[("propagation", Value), ("recursive", Value)],
     ignored: &["create_host_path", "selinux"],
 };
 
-const MOUNT_VOLUME: Shape = Shape {
+const MOUNT_VOLUME: MapSchema = MapSchema {
     applies: &[("nocopy", Value), ("subpath", Value), ("labels", Value)],
     ignored: &[],
 };
 
-const MOUNT_TMPFS: Shape = Shape {
+const MOUNT_TMPFS: MapSchema = MapSchema {
     applies: &[("size", Value), ("mode", Value), ("options", Value)],
     ignored: &[],
 };
 
-const DEPLOY: Shape = Shape {
+const DEPLOY: MapSchema = MapSchema {
     applies: &[
         ("mode", Value),
         ("replicas", Value),
@@ -247,7 +247,7 @@ const DEPLOY: Shape = Shape {
     ignored: &[],
 };
 
-const UPDATE: Shape = Shape {
+const UPDATE: MapSchema = MapSchema {
     applies: &[
         ("parallelism", Value),
         ("delay", Value),
@@ -259,17 +259,17 @@ const UPDATE: Shape = Shape {
     ignored: &[],
 };
 
-const RESOURCES: Shape = Shape {
+const RESOURCES: MapSchema = MapSchema {
     applies: &[("limits", Map(&LIMITS)), ("reservations", Map(&RESERVED))],
     ignored: &[],
 };
 
-const LIMITS: Shape = Shape {
+const LIMITS: MapSchema = MapSchema {
     applies: &[("cpus", Value), ("memory", Value), ("pids", Value)],
     ignored: &["devices"],
 };
 
-const RESERVED: Shape = Shape {
+const RESERVED: MapSchema = MapSchema {
     applies: &[
         ("cpus", Value),
         ("memory", Value),
@@ -278,17 +278,17 @@ const RESERVED: Shape = Shape {
     ignored: &["devices", "pids"],
 };
 
-const GENERIC: Shape = Shape {
+const GENERIC: MapSchema = MapSchema {
     applies: &[("discrete_resource_spec", Map(&DISCRETE))],
     ignored: &[],
 };
 
-const DISCRETE: Shape = Shape {
+const DISCRETE: MapSchema = MapSchema {
     applies: &[("kind", Value), ("value", Value)],
     ignored: &[],
 };
 
-const RESTART: Shape = Shape {
+const RESTART: MapSchema = MapSchema {
     applies: &[
         ("condition", Value),
         ("delay", Value),
@@ -298,7 +298,7 @@ const RESTART: Shape = Shape {
     ignored: &[],
 };
 
-const PLACEMENT: Shape = Shape {
+const PLACEMENT: MapSchema = MapSchema {
     applies: &[
         ("constraints", Value),
         ("preferences", Listed(&PREFERENCE)),
@@ -307,12 +307,12 @@ const PLACEMENT: Shape = Shape {
     ignored: &[],
 };
 
-const PREFERENCE: Shape = Shape {
+const PREFERENCE: MapSchema = MapSchema {
     applies: &[("spread", Value)],
     ignored: &[],
 };
 
-const NETWORK: Shape = Shape {
+const NETWORK: MapSchema = MapSchema {
     applies: &[
         ("name", Value),
         ("external", Map(&EXTERNAL)),
@@ -326,23 +326,23 @@ const NETWORK: Shape = Shape {
     ignored: &["enable_ipv4", "enable_ipv6"],
 };
 
-/// `external: {name: …}`, as files before 3.4 had it.
-const EXTERNAL: Shape = Shape {
+/// `external: {name: …}`, the syntax before schema 3.4.
+const EXTERNAL: MapSchema = MapSchema {
     applies: &[("name", Value)],
     ignored: &[],
 };
 
-const IPAM: Shape = Shape {
+const IPAM: MapSchema = MapSchema {
     applies: &[("driver", Value), ("config", Listed(&IPAM_CONFIG))],
     ignored: &["options"],
 };
 
-const IPAM_CONFIG: Shape = Shape {
+const IPAM_CONFIG: MapSchema = MapSchema {
     applies: &[("subnet", Value), ("gateway", Value)],
     ignored: &["ip_range", "aux_addresses"],
 };
 
-const VOLUME: Shape = Shape {
+const VOLUME: MapSchema = MapSchema {
     applies: &[
         ("name", Value),
         ("external", Map(&EXTERNAL)),
@@ -354,7 +354,7 @@ const VOLUME: Shape = Shape {
 };
 
 /// A secret or config.
-const FILED: Shape = Shape {
+const SECRET_OR_CONFIG: MapSchema = MapSchema {
     applies: &[
         ("name", Value),
         ("external", Map(&EXTERNAL)),

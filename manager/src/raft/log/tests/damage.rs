@@ -1,4 +1,4 @@
-//! What is torn is cut, what is damaged is refused, what is old is never read.
+//! Torn writes are truncated, corruption is rejected, and stale data is never read.
 
 use openraft::storage::RaftLogStorage;
 

@@ -1,10 +1,10 @@
-//! Full disks, failing syncs, death in the middle, two daemons.
+//! Tests with full disks, failing syncs, crashes during a write, and two daemons.
 
 use openraft::storage::RaftLogStorage;
 
 use super::*;
 use crate::raft::disk::RealDisk;
-use crate::raft::log::NoRoom;
+use crate::raft::log::NoSpace;
 use crate::raft::types::Vote;
 
 #[tokio::test]
@@ -60,15 +60,15 @@ async fn full_disk_is_seen_before_anything_is_lost() {
     let refused = loop {
         match log.has_room(1500) {
             Ok(()) => append_synced(&mut log, vec![entry(1, next, 1500)]).await,
-            Err(NoRoom::Busy) => tokio::task::yield_now().await,
-            Err(full @ NoRoom::DiskFull(_)) => break full,
+            Err(NoSpace::Busy) => tokio::task::yield_now().await,
+            Err(full @ NoSpace::DiskFull(_)) => break full,
         }
         next = last(&mut log).await.map_or(0, |id| id.index + 1);
         assert!(next < 50, "the disk never ran full");
     };
     assert!(refused.to_string().contains("free some"), "{refused}");
     assert!(next >= 5, "refused although a spare was there: {next}");
-    // Votes still find a place, and so does a purge, which makes room again.
+    // There is still space for votes, and for a purge, which frees space.
     log.save_vote(&Vote::new(9, 1)).await.unwrap();
     log.purge(LogId::new_term_index(1, next - 1)).await.unwrap();
     wait_for("room after a purge", || log.has_room(1500).is_ok()).await;
@@ -87,7 +87,7 @@ async fn room_returns_when_the_disk_has_some_again() {
     wait_for("the first spare", || disk.used() == two).await;
     disk.set_capacity(Some(two));
     let mut next = 0;
-    while log.has_room(1500) != Err(NoRoom::DiskFull("no storage space".into())) {
+    while log.has_room(1500) != Err(NoSpace::DiskFull("no storage space".into())) {
         if log.has_room(1500).is_ok() {
             append_synced(&mut log, vec![entry(1, next, 1500)]).await;
             next += 1;

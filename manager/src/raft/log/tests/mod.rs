@@ -1,4 +1,4 @@
-//! The log against a disk that does all a disk may do.
+//! Tests the log against a simulated disk with fault injection.
 
 mod damage;
 mod faults;

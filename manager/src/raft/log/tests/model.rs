@@ -1,5 +1,5 @@
-//! Any history of writes, restarts and power cuts leaves a log that once was, no older than what was
-//! acknowledged.
+//! After any sequence of writes, restarts and power failures, the log is in one of its earlier states, no older than
+//! the last acknowledged write.
 
 use openraft::storage::RaftLogStorage;
 use proptest::prelude::*;

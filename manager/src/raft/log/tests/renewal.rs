@@ -1,4 +1,4 @@
-//! A log that goes on with another key.
+//! Tests of key rotation in the log.
 
 use openraft::storage::RaftLogStorage;
 

@@ -1,0 +1,169 @@
+//! Hints for the Docker commands and options that skep does not support.
+
+use clap::error::{ContextKind, ContextValue, ErrorKind};
+
+/// Command hints apply at the top level and under these commands. Elsewhere the same word has another meaning: `rollout
+/// stop` must not get the hint on stopping services.
+const DOCKER_PARENTS: [&str; 6] = ["container", "image", "network", "service", "stack", "task"];
+
+/// Hints for commands, at the top level or under one of `DOCKER_PARENTS`.
+const COMMANDS: [(&[&str], &str); 12] = [
+    (
+        &["run"],
+        "containers run as tasks of services; use skep service create --name NAME IMAGE, with --mode \
+         replicated-job to run to completion",
+    ),
+    (
+        &["start", "stop", "restart", "rm"],
+        "containers run as tasks of services; stop them with skep service scale NAME=0, recreate them with skep \
+         service update --force NAME, or remove the service with skep service rm NAME",
+    ),
+    (
+        &["kill", "pause", "top", "unpause"],
+        "it is a command of \"container\"; put \"skep container\" before it",
+    ),
+    (
+        &["history"],
+        "it is a command of \"image\"; put \"skep image\" before it",
+    ),
+    (
+        &["attach"],
+        "follow the output of tasks with skep service logs -f NAME, or open a shell with: skep task exec -it TASK sh",
+    ),
+    (
+        &["build", "builder", "buildx"],
+        "build images with another tool, such as docker build or buildah; then push them to a registry, or load an \
+         archive with: skep image load -i FILE",
+    ),
+    (
+        &["compose"],
+        "compose files are deployed as stacks: skep stack deploy -c compose.yaml NAME",
+    ),
+    (
+        &["connect", "disconnect"],
+        "networks are attached to services; use skep service update --network-add NETWORK NAME, or --network-rm",
+    ),
+    (
+        &["inspect"],
+        "specify the object type, as in: skep service inspect NAME",
+    ),
+    (
+        &["prune"],
+        "exited containers are removed automatically with their tasks; remove unused images and volumes with: skep \
+         system prune",
+    ),
+    (
+        &["push"],
+        "push images with another tool, such as docker push; export one with: skep image save -o FILE IMAGE",
+    ),
+    (
+        &["version"],
+        "show the client version with skep --version, and the daemon version with: skep info",
+    ),
+];
+
+/// Hints for options of any command.
+const OPTIONS: [(&[&str], &str); 8] = [
+    (
+        &["--ca-cert", "--ca-key", "--external-ca"],
+        "the cluster generates its own root CA, which signs all certificates; remove the option",
+    ),
+    (
+        &["--cpus"],
+        "use --limit-cpu to limit a task, or --reserve-cpu to reserve CPU on its node",
+    ),
+    (
+        &["--credential-spec", "--isolation"],
+        "it applies only to Windows containers, and skep runs Linux containers; remove the option",
+    ),
+    (
+        &["--max-snapshots", "--snapshot-interval"],
+        "managers write and prune Raft snapshots automatically; remove the option",
+    ),
+    (
+        &["--memory"],
+        "use --limit-memory to limit a task, or --reserve-memory to reserve memory on its node",
+    ),
+    (
+        &["--memory-swap"],
+        "a task gets no swap beyond its --limit-memory; remove the option",
+    ),
+    (
+        &["--no-resolve"],
+        "tasks are listed by name; for IDs use: --format '{{.ID}} {{.NodeID}}'",
+    ),
+    (
+        &["--restart"],
+        "use --restart-condition: any (Docker's \"always\"), on-failure or none (Docker's \"no\")",
+    ),
+];
+
+/// Returns a hint if `error` is about a Docker command or option that skep does not support.
+pub fn why(error: &clap::Error) -> Option<String> {
+    let look = |kind, known: &[(&[&str], &str)]| {
+        let Some(ContextValue::String(typed)) = error.get(kind) else {
+            return None;
+        };
+        let found = known.iter().find(|(names, _)| names.contains(&&**typed));
+        found.map(|(_, why)| format!("\"{typed}\" is not supported: {why}"))
+    };
+    match error.kind() {
+        ErrorKind::InvalidSubcommand if is_dockers(error) => {
+            look(ContextKind::InvalidSubcommand, &COMMANDS)
+        }
+        ErrorKind::UnknownArgument => look(ContextKind::InvalidArg, &OPTIONS),
+        _ => None,
+    }
+}
+
+/// Returns whether the unknown command is at a level where Docker hints apply. The usage line names the parent command:
+/// `Usage: skep lab [OPTIONS] <COMMAND>`.
+fn is_dockers(error: &clap::Error) -> bool {
+    let usage = error.get(ContextKind::Usage).map(ToString::to_string);
+    let usage = usage.unwrap_or_default();
+    let below = usage.split_whitespace().nth(2).unwrap_or_default();
+    below.starts_with(['[', '<']) || DOCKER_PARENTS.contains(&below)
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use super::*;
+    use crate::args::Cli;
+
+    #[test]
+    fn what_only_docker_has_is_refused_with_what_to_type_instead() {
+        for (line, words) in [
+            ("skep run --rm -it alpine sh", "skep service create"),
+            ("skep container rm -f web", "skep service rm"),
+            ("skep network connect front web", "--network-add"),
+            ("skep compose up -d", "skep stack deploy"),
+            ("skep container prune", "skep system prune"),
+            ("skep service create --memory 10m web", "--limit-memory"),
+            ("skep service create --memory-swap 1g web", "--limit-memory"),
+            ("skep service create --cpus 2 web", "--limit-cpu"),
+            (
+                "skep service create --restart always web",
+                "--restart-condition",
+            ),
+            ("skep service ps --no-resolve web", "{{.NodeID}}"),
+            (
+                "skep service create --isolation process web",
+                "Windows containers",
+            ),
+        ] {
+            let error = Cli::try_parse_from(line.split(' ')).expect_err(line);
+            let why = why(&error).expect(line);
+            assert!(why.contains(words), "{why}");
+        }
+        for line in [
+            "skep serivce ls",
+            "skep lab stop node-1",
+            "skep rollout stop web",
+        ] {
+            let error = Cli::try_parse_from(line.split(' ')).expect_err(line);
+            assert_eq!(why(&error), None, "{line}");
+        }
+    }
+}

@@ -1,0 +1,249 @@
+//! `skep drill`.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::{Args, Subcommand, ValueEnum};
+
+use crate::args::objects::{InspectArgs, ListArgs};
+use crate::args::read;
+#[doc(hidden)]
+pub use crate::compat::in_commands_drill_args::*;
+
+/// Subcommands of `skep drill`.
+#[derive(Subcommand, Debug)]
+pub enum DrillCommand {
+    /// Kill one task, as in a crash.
+    ///
+    /// Its restart policy replaces it after the restart delay. Its node and daemon keep running.
+    Task(TaskArgs),
+    /// Restart a node's daemon without a clean shutdown; its containers keep running.
+    ///
+    /// A manager also leaves and rejoins Raft. No request should be lost.
+    RestartDaemon(NodeArgs),
+    /// Simulate a node failure: cut the node off and kill its containers.
+    ///
+    /// The node drops skep's control and overlay traffic, then kills its containers. The machine stays up: logins and
+    /// other ports keep working, nothing on disk is lost, and published ports accept connections without answering. The
+    /// cut ends when the time is over or the daemon exits.
+    Node(CutArgs),
+    /// Cut a node off from the other nodes; its containers keep running.
+    ///
+    /// The node drops skep's control and overlay traffic. External clients still reach the published ports of its own
+    /// tasks. The cut ends when the time is over or the daemon exits; tasks that were replaced meanwhile are then
+    /// stopped.
+    Link(CutArgs),
+    /// Fill the file system of a node's data root; its containers and daemon keep running.
+    ///
+    /// An unnamed file takes all free space except a reserve, so writes by the daemon, image pulls, containers and
+    /// volumes fail. The space is freed when the time is over or the daemon exits. If the system is on the same file
+    /// system, the node refuses unless --allow-shared is given.
+    Disk(DiskArgs),
+    /// Cut the leader off from the other nodes, to force an election.
+    Leader(LeaderArgs),
+    /// Run the drills in a file and write one report; stop at the first that fails or is refused.
+    ///
+    /// The file is TOML. It has a `name`; defaults for `pause`, `wait`, `for`, `max-recovery`, `max-lost`, `probe`,
+    /// `no-probe`, `rate` and `probe-timeout`; and a `[[step]]` for each drill with `drill = "KIND"`, `target` and any
+    /// overrides (for a disk also `reserve` and `allow-shared`). A refused step is retried for the time in `wait`
+    /// (60s).
+    GameDay(GameDayArgs),
+    /// Show a drill's target, effects, warnings and refusals, without running it.
+    Plan(PlanArgs),
+    /// List past drills, newest first.
+    ///
+    /// The last 16 of each kind are kept. USUALLY is the median recovery time of earlier drills of that kind. With
+    /// three or more of those, a drill is marked slower or faster if it differs by more than 0.2 s and 20 %.
+    Ls(ListArgs),
+    /// Display the reports of drills.
+    Inspect(ReportArgs),
+    /// Stop the running drill. A node that is cut off returns only when its time is over.
+    Stop(StopArgs),
+}
+
+/// The limits, probes and report options of a drill.
+#[derive(Args, Debug, Clone)]
+pub struct MeasureArgs {
+    /// Fail the drill if tasks and service discovery take longer than this to recover.
+    #[arg(long, value_name = "DURATION", value_parser = read::duration, default_value = "30s")]
+    pub max_recovery: Duration,
+    /// Fail the drill if more requests are lost [default: no limit].
+    #[arg(long, value_name = "NUMBER")]
+    pub max_lost: Option<u64>,
+    /// Send requests to http://HOST:PORT/PATH or tcp://HOST:PORT during the drill. An empty HOST means every node that
+    /// is not cut off; a service name means its VIP, from tasks on up to three nodes [default: TCP connections to the
+    /// published ports of the affected services].
+    #[arg(long, value_name = "URL", value_parser = crate::commands::drill::probe::read)]
+    pub probe: Vec<crate::commands::drill::probe::Probe>,
+    /// Send no requests.
+    #[arg(long, conflicts_with_all = ["probe", "max_lost"])]
+    pub no_probe: bool,
+    /// Requests per second to each address.
+    #[arg(long, value_name = "NUMBER", default_value = "20", value_parser = clap::value_parser!(u32).range(1..=200))]
+    pub rate: u32,
+    /// Count a request as lost after this time.
+    #[arg(long, value_name = "DURATION", value_parser = read::duration, default_value = "2s")]
+    pub probe_timeout: Duration,
+    /// Report format.
+    #[arg(long, value_enum, value_name = "FORM", default_value = "text")]
+    pub output: ReportFormat,
+    /// Also write the report to an HTML or JSON file.
+    #[arg(long, value_name = "FILE.html|FILE.json")]
+    pub report: Option<PathBuf>,
+}
+
+/// The output format of a report.
+#[derive(ValueEnum, Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ReportFormat {
+    /// Human-readable text.
+    Text,
+    /// JSON.
+    Json,
+}
+
+/// Arguments of `skep drill task`.
+#[derive(Args, Debug)]
+pub struct TaskArgs {
+    /// A service, a task name such as web.2, or a task ID [default: a task that passes the guards].
+    pub target: Option<String>,
+    /// Measurement options.
+    #[command(flatten)]
+    pub measure: MeasureArgs,
+}
+
+/// Arguments of `skep drill restart-daemon`.
+#[derive(Args, Debug)]
+pub struct NodeArgs {
+    /// Node ID, ID prefix or host name [default: a node that passes the guards].
+    pub node: Option<String>,
+    /// Measurement options.
+    #[command(flatten)]
+    pub measure: MeasureArgs,
+}
+
+/// Arguments of `skep drill node` and `skep drill link`.
+#[derive(Args, Debug)]
+#[command(
+    after_help = "Example:\n  skep drill node node-3 --for 15s --max-recovery 10s --probe http://:8080/"
+)]
+pub struct CutArgs {
+    /// Node ID, ID prefix or host name [default: a node that passes the guards].
+    pub node: Option<String>,
+    /// Duration of the fault; make it longer than the cluster's --down-after (3s by default).
+    #[arg(long = "for", value_name = "DURATION", value_parser = read::duration, default_value = "15s")]
+    pub lasts: Duration,
+    /// Measurement options.
+    #[command(flatten)]
+    pub measure: MeasureArgs,
+}
+
+/// Arguments of `skep drill disk`.
+#[derive(Args, Debug)]
+pub struct DiskArgs {
+    /// Node ID, ID prefix or host name [default: a node that passes the guards].
+    pub node: Option<String>,
+    /// Duration of the fault.
+    #[arg(long = "for", value_name = "DURATION", value_parser = read::duration, default_value = "15s")]
+    pub lasts: Duration,
+    /// Disk fill options.
+    #[command(flatten)]
+    pub fill: FillArgs,
+    /// Measurement options.
+    #[command(flatten)]
+    pub measure: MeasureArgs,
+}
+
+/// Options for filling a disk.
+#[derive(Args, Debug, Clone, Copy, PartialEq, Eq)]
+pub struct FillArgs {
+    /// Space to leave free.
+    #[arg(long, value_name = "BYTES", value_parser = read::bytes, default_value = "0")]
+    pub reserve: u64,
+    /// Allow filling a file system that also holds the system; needs a reserve of at least 64m.
+    #[arg(long)]
+    pub allow_shared: bool,
+}
+
+/// Arguments of `skep drill leader`.
+#[derive(Args, Debug)]
+pub struct LeaderArgs {
+    /// Duration of the fault.
+    #[arg(long = "for", value_name = "DURATION", value_parser = read::duration, default_value = "15s")]
+    pub lasts: Duration,
+    /// Measurement options.
+    #[command(flatten)]
+    pub measure: MeasureArgs,
+}
+
+/// Arguments of `skep drill plan`.
+#[derive(Args, Debug)]
+pub struct PlanArgs {
+    /// Kind of drill.
+    #[arg(value_enum)]
+    pub kind: KindArg,
+    /// Node, service or task, as for the drill itself.
+    pub target: Option<String>,
+    /// Duration of the fault, for the kinds that have one.
+    #[arg(long = "for", value_name = "DURATION", value_parser = read::duration, default_value = "15s")]
+    pub lasts: Duration,
+    /// Disk fill options.
+    #[command(flatten)]
+    pub fill: FillArgs,
+    /// Output format.
+    #[arg(long, value_enum, value_name = "FORM", default_value = "text")]
+    pub output: ReportFormat,
+}
+
+/// Arguments of `skep drill game-day`.
+#[derive(Args, Debug)]
+pub struct GameDayArgs {
+    /// Game day file (TOML).
+    pub file: PathBuf,
+    /// Show the plan of each step, without running it.
+    #[arg(long, conflicts_with_all = ["report", "keep_going"])]
+    pub plan: bool,
+    /// Continue after a step fails or is refused.
+    #[arg(long)]
+    pub keep_going: bool,
+    /// Report format.
+    #[arg(long, value_enum, value_name = "FORM", default_value = "text")]
+    pub output: ReportFormat,
+    /// Also write the report to an HTML or JSON file.
+    #[arg(long, value_name = "FILE.html|FILE.json")]
+    pub report: Option<PathBuf>,
+}
+
+/// Kinds of drills.
+#[derive(ValueEnum, Clone, Copy, Debug, PartialEq, Eq)]
+pub enum KindArg {
+    /// Kill one task.
+    Task,
+    /// Restart a daemon.
+    RestartDaemon,
+    /// Simulate a node failure.
+    Node,
+    /// Cut a node off.
+    Link,
+    /// Cut the leader off.
+    Leader,
+    /// Fill a disk.
+    Disk,
+}
+
+/// Arguments of `skep drill inspect`.
+#[derive(Args, Debug)]
+pub struct ReportArgs {
+    /// The drills and the output format.
+    #[command(flatten)]
+    pub inspect: InspectArgs,
+    /// Also write the first drill's report to an HTML or JSON file.
+    #[arg(long, value_name = "FILE.html|FILE.json")]
+    pub report: Option<PathBuf>,
+}
+
+/// Arguments of `skep drill stop`.
+#[derive(Args, Debug)]
+pub struct StopArgs {
+    /// Drill ID or ID prefix [default: the running drill].
+    pub drill: Option<String>,
+}

@@ -1,0 +1,246 @@
+//! Chooses the addresses to probe during a drill, and where to probe them from.
+//!
+//! An ingress port is probed from here on every node, and by some nodes on their neighbours. A named service is probed
+//! at its VIP, from tasks on several nodes. No probe is sent from a node or task that the drill affects.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
+
+use anyhow::Context;
+use skep_proto::drill::DrillKind;
+use skep_proto::ids::{NodeId, TaskId};
+use skep_proto::node::{Node, NodeState};
+use skep_proto::service::Service;
+use skep_proto::task::{Task, TaskState};
+use skep_proto::wire::{WireId, v1};
+use skep_worker::probe::{ProbeEndpoint, ProbeKind};
+use tonic::Status;
+
+use super::probe::Probe;
+use crate::commands::client::{Client, is_not_found, said};
+use crate::commands::{cluster, service};
+use crate::output;
+
+/// The number of nodes that probe one port or service.
+const PROBING_NODES: usize = 3;
+/// The maximum number of ports that nodes also probe; the rest are probed only from here.
+const MAX_NODE_PROBED_PORTS: usize = 8;
+
+/// An address to probe.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Target {
+    /// The display name.
+    pub name: String,
+    /// The address and protocol.
+    pub place: ProbeEndpoint,
+    /// Where the requests are sent from.
+    pub asker: ProbeSource,
+}
+
+/// The sender of probe requests.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ProbeSource {
+    /// This command.
+    Driver,
+    /// A node, in addition to this command.
+    Node(NodeId),
+    /// A node, from the network namespace of one of its tasks.
+    Task(NodeId, TaskId),
+}
+
+/// The drill and the cluster's nodes, from which the targets are chosen.
+pub struct TargetSelector<'a> {
+    /// The kind of drill.
+    pub kind: DrillKind,
+    /// The drill's plan, with the node or task that it affects.
+    pub plan: &'a v1::DrillPlan,
+    /// All nodes.
+    pub nodes: &'a [Node],
+}
+
+impl TargetSelector<'_> {
+    /// Returns the targets for `probes`, or the affected services' published ports if there are none.
+    ///
+    /// # Errors
+    /// Fails if a probe's host has no address, or no task can reach it.
+    pub async fn doors(&self, client: &Client, probes: &[Probe]) -> anyhow::Result<Vec<Target>> {
+        let mut doors = if probes.is_empty() {
+            self.published()?
+        } else {
+            Vec::new()
+        };
+        for probe in probes {
+            doors.extend(self.named(client, probe).await.context("--probe")?);
+        }
+        doors.extend(self.by_neighbours(&doors));
+        Ok(doors)
+    }
+
+    fn published(&self) -> anyhow::Result<Vec<Target>> {
+        let doors = &self.plan.doors;
+        for name in self.plan.services.iter().map(|it| &it.name) {
+            if doors.iter().all(|door| door.service != *name) {
+                output::notice(&format!(
+                    "service {name} is not probed; specify one of its ports with: --probe tcp://{name}:PORT"
+                ));
+            }
+        }
+        let published = doors.iter().map(|door| {
+            let address = door
+                .address
+                .clone()
+                .context("the plan has a probe target without an address")?;
+            let (address, host) = (SocketAddr::try_from(address)?, door.node_name.clone());
+            Ok(Target {
+                name: format!("{} on {host}:{}", door.service, address.port()),
+                place: ProbeEndpoint {
+                    address,
+                    how: ProbeKind::Tcp,
+                    host,
+                },
+                asker: ProbeSource::Driver,
+            })
+        });
+        published.collect()
+    }
+
+    async fn named(&self, client: &Client, probe: &Probe) -> anyhow::Result<Vec<Target>> {
+        let Some(host) = &probe.host else {
+            let there = self
+                .up()
+                .filter(|node| !(self.kind.cuts() && self.is_target(node)));
+            return Ok(there
+                .map(|it| new_target(probe, &it.address.to_string(), it.address))
+                .collect());
+        };
+        match service::read(client, host).await {
+            Ok(service) if service.spec.name == *host => {
+                return self.inside(probe, &service, &running(client).await?);
+            }
+            Err(error) if !is_not_found(&error) => return Err(error),
+            _ => {}
+        }
+        let found = tokio::net::lookup_host((host.as_str(), probe.port)).await;
+        let found = found.ok().and_then(|mut found| found.next());
+        let address = found.ok_or_else(|| {
+            refused(format!(
+                "{host} is neither a service nor a resolvable host name"
+            ))
+        })?;
+        Ok(vec![new_target(probe, host, address.ip())])
+    }
+
+    /// Returns targets for a service's VIP, probed from one of `tasks` on each of several nodes.
+    fn inside(
+        &self,
+        probe: &Probe,
+        service: &Service,
+        tasks: &[Task],
+    ) -> anyhow::Result<Vec<Target>> {
+        let name = &service.spec.name;
+        if service.vips.is_empty() {
+            return Err(refused(format!(
+                "service {name} has no VIP; probe one of its published ports, as tcp://:PORT"
+            )));
+        }
+        let asks = |node: &Node, task: &Task| {
+            let stays = task.node == Some(node.id) && self.plan.task != Some(task.id.to_bytes());
+            let mut shared = stays.then_some(&task.attachments)?.iter();
+            let vip = shared.find_map(|at| service.vips.get(&at.network))?;
+            Some(
+                new_target(probe, name, IpAddr::V4(*vip))
+                    .by(node, ProbeSource::Task(node.id, task.id)),
+            )
+        };
+        let doors = self
+            .spared()
+            .filter_map(|node| tasks.iter().find_map(|task| asks(node, task)));
+        let doors: Vec<Target> = doors.take(PROBING_NODES).collect();
+        if doors.is_empty() {
+            return Err(refused(format!(
+                "cannot probe service {name}: no task that the drill leaves running shares a network with it; run one there"
+            )));
+        }
+        Ok(doors)
+    }
+
+    /// Returns copies of some of the `doors` that are on nodes, each probed from the next node.
+    fn by_neighbours(&self, doors: &[Target]) -> Vec<Target> {
+        let nodes: Vec<&Node> = self.spared().collect();
+        let pairs = nodes.iter().zip(nodes.iter().cycle().skip(1));
+        let next: BTreeMap<IpAddr, &Node> = pairs
+            .take(PROBING_NODES)
+            .map(|(node, next)| (node.address, *next))
+            .collect();
+        let again = doors.iter().filter_map(|door| {
+            let at = door.place.address.ip();
+            let node = next.get(&at).filter(|node| node.address != at)?;
+            Some(door.clone().by(node, ProbeSource::Node(node.id)))
+        });
+        again.take(PROBING_NODES * MAX_NODE_PROBED_PORTS).collect()
+    }
+
+    fn up(&self) -> impl Iterator<Item = &Node> {
+        self.nodes
+            .iter()
+            .filter(|it| it.status.state == NodeState::Up)
+    }
+
+    /// Returns the nodes that stay up during the drill.
+    fn spared(&self) -> impl Iterator<Item = &Node> {
+        self.up()
+            .filter(|node| self.kind == DrillKind::Task || !self.is_target(node))
+    }
+
+    fn is_target(&self, node: &Node) -> bool {
+        node.id.to_bytes() == self.plan.node
+    }
+}
+
+impl Target {
+    fn by(self, node: &Node, asker: ProbeSource) -> Self {
+        Self {
+            name: format!("{} from {}", self.name, node.description.hostname),
+            asker,
+            ..self
+        }
+    }
+}
+
+fn new_target(probe: &Probe, host: &str, address: IpAddr) -> Target {
+    let address = SocketAddr::new(address, probe.port);
+    let shown = match host.parse::<IpAddr>() {
+        Ok(_) => address.to_string(),
+        Err(_) => format!("{host}:{}", probe.port),
+    };
+    Target {
+        name: match &probe.how {
+            ProbeKind::Tcp => format!("tcp://{shown}"),
+            ProbeKind::Http(path) => format!("http://{shown}{path}"),
+        },
+        place: ProbeEndpoint {
+            address,
+            how: probe.how.clone(),
+            host: host.to_owned(),
+        },
+        asker: ProbeSource::Driver,
+    }
+}
+
+fn refused(why: String) -> anyhow::Error {
+    said(&Status::invalid_argument(why))
+}
+
+/// Returns the tasks that are running and will keep running, which excludes jobs.
+async fn running(client: &Client) -> anyhow::Result<Vec<Task>> {
+    let mut tasks = cluster::tasks(client).await?;
+    tasks.retain(|it| (it.status.state, it.desired) == (TaskState::Running, TaskState::Running));
+    for job in cluster::services(client)
+        .await?
+        .iter()
+        .filter(|it| it.spec.mode.is_job())
+    {
+        tasks.retain(|task| task.service != job.id);
+    }
+    Ok(tasks)
+}

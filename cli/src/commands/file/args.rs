@@ -1,0 +1,57 @@
+//! `skep secret` and `skep config`.
+
+use std::path::PathBuf;
+
+use clap::{Args, Subcommand};
+
+use crate::args::objects::{InspectArgs, ListArgs, RemoveArgs};
+use crate::args::read;
+
+/// Subcommands of `skep secret` and `skep config`.
+#[derive(Subcommand, Debug)]
+pub enum FileCommand {
+    /// Create one from a file or standard input (-).
+    Create(CreateArgs),
+    /// List them.
+    #[command(alias = "list")]
+    Ls(ListArgs),
+    /// Display detailed information; the content of a secret is never shown.
+    Inspect(InspectArgs),
+    /// Remove them, if no service uses them.
+    #[command(alias = "remove")]
+    Rm(RemoveArgs),
+    /// Replace the content.
+    Rotate(RotateArgs),
+}
+
+/// Arguments of `create`.
+#[derive(Args, Debug)]
+pub struct CreateArgs {
+    /// Name.
+    pub name: String,
+    /// File with the content; - is standard input.
+    #[arg(value_name = "FILE|-")]
+    pub file: PathBuf,
+    /// Set a label.
+    #[arg(long, short, value_name = "NAME=VALUE")]
+    pub label: Vec<String>,
+    /// Treat the content as a template in this language, expanded for each task.
+    #[arg(long, value_name = "DRIVER", value_parser = ["golang"])]
+    pub template_driver: Option<String>,
+}
+
+/// Arguments of `rotate`.
+#[derive(Args, Debug)]
+pub struct RotateArgs {
+    /// ID, ID prefix or name.
+    pub name: String,
+    /// File with the new content; - is standard input.
+    #[arg(value_name = "FILE|-")]
+    pub file: PathBuf,
+    /// Send this signal to each container's main process after its file is replaced.
+    #[arg(long, value_name = "SIGNAL", value_parser = read::signal, conflicts_with = "rolling")]
+    pub signal: Option<i32>,
+    /// Update the services that use it, instead of replacing the file in running containers.
+    #[arg(long)]
+    pub rolling: bool,
+}

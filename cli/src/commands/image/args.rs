@@ -1,0 +1,209 @@
+//! `skep image`, `skep login`, `skep logout`, and the image pull flags of services.
+
+use std::path::PathBuf;
+
+use clap::{Args, Subcommand, ValueEnum};
+
+use crate::args::objects::{InspectArgs, ListArgs};
+use crate::args::read;
+
+/// Subcommands of `skep image`.
+#[derive(Subcommand, Debug)]
+pub enum ImageCommand {
+    /// Download an image from a registry to this node.
+    Pull(PullArgs),
+    /// List the images of the cluster and of this node.
+    #[command(alias = "list")]
+    Ls(LsArgs),
+    /// Display detailed information on images of this node.
+    Inspect(InspectArgs),
+    /// Show the history of an image on this node.
+    History(HistoryArgs),
+    /// Add a tag to an image on this node.
+    Tag(TagArgs),
+    /// Remove images from this node.
+    #[command(alias = "remove")]
+    Rm(RmArgs),
+    /// Remove unused images from this node.
+    Prune(PruneArgs),
+    /// Show the disk usage of this node's images.
+    Df(DfArgs),
+    /// Save images of this node to an archive.
+    Save(SaveArgs),
+    /// Load images from an OCI layout or a `docker save` archive.
+    Load(LoadArgs),
+    /// Create an image from a tar archive of a root file system.
+    Import(ImportArgs),
+}
+
+/// Arguments of `skep image pull`.
+#[derive(Args, Debug)]
+pub struct PullArgs {
+    /// `NAME[:TAG][@DIGEST]`
+    pub name: String,
+    /// Print only the image name.
+    #[arg(long, short)]
+    pub quiet: bool,
+}
+
+/// Arguments of `skep image ls`.
+#[derive(Args, Debug)]
+pub struct LsArgs {
+    /// Show only this repository, such as nginx, nginx:1.* or host:5000/team/*.
+    #[arg(value_name = "REPOSITORY[:TAG]")]
+    pub name: Option<String>,
+    /// Accepted for Docker compatibility; all images are always listed.
+    #[arg(long, short, hide = true)]
+    pub all: bool,
+    /// Accepted for Docker compatibility; digests are always shown.
+    #[arg(long, hide = true)]
+    pub digests: bool,
+    /// Output options.
+    #[command(flatten)]
+    pub list: ListArgs,
+}
+
+/// Arguments of `skep image history`.
+#[derive(Args, Debug)]
+pub struct HistoryArgs {
+    /// Name or digest.
+    pub image: String,
+    /// Output options.
+    #[command(flatten)]
+    pub list: ListArgs,
+}
+
+/// Arguments of `skep image tag`.
+#[derive(Args, Debug)]
+pub struct TagArgs {
+    /// Name or digest of the image.
+    pub source: String,
+    /// New name.
+    pub target: String,
+}
+
+/// Arguments of `skep image rm`.
+#[derive(Args, Debug)]
+pub struct RmArgs {
+    /// Names, digests or digest prefixes.
+    #[arg(required = true, value_name = "IMAGE")]
+    pub images: Vec<String>,
+    /// Remove all tags of the image.
+    #[arg(long, short)]
+    pub force: bool,
+}
+
+/// Arguments of `skep image prune`.
+#[derive(Args, Debug)]
+pub struct PruneArgs {
+    /// Also remove tagged images.
+    #[arg(long, short)]
+    pub all: bool,
+    /// Only images created before a time: until=24h or until=2026-03-01T12:00:00Z.
+    #[arg(long, value_name = "until=WHEN", value_parser = read::until)]
+    pub filter: Option<u64>,
+    /// Do not prompt for confirmation.
+    #[arg(long, short)]
+    pub force: bool,
+}
+
+/// Arguments of `skep image df`.
+#[derive(Args, Debug)]
+pub struct DfArgs {
+    /// Output options.
+    #[command(flatten)]
+    pub list: ListArgs,
+}
+
+/// Arguments of `skep image save`.
+#[derive(Args, Debug)]
+pub struct SaveArgs {
+    /// Names or digests.
+    #[arg(required = true, value_name = "IMAGE")]
+    pub images: Vec<String>,
+    /// Write to this file [default: standard output].
+    #[arg(long, short, value_name = "FILE")]
+    pub output: Option<PathBuf>,
+}
+
+/// Arguments of `skep image load`.
+#[derive(Args, Debug)]
+pub struct LoadArgs {
+    /// Read from this file [default: standard input].
+    #[arg(long, short, value_name = "FILE")]
+    pub input: Option<PathBuf>,
+    /// Print only the image names.
+    #[arg(long, short)]
+    pub quiet: bool,
+}
+
+/// Arguments of `skep image import`.
+#[derive(Args, Debug)]
+pub struct ImportArgs {
+    /// Tar archive; `-` is standard input.
+    pub file: PathBuf,
+    /// Image name and tag.
+    pub name: String,
+}
+
+/// Arguments of `skep login`.
+#[derive(Args, Debug)]
+pub struct LoginArgs {
+    /// The registry [default: docker.io].
+    pub server: Option<String>,
+    /// User name.
+    #[arg(long, short, value_name = "NAME")]
+    pub username: Option<String>,
+    /// Password; other users of this machine can see it, so prefer --password-stdin.
+    #[arg(
+        long,
+        short,
+        value_name = "PASSWORD",
+        conflicts_with = "password_stdin"
+    )]
+    pub password: Option<String>,
+    /// Read the password from standard input.
+    #[arg(long, requires = "username")]
+    pub password_stdin: bool,
+}
+
+/// Arguments of `skep logout`.
+#[derive(Args, Debug)]
+pub struct LogoutArgs {
+    /// The registry [default: docker.io].
+    pub server: Option<String>,
+}
+
+/// The image pull policy of a service.
+#[derive(ValueEnum, Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PullArg {
+    /// If the node does not have the image.
+    Missing,
+    /// For each task.
+    Always,
+    /// Never. Tags are not resolved either, so each node runs its own image of that name.
+    Never,
+}
+
+/// Selects a service's current or previous registry login.
+#[derive(ValueEnum, Clone, Copy, Debug, PartialEq, Eq)]
+pub enum AuthFromArg {
+    /// The current login.
+    Spec,
+    /// The previous login.
+    PreviousSpec,
+}
+
+/// The image pull and registry login flags of a service.
+#[derive(Args, Debug, Clone)]
+pub struct OriginArgs {
+    /// When a node pulls the image [default: missing].
+    #[arg(long, value_enum, value_name = "WHEN")]
+    pub pull: Option<PullArg>,
+    /// Send the registry login to the nodes that run the service.
+    #[arg(long)]
+    pub with_registry_auth: bool,
+    /// Do not resolve the tag to a digest; each node resolves it itself.
+    #[arg(long)]
+    pub no_resolve_image: bool,
+}

@@ -1,0 +1,107 @@
+//! The mode and placement flags of a service.
+
+use std::time::Duration;
+
+use clap::{Args, ValueEnum};
+use skep_proto::constraint::Key;
+use skep_proto::spec::{EndpointMode, Mode};
+
+use crate::args::read;
+
+/// The service mode.
+#[derive(ValueEnum, Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ModeArg {
+    /// A fixed number of tasks.
+    Replicated,
+    /// One task on each node that meets the constraints.
+    Global,
+    /// Run tasks until the given number have succeeded.
+    ReplicatedJob,
+    /// Run a task on each node that meets the constraints until it has succeeded.
+    GlobalJob,
+}
+
+/// The endpoint mode of a service.
+#[derive(ValueEnum, Clone, Copy, Debug, PartialEq, Eq)]
+pub enum EndpointArg {
+    /// One virtual IP address.
+    Vip,
+    /// DNS round robin over the tasks' addresses.
+    Dnsrr,
+}
+
+/// The mode and placement options of a service.
+#[derive(Args, Debug, Clone)]
+pub struct PlacementArgs {
+    /// Service mode.
+    #[arg(long, value_enum, default_value = "replicated")]
+    pub mode: ModeArg,
+    /// Number of tasks; for a job, the number that must succeed [default: 1].
+    #[arg(long, value_name = "NUMBER")]
+    pub replicas: Option<u32>,
+    /// Number of tasks of a replicated job that run at once [default: all].
+    #[arg(long, value_name = "NUMBER")]
+    pub max_concurrent: Option<u32>,
+    /// Spread tasks over a node attribute, such as spread=node.labels.zone; repeat it to nest.
+    #[arg(long, value_name = "spread=KEY", value_parser = read::preference)]
+    pub placement_pref: Vec<Key>,
+    /// Maximum number of tasks per node; 0 is unlimited.
+    #[arg(long, value_name = "NUMBER")]
+    pub replicas_max_per_node: Option<u32>,
+    /// Reserve a generic resource, such as gpu=2.
+    #[arg(long, value_name = "KIND=AMOUNT", value_parser = read::reserved)]
+    pub generic_resource: Vec<(String, u64)>,
+    /// Replace tasks after their node has been silent for this long [default: the cluster's --down-after].
+    #[arg(long, value_name = "DURATION", value_parser = read::duration)]
+    pub lost_after: Option<Duration>,
+    /// How clients find the service on its networks.
+    #[arg(long, value_enum, default_value = "vip")]
+    pub endpoint_mode: EndpointArg,
+}
+
+impl PlacementArgs {
+    /// Returns the requested service mode.
+    ///
+    /// # Errors
+    /// Fails if an option conflicts with the mode.
+    pub fn mode(&self) -> anyhow::Result<Mode> {
+        let global = matches!(self.mode, ModeArg::Global | ModeArg::GlobalJob);
+        if global && self.replicas.is_some() {
+            anyhow::bail!(
+                "--replicas: a global service has one task on each node; use it with --mode replicated or \
+                 replicated-job"
+            );
+        }
+        if self.max_concurrent.is_some() && self.mode != ModeArg::ReplicatedJob {
+            anyhow::bail!("--max-concurrent: requires --mode replicated-job");
+        }
+        let replicas = self.replicas.unwrap_or(1);
+        Ok(match self.mode {
+            ModeArg::Replicated => Mode::Replicated { replicas },
+            ModeArg::Global => Mode::Global,
+            ModeArg::GlobalJob => Mode::GlobalJob,
+            ModeArg::ReplicatedJob => Mode::ReplicatedJob {
+                total: replicas,
+                // As in Docker, 0 or no value runs all tasks at once.
+                max_concurrent: self
+                    .max_concurrent
+                    .filter(|most| *most > 0)
+                    .unwrap_or(replicas.max(1)),
+            },
+        })
+    }
+
+    /// Returns the endpoint mode.
+    pub fn endpoint(&self) -> EndpointMode {
+        self.endpoint_mode.into()
+    }
+}
+
+impl From<EndpointArg> for EndpointMode {
+    fn from(typed: EndpointArg) -> Self {
+        match typed {
+            EndpointArg::Vip => Self::Vip,
+            EndpointArg::Dnsrr => Self::Dnsrr,
+        }
+    }
+}

@@ -1,0 +1,147 @@
+//! The container flags of `skep service update`. Settings without a flag are unchanged.
+
+use std::net::IpAddr;
+use std::time::Duration;
+
+use clap::Args;
+use skep_proto::spec::{Device, Mount, Ulimit};
+
+use crate::args::read;
+
+/// Changes to a service's container options.
+#[derive(Args, Debug, Default)]
+pub struct UpdateContainerArgs {
+    /// Override the image's entrypoint; "" restores it.
+    #[arg(long, value_name = "COMMAND", value_parser = read::container::command)]
+    pub entrypoint: Option<read::container::Words>,
+    /// User: USER, UID, USER:GROUP or UID:GID; "" restores the image's.
+    #[arg(long, short, value_name = "USER")]
+    pub user: Option<String>,
+    /// Working directory; "" restores the image's.
+    #[arg(long, short, value_name = "DIR")]
+    pub workdir: Option<String>,
+    /// Add a supplementary group.
+    #[arg(long, value_name = "GROUP")]
+    pub group_add: Vec<String>,
+    /// Remove a supplementary group.
+    #[arg(long, value_name = "GROUP")]
+    pub group_rm: Vec<String>,
+    /// Make the container's root file system read-only.
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true", require_equals = true)]
+    pub read_only: Option<bool>,
+    /// Allocate a pseudo-TTY.
+    #[arg(long, short, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true", require_equals = true)]
+    pub tty: Option<bool>,
+    /// Run an init process.
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true", require_equals = true)]
+    pub init: Option<bool>,
+    /// Add a line to /etc/hosts.
+    #[arg(long, value_name = "NAME:ADDRESS", value_parser = read::container::host)]
+    pub host_add: Vec<(String, IpAddr)>,
+    /// Remove a line from /etc/hosts; NAME alone removes all lines with that name.
+    #[arg(long, value_name = "NAME[:ADDRESS]", value_parser = read::container::host_to_remove)]
+    pub host_rm: Vec<(String, Option<IpAddr>)>,
+    /// Add a DNS server.
+    #[arg(long, value_name = "ADDRESS")]
+    pub dns_add: Vec<IpAddr>,
+    /// Remove a DNS server.
+    #[arg(long, value_name = "ADDRESS")]
+    pub dns_rm: Vec<IpAddr>,
+    /// Add a search domain.
+    #[arg(long, value_name = "DOMAIN")]
+    pub dns_search_add: Vec<String>,
+    /// Remove a search domain.
+    #[arg(long, value_name = "DOMAIN")]
+    pub dns_search_rm: Vec<String>,
+    /// Add a resolver option.
+    #[arg(long, value_name = "OPTION")]
+    pub dns_option_add: Vec<String>,
+    /// Remove a resolver option.
+    #[arg(long, value_name = "OPTION")]
+    pub dns_option_rm: Vec<String>,
+    /// Add or update a ulimit: NAME=SOFT or NAME=SOFT:HARD.
+    #[arg(long, value_name = "LIMIT", value_parser = read::container::ulimit)]
+    pub ulimit_add: Vec<Ulimit>,
+    /// Remove a ulimit.
+    #[arg(long, value_name = "NAME", value_parser = read::remove::name)]
+    pub ulimit_rm: Vec<String>,
+    /// Add or update a sysctl.
+    #[arg(long, value_name = "NAME=VALUE", value_parser = read::container::sysctl)]
+    pub sysctl_add: Vec<(String, String)>,
+    /// Remove a sysctl.
+    #[arg(long, value_name = "NAME", value_parser = read::remove::name)]
+    pub sysctl_rm: Vec<String>,
+    /// Add a capability, or undo a --cap-drop.
+    #[arg(long, value_name = "CAPABILITY", value_parser = read::container::capability)]
+    pub cap_add: Vec<String>,
+    /// Drop a capability, or undo a --cap-add.
+    #[arg(long, value_name = "CAPABILITY", value_parser = read::container::capability)]
+    pub cap_drop: Vec<String>,
+    /// Grant all capabilities and devices.
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true", require_equals = true)]
+    pub privileged: Option<bool>,
+    /// no-new-privileges[=false], seccomp=unconfined, or seccomp=builtin (Docker's profile).
+    #[arg(long, value_name = "OPTION", value_parser = read::container::security)]
+    pub security_opt: Vec<read::container::Security>,
+    /// Add or replace a host device; same forms as --device.
+    #[arg(long, value_name = "DEVICE", value_parser = read::container::device)]
+    pub device_add: Vec<Device>,
+    /// Remove the device at this container path.
+    #[arg(long, value_name = "PATH", value_parser = read::remove::device)]
+    pub device_rm: Vec<String>,
+    /// Adjust the OOM score, from -1000 to 1000.
+    #[arg(long, value_name = "NUMBER", allow_negative_numbers = true)]
+    pub oom_score_adj: Option<i32>,
+    /// Size of /dev/shm; 0 restores the default of 64m.
+    #[arg(long, value_name = "BYTES", value_parser = read::bytes)]
+    pub shm_size: Option<u64>,
+    /// Add or replace a mount; same forms as --mount.
+    #[arg(long, value_name = "MOUNT", value_parser = read::mount::mount)]
+    pub mount_add: Vec<Mount>,
+    /// Remove the mount at this target.
+    #[arg(long, value_name = "TARGET", value_parser = read::remove::mount)]
+    pub mount_rm: Vec<String>,
+    /// Add or replace a secret; same forms as --secret.
+    #[arg(long, value_name = "SECRET", value_parser = read::file::wish)]
+    pub secret_add: Vec<read::file::FileOptions>,
+    /// Remove a secret.
+    #[arg(long, value_name = "NAME", value_parser = read::remove::stored)]
+    pub secret_rm: Vec<String>,
+    /// Add or replace a config; same forms as --config.
+    #[arg(long, value_name = "CONFIG", value_parser = read::file::wish)]
+    pub config_add: Vec<read::file::FileOptions>,
+    /// Remove a config.
+    #[arg(long, value_name = "NAME", value_parser = read::remove::stored)]
+    pub config_rm: Vec<String>,
+    /// Shell command that exits with 0 if the container is healthy.
+    #[arg(long, value_name = "COMMAND")]
+    pub health_cmd: Option<String>,
+    /// Time between checks; 0s restores the image's.
+    #[arg(long, value_name = "DURATION", value_parser = read::duration)]
+    pub health_interval: Option<Duration>,
+    /// Maximum time for one check; 0s restores the image's.
+    #[arg(long, value_name = "DURATION", value_parser = read::duration)]
+    pub health_timeout: Option<Duration>,
+    /// Consecutive failures after which the task is replaced; 0 restores the image's.
+    #[arg(long, value_name = "NUMBER")]
+    pub health_retries: Option<u32>,
+    /// Time after the start in which failures do not count; 0s restores the image's.
+    #[arg(long, value_name = "DURATION", value_parser = read::duration)]
+    pub health_start_period: Option<Duration>,
+    /// Time between checks during the start period; 0s restores the image's.
+    #[arg(long, value_name = "DURATION", value_parser = read::duration)]
+    pub health_start_interval: Option<Duration>,
+    /// Disable the health check; any --health option enables it again.
+    #[arg(
+        long,
+        conflicts_with_all = [
+            "health_cmd",
+            "health_interval",
+            "health_timeout",
+            "health_retries",
+            "health_start_period",
+            "health_start_interval",
+        ]
+    )]
+    pub no_healthcheck: bool,
+}

@@ -1,0 +1,154 @@
+//! `skep stack`.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::{Args, Subcommand, ValueEnum};
+
+use crate::args::objects::ListArgs;
+use crate::args::read;
+use crate::commands::service::args::OutputArg;
+
+/// Subcommands of `skep stack`.
+#[derive(Subcommand, Debug)]
+pub enum StackCommand {
+    /// Create or update a stack and wait until it runs.
+    #[command(alias = "up")]
+    Deploy(DeployArgs),
+    /// Show what a deploy would change; exits with 2 if there are changes.
+    Diff(DiffArgs),
+    /// List stacks.
+    #[command(alias = "list")]
+    Ls(ListArgs),
+    /// List the tasks of a stack.
+    Ps(NamedArgs),
+    /// List the services of a stack.
+    Services(NamedArgs),
+    /// Remove stacks, with their services, networks, secrets and configs.
+    #[command(aliases = ["remove", "down"])]
+    Rm(RmArgs),
+    /// Print the merged Compose files in canonical form.
+    Config(ConfigArgs),
+}
+
+/// Selects the Compose files of a stack.
+#[derive(Args, Debug, Clone)]
+pub struct FileArgs {
+    /// Compose file; later files override earlier ones, `-` is standard input [default: compose.yaml or
+    /// docker-compose.yml].
+    #[arg(long = "compose-file", short = 'c', value_name = "FILE")]
+    pub files: Vec<PathBuf>,
+    /// File with variables for interpolation [default: .env beside the first Compose file].
+    #[arg(long = "env-file", value_name = "FILE")]
+    pub env_files: Vec<PathBuf>,
+    /// Enable a profile; `*` enables all.
+    #[arg(long = "profile", value_name = "NAME")]
+    pub profiles: Vec<String>,
+}
+
+/// Arguments of `skep stack config`.
+#[derive(Args, Debug)]
+pub struct ConfigArgs {
+    /// Compose file options.
+    #[command(flatten)]
+    pub files: FileArgs,
+    /// Only validate; print nothing.
+    #[arg(long, short)]
+    pub quiet: bool,
+}
+
+/// Arguments of `skep stack deploy`.
+#[derive(Args, Debug)]
+#[command(
+    after_help = "Example:\n  skep stack deploy -c compose.yaml -c production.yaml --prune shop"
+)]
+pub struct DeployArgs {
+    /// Stack name, used as the prefix of its objects' names.
+    #[arg(value_name = "STACK")]
+    pub stack: String,
+    /// Compose file options.
+    #[command(flatten)]
+    pub files: FileArgs,
+    /// Remove services that are no longer in the files.
+    #[arg(long)]
+    pub prune: bool,
+    /// Image resolution options.
+    #[command(flatten)]
+    pub origin: OriginArgs,
+    /// Show what would change, without changing it; exits with 2 if there are changes.
+    #[arg(long)]
+    pub plan: bool,
+    /// Do not wait until the services run; depends_on is still waited for.
+    #[arg(long, short)]
+    pub detach: bool,
+    /// Wait until the services run; this is the default.
+    #[arg(long, conflicts_with = "detach")]
+    pub wait: bool,
+    /// Suppress progress output.
+    #[arg(long, short)]
+    pub quiet: bool,
+    /// Stop waiting after this time and exit with 12; the rollout continues [default: no timeout].
+    #[arg(long, value_name = "DURATION", value_parser = read::duration)]
+    pub timeout: Option<Duration>,
+    /// Progress format [default: tty on a terminal, otherwise lines].
+    #[arg(long, value_enum, value_name = "FORM", conflicts_with = "plan")]
+    pub output: Option<OutputArg>,
+}
+
+/// When a manager resolves an image tag to a digest.
+#[derive(ValueEnum, Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ResolveArg {
+    /// At each deploy.
+    Always,
+    /// When the service is new or its image name has changed.
+    Changed,
+    /// Never; each node resolves the tag itself.
+    Never,
+}
+
+/// The image resolution and registry login flags of a stack.
+#[derive(Args, Debug, Clone)]
+pub struct OriginArgs {
+    /// When to resolve image tags to digests.
+    #[arg(long, value_enum, value_name = "WHEN", default_value = "always")]
+    pub resolve_image: ResolveArg,
+    /// Send the registry logins to the nodes that run the services.
+    #[arg(long)]
+    pub with_registry_auth: bool,
+}
+
+/// Arguments of `skep stack diff`.
+#[derive(Args, Debug)]
+pub struct DiffArgs {
+    /// Name of the stack.
+    #[arg(value_name = "STACK")]
+    pub stack: String,
+    /// Compose file options.
+    #[command(flatten)]
+    pub files: FileArgs,
+    /// Include what `deploy --prune` would remove.
+    #[arg(long)]
+    pub prune: bool,
+}
+
+/// Arguments of `skep stack ps` and `skep stack services`.
+#[derive(Args, Debug)]
+pub struct NamedArgs {
+    /// Name of the stack.
+    #[arg(value_name = "STACK")]
+    pub stack: String,
+    /// Output options.
+    #[command(flatten)]
+    pub list: ListArgs,
+}
+
+/// Arguments of `skep stack rm`.
+#[derive(Args, Debug)]
+pub struct RmArgs {
+    /// Names of stacks.
+    #[arg(required = true, value_name = "STACK")]
+    pub stacks: Vec<String>,
+    /// Do not wait until the tasks have stopped; networks that are still in use remain.
+    #[arg(long, short)]
+    pub detach: bool,
+}

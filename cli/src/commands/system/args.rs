@@ -1,0 +1,58 @@
+//! `skep system`.
+
+use clap::{Args, Subcommand};
+
+use crate::args::objects::ListArgs;
+use crate::args::{Format, read};
+use crate::commands::events::args::EventsArgs;
+#[doc(hidden)]
+pub use crate::compat::in_commands_system_args::*;
+
+/// Subcommands of `skep system`.
+#[derive(Subcommand, Debug)]
+pub enum SystemCommand {
+    /// Stream cluster events.
+    Events(EventsArgs),
+    /// Display information on this node, its cluster and its kernel.
+    Info(InfoArgs),
+    /// Show this node's disk usage.
+    Df(DfArgs),
+    /// Remove unused data from this node.
+    Prune(PruneArgs),
+}
+
+/// Arguments of `skep system df`.
+#[derive(Args, Debug)]
+pub struct DfArgs {
+    /// Show each image, container and volume.
+    #[arg(long, short)]
+    pub verbose: bool,
+    /// Output options.
+    #[command(flatten)]
+    pub list: ListArgs,
+}
+
+/// Arguments of `skep system prune`.
+#[derive(Args, Debug)]
+pub struct PruneArgs {
+    /// Also remove tagged images.
+    #[arg(long, short)]
+    pub all: bool,
+    /// Also remove anonymous volumes and their data.
+    #[arg(long, conflicts_with = "filter")]
+    pub volumes: bool,
+    /// Only images created before a time: until=24h or until=2026-03-01T12:00:00Z.
+    #[arg(long, value_name = "until=WHEN", value_parser = read::until)]
+    pub filter: Option<u64>,
+    /// Do not prompt for confirmation.
+    #[arg(long, short)]
+    pub force: bool,
+}
+
+/// Arguments of `skep system info`.
+#[derive(Args, Debug)]
+pub struct InfoArgs {
+    /// `json`, or a template such as `{{.Swarm.NodeID}}`.
+    #[arg(long, short, value_name = "FORMAT")]
+    pub format: Option<Format>,
+}

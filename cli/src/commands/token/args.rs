@@ -1,0 +1,153 @@
+//! `skep token`.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::{Args, Subcommand, ValueEnum};
+use skep_proto::token::{DEFAULT_LIFETIME, ImagePattern, ReplicaRange};
+use skep_proto::unit;
+
+use crate::args::objects::{InspectArgs, ListArgs, RemoveArgs};
+#[doc(hidden)]
+pub use crate::compat::in_commands_token_args::*;
+
+const DAY: Duration = Duration::from_secs(24 * 60 * 60);
+
+/// Subcommands of `skep token`.
+#[derive(Subcommand, Debug)]
+pub enum TokenCommand {
+    /// Create an access token; it is printed only once.
+    Create(CreateArgs),
+    /// List access tokens.
+    Ls(ListArgs),
+    /// Display detailed information on access tokens; the secret is never shown.
+    Inspect(InspectArgs),
+    /// Revoke access tokens; this also ends commands that are running.
+    Rm(RemoveArgs),
+}
+
+/// Arguments of `skep token create`.
+#[derive(Args, Debug)]
+#[command(after_help = "Example, for a CI job that updates one service:\n\
+    \x20   skep token create --role deploy --service web --image registry.example.com/web --expires 90d ci > token")]
+pub struct CreateArgs {
+    /// Token name; events show the caller as token:NAME@ADDRESS.
+    #[arg(value_name = "NAME")]
+    pub name: String,
+    /// Role of the token.
+    #[arg(long, value_enum, default_value_t = TokenRoleArg::Read)]
+    pub role: TokenRoleArg,
+    /// With --role deploy: a service that it may update; repeatable.
+    #[arg(long, value_name = "SERVICE")]
+    pub service: Vec<String>,
+    /// With --role deploy: allowed images, as REPOSITORY or REPOSITORY:TAG, where * matches anything except /;
+    /// repeatable. Without it, the image cannot be changed.
+    #[arg(long, value_name = "PATTERN")]
+    pub image: Vec<ImagePattern>,
+    /// With --role deploy: allowed replica counts. Without it, the count cannot be changed.
+    #[arg(long, value_name = "MIN..MAX", value_parser = range)]
+    pub replicas: Option<ReplicaRange>,
+    /// With --role deploy: allow --before-update jobs, which can run any command with the service's secrets, networks
+    /// and volumes.
+    #[arg(long)]
+    pub before_update: bool,
+    /// Lifetime, such as 12h, 30d or never [default: 30d].
+    #[arg(long, value_name = "DURATION", value_parser = lifetime)]
+    pub expires: Option<TokenLifetime>,
+    /// Write the token to this new file, with mode 0600, instead of printing it.
+    #[arg(long, short, value_name = "FILE")]
+    pub output: Option<PathBuf>,
+}
+
+/// The role of an access token.
+#[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]
+pub enum TokenRoleArg {
+    /// Everything that is available remotely.
+    Admin,
+    /// Read everything except secrets.
+    Read,
+    /// Update the named services and watch their rollouts.
+    Deploy,
+}
+
+/// The lifetime of a token.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum TokenLifetime {
+    /// Expires after this time.
+    For(Duration),
+    /// Never expires.
+    Always,
+}
+
+impl Default for TokenLifetime {
+    fn default() -> Self {
+        Self::For(DEFAULT_LIFETIME)
+    }
+}
+
+/// Parses `30d`, `1d12h`, `90m` or `never`.
+fn lifetime(text: &str) -> Result<TokenLifetime, String> {
+    if text == "never" {
+        return Ok(TokenLifetime::Always);
+    }
+    let wrong = || format!("\"{text}\" is not a lifetime such as 12h, 30d or never");
+    let (days, rest) = match text.split_once('d') {
+        Some((days, rest)) => (days.parse::<u32>().map_err(|_| wrong())?, rest),
+        None => (0, text),
+    };
+    let rest = match rest {
+        "" if days > 0 => Duration::ZERO,
+        rest => unit::duration(rest).map_err(|_| wrong())?,
+    };
+    let total = DAY.checked_mul(days).and_then(|it| it.checked_add(rest));
+    let total = total.filter(|total| *total >= Duration::from_secs(1));
+    total.map(TokenLifetime::For).ok_or_else(wrong)
+}
+
+/// Parses the inclusive range `MIN..MAX`.
+fn range(text: &str) -> Result<ReplicaRange, String> {
+    let wrong = || format!("\"{text}\" is not a range of replicas such as 2..10");
+    let (least, most) = text.split_once("..").ok_or_else(wrong)?;
+    let (least, most) = (least.parse().ok(), most.parse().ok());
+    match (least, most) {
+        (Some(least), Some(most)) if least <= most => Ok(ReplicaRange { least, most }),
+        _ => Err(wrong()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn times_are_read_with_days() {
+        let hours = |hours: u64| Ok(TokenLifetime::For(Duration::from_secs(hours * 3600)));
+        assert_eq!(lifetime("30d"), hours(720));
+        assert_eq!(lifetime("1d12h"), hours(36));
+        assert_eq!(lifetime("12h"), hours(12));
+        assert_eq!(lifetime("never"), Ok(TokenLifetime::Always));
+        assert_eq!(Ok(TokenLifetime::default()), hours(720));
+        for text in [
+            "",
+            "0",
+            "0d",
+            "d",
+            "-1d",
+            "30",
+            "1d1d",
+            "10ms",
+            "4294967295d9",
+        ] {
+            assert!(lifetime(text).is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn ranges_go_up() {
+        assert_eq!(range("2..4"), Ok(ReplicaRange { least: 2, most: 4 }));
+        assert_eq!(range("0..0"), Ok(ReplicaRange { least: 0, most: 0 }));
+        for text in ["", "3", "4..2", "..", "1..", "a..b", "-1..2", "1...2"] {
+            assert!(range(text).is_err(), "{text}");
+        }
+    }
+}

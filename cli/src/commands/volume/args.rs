@@ -1,0 +1,64 @@
+//! `skep volume`.
+
+use clap::{Args, Subcommand};
+
+use crate::args::objects::{InspectArgs, ListArgs};
+
+/// Subcommands of `skep volume`.
+#[derive(Subcommand, Debug)]
+pub enum VolumeCommand {
+    /// Create a volume.
+    Create(CreateArgs),
+    /// List volumes.
+    #[command(alias = "list")]
+    Ls(ListArgs),
+    /// Display detailed information on volumes.
+    Inspect(InspectArgs),
+    /// Remove volumes and their data.
+    #[command(alias = "remove")]
+    Rm(RmArgs),
+    /// Remove unused anonymous volumes.
+    Prune(PruneArgs),
+}
+
+/// Arguments of `skep volume create`.
+#[derive(Args, Debug)]
+pub struct CreateArgs {
+    /// Volume name [default: generated].
+    #[arg(value_name = "VOLUME")]
+    pub name: Option<String>,
+    /// Volume driver.
+    #[arg(long, short, default_value = "local", value_name = "NAME")]
+    pub driver: String,
+    /// Driver option; for the local driver: type=nfs, device=:/export, o=addr=10.0.0.1,rw.
+    #[arg(long, short, value_name = "NAME=VALUE")]
+    pub opt: Vec<String>,
+    /// Set a label.
+    #[arg(long, value_name = "NAME=VALUE")]
+    pub label: Vec<String>,
+}
+
+/// Arguments of `skep volume rm`.
+#[derive(Args, Debug)]
+pub struct RmArgs {
+    /// Volume names.
+    #[arg(required = true, value_name = "VOLUME")]
+    pub volumes: Vec<String>,
+    /// Do not fail if a volume does not exist.
+    #[arg(long, short)]
+    pub force: bool,
+}
+
+/// Arguments of `skep volume prune`.
+#[derive(Args, Debug)]
+pub struct PruneArgs {
+    /// Also remove named volumes.
+    #[arg(long, short)]
+    pub all: bool,
+    /// Filter by label: label=NAME[=VALUE] or label!=NAME[=VALUE].
+    #[arg(long, value_name = "KEY=VALUE")]
+    pub filter: Vec<String>,
+    /// Do not prompt for confirmation.
+    #[arg(long, short)]
+    pub force: bool,
+}

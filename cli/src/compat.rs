@@ -1,0 +1,121 @@
+//! Names of earlier releases, forwarded to what replaces them.
+
+// Moved and renamed items, by the module that had them.
+
+pub mod in_root {
+    pub use crate::endpoint as reach;
+    pub use skep_daemon as daemon;
+}
+
+pub mod in_args {
+    pub use crate::args::objects::{InspectArgs, ListArgs, RemoveArgs};
+    pub use crate::args::unsupported as foreign;
+    pub use crate::check::args as check;
+    pub use crate::commands::container::args as streams;
+    pub use crate::commands::context::args as context;
+    pub use crate::commands::drill::args as drill;
+    pub use crate::commands::events::args as events;
+    pub use crate::commands::file::args as file;
+    pub use crate::commands::image::args as image;
+    pub use crate::commands::import::args as import;
+    pub use crate::commands::network::args as network;
+    pub use crate::commands::service::args as service;
+    pub use crate::commands::shell::args as shell;
+    pub use crate::commands::stack::args as stack;
+    pub use crate::commands::swarm::{args as swarm, listen_args as door};
+    pub use crate::commands::system::args as system;
+    pub use crate::commands::token::args as token;
+    pub use crate::commands::volume::args as volume;
+    pub use skep_daemon::config::DaemonArgs;
+}
+
+pub mod in_args_read_container {
+    pub use crate::args::read::container::host_to_remove as host_gone;
+}
+
+pub mod in_args_read_file {
+    pub use crate::args::read::file::FileOptions as Wish;
+}
+
+pub mod in_check {
+    pub use crate::check::USERNS_PROBE_ARG as ALONE;
+}
+
+pub mod in_commands_client {
+    pub use crate::commands::client::{
+        CallAuth as Shown, RpcError as Refusal, is_unreachable as reaches_nobody,
+        require_cluster_feature as cluster_knows, require_feature as all_know,
+        with_retries as persist,
+    };
+}
+
+pub mod in_commands_docker {
+    pub use crate::commands::docker::state_name as word;
+}
+
+pub mod in_commands_drill_args {
+    pub use crate::commands::drill::args::ReportFormat as ReportForm;
+}
+
+pub mod in_commands_events_args {
+    pub use crate::commands::events::args::EventBound as Moment;
+}
+
+pub mod in_commands_exec {
+    pub use crate::commands::exec::ExecScope as Place;
+}
+
+pub mod in_commands_logs {
+    pub use crate::commands::logs::LogTarget as Of;
+}
+
+pub mod in_commands_network_args {
+    pub use crate::commands::network::args::UnsupportedArgs as ForeignArgs;
+}
+
+pub mod in_commands_rows {
+    pub use crate::commands::rows::ServiceDetails as ServiceSheet;
+}
+
+pub mod in_commands_service {
+    pub use crate::commands::service::current_user as me;
+}
+
+pub mod in_commands_service_args {
+    pub use crate::commands::service::args::RolloutPauseArgs as RolloutTurnArgs;
+}
+
+pub mod in_commands_swarm_listen_args {
+    pub use crate::commands::swarm::listen_args::{
+        AddressArgs as DoorArgs, HostPort as Place, host_port as place,
+    };
+}
+
+pub mod in_commands_system_args {
+    pub use crate::commands::system::args::InfoArgs as AboutArgs;
+}
+
+pub mod in_commands_token_args {
+    pub use crate::commands::token::args::{TokenLifetime as Lasts, TokenRoleArg as RoleWord};
+}
+
+pub mod in_commands_watch {
+    pub use crate::commands::follow::with_last_error as with_last_words;
+    pub use crate::commands::watch::report as tell;
+}
+
+pub mod in_demo {
+    pub use crate::demo::client as ask;
+}
+
+pub mod in_output {
+    pub use crate::output::{ListLayout as Shown, hangup as unread};
+}
+
+pub mod in_output_hangup {
+    pub use crate::output::hangup::stdout_closed as unread;
+}
+
+pub mod in_target {
+    pub use crate::endpoint::{StoredContext as Kept, Target as Reach, TargetOptions as Said};
+}

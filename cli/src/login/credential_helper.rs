@@ -1,0 +1,200 @@
+//! Docker credential helpers: `docker-credential-NAME get|store|erase|list`, driven through their standard streams.
+//! Secrets are passed on the standard input, never on the command line. Every call has a timeout.
+
+use std::collections::BTreeMap;
+use std::io::{Read, Write};
+use std::process::{Child, ChildStderr, ChildStdin, ChildStdout, Command, ExitStatus, Stdio};
+use std::sync::mpsc;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, bail};
+use serde::Deserialize;
+use serde_json::json;
+
+/// The message with which a helper reports that it has no credentials.
+const NOT_FOUND: &str = "credentials not found";
+/// Long enough for a helper that prompts the user to unlock a keyring, or that calls a server.
+const TIMEOUT: Duration = Duration::from_secs(60);
+/// Interval for polling the exit status of a helper that has closed its output.
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
+/// Maximum bytes read from one stream; enough for a list of a few thousand logins.
+const MAX_OUTPUT_BYTES: u64 = 1 << 20;
+/// Maximum characters of a helper's error output that are shown.
+const MAX_ERROR_CHARS: usize = 500;
+
+/// A credential helper, identified by the name after `docker-credential-`.
+pub(super) struct CredentialHelper {
+    name: String,
+    patience: Duration,
+}
+
+#[derive(Deserialize)]
+struct StoredCredentials {
+    #[serde(rename = "Username")]
+    username: String,
+    #[serde(rename = "Secret")]
+    secret: String,
+}
+
+impl CredentialHelper {
+    pub(super) fn new(name: &str) -> Self {
+        Self::at(format!("docker-credential-{name}"), TIMEOUT)
+    }
+
+    pub(super) fn at(name: String, patience: Duration) -> Self {
+        Self { name, patience }
+    }
+
+    /// Returns the name of the executable.
+    pub(super) fn name(&self) -> &str {
+        &self.name
+    }
+
+    /// Returns the user name and secret for a server.
+    pub(super) fn get(&self, server: &str) -> anyhow::Result<Option<(String, String)>> {
+        let Some(out) = self.ask("get", server)? else {
+            return Ok(None);
+        };
+        let found: StoredCredentials = serde_json::from_slice(&out).with_context(|| {
+            format!(
+                "{} returned output that is not valid credentials",
+                self.name
+            )
+        })?;
+        let some = !found.username.is_empty() || !found.secret.is_empty();
+        Ok(some.then_some((found.username, found.secret)))
+    }
+
+    /// Stores a user name and secret for a server.
+    pub(super) fn store(&self, server: &str, name: &str, secret: &str) -> anyhow::Result<()> {
+        let message = json!({"ServerURL": server, "Username": name, "Secret": secret});
+        self.ask("store", &message.to_string()).map(|_| ())
+    }
+
+    /// Removes a server's credentials, and returns whether there were any.
+    pub(super) fn erase(&self, server: &str) -> anyhow::Result<bool> {
+        Ok(self.ask("erase", server)?.is_some())
+    }
+
+    /// Lists the servers that have credentials, spelled as they were stored.
+    pub(super) fn list(&self) -> anyhow::Result<Vec<String>> {
+        let out = self.ask("list", "")?.unwrap_or_default();
+        if out.trim_ascii().is_empty() {
+            return Ok(Vec::new());
+        }
+        let names: Option<BTreeMap<String, String>> =
+            serde_json::from_slice(&out).with_context(|| {
+                format!(
+                    "{} returned output that is not a valid server list",
+                    self.name
+                )
+            })?;
+        Ok(names.unwrap_or_default().into_keys().collect())
+    }
+
+    /// Runs the helper and returns its output, or `None` if it has no credentials.
+    fn ask(&self, verb: &str, input: &str) -> anyhow::Result<Option<Vec<u8>>> {
+        let name = &self.name;
+        let child = Command::new(name)
+            .arg(verb)
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped())
+            .spawn()
+            .with_context(|| {
+                format!(
+                    "cannot start {name}, the credential helper named in Docker's configuration"
+                )
+            })?;
+        let (status, (out, err)) = self
+            .until_ended(child, input)
+            .with_context(|| format!("{name} {verb}"))?;
+        if status.success() {
+            return Ok(Some(out));
+        }
+        let said = [out, err].concat();
+        let said = String::from_utf8_lossy(&said);
+        if said.contains(NOT_FOUND) {
+            return Ok(None);
+        }
+        let printable = |it: &char| !it.is_control() || *it == '\n';
+        let said: String = said
+            .trim()
+            .chars()
+            .filter(printable)
+            .take(MAX_ERROR_CHARS)
+            .collect();
+        bail!(
+            "{name} {verb}: {}",
+            if said.is_empty() {
+                status.to_string()
+            } else {
+                said
+            }
+        )
+    }
+
+    /// Waits for the helper's exit status and both output streams, and kills it on timeout.
+    fn until_ended(
+        &self,
+        mut child: Child,
+        input: &str,
+    ) -> anyhow::Result<(ExitStatus, ProcessOutput)> {
+        let begin = Instant::now();
+        let (sender, said) = mpsc::channel();
+        let streams = (child.stdin.take(), child.stdout.take(), child.stderr.take());
+        let input = input.to_owned();
+        thread::spawn(move || sender.send(communicate(streams, &input)));
+        let late = || anyhow::anyhow!("it did not exit within {:?} and was killed", self.patience);
+        let said = said
+            .recv_timeout(self.patience)
+            .unwrap_or_else(|_| Err(late()));
+        let ended = said.and_then(|said| {
+            loop {
+                if let Some(status) = child.try_wait()? {
+                    return Ok((status, said));
+                }
+                if begin.elapsed() > self.patience {
+                    return Err(late());
+                }
+                thread::park_timeout(POLL_INTERVAL);
+            }
+        });
+        if ended.is_err() {
+            // It may have exited in the meantime.
+            drop(child.kill());
+            drop(child.wait());
+        }
+        ended
+    }
+}
+
+/// A helper's standard output and standard error.
+type ProcessOutput = (Vec<u8>, Vec<u8>);
+type Streams = (Option<ChildStdin>, Option<ChildStdout>, Option<ChildStderr>);
+
+fn communicate((stdin, out, err): Streams, input: &str) -> anyhow::Result<ProcessOutput> {
+    let err = thread::spawn(move || read_limited(err));
+    let out = thread::spawn(move || read_limited(out));
+    if let Some(mut stdin) = stdin {
+        // If the helper does not read its input, its exit code decides.
+        drop(stdin.write_all(input.as_bytes()));
+    }
+    let ended = || anyhow::anyhow!("cannot read its output");
+    let out = out.join().map_err(|_| ended())??;
+    let err = err.join().map_err(|_| ended())??;
+    Ok((out, err))
+}
+
+fn read_limited(stream: Option<impl Read>) -> anyhow::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    let Some(stream) = stream else {
+        return Ok(bytes);
+    };
+    stream.take(MAX_OUTPUT_BYTES).read_to_end(&mut bytes)?;
+    if u64::try_from(bytes.len()).is_ok_and(|length| length >= MAX_OUTPUT_BYTES) {
+        bail!("it wrote more than {MAX_OUTPUT_BYTES} bytes and was killed");
+    }
+    Ok(bytes)
+}

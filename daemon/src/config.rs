@@ -1,0 +1,284 @@
+//! The daemon's settings: defaults, then the configuration file, then the command line.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context, bail};
+use serde::Deserialize;
+
+use skep_image::registry::{DEFAULT_REGISTRY, RegistrySettings, normal};
+use skep_manager::ElectionTimeout;
+use skep_proto::limits::INPUT_FILE;
+use skep_proto::node::NodeDescription;
+use skep_proto::{pair, unit};
+
+use skep_fs::input;
+
+/// The configuration file that is read by default, if it exists.
+pub const DEFAULT_FILE: &str = "/etc/skep/skep.toml";
+const DEFAULT_DATA_ROOT: &str = "/var/lib/skep";
+const DEFAULT_EXEC_ROOT: &str = "/run/skep";
+
+/// Arguments of `skep daemon`. They override the configuration file.
+#[derive(clap::Args, Debug, Default)]
+pub struct DaemonArgs {
+    /// Configuration file (TOML) [default: /etc/skep/skep.toml, if it exists].
+    #[arg(long, value_name = "FILE")]
+    pub config: Option<PathBuf>,
+    /// Socket to listen on for clients [default: unix:///run/skep/skep.sock].
+    #[arg(long, short = 'H', value_name = "ADDRESS")]
+    pub host: Option<String>,
+    /// Root directory of persistent state [default: /var/lib/skep].
+    #[arg(long, value_name = "DIR")]
+    pub data_root: Option<PathBuf>,
+    /// Root directory of runtime state [default: /run/skep].
+    #[arg(long, value_name = "DIR")]
+    pub exec_root: Option<PathBuf>,
+    /// Set an engine label, for constraints on engine.labels.NAME.
+    #[arg(long, value_name = "NAME=VALUE")]
+    pub label: Vec<String>,
+    /// Advertise a generic resource that tasks can reserve.
+    #[arg(long, value_name = "KIND=AMOUNT")]
+    pub node_generic_resource: Vec<String>,
+    /// Serve metrics for Prometheus at http://ADDRESS/metrics, such as 127.0.0.1:9323 [default: off].
+    #[arg(long, value_name = "ADDRESS")]
+    pub metrics_addr: Option<std::net::SocketAddr>,
+    /// Raft election timeout, from 100ms to 2s [default: 150ms]. Use the same value on all managers, at least four
+    /// times the longest round trip.
+    #[arg(long, value_name = "DURATION", value_parser = unit::duration)]
+    pub election_timeout: Option<Duration>,
+    /// Log level: error, warn, info, debug or trace [default: info]. Levels per module may follow, as in
+    /// info,openraft=debug.
+    #[arg(long, value_name = "LEVEL", env = "SKEP_LOG_LEVEL")]
+    pub log_level: Option<String>,
+    /// Log to this file instead of standard error.
+    #[arg(long, value_name = "FILE")]
+    pub log_file: Option<PathBuf>,
+    /// Allow plain HTTP or an untrusted certificate for this registry or address range.
+    #[arg(long, value_name = "HOST[:PORT]|RANGE")]
+    pub insecure_registry: Vec<String>,
+    /// Mirror to try first, for docker.io or the named registry.
+    #[arg(long, value_name = "[REGISTRY=]URL")]
+    pub registry_mirror: Vec<String>,
+}
+
+/// The daemon's settings.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Config {
+    /// The root directory of persistent state.
+    pub data_root: PathBuf,
+    /// The root directory of runtime state, which need not survive a reboot.
+    pub exec_root: PathBuf,
+    /// The client socket.
+    pub socket: PathBuf,
+    /// The engine labels.
+    pub labels: BTreeMap<String, String>,
+    /// The generic resources that tasks can reserve, by kind.
+    pub generic: BTreeMap<String, u64>,
+    /// The metrics listen address; `None` disables metrics.
+    pub metrics: Option<SocketAddr>,
+    /// The Raft election timeout.
+    pub election_timeout: ElectionTimeout,
+    /// The log filter.
+    pub log_level: String,
+    /// The log file; `None` is standard error.
+    pub log_file: Option<PathBuf>,
+    /// Registry mirrors and TLS settings.
+    pub registries: RegistrySettings,
+}
+
+/// The configuration file. Unknown keys are rejected.
+#[derive(Deserialize, Default)]
+#[serde(deny_unknown_fields, rename_all = "kebab-case")]
+struct File {
+    data_root: Option<PathBuf>,
+    exec_root: Option<PathBuf>,
+    host: Option<String>,
+    #[serde(default)]
+    labels: BTreeMap<String, String>,
+    #[serde(default)]
+    node_generic_resources: Vec<String>,
+    log_level: Option<String>,
+    log_file: Option<PathBuf>,
+    #[serde(default)]
+    insecure_registries: Vec<String>,
+    #[serde(default)]
+    registry_mirrors: Mirrors,
+    metrics_addr: Option<SocketAddr>,
+    election_timeout: Option<String>,
+}
+
+/// Registry mirrors: a list for docker.io, as in Docker, or a list for each registry.
+#[derive(Deserialize)]
+#[serde(untagged)]
+enum Mirrors {
+    OfDefault(Vec<String>),
+    ByRegistry(BTreeMap<String, Vec<String>>),
+}
+
+impl Default for Mirrors {
+    fn default() -> Self {
+        Self::OfDefault(Vec::new())
+    }
+}
+
+/// Merges the defaults, the file and the flags. `host` is the value of `--host` or `SKEP_HOST`.
+///
+/// # Errors
+/// Fails with the invalid file or option.
+pub fn read(args: DaemonArgs, host: Option<&str>) -> anyhow::Result<Config> {
+    let mut file = read_file(args.config.as_deref())?;
+    let registries = registries(&mut file, &args)?;
+    let mut labels = file.labels;
+    for text in &args.label {
+        let (name, value) = pair::label(text)
+            .map_err(anyhow::Error::msg)
+            .context("--label")?;
+        labels.insert(name, value);
+    }
+    let generic = generic(&file.node_generic_resources, &args.node_generic_resource)?;
+    let description = NodeDescription {
+        labels: labels.clone(),
+        generic: generic.clone(),
+        ..NodeDescription::default()
+    };
+    skep_proto::validate::node_description(&description, None)?;
+    let exec_root = absolute(
+        "--exec-root",
+        args.exec_root
+            .or(file.exec_root)
+            .unwrap_or_else(|| DEFAULT_EXEC_ROOT.into()),
+    )?;
+    let host = args.host.or(host.map(str::to_owned)).or(file.host);
+    let socket = match host.as_deref() {
+        None => exec_root.join("skep.sock"),
+        Some(address) => socket_of(address)?,
+    };
+    let log_level = args
+        .log_level
+        .or(file.log_level)
+        .unwrap_or_else(|| "info".into());
+    let level = log_level.split(',').next().unwrap_or_default();
+    if !["error", "warn", "info", "debug", "trace"].contains(&level) {
+        bail!("--log-level {log_level}: expected error, warn, info, debug or trace");
+    }
+    Ok(Config {
+        data_root: absolute(
+            "--data-root",
+            args.data_root
+                .or(file.data_root)
+                .unwrap_or_else(|| DEFAULT_DATA_ROOT.into()),
+        )?,
+        exec_root,
+        socket,
+        labels,
+        generic,
+        election_timeout: election_timeout(args.election_timeout, file.election_timeout)?,
+        metrics: args.metrics_addr.or(file.metrics_addr),
+        log_level,
+        log_file: args.log_file.or(file.log_file),
+        registries,
+    })
+}
+
+fn election_timeout(
+    line: Option<Duration>,
+    file: Option<String>,
+) -> anyhow::Result<ElectionTimeout> {
+    let file = file.as_deref().map(unit::duration).transpose();
+    let file = file
+        .map_err(anyhow::Error::msg)
+        .context("election-timeout")?;
+    let Some(timeout) = line.or(file) else {
+        return Ok(ElectionTimeout::default());
+    };
+    ElectionTimeout::new(timeout).context("election-timeout")
+}
+
+/// Returns the registry settings; flags add to those in the file.
+fn registries(file: &mut File, args: &DaemonArgs) -> anyhow::Result<RegistrySettings> {
+    let mut mirrors = match std::mem::take(&mut file.registry_mirrors) {
+        Mirrors::OfDefault(urls) => BTreeMap::from([(DEFAULT_REGISTRY.to_owned(), urls)]),
+        Mirrors::ByRegistry(by) => by
+            .into_iter()
+            .map(|(registry, urls)| (normal(&registry).to_owned(), urls))
+            .collect(),
+    };
+    for mirror in &args.registry_mirror {
+        let (registry, url) = match mirror.split_once('=') {
+            Some((registry, url)) => (normal(registry), url),
+            None => (DEFAULT_REGISTRY, mirror.as_str()),
+        };
+        mirrors
+            .entry(registry.to_owned())
+            .or_default()
+            .push(url.to_owned());
+    }
+    let named = args.config.as_deref().and_then(Path::parent);
+    let beside = named.unwrap_or(Path::new("/etc/skep")).join("certs.d");
+    let settings = RegistrySettings {
+        insecure: [&file.insecure_registries[..], &args.insecure_registry].concat(),
+        mirrors,
+        certificates: vec![absolute("--config", beside)?, "/etc/docker/certs.d".into()],
+    };
+    settings.check()?;
+    Ok(settings)
+}
+
+/// Merges generic resources: a flag overrides the file's amount of the same kind. Docker's named resources
+/// (`gpu=UUID1`) count as one each.
+fn generic(file: &[String], line: &[String]) -> anyhow::Result<BTreeMap<String, u64>> {
+    let mut found = BTreeMap::new();
+    for (place, texts) in [
+        ("node-generic-resources", file),
+        ("--node-generic-resource", line),
+    ] {
+        let mut here: BTreeMap<String, u64> = BTreeMap::new();
+        for text in texts {
+            let (kind, amount) = pair::generic(text)
+                .map_err(anyhow::Error::msg)
+                .context(place)?;
+            let sum = here.entry(kind).or_default();
+            *sum = sum.saturating_add(amount);
+        }
+        found.extend(here);
+    }
+    Ok(found)
+}
+
+fn read_file(named: Option<&Path>) -> anyhow::Result<File> {
+    let path = named.unwrap_or(Path::new(DEFAULT_FILE));
+    let text = match input::text_file(path, INPUT_FILE) {
+        Ok(text) => text,
+        Err(error) if named.is_none() && error.kind() == std::io::ErrorKind::NotFound => {
+            return Ok(File::default());
+        }
+        Err(error) => {
+            return Err(error)
+                .with_context(|| format!("cannot read the configuration {}", path.display()));
+        }
+    };
+    toml::from_str(&text)
+        .with_context(|| format!("the configuration {} is invalid", path.display()))
+}
+
+/// Returns the socket path of an address such as `unix:///run/skep/skep.sock`.
+///
+/// # Errors
+/// Fails if the address is not `unix:///PATH`.
+pub fn socket_of(address: &str) -> anyhow::Result<PathBuf> {
+    match address.strip_prefix("unix://") {
+        Some(path) if path.starts_with('/') => Ok(path.into()),
+        _ => bail!("host \"{address}\": expected unix:///PATH, such as unix:///run/skep/skep.sock"),
+    }
+}
+
+fn absolute(option: &str, path: PathBuf) -> anyhow::Result<PathBuf> {
+    std::path::absolute(&path).with_context(|| format!("{option} {}", path.display()))
+}
+
+#[cfg(test)]
+#[path = "config_tests.rs"]
+mod tests;

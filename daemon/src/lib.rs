@@ -1,0 +1,88 @@
+//! The daemon: the only place that wires manager, worker and netd together.
+//!
+//! `node` is the daemon's life cycle in and out of a cluster, `local` its gRPC service for clients, and `serve` its
+//! listeners. It makes no decisions: managers decide, and workers execute.
+
+pub mod address;
+mod backup_stream;
+mod bootstrap;
+mod call;
+mod caller;
+mod compat;
+pub mod config;
+mod images;
+mod joining;
+mod local;
+pub mod lock;
+mod logging;
+pub mod membership;
+mod metrics;
+mod node;
+mod notify;
+mod reexec;
+mod serve;
+mod shutdown;
+mod streams;
+mod volumes;
+
+use std::process::ExitCode;
+
+use anyhow::Context;
+use rustix::fs::Mode;
+
+use config::Config;
+
+/// The worker threads of the daemon's runtime; Raft and netd have their own.
+const THREADS: usize = 2;
+
+/// Runs the daemon until SIGTERM, SIGINT or a fatal error. Containers keep running in either case.
+///
+/// # Errors
+/// Fails if the daemon cannot start or hits a fatal error.
+pub fn run(config: Config) -> anyhow::Result<ExitCode> {
+    set_umask();
+    logging::start(&config)?;
+    if let Err(error) = skep_netd::descriptors::raise_limit() {
+        tracing::warn!(%error, "cannot raise the limit of open files");
+    }
+    skep_proto::channel::install_provider();
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(THREADS)
+        .thread_name("skep")
+        .enable_all()
+        .build()
+        .context("cannot start threads")?;
+    runtime.block_on(serve::serve(config))?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Sets the umask to 022, as dockerd does. The daemon creates container root directories and /etc/resolv.conf, which
+/// non-root processes must read; with an inherited umask of 027 they could not even start. Secrets have explicit modes,
+/// and other users cannot enter the data root.
+fn set_umask() {
+    rustix::process::umask(Mode::WGRP | Mode::WOTH);
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::PermissionsExt;
+
+    use nix::sched::{CloneFlags, unshare};
+
+    use super::*;
+
+    #[test]
+    fn containers_read_what_a_careful_shell_started_a_daemon_for() {
+        // A mask is the whole program's, save for a thread that takes its own.
+        let made = std::thread::spawn(|| {
+            unshare(CloneFlags::CLONE_FS).unwrap();
+            rustix::process::umask(Mode::RWXG | Mode::RWXO);
+            set_umask();
+            let directory = tempfile::tempdir().unwrap();
+            let path = directory.path().join("resolv.conf");
+            std::fs::write(&path, "").unwrap();
+            std::fs::metadata(&path).unwrap().permissions().mode() & 0o777
+        });
+        assert_eq!(made.join().unwrap(), 0o644);
+    }
+}

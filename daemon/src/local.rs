@@ -1,0 +1,299 @@
+//! The gRPC service for the daemon's status and for joining and leaving a cluster. Only converts between wire and
+//! domain types.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use skep_manager::control;
+use skep_proto::image::Image;
+use skep_proto::node::Availability;
+use skep_proto::unlock::UnlockKey;
+use skep_proto::wire::v1::local_server::Local;
+use skep_proto::wire::{self, WireError, WireId, v1};
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use tokio_util::io::{StreamReader, SyncIoBridge};
+use tonic::{Request, Response, Status, Streaming};
+
+use super::backup_stream;
+use super::bootstrap::{Autolock, InitOptions};
+use super::node::{InitOutcome, Node};
+
+/// The gRPC service for the local daemon.
+pub struct LocalService {
+    node: Arc<Node>,
+}
+
+impl LocalService {
+    /// Creates the service for `node`.
+    pub fn new(node: Arc<Node>) -> Self {
+        Self { node }
+    }
+}
+
+/// The capacity of the queue of image chunks to store.
+const QUEUE_CAPACITY: usize = 4;
+
+fn refused(error: &anyhow::Error) -> Status {
+    Status::failed_precondition(format!("{error:#}"))
+}
+
+/// Runs a membership change to completion, even if the client disconnects. Between two steps the node appears to be in
+/// no cluster, and the next `swarm init` would discard its state.
+async fn run_to_completion<T: Send + 'static>(
+    change: impl Future<Output = anyhow::Result<T>> + Send + 'static,
+) -> Result<T, Status> {
+    let made = tokio::spawn(change).await;
+    let made = made.map_err(|error| {
+        Status::internal(format!(
+            "the daemon aborted the request ({error}): check its log and restart it"
+        ))
+    })?;
+    made.map_err(|error| refused(&error))
+}
+
+fn malformed(error: WireError) -> Status {
+    Status::invalid_argument(error.to_string())
+}
+
+fn address(message: Option<v1::Address>, field: &str) -> Result<Option<SocketAddr>, Status> {
+    wire::optional(message, field).map_err(malformed)
+}
+
+fn availability(message: i32) -> Result<Availability, Status> {
+    wire::enumeration::<v1::Availability, _>(message, "availability").map_err(malformed)
+}
+
+#[tonic::async_trait]
+impl Local for LocalService {
+    async fn status(
+        &self,
+        _: Request<v1::StatusRequest>,
+    ) -> Result<Response<v1::StatusAnswer>, Status> {
+        Ok(Response::new(self.node.status().await))
+    }
+
+    async fn describe(
+        &self,
+        _: Request<v1::DescribeRequest>,
+    ) -> Result<Response<v1::DescribeAnswer>, Status> {
+        let described = self.node.describe().await;
+        Ok(Response::new(described.map_err(|error| refused(&error))?))
+    }
+
+    async fn stored(
+        &self,
+        _: Request<v1::StoredRequest>,
+    ) -> Result<Response<v1::StoredAnswer>, Status> {
+        let stored = self.node.stored().await;
+        Ok(Response::new(stored.map_err(|error| refused(&error))?))
+    }
+
+    async fn init(
+        &self,
+        request: Request<v1::InitRequest>,
+    ) -> Result<Response<v1::InitAnswer>, Status> {
+        let message = request.into_inner();
+        let advertise = address(message.advertise, "advertise")?;
+        let node = self.node.clone();
+        if message.force_new_cluster {
+            let port = address(message.listen, "listen")?.map(|listen| listen.port());
+            let made =
+                run_to_completion(async move { node.force_new_cluster(advertise, port).await });
+            return Ok(Response::new(initialized(made.await?)));
+        }
+        let wanted = InitOptions {
+            spec: wire::message(message.spec, "spec").map_err(malformed)?,
+            autolock: match message.autolock {
+                true => Autolock::On,
+                false => Autolock::Off,
+            },
+            availability: availability(message.availability)?,
+        };
+        control::validate_init_spec(&wanted.spec)?;
+        let listen = address(message.listen, "listen")?
+            .ok_or_else(|| Status::invalid_argument("listen: is missing"))?;
+        let made = run_to_completion(async move { node.init(advertise, listen, wanted).await });
+        Ok(Response::new(initialized(made.await?)))
+    }
+
+    type BackupStream = ReceiverStream<Result<v1::BackupChunk, Status>>;
+
+    async fn backup(
+        &self,
+        _: Request<v1::BackupRequest>,
+    ) -> Result<Response<Self::BackupStream>, Status> {
+        let backup = self.node.backup().await.map_err(|error| refused(&error))?;
+        Ok(Response::new(backup_stream::chunks(backup)))
+    }
+
+    async fn restore(
+        &self,
+        request: Request<Streaming<v1::RestoreChunk>>,
+    ) -> Result<Response<v1::InitAnswer>, Status> {
+        let mut chunks = request.into_inner();
+        let first = chunks.message().await?;
+        let mut first =
+            first.ok_or_else(|| Status::invalid_argument("the request stream is empty"))?;
+        let advertise = address(first.advertise.take(), "advertise")?;
+        let listen = address(first.listen.take(), "listen")?
+            .ok_or_else(|| Status::invalid_argument("listen: is missing"))?;
+        let backup = backup_stream::read(first.bytes.into(), chunks).await?;
+        let node = self.node.clone();
+        let made = run_to_completion(async move { node.restore(backup, advertise, listen).await });
+        Ok(Response::new(initialized(made.await?)))
+    }
+
+    async fn join(
+        &self,
+        request: Request<v1::JoinClusterRequest>,
+    ) -> Result<Response<v1::JoinClusterAnswer>, Status> {
+        let message = request.into_inner();
+        let managers = wire::list(message.managers, "managers").map_err(malformed)?;
+        let advertise = address(message.advertise, "advertise")?;
+        let listen = address(message.listen, "listen")?
+            .ok_or_else(|| Status::invalid_argument("listen: is missing"))?;
+        let (node, token) = (self.node.clone(), message.token);
+        let wanted = (message.labels, availability(message.availability)?);
+        let joined = run_to_completion(async move {
+            node.join(&token, managers, (advertise, listen), wanted)
+                .await
+        });
+        let joined = joined.await?;
+        Ok(Response::new(v1::JoinClusterAnswer {
+            node: joined.node.to_bytes(),
+            cluster: joined.cluster.to_bytes(),
+            role: v1::Role::from(joined.role).into(),
+        }))
+    }
+
+    async fn leave(
+        &self,
+        request: Request<v1::LeaveRequest>,
+    ) -> Result<Response<v1::LeaveAnswer>, Status> {
+        let (node, force) = (self.node.clone(), request.into_inner().force);
+        run_to_completion(async move { node.leave(force).await }).await?;
+        Ok(Response::new(v1::LeaveAnswer {}))
+    }
+
+    async fn unlock(
+        &self,
+        request: Request<v1::UnlockRequest>,
+    ) -> Result<Response<v1::UnlockAnswer>, Status> {
+        let key: Result<UnlockKey, _> = request.into_inner().key.parse();
+        let key = key.map_err(|error| Status::invalid_argument(error.to_string()))?;
+        let node = self.node.clone();
+        run_to_completion(async move { node.unlock(key).await }).await?;
+        Ok(Response::new(v1::UnlockAnswer {}))
+    }
+
+    async fn load_image(
+        &self,
+        request: Request<Streaming<v1::ImageChunk>>,
+    ) -> Result<Response<v1::LoadImageAnswer>, Status> {
+        let (reader, _) = reader(request.into_inner()).await?;
+        let images = self
+            .node
+            .load_image(reader)
+            .await
+            .map_err(|error| refused(&error))?;
+        Ok(Response::new(answer(&images)))
+    }
+
+    async fn import_image(
+        &self,
+        request: Request<Streaming<v1::ImageChunk>>,
+    ) -> Result<Response<v1::LoadImageAnswer>, Status> {
+        let (reader, name) = reader(request.into_inner()).await?;
+        let images = self
+            .node
+            .import_image(reader, name)
+            .await
+            .map_err(|error| refused(&error))?;
+        Ok(Response::new(answer(&images)))
+    }
+
+    async fn list_local_images(
+        &self,
+        _: Request<v1::ListLocalImagesRequest>,
+    ) -> Result<Response<v1::ListLocalImagesAnswer>, Status> {
+        let images = self
+            .node
+            .local_images()
+            .iter()
+            .map(v1::Image::from)
+            .collect();
+        Ok(Response::new(v1::ListLocalImagesAnswer { images }))
+    }
+}
+
+fn initialized(made: InitOutcome) -> v1::InitAnswer {
+    v1::InitAnswer {
+        node: made.node.to_bytes(),
+        cluster: made.cluster.to_bytes(),
+        worker_token: made.worker_token,
+        manager_token: made.manager_token,
+        advertise: Some(v1::Address::from(made.advertise)),
+        unlock_key: made.unlock.map_or_else(String::new, |key| key.to_string()),
+    }
+}
+
+fn answer(images: &[Image]) -> v1::LoadImageAnswer {
+    v1::LoadImageAnswer {
+        images: images.iter().map(v1::Image::from).collect(),
+    }
+}
+
+/// Returns the chunks as a reader for a blocking thread, and the image name from the first chunk.
+async fn reader(
+    mut chunks: Streaming<v1::ImageChunk>,
+) -> Result<(impl std::io::Read + Send + 'static, String), Status> {
+    let first = chunks.message().await?;
+    let first = first.ok_or_else(|| Status::invalid_argument("the request stream is empty"))?;
+    let (sender, receiver) = mpsc::channel(QUEUE_CAPACITY);
+    let name = first.name;
+    tokio::spawn(async move {
+        let mut next = Ok(Some(first.bytes));
+        while let Ok(Some(bytes)) = next {
+            if sender.send(Ok(bytes)).await.is_err() {
+                return;
+            }
+            next = chunks
+                .message()
+                .await
+                .map(|chunk| chunk.map(|chunk| chunk.bytes));
+        }
+        if let Err(status) = next {
+            let broken = std::io::Error::other(status.message().to_owned());
+            // The reader is already gone if it has read all that it needs.
+            drop(sender.send(Err(broken)).await);
+        }
+    });
+    let stream = ReceiverStream::new(receiver);
+    Ok((SyncIoBridge::new(StreamReader::new(stream)), name))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use tokio::sync::oneshot;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn what_was_begun_is_done_though_its_user_hangs_up() {
+        let (go, told) = oneshot::channel::<()>();
+        let (done, seen) = oneshot::channel();
+        let change = run_to_completion(async move {
+            told.await?;
+            let _ = done.send(());
+            Ok(())
+        });
+        // It is dropped then, as the answer to a connection that is gone.
+        let cut = tokio::time::timeout(Duration::ZERO, change).await;
+        assert!(cut.is_err());
+        go.send(()).unwrap();
+        seen.await.unwrap();
+    }
+}

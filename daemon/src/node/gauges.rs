@@ -1,0 +1,131 @@
+//! The node's gauge metrics, read at scrape time.
+
+use std::collections::BTreeMap;
+
+use skep_proto::node::NodeState;
+
+use super::{Node, Phase};
+
+/// Receives a gauge's name, help text and samples (labels and value).
+pub type GaugeSink<'a> = dyn FnMut(&str, &str, Vec<(Vec<(&'static str, String)>, i64)>) + Send + 'a;
+
+fn number(count: impl TryInto<i64>) -> i64 {
+    count.try_into().unwrap_or(i64::MAX)
+}
+
+fn unlabelled(count: impl TryInto<i64>) -> Vec<(Vec<(&'static str, String)>, i64)> {
+    vec![(Vec::new(), number(count))]
+}
+
+/// Counts equal items, and returns one sample per distinct item with the item as the value of `label`.
+fn counted<T: ToString>(
+    label: &'static str,
+    items: impl IntoIterator<Item = T>,
+) -> Vec<(Vec<(&'static str, String)>, i64)> {
+    let mut counts: BTreeMap<String, i64> = BTreeMap::new();
+    for item in items {
+        *counts.entry(item.to_string()).or_default() += 1;
+    }
+    counts
+        .into_iter()
+        .map(|(word, count)| (vec![(label, word)], count))
+        .collect()
+}
+
+impl Node {
+    /// Passes every gauge to `take`.
+    pub async fn read_gauges(&self, take: &mut GaugeSink<'_>) {
+        let images = self.store.images();
+        take(
+            "images",
+            "Images in this node's store",
+            unlabelled(images.len()),
+        );
+        let bytes: u64 = images.iter().map(|image| image.size).sum();
+        take(
+            "image_bytes",
+            "Size of the images in this node's store",
+            unlabelled(bytes),
+        );
+        let phase = self.phase.lock().await;
+        let Some(worker) = phase.worker() else {
+            take(
+                "in_cluster",
+                "1 while this node is in a cluster",
+                unlabelled(0),
+            );
+            return;
+        };
+        take(
+            "in_cluster",
+            "1 while this node is in a cluster",
+            unlabelled(1),
+        );
+        take(
+            "locked",
+            "1 while this node is a manager that waits for the unlock key",
+            unlabelled(i64::from(matches!(&*phase, Phase::Locked(_)))),
+        );
+        let connected = i64::from(worker.connected().borrow().is_some());
+        take(
+            "session_open",
+            "1 while this node's session with a manager is open",
+            unlabelled(connected),
+        );
+        let containers = worker.containers();
+        if let Ok(counts) = tokio::task::spawn_blocking(move || containers.counts()).await {
+            let of = |word: &str, count: u32| (vec![("state", word.to_owned())], number(count));
+            let lines = vec![
+                of("running", counts.running),
+                of("paused", counts.paused),
+                of("exited", counts.stopped),
+            ];
+            take("containers", "Containers of this node by state", lines);
+        }
+        if let Phase::Active(active) = &*phase
+            && let Some(manager) = &active.manager
+        {
+            manager_gauges(manager, take);
+        }
+    }
+}
+
+fn manager_gauges(manager: &skep_manager::Manager, take: &mut GaugeSink<'_>) {
+    let (state, reading) = (manager.state(), manager.reading());
+    take("raft_term", "Raft term", unlabelled(reading.term));
+    take(
+        "raft_leader",
+        "1 while this manager is the Raft leader",
+        unlabelled(i64::from(reading.leads)),
+    );
+    take(
+        "raft_leader_known",
+        "1 while this manager knows the Raft leader",
+        unlabelled(i64::from(reading.leader_known)),
+    );
+    take(
+        "raft_applied_index",
+        "Index of the last Raft log entry applied on this manager",
+        unlabelled(state.applied()),
+    );
+    take(
+        "sessions",
+        "Open worker sessions on this manager while it is the leader",
+        unlabelled(reading.sessions),
+    );
+    let nodes = state.nodes().map(|node| match node.status.state {
+        NodeState::Up => "ready",
+        NodeState::Down => "down",
+        NodeState::Unknown => "unknown",
+    });
+    take("nodes", "Nodes by state", counted("state", nodes));
+    take("services", "Services", unlabelled(state.services().count()));
+    take("networks", "Networks", unlabelled(state.networks().count()));
+    let tasks = state.tasks().map(|task| task.status.state);
+    take("tasks", "Tasks by observed state", counted("state", tasks));
+    take(
+        "events_kept",
+        "Events retained in the event history",
+        unlabelled(state.events_after((0, 0)).count()),
+    );
+}

@@ -1,0 +1,197 @@
+//! Image load and import: stores images on this node and publishes their names to the cluster.
+
+use std::sync::Arc;
+
+use skep_image::{ImageConfig, Loaded, Store};
+use skep_proto::ids::RequestId;
+use skep_proto::image::{Digest, Image};
+use skep_proto::wire::WireId;
+use skep_proto::wire::v1;
+use skep_proto::wire::v1::control_client::ControlClient;
+use skep_worker::Worker;
+
+use super::{Node, Phase};
+
+/// What an image name must refer to for the cluster to remove it.
+pub(super) enum NameTarget {
+    /// The image with this digest.
+    This(Digest),
+    /// An image that no node has any more.
+    Nothing,
+}
+
+impl Node {
+    /// Stores the images of an archive and publishes their names to the cluster.
+    ///
+    /// # Errors
+    /// Fails if the archive is invalid; nothing from it is kept.
+    pub async fn load_image(
+        &self,
+        mut reader: impl std::io::Read + Send + 'static,
+    ) -> anyhow::Result<Vec<Image>> {
+        let loaded = self.on_store(move |store| store.load(&mut reader)).await?;
+        let all: Vec<Image> = loaded.iter().flat_map(images).collect();
+        let named: Vec<Image> = all
+            .iter()
+            .filter(|image| !image.name.is_empty())
+            .cloned()
+            .collect();
+        self.publish(&named).await?;
+        self.name_images(&named).await?;
+        Ok(all)
+    }
+
+    /// Creates an image from a root file system archive and publishes its name to the cluster.
+    ///
+    /// # Errors
+    /// Fails if the archive is invalid; nothing from it is kept.
+    pub async fn import_image(
+        &self,
+        mut reader: impl std::io::Read + Send + 'static,
+        name: String,
+    ) -> anyhow::Result<Vec<Image>> {
+        let name = skep_image::familiar(&name);
+        let config = ImageConfig::default();
+        let loaded = self
+            .on_store(move |store| store.import(&mut reader, &config))
+            .await?;
+        let image = Image {
+            name,
+            digest: loaded.digest,
+            size: loaded.size,
+            named_by: None,
+        };
+        self.publish(std::slice::from_ref(&image)).await?;
+        self.name_images(std::slice::from_ref(&image)).await?;
+        Ok(vec![image])
+    }
+
+    /// Runs an image store operation on a blocking thread.
+    pub(super) async fn on_store<
+        T: Send + 'static,
+        E: std::error::Error + Send + Sync + 'static,
+    >(
+        &self,
+        act: impl FnOnce(&Store) -> Result<T, E> + Send + 'static,
+    ) -> anyhow::Result<T> {
+        let store = self.store.clone();
+        Ok(tokio::task::spawn_blocking(move || act(&store)).await??)
+    }
+
+    /// Tags images in this node's store.
+    pub(super) async fn name_images(&self, images: &[Image]) -> anyhow::Result<()> {
+        let images = images.to_vec();
+        let name = move |store: &Store| {
+            let mut images = images.iter().filter(|image| !image.name.is_empty());
+            images.try_for_each(|image| store.set_name(&image.name, image.digest))
+        };
+        self.on_store(name).await
+    }
+
+    /// Publishes image names to the cluster, if this node is in one.
+    pub(super) async fn publish_if_clustered(&self, images: &[Image]) -> anyhow::Result<()> {
+        if matches!(&*self.phase.lock().await, Phase::Inactive) {
+            return Ok(());
+        }
+        self.publish(images).await
+    }
+
+    /// Removes a name from the cluster if it refers to `means`, and returns whether it did. Only a manager can do this.
+    pub(super) async fn forget_in_cluster(
+        &self,
+        name: &str,
+        means: NameTarget,
+    ) -> anyhow::Result<bool> {
+        let is_manager = match &*self.phase.lock().await {
+            Phase::Active(active) => active.manager.is_some(),
+            Phase::Inactive | Phase::Locked(_) => false,
+        };
+        if !is_manager {
+            return Ok(false);
+        }
+        let door = self.user_door().await.map_err(anyhow::Error::msg)?;
+        let control = ControlClient::new(door);
+        let known = crate::call::on_leader(|| {
+            let mut control = control.clone();
+            async move { control.list_images(v1::ListImagesRequest::default()).await }
+        })
+        .await?;
+        let fits = |entry: &v1::ImageEntry| {
+            let image = entry.image.as_ref().filter(|image| image.name == name);
+            image.is_some_and(|image| match means {
+                NameTarget::This(digest) => image.digest == digest.0,
+                NameTarget::Nothing => entry.nodes.is_empty(),
+            })
+        };
+        if !known.images.iter().any(fits) {
+            return Ok(false);
+        }
+        let message = v1::ForgetImageRequest {
+            request: RequestId::new(rand::random()).to_bytes(),
+            name: name.to_owned(),
+        };
+        crate::call::on_leader(|| {
+            let (mut control, message) = (control.clone(), message.clone());
+            async move { control.forget_image(message).await }
+        })
+        .await?;
+        Ok(true)
+    }
+
+    async fn publish(&self, images: &[Image]) -> anyhow::Result<()> {
+        if let Phase::Active(active) = &*self.phase.lock().await {
+            active.worker.images_changed();
+            if active.manager.is_none() {
+                return publish_from_worker(&active.worker, images).await;
+            }
+        }
+        let door = self.user_door().await.map_err(anyhow::Error::msg)?;
+        let control = ControlClient::new(door);
+        for image in images {
+            let message = v1::PutImageRequest {
+                request: RequestId::new(rand::random()).to_bytes(),
+                image: Some(v1::Image::from(image)),
+            };
+            crate::call::on_leader(|| {
+                let (mut control, message) = (control.clone(), message.clone());
+                async move { control.put_image(message).await }
+            })
+            .await?;
+        }
+        Ok(())
+    }
+
+    /// Returns the complete images in this node's store.
+    pub fn local_images(&self) -> Vec<Image> {
+        let held = self.store.images();
+        let image = |held: Arc<skep_image::StoredImage>| Image {
+            name: String::new(),
+            digest: held.digest,
+            size: held.size,
+            named_by: None,
+        };
+        held.into_iter().map(image).collect()
+    }
+}
+
+async fn publish_from_worker(worker: &Worker, images: &[Image]) -> anyhow::Result<()> {
+    for image in images {
+        let request = RequestId::new(rand::random());
+        crate::call::on_leader(|| worker.name_image(request, image)).await?;
+    }
+    Ok(())
+}
+
+/// Returns one image per name, or a single unnamed image if there are no names.
+fn images(loaded: &Loaded) -> Vec<Image> {
+    let image = |name: &str| Image {
+        name: name.to_owned(),
+        digest: loaded.digest,
+        size: loaded.size,
+        named_by: None,
+    };
+    if loaded.names.is_empty() {
+        return vec![image("")];
+    }
+    loaded.names.iter().map(|name| image(name)).collect()
+}

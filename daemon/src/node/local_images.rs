@@ -1,0 +1,283 @@
+//! Listing, inspecting, tagging and removing this node's images.
+
+use std::sync::Arc;
+
+use anyhow::{Context, bail};
+use skep_image::registry::Reference;
+use skep_image::{DiskUse, ImageError, Step, Store, StoredImage};
+use skep_proto::image::{Digest, Image, familiar};
+
+use super::Node;
+use super::images::NameTarget;
+
+/// An image stored on this node.
+pub struct NodeImage {
+    /// Digest of its index or manifest.
+    pub digest: Digest,
+    /// Names in their familiar (short) form.
+    pub names: Vec<String>,
+    /// Download size in bytes.
+    pub size: u64,
+    /// Creation time from the image config.
+    pub created: String,
+    /// Whether a task uses it.
+    pub used: bool,
+}
+
+/// The result of removing an image.
+#[derive(Debug, Default)]
+pub struct ImageRemoval {
+    /// Names that were removed.
+    pub untagged: Vec<String>,
+    /// The deleted image, if its last name was removed.
+    pub deleted: Option<Digest>,
+    /// Bytes of blobs freed.
+    pub reclaimed: u64,
+}
+
+impl Node {
+    /// Returns this node's image store.
+    pub fn store(&self) -> &Store {
+        &self.store
+    }
+
+    /// Lists all images on this node.
+    ///
+    /// # Errors
+    /// Fails if the store cannot be read.
+    pub async fn all_images(&self) -> anyhow::Result<Vec<NodeImage>> {
+        self.on_store(|store| {
+            let held = store.images().into_iter();
+            held.map(|held| {
+                Ok::<_, ImageError>(NodeImage {
+                    names: store.names_of(&held.digest),
+                    created: store.origin(&held)?.0,
+                    used: store.in_use(&held.digest),
+                    digest: held.digest,
+                    size: held.size,
+                })
+            })
+            .collect()
+        })
+        .await
+    }
+
+    /// Returns an image's details in the format of `docker image inspect`.
+    ///
+    /// # Errors
+    /// Fails if the image is not on this node.
+    pub async fn inspect_image(&self, reference: &str) -> anyhow::Result<String> {
+        let held = find(&self.store, reference)?;
+        let about = self.on_store(move |store| store.inspect(&held)).await?;
+        Ok(about.to_string())
+    }
+
+    /// Returns an image's build history.
+    ///
+    /// # Errors
+    /// Fails if the image is not on this node.
+    pub async fn image_history(&self, reference: &str) -> anyhow::Result<Vec<Step>> {
+        let held = find(&self.store, reference)?;
+        self.on_store(move |store| store.history(&held)).await
+    }
+
+    /// Adds a name to an image, on this node and in the cluster.
+    ///
+    /// # Errors
+    /// Fails if the image is not on this node or the name is invalid.
+    pub async fn tag_image(&self, reference: &str, name: &str) -> anyhow::Result<()> {
+        let parsed = Reference::parse(name)?;
+        if parsed.digest.is_some() {
+            bail!("\"{name}\": a tag name cannot contain a digest");
+        }
+        let held = find(&self.store, reference)?;
+        let image = Image {
+            name: familiar(name),
+            digest: held.digest,
+            size: held.size,
+            named_by: None,
+        };
+        self.name_images(std::slice::from_ref(&image)).await?;
+        self.publish_if_clustered(std::slice::from_ref(&image))
+            .await
+    }
+
+    /// Removes a name, and the image with its last name; `force` removes all names at once. A name published to the
+    /// cluster is removed there too, even if the image is already gone.
+    ///
+    /// # Errors
+    /// Fails if a task uses the image, or it is not on this node.
+    pub async fn remove_image(&self, reference: &str, force: bool) -> anyhow::Result<ImageRemoval> {
+        let name = name_in(reference);
+        let held = match (find(&self.store, reference), &name) {
+            (Ok(held), _) => held,
+            (Err(absent), None) => return Err(absent),
+            (Err(absent), Some(name)) => {
+                // Otherwise every new service would resolve the name to an image that no node has.
+                if !self.forget_in_cluster(name, NameTarget::Nothing).await? {
+                    return Err(absent);
+                }
+                return Ok(ImageRemoval {
+                    untagged: vec![name.clone()],
+                    ..ImageRemoval::default()
+                });
+            }
+        };
+        let names = self.store.names_of(&held.digest);
+        let mut gone = ImageRemoval::default();
+        match name.filter(|name| names.contains(name)) {
+            Some(name) if names.len() > 1 && !force => {
+                let away = name.clone();
+                self.on_store(move |store| store.forget_name(&away)).await?;
+                gone.untagged.push(name);
+            }
+            None if names.len() > 1 && !force => bail!(
+                "image {reference} has the names {}: remove them one by one, or all with --force",
+                names.join(", ")
+            ),
+            _ => {
+                let digest = held.digest;
+                let collected = self.on_store(move |store| store.remove(&digest)).await?;
+                gone.deleted = Some(digest);
+                gone.reclaimed = collected.bytes;
+                gone.untagged = names;
+            }
+        }
+        for name in &gone.untagged {
+            self.forget_in_cluster(name, NameTarget::This(held.digest))
+                .await?;
+        }
+        self.images_changed().await;
+        Ok(gone)
+    }
+
+    /// Removes unused images: the unnamed ones, or all with `all`, and only those created before `before_ms` (Unix
+    /// milliseconds) if given. Then removes unreferenced blobs.
+    ///
+    /// # Errors
+    /// Fails if the store cannot be changed.
+    pub async fn prune_images(
+        &self,
+        all: bool,
+        before_ms: Option<u64>,
+    ) -> anyhow::Result<(Vec<ImageRemoval>, u64)> {
+        let pruned = self.on_store(move |store| {
+            let mut gone = Vec::new();
+            for held in store.images() {
+                let names = store.names_of(&held.digest);
+                if store.in_use(&held.digest) || !(all || names.is_empty()) {
+                    continue;
+                }
+                if let Some(limit) = before_ms
+                    && !is_older(&store.origin(&held)?.0, limit)
+                {
+                    continue;
+                }
+                match store.remove(&held.digest) {
+                    // A task started using it after the check above.
+                    Err(ImageError::Used { .. } | ImageError::BuiltIn(_)) => {}
+                    other => gone.push(ImageRemoval {
+                        reclaimed: other?.bytes,
+                        untagged: names,
+                        deleted: Some(held.digest),
+                    }),
+                }
+            }
+            store.forget_leases()?;
+            let rest = store.collect()?.bytes;
+            Ok::<_, ImageError>((gone, rest))
+        });
+        let (gone, rest) = pruned.await?;
+        let sum = gone
+            .iter()
+            .fold(rest, |sum, one| sum.saturating_add(one.reclaimed));
+        self.images_changed().await;
+        Ok((gone, sum))
+    }
+
+    /// Returns the disk usage of the images.
+    ///
+    /// # Errors
+    /// Fails if the store cannot be read.
+    pub async fn disk_use(&self) -> anyhow::Result<DiskUse> {
+        self.on_store(Store::disk_use).await
+    }
+
+    /// Resolves the images to save, each with the names it was requested by.
+    ///
+    /// # Errors
+    /// Fails if an image is not on this node.
+    pub fn to_save(
+        &self,
+        references: &[String],
+    ) -> anyhow::Result<Vec<(Arc<StoredImage>, Vec<String>)>> {
+        let mut found: Vec<(Arc<StoredImage>, Vec<String>)> = Vec::new();
+        for reference in references {
+            let held = find(&self.store, reference)?;
+            let is_its = |name: &String| self.store.named(name) == Some(held.digest);
+            let name = Some(familiar(reference)).filter(is_its);
+            match found
+                .iter_mut()
+                .find(|(known, _)| known.digest == held.digest)
+            {
+                Some((_, names)) => names.extend(name),
+                None => found.push((held, name.into_iter().collect())),
+            }
+        }
+        Ok(found)
+    }
+}
+
+/// Returns whether an image was created before `limit` (Unix milliseconds). An imported image has no creation time and
+/// may be new, so it never counts as older.
+fn is_older(created: &str, limit: u64) -> bool {
+    let made = created.parse::<jiff::Timestamp>();
+    made.is_ok_and(|made| i128::from(made.as_millisecond()) < i128::from(limit))
+}
+
+/// Returns the familiar name of a reference, or `None` if it has a digest: `app@sha256:…` is that image, whatever `app`
+/// refers to now.
+fn name_in(reference: &str) -> Option<String> {
+    (!reference.contains('@')).then(|| familiar(reference))
+}
+
+/// Finds an image by name, digest or digest prefix.
+fn find(store: &Store, reference: &str) -> anyhow::Result<Arc<StoredImage>> {
+    let absent =
+        || format!("image \"{reference}\" is not on this node; list images with: skep image ls");
+    if let Some(digest) = name_in(reference).and_then(|name| store.named(&name)) {
+        return store.image(&digest).with_context(absent);
+    }
+    let bare = reference
+        .rsplit_once('@')
+        .map_or(reference, |(_, digest)| digest);
+    let hex = bare.strip_prefix("sha256:").unwrap_or(bare);
+    let mut begins = store
+        .images()
+        .into_iter()
+        .filter(|held| hex.len() >= 4 && held.digest.hex().starts_with(hex));
+    match (begins.next(), begins.next()) {
+        (Some(only), None) => Ok(only),
+        (Some(_), Some(_)) => bail!(
+            "more than one image has a digest that starts with \"{reference}\"; use a longer prefix"
+        ),
+        (None, _) => bail!(absent()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::is_older;
+
+    #[test]
+    fn an_image_that_does_not_say_when_it_was_made_is_not_old() {
+        for (created, older) in [
+            ("1970-01-01T00:00:01Z", true),
+            ("1970-01-01T00:00:02Z", false),
+            ("0001-01-01T00:00:00Z", true),
+            ("", false),
+        ] {
+            assert_eq!(is_older(created, 2000), older, "{created}");
+        }
+    }
+}

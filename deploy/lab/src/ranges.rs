@@ -1,0 +1,79 @@
+//! Chooses the /24 of a lab's switch. Pure: the caller supplies the ranges in use.
+//!
+//! The switch has its own namespace, so an overlapping range would work, but one that the host does not route keeps
+//! addresses unambiguous for the user. Overlay networks use 10.0.0.0/8.
+
+use std::net::Ipv4Addr;
+
+/// The third octets of 192.168.x.0/24 that labs use.
+const THIRD_OCTETS: std::ops::RangeInclusive<u8> = 200..=249;
+
+/// One route of the host.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Route {
+    network: u32,
+    mask: u32,
+}
+
+/// Parses `/proc/net/route`, skipping malformed lines and the default route.
+pub(crate) fn routes(text: &str) -> Vec<Route> {
+    let number = |word: Option<&str>| {
+        word.and_then(|w| u32::from_str_radix(w, 16).ok())
+            .map(u32::from_be)
+    };
+    let mut found = Vec::new();
+    for line in text.lines().skip(1) {
+        let words: Vec<&str> = line.split_whitespace().collect();
+        let (network, mask) = (number(words.get(1).copied()), number(words.get(7).copied()));
+        if let (Some(network), Some(mask)) = (network, mask)
+            && mask != 0
+        {
+            found.push(Route { network, mask });
+        }
+    }
+    found
+}
+
+/// Returns the first third octet that neither a route nor another lab uses.
+pub(crate) fn choose(routes: &[Route], taken: &[u8]) -> Option<u8> {
+    THIRD_OCTETS.into_iter().find(|third| {
+        let network = address(*third, 0).to_bits();
+        let clash = |route: &Route| {
+            let mask = route.mask & 0xffff_ff00;
+            network & mask == route.network & mask
+        };
+        !taken.contains(third) && !routes.iter().any(clash)
+    })
+}
+
+/// Returns an address in that range.
+pub(crate) fn address(third: u8, last: u8) -> Ipv4Addr {
+    Ipv4Addr::new(192, 168, third, last)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const HEAD: &str = "Iface Destination Gateway Flags RefCnt Use Metric Mask MTU Window IRTT\n";
+
+    #[test]
+    fn a_routed_range_is_passed_over() {
+        let text = format!(
+            "{HEAD}eth0 00000000 010200C0 0003 0 0 0 00000000 0 0 0\nbr0 00C8A8C0 00000000 0001 0 0 0 00FFFFFF 0 0 0\n"
+        );
+        assert_eq!(choose(&routes(&text), &[201]), Some(202));
+    }
+
+    #[test]
+    fn a_wide_route_takes_all_of_it() {
+        let text = format!("{HEAD}tun0 0000A8C0 00000000 0001 0 0 0 0000FFFF 0 0 0\n");
+        assert_eq!(choose(&routes(&text), &[]), None);
+    }
+
+    #[test]
+    fn a_host_route_inside_a_range_takes_it() {
+        let text = format!("{HEAD}tun0 05C8A8C0 00000000 0001 0 0 0 FFFFFFFF 0 0 0\n");
+        assert_eq!(choose(&routes(&text), &[]), Some(201));
+    }
+}

@@ -1,0 +1,221 @@
+//! Creates a lab: record, cgroups, switch, machines, links and daemons, in that order.
+//!
+//! If it is interrupted, everything created so far is in cgroups and directories derived from the lab's name, and
+//! `down` removes it.
+
+use std::fs;
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+
+use super::control::InitRequest;
+use super::error::LabError;
+use super::lifecycle::{self, BOOT_TIMEOUT};
+use super::links::{self, LinkSpec};
+use super::options::LabOptions;
+use super::record::{DATA_ROOT, Kind, LabPaths, Machine, Record};
+use super::{Cable, OUTSIDE, cgroups, down, machine, ranges};
+
+/// The machine that holds the bridge.
+pub(crate) const SWITCH: &str = "switch";
+/// The last octet of the address of `outside`, which is also the nodes' gateway.
+pub(crate) const OUTSIDE_OCTET: u8 = 254;
+
+pub(crate) fn up(options: &LabOptions) -> Result<LabPaths, LabError> {
+    options.check()?;
+    check_machine()?;
+    let place = LabPaths::new(&options.roots, &options.name)?;
+    let _lock = place.lock()?;
+    check_free(&place)?;
+    match build(&place, options) {
+        Ok(()) => Ok(place),
+        Err(e) => {
+            // Report the first error; `down` finds anything that could not be cleaned up.
+            let _ = down::clear(&place);
+            Err(e)
+        }
+    }
+}
+
+fn check_machine() -> Result<(), LabError> {
+    if !nix::unistd::geteuid().is_root() {
+        return Err(LabError::NotRoot);
+    }
+    for space in ["net", "mnt", "pid", "uts", "ipc", "cgroup"] {
+        if !Path::new("/proc/self/ns").join(space).exists() {
+            return Err(LabError::Missing {
+                feature: format!("{space} namespaces"),
+                advice: "use a kernel that has them (6.1 or newer with its usual configuration)"
+                    .into(),
+            });
+        }
+    }
+    Ok(())
+}
+
+fn check_free(place: &LabPaths) -> Result<(), LabError> {
+    let name = place.name.clone();
+    match place.read() {
+        Ok(record)
+            if record.whole && record.machines.iter().any(|m| lifecycle::is_on(place, m)) =>
+        {
+            Err(LabError::AlreadyUp { name })
+        }
+        Ok(record) => {
+            let what = if record.whole {
+                "none of its machines is running"
+            } else {
+                "`up` was interrupted"
+            };
+            Err(LabError::HalfDead {
+                name,
+                what: what.into(),
+            })
+        }
+        Err(LabError::NoLab { .. }) if !place.store.exists() => Ok(()),
+        Err(LabError::NoLab { .. }) => Err(LabError::HalfDead {
+            name,
+            what: format!("{} still exists", place.store.display()),
+        }),
+        Err(e) => Err(e),
+    }
+}
+
+fn build(place: &LabPaths, options: &LabOptions) -> Result<(), LabError> {
+    let mut record = plan(place, options)?;
+    let act = |path: &Path| LabError::io(format!("create {}", path.display()));
+    fs::create_dir_all(&place.run).map_err(act(&place.run))?;
+    place.write(&record)?;
+    fs::create_dir_all(&place.store).map_err(act(&place.store))?;
+    cgroups::make_lab(&record.hierarchies, &record.name)?;
+    let begun: Vec<Child> = record
+        .machines
+        .iter()
+        .map(|m| begin(place, &record, m))
+        .collect::<Result<_, _>>()?;
+    for (child, m) in begun.into_iter().zip(&record.machines) {
+        finish(place, child, m)?;
+    }
+    let switch = lifecycle::alive(place, record.switch()?)?;
+    links::create_switch(switch)?;
+    record
+        .plugged()
+        .try_for_each(|m| connect(place, &record, m))?;
+    record.plugged().try_for_each(|m| start_daemon(place, m))?;
+    record.whole = true;
+    place.write(&record)
+}
+
+fn plan(place: &LabPaths, options: &LabOptions) -> Result<Record, LabError> {
+    let routes = fs::read_to_string("/proc/net/route").map_err(LabError::io("read the routes"))?;
+    let mut taken = Vec::new();
+    for name in super::record::names(&options.roots)? {
+        let other = LabPaths::new(&options.roots, &name)?;
+        taken.extend(other.read().map(|record| record.third));
+    }
+    let third = ranges::choose(&ranges::routes(&routes), &taken).ok_or(LabError::NoRange)?;
+    let at = |name: String, kind, last| Machine {
+        name,
+        kind,
+        address: ranges::address(third, last),
+        cable: Cable::Plugged,
+    };
+    let mut machines = vec![at(SWITCH.into(), Kind::Switch, 0)];
+    for (role, last) in options.nodes.iter().zip(1..) {
+        machines.push(at(format!("node-{last}"), Kind::Node(*role), last));
+    }
+    machines.push(at(OUTSIDE.into(), Kind::Outside, OUTSIDE_OCTET));
+    let find = |path: &Path| {
+        path.canonicalize()
+            .map_err(LabError::io(format!("find the program {}", path.display())))
+    };
+    Ok(Record {
+        version: Record::VERSION,
+        name: options.name.clone(),
+        third,
+        program: find(&options.program)?,
+        daemon: find(&options.daemon.program)?,
+        daemon_args: options.daemon.args.clone(),
+        store: place.store.clone(),
+        hierarchies: cgroups::mounted()?,
+        machines,
+        whole: false,
+    })
+}
+
+/// Starts creating a machine without waiting, so that machines are created in parallel.
+pub(crate) fn begin(place: &LabPaths, record: &Record, m: &Machine) -> Result<Child, LabError> {
+    cgroups::make_machine(&record.hierarchies, &record.name, &m.name)?;
+    let run = place.run_of(&m.name);
+    fs::create_dir_all(&run).map_err(LabError::io(format!("create {}", run.display())))?;
+    if m.kind != Kind::Switch {
+        let data = place.store_of(&m.name).join(DATA_ROOT);
+        fs::create_dir_all(&data).map_err(LabError::io(format!("create {}", data.display())))?;
+    }
+    Command::new(&record.program)
+        .args([machine::SUBCOMMAND, "make"])
+        .arg(&place.run)
+        .arg(&m.name)
+        .stdin(Stdio::null())
+        .stdout(Stdio::null())
+        .stderr(Stdio::piped())
+        .spawn()
+        .map_err(LabError::io(format!("run {}", record.program.display())))
+}
+
+/// Waits until a machine's PID 1 responds.
+pub(crate) fn finish(place: &LabPaths, child: Child, m: &Machine) -> Result<(), LabError> {
+    let says = LabError::io(format!("wait for {}", m.name));
+    let output = child.wait_with_output().map_err(says)?;
+    if !output.status.success() {
+        let why = String::from_utf8_lossy(&output.stderr).trim().to_string();
+        return Err(LabError::Machine {
+            node: m.name.clone(),
+            why,
+        });
+    }
+    let answers = || lifecycle::ask(place, m, &InitRequest::Status).is_ok();
+    if super::procs::wait_until(BOOT_TIMEOUT, || answers() || !lifecycle::is_on(place, m))
+        && answers()
+    {
+        return Ok(());
+    }
+    let said =
+        fs::read_to_string(place.run_of(&m.name).join(machine::INIT_LOG)).unwrap_or_default();
+    let why = if said.trim().is_empty() {
+        "its PID 1 does not answer"
+    } else {
+        said.trim()
+    };
+    Err(LabError::Machine {
+        node: m.name.clone(),
+        why: why.into(),
+    })
+}
+
+/// Connects a machine to the switch.
+pub(crate) fn connect(place: &LabPaths, record: &Record, m: &Machine) -> Result<(), LabError> {
+    let switch = lifecycle::alive(place, record.switch()?)?;
+    let gateway = ranges::address(record.third, OUTSIDE_OCTET);
+    let plug = LinkSpec {
+        name: &m.name,
+        address: m.address,
+        gateway,
+    };
+    links::attach(switch, lifecycle::alive(place, m)?, &plug)
+}
+
+/// Tells a node's PID 1 to start the daemon; other machines have none.
+pub(crate) fn start_daemon(place: &LabPaths, m: &Machine) -> Result<(), LabError> {
+    if !matches!(m.kind, Kind::Node(_)) {
+        return Ok(());
+    }
+    let says = LabError::io(format!("query PID 1 of {}", m.name));
+    let answer = lifecycle::ask(place, m, &InitRequest::StartDaemon).map_err(says)?;
+    match answer.refused {
+        Some(why) => Err(LabError::Machine {
+            node: m.name.clone(),
+            why,
+        }),
+        None => Ok(()),
+    }
+}

@@ -1,0 +1,123 @@
+//! A Docker API object whose fields are removed as they are imported, so that the rest can be reported. Pure.
+
+use std::collections::BTreeMap;
+
+use serde_json::{Map, Value};
+
+/// The fields of an object that are not consumed yet.
+#[derive(Clone, Debug, Default)]
+pub struct DockerFields(Map<String, Value>);
+
+impl DockerFields {
+    /// Wraps an object. Any other value has no fields.
+    pub fn new(value: Value) -> Self {
+        match value {
+            Value::Object(map) => Self(map),
+            _ => Self::default(),
+        }
+    }
+
+    /// Removes and returns a value if `read` accepts it; otherwise the value stays.
+    fn take<T>(&mut self, key: &str, read: impl FnOnce(&Value) -> Option<T>) -> Option<T> {
+        let found = read(self.0.get(key)?)?;
+        self.0.remove(key);
+        Some(found)
+    }
+
+    /// Takes a non-empty string.
+    pub fn text(&mut self, key: &str) -> Option<String> {
+        let text = self.take(key, |value| value.as_str().map(str::to_owned));
+        text.filter(|text| !text.is_empty())
+    }
+
+    /// Takes a boolean; absent is `false`.
+    pub fn flag(&mut self, key: &str) -> bool {
+        self.take(key, Value::as_bool).unwrap_or_default()
+    }
+
+    /// Takes an integer.
+    pub fn number(&mut self, key: &str) -> Option<i64> {
+        self.take(key, Value::as_i64)
+    }
+
+    /// Takes a positive integer; Docker uses zero for "not set".
+    pub fn positive(&mut self, key: &str) -> Option<i64> {
+        self.number(key).filter(|number| *number > 0)
+    }
+
+    /// Takes any number, as text.
+    pub fn fraction(&mut self, key: &str) -> Option<String> {
+        self.take(key, |value| value.is_number().then(|| value.to_string()))
+    }
+
+    /// Takes a list of strings; absent is empty.
+    pub fn texts(&mut self, key: &str) -> Vec<String> {
+        let texts = self.take(key, |value| {
+            let texts = value.as_array()?.iter();
+            texts
+                .map(|text| text.as_str().map(str::to_owned))
+                .collect::<Option<_>>()
+        });
+        texts.unwrap_or_default()
+    }
+
+    /// Takes a map of strings; absent is empty.
+    pub fn table(&mut self, key: &str) -> BTreeMap<String, String> {
+        let table = self.take(key, |value| {
+            let entries = value.as_object()?.iter();
+            entries
+                .map(|(name, text)| Some((name.clone(), text.as_str()?.to_owned())))
+                .collect::<Option<_>>()
+        });
+        table.unwrap_or_default()
+    }
+
+    /// Takes an object, if present.
+    pub fn object(&mut self, key: &str) -> Option<Self> {
+        self.take(key, |value| value.as_object().cloned().map(Self))
+    }
+
+    /// Takes an object; absent is empty.
+    pub fn below(&mut self, key: &str) -> Self {
+        self.object(key).unwrap_or_default()
+    }
+
+    /// A list of lists of texts, each joined by `separator`; absent is empty.
+    pub fn joined(&mut self, key: &str, separator: &str) -> Vec<String> {
+        let lists = self.take(key, |value| {
+            serde_json::from_value::<Vec<Vec<String>>>(value.clone()).ok()
+        });
+        let lists = lists.into_iter().flatten();
+        lists.map(|list| list.join(separator)).collect()
+    }
+
+    /// Takes a list of objects; absent is empty.
+    pub fn items(&mut self, key: &str) -> Vec<Self> {
+        let items = self.take(key, |value| Some(value.as_array()?.clone()));
+        items.into_iter().flatten().map(Self::new).collect()
+    }
+
+    /// Discards fields that are meaningless outside their Swarm.
+    pub fn forget(&mut self, keys: &[&str]) {
+        for key in keys {
+            self.0.remove(*key);
+        }
+    }
+
+    /// Returns the remaining fields that are set.
+    pub fn rest(self) -> impl Iterator<Item = (String, Value)> {
+        self.0.into_iter().filter(|(_, value)| is_set(value))
+    }
+}
+
+/// Returns whether a value is set. Docker writes unset values as null, false, zero or empty.
+fn is_set(value: &Value) -> bool {
+    match value {
+        Value::Null => false,
+        Value::Bool(flag) => *flag,
+        Value::Number(number) => number.as_f64() != Some(0.0),
+        Value::String(text) => !text.is_empty(),
+        Value::Array(items) => items.iter().any(is_set),
+        Value::Object(map) => map.values().any(is_set),
+    }
+}

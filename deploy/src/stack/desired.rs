@@ -1,0 +1,100 @@
+//! The desired state of a stack: specs that refer to networks, secrets and configs by name rather than id. Pure.
+
+use std::collections::BTreeMap;
+
+use skep_proto::network::NetworkSpec;
+pub use skep_proto::spec::STACK_LABEL as NAMESPACE;
+use skep_proto::spec::{FileUse, ServiceSpec};
+
+use super::location::SourceLocation;
+
+/// The desired state of a stack.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct DesiredStack {
+    /// Name of the stack.
+    pub stack: String,
+    /// Networks that its services use.
+    pub networks: Vec<DesiredNetwork>,
+    /// Secrets that its services use.
+    pub secrets: Vec<DesiredFile>,
+    /// Configs that its services use.
+    pub configs: Vec<DesiredFile>,
+    /// Its services, each after its dependencies.
+    pub services: Vec<DesiredService>,
+}
+
+/// A network.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct DesiredNetwork {
+    /// Where it is defined.
+    pub at: SourceLocation,
+    /// Its spec; for an external network only the name matters.
+    pub spec: NetworkSpec,
+    /// It must already exist and is not managed by the stack.
+    pub external: bool,
+}
+
+/// A secret or config.
+#[derive(Clone, PartialEq, Eq)]
+pub struct DesiredFile {
+    /// Where it is defined.
+    pub at: SourceLocation,
+    /// Its name in the cluster.
+    pub name: String,
+    /// Its labels.
+    pub labels: BTreeMap<String, String>,
+    /// It is a template, rendered for each task.
+    pub template: bool,
+    /// Its content; `None` if it is external.
+    pub content: Option<Vec<u8>>,
+}
+
+impl std::fmt::Debug for DesiredFile {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        // Never print the content: it may be a secret.
+        let bytes = self.content.as_ref().map(Vec::len);
+        f.debug_struct("DesiredFile")
+            .field("at", &self.at)
+            .field("name", &self.name)
+            .field("labels", &self.labels)
+            .field("bytes", &bytes)
+            .finish()
+    }
+}
+
+/// A service.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct DesiredService {
+    /// Where it is defined.
+    pub at: SourceLocation,
+    /// Its spec without networks, secrets and configs, which are in the fields below.
+    pub spec: ServiceSpec,
+    /// The cluster names of its networks, each with the service's aliases.
+    pub networks: Vec<(String, Vec<String>)>,
+    /// Secrets by their name in the cluster.
+    pub secrets: Vec<FileUse<String>>,
+    /// Configs by their name in the cluster.
+    pub configs: Vec<FileUse<String>>,
+    /// Its dependencies.
+    pub after: Vec<Dependency>,
+}
+
+/// A service that must be ready before another one is deployed.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Dependency {
+    /// Name of the service in the cluster.
+    pub service: String,
+    /// The condition to wait for.
+    pub condition: Condition,
+}
+
+/// When a dependency counts as ready.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Condition {
+    /// Its tasks have been started.
+    Started,
+    /// Its tasks are running, and healthy if they have a health check.
+    Healthy,
+    /// It is a job that has succeeded.
+    Completed,
+}

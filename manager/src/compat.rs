@@ -1,0 +1,101 @@
+//! Names of earlier releases, forwarded to what replaces them.
+
+// Moved and renamed items, by the module that had them.
+
+pub mod in_root {
+    pub use crate::{
+        Bootstrap as Founding, ManagerStats as Reading, UserService as UserDoor, actor as by,
+        metrics as measures, recovery as revival, remote as outside,
+    };
+}
+
+pub mod in_actor {
+    pub use crate::actor::current_actor as asked;
+}
+
+pub mod in_ca {
+    pub use crate::ca::{
+        CaService as CaDoor, JoinLimiter as Newcomers, MAX_JOIN_REQUEST_BYTES as LONGEST_REQUEST,
+        SelfRenewalError as NotItself, authorize_rejoin as returned,
+        renew_own_certificate as sign_itself,
+    };
+}
+
+pub mod in_control {
+    pub use crate::control::validate_init_spec as fit_to_begin;
+}
+
+pub mod in_dispatch {
+    pub use crate::dispatch::Notifier as News;
+}
+
+pub mod in_dispatch_assign {
+    pub use crate::dispatch::assign::{empty_assignment as nothing, shared_view as shown_alike};
+}
+
+pub mod in_dispatch_reports {
+    pub use crate::dispatch::reports::ReportBatcher as Gatherer;
+}
+
+pub mod in_leader {
+    pub use crate::leader::{LeaderState as Standing, LiveState as Live};
+}
+
+pub mod in_leader_live {
+    pub use crate::leader::LiveState as Live;
+    pub use crate::leader::live::ClaimVerdict as Alone;
+}
+
+pub mod in_metrics {
+    pub use crate::metrics::{Metrics as Measures, metrics as measures};
+}
+
+pub mod in_plan {
+    pub use crate::plan::{
+        Liveness as Seen, MAX_ENTRY_BYTES as LARGEST_ENTRY, MAX_PASS_OBJECTS as LARGEST_PASS,
+        NodeLiveness as SeenNode, ServiceSummary as Standing, SessionState as Session,
+        no_suitable_node as nowhere, service_summary as standing, stop_failed_tasks as forgiven,
+        with_canary as comes_first,
+    };
+}
+
+pub mod in_plan_drain {
+    pub use crate::plan::drain::unschedulable_after_drain as left_without_place;
+}
+
+pub mod in_plan_drill {
+    pub use crate::plan::drill::{
+        AffectedService as Touched, DrillImpact as Drilled, DrillOptions as Wish,
+        assess_drill as drilled, cluster_ports as cut_ports,
+    };
+}
+
+pub mod in_plan_level {
+    pub use crate::plan::level::FeatureUnavailable as Below;
+}
+
+pub mod in_plan_why {
+    pub use crate::plan::why::{Explanation as Why, NodeRejection as Refused};
+}
+
+pub mod in_raft {
+    pub use crate::raft::{ChunkStream as Pieces, MAX_ENTRY_LEN as ENTRY_MOST, NoSpace as NoRoom};
+}
+
+pub mod in_recovery {
+    pub use crate::recovery::{
+        BackupSummary as Content, RecoveryError as RevivalError, remove_staging as forget,
+    };
+}
+
+pub mod in_remote {
+    pub use crate::remote::RemoteAuth as Outside;
+}
+
+pub mod in_state {
+    pub use crate::state::{
+        AffectedNodes as Concerned, AppliedRequest as Answered, ApplyError as Misfit,
+        EventPosition as EventPlace, MAX_IMAGE_NAMES as NAMES_MOST, TaskTimes as Times,
+        local_endpoint as endpoint_at_home,
+    };
+}

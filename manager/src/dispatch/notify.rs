@@ -1,0 +1,102 @@
+//! Wakes only the sessions that a change affects.
+//!
+//! In a cluster with many workers, waking every session on every change would take most of the time.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use skep_proto::ids::NodeId;
+use tokio::sync::watch;
+
+use crate::raft_store::RaftStore;
+use crate::state::AffectedNodes;
+
+/// How long notifications wait for the rest of a truncated plan: about three or four passes. Each pass has a few tasks
+/// for every node, and each node would otherwise receive, persist and report on every pass.
+const BATCH_WINDOW: Duration = Duration::from_millis(500);
+
+/// The sessions to wake, each with the log index of the last change that may affect it. Cheap to clone; clones share
+/// state.
+#[derive(Clone, Default)]
+pub struct Notifier(Arc<Mutex<BTreeMap<NodeId, watch::Sender<u64>>>>);
+
+impl Notifier {
+    /// Subscribes to changes that may affect `node`. Changes committed before this call are not signalled.
+    pub fn of(&self, node: NodeId) -> watch::Receiver<u64> {
+        let mut listening = self.listening();
+        listening.retain(|_, sender| sender.receiver_count() > 0);
+        let sender = listening
+            .entry(node)
+            .or_insert_with(|| watch::Sender::new(0));
+        sender.subscribe()
+    }
+
+    /// Watches committed changes while this manager is the leader. `cut` is true while more of a truncated plan is to
+    /// come.
+    pub async fn run(self, ring: RaftStore, mut cut: watch::Receiver<bool>) {
+        let mut changes = ring.watch();
+        let mut before = changes.borrow_and_update().state.clone();
+        // Existing subscribers may have read an older state.
+        self.tell(&AffectedNodes::All, before.applied());
+        while changes.changed().await.is_ok() {
+            let _ = tokio::time::timeout(BATCH_WINDOW, cut.wait_for(|cut| !cut)).await;
+            let state = changes.borrow_and_update().state.clone();
+            self.tell(&state.concerned_since(&before), state.applied());
+            before = state;
+        }
+    }
+
+    fn tell(&self, concerned: &AffectedNodes, index: u64) {
+        let listening = self.listening();
+        match concerned {
+            AffectedNodes::All => {
+                for sender in listening.values() {
+                    sender.send_replace(index);
+                }
+            }
+            AffectedNodes::Only(nodes) => {
+                for sender in nodes.iter().filter_map(|node| listening.get(node)) {
+                    sender.send_replace(index);
+                }
+            }
+        }
+    }
+
+    fn listening(&self) -> MutexGuard<'_, BTreeMap<NodeId, watch::Sender<u64>>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    #[test]
+    fn who_is_not_concerned_is_not_woken() {
+        let (news, nodes) = (Notifier::default(), [1, 2].map(NodeId::new));
+        let mut listening = nodes.map(|node| news.of(node));
+        let mut woken = |concerned, index| {
+            news.tell(&concerned, index);
+            listening.each_mut().map(|it| {
+                let woken = it.has_changed().unwrap();
+                woken.then(|| *it.borrow_and_update())
+            })
+        };
+        let first = AffectedNodes::Only(BTreeSet::from([nodes[0], NodeId::new(3)]));
+        assert_eq!(woken(first, 5), [Some(5), None]);
+        assert_eq!(woken(AffectedNodes::All, 6), [Some(6), Some(6)]);
+    }
+
+    #[test]
+    fn sessions_that_ended_are_forgotten() {
+        let news = Notifier::default();
+        for node in 1..=9 {
+            news.of(NodeId::new(node));
+        }
+        let _last = news.of(NodeId::new(10));
+        assert_eq!(news.listening().len(), 1);
+    }
+}

@@ -1,0 +1,342 @@
+//! The dispatcher's gRPC service: converts messages from and to workers. The only file in this module that uses
+//! generated types.
+
+use std::net::IpAddr;
+use std::pin::Pin;
+use std::time::{Duration, Instant};
+
+use futures_util::{Stream, StreamExt};
+use skep_proto::assignment::Report;
+use skep_proto::channel::{self, Connection};
+use skep_proto::ids::NodeId;
+use skep_proto::image::Digest;
+use skep_proto::node::NodeDescription;
+use skep_proto::wire::{self, WireError, WireId, v1};
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Request, Response, Status, Streaming};
+
+use super::holders::{Holder, HolderState, holders};
+use super::images::name_image;
+use super::session::{self, FromWorker, ToWorker};
+use super::{Dispatch, describe};
+use crate::leader::LeaderState;
+use crate::leader::live::ClaimVerdict;
+use crate::state::State;
+
+/// The protocol version that this manager supports.
+const VERSION: u32 = 1;
+/// Timeout for a worker's hello message.
+const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
+/// Maximum duration of the duplicate node check; shorter than the worker's response timeout.
+const DUPLICATE_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
+/// Interval between checks of whether the other machine is still sending heartbeats.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// Channel capacity in each direction.
+const CHANNEL_CAPACITY: usize = 16;
+
+type ManagerMessages = Pin<Box<dyn Stream<Item = Result<v1::ManagerMessage, Status>> + Send>>;
+
+#[tonic::async_trait]
+impl v1::dispatch_server::Dispatch for Dispatch {
+    type SessionStream = ManagerMessages;
+
+    async fn session(
+        &self,
+        request: Request<Streaming<v1::WorkerMessage>>,
+    ) -> Result<Response<ManagerMessages>, Status> {
+        let node = channel::caller(&request)?.node;
+        let connection = request.extensions().get::<Connection>();
+        let from = connection.map(|it| it.remote.ip());
+        let term = self.term()?;
+        let state = self
+            .ring
+            .read()
+            .await
+            .map_err(|error| Status::unavailable(error.to_string()))?;
+        let known = state.node(node).ok_or_else(removed)?;
+        let mut messages = request.into_inner();
+        let (description, images, moved) = hello(&mut messages).await?;
+        skep_proto::validate::node_description(&description, Some(&known.description))
+            .map_err(|error| Status::invalid_argument(error.to_string()))?;
+        if let Some(from) = from {
+            self.must_be_alone(node, from).await?;
+        }
+        if !describe::describe(self, node, description, from.filter(|_| moved)).await {
+            return Err(Status::unavailable(
+                "cannot save the node's description; open the session again",
+            ));
+        }
+        // The other machine may have reconnected while this description was committed.
+        if from.is_some_and(|from| self.is_alone(node, from) != ClaimVerdict::Yes) {
+            return Err(taken());
+        }
+        let full = session::full_deadline(&state);
+        let open = self
+            .live
+            .open((node, from), Instant::now(), full)
+            .ok_or_else(not_leading)?;
+        if let Some(images) = images {
+            self.live.images(&open, images.into_iter().collect());
+        }
+        let welcome = welcome(&self.ring.stale(), open.number);
+        let (said_sender, said) = mpsc::channel(CHANNEL_CAPACITY);
+        let (told_sender, told) = mpsc::channel(CHANNEL_CAPACITY);
+        tokio::spawn(listen(messages, said_sender));
+        let dispatch = self.clone();
+        tokio::spawn(async move {
+            tracing::info!(node.id = %node, "session opened");
+            let reason = session::run(dispatch, open, term, said, told_sender).await;
+            tracing::info!(node.id = %node, reason, "session closed");
+        });
+        let answers = futures_util::stream::once(async move { Ok(welcome) })
+            .chain(ReceiverStream::new(told).map(|told| Ok(message(told))));
+        Ok(Response::new(Box::pin(answers)))
+    }
+
+    async fn holders(
+        &self,
+        request: Request<v1::HoldersRequest>,
+    ) -> Result<Response<v1::HoldersAnswer>, Status> {
+        let asking = channel::caller(&request)?.node;
+        let image = wire::digest(&request.into_inner().image, "image")
+            .map_err(|error| Status::invalid_argument(error.to_string()))?;
+        self.term()?;
+        let seen = self.live.seen(Instant::now(), 0);
+        let holders = holders(&self.ring.stale(), &seen, image, asking);
+        let holders = holders.into_iter().map(holder).collect();
+        Ok(Response::new(v1::HoldersAnswer { holders }))
+    }
+
+    async fn belongs(
+        &self,
+        request: Request<v1::BelongsRequest>,
+    ) -> Result<Response<v1::BelongsAnswer>, Status> {
+        channel::caller(&request)?;
+        let node: NodeId = wire::id(&request.into_inner().node, "node")
+            .map_err(|error| Status::invalid_argument(error.to_string()))?;
+        self.term()?;
+        let belongs = self.ring.stale().node(node).is_some();
+        Ok(Response::new(v1::BelongsAnswer { belongs }))
+    }
+
+    async fn name_image(
+        &self,
+        request: Request<v1::NameImageRequest>,
+    ) -> Result<Response<v1::NameImageAnswer>, Status> {
+        let malformed = |error: WireError| Status::invalid_argument(error.to_string());
+        let worker = channel::caller(&request)?.node;
+        let message = request.into_inner();
+        let id = wire::request_id(&message.request).map_err(malformed)?;
+        let image = wire::message(message.image, "image").map_err(malformed)?;
+        self.term()?;
+        name_image(self, id, image, worker).await?;
+        Ok(Response::new(v1::NameImageAnswer {}))
+    }
+}
+
+fn holder(holder: Holder) -> v1::Holder {
+    let state = match holder.state {
+        HolderState::Up => v1::HolderState::Up,
+        HolderState::Down => v1::HolderState::Down,
+        HolderState::Unheard => v1::HolderState::Unheard,
+    };
+    v1::Holder {
+        name: holder.name,
+        door: holder.door.map(v1::Address::from),
+        state: state.into(),
+    }
+}
+
+impl Dispatch {
+    /// Rejects a duplicate node. A machine that connects from another address while the first still sends heartbeats is
+    /// a clone of it.
+    async fn must_be_alone(&self, node: NodeId, from: IpAddr) -> Result<(), Status> {
+        let asked = Instant::now();
+        loop {
+            match self.is_alone(node, from) {
+                ClaimVerdict::Yes => return Ok(()),
+                ClaimVerdict::No(held) => {
+                    tracing::warn!(node.id = %node, %held, refused = %from, "two machines have the same node id");
+                    return Err(Status::already_exists(format!(
+                        "the machine at {held} is node {node} too, and is up: if this machine is a clone of it, \
+                         join it as a new node: skep swarm leave --force, then skep swarm join"
+                    )));
+                }
+                ClaimVerdict::Unknown if asked.elapsed() >= DUPLICATE_CHECK_TIMEOUT => {
+                    return Err(taken());
+                }
+                ClaimVerdict::Unknown => tokio::time::sleep(POLL_INTERVAL).await,
+            }
+        }
+    }
+
+    fn is_alone(&self, node: NodeId, from: IpAddr) -> ClaimVerdict {
+        let state = self.ring.stale();
+        // If two machines share a manager's identity, the one at its Raft address wins, whichever connected first.
+        let manager = state.node(node).and_then(|it| it.manager.as_ref());
+        if manager.is_some_and(|it| it.address.ip() == from.to_canonical()) {
+            return ClaimVerdict::Yes;
+        }
+        let spec = state.cluster().map(|it| it.spec.heartbeat);
+        let beat = spec.unwrap_or_default();
+        self.live.is_alone((node, from), Instant::now(), beat)
+    }
+
+    /// Returns the term in which this manager is the leader, or an error with the leader's address.
+    fn term(&self) -> Result<u64, Status> {
+        let standing = self.leadership.borrow().clone();
+        match standing {
+            LeaderState::Leading { term } => Ok(term),
+            LeaderState::Following { leader } => {
+                let mut status = not_leading();
+                if let Ok(value) = leader.to_string().parse() {
+                    status.metadata_mut().insert(channel::LEADER, value);
+                }
+                Err(status)
+            }
+            LeaderState::Unknown => Err(not_leading()),
+        }
+    }
+}
+
+fn not_leading() -> Status {
+    Status::unavailable("this manager is not the leader")
+}
+
+fn taken() -> Status {
+    Status::unavailable("another machine has this node's session; still checking whether it is up")
+}
+
+fn removed() -> Status {
+    Status::permission_denied(
+        "this node is not a member of the cluster; to rejoin: skep swarm leave --force, then skep swarm join",
+    )
+}
+
+/// Reads the first message: the node's description, its images, and whether its address has changed.
+async fn hello(
+    messages: &mut Streaming<v1::WorkerMessage>,
+) -> Result<(NodeDescription, Option<Vec<Digest>>, bool), Status> {
+    let first = tokio::time::timeout(HELLO_TIMEOUT, messages.message()).await;
+    let first = first.map_err(|_| {
+        Status::deadline_exceeded("timed out waiting for the worker's hello message")
+    })??;
+    let Some(v1::worker_message::Message::Hello(hello)) = first.and_then(|first| first.message)
+    else {
+        return Err(Status::invalid_argument(
+            "a session must begin with a hello message",
+        ));
+    };
+    if hello.version != VERSION {
+        return Err(Status::failed_precondition(format!(
+            "protocol version mismatch: this manager uses version {VERSION}, the worker version {}",
+            hello.version
+        )));
+    }
+    let malformed = |error: WireError| Status::invalid_argument(error.to_string());
+    let description = wire::message(hello.description, "description").map_err(malformed)?;
+    let images = match hello.images {
+        None => None,
+        Some(images) => {
+            let digests = images
+                .digests
+                .iter()
+                .map(|bytes| wire::digest(bytes, "images"));
+            Some(digests.collect::<Result<Vec<_>, _>>().map_err(malformed)?)
+        }
+    };
+    Ok((description, images, hello.moved))
+}
+
+fn welcome(state: &State, session: u64) -> v1::ManagerMessage {
+    let spec = state
+        .cluster()
+        .map(|cluster| cluster.spec.clone())
+        .unwrap_or_default();
+    let millis = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
+    v1::ManagerMessage {
+        message: Some(v1::manager_message::Message::Welcome(v1::Welcome {
+            session,
+            heartbeat_ms: millis(spec.heartbeat),
+            down_after_ms: millis(spec.down_after),
+            managers: Some(managers(&session::managers(state))),
+        })),
+    }
+}
+
+fn managers(managers: &session::Managers) -> v1::Managers {
+    let addresses = managers.addresses.iter().copied();
+    v1::Managers {
+        addresses: addresses.map(Into::into).collect(),
+        nodes: managers.nodes.iter().map(|node| node.to_bytes()).collect(),
+        feature_level: managers.feature_level,
+    }
+}
+
+/// Forwards the worker's messages to the session until the stream ends or a message is malformed.
+async fn listen(mut messages: Streaming<v1::WorkerMessage>, said: mpsc::Sender<FromWorker>) {
+    while let Ok(Some(message)) = messages.message().await {
+        let heard = match heard(message) {
+            Ok(Some(heard)) => heard,
+            Ok(None) => continue,
+            Err(error) => {
+                tracing::warn!(%error, "malformed message from a worker; closing its session");
+                return;
+            }
+        };
+        if said.send(heard).await.is_err() {
+            return;
+        }
+    }
+}
+
+/// Decodes a message. Returns `None` for a kind that only a newer worker knows.
+fn heard(message: v1::WorkerMessage) -> Result<Option<FromWorker>, WireError> {
+    use v1::worker_message::Message;
+    Ok(match message.message {
+        None | Some(Message::Hello(_)) => None,
+        Some(Message::Beat(_)) => Some(FromWorker::Beat),
+        Some(Message::Stopping(_)) => Some(FromWorker::Stopping),
+        Some(Message::Roots(roots)) => Some(FromWorker::Roots(roots.try_into()?)),
+        Some(Message::Acknowledgement(it)) => Some(FromWorker::Acknowledged(
+            it.sequence,
+            Some(it.refused).filter(|text| !text.is_empty()),
+        )),
+        Some(Message::Drill(it)) => Some(FromWorker::Drill(
+            wire::id(&it.id, "drill.id")?,
+            wire::optional(it.undone, "drill.undone")?,
+        )),
+        Some(Message::Report(it)) => {
+            let report: Report = wire::message(it.report, "report")?;
+            Some(FromWorker::Report(it.number, report))
+        }
+    })
+}
+
+fn message(told: ToWorker) -> v1::ManagerMessage {
+    use v1::manager_message::Message;
+    let message = match told {
+        ToWorker::Whole(sequence, assignment) => Message::Whole(v1::Whole {
+            sequence,
+            assignment: Some(v1::Assignment::from(&*assignment)),
+        }),
+        ToWorker::Difference(sequence, difference) => Message::Difference(v1::NumberedDifference {
+            sequence,
+            difference: Some(v1::Difference::from(&*difference)),
+        }),
+        ToWorker::Content(file, revision, content) => {
+            Message::Content(wire::content_message(file, revision, &content))
+        }
+        ToWorker::Drill(fault) => Message::Drill(v1::DrillOrder {
+            fault: fault.as_ref().map(v1::DrillFault::from),
+        }),
+        ToWorker::Managers(known) => Message::Managers(managers(&known)),
+        ToWorker::Place(place) => Message::Place(v1::Place::from(place)),
+        ToWorker::Roots(roots) => Message::Roots(v1::Roots::from(roots)),
+        ToWorker::Committed(number) => Message::ReportCommitted(v1::ReportCommitted { number }),
+    };
+    v1::ManagerMessage {
+        message: Some(message),
+    }
+}

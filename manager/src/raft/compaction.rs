@@ -1,0 +1,65 @@
+//! Log compaction. The whole log is in memory, so this takes a snapshot when one is due and purges the entries that it
+//! covers, except for the newest, which lagging followers may need.
+
+use openraft::Raft;
+use openraft::async_runtime::WatchReceiver;
+use openraft::errors::Fatal;
+
+use super::Config;
+use super::log::{LogStore, NoSpace, Retention};
+use super::machine::{Machine, Replicated};
+use super::sending::{SnapshotSchedule, SnapshotTransfers};
+use super::types::{LogId, Types};
+
+/// The progress of log compaction.
+pub(crate) struct Compactor {
+    due: SnapshotSchedule,
+    sending: SnapshotTransfers,
+    kept: Retention,
+    /// The last index of the snapshot for which the log was last purged.
+    cut: u64,
+}
+
+impl Compactor {
+    pub(crate) fn new(config: &Config, sending: SnapshotTransfers) -> Self {
+        Self {
+            due: SnapshotSchedule::new(config.snapshot_each),
+            sending,
+            kept: Retention {
+                entries: config.kept_entries,
+                bytes: config.kept_bytes,
+            },
+            cut: 0,
+        }
+    }
+
+    /// Purges the log and takes a snapshot, if either is due.
+    pub(crate) async fn look<S: Replicated>(
+        &mut self,
+        raft: &Raft<Types, Machine<S>>,
+        log: &LogStore,
+    ) -> Result<(), Fatal<Types>> {
+        let (applied, covered) = {
+            let metrics = raft.metrics();
+            let metrics = metrics.borrow_watched();
+            let index = |id: Option<&LogId>| id.map_or(0, LogId::index);
+            (
+                index(metrics.last_applied.as_ref()),
+                index(metrics.snapshot.as_ref()),
+            )
+        };
+        if covered > self.cut {
+            self.cut = covered;
+            // Raft defers the purge while it is replicating these entries, so one request is enough.
+            if let Some(upto) = log.surplus(covered, self.kept) {
+                raft.trigger().purge_log(upto).await?;
+            }
+        }
+        // A snapshot transfer delays the next snapshot, unless the disk is full.
+        let waits = self.sending.any() && !matches!(log.has_room(0), Err(NoSpace::DiskFull(_)));
+        if self.due.now(applied, covered, log.bytes(), waits) {
+            raft.trigger().snapshot().await?;
+        }
+        Ok(())
+    }
+}

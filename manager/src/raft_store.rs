@@ -1,0 +1,151 @@
+//! Read and propose access to the Raft state, for all other modules.
+//!
+//! This is the only write path. Callers supply the changes, and this module adds the timestamps: cluster time, advanced
+//! by this manager's monotonic clock, and wall time for display.
+
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Instant, SystemTime, UNIX_EPOCH};
+
+use skep_proto::ids::{RaftId, RequestId};
+use skep_proto::time::{ClusterTime, WallTime};
+use tokio::sync::watch;
+
+use crate::actor;
+use crate::metrics::{metrics, seconds_since};
+use crate::plan::drill::Voters;
+use crate::raft::{Consensus, ProposeError, Published, ReadError, Voting};
+use crate::state::{Answer, Change, Entry, Outcome, State};
+
+/// A handle to read the replicated state and propose changes. Cheap to clone.
+#[derive(Clone)]
+pub struct RaftStore {
+    consensus: Consensus<State>,
+    clock: Arc<Mutex<Anchor>>,
+}
+
+/// An instant and the cluster time at that instant.
+struct Anchor {
+    at: Instant,
+    time: ClusterTime,
+}
+
+impl RaftStore {
+    /// Creates a store on top of `consensus`.
+    pub fn new(consensus: Consensus<State>) -> Self {
+        let anchor = Anchor {
+            at: Instant::now(),
+            time: ClusterTime::ZERO,
+        };
+        Self {
+            consensus,
+            clock: Arc::new(Mutex::new(anchor)),
+        }
+    }
+
+    /// Returns the state that this manager has applied, which may be stale.
+    pub fn stale(&self) -> State {
+        self.consensus.state().borrow().state.clone()
+    }
+
+    /// Linearizable read: returns a state with every write acknowledged before this call.
+    ///
+    /// # Errors
+    /// Fails without a quorum.
+    pub async fn read(&self) -> Result<State, ReadError> {
+        Ok(self.consensus.read_index().await?.state)
+    }
+
+    /// Returns whether `raft` is a member of the Raft group, as far as this manager knows.
+    pub fn is_member(&self, raft: RaftId) -> bool {
+        let members = self.consensus.members();
+        members.iter().any(|(member, _)| member.id == raft.0)
+    }
+
+    /// The voters and which of them answer. Only the leader knows that.
+    pub fn voters(&self, state: &State) -> Voters {
+        let members = self.consensus.members().into_iter();
+        let voting = members.filter(|(_, voting)| *voting == Voting::Yes);
+        let voting: Vec<u64> = voting.map(|(member, _)| member.id).collect();
+        let answers = |raft: u64| voting.contains(&raft) && self.consensus.answers(raft);
+        let reachable = state
+            .nodes()
+            .filter(|node| node.manager.as_ref().is_some_and(|it| answers(it.raft.0)));
+        Voters {
+            count: voting.len(),
+            reachable: reachable.map(|node| node.id).collect(),
+        }
+    }
+
+    /// Returns a receiver that is notified whenever entries are applied.
+    pub fn watch(&self) -> watch::Receiver<Published<State>> {
+        self.consensus.state()
+    }
+
+    /// Returns the current cluster time. It is monotonic on one manager, and never earlier than the applied state's.
+    pub fn now(&self) -> ClusterTime {
+        let applied = self.consensus.state().borrow().state.time();
+        let mut anchor = self.clock.lock().unwrap_or_else(PoisonError::into_inner);
+        let now = anchor.time.after(anchor.at.elapsed());
+        if now >= applied {
+            return now;
+        }
+        *anchor = Anchor {
+            at: Instant::now(),
+            time: applied,
+        };
+        applied
+    }
+
+    /// Proposes a user's command as an atomic entry. A retry of the same `request` gets `answer` again.
+    ///
+    /// # Errors
+    /// Fails if the commit cannot be confirmed.
+    pub async fn command(
+        &self,
+        request: RequestId,
+        answer: Answer,
+        changes: Vec<Change>,
+    ) -> Result<Outcome, ProposeError> {
+        self.propose(Entry {
+            request: Some(request),
+            answer,
+            atomic: true,
+            by: actor::current_actor(),
+            changes,
+            ..Entry::default()
+        })
+        .await
+    }
+
+    /// Timestamps and proposes an entry.
+    ///
+    /// # Errors
+    /// Fails if the commit cannot be confirmed.
+    pub async fn propose(&self, entry: Entry) -> Result<Outcome, ProposeError> {
+        let entry = Entry {
+            time: self.now(),
+            wall: wall_time(),
+            changes: self.compacted(entry.changes),
+            ..entry
+        };
+        let begin = Instant::now();
+        let proposed = self.consensus.propose(&entry).await?;
+        metrics().proposals.observe(seconds_since(begin));
+        Ok(proposed.outcome)
+    }
+
+    /// The applied state is at least as new as the one that the changes were made from. If a service has changed
+    /// since, its patch is refused as stale.
+    fn compacted(&self, changes: Vec<Change>) -> Vec<Change> {
+        let state = self.stale();
+        changes.into_iter().map(|it| state.compacted(it)).collect()
+    }
+}
+
+/// Returns the current wall-clock time, for display.
+pub fn wall_time() -> WallTime {
+    let since = SystemTime::now()
+        .duration_since(UNIX_EPOCH)
+        .unwrap_or_default();
+    WallTime::from_unix_millis(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
+}

@@ -1,0 +1,256 @@
+//! Computes the backend tasks of each VIP and published port from a view.
+//!
+//! Pure.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
+
+use ipnet::Ipv4Net;
+use skep_proto::ids::{NetworkId, ServiceId};
+use skep_proto::spec::PublishMode;
+use skep_proto::view::{EndpointState, EndpointView, NetworkView, PortView, View};
+
+use crate::rules::BalanceTargets;
+use crate::step::ConntrackFilter;
+
+/// The load-balancing targets for a set of networks, and the tracked connections that may stay.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Backends {
+    pub balanced: BalanceTargets,
+    /// Pairs of VIP and task, including draining tasks. The VIP is absent for a published port or a service without
+    /// one.
+    pub kept: BTreeSet<ConntrackFilter>,
+}
+
+impl Backends {
+    /// Returns the conntrack entries to delete since `before`: those to tasks that are gone, and those that had no
+    /// backend but now have one.
+    #[must_use]
+    pub fn gone_since(&self, before: &Self) -> Vec<ConntrackFilter> {
+        let gone = before.kept.difference(&self.kept).cloned();
+        let gone: BTreeSet<ConntrackFilter> = gone.filter(|one| !self.goes_on(one)).collect();
+        // Datagrams sent while a VIP had no backend are tracked as going to the VIP itself. So are those that missed
+        // the map while the backends changed; these are cleaned up whenever other entries of that VIP are deleted.
+        let (had, has) = (before.balanced.vips(), self.balanced.vips());
+        let mut vips: BTreeSet<Ipv4Addr> = has.difference(&had).copied().collect();
+        vips.extend(gone.iter().filter_map(|one| match one {
+            ConntrackFilter::Led { to, .. } => *to,
+            _ => None,
+        }));
+        let untranslated = vips.into_iter().map(|vip| ConntrackFilter::Led {
+            to: Some(vip),
+            from: vip,
+        });
+        // For a published port they are tracked as going to the node itself, for as long as the client keeps sending.
+        let (had, has) = (before.balanced.udp_ports(), self.balanced.udp_ports());
+        let unled = has
+            .difference(&had)
+            .map(|port| ConntrackFilter::Unled { port: *port });
+        let gone = gone.into_iter().chain(untranslated);
+        gone.chain(unled).collect()
+    }
+
+    /// Like `gone_since` when the previous state is unknown. Matches by the task subnets in `ranges`, since only our
+    /// rules translate connections to them.
+    #[must_use]
+    pub fn gone_unseen(&self, ranges: &[Ipv4Net]) -> Vec<ConntrackFilter> {
+        let tasks = self.kept.iter().filter_map(|one| match one {
+            ConntrackFilter::Led { from, .. } => Some(*from),
+            _ => None,
+        });
+        let kept: BTreeSet<Ipv4Addr> = tasks.collect();
+        let astray = ranges.iter().map(|range| ConntrackFilter::Astray {
+            range: *range,
+            kept: kept.clone(),
+        });
+        let mut gone = self.gone_since(&Self::default());
+        gone.extend(astray);
+        gone
+    }
+
+    /// Returns whether balanced connections stay valid: only the VIP was removed, and conntrack keeps translating them
+    /// while their task exists.
+    fn goes_on(&self, one: &ConntrackFilter) -> bool {
+        let ConntrackFilter::Led { to: Some(_), from } = *one else {
+            return false;
+        };
+        self.kept.contains(&ConntrackFilter::Led { to: None, from })
+    }
+}
+
+/// Returns the backends of the VIPs that a task on these networks can reach.
+#[must_use]
+pub fn of_networks(view: &View, scope: &[NetworkId]) -> Backends {
+    let mut backing = Backends::default();
+    for network in view
+        .networks
+        .iter()
+        .filter(|network| scope.contains(&network.id))
+    {
+        for service in &network.services {
+            let all = network
+                .endpoints
+                .iter()
+                .filter(|one| one.service == service.id);
+            backing.kept.extend(all.map(|one| ConntrackFilter::Led {
+                to: service.vip,
+                from: one.address,
+            }));
+            if let Some(vip) = service.vip.filter(|_| has_run(network, service.id)) {
+                let tasks = live(network, service.id).map(|one| one.address);
+                backing.balanced.add_vip(vip, tasks);
+            }
+        }
+    }
+    backing
+}
+
+/// Returns the backends of the ingress ports on this node, except for ports that `is_led` rejects.
+#[must_use]
+pub fn of_ports(view: &View, is_led: impl Fn(&PortView) -> bool) -> Backends {
+    let mut backing = Backends::default();
+    for network in view.networks.iter().filter(|network| network.ingress) {
+        // Looked up once for each service, which may have thousands of ports.
+        let mut by_service: BTreeMap<ServiceId, Option<Vec<Ipv4Addr>>> = BTreeMap::new();
+        let ports = view.ports.iter();
+        for port in ports.filter(|port| port.mode == PublishMode::Ingress && is_led(port)) {
+            let tasks = by_service.entry(port.service).or_insert_with(|| {
+                let tasks = live(network, port.service).map(|one| one.address);
+                has_run(network, port.service).then(|| tasks.collect())
+            });
+            let Some(tasks) = tasks else { continue };
+            let tasks = tasks.iter().map(|address| (*address, port.target));
+            backing
+                .balanced
+                .add_port(port.protocol, port.published, tasks);
+        }
+        let all = network.endpoints.iter();
+        backing.kept.extend(all.map(|one| ConntrackFilter::Led {
+            to: None,
+            from: one.address,
+        }));
+    }
+    backing
+}
+
+/// Returns the address of a live backend of a service on ingress. The caller varies `place` to rotate among them.
+#[must_use]
+pub fn target_of(view: &View, service: ServiceId, place: usize) -> Option<Ipv4Addr> {
+    let tasks: Vec<Ipv4Addr> = view
+        .networks
+        .iter()
+        .filter(|network| network.ingress)
+        .flat_map(|network| live(network, service))
+        .map(|one| one.address)
+        .collect();
+    tasks.get(place.checked_rem(tasks.len())?).copied()
+}
+
+/// Returns the state of each service on ingress: `Live` if it accepts new clients, `Draining` if it serves only
+/// existing ones. A service that serves no clients is omitted.
+#[must_use]
+pub fn answering(view: &View) -> BTreeMap<ServiceId, EndpointState> {
+    let mut answering = BTreeMap::new();
+    let networks = view.networks.iter().filter(|network| network.ingress);
+    for endpoint in networks.flat_map(|network| &network.endpoints) {
+        match endpoint.state {
+            EndpointState::Starting => {}
+            EndpointState::Live => {
+                answering.insert(endpoint.service, EndpointState::Live);
+            }
+            EndpointState::Draining => {
+                let known = answering.entry(endpoint.service);
+                known.or_insert(EndpointState::Draining);
+            }
+        }
+    }
+    answering
+}
+
+/// Returns whether a service has a live or draining task on a network. If all are draining, as after node loss,
+/// replacements are coming, so clients are left to retry instead of being refused.
+fn has_run(network: &NetworkView, service: ServiceId) -> bool {
+    let mut own = network
+        .endpoints
+        .iter()
+        .filter(|one| one.service == service);
+    own.any(|one| one.state != EndpointState::Starting)
+}
+
+fn live(network: &NetworkView, service: ServiceId) -> impl Iterator<Item = &EndpointView> {
+    network
+        .endpoints
+        .iter()
+        .filter(move |one| one.service == service && one.state == EndpointState::Live)
+}
+
+#[cfg(test)]
+mod tests {
+    use skep_proto::ids::{NodeId, TaskId};
+    use skep_proto::view::ServiceView;
+
+    use super::*;
+
+    const FRONT: NetworkId = NetworkId::new(1);
+    const WEB: ServiceId = ServiceId::new(1);
+
+    fn at(last: u8) -> Ipv4Addr {
+        Ipv4Addr::new(10, 0, 1, last)
+    }
+
+    /// Returns the backends of a service with these tasks, with or without a VIP.
+    fn backing(vip: Option<u8>, tasks: &[u8]) -> Backends {
+        let endpoint = |task: &u8| EndpointView {
+            task: TaskId::new(u128::from(*task)),
+            service: WEB,
+            name: format!("web.{task}"),
+            address: at(*task),
+            node: NodeId::new(1),
+            state: EndpointState::Live,
+            hostname: None,
+        };
+        let service = ServiceView {
+            id: WEB,
+            name: "web".to_owned(),
+            aliases: Vec::new(),
+            vip: vip.map(at),
+        };
+        let network = NetworkView {
+            id: FRONT,
+            name: "front".to_owned(),
+            revision: 1,
+            vni: 4096,
+            subnet: "10.0.1.0/24".parse().unwrap(),
+            gateway: at(1),
+            mtu: 1450,
+            internal: false,
+            ingress: false,
+            endpoints: tasks.iter().map(endpoint).collect(),
+            services: vec![service],
+        };
+        let view = View {
+            networks: vec![network],
+            ..View::default()
+        };
+        of_networks(&view, &[FRONT])
+    }
+
+    #[test]
+    fn who_is_connected_by_a_virtual_address_that_goes_stays_so_while_the_task_is_there() {
+        let before = backing(Some(9), &[2, 3]);
+        assert!(backing(None, &[2, 3]).gone_since(&before).is_empty());
+        let gone = backing(None, &[3]).gone_since(&before);
+        let led = |task| ConntrackFilter::Led {
+            to: Some(at(9)),
+            from: at(task),
+        };
+        assert!(gone.contains(&led(2)), "{gone:?}");
+        assert!(!gone.contains(&led(3)), "{gone:?}");
+        let gone = backing(None, &[3]).gone_since(&backing(None, &[2, 3]));
+        let whole = ConntrackFilter::Led {
+            to: None,
+            from: at(2),
+        };
+        assert_eq!(gone, [whole], "also by an address of before");
+    }
+}

@@ -1,0 +1,49 @@
+//! Metrics of this node's networking. There is one set per process.
+
+use std::sync::LazyLock;
+
+#[doc(hidden)]
+pub use crate::compat::in_metrics::*;
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
+use prometheus_client::registry::Registry;
+
+/// The metrics of netd.
+#[derive(Debug)]
+pub struct Metrics {
+    /// Time to reconcile the kernel with a view, in seconds.
+    pub reconciles: Histogram,
+    /// Number of failed operations.
+    pub failures: Counter,
+    /// The newest revision of any fully programmed network.
+    pub revision: Gauge,
+}
+
+static METRICS: LazyLock<Metrics> = LazyLock::new(|| Metrics {
+    // 0.1 ms to 3.3 s.
+    reconciles: Histogram::new(exponential_buckets(1e-4, 2.0, 16)),
+    failures: Counter::default(),
+    revision: Gauge::default(),
+});
+
+/// Returns the process-wide metrics.
+pub fn metrics() -> &'static Metrics {
+    &METRICS
+}
+
+impl Metrics {
+    /// Registers all metrics under the registry's prefix.
+    pub fn register(&self, registry: &mut Registry) {
+        let reconciles = "Time to reconcile the kernel with a network view";
+        registry.register(
+            "netd_reconcile_seconds",
+            reconciles,
+            self.reconciles.clone(),
+        );
+        let failures = "Operations that failed while reconciling a network view";
+        registry.register("netd_failures", failures, self.failures.clone());
+        let revision = "Newest revision of any fully programmed network";
+        registry.register("netd_revision", revision, self.revision.clone());
+    }
+}

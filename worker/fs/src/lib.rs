@@ -1,0 +1,6 @@
+//! File operations that stay safe with untrusted input: bounded reads, and removal of trees of any depth.
+
+pub mod cleanup;
+pub mod disk_space;
+pub mod input;
+pub mod tree;

@@ -1,0 +1,242 @@
+//! Tests of loading valid and corrupt image archives.
+
+use serde_json::json;
+use tar::EntryType;
+
+use super::blob::digest_of;
+use super::samples::{Sample, Tar, TestStore, gzip};
+use super::*;
+
+fn layer() -> Vec<u8> {
+    Tar::new().file("bin/app", b"app").done()
+}
+
+fn whole(blob: &[u8]) -> Option<Vec<u8>> {
+    Some(blob.to_vec())
+}
+
+fn load(place: &TestStore, archive: &[u8]) -> Result<Vec<Loaded>, ImageError> {
+    place.store.load(&mut &*archive)
+}
+
+#[test]
+fn an_oci_archive_is_loaded_with_its_name_and_digest() {
+    let sample = Sample::new(&[layer(), layer()]);
+    for archive in [sample.oci_archive(whole), gzip(&sample.oci_archive(whole))] {
+        let place = TestStore::new();
+        let loaded = load(&place, &archive).unwrap();
+        assert_eq!(loaded.len(), 1);
+        assert_eq!(loaded[0].names, ["app:1"]);
+        assert_eq!(loaded[0].digest, sample.digest());
+        let bytes: usize = sample.blobs().iter().map(|blob| blob.len()).sum();
+        // The same layer twice counts twice, as in its manifest.
+        assert_eq!(loaded[0].size, u64::try_from(bytes).unwrap());
+        assert!(place.list("tmp").is_empty());
+    }
+}
+
+fn docker_archive(sample: &Sample, config_name: &str) -> Vec<u8> {
+    let manifest = json!([{
+        "Config": config_name,
+        "RepoTags": ["docker.io/library/app:2", "other"],
+        "Layers": ["one/layer.tar", "two/layer.tar"],
+    }]);
+    Tar::new()
+        .file("one/layer.tar", &layer())
+        .link(EntryType::Symlink, "two/layer.tar", "../one/layer.tar")
+        .file(config_name, &sample.config)
+        .file("manifest.json", manifest.to_string().as_bytes())
+        .file("repositories", b"{}")
+        .done()
+}
+
+#[test]
+fn what_docker_saved_is_loaded_with_a_digest_that_stays() {
+    let sample = Sample::new(&[layer(), layer()]);
+    let archive = docker_archive(
+        &sample,
+        &format!("{}.json", digest_of(&sample.config).hex()),
+    );
+    let (one, two) = (TestStore::new(), TestStore::new());
+    let loaded = load(&one, &archive).unwrap();
+    assert_eq!(loaded[0].names, ["app:2", "other:latest"]);
+    assert_eq!(load(&two, &archive).unwrap(), loaded);
+    assert_eq!(load(&one, &archive).unwrap(), loaded);
+}
+
+#[test]
+fn images_that_docker_saved_by_their_ids_are_all_loaded() {
+    let samples = ["one", "two"].map(|text| {
+        let layer = Tar::new().file("bin/app", text.as_bytes()).done();
+        Sample::new(&[layer])
+    });
+    let path = |blob: &[u8]| format!("blobs/sha256/{}", digest_of(blob).hex());
+    let index = json!({"schemaVersion": 2, "manifests": [{
+        "mediaType": "application/vnd.oci.image.manifest.v1+json",
+        "digest": samples[0].digest().to_string(),
+        "size": samples[0].manifest.len(),
+    }]});
+    let items = samples.each_ref().map(|sample| {
+        json!({
+            "Config": path(&sample.config),
+            "RepoTags": null,
+            "Layers": [path(&sample.layers[0])],
+        })
+    });
+    let mut tar = Tar::new()
+        .file("index.json", index.to_string().as_bytes())
+        .file("manifest.json", json!(items).to_string().as_bytes());
+    for blob in samples.iter().flat_map(Sample::blobs) {
+        tar = tar.file(&path(blob), blob);
+    }
+    let place = TestStore::new();
+    let loaded = load(&place, &tar.done()).unwrap();
+    let content = loaded.iter().map(|image| {
+        let held = place.store.image(&image.digest).unwrap();
+        std::fs::read_to_string(held.layers[0].join("bin/app")).unwrap()
+    });
+    assert_eq!(content.collect::<Vec<_>>(), ["one", "two"]);
+}
+
+#[test]
+fn a_forged_configuration_is_refused() {
+    let sample = Sample::new(&[layer(), layer()]);
+    let name = format!("{}.json", digest_of(b"another").hex());
+    let refused = load(&TestStore::new(), &docker_archive(&sample, &name)).unwrap_err();
+    assert!(
+        matches!(refused, ImageError::WrongDigest { .. }),
+        "{refused}"
+    );
+}
+
+#[test]
+fn a_blob_with_another_content_is_refused() {
+    let sample = Sample::new(&[layer()]);
+    for spoiled in 0..3 {
+        let place = TestStore::new();
+        let archive = sample.oci_archive(|blob| {
+            let mut body = blob.to_vec();
+            if sample.blobs()[spoiled] == blob {
+                body.push(b' ');
+            }
+            Some(body)
+        });
+        let refused = load(&place, &archive).unwrap_err();
+        assert!(
+            matches!(refused, ImageError::WrongDigest { .. }),
+            "{refused}"
+        );
+        assert!(place.store.images().is_empty());
+    }
+}
+
+#[test]
+fn a_missing_blob_is_named() {
+    let sample = Sample::new(&[layer()]);
+    let archive = sample.oci_archive(|blob| (blob != sample.layers[0]).then(|| blob.to_vec()));
+    let refused = load(&TestStore::new(), &archive).unwrap_err().to_string();
+    let hex = digest_of(&sample.layers[0]).hex();
+    assert!(
+        refused.contains(&hex) && refused.contains("missing"),
+        "{refused}"
+    );
+}
+
+#[test]
+fn a_layer_with_another_diff_id_is_refused() {
+    let mut sample = Sample::new(&[layer()]);
+    let other = Sample::new(&[Tar::new().file("other", b"").done()]);
+    sample.manifest = String::from_utf8(sample.manifest)
+        .unwrap()
+        .replace(
+            &digest_of(&sample.config).hex(),
+            &digest_of(&other.config).hex(),
+        )
+        .into_bytes();
+    sample.config = other.config;
+    let place = TestStore::new();
+    let refused = load(&place, &sample.oci_archive(whole))
+        .unwrap_err()
+        .to_string();
+    assert!(refused.contains("unpacked layer"), "{refused}");
+    assert!(place.list("layers").is_empty() && place.store.images().is_empty());
+}
+
+#[test]
+fn what_holds_no_image_says_what_to_do() {
+    for (archive, expected) in [
+        (b"#!/bin/sh\n".to_vec(), "not a tar archive"),
+        (Vec::new(), "empty"),
+        (layer(), "image import"),
+        (
+            Tar::new().file("index.json", b"{").done(),
+            "index.json is invalid",
+        ),
+        (
+            Tar::new().file("manifest.json", b"[{}]").done(),
+            "manifest.json is invalid",
+        ),
+        (
+            Tar::new()
+                .link(EntryType::Symlink, "index.json", "/etc/passwd")
+                .done(),
+            "image import",
+        ),
+    ] {
+        let refused = load(&TestStore::new(), &archive).unwrap_err().to_string();
+        assert!(refused.contains(expected), "{refused}");
+    }
+}
+
+#[test]
+fn an_image_for_other_machines_says_for_which() {
+    let sample = Sample::new(&[layer()]);
+    let index = json!({"schemaVersion": 2, "manifests": [{
+        "mediaType": "application/vnd.oci.image.manifest.v1+json",
+        "digest": sample.digest().to_string(),
+        "size": sample.manifest.len(),
+        "platform": {"os": "linux", "architecture": "s390x"},
+    }]});
+    let archive = Tar::new()
+        .file("index.json", index.to_string().as_bytes())
+        .done();
+    let refused = load(&TestStore::new(), &archive).unwrap_err().to_string();
+    assert!(refused.contains("linux/s390x"), "{refused}");
+}
+
+#[test]
+fn a_root_file_system_is_imported() {
+    let config = ImageConfig {
+        cmd: vec!["/bin/app".to_owned()],
+        ..ImageConfig::default()
+    };
+    let (one, two) = (TestStore::new(), TestStore::new());
+    let squeezed = gzip(&layer());
+    let loaded = one.store.import(&mut squeezed.as_slice(), &config).unwrap();
+    assert_eq!(
+        two.store.import(&mut squeezed.as_slice(), &config).unwrap(),
+        loaded
+    );
+    let held = one.store.image(&loaded.digest).unwrap();
+    assert_eq!(held.config, config);
+    assert_eq!(
+        std::fs::read(held.layers[0].join("bin/app")).unwrap(),
+        b"app"
+    );
+    let manifest = one.store.document(&loaded.digest).unwrap();
+    assert!(String::from_utf8(manifest).unwrap().contains("tar+gzip"));
+}
+
+#[test]
+fn a_broken_import_leaves_nothing() {
+    let place = TestStore::new();
+    let squeezed = gzip(&Tar::new().file("a", &[3; 100_000]).done());
+    let cut = &squeezed[..squeezed.len() / 2];
+    place
+        .store
+        .import(&mut &*cut, &ImageConfig::default())
+        .unwrap_err();
+    for part in ["tmp", "layers", "blobs/sha256", "images"] {
+        assert!(place.list(part).is_empty(), "{part}");
+    }
+}

@@ -1,0 +1,64 @@
+//! A node's image store: content-addressed, unpacked once, and overlaid for each container.
+//!
+//! Nothing unverified is ever used: a blob is committed only if its content matches its digest, a layer only if its
+//! stream matches its diff id, an image only if all its parts are present. This module does not choose which image
+//! runs: it maps a digest to directories.
+
+mod archive;
+mod blob;
+mod budget;
+mod built_in;
+mod compat;
+mod config;
+mod describe;
+mod docker;
+mod error;
+mod fetch;
+mod files;
+mod gc;
+mod hasher;
+mod implied;
+mod import;
+mod layer;
+mod layout;
+mod manifest;
+mod names;
+mod progress;
+mod recover;
+pub mod registry;
+pub mod retry;
+mod rootfs;
+mod save;
+mod slots;
+mod store;
+mod stream_unpack;
+pub mod unpack;
+
+pub use archive::Loaded;
+pub use config::ImageConfig;
+pub use describe::{DiskUse, Step};
+pub use error::ImageError;
+pub use fetch::{BlobStream, ContentRef, Source};
+pub use gc::Collected;
+pub use progress::{LayerState, Progress};
+pub use rootfs::Rootfs;
+pub use skep_proto::image::familiar;
+pub use store::{Store, StoredImage};
+
+#[cfg(test)]
+mod archive_tests;
+#[cfg(test)]
+mod crash;
+#[cfg(test)]
+mod crash_tests;
+#[cfg(test)]
+mod fetch_tests;
+#[cfg(test)]
+mod room_tests;
+#[cfg(test)]
+mod samples;
+#[cfg(test)]
+mod store_tests;
+#[doc(hidden)]
+pub use crate::compat::in_root::*;
+pub use implied::merged_at;

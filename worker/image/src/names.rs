@@ -1,0 +1,106 @@
+//! Image names on this node. Each name is its own file, so names change independently.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::PathBuf;
+use std::sync::{MutexGuard, PoisonError};
+
+use serde::{Deserialize, Serialize};
+use skep_proto::image::Digest;
+
+use super::blob::digest_of;
+use super::error::{ImageError, malformed};
+use super::files;
+use super::gc::remove_file;
+use super::store::{Store, entries};
+
+const VERSION: u32 = 1;
+
+/// Content of `names/HEX`, where HEX is the SHA-256 of the name.
+#[derive(Serialize, Deserialize)]
+struct Record {
+    version: u32,
+    name: String,
+    digest: String,
+}
+
+impl Store {
+    pub(super) fn by_name(&self) -> MutexGuard<'_, BTreeMap<String, Digest>> {
+        self.inner
+            .names
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Locks out other writers while a name is written to disk. Readers do not take this lock.
+    fn naming(&self) -> MutexGuard<'_, ()> {
+        let naming = self.inner.naming.lock();
+        naming.unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn name_path(&self, name: &str) -> PathBuf {
+        self.root()
+            .join("names")
+            .join(digest_of(name.as_bytes()).hex())
+    }
+
+    /// The names on disk, whether or not their images are here.
+    pub(super) fn read_names(&self) -> Result<BTreeMap<String, Digest>, ImageError> {
+        let mut names = BTreeMap::new();
+        for path in entries(&self.root().join("names"))? {
+            let record = fs::read(&path).ok();
+            let record = record.and_then(|bytes| serde_json::from_slice::<Record>(&bytes).ok());
+            let record = record.filter(|record| record.version == VERSION);
+            let named = record.and_then(|it| Some((it.name, it.digest.parse::<Digest>().ok()?)));
+            if named.is_none() {
+                tracing::warn!(path = %path.display(), "cannot read an image's name: restore or remove the file");
+            }
+            names.extend(named);
+        }
+        Ok(names)
+    }
+
+    /// Points a name at a stored image, moving it from another image if necessary. Blocks.
+    ///
+    /// # Errors
+    /// Fails if the image is not in the store.
+    pub fn set_name(&self, name: &str, digest: Digest) -> Result<(), ImageError> {
+        if self.image(&digest).is_none() {
+            return Err(ImageError::Absent(digest));
+        }
+        let record = Record {
+            version: VERSION,
+            name: name.to_owned(),
+            digest: digest.to_string(),
+        };
+        let bytes = serde_json::to_vec(&record).map_err(|error| malformed("a name", error))?;
+        let _alone = self.naming();
+        files::write_atomic(&self.scratch(), &self.name_path(name), &bytes)?;
+        self.by_name().insert(name.to_owned(), digest);
+        Ok(())
+    }
+
+    /// Resolves a name on this node. The name is in familiar form and includes its tag.
+    pub fn named(&self, name: &str) -> Option<Digest> {
+        self.by_name().get(name).copied()
+    }
+
+    /// All names, ascending.
+    pub fn names(&self) -> BTreeMap<String, Digest> {
+        self.by_name().clone()
+    }
+
+    /// Names of an image, ascending.
+    pub fn names_of(&self, digest: &Digest) -> Vec<String> {
+        let names = self.by_name();
+        let of = names.iter().filter(|(_, named)| *named == digest);
+        of.map(|(name, _)| name.clone()).collect()
+    }
+
+    /// Removes a name and returns whether it existed. Blocks.
+    pub fn forget_name(&self, name: &str) -> Result<bool, ImageError> {
+        let _alone = self.naming();
+        remove_file(&self.name_path(name))?;
+        Ok(self.by_name().remove(name).is_some())
+    }
+}

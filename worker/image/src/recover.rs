@@ -1,0 +1,114 @@
+//! Finds the store's images when it is opened. A missing or damaged file deletes nothing else: a loaded image may have no
+//! other copy.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::Path;
+use std::sync::Arc;
+
+use skep_proto::image::Digest;
+
+use super::blob;
+use super::error::{ImageError, malformed};
+use super::gc::remove_file;
+use super::manifest::LayerPart;
+use super::store::{RECORD_VERSION, Record, Store, entries};
+
+impl Store {
+    /// Takes up every image that a record, a name or a container refers to, and the names.
+    pub(super) fn find_images(&self) -> Result<(), ImageError> {
+        let names = self.read_names()?;
+        let records = entries(&self.root().join("images"))?;
+        let mut known: BTreeSet<Digest> = records.iter().filter_map(|it| digest_at(it)).collect();
+        known.extend(names.values());
+        known.extend(self.keep().uses.values().filter(|it| self.has_blob(it)));
+        let mut damaged = BTreeSet::new();
+        for digest in known {
+            if let Err(error) = self.take_up(digest) {
+                let error = skep_proto::error::with_causes(&error);
+                tracing::warn!(
+                    image.digest = %digest,
+                    error,
+                    "an image is damaged: restore the file and restart the daemon, or pull or load the image again; \
+                     skep image prune removes what is left of it"
+                );
+                damaged.insert(digest);
+            }
+        }
+        let whole = |(_, digest): &(String, Digest)| !damaged.contains(digest);
+        *self.by_name() = names.into_iter().filter(whole).collect();
+        if !damaged.is_empty() {
+            // Its manifest may be what is lost, so every part may be one of its own.
+            let parts = (self.names_in("blobs/sha256")?, self.names_in("layers")?);
+            let mut keep = self.keep();
+            (keep.damaged, keep.of_damaged) = (damaged, parts);
+        }
+        Ok(())
+    }
+
+    fn take_up(&self, digest: Digest) -> Result<(), ImageError> {
+        let bytes = fs::read(self.record_path(&digest)).unwrap_or_default();
+        let record = serde_json::from_slice::<Record>(&bytes).ok();
+        if record
+            .as_ref()
+            .is_some_and(|it| it.version != RECORD_VERSION)
+        {
+            return Err(malformed("its record", "it has an unsupported version"));
+        }
+        self.hold(Arc::new(self.look(digest)?));
+        if record.is_none()
+            && let Err(error) = self.write_record(&digest)
+        {
+            tracing::warn!(image.digest = %digest, %error, "cannot rebuild the record of an image");
+        }
+        Ok(())
+    }
+
+    fn names_in(&self, directory: &str) -> Result<BTreeSet<String>, ImageError> {
+        let paths = entries(&self.root().join(directory))?;
+        let names = paths.iter().filter_map(|path| path.file_name()?.to_str());
+        Ok(names.map(str::to_owned).collect())
+    }
+
+    /// Gives up the damaged images with their names, so that the next collection takes their parts.
+    pub(super) fn forget_damaged(&self) -> Result<(), ImageError> {
+        let mut keep = self.keep();
+        if keep.damaged.is_empty() {
+            return Ok(());
+        }
+        for (name, digest) in self.read_names()? {
+            if keep.damaged.contains(&digest) {
+                self.forget_name(&name)?;
+            }
+        }
+        for digest in &keep.damaged {
+            remove_file(&self.record_path(digest))?;
+        }
+        keep.damaged.clear();
+        Ok(())
+    }
+
+    /// Removes the blobs of layers that have the wrong size and content.
+    pub(super) fn discard_truncated(&self, layers: &[LayerPart]) {
+        for part in layers.iter().map(|layer| &layer.blob) {
+            if let Ok((mut file, size)) = self.open_blob(&part.digest)
+                && size != part.size
+                && blob::hash(&mut file).is_ok_and(|(found, _)| found != part.digest)
+            {
+                self.discard_corrupt(&part.digest);
+            }
+        }
+    }
+
+    /// Removes a blob whose content is not what its name says: it would keep a fetch from bringing the right one.
+    pub(super) fn discard_corrupt(&self, blob: &Digest) {
+        let path = self.blob_path(blob);
+        let removed = remove_file(&path).is_ok();
+        tracing::warn!(path = %path.display(), removed, "a blob is corrupt");
+    }
+}
+
+fn digest_at(path: &Path) -> Option<Digest> {
+    let hex = path.file_name()?.to_str()?;
+    format!("sha256:{hex}").parse().ok()
+}

@@ -1,0 +1,175 @@
+//! Tests of format variants: OCI and Docker documents, compressions, and tokens instead of passwords. Also tests
+//! progress reporting.
+
+use serde_json::{Value, json};
+use skep_proto::spec::Platform;
+
+use super::super::blob::digest_of;
+use super::super::config::architecture;
+use super::super::samples::{Sample, Tar, TestStore, gzip, zstd};
+use super::super::{LayerState, Progress};
+use super::fake::{Fake, FakeResponse};
+use super::tests::{image, registries, serving};
+use super::*;
+
+const DOCKERS: &str = "application/vnd.docker";
+
+fn described(kind: &str, bytes: &[u8]) -> Value {
+    json!({"mediaType": kind, "digest": digest_of(bytes).to_string(), "size": bytes.len()})
+}
+
+/// An image of a layer in each compression, by documents of Docker's second version.
+fn dockers() -> Sample {
+    let plain = |name: &str| Tar::new().file(name, &[1; 5000]).done();
+    let layers = [plain("plain"), plain("gzip"), plain("zstd")];
+    let mut sample = Sample::new(&layers);
+    sample.layers = vec![layers[0].clone(), gzip(&layers[1]), zstd(&layers[2])];
+    let tar = format!("{DOCKERS}.image.rootfs.diff.tar");
+    let kinds = [tar.clone(), format!("{tar}.gzip"), format!("{tar}.zstd")];
+    let described_layers = kinds.iter().zip(&sample.layers);
+    let manifest = json!({
+        "schemaVersion": 2,
+        "mediaType": format!("{DOCKERS}.distribution.manifest.v2+json"),
+        "config": described(&format!("{DOCKERS}.container.image.v1+json"), &sample.config),
+        "layers": described_layers.map(|(kind, layer)| described(kind, layer)).collect::<Vec<_>>(),
+    });
+    sample.manifest = manifest.to_string().into_bytes();
+    sample
+}
+
+/// Docker's index of an image for this machine, of one for another and of what says how it was made.
+fn list(sample: &Sample) -> Vec<u8> {
+    let entry = |os: &str, architecture: &str, bytes: &[u8]| {
+        let kind = format!("{DOCKERS}.distribution.manifest.v2+json");
+        let mut entry = described(&kind, bytes);
+        entry["platform"] = json!({"os": os, "architecture": architecture});
+        entry
+    };
+    let list = json!({
+        "schemaVersion": 2,
+        "mediaType": format!("{DOCKERS}.distribution.manifest.list.v2+json"),
+        "manifests": [
+            entry("linux", "s390x", b"{}"),
+            entry("linux", architecture(), &sample.manifest),
+            entry("unknown", "unknown", b"[]"),
+        ],
+    });
+    list.to_string().into_bytes()
+}
+
+#[tokio::test]
+async fn documents_of_docker_and_layers_of_every_compression_are_pulled() {
+    let (place, sample) = (TestStore::new(), dockers());
+    let list = list(&sample);
+    let digest = digest_of(&list);
+    let blobs = [sample.blobs(), vec![&list]].concat();
+    let fake = Fake::start(serving(digest, blobs)).await;
+    let (registries, image) = (registries(), image(&fake));
+    let found = registries.resolve(&image, None).await.unwrap();
+    assert_eq!(found.digest, digest);
+    let platform = |arch: &str| Platform {
+        os: "linux".to_owned(),
+        arch: arch.to_owned(),
+    };
+    assert_eq!(
+        found.platforms,
+        [platform("s390x"), platform(architecture())]
+    );
+    let source = registries.source(image.at(digest), None);
+    let progress = Progress::default();
+    let fetched = place.store.fetch_telling(&source, digest, &progress).await;
+    let held = fetched.unwrap();
+    for (layer, name) in held.layers.iter().zip(["zstd", "gzip", "plain"]) {
+        assert_eq!(std::fs::read(layer.join(name)).unwrap(), [1; 5000]);
+    }
+    // Each layer is told of with its size, until it is done.
+    let mut told: Vec<_> = progress.layers();
+    told.sort_by_key(|(_, size, _)| *size);
+    let mut expected: Vec<_> = sample
+        .layers
+        .iter()
+        .map(|layer| {
+            let size = u64::try_from(layer.len()).unwrap();
+            (digest_of(layer), size, LayerState::Done)
+        })
+        .collect();
+    expected.sort_by_key(|(_, size, _)| *size);
+    assert_eq!(told, expected);
+}
+
+#[tokio::test]
+async fn an_index_without_this_machine_says_for_which_it_is() {
+    let (place, sample) = (TestStore::new(), dockers());
+    let mut list: Value = serde_json::from_slice(&list(&sample)).unwrap();
+    list["manifests"].as_array_mut().unwrap().remove(1);
+    let list = list.to_string().into_bytes();
+    let fake = Fake::start(serving(digest_of(&list), vec![&list])).await;
+    let source = registries().source(image(&fake), None);
+    let refused = place.store.fetch(&source, digest_of(&list)).await;
+    let text = skep_proto::error::with_causes(&refused.unwrap_err());
+    let expected = format!("has no image for linux/{}", architecture());
+    assert!(
+        text.contains(&expected) && text.contains("linux/s390x"),
+        "{text}"
+    );
+}
+
+#[tokio::test]
+async fn a_login_asks_for_a_token_to_keep_and_that_is_shown_in_place_of_the_password() {
+    let sample = dockers();
+    let answer = serving(sample.digest(), sample.blobs());
+    let realm: Arc<Mutex<String>> = Arc::default();
+    let told = realm.clone();
+    let fake = Fake::start(move |asked| {
+        let shown = asked.headers.get("authorization").map(String::as_str);
+        if asked.line.starts_with("GET /token") {
+            // What the specification of tokens calls an offline token is had for a password alone.
+            let pair = data_encoding::BASE64.encode(b"me:sesame");
+            return match (shown, asked.line.contains("offline_token=true")) {
+                (Some(basic), true) if basic == format!("Basic {pair}") => {
+                    FakeResponse::new(200, r#"{"token":"any","refresh_token":"kept"}"#)
+                }
+                _ => FakeResponse::new(401, "{}"),
+            };
+        }
+        if asked.line.starts_with("POST /token") {
+            let right = asked.body.contains("grant_type=refresh_token")
+                && asked.body.contains("refresh_token=kept")
+                && asked.body.contains("scope=repository%3Aapp%3Apull");
+            return match right {
+                true => FakeResponse::new(200, r#"{"access_token":"good","expires_in":300}"#),
+                false => FakeResponse::new(401, "{}"),
+            };
+        }
+        match shown {
+            Some("Bearer good") => answer(asked),
+            _ => {
+                let realm = realm.lock().unwrap();
+                let challenge = format!("Bearer realm=\"{realm}\",service=\"s\"");
+                FakeResponse::new(401, "{}").header("www-authenticate", &challenge)
+            }
+        }
+    })
+    .await;
+    *told.lock().unwrap() = format!("http://{}/token", fake.address);
+    let (registries, image, host) = (registries(), image(&fake), fake.address.to_string());
+    let typed = RegistryAuth {
+        username: "me".to_owned(),
+        password: "sesame".to_owned(),
+        identity_token: String::new(),
+    };
+    let logged = registries.login(&host, &typed).await.unwrap();
+    assert_eq!(logged.identity_token.as_deref(), Some("kept"));
+    let kept = RegistryAuth {
+        identity_token: "kept".to_owned(),
+        ..RegistryAuth::default()
+    };
+    let found = registries.resolve(&image, Some(&kept)).await.unwrap();
+    assert_eq!(found.digest, sample.digest());
+    let other = RegistryAuth {
+        identity_token: "other".to_owned(),
+        ..kept
+    };
+    let refused = registries.resolve(&image, Some(&other)).await.unwrap_err();
+    assert!(refused.wants_login(), "{refused}");
+}

@@ -1,0 +1,131 @@
+//! Tests that mirrors are tried before their registry and skipped when they fail.
+
+use super::super::samples::{Sample, TestStore};
+use super::fake::{Fake, FakeResponse};
+use super::tests::{honest, image, login, pull, sample};
+use super::*;
+
+/// Registries of which one has a mirror.
+fn mirrored(registry: &str, mirror: &str) -> Registries {
+    let mirrors = BTreeMap::from([(registry.to_owned(), vec![format!("http://{mirror}")])]);
+    Registries::new(RegistrySettings {
+        mirrors,
+        ..RegistrySettings::default()
+    })
+}
+
+/// What of an image was asked for: its tag, and digests.
+fn parts(fake: &Fake) -> Vec<String> {
+    let last = |line: String| {
+        line.split('?')
+            .next()?
+            .rsplit('/')
+            .next()
+            .map(str::to_owned)
+    };
+    let mut parts: Vec<String> = fake.lines().into_iter().filter_map(last).collect();
+    parts.sort();
+    parts.dedup();
+    parts
+}
+
+fn all_of(sample: &Sample) -> Vec<String> {
+    let digests = sample.blobs().into_iter();
+    let digests = digests.map(|blob| super::super::blob::digest_of(blob).to_string());
+    let mut parts: Vec<String> = digests.chain(["1".to_owned()]).collect();
+    parts.sort();
+    parts
+}
+
+#[tokio::test]
+async fn an_image_comes_wholly_from_a_mirror_that_sees_no_password() {
+    let (place, sample) = (TestStore::new(), sample());
+    let answer = honest(&sample);
+    let mirror = Fake::start(move |asked| match asked.line.contains("/tags/list") {
+        true => FakeResponse::new(200, r#"{"name":"app","tags":["1"]}"#),
+        false => answer(asked),
+    })
+    .await;
+    // No name server knows it.
+    let registries = mirrored("reg.invalid", &mirror.address.to_string());
+    let image = Reference::parse("reg.invalid/app:1").unwrap();
+    assert_eq!(pull(&registries, &image, &place).await, Ok(sample.digest()));
+    assert_eq!(parts(&mirror), all_of(&sample));
+
+    let missing = Reference {
+        tag: "2".to_owned(),
+        ..image
+    };
+    let refused = registries.resolve(&missing, Some(&login())).await;
+    let said = refused.unwrap_err().to_string();
+    assert!(
+        said.contains("app:2") && said.contains("app has 1"),
+        "{said}"
+    );
+    for asked in mirror.asked.lock().unwrap().iter() {
+        let (_, query) = asked.line.split_once('?').unwrap();
+        let whose = query.split('&').filter(|one| *one == "ns=reg.invalid");
+        assert_eq!(whose.count(), 1, "{asked:?}");
+        assert!(!asked.headers.contains_key("authorization"), "{asked:?}");
+    }
+}
+
+#[tokio::test]
+async fn what_a_mirror_lacks_comes_from_the_registry() {
+    let (place, sample) = (TestStore::new(), sample());
+    let registry = Fake::start(honest(&sample)).await;
+    let (answer, layer) = (honest(&sample), all_of(&sample)[1].clone());
+    let lacks = layer.clone();
+    let mirror = Fake::start(move |asked| match asked.line.contains(&lacks) {
+        true => FakeResponse::new(404, "{}"),
+        false => answer(asked),
+    })
+    .await;
+    let registries = mirrored(&registry.address.to_string(), &mirror.address.to_string());
+    assert_eq!(
+        pull(&registries, &image(&registry), &place).await,
+        Ok(sample.digest())
+    );
+    assert_eq!(parts(&registry), [layer]);
+}
+
+#[tokio::test]
+async fn a_mirror_that_is_down_or_busy_is_passed_by() {
+    let sample = sample();
+    let busy = Fake::start(|_| FakeResponse::new(503, "")).await;
+    let silent = Fake::start(|_| FakeResponse::none()).await;
+    let nobody = std::net::TcpListener::bind("127.0.0.1:0")
+        .unwrap()
+        .local_addr()
+        .unwrap();
+    for mirror in [busy.address, silent.address, nobody] {
+        let place = TestStore::new();
+        let registry = Fake::start(honest(&sample)).await;
+        let registries = mirrored(&registry.address.to_string(), &mirror.to_string());
+        assert_eq!(
+            pull(&registries, &image(&registry), &place).await,
+            Ok(sample.digest())
+        );
+    }
+}
+
+#[tokio::test]
+async fn what_a_mirror_begins_and_never_gives_comes_from_the_registry() {
+    let (place, sample) = (TestStore::new(), sample());
+    let registry = Fake::start(honest(&sample)).await;
+    let answer = honest(&sample);
+    let mirror = Fake::start(move |asked| {
+        let mut answer = answer(asked);
+        if answer.body.len() > 100_000 {
+            answer.breaks_after = 0;
+        }
+        answer
+    })
+    .await;
+    let registries = mirrored(&registry.address.to_string(), &mirror.address.to_string());
+    assert_eq!(
+        pull(&registries, &image(&registry), &place).await,
+        Ok(sample.digest())
+    );
+    assert_eq!(parts(&registry).len(), 2, "both layers and nothing else");
+}

@@ -1,0 +1,123 @@
+//! Registry client: resolves image names and downloads image content.
+//!
+//! Supports OCI distribution 1.1 and Docker Registry v2, which differ only in media types. The store verifies all
+//! content, so nothing here trusts a digest that a server reports.
+
+mod auth;
+mod client;
+mod error;
+mod failures;
+mod login;
+mod reference;
+mod request;
+mod resolve;
+mod settings;
+mod source;
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+pub use auth::RegistryAuth;
+pub use error::RegistryError;
+pub(super) use error::is_final;
+pub use login::LoggedIn;
+pub use reference::{DEFAULT_REGISTRY, Reference, ReferenceError, normal};
+pub use resolve::Resolved;
+pub use settings::{RegistrySettings, SettingsError};
+pub use source::RegistrySource;
+
+use auth::Tokens;
+use client::Clients;
+use settings::Endpoint;
+
+/// How long an unreachable endpoint is tried last.
+const DEMOTION_TIME: Duration = Duration::from_secs(30);
+
+/// The client for all registries. Clones share connections and tokens.
+#[derive(Clone)]
+pub struct Registries {
+    inner: Arc<Inner>,
+}
+
+struct Inner {
+    settings: RegistrySettings,
+    clients: Clients,
+    tokens: Tokens,
+    /// Base URLs that were unreachable, and until when they are tried last.
+    shunned: Mutex<BTreeMap<String, Instant>>,
+}
+
+impl fmt::Debug for Registries {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Registries")
+            .field("settings", &self.inner.settings)
+            .finish_non_exhaustive()
+    }
+}
+
+impl Default for Registries {
+    fn default() -> Self {
+        Self::new(RegistrySettings::default())
+    }
+}
+
+impl Registries {
+    /// Creates a client from `settings`. Does not connect yet.
+    pub fn new(settings: RegistrySettings) -> Self {
+        // The HTTP client uses the process-wide crypto provider and panics if none is installed.
+        skep_proto::channel::install_provider();
+        Self {
+            inner: Arc::new(Inner {
+                settings,
+                clients: Clients::default(),
+                tokens: Tokens::default(),
+                shunned: Mutex::default(),
+            }),
+        }
+    }
+
+    /// Returns a registry's endpoints, with recently unreachable ones last.
+    fn endpoints(&self, registry: &str) -> Vec<Endpoint> {
+        let mut found = self.inner.settings.endpoints(registry);
+        let mut shunned = self
+            .inner
+            .shunned
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        let now = Instant::now();
+        shunned.retain(|_, until| now < *until);
+        found.sort_by_key(|endpoint| shunned.contains_key(&endpoint.base));
+        found
+    }
+
+    fn shun(&self, endpoint: &Endpoint) {
+        let mut shunned = self
+            .inner
+            .shunned
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        if let Some(until) = Instant::now().checked_add(DEMOTION_TIME) {
+            shunned.insert(endpoint.base.clone(), until);
+        }
+    }
+
+    /// Records an interrupted response. A mirror is then tried last for a while, since its registry has the rest.
+    fn broke_off(&self, endpoint: &Endpoint) {
+        if endpoint.mirror {
+            self.shun(endpoint);
+        }
+    }
+}
+
+#[cfg(test)]
+mod fake;
+#[cfg(test)]
+mod forms_tests;
+#[cfg(test)]
+mod mirror_tests;
+#[cfg(test)]
+mod retry_tests;
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,500 @@
+//! Sends a registry request to each endpoint in turn, with a token if one is required.
+
+use std::time::{Duration, SystemTime};
+
+use bytes::BytesMut;
+use reqwest::header::{ACCEPT, AUTHORIZATION, HeaderMap, HeaderValue, RETRY_AFTER};
+use reqwest::{Method, Response, StatusCode};
+use serde::Deserialize;
+use serde::de::IgnoredAny;
+
+use super::super::retry::RetryBudget;
+use super::Registries;
+use super::auth::{Challenge, RegistryAuth, Token, TokenKey, TokenResponse, basic};
+use super::client::chain;
+use super::error::{RegistryError, UnreachableKind};
+use super::failures::Failures;
+use super::reference::{DEFAULT_REGISTRY, Reference};
+use super::settings::{Endpoint, Trust};
+
+/// Maximum size of a response that is neither a manifest nor a blob.
+const MAX_BODY: usize = 1 << 20;
+/// Maximum number of characters shown of a registry's error message.
+const MAX_MESSAGE_CHARS: usize = 300;
+
+/// A registry request.
+pub(super) struct RegistryRequest<'a> {
+    pub(super) method: Method,
+    /// Path below `/v2/REPOSITORY/`.
+    pub(super) path: String,
+    /// Description for messages, such as `image reg:5000/app:1`.
+    pub(super) what: String,
+    pub(super) image: &'a Reference,
+    pub(super) auth: Option<&'a RegistryAuth>,
+    pub(super) headers: HeaderMap,
+}
+
+impl Registries {
+    /// Reads a small response, retrying until it is complete or the retry budget is spent.
+    pub(super) async fn read(
+        &self,
+        ask: &RegistryRequest<'_>,
+        most: usize,
+        patience: &mut RetryBudget,
+    ) -> Result<BytesMut, RegistryError> {
+        loop {
+            let failed = match self.read_once(ask, most).await {
+                Ok(bytes) => return Ok(bytes),
+                Err(failed) => failed,
+            };
+            if !patience.lasts(failed.again()).await {
+                return Err(failed);
+            }
+            tracing::debug!(error = %failed, what = ask.what, "retrying a registry request");
+        }
+    }
+
+    async fn read_once(
+        &self,
+        ask: &RegistryRequest<'_>,
+        most: usize,
+    ) -> Result<BytesMut, RegistryError> {
+        let (endpoint, response) = self.ask(ask).await?;
+        let read = bounded(response, most).await;
+        if matches!(read, Err(BodyError::Broken(_))) {
+            self.broke_off(&endpoint);
+        }
+        read.map_err(|cut| cut.said(ask, most))
+    }
+
+    /// Tries each endpoint once, in order. Returns the response and the endpoint that sent it.
+    pub(super) async fn ask(
+        &self,
+        ask: &RegistryRequest<'_>,
+    ) -> Result<(Endpoint, Response), RegistryError> {
+        let mut failures = Failures::default();
+        for endpoint in self.endpoints(&ask.image.registry) {
+            // Skip plain http if the registry has responded over https. After an https reset plain http is tried first
+            // for a while, and its response is not final.
+            if !endpoint.mirror && endpoint.is_plain() && failures.has_answer() {
+                continue;
+            }
+            let answered = self.ask_one(&endpoint, ask).await;
+            let error = match answered {
+                Ok(response) => return Ok((endpoint, response)),
+                Err(error) => error,
+            };
+            if matches!(error, RegistryError::Unreachable { .. }) {
+                self.shun(&endpoint);
+            }
+            tracing::debug!(endpoint = endpoint.base, %error, "registry endpoint failed");
+            failures.add(&endpoint, error);
+        }
+        Err(failures.said(&ask.image.registry))
+    }
+
+    async fn ask_one(
+        &self,
+        endpoint: &Endpoint,
+        ask: &RegistryRequest<'_>,
+    ) -> Result<Response, RegistryError> {
+        let auth = ask.auth.filter(|_| !endpoint.mirror);
+        let key = TokenKey {
+            base: endpoint.base.clone(),
+            repository: ask.image.repository.clone(),
+            auth: auth.cloned(),
+        };
+        let known = self.inner.tokens.get(&key);
+        let response = self.send(endpoint, ask, known.as_ref()).await?;
+        if response.status() != StatusCode::UNAUTHORIZED {
+            return self.checked(ask, auth, response).await;
+        }
+        let scope = format!("repository:{}:pull", ask.image.repository);
+        let challenge = Challenge::find(response.headers());
+        let Some(token) = self.token(endpoint, ask, auth, challenge, &scope).await? else {
+            return self.checked(ask, auth, response).await;
+        };
+        let response = self.send(endpoint, ask, Some(&token)).await?;
+        if response.status().is_success() {
+            self.inner.tokens.put(key, token);
+        }
+        self.checked(ask, auth, response).await
+    }
+
+    pub(super) async fn send(
+        &self,
+        endpoint: &Endpoint,
+        ask: &RegistryRequest<'_>,
+        token: Option<&Token>,
+    ) -> Result<Response, RegistryError> {
+        let client = self.client(endpoint)?;
+        // A mirror of a registry other than Docker Hub needs the upstream registry in `ns`.
+        let whose = match endpoint.mirror && ask.image.registry != DEFAULT_REGISTRY {
+            true if ask.path.contains('?') => format!("&ns={}", ask.image.registry),
+            true => format!("?ns={}", ask.image.registry),
+            false => String::new(),
+        };
+        let repository = match ask.image.repository.as_str() {
+            "" => String::new(),
+            path => format!("{path}/"),
+        };
+        let url = format!("{}/v2/{repository}{}{whose}", endpoint.base, ask.path);
+        let mut request = client
+            .request(ask.method.clone(), url)
+            .headers(ask.headers.clone());
+        if let Some(token) = token {
+            request = request.header(AUTHORIZATION, &token.header);
+        }
+        let sent = request.send().await;
+        sent.map_err(|error| self.unreachable(ask, endpoint, error))
+    }
+
+    fn client(&self, endpoint: &Endpoint) -> Result<reqwest::Client, RegistryError> {
+        let directories = &self.inner.settings.certificates;
+        self.inner
+            .clients
+            .of(&endpoint.host, endpoint.trust, directories)
+    }
+
+    /// Returns the token that answers a challenge, or `None` if it cannot be answered.
+    pub(super) async fn token(
+        &self,
+        endpoint: &Endpoint,
+        ask: &RegistryRequest<'_>,
+        auth: Option<&RegistryAuth>,
+        challenge: Option<Challenge>,
+        scope: &str,
+    ) -> Result<Option<Token>, RegistryError> {
+        match challenge {
+            None => Ok(None),
+            Some(Challenge::Basic) => Ok(auth.map(basic)),
+            Some(challenge) => {
+                let granted = self
+                    .grant(endpoint, ask, auth, challenge, Some(scope))
+                    .await?;
+                let wrong = || RegistryError::Wrong {
+                    registry: ask.image.registry.clone(),
+                    what: "a token".to_owned(),
+                    reason: "the token service returned none".to_owned(),
+                };
+                granted.token().map(Some).ok_or_else(wrong)
+            }
+        }
+    }
+
+    /// Requests a token for a scope or, at login, a refresh token to store instead of the password.
+    pub(super) async fn grant(
+        &self,
+        endpoint: &Endpoint,
+        ask: &RegistryRequest<'_>,
+        auth: Option<&RegistryAuth>,
+        challenge: Challenge,
+        scope: Option<&str>,
+    ) -> Result<TokenResponse, RegistryError> {
+        let Challenge::Bearer {
+            realm,
+            service,
+            scope: wanted,
+        } = challenge
+        else {
+            return Err(wrong(ask, "its challenge is not a bearer challenge"));
+        };
+        let client = self.realm_client(endpoint, ask, auth, &realm)?;
+        // Use the scope in the registry's challenge, if it has one.
+        let at_login = scope.is_none();
+        let scope = wanted.as_deref().or(scope).unwrap_or_default();
+        let mut fields: Vec<(&str, &str)> = Vec::new();
+        fields.extend(service.as_deref().map(|service| ("service", service)));
+        if !scope.is_empty() {
+            fields.push(("scope", scope));
+        }
+        let identity = auth.map(|auth| auth.identity_token.as_str());
+        let request = match identity.filter(|token| !token.is_empty()) {
+            Some(token) => {
+                fields.extend([
+                    ("grant_type", "refresh_token"),
+                    ("refresh_token", token),
+                    ("client_id", "skep"),
+                ]);
+                let form = "application/x-www-form-urlencoded";
+                let request = client.post(&realm).header("content-type", form);
+                request.body(encoded(&fields))
+            }
+            None => {
+                let glue = if realm.contains('?') { '&' } else { '?' };
+                if let Some(auth) = auth {
+                    fields.push(("account", &auth.username));
+                }
+                if at_login {
+                    fields.extend([("offline_token", "true"), ("client_id", "skep")]);
+                }
+                let request = client.get(format!("{realm}{glue}{}", encoded(&fields)));
+                match auth {
+                    Some(auth) => request.header(AUTHORIZATION, basic(auth).header),
+                    None => request,
+                }
+            }
+        };
+        let sent = request.send().await;
+        let response = sent.map_err(|error| self.unreachable(ask, endpoint, error))?;
+        let response = self.checked(ask, auth, response).await?;
+        let bytes = bounded(response, MAX_BODY).await;
+        let bytes = bytes.map_err(|cut| cut.said(ask, MAX_BODY))?;
+        serde_json::from_slice(&bytes)
+            .map_err(|error| wrong(ask, &format!("invalid token response: {error}")))
+    }
+
+    fn realm_client(
+        &self,
+        endpoint: &Endpoint,
+        ask: &RegistryRequest<'_>,
+        auth: Option<&RegistryAuth>,
+        realm: &str,
+    ) -> Result<reqwest::Client, RegistryError> {
+        let url = reqwest::Url::parse(realm).map_err(|error| {
+            wrong(
+                ask,
+                &format!("invalid token service URL \"{realm}\": {error}"),
+            )
+        })?;
+        if auth.is_some() && url.scheme() != "https" && endpoint.base.starts_with("https://") {
+            return Err(wrong(
+                ask,
+                &format!("it requires sending the password to {realm} over plain http"),
+            ));
+        }
+        let host = match (url.host_str(), url.port()) {
+            (Some(host), Some(port)) => format!("{host}:{port}"),
+            (Some(host), None) => host.to_owned(),
+            (None, _) => return Err(wrong(ask, "its token service URL has no host")),
+        };
+        // An insecure registry's exemption from verification covers its token service only on the same host.
+        let trust = if host == endpoint.host {
+            endpoint.trust
+        } else {
+            Trust::Verified
+        };
+        let trust = match self
+            .inner
+            .settings
+            .endpoints(&host)
+            .iter()
+            .any(|one| one.trust == Trust::Anything)
+        {
+            true => Trust::Anything,
+            false => trust,
+        };
+        self.inner
+            .clients
+            .of(&host, trust, &self.inner.settings.certificates)
+    }
+
+    fn unreachable(
+        &self,
+        ask: &RegistryRequest<'_>,
+        endpoint: &Endpoint,
+        error: reqwest::Error,
+    ) -> RegistryError {
+        // The message includes the URL, but the search for causes must not: an image may be named `certificates`.
+        let reason = chain(&error);
+        let proxy = error.url();
+        let proxy = proxy.and_then(|to| self.inner.clients.proxy_trouble(to));
+        let proxy = proxy.unwrap_or_default();
+        let causes = chain(&error.without_url());
+        let hint = match causes.contains("certificate") || causes.contains("UnknownIssuer") {
+            true => format!(
+                "; put the CA certificate that signed it into /etc/skep/certs.d/{}/ca.crt",
+                endpoint.host
+            ),
+            false => String::new(),
+        };
+        RegistryError::Unreachable {
+            registry: ask.image.registry.clone(),
+            reason: format!("{reason}{hint}{proxy}"),
+            silence: UnreachableKind::of(&causes),
+        }
+    }
+
+    /// Returns a successful response, or converts its status to an error.
+    pub(super) async fn checked(
+        &self,
+        ask: &RegistryRequest<'_>,
+        auth: Option<&RegistryAuth>,
+        response: Response,
+    ) -> Result<Response, RegistryError> {
+        let status = response.status();
+        if status.is_success() {
+            return Ok(response);
+        }
+        let registry = ask.image.registry.clone();
+        let after = after(response.headers(), SystemTime::now());
+        let later = after.map_or_else(String::new, |after| {
+            format!(", retry after {} s", after.as_secs())
+        });
+        let address = response.url().origin().ascii_serialization();
+        let bytes = bounded(response, MAX_BODY).await.unwrap_or_default();
+        let said = said(&bytes);
+        Err(match status {
+            // Web servers answer plain http on a TLS port like this; a registry's own 400 has a JSON body.
+            StatusCode::BAD_REQUEST
+                if address.starts_with("http://")
+                    && serde_json::from_slice::<IgnoredAny>(&bytes).is_err() =>
+            {
+                RegistryError::Unreachable {
+                    registry,
+                    reason: format!(
+                        "{address} returned {status}, which suggests that it expects https"
+                    ),
+                    silence: UnreachableKind::Encrypted,
+                }
+            }
+            StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => RegistryError::Refused {
+                what: ask.what.clone(),
+                said,
+                way_out: login_hint(&registry, auth),
+                registry,
+            },
+            StatusCode::NOT_FOUND => RegistryError::Absent {
+                registry,
+                what: ask.what.clone(),
+                there_is: String::new(),
+            },
+            status if is_busy(status) => RegistryError::Busy {
+                registry,
+                status: status.as_u16(),
+                said: format!("{said}{later}"),
+                after,
+            },
+            status => RegistryError::Wrong {
+                registry,
+                what: ask.what.clone(),
+                reason: format!("{status}{said}"),
+            },
+        })
+    }
+}
+
+fn login_hint(registry: &str, auth: Option<&RegistryAuth>) -> String {
+    match auth {
+        None => format!(
+            "log in with: skep login {registry}, then pass the credentials to the service with --with-registry-auth"
+        ),
+        Some(_) => format!(
+            "the credentials lack access or have expired; log in again with: skep login {registry}, then skep \
+             service update --with-registry-auth"
+        ),
+    }
+}
+
+pub(super) fn wrong(ask: &RegistryRequest<'_>, reason: &str) -> RegistryError {
+    RegistryError::Wrong {
+        registry: ask.image.registry.clone(),
+        what: ask.what.clone(),
+        reason: reason.to_owned(),
+    }
+}
+
+fn is_busy(status: StatusCode) -> bool {
+    let for_now = [StatusCode::TOO_MANY_REQUESTS, StatusCode::REQUEST_TIMEOUT];
+    status.is_server_error() || for_now.contains(&status)
+}
+
+/// Parses `Retry-After`, which is either seconds or a date.
+fn after(headers: &HeaderMap, now: SystemTime) -> Option<Duration> {
+    let text = headers.get(RETRY_AFTER)?.to_str().ok()?.trim();
+    if let Ok(seconds) = text.parse() {
+        return Some(Duration::from_secs(seconds));
+    }
+    let until = httpdate::parse_http_date(text).ok()?;
+    Some(until.duration_since(now).unwrap_or_default())
+}
+
+/// Formats a registry's error messages as a suffix in parentheses.
+fn said(bytes: &[u8]) -> String {
+    #[derive(Deserialize)]
+    struct Errors {
+        errors: Vec<ErrorEntry>,
+    }
+    #[derive(Deserialize)]
+    struct ErrorEntry {
+        #[serde(default)]
+        code: String,
+        #[serde(default)]
+        message: String,
+    }
+    let Ok(errors) = serde_json::from_slice::<Errors>(bytes) else {
+        return String::new();
+    };
+    let words = errors
+        .errors
+        .into_iter()
+        .map(|one| match one.message.is_empty() {
+            true => one.code,
+            false => one.message,
+        });
+    let words: Vec<String> = words.filter(|text| !text.is_empty()).collect();
+    if words.is_empty() {
+        return String::new();
+    }
+    let printable = |it: &char| !it.is_control();
+    let text: String = words
+        .join("; ")
+        .chars()
+        .filter(printable)
+        .take(MAX_MESSAGE_CHARS)
+        .collect();
+    format!(" ({text})")
+}
+
+/// Why a small response could not be read.
+enum BodyError {
+    /// It exceeds the size limit.
+    Long,
+    /// The connection broke; a retry may help.
+    Broken(String),
+}
+
+impl BodyError {
+    fn said(self, ask: &RegistryRequest<'_>, most: usize) -> RegistryError {
+        match self {
+            Self::Long => wrong(ask, &format!("it is larger than {most} bytes")),
+            Self::Broken(reason) => RegistryError::Unreachable {
+                registry: ask.image.registry.clone(),
+                reason,
+                silence: UnreachableKind::Passing,
+            },
+        }
+    }
+}
+
+/// Reads a whole response body of at most `most` bytes.
+async fn bounded(mut response: Response, most: usize) -> Result<BytesMut, BodyError> {
+    let mut bytes = BytesMut::new();
+    let broken = |error: reqwest::Error| BodyError::Broken(chain(&error));
+    while let Some(chunk) = response.chunk().await.map_err(broken)? {
+        if bytes.len().saturating_add(chunk.len()) > most {
+            return Err(BodyError::Long);
+        }
+        bytes.extend_from_slice(&chunk);
+    }
+    Ok(bytes)
+}
+
+/// URL-encodes fields for a query or a form.
+fn encoded(fields: &[(&str, &str)]) -> String {
+    let mut url = reqwest::Url::parse("http://x/").ok();
+    if let Some(url) = &mut url {
+        url.query_pairs_mut().extend_pairs(fields);
+    }
+    url.and_then(|url| url.query().map(str::to_owned))
+        .unwrap_or_default()
+}
+
+/// A header that accepts these media types.
+pub(super) fn accept(types: &str) -> HeaderMap {
+    let mut headers = HeaderMap::new();
+    if let Ok(value) = HeaderValue::from_str(types) {
+        headers.insert(ACCEPT, value);
+    }
+    headers
+}

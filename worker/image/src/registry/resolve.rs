@@ -1,0 +1,197 @@
+//! Resolves a tag to its digest and platforms.
+
+use reqwest::Method;
+use serde::Deserialize;
+use skep_proto::image::Digest;
+use skep_proto::spec::Platform;
+
+use super::super::blob::digest_of;
+use super::super::manifest;
+use super::super::retry::RetryBudget;
+use super::Registries;
+use super::auth::RegistryAuth;
+use super::error::RegistryError;
+use super::reference::Reference;
+use super::request::{RegistryRequest, accept, wrong};
+
+/// All supported manifest media types. Some registries convert a type that is not accepted.
+pub(super) const MANIFESTS: &str = "application/vnd.oci.image.index.v1+json, \
+     application/vnd.docker.distribution.manifest.list.v2+json, \
+     application/vnd.oci.image.manifest.v1+json, \
+     application/vnd.docker.distribution.manifest.v2+json";
+
+/// Maximum size of a response that is read into memory.
+const MAX_RESPONSE: usize = 8 << 20;
+/// Maximum number of tags suggested when a tag does not exist.
+const SHOWN_TAGS: usize = 10;
+
+/// What an image name currently resolves to.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Resolved {
+    /// Digest of the index, or of the manifest if there is no index.
+    pub digest: Digest,
+    /// The platforms it has an image for; empty if unspecified.
+    pub platforms: Vec<Platform>,
+    /// The document itself.
+    pub document: Vec<u8>,
+}
+
+impl Registries {
+    /// Resolves an image name at its registry.
+    ///
+    /// # Errors
+    /// The error names the cause and the next step.
+    pub async fn resolve(
+        &self,
+        image: &Reference,
+        auth: Option<&RegistryAuth>,
+    ) -> Result<Resolved, RegistryError> {
+        let ask = RegistryRequest {
+            method: Method::GET,
+            path: format!("manifests/{}", image.wanted()),
+            what: format!("image {}:{}", image.repository, image.tag),
+            image,
+            auth,
+            headers: accept(MANIFESTS),
+        };
+        let mut patience = RetryBudget::new();
+        let document = match self.read(&ask, MAX_RESPONSE, &mut patience).await {
+            Err(RegistryError::Absent { registry, what, .. }) => {
+                let there_is = self.tags(image, auth, &mut patience).await;
+                return Err(RegistryError::Absent {
+                    registry,
+                    what,
+                    there_is,
+                });
+            }
+            other => other?.to_vec(),
+        };
+        let digest = digest_of(&document);
+        if image.digest.is_some_and(|wanted| wanted != digest) {
+            return Err(wrong(&ask, &format!("its content has digest {digest}")));
+        }
+        let platforms = self
+            .platforms(image, auth, &document, &mut patience)
+            .await?;
+        Ok(Resolved {
+            digest,
+            platforms,
+            document,
+        })
+    }
+
+    /// Checks that a digest is still available.
+    ///
+    /// # Errors
+    /// Fails with the reason why it is not.
+    pub async fn check(
+        &self,
+        image: &Reference,
+        auth: Option<&RegistryAuth>,
+    ) -> Result<(), RegistryError> {
+        let ask = RegistryRequest {
+            method: Method::HEAD,
+            path: format!("manifests/{}", image.wanted()),
+            what: format!("image {}@{}", image.repository, image.wanted()),
+            image,
+            auth,
+            headers: accept(MANIFESTS),
+        };
+        let answer = self.read(&ask, MAX_RESPONSE, &mut RetryBudget::new()).await;
+        answer.map(|_| ())
+    }
+
+    async fn platforms(
+        &self,
+        image: &Reference,
+        auth: Option<&RegistryAuth>,
+        document: &[u8],
+        patience: &mut RetryBudget,
+    ) -> Result<Vec<Platform>, RegistryError> {
+        let understood = |reason: String| RegistryError::Wrong {
+            registry: image.registry.clone(),
+            what: format!("image {}:{}", image.repository, image.tag),
+            reason,
+        };
+        if manifest::is_index(document).map_err(|error| understood(error.to_string()))? {
+            let index = manifest::read_index("the index", document);
+            let index = index.map_err(|error| understood(error.to_string()))?;
+            return Ok(manifest::platforms(&index));
+        }
+        let read =
+            manifest::Manifest::read(document).map_err(|error| understood(error.to_string()))?;
+        let ask = RegistryRequest {
+            method: Method::GET,
+            path: format!("blobs/{}", read.config.digest),
+            what: format!(
+                "the configuration of image {}:{}",
+                image.repository, image.tag
+            ),
+            image,
+            auth,
+            headers: accept("*/*"),
+        };
+        let config = self.read(&ask, MAX_RESPONSE, patience).await?;
+        #[derive(Deserialize)]
+        struct Machine {
+            #[serde(default)]
+            os: String,
+            #[serde(default)]
+            architecture: String,
+        }
+        if digest_of(&config) != read.config.digest {
+            return Err(wrong(&ask, "its content has a different digest"));
+        }
+        let machine: Machine =
+            serde_json::from_slice(&config).map_err(|error| wrong(&ask, &error.to_string()))?;
+        Ok(
+            match machine.os.is_empty() || machine.architecture.is_empty() {
+                true => Vec::new(),
+                false => vec![Platform {
+                    os: machine.os,
+                    arch: machine.architecture,
+                }],
+            },
+        )
+    }
+
+    /// Returns a message suffix that lists the existing tags, for a tag that was not found.
+    async fn tags(
+        &self,
+        image: &Reference,
+        auth: Option<&RegistryAuth>,
+        patience: &mut RetryBudget,
+    ) -> String {
+        #[derive(Deserialize)]
+        struct Tags {
+            tags: Option<Vec<String>>,
+        }
+        let ask = RegistryRequest {
+            method: Method::GET,
+            path: format!("tags/list?n={}", SHOWN_TAGS + 1),
+            what: "tags".to_owned(),
+            image,
+            auth,
+            headers: accept("application/json"),
+        };
+        let bytes = match self.read(&ask, MAX_RESPONSE, patience).await {
+            Err(RegistryError::Absent { .. }) => {
+                return format!("; it has no repository {}", image.repository);
+            }
+            Err(_) => return String::new(),
+            Ok(bytes) => bytes,
+        };
+        let tags = serde_json::from_slice::<Tags>(&bytes)
+            .ok()
+            .and_then(|tags| tags.tags);
+        let mut tags = tags.unwrap_or_default();
+        // Registries return tags in any order.
+        tags.sort();
+        if tags.is_empty() {
+            return format!("; {} has no tags", image.repository);
+        }
+        let more = if tags.len() > SHOWN_TAGS { ", …" } else { "" };
+        let shown: Vec<&str> = tags.iter().take(SHOWN_TAGS).map(String::as_str).collect();
+        format!("; {} has {}{more}", image.repository, shown.join(", "))
+    }
+}

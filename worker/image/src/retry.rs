@@ -1,0 +1,154 @@
+//! The retry policy for manifests, tokens, tag lists and content.
+//!
+//! Delays double and are jittered. A server's `Retry-After` is honored unless it exceeds the retry deadline.
+
+use std::io;
+use std::time::{Duration, Instant};
+
+/// Maximum number of attempts without progress.
+const MAX_ATTEMPTS: u32 = 6;
+/// Maximum delay before the second attempt; it doubles after each attempt.
+const INITIAL_BACKOFF: Duration = Duration::from_millis(250);
+/// No attempt starts later than this after the first.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Whether and when a failed request may be retried.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum RetryHint {
+    /// The error is permanent.
+    Never,
+    /// The error is transient.
+    Soon,
+    /// Retry after this delay.
+    After(Duration),
+}
+
+/// The remaining retry budget. Create a new one for the first attempt and after any progress.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct RetryBudget {
+    attempts: u32,
+    until: Option<Instant>,
+}
+
+impl RetryBudget {
+    pub(super) fn new() -> Self {
+        Self {
+            attempts: 1,
+            until: Instant::now().checked_add(RETRY_TIMEOUT),
+        }
+    }
+
+    /// Waits before the next attempt. Returns false if no attempt is left.
+    pub(super) async fn lasts(&mut self, again: RetryHint) -> bool {
+        let pause = self.pause(again, Instant::now(), rand::random_range(0.5..1.0));
+        if let Some(pause) = pause {
+            tokio::time::sleep(pause).await;
+        }
+        pause.is_some()
+    }
+
+    /// Returns the delay before the next attempt, if one is left. `share` is the random jitter factor.
+    fn pause(&mut self, again: RetryHint, now: Instant, share: f64) -> Option<Duration> {
+        if self.attempts >= MAX_ATTEMPTS {
+            return None;
+        }
+        let doubled = INITIAL_BACKOFF.saturating_mul(1 << (self.attempts - 1));
+        let own = doubled.mul_f64(share);
+        let pause = match again {
+            RetryHint::Never => return None,
+            RetryHint::Soon => own,
+            // Add jitter, or all clients throttled together would retry together.
+            RetryHint::After(asked) => asked.saturating_add(own),
+        };
+        let begins = now.checked_add(pause)?;
+        self.attempts += 1;
+        self.until
+            .is_some_and(|until| begins <= until)
+            .then_some(pause)
+    }
+}
+
+/// A source error with a retry hint.
+#[derive(Debug, thiserror::Error)]
+#[error("{words}")]
+struct HintedError {
+    words: String,
+    again: RetryHint,
+}
+
+/// Creates a source error that carries a retry hint.
+pub fn failed(kind: io::ErrorKind, words: String, again: RetryHint) -> io::Error {
+    io::Error::new(kind, HintedError { words, again })
+}
+
+/// Returns the retry hint of a source error.
+pub fn again(error: &io::Error) -> RetryHint {
+    match error.kind() {
+        // Denied or currently unavailable: report it to the caller, which may wait for new credentials or for a node to
+        // return.
+        io::ErrorKind::PermissionDenied
+        | io::ErrorKind::InvalidInput
+        | io::ErrorKind::NotFound
+        | io::ErrorKind::HostUnreachable => RetryHint::Never,
+        _ => {
+            let said = error.get_ref().and_then(|inner| inner.downcast_ref());
+            said.map_or(RetryHint::Soon, |failed: &HintedError| failed.again)
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Pauses after failures that all say the same, each as long as it may be.
+    fn pauses(again: RetryHint) -> Vec<Duration> {
+        let (mut patience, mut now) = (RetryBudget::new(), Instant::now());
+        let next = || {
+            let pause = patience.pause(again, now, 1.0)?;
+            now += pause;
+            Some(pause)
+        };
+        std::iter::from_fn(next).collect()
+    }
+
+    #[test]
+    fn pauses_double_and_end() {
+        let expected = [250, 500, 1000, 2000, 4000].map(Duration::from_millis);
+        assert_eq!(pauses(RetryHint::Soon), expected);
+        assert!(pauses(RetryHint::Never).is_empty());
+    }
+
+    #[test]
+    fn who_says_when_is_obeyed_within_bounds() {
+        let asked = Duration::from_secs(9);
+        let obeyed = pauses(RetryHint::After(asked));
+        assert!(obeyed.iter().all(|pause| *pause >= asked), "{obeyed:?}");
+        let total: Duration = obeyed.iter().sum();
+        assert!(obeyed.len() > 1 && total <= RETRY_TIMEOUT, "{obeyed:?}");
+        assert!(
+            pauses(RetryHint::After(RETRY_TIMEOUT)).is_empty(),
+            "too late"
+        );
+    }
+
+    #[test]
+    fn no_attempt_begins_too_late() {
+        let (mut patience, now) = (RetryBudget::new(), Instant::now());
+        assert_eq!(
+            patience.pause(RetryHint::Soon, now + RETRY_TIMEOUT, 0.5),
+            None
+        );
+    }
+
+    #[test]
+    fn a_source_says_when_to_ask_again() {
+        let later = RetryHint::After(Duration::from_secs(3));
+        let busy = failed(io::ErrorKind::Other, "busy".into(), later);
+        assert_eq!((again(&busy), busy.to_string().as_str()), (later, "busy"));
+        let reset: io::Error = io::ErrorKind::ConnectionReset.into();
+        assert_eq!(again(&reset), RetryHint::Soon);
+        let refused = failed(io::ErrorKind::PermissionDenied, "no".into(), later);
+        assert_eq!(again(&refused), RetryHint::Never);
+    }
+}

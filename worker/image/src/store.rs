@@ -1,0 +1,292 @@
+//! The image store: its directory layout and the set of complete images.
+//!
+//! Below its root: `blobs/sha256/HEX` (verified), `layers/HEX` (unpacked, by diff id), `images/HEX` (one record per
+//! complete image), `names/HEX` (name to digest), `leases/HEX` (parts of running fetches), `partial/HEX` (unverified
+//! partial downloads), `rootfs/TASK` (writable layers of containers), `tmp` (cleared at each start) and `lock`.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use nix::fcntl::{Flock, FlockArg};
+use serde::{Deserialize, Serialize};
+use skep_proto::image::Digest;
+
+use super::config::{Document, ImageConfig};
+use super::error::{ImageError, IoContext, malformed};
+use super::fetch::Locks;
+use super::files;
+use super::gc::GcRoots;
+use super::manifest::{self, Manifest};
+use super::slots::DownloadSlots;
+use skep_fs::{cleanup, tree};
+
+/// The image store of this node. Clones share it.
+#[derive(Clone, Debug)]
+pub struct Store {
+    pub(super) inner: Arc<Inner>,
+}
+
+#[derive(Debug)]
+pub(super) struct Inner {
+    root: PathBuf,
+    /// Complete images.
+    images: Mutex<BTreeMap<Digest, Arc<StoredImage>>>,
+    /// Image digests by name.
+    pub(super) names: Mutex<BTreeMap<String, Digest>>,
+    /// Held while a name is changed.
+    pub(super) naming: Mutex<()>,
+    /// Garbage collection roots. Lock it before `images` and `names`, never while holding either.
+    pub(super) keep: Mutex<GcRoots>,
+    /// One fetch at a time for each digest.
+    locks: Locks,
+    /// Download slots for layers.
+    turns: DownloadSlots,
+    /// Held while a layer with a large zstd window is unpacked.
+    wide: Mutex<()>,
+    _lock: Flock<File>,
+}
+
+/// A complete image in the store.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct StoredImage {
+    /// The digest of its manifest.
+    pub digest: Digest,
+    /// Bytes of manifest, configuration and layers together.
+    pub size: u64,
+    /// How to run it.
+    pub config: ImageConfig,
+    /// Directories of its layers, topmost first and without duplicates, as overlayfs requires.
+    pub layers: Vec<PathBuf>,
+    /// Layers by blob and diff id, the lowest first.
+    pub(super) parts: Vec<(Digest, Digest)>,
+    /// The extra top layer of implied directories, if one is needed.
+    pub(super) implied: Option<Digest>,
+    /// The index (if any), the manifest and, last, the configuration.
+    pub(super) documents: Vec<Digest>,
+}
+
+/// Content of `images/HEX`.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Record {
+    pub(super) version: u32,
+}
+
+pub(super) const RECORD_VERSION: u32 = 1;
+
+fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Store {
+    /// Opens or makes the store below `root`. What a crash left half done is swept away. An image that lost a part is not
+    /// held until it is fetched again or the part is restored; its other parts stay.
+    pub fn open(root: &Path) -> Result<Self, ImageError> {
+        Self::open_with(root, DownloadSlots::default())
+    }
+
+    pub(super) fn open_with(root: &Path, turns: DownloadSlots) -> Result<Self, ImageError> {
+        for part in [
+            "blobs/sha256",
+            "layers",
+            "images",
+            "names",
+            "leases",
+            "partial",
+            "rootfs",
+            "tmp",
+        ] {
+            files::make_directory(&root.join(part))?;
+        }
+        let lock_path = root.join("lock");
+        let lock = File::create(&lock_path).doing("open", &lock_path)?;
+        let lock = Flock::lock(lock, FlockArg::LockExclusiveNonblock)
+            .map_err(|_| ImageError::InUse(root.display().to_string()))?;
+        let store = Self {
+            inner: Arc::new(Inner {
+                root: root.to_owned(),
+                images: Mutex::default(),
+                names: Mutex::default(),
+                naming: Mutex::default(),
+                keep: Mutex::default(),
+                locks: Locks::default(),
+                turns,
+                wide: Mutex::default(),
+                _lock: lock,
+            }),
+        };
+        store.sweep()?;
+        store.set_uses(store.find_uses()?);
+        store.find_images()?;
+        store.find_leases()?;
+        // Clean up after an interrupted removal.
+        store.collect()?;
+        Ok(store)
+    }
+
+    fn sweep(&self) -> Result<(), ImageError> {
+        let mut leftovers = entries(&self.scratch())?;
+        leftovers.extend(self.discarded_rootfs()?);
+        cleanup::start(leftovers, tree::remove);
+        Ok(())
+    }
+
+    /// Assembles an image from its parts, all of which must be stored.
+    pub(super) fn look(&self, digest: Digest) -> Result<StoredImage, ImageError> {
+        let mut bytes = self.document(&digest)?;
+        let mut documents = vec![digest];
+        if manifest::is_index(&bytes)? {
+            let index = manifest::read_index("the index", &bytes)?;
+            let chosen = manifest::digest_of(manifest::choose(&digest.to_string(), &index)?)?;
+            bytes = self.document(&chosen)?;
+            documents.push(chosen);
+        }
+        let manifest = Manifest::read(&bytes)?;
+        let config = Document::read(&self.document(&manifest.config.digest)?)?;
+        let layers = manifest.with_config(&config)?;
+        self.discard_truncated(&layers);
+        for layer in &layers {
+            let (_, size) = self.open_blob(&layer.blob.digest)?;
+            if size != layer.blob.size || !self.has_layer(&layer.diff_id) {
+                return Err(ImageError::Missing {
+                    what: format!("layer {}", layer.blob.digest),
+                    place: "the store".to_owned(),
+                });
+            }
+        }
+        let own = u64::try_from(bytes.len()).unwrap_or(u64::MAX);
+        documents.push(manifest.config.digest);
+        let mut paths: Vec<PathBuf> = Vec::new();
+        for layer in layers.iter().rev() {
+            let path = self.layer_path(&layer.diff_id);
+            // Builders write an identical layer for each step that changes nothing. Overlayfs rejects duplicate layers,
+            // and the lower copy would add nothing.
+            if !paths.contains(&path) {
+                paths.push(path);
+            }
+        }
+        let diff_ids: Vec<Digest> = layers.iter().map(|layer| layer.diff_id).collect();
+        let implied = self.implied_layer(&diff_ids, &paths)?;
+        if let Some(implied) = &implied {
+            paths.insert(0, self.layer_path(implied));
+        }
+        Ok(StoredImage {
+            digest,
+            size: manifest.size().saturating_add(own),
+            config: config.config,
+            documents,
+            layers: paths,
+            implied,
+            parts: layers
+                .iter()
+                .map(|layer| (layer.blob.digest, layer.diff_id))
+                .collect(),
+        })
+    }
+
+    /// Registers an image as complete, once all its parts are stored.
+    pub(super) fn seal(&self, digest: Digest) -> Result<Arc<StoredImage>, ImageError> {
+        // Hold the lock, or a concurrent collection would remove parts that only this image references.
+        let mut keep = self.keep();
+        let held = Arc::new(self.look(digest)?);
+        self.write_record(&digest)?;
+        self.hold(Arc::clone(&held));
+        keep.damaged.remove(&digest);
+        Ok(held)
+    }
+
+    pub(super) fn write_record(&self, digest: &Digest) -> Result<(), ImageError> {
+        let record = Record {
+            version: RECORD_VERSION,
+        };
+        let bytes = serde_json::to_vec(&record).map_err(|error| malformed("a record", error))?;
+        files::write_atomic(&self.scratch(), &self.record_path(digest), &bytes)
+    }
+
+    pub(super) fn hold(&self, image: Arc<StoredImage>) {
+        locked(&self.inner.images).insert(image.digest, image);
+    }
+
+    /// Returns a complete image.
+    pub fn image(&self, digest: &Digest) -> Option<Arc<StoredImage>> {
+        locked(&self.inner.images).get(digest).cloned()
+    }
+
+    /// Returns all complete images, ordered by digest.
+    pub fn images(&self) -> Vec<Arc<StoredImage>> {
+        locked(&self.inner.images).values().cloned().collect()
+    }
+
+    pub(super) fn forget_image(&self, digest: &Digest) {
+        locked(&self.inner.images).remove(digest);
+    }
+
+    /// Adds what was being stored and the free space to a disk-full error. Other errors are unchanged.
+    pub(super) fn or_full(&self, error: ImageError, what: impl FnOnce() -> String) -> ImageError {
+        if !error.is_full() {
+            return error;
+        }
+        ImageError::Full {
+            what: what(),
+            place: skep_fs::disk_space::path_with_free_space(self.root()),
+            source: Box::new(error),
+        }
+    }
+
+    pub(super) fn root(&self) -> &Path {
+        &self.inner.root
+    }
+
+    pub(super) fn record_path(&self, digest: &Digest) -> PathBuf {
+        self.inner.root.join("images").join(digest.hex())
+    }
+
+    pub(super) fn locks(&self) -> &Locks {
+        &self.inner.locks
+    }
+
+    pub(super) fn turns(&self) -> &DownloadSlots {
+        &self.inner.turns
+    }
+
+    pub(super) fn wide(&self) -> MutexGuard<'_, ()> {
+        locked(&self.inner.wide)
+    }
+
+    pub(super) fn scratch(&self) -> PathBuf {
+        self.inner.root.join("tmp")
+    }
+
+    pub(super) fn blob_path(&self, digest: &Digest) -> PathBuf {
+        self.inner.root.join("blobs/sha256").join(digest.hex())
+    }
+
+    pub(super) fn layer_path(&self, diff_id: &Digest) -> PathBuf {
+        self.inner.root.join("layers").join(diff_id.hex())
+    }
+
+    pub(super) fn partial_path(&self, digest: &Digest) -> PathBuf {
+        self.inner.root.join("partial").join(digest.hex())
+    }
+
+    pub(super) fn rootfs_path(&self, task: &str) -> PathBuf {
+        self.inner.root.join("rootfs").join(task)
+    }
+
+    pub(super) fn rootfs_paths(&self) -> Result<Vec<PathBuf>, ImageError> {
+        entries(&self.inner.root.join("rootfs"))
+    }
+}
+
+pub(super) fn entries(directory: &Path) -> Result<Vec<PathBuf>, ImageError> {
+    let list = || -> std::io::Result<Vec<PathBuf>> {
+        let mut found = Vec::new();
+        for entry in fs::read_dir(directory)? {
+            found.push(entry?.path());
+        }
+        found.sort();
+        Ok(found)
+    };
+    list().doing("list", directory)
+}

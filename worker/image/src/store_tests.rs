@@ -1,0 +1,230 @@
+//! Tests of what the store keeps and what it cleans up.
+
+use std::fs;
+
+use nix::mount::{MntFlags, MsFlags, mount, umount2};
+use skep_proto::ids::TaskId;
+
+use super::samples::{Sample, Tar, TestStore};
+use super::*;
+
+fn low_and_high() -> [Vec<u8>; 2] {
+    let low = Tar::new().file("low", b"1").file("both", b"low");
+    let high = Tar::new().file("both", b"high");
+    [
+        low.file("dir/gone", b"").done(),
+        high.file("dir/.wh..wh..opq", b"").done(),
+    ]
+}
+
+fn two_layers() -> Sample {
+    Sample::new(&low_and_high())
+}
+
+fn load(place: &TestStore, sample: &Sample) -> Loaded {
+    let archive = sample.oci_archive(|blob| Some(blob.to_vec()));
+    place.store.load(&mut archive.as_slice()).unwrap().remove(0)
+}
+
+#[test]
+fn an_image_is_there_again_after_a_restart() {
+    let place = TestStore::new();
+    let loaded = load(&place, &two_layers());
+    let place = place.reopen();
+    let held = place.store.image(&loaded.digest).unwrap();
+    assert_eq!((held.layers.len(), held.size), (2, loaded.size));
+    assert_eq!(
+        (&*held.config.user, &held.config.cmd),
+        ("7", &vec!["/bin/app".to_owned()])
+    );
+}
+
+#[test]
+fn a_left_over_that_cannot_go_keeps_nobody_from_starting() {
+    let place = TestStore::new();
+    let left = place.path("tmp/left");
+    fs::create_dir(&left).unwrap();
+    let tmpfs = Some("tmpfs");
+    mount(tmpfs, &left, tmpfs, MsFlags::empty(), None::<&str>).unwrap();
+    let place = place.reopen();
+    assert_eq!(place.list("tmp"), ["left"]);
+    umount2(&left, MntFlags::MNT_DETACH).unwrap();
+    assert!(place.reopen().list("tmp").is_empty());
+}
+
+#[test]
+fn an_image_that_lost_a_part_is_not_held() {
+    for part in ["layers", "blobs/sha256"] {
+        let place = TestStore::new();
+        let loaded = load(&place, &two_layers());
+        let held = place.store.image(&loaded.digest).unwrap();
+        let (blob, _) = held.parts[0];
+        match part {
+            "layers" => fs::remove_dir_all(&held.layers[1]).unwrap(),
+            _ => fs::remove_file(place.store.blob_path(&blob)).unwrap(),
+        }
+        let place = place.reopen();
+        assert!(place.store.image(&loaded.digest).is_none(), "{part}");
+        load(&place, &two_layers());
+        assert!(place.store.image(&loaded.digest).is_some(), "{part}");
+    }
+}
+
+#[test]
+fn layers_of_a_running_task_stay_when_its_image_lost_a_part() {
+    let place = TestStore::new();
+    let held = place.store.image(&load(&place, &two_layers()).digest);
+    let (held, task) = (held.unwrap(), TaskId::new(1));
+    let rootfs = place.store.prepare_rootfs(task, &held.digest).unwrap();
+    let are_there = || rootfs.lower.iter().all(|layer| layer.is_dir());
+    let (blob, _) = held.parts[0];
+    fs::remove_file(place.store.blob_path(&blob)).unwrap();
+    let place = place.reopen();
+    assert!(place.store.image(&held.digest).is_none());
+    assert!(are_there(), "after a restart");
+    place.store.collect().unwrap();
+    assert!(are_there(), "after a collection");
+    place.store.release(task).unwrap();
+    place.store.forget_leases().unwrap();
+    place.store.collect().unwrap();
+    assert!(place.list("layers").is_empty(), "nobody uses them");
+}
+
+#[test]
+fn what_a_crash_left_is_swept() {
+    let place = TestStore::new();
+    fs::create_dir_all(place.path("tmp/half/layer")).unwrap();
+    fs::write(place.path("tmp/blob"), b"half").unwrap();
+    fs::write(place.path("images/torn"), b"{").unwrap();
+    let place = place.reopen();
+    assert!(place.list("tmp").is_empty());
+    assert!(place.store.images().is_empty());
+}
+
+#[test]
+fn a_second_daemon_is_refused() {
+    let place = TestStore::new();
+    let refused = Store::open(place.directory.path()).unwrap_err().to_string();
+    assert!(refused.contains("--data-root"), "{refused}");
+}
+
+#[test]
+fn layers_lie_over_each_other() {
+    let place = TestStore::new();
+    let [low, high] = low_and_high();
+    // Of steps that changed nothing, as many images have them.
+    let [first, middle, last] = [(); 3].map(|()| Tar::new().done());
+    let loaded = load(&place, &Sample::new(&[first, low, middle, high, last]));
+    let task = TaskId::new(7);
+    let rootfs = place.store.prepare_rootfs(task, &loaded.digest).unwrap();
+    let lower: Vec<_> = rootfs
+        .lower
+        .iter()
+        .map(|path| path.to_str().unwrap())
+        .collect();
+    let options = format!(
+        "lowerdir={},upperdir={},workdir={}",
+        lower.join(":"),
+        rootfs.upper.display(),
+        rootfs.work.display()
+    );
+    let at = rootfs.at.clone();
+    // In a mount namespace of its own: the thread ends with it.
+    std::thread::spawn(move || {
+        nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNS).unwrap();
+        let private = MsFlags::MS_REC | MsFlags::MS_PRIVATE;
+        mount(None::<&str>, "/", None::<&str>, private, None::<&str>).unwrap();
+        let (kind, flags) = (Some("overlay"), MsFlags::empty());
+        mount(Some("overlay"), &at, kind, flags, Some(options.as_str())).unwrap();
+        assert_eq!(fs::read(at.join("both")).unwrap(), b"high");
+        assert_eq!(fs::read(at.join("low")).unwrap(), b"1");
+        assert!(!at.join("dir/gone").exists());
+        fs::write(at.join("low"), b"mine").unwrap();
+    })
+    .join()
+    .unwrap();
+    assert_eq!(fs::read(rootfs.upper.join("low")).unwrap(), b"mine");
+    assert_eq!(fs::read(rootfs.lower[2].join("low")).unwrap(), b"1");
+}
+
+#[test]
+fn an_image_is_in_use_until_its_last_task_is_released() {
+    let place = TestStore::new();
+    let image = load(&place, &two_layers()).digest;
+    let (one, two) = (TaskId::new(1), TaskId::new(2));
+    place.store.prepare_rootfs(one, &image).unwrap();
+    place.store.prepare_rootfs(two, &image).unwrap();
+    place.store.release(one).unwrap();
+    let place = place.reopen();
+    assert!(place.store.in_use(&image));
+    assert_eq!(place.store.rootfs_tasks().unwrap(), [two]);
+    place.store.release(two).unwrap();
+    place.store.release(two).unwrap();
+    assert!(!place.store.in_use(&image));
+    assert!(place.list("rootfs").is_empty());
+}
+
+#[test]
+fn an_absent_image_has_no_rootfs() {
+    let place = TestStore::new();
+    let digest = two_layers().digest();
+    let refused = place
+        .store
+        .prepare_rootfs(TaskId::new(1), &digest)
+        .unwrap_err();
+    assert!(
+        refused.to_string().contains("not on this node"),
+        "{refused}"
+    );
+}
+
+#[test]
+fn the_built_in_image_has_the_same_digest_everywhere() {
+    let (one, two) = (TestStore::new(), TestStore::new());
+    let first = one.store.make_built_in(b"program").unwrap();
+    assert_eq!(one.store.make_built_in(b"program").unwrap(), first);
+    assert_eq!(two.store.make_built_in(b"program").unwrap(), first);
+    assert_ne!(
+        two.store.make_built_in(b"other").unwrap().digest,
+        first.digest
+    );
+    let held = one.store.image(&first.digest).unwrap();
+    assert_eq!(held.config.entrypoint, ["/hello"]);
+    assert_eq!(fs::read(held.layers[0].join("hello")).unwrap(), b"program");
+}
+
+#[test]
+fn a_damaged_file_deletes_nothing_and_putting_it_back_restores_the_image() {
+    let mut place = TestStore::new();
+    let image = load(&place, &two_layers()).digest;
+    place.store.set_name("app:1", image).unwrap();
+    let files = |place: &TestStore| {
+        let parts = ["blobs/sha256", "images", "names", "layers"];
+        let all = parts.map(|part| {
+            place
+                .list(part)
+                .into_iter()
+                .map(move |name| format!("{part}/{name}"))
+        });
+        all.into_iter().flatten().collect::<Vec<_>>()
+    };
+    let all = files(&place);
+    for file in all.iter().filter(|it| !it.starts_with("layers")) {
+        let path = place.path(file);
+        let bytes = fs::read(&path).unwrap();
+        for left in [None, Some(0), Some(bytes.len() / 2)] {
+            match left {
+                None => fs::remove_file(&path).unwrap(),
+                Some(length) => fs::write(&path, &bytes[..length]).unwrap(),
+            }
+            place = place.reopen();
+            place.store.collect().unwrap();
+            let held = place.store.image(&image).is_some();
+            assert_eq!(held, !file.starts_with("blobs"), "{file} {left:?}");
+            fs::write(&path, &bytes).unwrap();
+            assert_eq!(files(&place), all, "{file} {left:?}");
+            place = place.reopen();
+            assert_eq!(place.store.named("app:1"), Some(image), "{file} {left:?}");
+        }
+    }
+}

@@ -1,0 +1,53 @@
+//! Finds and stops a container through its control groups, when its record or its supervisor is lost.
+
+use std::time::Duration;
+
+use super::{Cgroups, Group, Limits, kernel};
+
+/// From one look whether it has ended to the next.
+const POLL: Duration = Duration::from_millis(50);
+
+impl Cgroups {
+    /// Removes the cgroups of an otherwise unknown container, if they contain no process.
+    pub fn discard(&self, id: &str) {
+        self.existing(id).discard();
+    }
+
+    /// All groups that a container may have.
+    pub(crate) fn existing(&self, id: &str) -> Group {
+        let every = Limits {
+            cpus: Some(String::new()),
+            ..Limits::default()
+        };
+        self.group(id, &every)
+    }
+}
+
+impl Group {
+    /// Sends a signal to the container's first process, and waits until all its processes have ended or `grace` is over.
+    pub(crate) async fn request_stop(&self, signal: i32, grace: Duration) {
+        let Some(first) = self.first_process() else {
+            return;
+        };
+        kernel::send_signal(first, signal);
+        // A paused container would not see the signal. If it cannot be resumed, it is killed after the wait.
+        let _ = self.set_frozen(false);
+        let ended = async {
+            while !self.processes().is_empty() {
+                tokio::time::sleep(POLL).await;
+            }
+        };
+        let _ = tokio::time::timeout(grace, ended).await;
+    }
+
+    /// The process with id 1 in the outermost of the container's PID namespaces.
+    fn first_process(&self) -> Option<i32> {
+        let inits = self.processes().into_iter().filter_map(|pid| {
+            let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
+            let ids = status.lines().find_map(|it| it.strip_prefix("NSpid:"))?;
+            let ids: Vec<&str> = ids.split_whitespace().collect();
+            (pid > 1 && ids.last() == Some(&"1")).then_some((ids.len(), pid))
+        });
+        inits.min().map(|(_, pid)| pid)
+    }
+}

@@ -1,0 +1,10 @@
+//! The container runtime: OCI bundles, cgroups, seccomp, mounts, supervisors and logs. It knows nothing of tasks.
+
+pub mod bundle;
+pub mod cgroup;
+mod compat;
+pub mod logs;
+pub mod mounts;
+pub mod runtime;
+pub mod seccomp;
+pub mod shim;

@@ -1,0 +1,10 @@
+//! Tests with real containers. They need root and leave nothing behind.
+
+mod exec_process;
+mod isolation;
+mod lifecycle;
+mod options;
+mod outlive;
+mod rig;
+
+use super::*;

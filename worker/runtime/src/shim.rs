@@ -1,0 +1,358 @@
+//! Starts container supervisors and communicates with them.
+//!
+//! The supervisor program is embedded in the daemon and started from one sealed memfd, so nothing on disk can replace
+//! it and its start time does not depend on the daemon's size. No thread ever blocks waiting for a container.
+
+use nix::spawn::{PosixSpawnAttr, PosixSpawnFileActions, PosixSpawnFlags, posix_spawn};
+use nix::sys::signal::SigSet;
+use rustix::fs::{MemfdFlags, SealFlags};
+use rustix::io::Errno;
+use rustix::net::{
+    RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer,
+    SendAncillaryMessage, SendFlags,
+};
+use rustix::process::{Pid, PidfdFlags, WaitId, WaitIdOptions};
+use skep_shim::protocol::{self, FrameError, Reply, Request};
+use std::ffi::CString;
+use std::fs::File;
+use std::io::{self, IoSlice, IoSliceMut, Write};
+use std::mem::MaybeUninit;
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
+use std::path::Path;
+use std::time::{Duration, Instant};
+use thiserror::Error;
+use tokio::io::unix::AsyncFd;
+use tokio::io::{AsyncReadExt, AsyncWriteExt, Interest};
+use tokio::net::UnixStream;
+
+/// The supervisor program, compiled by the build script.
+static PROGRAM: &[u8] = skep_embedded::SHIM;
+
+/// POSIX_SPAWN_SETSID of the C library.
+const SET_SESSION: i32 = 128;
+/// The descriptor number of its first connection; see the supervisor's `main`.
+const FIRST_CONNECTION: i32 = 3;
+/// Descriptors passed to the spawn are numbered from here, so that no `dup2` overwrites them.
+const MIN_SPAWN_FD: i32 = 10;
+/// How long to retry sealing while the kernel holds pages of the program.
+const SEAL_TIMEOUT: Duration = Duration::from_secs(10);
+/// Size of a control message with three descriptors, the most that are sent at once.
+const DESCRIPTOR_SPACE: usize = rustix::cmsg_space!(ScmRights(3));
+
+/// Why a request to a supervisor failed.
+#[derive(Debug, Error)]
+pub enum ShimError {
+    /// It could not be started.
+    #[error("cannot start the container's supervisor")]
+    Spawn(#[source] io::Error),
+    /// It is not listening, or exited during the request.
+    #[error("the container's supervisor does not answer")]
+    Gone(#[source] io::Error),
+    /// It is alive but did not respond in time.
+    #[error("the container's supervisor did not answer within {0:?}")]
+    Late(Duration),
+    /// Its reply cannot be decoded by this release.
+    #[error("the container's supervisor sent an answer that cannot be decoded")]
+    Garbled,
+    /// It rejected the request.
+    #[error("{0}")]
+    Refused(String),
+}
+
+/// Starts supervisors.
+#[derive(Debug)]
+pub struct Launcher {
+    program: OwnedFd,
+    path: CString,
+}
+
+/// A connection to a supervisor.
+#[derive(Debug)]
+pub struct Connection {
+    stream: UnixStream,
+    unread: Vec<u8>,
+}
+
+impl Launcher {
+    /// Copies the program into a sealed memfd.
+    ///
+    /// # Errors
+    /// Fails if a system call fails.
+    pub fn new() -> io::Result<Self> {
+        let flags = MemfdFlags::CLOEXEC | MemfdFlags::ALLOW_SEALING;
+        let mut file = File::from(rustix::fs::memfd_create("skep-shim", flags)?);
+        file.write_all(PROGRAM)?;
+        seal(&file)?;
+        let program = rustix::io::fcntl_dupfd_cloexec(&file, MIN_SPAWN_FD)?;
+        let path = CString::new(format!("/proc/self/fd/{}", program.as_raw_fd()))?;
+        Ok(Self { program, path })
+    }
+
+    /// Starts a supervisor and returns its PID and the non-blocking daemon end of its first connection. Blocks for
+    /// about half a millisecond.
+    ///
+    /// # Errors
+    /// [`ShimError::Spawn`].
+    pub fn spawn(&self) -> Result<(Pid, std::os::unix::net::UnixStream), ShimError> {
+        debug_assert!(self.program.as_raw_fd() >= MIN_SPAWN_FD);
+        self.try_spawn().map_err(ShimError::Spawn)
+    }
+
+    fn try_spawn(&self) -> io::Result<(Pid, std::os::unix::net::UnixStream)> {
+        let (ours, theirs) = std::os::unix::net::UnixStream::pair()?;
+        let theirs = rustix::io::fcntl_dupfd_cloexec(&theirs, MIN_SPAWN_FD)?;
+        ours.set_nonblocking(true)?;
+        let mut actions = PosixSpawnFileActions::init()?;
+        let null = rustix::fs::open(
+            "/dev/null",
+            rustix::fs::OFlags::RDWR | rustix::fs::OFlags::CLOEXEC,
+            rustix::fs::Mode::empty(),
+        )?;
+        let null = rustix::io::fcntl_dupfd_cloexec(&null, MIN_SPAWN_FD)?;
+        for number in 0..FIRST_CONNECTION {
+            actions.add_dup2(null.as_raw_fd(), number)?;
+        }
+        actions.add_dup2(theirs.as_raw_fd(), FIRST_CONNECTION)?;
+        let mut attributes = PosixSpawnAttr::init()?;
+        attributes.set_flags(
+            PosixSpawnFlags::from_bits_retain(SET_SESSION)
+                | PosixSpawnFlags::POSIX_SPAWN_SETSIGMASK
+                | PosixSpawnFlags::POSIX_SPAWN_SETSIGDEF,
+        )?;
+        attributes.set_sigmask(&SigSet::empty())?;
+        attributes.set_sigdefault(&SigSet::all())?;
+        let args = [c"skep-shim"];
+        let env: [&std::ffi::CStr; 0] = [];
+        let pid = posix_spawn(self.path.as_c_str(), &actions, &attributes, &args, &env)?;
+        let pid = Pid::from_raw(pid.as_raw()).ok_or(io::ErrorKind::InvalidData)?;
+        Ok((pid, ours))
+    }
+}
+
+/// Seals a memfd permanently.
+///
+/// Sealing fails with `EBUSY` while anything else holds one of its pages. The file is not shared, but on a busy machine
+/// the kernel may briefly hold a page while migrating it. Each attempt waits about 150 ms.
+fn seal(file: &File) -> io::Result<()> {
+    let seals = SealFlags::SEAL | SealFlags::SHRINK | SealFlags::GROW | SealFlags::WRITE;
+    let begin = Instant::now();
+    loop {
+        match rustix::fs::fcntl_add_seals(file, seals) {
+            Err(Errno::BUSY) if begin.elapsed() < SEAL_TIMEOUT => {}
+            ended => return Ok(ended?),
+        }
+    }
+}
+
+impl Connection {
+    /// Wraps a non-blocking stream.
+    ///
+    /// # Errors
+    /// [`ShimError::Gone`] outside a Tokio runtime.
+    pub fn new(stream: std::os::unix::net::UnixStream) -> Result<Self, ShimError> {
+        let stream = UnixStream::from_std(stream).map_err(ShimError::Gone)?;
+        Ok(Self {
+            stream,
+            unread: Vec::new(),
+        })
+    }
+
+    /// Connects to the supervisor that listens at a path.
+    ///
+    /// # Errors
+    /// [`ShimError::Gone`] if none does.
+    pub async fn open(socket: &Path) -> Result<Self, ShimError> {
+        let stream = connect(socket).await.map_err(ShimError::Gone)?;
+        Ok(Self {
+            stream,
+            unread: Vec::new(),
+        })
+    }
+
+    /// Sends a request and waits for the reply.
+    ///
+    /// # Errors
+    /// [`ShimError`].
+    pub async fn ask(&mut self, request: &Request, within: Duration) -> Result<Reply, ShimError> {
+        let exchange = async {
+            match self.send(request).await {
+                // A supervisor with an unreported exit sends it unprompted and exits, so the reply may already be here.
+                Ok(()) | Err(ShimError::Gone(_)) => self.receive().await,
+                Err(error) => Err(error),
+            }
+        };
+        match tokio::time::timeout(within, exchange).await {
+            Ok(Ok(Reply::Refused(why))) => Err(ShimError::Refused(why)),
+            Ok(answer) => answer,
+            Err(_) => Err(ShimError::Late(within)),
+        }
+    }
+
+    /// Sends a request without waiting for the reply.
+    ///
+    /// # Errors
+    /// [`ShimError::Gone`].
+    pub async fn send(&mut self, request: &Request) -> Result<(), ShimError> {
+        let frame = frame(request)?;
+        self.stream.write_all(&frame).await.map_err(ShimError::Gone)
+    }
+
+    /// Sends a request with descriptors attached to its first bytes.
+    ///
+    /// # Errors
+    /// [`ShimError::Gone`], or [`ShimError::Refused`] if the request is too long.
+    pub async fn send_with(
+        &mut self,
+        request: &Request,
+        descriptors: &[BorrowedFd<'_>],
+    ) -> Result<(), ShimError> {
+        let frame = frame(request)?;
+        let first = || {
+            let mut space = [MaybeUninit::uninit(); DESCRIPTOR_SPACE];
+            let mut control = SendAncillaryBuffer::new(&mut space);
+            if !control.push(SendAncillaryMessage::ScmRights(descriptors)) {
+                return Err(io::ErrorKind::InvalidInput.into());
+            }
+            let part = [IoSlice::new(&frame)];
+            Ok(rustix::net::sendmsg(
+                &self.stream,
+                &part,
+                &mut control,
+                SendFlags::NOSIGNAL,
+            )?)
+        };
+        let sent = self.stream.async_io(Interest::WRITABLE, first).await;
+        let rest = frame.get(sent.map_err(ShimError::Gone)?..);
+        let rest = rest.unwrap_or_default();
+        self.stream.write_all(rest).await.map_err(ShimError::Gone)
+    }
+
+    /// Receives the next reply. Cancel-safe.
+    ///
+    /// # Errors
+    /// [`ShimError::Gone`] when the connection is closed, [`ShimError::Garbled`].
+    pub async fn receive(&mut self) -> Result<Reply, ShimError> {
+        loop {
+            match protocol::decode::<Reply>(&self.unread) {
+                Ok(Some((reply, length))) => {
+                    self.unread.drain(..length);
+                    return Ok(reply);
+                }
+                Ok(None) => {}
+                Err(FrameError::TooLong(_) | FrameError::Unknown { .. }) => {
+                    return Err(ShimError::Garbled);
+                }
+            }
+            let count = self
+                .stream
+                .read_buf(&mut self.unread)
+                .await
+                .map_err(ShimError::Gone)?;
+            if count == 0 {
+                return Err(ShimError::Gone(io::ErrorKind::UnexpectedEof.into()));
+            }
+        }
+    }
+}
+
+fn frame(request: &Request) -> Result<Vec<u8>, ShimError> {
+    let mut frame = Vec::new();
+    if protocol::encode(request, &mut frame) {
+        return Ok(frame);
+    }
+    let why = format!("the request is longer than {} bytes", protocol::MAX_FRAME);
+    Err(ShimError::Refused(why))
+}
+
+/// Receives one descriptor from a socket. Returns `None` if the peer closes it without sending one.
+///
+/// # Errors
+/// Fails on a socket error.
+pub async fn receive_descriptor(socket: UnixStream) -> io::Result<Option<OwnedFd>> {
+    socket
+        .async_io(Interest::READABLE, || {
+            let mut space = [MaybeUninit::uninit(); DESCRIPTOR_SPACE];
+            let mut control = RecvAncillaryBuffer::new(&mut space);
+            let mut byte = [0];
+            let flags = RecvFlags::CMSG_CLOEXEC;
+            rustix::net::recvmsg(
+                &socket,
+                &mut [IoSliceMut::new(&mut byte)],
+                &mut control,
+                flags,
+            )?;
+            let mut found = control.drain().filter_map(|message| match message {
+                RecvAncillaryMessage::ScmRights(descriptors) => Some(descriptors),
+                _ => None,
+            });
+            Ok(found.next().and_then(|mut descriptors| descriptors.next()))
+        })
+        .await
+}
+
+/// Connects through the directory's descriptor, since a socket path is limited to 107 bytes.
+async fn connect(socket: &Path) -> io::Result<UnixStream> {
+    let (Some(directory), Some(name)) = (socket.parent(), socket.file_name()) else {
+        return Err(io::ErrorKind::InvalidInput.into());
+    };
+    let flags = rustix::fs::OFlags::PATH | rustix::fs::OFlags::CLOEXEC;
+    let directory = rustix::fs::open(directory, flags, rustix::fs::Mode::empty())?;
+    let short = Path::new("/proc/self/fd")
+        .join(directory.as_raw_fd().to_string())
+        .join(name);
+    UnixStream::connect(short).await
+}
+
+/// Waits until a supervisor exits and reaps it if it is our child.
+pub async fn reap(pid: Pid) {
+    // No such process: someone else has reaped it.
+    let Ok(pidfd) = rustix::process::pidfd_open(pid, PidfdFlags::empty()) else {
+        return;
+    };
+    #[expect(
+        deprecated,
+        reason = "the descriptor is owned, so it stays open as long as needed"
+    )]
+    let Ok(pidfd) = AsyncFd::new(pidfd) else {
+        return;
+    };
+    if pidfd.readable().await.is_ok() {
+        let options = WaitIdOptions::EXITED | WaitIdOptions::NOHANG;
+        // Not our child after a restart of the daemon: then init reaps it.
+        let _ = rustix::process::waitid(WaitId::PidFd(pidfd.get_ref().as_fd()), options);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rustix::pipe::SpliceFlags;
+
+    #[test]
+    fn a_program_whose_pages_are_held_for_a_moment_is_sealed_all_the_same() {
+        let flags = MemfdFlags::CLOEXEC | MemfdFlags::ALLOW_SEALING;
+        let mut file = File::from(rustix::fs::memfd_create("held", flags).unwrap());
+        file.write_all(&[1; 8192]).unwrap();
+        let (held, holder) = rustix::pipe::pipe().unwrap();
+        let spliced = rustix::pipe::splice(
+            &file,
+            Some(&mut 0),
+            &holder,
+            None,
+            4096,
+            SpliceFlags::empty(),
+        );
+        assert_eq!(spliced, Ok(4096));
+        let refused = || rustix::fs::fcntl_add_seals(&file, SealFlags::WRITE);
+        std::thread::scope(|threads| {
+            let sealed = threads.spawn(|| seal(&file));
+            // Each call waits as long as the kernel does, so that the other one is refused as well.
+            for _ in 0..3 {
+                assert_eq!(refused(), Err(Errno::BUSY));
+            }
+            drop((held, holder));
+            sealed.join().unwrap().unwrap();
+        });
+        assert!(file.write_all(&[1]).is_err(), "it is sealed");
+    }
+}

@@ -1,0 +1,60 @@
+//! Names of earlier releases, forwarded to what replaces them.
+
+// Moved and renamed items, by the module that had them.
+
+pub mod in_root {
+    pub use crate::{
+        AssignmentError as Refused, ClusterInfo as Told, CurrentRoots as Worn, RestartFn as Again,
+        metrics as measures,
+    };
+    pub use skep_image::unpack::UNPACK_SUBCOMMAND as HIDDEN_WORD;
+}
+
+pub mod in_dial {
+    pub use crate::CurrentRoots as Worn;
+    pub use crate::dial::current_roots as worn;
+}
+
+pub mod in_exec {
+    pub use crate::exec::{
+        InjectedFile as GivenFile, RecoveredContainer as Found, RecoveredStage as FoundStage,
+    };
+    pub use skep_image as image;
+    pub use skep_runtime::{bundle, cgroup, logs, mounts, runtime, seccomp, shim};
+}
+
+pub mod in_health {
+    pub use crate::health::PriorHealth as Known;
+}
+
+pub mod in_identity {
+    pub use crate::identity::{
+        IdentityStore as Home, JoinOptions as JoinAs, LocalSigner as Itself, rejoin as come_back,
+    };
+}
+
+pub mod in_metrics {
+    pub use crate::metrics::{Metrics as Measures, metrics as measures};
+}
+
+pub mod in_probe {
+    pub use crate::probe::{
+        MAX_RATE as FASTEST, ProbeEndpoint as Place, ProbeKind as How, ProbeTiming as Pace,
+    };
+}
+
+pub mod in_report {
+    pub use skep_proto::error::with_causes;
+}
+
+pub mod in_step {
+    pub use crate::step::{
+        HealthState as Checked, PullBackoff as Lacking, pending_files as ungiven,
+    };
+}
+
+pub mod in_volumes {
+    pub use crate::volumes::{
+        AcquiredVolume as Given, VolumeOrigin as Made, VolumeRequest as Asked,
+    };
+}

@@ -1,0 +1,96 @@
+//! Runs operations that wait for a file server on their own threads, with a timeout, since the server may never come
+//! back.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::sync::{Condvar, Mutex, MutexGuard, PoisonError, mpsc};
+use std::thread;
+use std::time::Duration;
+
+/// An operation's kind and path.
+type Work = (&'static str, PathBuf);
+
+/// All operations in progress.
+static IN_PROGRESS: Mutex<BTreeSet<Work>> = Mutex::new(BTreeSet::new());
+static FINISHED: Condvar = Condvar::new();
+
+/// Runs `work` for `place` and waits up to `time`. After a timeout it continues in the background, and stays the only
+/// operation of its kind on that path: later callers first wait for it, also up to `time`.
+///
+/// # Errors
+/// Returns a message for the user if it timed out or no thread could be started.
+pub(super) fn within<T: Send + 'static>(
+    time: Duration,
+    kind: &'static str,
+    place: &Path,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, String> {
+    let silent = || format!("its server has not responded for {time:?}");
+    let key = (kind, place.to_owned());
+    let waited = FINISHED.wait_timeout_while(in_progress(), time, |asked| asked.contains(&key));
+    let (mut asked, _) = waited.unwrap_or_else(PoisonError::into_inner);
+    if !asked.insert(key.clone()) {
+        return Err(silent());
+    }
+    drop(asked);
+    let (under_way, (tell, told)) = (InProgressGuard(key), mpsc::channel());
+    let thread = thread::Builder::new().name(kind.to_owned());
+    let begun = thread.spawn(move || {
+        let done = work();
+        drop(under_way);
+        // The caller may have timed out.
+        drop(tell.send(done));
+    });
+    begun.map_err(|error| format!("cannot start a thread to contact its server: {error}"))?;
+    told.recv_timeout(time).map_err(|_| silent())
+}
+
+/// Waits until work of this kind at `place` that was given up has ended. False if it goes on after `time`.
+pub(super) fn settled(time: Duration, kind: &'static str, place: &Path) -> bool {
+    let key = (kind, place.to_owned());
+    let waited = FINISHED.wait_timeout_while(in_progress(), time, |asked| asked.contains(&key));
+    let (_asked, timeout) = waited.unwrap_or_else(PoisonError::into_inner);
+    !timeout.timed_out()
+}
+
+fn in_progress() -> MutexGuard<'static, BTreeSet<Work>> {
+    IN_PROGRESS.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Marks an operation as in progress until dropped.
+struct InProgressGuard(Work);
+
+impl Drop for InProgressGuard {
+    fn drop(&mut self) {
+        in_progress().remove(&self.0);
+        FINISHED.notify_all();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    use super::*;
+
+    #[test]
+    fn one_thread_alone_waits_for_a_server_and_the_next_goes_on_after_it() {
+        let (server, begun) = (Arc::new(Mutex::new(())), Arc::new(AtomicUsize::new(0)));
+        let ask = |time| {
+            let (server, begun) = (Arc::clone(&server), Arc::clone(&begun));
+            within(time, "ask", Path::new("/notes"), move || {
+                begun.fetch_add(1, Ordering::Relaxed);
+                drop(server.lock());
+            })
+        };
+        let away = server.lock().unwrap();
+        for _ in 0..3 {
+            ask(Duration::from_millis(20)).unwrap_err();
+        }
+        assert_eq!(begun.load(Ordering::Relaxed), 1);
+        drop(away);
+        ask(Duration::from_secs(10)).unwrap();
+        assert_eq!(begun.load(Ordering::Relaxed), 2);
+    }
+}
