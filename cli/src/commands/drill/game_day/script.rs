@@ -357,7 +357,7 @@ mod tests {
                 "has no duration",
             ),
             (&format!("{step}reserve = \"1m\""), "fills no disk"),
-            (&step.repeat(MAX_STEPS + 1), "at most 64"),
+            (&step.repeat(MAX_STEPS + 1), "the maximum is 64"),
         ] {
             let error = format!("{:#}", parse(text).unwrap_err());
             assert!(error.contains(why), "{text}: no \"{why}\" in {error}");
