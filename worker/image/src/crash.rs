@@ -26,12 +26,13 @@ use super::store::Store;
 static WATCHED: Mutex<BTreeMap<PathBuf, Disk>> = Mutex::new(BTreeMap::new());
 
 /// The store's own directories. Anything else in them is a file, or a tree that only `syncfs` makes durable.
-const STORE_DIRS: [&str; 10] = [
+const STORE_DIRS: [&str; 11] = [
     "",
     "blobs",
     "blobs/sha256",
     "layers",
     "images",
+    "kept",
     "names",
     "leases",
     "partial",

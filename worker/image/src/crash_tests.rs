@@ -82,6 +82,7 @@ fn works_on(place: &TestStore, samples: &[Sample], step: &str) {
         "partial",
         "leases",
         "images",
+        "kept",
         "tmp",
         "names",
     ] {

@@ -242,9 +242,7 @@ impl Store {
             // A name that outlived the record would bring the image back.
             files::sync_directory(&self.root().join("names"))?;
             // The image is removed once this is durable; the rest is cleanup.
-            let record = self.record_path(digest);
-            remove_file(&record)?;
-            record.parent().map_or(Ok(()), files::sync_directory)?;
+            self.remove_record(digest)?;
             self.forget_image(digest);
         }
         self.collect()

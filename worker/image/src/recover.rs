@@ -15,12 +15,19 @@ use super::manifest::LayerPart;
 use super::store::{RECORD_VERSION, Record, Store, entries};
 
 impl Store {
-    /// Takes up every image that a record, a name or a container refers to, and the names.
+    /// Takes up every image that a record, a marker, a name or a container refers to, and the names.
     pub(super) fn find_images(&self) -> Result<(), ImageError> {
         let names = self.read_names()?;
         let records = entries(&self.root().join("images"))?;
         let mut known: BTreeSet<Digest> = records.iter().filter_map(|it| digest_at(it)).collect();
         known.extend(names.values());
+        for marker in entries(&self.root().join("kept"))? {
+            match digest_at(&marker).filter(|it| known.contains(it) || self.has_blob(it)) {
+                Some(digest) => known.extend([digest]),
+                // Release 0.1.0 removes an image and leaves its marker.
+                None => remove_file(&marker)?,
+            }
+        }
         known.extend(self.keep().uses.values().filter(|it| self.has_blob(it)));
         let mut damaged = BTreeSet::new();
         for digest in known {
@@ -56,6 +63,9 @@ impl Store {
             return Err(malformed("its record", "it has an unsupported version"));
         }
         self.hold(Arc::new(self.look(digest)?));
+        if !self.marker_path(&digest).exists() {
+            self.mark_kept(&digest);
+        }
         if record.is_none()
             && let Err(error) = self.write_record(&digest)
         {
@@ -82,7 +92,7 @@ impl Store {
             }
         }
         for digest in &keep.damaged {
-            remove_file(&self.record_path(digest))?;
+            self.remove_record(digest)?;
         }
         keep.damaged.clear();
         Ok(())

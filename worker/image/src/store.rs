@@ -1,8 +1,9 @@
 //! The image store: its directory layout and the set of complete images.
 //!
 //! Below its root: `blobs/sha256/HEX` (verified), `layers/HEX` (unpacked, by diff id), `images/HEX` (one record per
-//! complete image), `names/HEX` (name to digest), `leases/HEX` (parts of running fetches), `partial/HEX` (unverified
-//! partial downloads), `rootfs/TASK` (writable layers of containers), `tmp` (cleared at each start) and `lock`.
+//! complete image), `kept/HEX` (an empty file that keeps the image if its record is lost), `names/HEX` (name to
+//! digest), `leases/HEX` (parts of running fetches), `partial/HEX` (unverified partial downloads), `rootfs/TASK`
+//! (writable layers of containers), `tmp` (cleared at each start) and `lock`.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -17,7 +18,7 @@ use super::config::{Document, ImageConfig};
 use super::error::{ImageError, IoContext, malformed};
 use super::fetch::Locks;
 use super::files;
-use super::gc::GcRoots;
+use super::gc::{GcRoots, remove_file};
 use super::manifest::{self, Manifest};
 use super::slots::DownloadSlots;
 use skep_fs::{cleanup, tree};
@@ -91,6 +92,7 @@ impl Store {
             "blobs/sha256",
             "layers",
             "images",
+            "kept",
             "names",
             "leases",
             "partial",
@@ -191,6 +193,7 @@ impl Store {
         let mut keep = self.keep();
         let held = Arc::new(self.look(digest)?);
         self.write_record(&digest)?;
+        self.mark_kept(&digest);
         self.hold(Arc::clone(&held));
         keep.damaged.remove(&digest);
         Ok(held)
@@ -202,6 +205,22 @@ impl Store {
         };
         let bytes = serde_json::to_vec(&record).map_err(|error| malformed("a record", error))?;
         files::write_atomic(&self.scratch(), &self.record_path(digest), &bytes)
+    }
+
+    /// Not synced, and allowed to fail: the record is durable, and the next start writes the marker again.
+    pub(super) fn mark_kept(&self, digest: &Digest) {
+        if let Err(error) = File::create(self.marker_path(digest)) {
+            tracing::warn!(image.digest = %digest, %error, "cannot write the marker of an image");
+        }
+    }
+
+    /// Durably deletes the marker and then the record. Either one alone would bring the image back.
+    pub(super) fn remove_record(&self, digest: &Digest) -> Result<(), ImageError> {
+        for path in [self.marker_path(digest), self.record_path(digest)] {
+            remove_file(&path)?;
+            path.parent().map_or(Ok(()), files::sync_directory)?;
+        }
+        Ok(())
     }
 
     pub(super) fn hold(&self, image: Arc<StoredImage>) {
@@ -240,6 +259,10 @@ impl Store {
 
     pub(super) fn record_path(&self, digest: &Digest) -> PathBuf {
         self.inner.root.join("images").join(digest.hex())
+    }
+
+    pub(super) fn marker_path(&self, digest: &Digest) -> PathBuf {
+        self.inner.root.join("kept").join(digest.hex())
     }
 
     pub(super) fn locks(&self) -> &Locks {

@@ -199,7 +199,7 @@ fn a_damaged_file_deletes_nothing_and_putting_it_back_restores_the_image() {
     let image = load(&place, &two_layers()).digest;
     place.store.set_name("app:1", image).unwrap();
     let files = |place: &TestStore| {
-        let parts = ["blobs/sha256", "images", "names", "layers"];
+        let parts = ["blobs/sha256", "images", "kept", "names", "layers"];
         let all = parts.map(|part| {
             place
                 .list(part)
@@ -227,4 +227,24 @@ fn a_damaged_file_deletes_nothing_and_putting_it_back_restores_the_image() {
             assert_eq!(place.store.named("app:1"), Some(image), "{file} {left:?}");
         }
     }
+}
+
+#[test]
+fn an_unnamed_image_survives_the_loss_of_its_record_or_its_marker() {
+    let mut place = TestStore::new();
+    let image = load(&place, &two_layers()).digest;
+    for name in place.store.names_of(&image) {
+        place.store.forget_name(&name).unwrap();
+    }
+    for part in ["images", "kept", "images"] {
+        fs::remove_dir_all(place.path(part)).unwrap();
+        place = place.reopen();
+        assert!(place.store.image(&image).is_some(), "{part}");
+    }
+    place.store.remove(&image).unwrap();
+    // As after a removal by release 0.1.0.
+    place.store.mark_kept(&image);
+    place = place.reopen();
+    assert_eq!(place.store.images(), []);
+    assert_eq!(place.list("kept"), [""; 0]);
 }
