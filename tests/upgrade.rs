@@ -19,8 +19,11 @@ const BEFORE: &str = "08d0bc4";
 const INSTALLED: &str = "/run/lab/bin/skep-tested";
 const NODES: usize = 4;
 
-/// The program of the release before, built once.
+/// The binary of the last release: `SKEP_RELEASED`, or else built once from the git history.
 fn former() -> PathBuf {
+    if let Some(built) = std::env::var_os("SKEP_RELEASED") {
+        return built.into();
+    }
     let place = Path::new(env!("CARGO_TARGET_TMPDIR")).join(BEFORE);
     let build = "mkdir -p \"$1\"; git archive \"$0\" | tar -xC \"$1\"; cd \"$1\"; \
                  CARGO_INCREMENTAL=0 cargo build --locked --workspace --bin skep --target-dir target";
@@ -93,8 +96,10 @@ fn two_releases_run_side_by_side_and_no_container_stops() {
     cluster.typed("node-1", "network create front");
     let how =
         "--mode global --network front --update-parallelism 2 --update-monitor 100ms skep/hello";
-    for name in ["stays", "changes"] {
-        cluster.typed("node-1", &format!("service create --name {name} {how}"));
+    let mount =
+        "--mount type=volume,src=disk,dst=/disk,volume-opt=type=tmpfs,volume-opt=device=tmpfs";
+    for own in [&format!("--name stays {mount}"), "--name changes"] {
+        cluster.typed("node-1", &format!("service create {own} {how}"));
     }
     let containers = || -> BTreeSet<String> {
         let tasks = cluster.running("node-1", "stays");
@@ -127,4 +132,25 @@ fn two_releases_run_side_by_side_and_no_container_stops() {
         works(&cluster);
     }
     assert_eq!(containers(), before);
+    stops_cleanly(&cluster, "node-4");
+}
+
+/// A container that the last release started gets its stop signal, and its volume is unmounted when it has stopped.
+fn stops_cleanly(cluster: &Cluster, on: &str) {
+    let mounted = || {
+        cluster
+            .shell(on, "cat /proc/mounts")
+            .contains("/volumes/disk/")
+    };
+    let running = cluster.running("node-1", "stays");
+    let id = &running.iter().find(|it| it["node"] == on).unwrap()["id"];
+    assert!(mounted());
+    cluster.typed("node-1", &format!("node update --availability drain {on}"));
+    let task = || {
+        let tasks = cluster.list("node-1", &["service", "ps", "stays"]);
+        tasks.into_iter().find(|it| it["id"] == *id).unwrap()
+    };
+    cluster.until("the task has stopped", || task()["state"] == "shutdown");
+    assert_eq!(task()["exit_code"], 0);
+    assert!(!mounted());
 }
