@@ -121,6 +121,7 @@ limits! {
     /// The longest that Docker can express: 292 years.
     DURATION = 9_223_372_036, Seconds, "length of a duration";
     TEMPLATE_DEPTH = 64, Count, "nesting depth of a template";
+    USER_FILE = 4 * MIB, Bytes, "size of a passwd or group file";
 
     /// Four specs of the largest size.
     HISTORY = 4 * SPEC.max, Bytes, "size of the revision history of a service";
@@ -142,6 +143,7 @@ limits! {
 
     /// With the node's labels, its description fits one change to the cluster.
     NODE_VOLUMES = 512 * KIB, Bytes, "size of the volume names of a node";
+    NODE_RESOURCES = 64 * KIB, Bytes, "size of the generic resource names of a node";
     NODE_ROUTES = 10_000, Count, "number of routes that a node reports";
 
     /// The default of gRPC servers.

@@ -74,7 +74,11 @@ pub(super) async fn run(client: &Client, args: WhyArgs) -> anyhow::Result<ExitCo
 
 fn show(sheet: &WhyOutput) -> anyhow::Result<()> {
     let (task, reason) = (&sheet.task, &sheet.reason);
-    output::line(&format!("{} is {}: {reason}", task.name, task.state))?;
+    let state = format!("is {}", task.state);
+    output::line(&match reason.strip_prefix(&format!("it {state}")) {
+        Some(rest) => format!("{} {state}{rest}", task.name),
+        None => format!("{} {state}: {reason}", task.name),
+    })?;
     if !sheet.nodes.is_empty() {
         output::line("")?;
         output::line(&output::table(&sheet.nodes, COLUMNS, Width::Whole))?;

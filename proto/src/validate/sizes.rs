@@ -10,8 +10,8 @@ use super::Invalid;
 use crate::constraint::{Constraint, Key};
 use crate::limits::{
     ALIAS, ARGUMENT, ARGUMENTS, CONSTRAINTS, DURATION, DYNAMIC_PORTS, ENTRIES, IMAGE, LABEL_KEY,
-    LABELS, LABELS_SIZE, Limit, NAME, NETWORKS, NODE_ROUTES, NODE_VOLUMES, PORT_BACKENDS, PORTS,
-    SPEC, TEXT, spec_size,
+    LABELS, LABELS_SIZE, Limit, NAME, NETWORKS, NODE_RESOURCES, NODE_ROUTES, NODE_VOLUMES,
+    PORT_BACKENDS, PORTS, SPEC, TEXT, spec_size,
 };
 use crate::node::NodeDescription;
 use crate::spec::{
@@ -52,6 +52,8 @@ pub fn node_description(
         sizes.add("routes", NODE_ROUTES, it.routes.len());
         sizes.add("--node-generic-resource", ENTRIES, it.generic.len());
         sizes.texts("--node-generic-resource", it.generic.keys());
+        let names = it.generic.keys().map(String::len);
+        sizes.add("--node-generic-resource", NODE_RESOURCES, names.sum());
         sizes
     };
     of(new).check(old.map(of).as_ref())
@@ -336,6 +338,13 @@ mod tests {
         assert_eq!(node_description(&with(LABELS.max), None), Ok(()));
         assert_eq!(node_description(&over, None).unwrap_err().field, "--label");
         assert_eq!(node_description(&over, Some(&over)), Ok(()));
+        let names = (0..=NODE_RESOURCES.max / TEXT.max).map(|it| (format!("{it:0$}", TEXT.max), 1));
+        let many = NodeDescription {
+            generic: names.collect(),
+            ..NodeDescription::default()
+        };
+        let refused = node_description(&many, None).unwrap_err();
+        assert!(refused.reason.starts_with(NODE_RESOURCES.what), "{refused}");
         assert!(volume_sizes(&Map::new(), &over.labels).is_err());
         let names = vec!["x".repeat(120); NODE_VOLUMES.max / 128 + 1];
         assert_eq!(node_volumes(&names[1..]), Ok(()));

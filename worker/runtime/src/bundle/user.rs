@@ -2,14 +2,12 @@
 
 use super::RootSource;
 use rustix::fs::{Mode, OFlags, ResolveFlags};
+use skep_proto::limits::USER_FILE;
 use std::fs::File;
 use std::io::Read;
 use std::os::fd::AsRawFd;
 use std::path::Path;
 use thiserror::Error;
-
-/// Maximum number of bytes read from a passwd or group file.
-const MAX_FILE_SIZE: u64 = 4 << 20;
 
 /// A user as numeric ids.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -33,6 +31,9 @@ pub enum UserError {
         "the image has no group {0:?} in /etc/group; specify a numeric id or an existing group"
     )]
     NoGroup(String),
+    /// The passwd or group file is over [`USER_FILE`].
+    #[error("/{0}: {limit}", limit = USER_FILE.exceeded())]
+    TooLarge(&'static str),
 }
 
 impl User {
@@ -51,9 +52,13 @@ impl User {
     /// It reads files below the image's root, so call it on a blocking thread.
     ///
     /// # Errors
-    /// Returns [`UserError`] for a name that the image does not have.
+    /// Returns [`UserError`] for a name that the image does not have, or a file that is too large.
     pub fn find(root: &RootSource, wanted: &str) -> Result<(Self, String), UserError> {
-        Self::among(&read(root, "etc/passwd"), &read(root, "etc/group"), wanted)
+        Self::among(
+            &read(root, "etc/passwd")?,
+            &read(root, "etc/group")?,
+            wanted,
+        )
     }
 
     /// Adds supplementary groups, by name or number, resolved from the image's files.
@@ -66,7 +71,7 @@ impl User {
         if groups.is_empty() {
             return Ok(());
         }
-        let known = read(root, "etc/group");
+        let known = read(root, "etc/group")?;
         for wanted in groups {
             let gid = group_id(&known, wanted).ok_or_else(|| UserError::NoGroup(wanted.clone()))?;
             if !self.groups.contains(&gid) {
@@ -81,7 +86,7 @@ impl User {
     /// It reads files below the image's root, so call it on a blocking thread.
     #[must_use]
     pub fn name(root: &RootSource, uid: u32) -> String {
-        let passwd = read(root, "etc/passwd");
+        let passwd = read(root, "etc/passwd").unwrap_or_default();
         let mut entries = passwd.lines().map(|line| line.split(':'));
         let found = entries.find_map(|mut fields| {
             let name = fields.next()?;
@@ -154,7 +159,7 @@ fn group_id(known: &str, wanted: &str) -> Option<u32> {
 }
 
 /// The topmost layer's version of a file; empty if there is none.
-fn read(root: &RootSource, path: &str) -> String {
+fn read(root: &RootSource, path: &'static str) -> Result<String, UserError> {
     let layers: Vec<&Path> = match root {
         RootSource::Directory(only) => vec![only],
         RootSource::Overlay { lower, upper, .. } => std::iter::once(upper)
@@ -162,13 +167,17 @@ fn read(root: &RootSource, path: &str) -> String {
             .map(AsRef::as_ref)
             .collect(),
     };
-    layers
-        .into_iter()
-        .find_map(|layer| read_below(layer, path))
-        .unwrap_or_default()
+    let found = layers.into_iter().find_map(|layer| read_below(layer, path));
+    let bytes = found.unwrap_or_default();
+    if bytes.len() > USER_FILE.max {
+        return Err(UserError::TooLarge(path));
+    }
+    // A person's full name may be in any encoding.
+    Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 
-fn read_below(layer: &Path, path: &str) -> Option<String> {
+/// Reads at most one byte more than [`USER_FILE`].
+fn read_below(layer: &Path, path: &str) -> Option<Vec<u8>> {
     let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
     let root = rustix::fs::open(layer, flags, Mode::empty()).ok()?;
     let resolve = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS;
@@ -180,9 +189,9 @@ fn read_below(layer: &Path, path: &str) -> Option<String> {
     let found = format!("/proc/self/fd/{}", found.as_raw_fd());
     let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::CLOEXEC;
     let file = File::from(rustix::fs::open(found.as_str(), flags, Mode::empty()).ok()?);
-    let mut text = String::new();
-    file.take(MAX_FILE_SIZE).read_to_string(&mut text).ok()?;
-    Some(text)
+    let (mut bytes, most) = (Vec::new(), u64::try_from(USER_FILE.max + 1).ok()?);
+    file.take(most).read_to_end(&mut bytes).ok()?;
+    Some(bytes)
 }
 
 #[cfg(test)]
@@ -218,6 +227,23 @@ mod tests {
         let find = |wanted| User::among(PASSWD, GROUP, wanted).unwrap_err();
         assert_eq!(find("nobody"), UserError::NoUser("nobody".into()));
         assert_eq!(find("web:nobody"), UserError::NoGroup("nobody".into()));
+    }
+
+    #[test]
+    fn passwd_is_read_in_any_encoding_and_refused_above_its_limit() {
+        let layer = tempfile::tempdir().unwrap();
+        std::fs::create_dir(layer.path().join("etc")).unwrap();
+        let find = |size: usize| {
+            let last = b"\nrene:x:7:8:Ren\xe9:/home/rene:/bin/sh";
+            let text = [&vec![b'#'; size - last.len()], &last[..]].concat();
+            std::fs::write(layer.path().join("etc/passwd"), text).unwrap();
+            User::find(&RootSource::Directory(layer.path().into()), "rene")
+        };
+        assert_eq!(find(USER_FILE.max).unwrap().0.uid, 7);
+        assert_eq!(
+            find(USER_FILE.max + 1).unwrap_err().to_string(),
+            "/etc/passwd: size of a passwd or group file is over the limit of 4194304 bytes (4 MiB)"
+        );
     }
 
     #[test]
