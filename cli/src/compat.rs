@@ -57,6 +57,10 @@ pub mod in_commands_drill_args {
     pub use crate::commands::drill::args::ReportFormat as ReportForm;
 }
 
+pub mod in_commands_drill_probe {
+    pub use skep_deploy::drill::driver::Probe;
+}
+
 pub mod in_commands_events_args {
     pub use crate::commands::events::args::EventBound as Moment;
 }
@@ -79,6 +83,7 @@ pub mod in_commands_rows {
 
 pub mod in_commands_service {
     pub use crate::commands::service::current_user as me;
+    pub use skep_deploy::query::service as read;
 }
 
 pub mod in_commands_service_args {
@@ -100,8 +105,8 @@ pub mod in_commands_token_args {
 }
 
 pub mod in_commands_watch {
-    pub use crate::commands::follow::with_last_error as with_last_words;
     pub use crate::commands::watch::report as tell;
+    pub use skep_deploy::rollout::{result_of_error as end_of, with_last_error as with_last_words};
 }
 
 pub mod in_demo {

@@ -1,10 +1,11 @@
-//! Drills: measurements taken during an injected fault, and the reports on them. Pure.
+//! Drills: measurements taken during an injected fault, and the reports on them.
 //!
-//! The caller (the CLI) supplies timestamped cluster snapshots and service responses; `watch` interprets them and
-//! `report` derives the result. This module starts nothing, sends no requests and reads no clock.
+//! [`driver`] runs a drill and supplies timestamped cluster snapshots and service responses. The other modules are
+//! pure: `watch` interprets these and `report` derives the result.
 
 mod audit;
 mod census;
+pub mod driver;
 mod game;
 mod html;
 mod report;

@@ -1,11 +1,14 @@
 //! Client-side deployment logic, from a compose file to a running release.
 //!
-//! It covers stacks (read from compose files or imported from a Swarm), watching rollouts, measuring and reporting
-//! drills, and the lab: a whole cluster on one machine. It prints nothing and never calls a cluster; the CLI does both.
+//! It covers stacks (read from compose files or imported from a Swarm), rollouts and drills, and the API client
+//! that they use. It prints nothing and handles no signals: progress goes to a trait that the caller implements.
 
+pub mod client;
+pub mod clock;
 mod compat;
 pub mod drill;
 pub mod import;
+pub mod query;
 pub mod rollout;
 pub mod stack;
 #[doc(hidden)]

@@ -1,9 +1,11 @@
-//! Rollouts as a client sees them: exit codes for outcomes, and outcomes where a manager is too old to send them. Pure.
+//! Rollouts as a client sees them: following one to its end, exit codes for outcomes, and outcomes where a manager is too
+//! old to send them.
 //!
 //! The outcome itself is decided by [`skep_proto::rollout::outcome`].
 
 mod exit;
 mod fallback;
+mod follow;
 
 #[doc(hidden)]
 pub use crate::compat::in_rollout::*;
@@ -11,4 +13,5 @@ pub use crate::compat::in_rollout::*;
 pub use crate::compat::{Goal, Standing, verdict};
 pub use exit::{RolloutResult, held, worst};
 pub use fallback::{Fallback, RolloutSnapshot, placement_timeout};
+pub use follow::{OnSnapshot, SlotProgress, Snapshot, follow, result_of_error, with_last_error};
 pub use skep_proto::rollout::Until;

@@ -1,8 +1,9 @@
 //! Stacks: from compose files to specs, and from the cluster's current state to a plan of changes.
 //!
 //! `compose` reads files into one canonical tree, `convert` turns it into specs, and `plan` compares those with the
-//! cluster. All of it is pure: files are read through [`ProjectEnv`], and the CLI calls the cluster.
+//! cluster. These are pure: files are read through [`ProjectEnv`]. [`apply`] calls the cluster.
 
+pub mod apply;
 mod compose;
 mod convert;
 mod desired;

@@ -58,7 +58,7 @@ const OCI_TYPES: &str = "worker/runtime/src/bundle.rs";
 const FORBIDDEN: [&str; 5] = ["util", "utils", "helper", "helpers", "common"];
 
 /// The API boundary, where generated types are converted.
-const API_BOUNDARY: [&str; 13] = [
+const API_BOUNDARY: [&str; 18] = [
     "daemon/src/",
     "proto/",
     "manager/src/control",
@@ -70,6 +70,11 @@ const API_BOUNDARY: [&str; 13] = [
     "manager/src/record/",
     "manager/src/ca/",
     "worker/src/",
+    "deploy/src/client.rs",
+    "deploy/src/query.rs",
+    "deploy/src/rollout/follow.rs",
+    "deploy/src/stack/apply/",
+    "deploy/src/drill/driver/",
     "cli/src/",
     "tests/",
 ];
@@ -255,7 +260,7 @@ fn crates_depend_one_way(path: &str, text: &str) -> Vec<String> {
         }
         Some("worker") => &["manager", "deploy", "daemon", "cli"],
         Some("netd") => &["manager", "worker", "deploy", "cli"],
-        Some("deploy") => &["manager", "worker", "cli"],
+        Some("deploy") => &["manager", "worker", "daemon", "cli"],
         Some("proto") => &["manager", "worker", "netd", "deploy", "cli"],
         _ => &[],
     };

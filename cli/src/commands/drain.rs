@@ -5,6 +5,7 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use anyhow::{bail, ensure};
+use skep_deploy::query;
 use skep_proto::ids::ServiceId;
 use skep_proto::node::{Node, NodeState};
 use skep_proto::task::{Slot, Task, TaskState};
@@ -12,8 +13,8 @@ use skep_proto::wire::{self, v1};
 use tonic::{Code, Response};
 
 use super::client::{Client, request, with_retries};
+use super::node;
 use super::swarm::args::DrainArgs;
-use super::{node, task};
 use crate::output;
 
 /// The exit code on timeout, as of timeout(1). The drain continues.
@@ -141,7 +142,7 @@ async fn tasks(
     let answer = with_retries(|| {
         let message = message.clone();
         async move {
-            match task::fetch(client, message).await {
+            match query::task_pages(client, message).await {
                 Err(status) if status.code() == Code::NotFound => {
                     Ok(Response::new(v1::ListTasksAnswer::default()))
                 }

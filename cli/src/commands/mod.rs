@@ -1,7 +1,6 @@
 //! The CLI commands: turns arguments into RPCs and prints the responses.
 
 pub mod client;
-mod cluster;
 pub mod container;
 pub mod context;
 pub mod docker;
@@ -10,7 +9,6 @@ pub mod drill;
 pub mod events;
 pub mod exec;
 pub mod file;
-pub(crate) mod follow;
 pub mod image;
 pub mod import;
 pub mod logs;

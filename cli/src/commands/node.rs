@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::process::ExitCode;
 
 use anyhow::Context;
+use skep_deploy::query;
 use skep_proto::ids::NodeId;
 use skep_proto::node::{Node, NodeSpec, Role};
 use skep_proto::spec::MountSource;
@@ -15,7 +16,7 @@ use super::objects::{for_each, labels};
 use super::rows::NodeRow;
 use super::swarm::args::{NodeCommand, NodePsArgs, NodeRmArgs, NodeUpdateArgs, RoleArg};
 use super::task::capital;
-use super::{cluster, docker, drain, task};
+use super::{docker, drain, task};
 use crate::args::objects::{InspectArgs, ListArgs};
 use crate::output::{self, Column, ListLayout};
 
@@ -264,13 +265,13 @@ async fn sticky_volumes(client: &Client, node: &str) -> anyhow::Result<Vec<(Stri
     if only_here.is_empty() {
         return Ok(Vec::new());
     }
-    for (other, _) in cluster::nodes(client).await? {
+    for (other, _) in query::nodes(client).await? {
         if other.id != node.id {
             only_here.retain(|name| !other.description.volumes.contains(name));
         }
     }
     let mut found = Vec::new();
-    for service in cluster::services(client).await? {
+    for service in query::services(client).await? {
         for mount in &service.spec.task.container.mounts {
             if let MountSource::Volume(volume) = &mount.source
                 && let Some(name) = volume

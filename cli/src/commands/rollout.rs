@@ -3,7 +3,8 @@
 use std::process::ExitCode;
 
 use serde::Serialize;
-use skep_deploy::rollout::RolloutResult;
+use skep_deploy::query;
+use skep_deploy::rollout::{RolloutResult, result_of_error};
 use skep_proto::rollout::{Request, RequestKind};
 use skep_proto::service::Service;
 use skep_proto::wire::v1;
@@ -13,7 +14,7 @@ use super::rows::{ago, time};
 use super::service::args::{
     RolloutCommand, RolloutHistoryArgs, RolloutPauseArgs, RolloutResumeArgs, WaitArgs,
 };
-use super::service::{NetworkNames, current_user, differences, read, rollback};
+use super::service::{NetworkNames, current_user, differences, rollback};
 use super::watch;
 use crate::output::{self, Column};
 
@@ -50,7 +51,7 @@ async fn pause(client: &Client, args: RolloutPauseArgs) -> anyhow::Result<ExitCo
             output::line(&service)?;
             Ok(ExitCode::SUCCESS)
         }
-        Err(error) => watch::report(&service, &watch::end_of(&error), wait),
+        Err(error) => watch::report(&service, &result_of_error(&error), wait),
     }
 }
 
@@ -63,7 +64,7 @@ async fn resume(client: &Client, args: RolloutResumeArgs) -> anyhow::Result<Exit
             Ok(ExitCode::SUCCESS)
         }
         Ok(_) => watch::rollout(client, &service, Request::NEWEST, wait).await,
-        Err(error) => watch::report(&service, &watch::end_of(&error), wait),
+        Err(error) => watch::report(&service, &result_of_error(&error), wait),
     }
 }
 
@@ -83,7 +84,7 @@ async fn decide(
             let request = Request::new(answer.revision, RequestKind::Change);
             watch::rollout(client, &service, request, wait).await
         }
-        Err(error) => watch::report(&service, &watch::end_of(&error), wait),
+        Err(error) => watch::report(&service, &result_of_error(&error), wait),
     }
 }
 
@@ -137,7 +138,7 @@ const COLUMNS: &[Column<RevisionRow>] = &[
 ];
 
 async fn history(client: &Client, args: RolloutHistoryArgs) -> anyhow::Result<ExitCode> {
-    let service = read(client, &args.service).await?;
+    let service = query::service(client, &args.service).await?;
     let specs = service.history.iter().map(|revision| &*revision.spec);
     let rows = rows(&service, &NetworkNames::of(client, specs).await?);
     let Some(wanted) = args.revision else {

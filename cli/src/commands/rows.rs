@@ -6,25 +6,17 @@ use anyhow::Context;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use serde::Serialize;
+pub use skep_deploy::clock::rfc3339 as time;
 use skep_proto::network::Network;
 use skep_proto::node::Node;
 use skep_proto::service::{PortBinding, Service};
 use skep_proto::spec::{Mode, Protocol, PublishMode, TaskSpec};
 use skep_proto::task::Task;
-use skep_proto::time::WallTime;
 use skep_proto::wire::v1;
 
 use super::service::{NetworkNames, typed};
 #[doc(hidden)]
 pub use crate::compat::in_commands_rows::*;
-
-/// Formats a time as RFC 3339 in UTC.
-pub fn time(at: WallTime) -> String {
-    i64::try_from(at.unix_millis())
-        .ok()
-        .and_then(|millis| Timestamp::from_millisecond(millis).ok())
-        .map_or_else(String::new, |time| time.to_string())
-}
 
 /// Formats a time as Docker's lists do, in the local time zone: `2026-01-31 12:00:00 +0000 UTC`.
 pub fn stamp(at: &str) -> String {

@@ -3,9 +3,8 @@
 use std::collections::BTreeMap;
 use std::process::ExitCode;
 
-use skep_proto::limits::TASK_PAGE;
+use skep_deploy::query;
 use skep_proto::wire::v1;
-use tonic::{Response, Status};
 
 use super::client::{Client, with_retries};
 use super::rows::{TaskRow, ago};
@@ -62,33 +61,6 @@ pub fn capital(word: &str) -> String {
     })
 }
 
-/// Reads all pages of a task list. The specs are in `specs`, except from an older manager, which sends one page with a
-/// spec in each task.
-///
-/// # Errors
-/// The status of the first call that fails.
-pub async fn fetch(
-    client: &Client,
-    mut request: v1::ListTasksRequest,
-) -> Result<Response<v1::ListTasksAnswer>, Status> {
-    request.page_size = u32::try_from(TASK_PAGE.max).unwrap_or(u32::MAX);
-    let (mut control, mut tasks, mut specs) = (client.control.clone(), Vec::new(), BTreeMap::new());
-    loop {
-        let page = control.list_tasks(request.clone()).await?.into_inner();
-        tasks.extend(page.tasks);
-        let listed = page.specs.into_iter();
-        specs.extend(listed.map(|it| ((it.service.clone(), it.template), it)));
-        request.page_token = page.next_page_token;
-        if request.page_token.is_empty() {
-            return Ok(Response::new(v1::ListTasksAnswer {
-                tasks,
-                specs: specs.into_values().collect(),
-                next_page_token: Vec::new(),
-            }));
-        }
-    }
-}
-
 fn rows(list: v1::ListTasksAnswer) -> anyhow::Result<Vec<TaskRow>> {
     let images = list.specs.into_iter().filter_map(|it| {
         let image = it.spec?.container?.image?;
@@ -116,7 +88,7 @@ pub async fn list(
     filter: v1::ListTasksRequest,
     args: &ListArgs,
 ) -> anyhow::Result<ExitCode> {
-    let mut rows = rows(with_retries(|| fetch(client, filter.clone())).await?)?;
+    let mut rows = rows(with_retries(|| query::task_pages(client, filter.clone())).await?)?;
     rows.sort_by_cached_key(|row| {
         let number: u32 = row.slot.parse().unwrap_or(u32::MAX);
         let newest_first = std::cmp::Reverse(row.since.clone());

@@ -5,12 +5,10 @@ use std::time::Instant;
 
 use anyhow::bail;
 use serde::Serialize;
-use skep_deploy::rollout::RolloutResult;
+use skep_deploy::rollout::{RolloutResult, Snapshot, follow, result_of_error};
 use skep_proto::rollout::{OutcomeState, Request};
-use tonic::Code;
 
-use super::client::{Client, RpcError};
-use super::follow::{Snapshot, follow};
+use super::client::Client;
 use super::service::args::{OutputArg, WaitArgs};
 #[doc(hidden)]
 pub use crate::compat::in_commands_watch::*;
@@ -48,22 +46,9 @@ pub async fn rollout(
 ) -> anyhow::Result<ExitCode> {
     let mut watch = Watch::new(wait);
     let end = watch.run(client, service, request).await;
-    let end = end.unwrap_or_else(|error| end_of(&error));
+    let end = end.unwrap_or_else(|error| result_of_error(&error));
     watch.finish(service, &end)?;
     Ok(ExitCode::from(end.code()))
-}
-
-/// Converts the error of a failed call into a rollout result.
-pub fn end_of(error: &anyhow::Error) -> RolloutResult {
-    let text = format!("{error:#}");
-    match error.downcast_ref::<RpcError>().map(|it| it.code) {
-        Some(Code::Unavailable | Code::DeadlineExceeded | Code::Unknown) => {
-            RolloutResult::NoAnswer(text)
-        }
-        // A concurrent update of the same revision came first.
-        Some(Code::Aborted) => RolloutResult::Superseded(text),
-        _ => RolloutResult::Refused(text),
-    }
 }
 
 struct Watch {
@@ -192,29 +177,6 @@ impl<'a> Event<'a> {
             running: snapshot.running,
             desired: snapshot.desired,
             failed: update.map_or(0, |update| update.failed.len()),
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use tonic::Status;
-
-    use super::*;
-    use crate::commands::client::said;
-
-    #[test]
-    fn what_a_manager_said_has_the_code_of_its_end() {
-        for (status, code) in [
-            (Status::aborted("it was changed meanwhile"), 14),
-            (Status::invalid_argument("a wrong word"), 15),
-            (Status::not_found("there is none"), 15),
-            (Status::unavailable("no leader"), 16),
-        ] {
-            let error = said(&status).context("service shop_web");
-            let end = end_of(&error);
-            assert_eq!(end.code(), code, "{status}");
-            assert!(end.text().contains(status.message()), "{end}");
         }
     }
 }

@@ -4,23 +4,13 @@ use std::io::IsTerminal;
 use std::time::Duration;
 
 use indicatif::{MultiProgress, ProgressBar, ProgressDrawTarget, ProgressStyle};
+pub use skep_deploy::rollout::SlotProgress;
 use skep_proto::unit::duration_text;
 
 /// With more slots than this, only the overall progress is shown, as in Docker.
 const MAX_BARS: usize = 20;
 /// Number of steps from no task to a running task.
 const STEPS: u64 = 8;
-
-/// The progress of one slot of a service.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct SlotProgress {
-    /// Slot number or node name.
-    pub slot: String,
-    /// Steps completed, out of eight.
-    pub rung: u64,
-    /// The task's state, and the reason if there is one.
-    pub message: String,
-}
 
 /// A display of a service's progress.
 pub enum Progress {

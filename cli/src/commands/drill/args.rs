@@ -4,6 +4,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueEnum};
+use skep_deploy::drill::driver::{MeasureOptions, Probe};
+use skep_proto::drill::{DrillKind, Fill};
 
 use crate::args::objects::{InspectArgs, ListArgs};
 use crate::args::read;
@@ -74,7 +76,7 @@ pub struct MeasureArgs {
     /// is not cut off; a service name means its VIP, from tasks on up to three nodes [default: TCP connections to the
     /// published ports of the affected services].
     #[arg(long, value_name = "URL", value_parser = crate::commands::drill::probe::read)]
-    pub probe: Vec<crate::commands::drill::probe::Probe>,
+    pub probe: Vec<Probe>,
     /// Send no requests.
     #[arg(long, conflicts_with_all = ["probe", "max_lost"])]
     pub no_probe: bool,
@@ -246,4 +248,39 @@ pub struct ReportArgs {
 pub struct StopArgs {
     /// Drill ID or ID prefix [default: the running drill].
     pub drill: Option<String>,
+}
+
+impl From<KindArg> for DrillKind {
+    fn from(kind: KindArg) -> Self {
+        match kind {
+            KindArg::Task => Self::Task,
+            KindArg::RestartDaemon => Self::RestartDaemon,
+            KindArg::Node => Self::Node,
+            KindArg::Link => Self::Link,
+            KindArg::Leader => Self::Leader,
+            KindArg::Disk => Self::Disk,
+        }
+    }
+}
+
+impl From<FillArgs> for Fill {
+    fn from(args: FillArgs) -> Self {
+        Self {
+            reserve: args.reserve,
+            shared: args.allow_shared,
+        }
+    }
+}
+
+impl From<MeasureArgs> for MeasureOptions {
+    fn from(args: MeasureArgs) -> Self {
+        Self {
+            max_recovery: args.max_recovery,
+            max_lost: args.max_lost,
+            probe: args.probe,
+            no_probe: args.no_probe,
+            rate: args.rate,
+            probe_timeout: args.probe_timeout,
+        }
+    }
 }

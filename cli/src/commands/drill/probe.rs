@@ -1,21 +1,15 @@
 //! Parses the `--probe` URL of a drill.
 
-use skep_worker::probe::ProbeKind;
+use skep_deploy::drill::driver::{self, ProbeKind};
 
-/// A parsed `--probe` URL.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Probe {
-    pub(super) how: ProbeKind,
-    /// A service or host name; `None` means every node that is not cut off.
-    pub(super) host: Option<String>,
-    pub(super) port: u16,
-}
+#[doc(hidden)]
+pub use crate::compat::in_commands_drill_probe::*;
 
 /// Parses `http://HOST:PORT/PATH` or `tcp://HOST:PORT`.
 ///
 /// # Errors
 /// Fails with the problem and the expected syntax.
-pub fn read(text: &str) -> Result<Probe, String> {
+pub fn read(text: &str) -> Result<driver::Probe, String> {
     let wrong = |why: &str| {
         Err(format!(
             "{why}; use http://HOST:PORT/PATH or tcp://HOST:PORT, or omit HOST to probe every node"
@@ -49,7 +43,7 @@ pub fn read(text: &str) -> Result<Probe, String> {
         return wrong("its path contains a space or control character");
     }
     let host = host.trim_start_matches('[').trim_end_matches(']');
-    Ok(Probe {
+    Ok(driver::Probe {
         how: path.map_or(ProbeKind::Tcp, ProbeKind::Http),
         host: (!host.is_empty()).then(|| host.to_owned()),
         port,

@@ -10,7 +10,7 @@ use skep_proto::drill::{Drill, DrillKind};
 use skep_proto::wire::v1;
 
 use super::args::ReportArgs;
-use super::{writable, write_report};
+use super::report_file::{writable, write_report};
 use crate::args::objects::ListArgs;
 use crate::commands::client::{Client, with_retries};
 use crate::commands::rows::{ago, time};

@@ -18,6 +18,7 @@ mod values;
 use std::cell::RefCell;
 use std::process::ExitCode;
 
+use skep_deploy::query;
 use skep_proto::ids::ServiceId;
 use skep_proto::rollout::{Request, RequestKind};
 use skep_proto::service::Service;
@@ -37,7 +38,7 @@ pub use crate::compat::in_commands_service::*;
 pub use diff::differences;
 pub use networks::NetworkNames;
 pub use options::typed;
-pub use update::{current_user, read, rollback};
+pub use update::{current_user, rollback};
 
 /// Runs a `skep service` command.
 ///
@@ -90,7 +91,7 @@ pub(super) const COLUMNS: &[Column<ServiceRow>] = &[
 ];
 
 async fn ls(client: &Client, args: ListArgs) -> anyhow::Result<ExitCode> {
-    let pages = || super::cluster::service_pages(client, v1::ListServicesRequest::default());
+    let pages = || query::service_pages(client, v1::ListServicesRequest::default());
     let answer = with_retries(pages).await?;
     let mut rows = answer
         .services
@@ -100,18 +101,6 @@ async fn ls(client: &Client, args: ListArgs) -> anyhow::Result<ExitCode> {
     rows.sort_by(|a, b| a.name.cmp(&b.name));
     output::list(&rows, COLUMNS, |row| &row.id, &args)?;
     Ok(ExitCode::SUCCESS)
-}
-
-async fn get(client: &Client, reference: &str) -> anyhow::Result<v1::ServiceEntry> {
-    let message = v1::GetRequest {
-        reference: reference.to_owned(),
-        read: None,
-    };
-    with_retries(|| {
-        let (mut control, message) = (client.control.clone(), message.clone());
-        async move { control.get_service(message).await }
-    })
-    .await
 }
 
 async fn ps(client: &Client, args: PsArgs) -> anyhow::Result<ExitCode> {
@@ -129,11 +118,11 @@ async fn ps(client: &Client, args: PsArgs) -> anyhow::Result<ExitCode> {
 async fn inspect(client: &Client, args: InspectArgs) -> anyhow::Result<ExitCode> {
     let (form, mut rows, mut sheets) = (args.form(), Vec::new(), Vec::new());
     for reference in &args.objects {
-        let entry = get(client, reference).await?;
+        let entry = query::service_entry(client, reference).await?;
         // Machine-readable formats show network IDs, as in Docker.
         let names = match &form {
             Format::Table => {
-                let service = update::of(entry.clone())?;
+                let service = query::service_of(entry.clone())?;
                 NetworkNames::of(client, [&*service.spec]).await?
             }
             _ => NetworkNames::default(),
@@ -148,7 +137,7 @@ async fn inspect(client: &Client, args: InspectArgs) -> anyhow::Result<ExitCode>
 async fn scale(client: &Client, args: ScaleArgs) -> anyhow::Result<ExitCode> {
     let mut scaled = Vec::new();
     for (reference, replicas) in &args.services {
-        let entry = get(client, reference).await?;
+        let entry = query::service_entry(client, reference).await?;
         let service = entry
             .service
             .ok_or_else(|| anyhow::anyhow!("the response has no service"))?;

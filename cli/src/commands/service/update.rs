@@ -3,7 +3,8 @@
 use std::process::ExitCode;
 
 use anyhow::{Context, anyhow, bail};
-use skep_deploy::rollout::{RolloutResult, held};
+use skep_deploy::query;
+use skep_deploy::rollout::{RolloutResult, held, result_of_error};
 use skep_proto::level::Feature;
 use skep_proto::rollout::{Request, RequestKind};
 use skep_proto::service::Service;
@@ -13,8 +14,8 @@ use skep_proto::wire::v1;
 use super::args::{OutputArg, RollbackArgs, UpdateArgs, WaitArgs};
 use super::change::{Networks, changed};
 use super::diff::differences;
+use super::files;
 use super::networks::{NetworkNames, network_id};
-use super::{files, get};
 use crate::args::read;
 use crate::commands::client::{Client, request, require_feature, with_retries};
 use crate::commands::image::args::AuthFromArg;
@@ -39,7 +40,7 @@ pub(super) async fn run(client: &Client, args: UpdateArgs) -> anyhow::Result<Exi
     } else {
         update(client, args).await
     };
-    done.or_else(|error| watch::report(&service, &watch::end_of(&error), wait))
+    done.or_else(|error| watch::report(&service, &result_of_error(&error), wait))
 }
 
 /// Rolls a service back and, unless detached, waits for the rollout.
@@ -49,11 +50,11 @@ pub(super) async fn run(client: &Client, args: UpdateArgs) -> anyhow::Result<Exi
 pub async fn rollback(client: &Client, args: RollbackArgs) -> anyhow::Result<ExitCode> {
     let (service, wait) = (args.service.clone(), args.wait);
     let done = back(client, args).await;
-    done.or_else(|error| watch::report(&service, &watch::end_of(&error), wait))
+    done.or_else(|error| watch::report(&service, &result_of_error(&error), wait))
 }
 
 async fn update(client: &Client, args: UpdateArgs) -> anyhow::Result<ExitCode> {
-    let entry = get(client, &args.service).await?;
+    let entry = query::service_entry(client, &args.service).await?;
     if args.canary.is_some() {
         require_feature(Feature::Canaries, entry.feature_level)?;
     }
@@ -61,7 +62,7 @@ async fn update(client: &Client, args: UpdateArgs) -> anyhow::Result<ExitCode> {
     if before.is_some() {
         require_feature(Feature::JobsBefore, entry.feature_level)?;
     }
-    let old = of(entry)?;
+    let old = query::service_of(entry)?;
     let networks = networks(client, &args).await?;
     let container = &args.container;
     let added = files::find(client, &container.secret_add, &container.config_add).await?;
@@ -147,7 +148,7 @@ fn auth_from(asked: Option<AuthFromArg>) -> v1::RegistryAuthFrom {
 }
 
 async fn back(client: &Client, args: RollbackArgs) -> anyhow::Result<ExitCode> {
-    let old = read(client, &args.service).await?;
+    let old = query::service(client, &args.service).await?;
     let message = v1::RollbackServiceRequest {
         request: request(),
         reference: old.id.to_string(),
@@ -234,19 +235,6 @@ fn warn(answer: &v1::UpdateServiceAnswer) {
     for warning in &answer.warnings {
         output::notice(&format!("Warning: {warning}"));
     }
-}
-
-/// Fetches a service.
-///
-/// # Errors
-/// Returns an error to show to the user.
-pub async fn read(client: &Client, reference: &str) -> anyhow::Result<Service> {
-    of(get(client, reference).await?)
-}
-
-pub(super) fn of(entry: v1::ServiceEntry) -> anyhow::Result<Service> {
-    let service = entry.service.context("the response has no service")?;
-    Ok(Service::try_from(service)?)
 }
 
 async fn networks(client: &Client, args: &UpdateArgs) -> anyhow::Result<Networks> {

@@ -1,33 +1,27 @@
-//! `skep stack deploy` and `diff`: builds a plan from Compose files, applies it, and waits.
+//! `skep stack deploy`, `diff` and `rm`.
 
-use std::collections::BTreeSet;
 use std::process::ExitCode;
 use std::time::Instant;
 
-use anyhow::Context;
-use futures_util::{StreamExt, stream};
-use skep_deploy::rollout::{RolloutResult, worst};
-use skep_deploy::stack::{DesiredStack, FileStep, Plan, Step, plan};
+use skep_deploy::rollout::RolloutResult;
+use skep_deploy::stack::apply::{
+    self, DeployOptions, ImageOptions, ResolveImage, Session, result_of_failure,
+};
+use skep_deploy::stack::{DesiredStack, Plan};
 use skep_proto::spec::ServiceSpec;
 
-use super::args::{DeployArgs, DiffArgs, FileArgs, OriginArgs};
-use super::cluster::{ApplyMode, RejectReason};
-use super::display::{DeployAction, DeployProgress};
-use super::order::{CONCURRENCY, OrderedDeploy, existing_services, refresh_image};
-use super::wait::{Waiter, WatchedService};
-use super::{cluster, files, scoped, stored};
+use super::args::{DeployArgs, DiffArgs, FileArgs, OriginArgs, ResolveArg, RmArgs};
+use super::display::DeployProgress;
+use super::files;
 use crate::commands::client::{Client, is_unreachable};
+use crate::commands::objects::for_each;
 use crate::commands::service::args::OutputArg;
-use crate::commands::service::{NetworkNames, differences};
-use crate::commands::watch;
+use crate::commands::service::{NetworkNames, current_user, differences};
 use crate::endpoint::TargetOptions;
-use crate::output;
+use crate::{login, output};
 
 /// The exit code of `--plan` and `diff` if there are changes.
 const WOULD_CHANGE: u8 = 2;
-/// The error for `--prune` with a deploy token.
-const PRUNE_DENIED: &str =
-    "--prune: a deploy token may not remove services or list the leftover ones; remove the option";
 
 /// Runs `skep stack deploy`.
 ///
@@ -35,91 +29,123 @@ const PRUNE_DENIED: &str =
 /// Fails if the output cannot be written.
 pub async fn run(to: &TargetOptions, args: DeployArgs) -> anyhow::Result<ExitCode> {
     if args.plan {
-        let diff = DiffArgs {
+        let diff_args = DiffArgs {
             stack: args.stack,
             files: args.files,
             prune: args.prune,
         };
-        return print_diff(to, diff, Some(args.origin)).await;
+        return diff(to, diff_args, Some(image_options(&args.origin))).await;
     }
-    let board = DeployProgress::new(args.quiet, args.output);
-    let end = match attempt(to, &args, &board).await {
-        Ok(end) => end,
-        Err(error) => failed(error),
+    let progress = DeployProgress::new(args.quiet, args.output);
+    let options = DeployOptions {
+        prune: args.prune,
+        images: image_options(&args.origin),
+        detach: args.detach,
+        deadline: args.timeout.map(|timeout| Instant::now() + timeout),
     };
-    board.finish(&args.stack, &end, &summary(&end))?;
+    let end = match load(to, &args.stack, &args.files).await {
+        Ok((client, wanted)) => {
+            let session = Session {
+                client: &client,
+                observer: &progress,
+                user: &current_user(),
+            };
+            apply::deploy(session, &wanted, options).await
+        }
+        Err(error) => result_of_failure(error),
+    };
+    progress.finish(&args.stack, &end, &summary(&end))?;
     Ok(ExitCode::from(end.code()))
 }
 
-/// Runs `skep stack diff`.
+/// Prints what would change; with `images`, also the image tags that now resolve to another digest.
 ///
 /// # Errors
 /// Fails if the output cannot be written.
-pub async fn diff(to: &TargetOptions, args: DiffArgs) -> anyhow::Result<ExitCode> {
-    print_diff(to, args, None).await
-}
-
-/// Prints what would change; with `origin`, also the image tags that now resolve to another digest.
-async fn print_diff(
+pub async fn diff(
     to: &TargetOptions,
     args: DiffArgs,
-    origin: Option<OriginArgs>,
+    images: Option<ImageOptions<'_>>,
 ) -> anyhow::Result<ExitCode> {
-    let told = |end: &RolloutResult| {
-        let board = DeployProgress::new(false, Some(OutputArg::Lines));
-        board.finish(&args.stack, end, &summary(end))?;
+    let progress = DeployProgress::new(false, Some(OutputArg::Lines));
+    let finish = |end: &RolloutResult| {
+        progress.finish(&args.stack, end, &summary(end))?;
         anyhow::Ok(ExitCode::from(end.code()))
     };
     let differing = async {
-        let (client, _, plan) =
-            planned(to, (&args.stack, &args.files), args.prune, origin.as_ref()).await?;
+        let (client, wanted) = load(to, &args.stack, &args.files).await?;
+        let session = Session {
+            client: &client,
+            observer: &progress,
+            user: &current_user(),
+        };
+        let plan = apply::compare(session, &wanted, args.prune, images).await?;
         let mut lines = lines(&plan, args.prune, &names(&client, &plan).await?);
-        if let Some(origin) = &origin {
-            let same = plan.services.iter().filter(|step| step.same);
-            let looking = same.map(|step| other_image(&client, &plan, step, origin));
-            let mut looking = stream::iter(looking).buffered(CONCURRENCY);
-            while let Some(found) = looking.next().await {
-                lines.extend(found?);
+        if let Some(images) = images {
+            for (old, new) in apply::image_changes(session, &plan, images).await? {
+                lines.push(format!("~ service {}", new.name));
+                // The networks are unchanged, so their names are not needed.
+                let differences = differences(old, &new, &NetworkNames::default());
+                lines.extend(differences.iter().map(|line| format!("    {line}")));
             }
         }
         anyhow::Ok(lines)
     };
     let lines = match differing.await {
         Ok(lines) => lines,
-        Err(error) => return told(&failed(error)),
+        Err(error) => return finish(&result_of_failure(error)),
     };
     for line in &lines {
         output::line(line)?;
     }
     if lines.is_empty() {
-        return told(&RolloutResult::NothingToDo);
+        return finish(&RolloutResult::NothingToDo);
     }
     Ok(ExitCode::from(WOULD_CHANGE))
 }
 
-async fn other_image(
-    client: &Client,
-    plan: &Plan,
-    step: &Step,
-    args: &OriginArgs,
-) -> anyhow::Result<Vec<String>> {
-    let found = refresh_image(client, plan, step, args, ApplyMode::Try).await?;
-    let Some((present, answer)) = found.filter(|(_, answer)| !answer.unchanged) else {
-        return Ok(Vec::new());
+/// Runs `skep stack rm`.
+pub async fn remove(client: &Client, args: RmArgs) -> anyhow::Result<ExitCode> {
+    let progress = DeployProgress::new(false, Some(OutputArg::Lines));
+    let session = Session {
+        client,
+        observer: &progress,
+        user: &current_user(),
     };
-    let spec = ServiceSpec::try_from(answer.spec.context("the response has no spec")?)?;
-    let mut lines = vec![format!("~ service {}", spec.name)];
-    // The networks are unchanged, so their names are not needed.
-    let differences = differences(&present.spec, &spec, &NetworkNames::default());
-    lines.extend(differences.iter().map(|line| format!("    {line}")));
-    Ok(lines)
+    for_each(&args.stacks, |stack| async move {
+        apply::remove(session, &stack, args.detach).await
+    })
+    .await
 }
 
-fn failed(error: anyhow::Error) -> RolloutResult {
-    match error.downcast::<RolloutResult>() {
-        Ok(end) => end,
-        Err(error) => watch::end_of(&error),
+fn image_options(args: &OriginArgs) -> ImageOptions<'static> {
+    ImageOptions {
+        resolve: match args.resolve_image {
+            ResolveArg::Always => ResolveImage::Always,
+            ResolveArg::Changed => ResolveImage::Changed,
+            ResolveArg::Never => ResolveImage::Never,
+        },
+        logins: match args.with_registry_auth {
+            true => Some(&login::of_image),
+            false => None,
+        },
     }
+}
+
+/// Reads the files, then connects: an invalid stack is rejected without a cluster.
+async fn load(
+    to: &TargetOptions,
+    stack: &str,
+    files: &FileArgs,
+) -> anyhow::Result<(Client, DesiredStack)> {
+    let wanted = files::wanted(stack, &files::read(files)?)?;
+    let client = Client::connect(to)
+        .await
+        .map_err(|error| match is_unreachable(&error) {
+            true => RolloutResult::NoAnswer(format!("{error:#}")),
+            false => RolloutResult::Refused(format!("{error:#}")),
+        })?;
+    Ok((client, wanted))
 }
 
 /// Returns the final message of a deploy.
@@ -129,49 +155,6 @@ fn summary(end: &RolloutResult) -> String {
         RolloutResult::NothingToDo => "nothing to do: the stack matches its files".to_owned(),
         end => end.text(),
     }
-}
-
-/// Reads the files and plans against the cluster. An invalid stack is rejected before anything changes.
-async fn planned(
-    to: &TargetOptions,
-    (stack, files): (&str, &FileArgs),
-    prune: bool,
-    origin: Option<&OriginArgs>,
-) -> anyhow::Result<(Client, DesiredStack, Plan)> {
-    let wanted = files::wanted(stack, &files::read(files)?)?;
-    let client = Client::connect(to)
-        .await
-        .map_err(|error| match is_unreachable(&error) {
-            true => RolloutResult::NoAnswer(format!("{error:#}")),
-            false => RolloutResult::Refused(format!("{error:#}")),
-        })?;
-    let plan = compared(&client, &wanted, prune, origin).await?;
-    Ok((client, wanted, plan))
-}
-
-/// Plans the changes from the current to the desired state. Only the cluster knows the content of secrets, so it
-/// compares them.
-async fn compared(
-    client: &Client,
-    wanted: &DesiredStack,
-    prune: bool,
-    origin: Option<&OriginArgs>,
-) -> anyhow::Result<Plan> {
-    let present = match cluster::present(client).await {
-        Err(error) if error.downcast_ref() == Some(&RejectReason::Denied) => {
-            return match prune {
-                true => Err(RolloutResult::Refused(PRUNE_DENIED.to_owned()).into()),
-                false => scoped::compared(client, wanted, origin).await,
-            };
-        }
-        present => present?,
-    };
-    let mut plan = plan(wanted, &present)?;
-    let changing = plan.changing();
-    for step in plan.files.iter_mut().filter(|step| step.present) {
-        step.same = !stored::differs(client, step, &changing).await?;
-    }
-    Ok(plan)
 }
 
 /// Fetches the network names of the services that change.
@@ -219,134 +202,4 @@ fn lines(plan: &Plan, prune: bool, names: &NetworkNames) -> Vec<String> {
         lines.extend(left_over.map(|left| format!("- service {}", left.spec.name)));
     }
     lines
-}
-
-async fn attempt(
-    to: &TargetOptions,
-    args: &DeployArgs,
-    board: &DeployProgress,
-) -> anyhow::Result<RolloutResult> {
-    let deadline = args.timeout.map(|timeout| Instant::now() + timeout);
-    let (client, wanted, mut plan) = planned(
-        to,
-        (&args.stack, &args.files),
-        args.prune,
-        Some(&args.origin),
-    )
-    .await?;
-    let prunes = args.prune && !plan.left_over.is_empty();
-    let touched = !plan.is_empty() || prunes;
-    let waiting = Waiter {
-        client: &client,
-        deadline,
-        board,
-    };
-    prepare(&client, &mut plan, prunes, board).await?;
-    let renewed = plan.files.iter().filter(|step| step.present && !step.same);
-    let renewed: Vec<FileStep> = renewed.cloned().collect();
-    let rotated = apply_files(&client, &mut plan, board).await?;
-    if !rotated.is_empty() {
-        // The rotation created new service revisions, so plan again.
-        plan = compared(&client, &wanted, args.prune, Some(&args.origin)).await?;
-    }
-    let ordered = OrderedDeploy {
-        waiting: &waiting,
-        plan: &plan,
-        origin: &args.origin,
-        renewed: &renewed,
-        rotated: &rotated,
-    };
-    let mut changed = ordered.apply_all().await?;
-    let mut known = existing_services(&plan);
-    known.extend(changed.clone());
-    if stored::update_outdated(&client, &renewed).await? {
-        let now = compared(&client, &wanted, args.prune, Some(&args.origin)).await?;
-        let mut later = existing_services(&now);
-        later.retain(|name, it| known.get(name).is_none_or(|was| was.revision < it.revision));
-        changed.extend(later);
-    }
-    let touched = touched || !changed.is_empty();
-    if args.detach {
-        let goes_on = touched || known.values().any(|it| is_unsettled(&plan, it));
-        return Ok(if goes_on {
-            RolloutResult::Begun
-        } else {
-            RolloutResult::NothingToDo
-        });
-    }
-    // The request is the whole stack: what an earlier deploy asked for may have failed, or still be going on.
-    known.extend(changed);
-    let ends = waiting.all(known.into_values().collect()).await;
-    if !touched && ends.iter().all(|end| *end == RolloutResult::NothingToDo) {
-        return Ok(RolloutResult::NothingToDo);
-    }
-    Ok(worst(ends))
-}
-
-/// Removes the services that are no longer in the files if `prunes` is set, and creates networks.
-async fn prepare(
-    client: &Client,
-    plan: &mut Plan,
-    prunes: bool,
-    board: &DeployProgress,
-) -> anyhow::Result<()> {
-    for left in plan.left_over.iter().filter(|_| prunes) {
-        board.said("Removing", "service", &left.spec.name)?;
-        cluster::remove_service(client, &left.id.to_string()).await?;
-    }
-    for network in plan.networks.clone() {
-        board.said("Creating", "network", &network.name)?;
-        let id = cluster::create_network(client, &network).await?;
-        plan.made(&network.name, id);
-    }
-    Ok(())
-}
-
-/// Creates secrets and configs, and rotates the existing ones that changed. Returns the names of the services that this
-/// updates.
-async fn apply_files(
-    client: &Client,
-    plan: &mut Plan,
-    board: &DeployProgress,
-) -> anyhow::Result<BTreeSet<String>> {
-    let mut updated = BTreeSet::new();
-    for step in plan.files.clone().iter().filter(|step| !step.same) {
-        let (kind, name) = (step.kind, &step.wanted.name);
-        let wrong = |error: anyhow::Error| match error.downcast::<RolloutResult>() {
-            Ok(RolloutResult::Refused(why)) => {
-                RolloutResult::Refused(format!("{}: {kind} {name}: {why}", step.wanted.at)).into()
-            }
-            Ok(end) => end.into(),
-            Err(error) => error.context(format!("{kind} {name}")),
-        };
-        if step.present {
-            let renewed = stored::renew(client, step, &plan.in_turn()).await;
-            let services = renewed.map_err(wrong)?;
-            let users = match services.is_empty() {
-                true => "no service uses it".to_owned(),
-                false => format!("being updated: {}", services.join(", ")),
-            };
-            let act = DeployAction {
-                act: "Rotating",
-                kind: &kind.to_string(),
-                name,
-            };
-            board.act(act, &format!(" ({users})"))?;
-            updated.extend(services);
-        } else {
-            board.said("Creating", &kind.to_string(), name)?;
-            let id = stored::create(client, kind, &step.wanted).await;
-            plan.kept(name, id.map_err(wrong)?);
-        }
-    }
-    Ok(updated)
-}
-
-fn is_unsettled(plan: &Plan, watched: &WatchedService) -> bool {
-    let there = plan
-        .services
-        .iter()
-        .filter_map(|step| step.present.as_ref());
-    let mut there = there.filter(|there| there.id == watched.id);
-    there.any(|there| there.unsettled)
 }

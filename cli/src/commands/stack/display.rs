@@ -1,16 +1,17 @@
 //! Shows the progress of a deploy: progress bars, one line per event, or JSON objects.
 
-use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::io::IsTerminal;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use indicatif::{MultiProgress, ProgressBar, ProgressDrawTarget, ProgressStyle};
 use serde::Serialize;
-use skep_deploy::rollout::RolloutResult;
+use skep_deploy::rollout::{RolloutResult, SlotProgress};
+use skep_deploy::stack::apply::{DeployAction, Observer, ServiceSummary};
 
 use crate::commands::service::args::OutputArg;
 use crate::output;
-use crate::output::progress::{SlotProgress, show_slots};
+use crate::output::progress::show_slots;
 
 /// The progress display of a deploy.
 pub struct DeployProgress {
@@ -19,39 +20,17 @@ pub struct DeployProgress {
     json: bool,
 }
 
+/// The summary bar and the task bars of each service.
+type ServiceBars = BTreeMap<String, (ProgressBar, Vec<ProgressBar>)>;
+
 enum ProgressMode {
     Quiet,
     Lines,
     Json,
     Bars {
         all: MultiProgress,
-        /// The summary bar and the task bars of each service.
-        services: RefCell<BTreeMap<String, (ProgressBar, Vec<ProgressBar>)>>,
+        services: Mutex<ServiceBars>,
     },
-}
-
-/// A change that is requested of the cluster.
-#[derive(Serialize, Clone, Copy)]
-pub struct DeployAction<'a> {
-    /// Such as `Creating`.
-    pub act: &'static str,
-    /// Such as `service`.
-    pub kind: &'a str,
-    /// The object's name.
-    pub name: &'a str,
-}
-
-/// The current status of a service.
-#[derive(Serialize, Clone, Copy)]
-pub struct ServiceSummary<'a> {
-    /// The service name.
-    pub service: &'a str,
-    /// The number of running tasks.
-    pub running: u32,
-    /// The desired number of tasks.
-    pub desired: u32,
-    /// A human-readable status, with anything that blocks progress.
-    pub message: &'a str,
 }
 
 impl DeployProgress {
@@ -59,7 +38,7 @@ impl DeployProgress {
     pub fn new(quiet: bool, output: Option<OutputArg>) -> Self {
         let bars = || ProgressMode::Bars {
             all: MultiProgress::with_draw_target(ProgressDrawTarget::stderr()),
-            services: RefCell::default(),
+            services: Mutex::default(),
         };
         let form = match output {
             _ if quiet => ProgressMode::Quiet,
@@ -73,82 +52,13 @@ impl DeployProgress {
         Self { form, json }
     }
 
-    /// Reports a change; `more` is appended in text output.
-    ///
-    /// # Errors
-    /// Fails if the output cannot be written.
-    pub fn act(&self, act: DeployAction<'_>, more: &str) -> anyhow::Result<()> {
-        let line = || output::line(&format!("{} {} {}{more}", act.act, act.kind, act.name));
-        match &self.form {
-            ProgressMode::Quiet => {}
-            ProgressMode::Lines => line()?,
-            ProgressMode::Json => print_json(&act)?,
-            ProgressMode::Bars { all, .. } => all.suspend(line)?,
-        }
-        Ok(())
-    }
-
-    /// Reports a change without a suffix.
-    ///
-    /// # Errors
-    /// Fails if the output cannot be written.
-    pub fn said(&self, act: &'static str, kind: &str, name: &str) -> anyhow::Result<()> {
-        self.act(DeployAction { act, kind, name }, "")
-    }
-
-    /// Shows the status of a service.
-    pub fn service(&self, standing: ServiceSummary<'_>) {
-        let ServiceSummary {
-            service,
-            running,
-            desired,
-            message,
-        } = standing;
-        match &self.form {
-            ProgressMode::Quiet => {}
-            ProgressMode::Lines => output::notice(&format!("{service}: {message}")),
-            // The deploy continues even if the output cannot be written.
-            ProgressMode::Json => drop(print_json(&standing)),
-            ProgressMode::Bars { all, services } => {
-                let mut services = services.borrow_mut();
-                let (bar, _) = services.entry(service.to_owned()).or_insert_with(|| {
-                    let bar = all.add(ProgressBar::new(0).with_style(style()));
-                    bar.set_prefix(service.to_owned());
-                    (bar, Vec::new())
-                });
-                bar.set_length(u64::from(desired));
-                bar.set_position(u64::from(running));
-                bar.set_message(output::escape::inline(message).into_owned());
-            }
-        }
-    }
-
-    /// Shows progress bars for a service's tasks, below the service's own bar.
-    pub fn tasks(&self, service: &str, slots: &[SlotProgress]) {
-        if let ProgressMode::Bars { all, services } = &self.form
-            && let Some((sum, bars)) = services.borrow_mut().get_mut(service)
-        {
-            show_slots(all, sum, bars, slots);
-        }
-    }
-
-    /// Reports the result of a service that did not converge.
-    pub fn ended(&self, end: &RolloutResult) {
-        match &self.form {
-            ProgressMode::Lines => output::notice(&end.to_string()),
-            ProgressMode::Bars { all, .. } => all.suspend(|| output::notice(&end.to_string())),
-            // The final line or object reports the worst result.
-            ProgressMode::Quiet | ProgressMode::Json => {}
-        }
-    }
-
     /// Reports the overall result with `text`.
     ///
     /// # Errors
     /// Fails if the output cannot be written.
     pub fn finish(&self, stack: &str, end: &RolloutResult, text: &str) -> anyhow::Result<()> {
         if let ProgressMode::Bars { services, .. } = &self.form {
-            for (sum, tasks) in services.borrow().values() {
+            for (sum, tasks) in lock(services).values() {
                 tasks.iter().chain([sum]).for_each(ProgressBar::abandon);
             }
         }
@@ -164,6 +74,70 @@ impl DeployProgress {
         output::notice(&format!("{}{text}", if wrong { "Error: " } else { "" }));
         Ok(())
     }
+}
+
+impl Observer for DeployProgress {
+    fn action(&self, act: DeployAction<'_>, details: &str) -> anyhow::Result<()> {
+        let line = || output::line(&format!("{} {} {}{details}", act.act, act.kind, act.name));
+        match &self.form {
+            ProgressMode::Quiet => {}
+            ProgressMode::Lines => line()?,
+            ProgressMode::Json => print_json(&act)?,
+            ProgressMode::Bars { all, .. } => all.suspend(line)?,
+        }
+        Ok(())
+    }
+
+    fn notice(&self, text: &str) {
+        output::notice(text);
+    }
+
+    fn service(&self, summary: ServiceSummary<'_>) {
+        let ServiceSummary {
+            service,
+            running,
+            desired,
+            message,
+        } = summary;
+        match &self.form {
+            ProgressMode::Quiet => {}
+            ProgressMode::Lines => output::notice(&format!("{service}: {message}")),
+            // The deploy continues even if the output cannot be written.
+            ProgressMode::Json => drop(print_json(&summary)),
+            ProgressMode::Bars { all, services } => {
+                let mut services = lock(services);
+                let (bar, _) = services.entry(service.to_owned()).or_insert_with(|| {
+                    let bar = all.add(ProgressBar::new(0).with_style(style()));
+                    bar.set_prefix(service.to_owned());
+                    (bar, Vec::new())
+                });
+                bar.set_length(u64::from(desired));
+                bar.set_position(u64::from(running));
+                bar.set_message(output::escape::inline(message).into_owned());
+            }
+        }
+    }
+
+    fn tasks(&self, service: &str, slots: &[SlotProgress]) {
+        if let ProgressMode::Bars { all, services } = &self.form
+            && let Some((sum, bars)) = lock(services).get_mut(service)
+        {
+            show_slots(all, sum, bars, slots);
+        }
+    }
+
+    fn ended(&self, end: &RolloutResult) {
+        match &self.form {
+            ProgressMode::Lines => output::notice(&end.to_string()),
+            ProgressMode::Bars { all, .. } => all.suspend(|| output::notice(&end.to_string())),
+            // The final line or object reports the worst result.
+            ProgressMode::Quiet | ProgressMode::Json => {}
+        }
+    }
+}
+
+fn lock(bars: &Mutex<ServiceBars>) -> MutexGuard<'_, ServiceBars> {
+    bars.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn print_json(event: &impl Serialize) -> anyhow::Result<()> {

@@ -1,23 +1,16 @@
 //! `skep stack`.
 
 pub mod args;
-mod cluster;
 mod deploy;
 mod display;
 mod files;
-mod order;
-mod origin;
-mod remove;
-mod scoped;
-mod stored;
-mod wait;
 
 use std::collections::BTreeMap;
 use std::process::ExitCode;
 
 use anyhow::bail;
 use serde::Serialize;
-use skep_deploy::stack::NAMESPACE;
+use skep_deploy::stack::{NAMESPACE, apply};
 use skep_proto::service::Service;
 use skep_proto::wire::v1;
 
@@ -36,11 +29,11 @@ use args::{ConfigArgs, NamedArgs, StackCommand};
 pub async fn run(said: &TargetOptions, command: StackCommand) -> anyhow::Result<ExitCode> {
     match command {
         StackCommand::Deploy(args) => deploy::run(said, args).await,
-        StackCommand::Diff(args) => deploy::diff(said, args).await,
+        StackCommand::Diff(args) => deploy::diff(said, args, None).await,
         StackCommand::Ls(args) => ls(&Client::connect(said).await?, args).await,
         StackCommand::Ps(args) => ps(&Client::connect(said).await?, args).await,
         StackCommand::Services(args) => services(&Client::connect(said).await?, args).await,
-        StackCommand::Rm(args) => remove::run(&Client::connect(said).await?, args).await,
+        StackCommand::Rm(args) => deploy::remove(&Client::connect(said).await?, args).await,
         StackCommand::Config(args) => config(&args),
     }
 }
@@ -70,7 +63,7 @@ const STACKS: &[Column<StackRow>] = &[
 
 async fn ls(client: &Client, args: ListArgs) -> anyhow::Result<ExitCode> {
     let mut counts: BTreeMap<String, usize> = BTreeMap::new();
-    for entry in cluster::services(client, None).await? {
+    for entry in apply::services(client, None).await? {
         if let Some(stack) = stack_of(&entry) {
             *counts.entry(stack).or_default() += 1;
         }
@@ -90,7 +83,7 @@ fn stack_of(entry: &v1::ServiceEntry) -> Option<String> {
 
 /// Returns the services of a stack; a stack without services does not exist.
 async fn entries_of(client: &Client, stack: &str) -> anyhow::Result<Vec<v1::ServiceEntry>> {
-    let entries = cluster::services(client, Some(stack)).await?;
+    let entries = apply::services(client, Some(stack)).await?;
     if entries.is_empty() {
         bail!("there is no stack \"{stack}\"; list the stacks with: skep stack ls");
     }

@@ -6,13 +6,13 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use clap::ValueEnum;
 use serde::Deserialize;
+use skep_deploy::drill::driver::{DrillOptions, MeasureOptions, Probe, Script, Step};
 use skep_proto::drill::{DrillKind, Fill, MAX_DURATION};
 use skep_proto::limits::INPUT_FILE;
 
-use super::super::probe::{self, Probe};
-use super::super::{DrillOptions, kind_of};
 use crate::args::read;
-use crate::commands::drill::args::{KindArg, MeasureArgs, ReportFormat};
+use crate::commands::drill::args::KindArg;
+use crate::commands::drill::probe;
 use skep_fs::input;
 
 /// The maximum number of steps.
@@ -28,26 +28,6 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 const RATE: u32 = 20;
 /// The allowed requests per second.
 const RATES: std::ops::RangeInclusive<u32> = 1..=200;
-
-/// A validated game day.
-#[derive(Debug)]
-pub struct Script {
-    /// Its name; may be empty.
-    pub name: String,
-    /// The steps in order; at least one.
-    pub steps: Vec<Step>,
-}
-
-/// A step.
-#[derive(Debug)]
-pub struct Step {
-    /// The drill to run.
-    pub wanted: DrillOptions,
-    /// The pause before the step.
-    pub pause: Duration,
-    /// How long a drill that would be refused is retried.
-    pub wait: Duration,
-}
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "kebab-case")]
@@ -135,7 +115,7 @@ impl TryFrom<String> for Kind {
 
     fn try_from(text: String) -> Result<Self, String> {
         let found = KindArg::from_str(&text, false);
-        found.map(|kind| Self(kind_of(kind))).map_err(|_| {
+        found.map(|kind| Self(kind.into())).map_err(|_| {
             let all: Vec<String> = DrillKind::ALL.iter().map(ToString::to_string).collect();
             format!(
                 "unknown drill \"{text}\"; expected one of {}",
@@ -223,7 +203,7 @@ fn build_step(all: &RawScript, step: &RawStep) -> anyhow::Result<Step> {
     })
 }
 
-fn measured(all: &RawScript, step: &RawStep) -> anyhow::Result<MeasureArgs> {
+fn measured(all: &RawScript, step: &RawStep) -> anyhow::Result<MeasureOptions> {
     let or = |own: Option<DurationValue>, of_all: Option<DurationValue>, default: Duration| {
         own.or(of_all).map_or(default, |span| span.0)
     };
@@ -243,7 +223,7 @@ fn measured(all: &RawScript, step: &RawStep) -> anyhow::Result<MeasureArgs> {
             RATES.end()
         );
     }
-    Ok(MeasureArgs {
+    Ok(MeasureOptions {
         max_recovery: or(step.max_recovery, all.max_recovery, MAX_RECOVERY),
         max_lost: step.max_lost.or(all.max_lost).filter(|_| !no_probe),
         probe: places.map_or_else(Vec::new, |places| {
@@ -252,8 +232,6 @@ fn measured(all: &RawScript, step: &RawStep) -> anyhow::Result<MeasureArgs> {
         no_probe,
         rate,
         probe_timeout: or(step.probe_timeout, all.probe_timeout, PROBE_TIMEOUT),
-        output: ReportFormat::Text,
-        report: None,
     })
 }
 

@@ -3,24 +3,19 @@
 use std::time::Instant;
 
 use futures_util::future::join_all;
-use skep_deploy::rollout::{RolloutResult, Until};
-use skep_deploy::stack::Condition;
 use skep_proto::ids::ServiceId;
-use skep_proto::rollout::{Request, RequestKind};
+use skep_proto::rollout::{Request, RequestKind, Until};
 
-use super::display::{self, DeployProgress};
-use crate::commands::client::Client;
-use crate::commands::follow::{Snapshot, follow};
-use crate::commands::watch::end_of;
+use super::session::{ServiceSummary, Session};
+use crate::rollout::{RolloutResult, Snapshot, follow, result_of_error};
+use crate::stack::desired::Condition;
 
 /// Waits for the services of a deploy.
 pub struct Waiter<'a> {
-    /// The connection to the cluster.
-    pub client: &'a Client,
+    /// The cluster and the observer.
+    pub session: Session<'a>,
     /// When to stop waiting.
     pub deadline: Option<Instant>,
-    /// The progress display.
-    pub board: &'a DeployProgress,
 }
 
 /// A service to wait for.
@@ -40,7 +35,7 @@ impl Waiter<'_> {
     /// Waits until a dependency meets `condition`.
     ///
     /// # Errors
-    /// Fails with an [`RolloutResult`] that says why it will not.
+    /// Fails with a [`RolloutResult`] that says why it will not.
     pub async fn until(&self, before: &WatchedService, condition: Condition) -> anyhow::Result<()> {
         let until = match condition {
             Condition::Started => Until::Started,
@@ -67,7 +62,7 @@ impl Waiter<'_> {
             let (running, desired) = (snapshot.running, snapshot.desired);
             let line = format!("{running} out of {desired} tasks{}", snapshot.waiting());
             if shown != line {
-                self.board.service(display::ServiceSummary {
+                self.session.observer.service(ServiceSummary {
                     service: &of.name,
                     running,
                     desired,
@@ -75,7 +70,7 @@ impl Waiter<'_> {
                 });
                 shown = line;
             }
-            self.board.tasks(&of.name, &snapshot.slots);
+            self.session.observer.tasks(&of.name, &snapshot.slots);
             Ok(())
         };
         let request = Request {
@@ -83,14 +78,14 @@ impl Waiter<'_> {
             ..Request::new(of.revision, of.kind)
         };
         let end = follow(
-            self.client,
+            self.session.client,
             &of.id.to_string(),
             request,
             self.deadline,
             &mut show,
         )
         .await;
-        let end = match end.unwrap_or_else(|error| end_of(&error)) {
+        let end = match end.unwrap_or_else(|error| result_of_error(&error)) {
             RolloutResult::Stuck(why) if until == Until::Completed => {
                 RolloutResult::Stuck(format!(
                     "it failed, and other services wait for it to complete: {why}; run it again with: skep service \
@@ -104,9 +99,9 @@ impl Waiter<'_> {
         match end {
             // Free the screen for the services that have not converged yet.
             RolloutResult::Converged | RolloutResult::NothingToDo => {
-                self.board.tasks(&of.name, &[])
+                self.session.observer.tasks(&of.name, &[])
             }
-            _ => self.board.ended(&end),
+            _ => self.session.observer.ended(&end),
         }
         end
     }

@@ -1,21 +1,20 @@
 //! Probes each target, from here or from a node, and collects the results on the watcher's clock.
 
-use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
-use futures_util::StreamExt;
-use skep_deploy::drill::RequestSample;
+use futures_util::FutureExt;
 use skep_proto::wire::{WireId, v1};
-use skep_worker::probe::{ProbeKind, ProbeTiming};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tonic::{Code, Status, Streaming};
 
-use super::clock::Clock;
+use super::host::{DrillHost, ProbeKind, ProbeTiming};
 use super::targets::{ProbeSource, Target};
-use crate::commands::client::{Client, said, text_of};
-use crate::output;
+use crate::client::{Client, said, text_of};
+use crate::clock::{Clock, millis};
+use crate::drill::requests::RequestSample;
 
 /// The time allowed for a manager to open a probe stream to a node.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
@@ -33,43 +32,46 @@ pub enum Progress {
 /// Probes one target.
 struct Prober {
     client: Client,
-    door: Target,
+    host: Arc<dyn DrillHost>,
+    target: Target,
     /// The index of the target.
     number: usize,
-    pace: ProbeTiming,
+    timing: ProbeTiming,
     clock: Clock,
-    told: mpsc::Sender<Progress>,
+    results: mpsc::Sender<Progress>,
 }
 
-/// Probes all targets until the returned set is dropped. Sends each finished request to `told`.
+/// Probes all targets until the returned set is dropped. Sends each finished request to `results`.
 ///
 /// # Errors
 /// Fails if a node cannot probe a target that is not also probed from here.
 pub async fn probe_all(
     client: &Client,
-    doors: &[Target],
-    pace: ProbeTiming,
+    host: &Arc<dyn DrillHost>,
+    targets: &[Target],
+    timing: ProbeTiming,
     clock: Clock,
-    told: &mpsc::Sender<Progress>,
+    results: &mpsc::Sender<Progress>,
 ) -> anyhow::Result<JoinSet<()>> {
     let mut all = JoinSet::new();
-    for (number, door) in doors.iter().cloned().enumerate() {
-        let (client, told) = (client.clone(), told.clone());
-        let asking = Prober {
+    for (number, target) in targets.iter().cloned().enumerate() {
+        let (client, results) = (client.clone(), results.clone());
+        let prober = Prober {
             client,
-            door,
+            host: Arc::clone(host),
+            target,
             number,
-            pace,
+            timing,
             clock,
-            told,
+            results,
         };
-        match asking.door.asker {
-            ProbeSource::Driver => all.spawn(asking.here()),
-            ProbeSource::Node(_) => all.spawn(asking.besides()),
+        match prober.target.source {
+            ProbeSource::Driver => all.spawn(prober.here()),
+            ProbeSource::Node(_) => all.spawn(prober.besides()),
             ProbeSource::Task(..) => {
-                let ends = asking.open().await.map_err(|status| said(&status));
-                let ends = ends.with_context(|| format!("cannot probe {}", asking.door.name))?;
-                all.spawn(asking.inside(ends))
+                let ends = prober.open().await.map_err(|status| said(&status));
+                let ends = ends.with_context(|| format!("cannot probe {}", prober.target.name))?;
+                all.spawn(prober.inside(ends))
             }
         };
     }
@@ -78,10 +80,10 @@ pub async fn probe_all(
 
 impl Prober {
     async fn here(self) {
-        let mut ends = pin!(self.door.place.ask_again_and_again(self.pace));
-        while let Some(end) = ends.next().await {
-            self.tell(end).await;
-        }
+        let report = |end| self.report(end).boxed();
+        self.host
+            .probe(self.target.endpoint.clone(), self.timing, &report)
+            .await;
     }
 
     /// Probes from a node. The same target is also probed from here, so the drill continues if the node cannot probe or
@@ -95,9 +97,12 @@ impl Prober {
             }
         };
         let why = self.follow(reaches.await).await;
-        output::notice(&format!("Warning: {} is not probed: {why}", self.door.name));
+        self.host.notice(&format!(
+            "Warning: {} is not probed: {why}",
+            self.target.name
+        ));
         // The receiver is gone once the drill is over.
-        drop(self.told.send(Progress::Stopped(self.number)).await);
+        drop(self.results.send(Progress::Stopped(self.number)).await);
     }
 
     /// Probes from a task. No other probe covers this path, so requests count as lost while the node is unreachable.
@@ -106,7 +111,7 @@ impl Prober {
         loop {
             let why = self.follow(ends).await;
             let error = Some(format!("request results are unknown: {why}"));
-            self.tell(v1::Probed {
+            self.report(v1::Probed {
                 error,
                 ..v1::Probed::default()
             })
@@ -117,23 +122,23 @@ impl Prober {
     }
 
     async fn open(&self) -> Result<Streaming<v1::Probed>, Status> {
-        let (node, task) = match self.door.asker {
+        let (node, task) = match self.target.source {
             ProbeSource::Driver => (Vec::new(), None),
             ProbeSource::Node(node) => (node.to_bytes(), None),
             ProbeSource::Task(node, task) => (node.to_bytes(), Some(task.to_string())),
         };
-        let place = self.door.place.clone();
+        let endpoint = self.target.endpoint.clone();
         let message = v1::ProbeRequest {
             node,
             task,
-            address: Some(place.address.into()),
-            http_path: match place.how {
+            address: Some(endpoint.address.into()),
+            http_path: match endpoint.how {
                 ProbeKind::Tcp => None,
                 ProbeKind::Http(path) => Some(path),
             },
-            http_host: place.host,
-            rate: self.pace.rate,
-            within_ms: u64::try_from(self.pace.within.as_millis()).unwrap_or(u64::MAX),
+            http_host: endpoint.host,
+            rate: self.timing.rate,
+            within_ms: millis(self.timing.within),
         };
         match tokio::time::timeout(OPEN_TIMEOUT, self.client.streams.clone().probe(message)).await {
             Ok(Err(status)) if status.code() == Code::Unimplemented => {
@@ -151,7 +156,7 @@ impl Prober {
         let passed = async {
             let mut ends = ends?;
             while let Some(end) = ends.message().await? {
-                self.tell(end).await;
+                self.report(end).await;
             }
             Ok("that node has stopped probing".to_owned())
         };
@@ -159,12 +164,10 @@ impl Prober {
     }
 
     /// Reports a result. Results arrive as requests finish, so the local clock suffices to compute the start time.
-    async fn tell(&self, end: v1::Probed) {
+    async fn report(&self, end: v1::Probed) {
         let now = self.clock.now();
         // An older node does not say what is in flight, but nothing is for longer than the timeout.
-        let pending = end
-            .oldest_pending_ms
-            .unwrap_or(super::millis(self.pace.within));
+        let pending = end.oldest_pending_ms.unwrap_or(millis(self.timing.within));
         let asked = RequestSample {
             door: self.number,
             at: now.saturating_sub(end.took_ms),
@@ -173,7 +176,7 @@ impl Prober {
         };
         // The receiver is gone once the drill is over.
         drop(
-            self.told
+            self.results
                 .send(Progress::Ended(asked, now.saturating_sub(pending)))
                 .await,
         );

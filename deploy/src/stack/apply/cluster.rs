@@ -1,25 +1,22 @@
-//! The control API calls that stack commands make.
+//! The control API calls for the services and networks of a stack.
 
 use std::collections::BTreeMap;
-use std::fmt;
-use std::future::Future;
 
 use anyhow::Context;
-use skep_deploy::rollout::RolloutResult;
-use skep_deploy::stack::{DesiredStack, ExistingObjects, ExistingService, NAMESPACE};
-use skep_proto::channel::retry;
 use skep_proto::ids::{NetworkId, ServiceId};
 use skep_proto::network::{Network, NetworkSpec};
 use skep_proto::service::Service;
 use skep_proto::spec::ServiceSpec;
 use skep_proto::wire::{self, v1};
-use tonic::{Code, Response, Status};
 
+use super::call::{RejectReason, call_with_retries};
 use super::origin::Origin;
+use super::session::Session;
 use super::stored;
-use crate::commands::client::{Client, request, text_of};
-use crate::commands::service::current_user;
-use crate::output;
+use crate::client::{Client, request};
+use crate::query;
+use crate::stack::desired::{DesiredStack, NAMESPACE};
+use crate::stack::plan::{ExistingObjects, ExistingService};
 
 /// How an update is applied.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -30,51 +27,6 @@ pub enum ApplyMode {
     Look,
     /// Dry run: only report what would change.
     Try,
-}
-
-/// Retries `call` while the cluster has no leader. A failure is returned as an [`RolloutResult`].
-pub async fn call_with_retries<T, F, Fut>(call: F) -> anyhow::Result<T>
-where
-    F: FnMut() -> Fut,
-    Fut: Future<Output = Result<Response<T>, Status>>,
-{
-    retry(call).await.map_err(|status| {
-        let error = anyhow::Error::from(end_of(&status));
-        match status.code() {
-            Code::PermissionDenied => error.context(RejectReason::Denied),
-            Code::NotFound => error.context(RejectReason::Missing),
-            _ => error,
-        }
-    })
-}
-
-/// The reason why a call was rejected, attached to its [`RolloutResult`].
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum RejectReason {
-    /// The token does not permit the call.
-    Denied,
-    /// The object does not exist.
-    Missing,
-}
-
-impl fmt::Display for RejectReason {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Denied => "the token does not permit this",
-            Self::Missing => "not found",
-        })
-    }
-}
-
-/// Converts the status of a failed call into a rollout result.
-pub fn end_of(status: &Status) -> RolloutResult {
-    let text = text_of(status);
-    match status.code() {
-        Code::Unavailable | Code::Unknown | Code::DeadlineExceeded => RolloutResult::NoAnswer(text),
-        // A concurrent update of the same revision came first.
-        Code::Aborted => RolloutResult::Superseded(text),
-        _ => RolloutResult::Refused(text),
-    }
 }
 
 /// Lists the services of one stack, or all services.
@@ -90,9 +42,7 @@ pub async fn services(
         labels,
         ..Default::default()
     };
-    let answer =
-        call_with_retries(|| crate::commands::cluster::service_pages(client, message.clone()))
-            .await?;
+    let answer = call_with_retries(|| query::service_pages(client, message.clone())).await?;
     Ok(answer.services)
 }
 
@@ -166,7 +116,8 @@ pub async fn present_of(client: &Client, wanted: &DesiredStack) -> anyhow::Resul
             Err(error) => return Err(error),
         }
     }
-    for used in services.iter().flat_map(|it| &it.spec.task.networks) {
+    let used = services.iter().flat_map(|it| &it.spec.task.networks);
+    for used in used.collect::<Vec<_>>() {
         if networks.contains_key(&used.network) {
             continue;
         }
@@ -201,7 +152,8 @@ fn get(reference: &str) -> v1::GetRequest {
 }
 
 /// Creates a network.
-pub async fn create_network(client: &Client, spec: &NetworkSpec) -> anyhow::Result<NetworkId> {
+pub async fn create_network(session: Session<'_>, spec: &NetworkSpec) -> anyhow::Result<NetworkId> {
+    let client = session.client;
     let message = v1::CreateNetworkRequest {
         request: request(),
         spec: Some(v1::NetworkSpec::from(spec)),
@@ -211,22 +163,23 @@ pub async fn create_network(client: &Client, spec: &NetworkSpec) -> anyhow::Resu
         async move { control.create_network(message).await }
     })
     .await?;
-    warn(&answer.warnings);
+    warn(session, &answer.warnings);
     Ok(wire::id(&answer.id, "id")?)
 }
 
 /// Creates a service.
 pub async fn create_service(
-    client: &Client,
+    session: Session<'_>,
     spec: &ServiceSpec,
     origin: Origin,
 ) -> anyhow::Result<ServiceId> {
+    let client = session.client;
     let message = v1::CreateServiceRequest {
         request: request(),
         registry_auth: origin.auth,
         no_resolve_image: origin.no_resolve_image,
         spec: Some(v1::ServiceSpec::from(spec)),
-        by: current_user(),
+        by: session.user.to_owned(),
         why: String::new(),
     };
     let answer = call_with_retries(|| {
@@ -234,18 +187,19 @@ pub async fn create_service(
         async move { control.create_service(message).await }
     })
     .await?;
-    warn(&answer.warnings);
+    warn(session, &answer.warnings);
     Ok(wire::id(&answer.id, "id")?)
 }
 
 /// Updates the service `old`, or does a dry run.
 pub async fn update_service(
-    client: &Client,
+    session: Session<'_>,
     old: &ExistingService,
     spec: &ServiceSpec,
     origin: Origin,
     run: ApplyMode,
 ) -> anyhow::Result<v1::UpdateServiceAnswer> {
+    let client = session.client;
     let message = v1::UpdateServiceRequest {
         request: request(),
         registry_auth: origin.auth,
@@ -254,7 +208,7 @@ pub async fn update_service(
         reference: old.id.to_string(),
         revision: Some(old.revision),
         spec: Some(v1::ServiceSpec::from(spec)),
-        by: current_user(),
+        by: session.user.to_owned(),
         newest_files: run == ApplyMode::Change,
         ..Default::default()
     };
@@ -263,7 +217,7 @@ pub async fn update_service(
         async move { control.update_service(message).await }
     })
     .await?;
-    warn(&answer.warnings);
+    warn(session, &answer.warnings);
     Ok(answer)
 }
 
@@ -295,8 +249,8 @@ pub async fn remove_network(client: &Client, id: NetworkId) -> anyhow::Result<()
     Ok(())
 }
 
-fn warn(warnings: &[String]) {
+fn warn(session: Session<'_>, warnings: &[String]) {
     for warning in warnings {
-        output::notice(&format!("Warning: {warning}"));
+        session.observer.notice(&format!("Warning: {warning}"));
     }
 }

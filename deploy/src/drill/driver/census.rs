@@ -3,15 +3,16 @@
 use std::collections::BTreeSet;
 
 use anyhow::Context;
-use skep_deploy::drill::Census;
 use skep_proto::drill::DrillKind;
 use skep_proto::ids::ServiceId;
 use skep_proto::task::Task;
 use skep_proto::wire::{self, v1};
 use tonic::{Code, Response};
 
-use crate::commands::client::{Client, with_retries};
-use crate::commands::cluster;
+use crate::client::{Client, with_retries};
+use crate::clock::wall_time;
+use crate::drill::census::Census;
+use crate::query;
 
 /// The cluster now.
 pub async fn now(client: &Client) -> anyhow::Result<Census> {
@@ -24,7 +25,7 @@ pub async fn before(client: &Client, plan: &v1::DrillPlan) -> anyhow::Result<Cen
     add_image_volumes(client, &mut census, plan).await?;
     let touched = plan.services.iter().map(|it| wire::id(&it.id, "service"));
     let touched: BTreeSet<_> = touched.collect::<Result<_, _>>()?;
-    Ok(census.without_unsteady(&tasks, &touched, skep_manager::wall_time()))
+    Ok(census.without_unsteady(&tasks, &touched, wall_time()))
 }
 
 /// What may fail the drill of this plan although it is not refused.
@@ -71,8 +72,8 @@ async fn add_image_volumes(
 }
 
 async fn with_tasks(client: &Client) -> anyhow::Result<(Census, Vec<Task>)> {
-    let nodes = cluster::nodes(client).await?;
-    let services = cluster::services(client).await?;
-    let tasks = cluster::tasks(client).await?;
+    let nodes = query::nodes(client).await?;
+    let services = query::services(client).await?;
+    let tasks = query::tasks(client).await?;
     Ok((Census::new(&nodes, &services, &tasks), tasks))
 }

@@ -13,13 +13,12 @@ use skep_proto::node::{Node, NodeState};
 use skep_proto::service::Service;
 use skep_proto::task::{Task, TaskState};
 use skep_proto::wire::{WireId, v1};
-use skep_worker::probe::{ProbeEndpoint, ProbeKind};
 use tonic::Status;
 
-use super::probe::Probe;
-use crate::commands::client::{Client, is_not_found, said};
-use crate::commands::{cluster, service};
-use crate::output;
+use super::host::{DrillHost, ProbeEndpoint, ProbeKind};
+use super::options::Probe;
+use crate::client::{Client, is_not_found, said};
+use crate::query;
 
 /// The number of nodes that probe one port or service.
 const PROBING_NODES: usize = 3;
@@ -32,17 +31,17 @@ pub struct Target {
     /// The display name.
     pub name: String,
     /// The address and protocol.
-    pub place: ProbeEndpoint,
+    pub endpoint: ProbeEndpoint,
     /// Where the requests are sent from.
-    pub asker: ProbeSource,
+    pub source: ProbeSource,
 }
 
 /// The sender of probe requests.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ProbeSource {
-    /// This command.
+    /// The driver.
     Driver,
-    /// A node, in addition to this command.
+    /// A node, in addition to the driver.
     Node(NodeId),
     /// A node, from the network namespace of one of its tasks.
     Task(NodeId, TaskId),
@@ -56,6 +55,8 @@ pub struct TargetSelector<'a> {
     pub plan: &'a v1::DrillPlan,
     /// All nodes.
     pub nodes: &'a [Node],
+    /// Receives the notices.
+    pub host: &'a dyn DrillHost,
 }
 
 impl TargetSelector<'_> {
@@ -63,42 +64,42 @@ impl TargetSelector<'_> {
     ///
     /// # Errors
     /// Fails if a probe's host has no address, or no task can reach it.
-    pub async fn doors(&self, client: &Client, probes: &[Probe]) -> anyhow::Result<Vec<Target>> {
-        let mut doors = if probes.is_empty() {
+    pub async fn targets(&self, client: &Client, probes: &[Probe]) -> anyhow::Result<Vec<Target>> {
+        let mut targets = if probes.is_empty() {
             self.published()?
         } else {
             Vec::new()
         };
         for probe in probes {
-            doors.extend(self.named(client, probe).await.context("--probe")?);
+            targets.extend(self.named(client, probe).await.context("--probe")?);
         }
-        doors.extend(self.by_neighbours(&doors));
-        Ok(doors)
+        targets.extend(self.by_neighbours(&targets));
+        Ok(targets)
     }
 
     fn published(&self) -> anyhow::Result<Vec<Target>> {
-        let doors = &self.plan.doors;
+        let targets = &self.plan.doors;
         for name in self.plan.services.iter().map(|it| &it.name) {
-            if doors.iter().all(|door| door.service != *name) {
-                output::notice(&format!(
+            if targets.iter().all(|target| target.service != *name) {
+                self.host.notice(&format!(
                     "service {name} is not probed; specify one of its ports with: --probe tcp://{name}:PORT"
                 ));
             }
         }
-        let published = doors.iter().map(|door| {
-            let address = door
+        let published = targets.iter().map(|target| {
+            let address = target
                 .address
                 .clone()
                 .context("the plan has a probe target without an address")?;
-            let (address, host) = (SocketAddr::try_from(address)?, door.node_name.clone());
+            let (address, host) = (SocketAddr::try_from(address)?, target.node_name.clone());
             Ok(Target {
-                name: format!("{} on {host}:{}", door.service, address.port()),
-                place: ProbeEndpoint {
+                name: format!("{} on {host}:{}", target.service, address.port()),
+                endpoint: ProbeEndpoint {
                     address,
                     how: ProbeKind::Tcp,
                     host,
                 },
-                asker: ProbeSource::Driver,
+                source: ProbeSource::Driver,
             })
         });
         published.collect()
@@ -113,7 +114,7 @@ impl TargetSelector<'_> {
                 .map(|it| new_target(probe, &it.address.to_string(), it.address))
                 .collect());
         };
-        match service::read(client, host).await {
+        match query::service(client, host).await {
             Ok(service) if service.spec.name == *host => {
                 return self.inside(probe, &service, &running(client).await?);
             }
@@ -152,30 +153,30 @@ impl TargetSelector<'_> {
                     .by(node, ProbeSource::Task(node.id, task.id)),
             )
         };
-        let doors = self
+        let targets = self
             .spared()
             .filter_map(|node| tasks.iter().find_map(|task| asks(node, task)));
-        let doors: Vec<Target> = doors.take(PROBING_NODES).collect();
-        if doors.is_empty() {
+        let targets: Vec<Target> = targets.take(PROBING_NODES).collect();
+        if targets.is_empty() {
             return Err(refused(format!(
                 "cannot probe service {name}: no task that the drill leaves running shares a network with it; run one there"
             )));
         }
-        Ok(doors)
+        Ok(targets)
     }
 
-    /// Returns copies of some of the `doors` that are on nodes, each probed from the next node.
-    fn by_neighbours(&self, doors: &[Target]) -> Vec<Target> {
+    /// Returns copies of some of the `targets` that are on nodes, each probed from the next node.
+    fn by_neighbours(&self, targets: &[Target]) -> Vec<Target> {
         let nodes: Vec<&Node> = self.spared().collect();
         let pairs = nodes.iter().zip(nodes.iter().cycle().skip(1));
         let next: BTreeMap<IpAddr, &Node> = pairs
             .take(PROBING_NODES)
             .map(|(node, next)| (node.address, *next))
             .collect();
-        let again = doors.iter().filter_map(|door| {
-            let at = door.place.address.ip();
+        let again = targets.iter().filter_map(|target| {
+            let at = target.endpoint.address.ip();
             let node = next.get(&at).filter(|node| node.address != at)?;
-            Some(door.clone().by(node, ProbeSource::Node(node.id)))
+            Some(target.clone().by(node, ProbeSource::Node(node.id)))
         });
         again.take(PROBING_NODES * MAX_NODE_PROBED_PORTS).collect()
     }
@@ -198,10 +199,10 @@ impl TargetSelector<'_> {
 }
 
 impl Target {
-    fn by(self, node: &Node, asker: ProbeSource) -> Self {
+    fn by(self, node: &Node, source: ProbeSource) -> Self {
         Self {
             name: format!("{} from {}", self.name, node.description.hostname),
-            asker,
+            source,
             ..self
         }
     }
@@ -218,12 +219,12 @@ fn new_target(probe: &Probe, host: &str, address: IpAddr) -> Target {
             ProbeKind::Tcp => format!("tcp://{shown}"),
             ProbeKind::Http(path) => format!("http://{shown}{path}"),
         },
-        place: ProbeEndpoint {
+        endpoint: ProbeEndpoint {
             address,
             how: probe.how.clone(),
             host: host.to_owned(),
         },
-        asker: ProbeSource::Driver,
+        source: ProbeSource::Driver,
     }
 }
 
@@ -233,9 +234,9 @@ fn refused(why: String) -> anyhow::Error {
 
 /// Returns the tasks that are running and will keep running, which excludes jobs.
 async fn running(client: &Client) -> anyhow::Result<Vec<Task>> {
-    let mut tasks = cluster::tasks(client).await?;
+    let mut tasks = query::tasks(client).await?;
     tasks.retain(|it| (it.status.state, it.desired) == (TaskState::Running, TaskState::Running));
-    for job in cluster::services(client)
+    for job in query::services(client)
         .await?
         .iter()
         .filter(|it| it.spec.mode.is_job())

@@ -1,30 +1,37 @@
 //! Runs one drill: starts the probes, starts the drill, watches until the cluster has recovered, and ends the drill.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
-use skep_deploy::drill::{
-    Audit, Census, DrillInfo, DrillSnapshot, Findings, Report, Requests, ServiceSnapshot, Stage,
-    Watch,
-};
+use futures_util::future::BoxFuture;
 use skep_proto::drill::{Drill, MAX_LEASE, START_DELAY};
 use skep_proto::ids::{DrillId, NodeId};
 use skep_proto::node::{Node, NodeState};
 use skep_proto::wire::{self, WireId, v1};
-use skep_worker::probe::ProbeTiming;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
 use super::census;
-use super::clock::Clock;
+use super::host::{DrillHost, ProbeTiming};
+use super::options::DrillOptions;
 use super::prober::{Progress, probe_all};
+use super::request::{begin, drill_request, lease, plan};
 use super::targets::TargetSelector;
-use super::{DrillOptions, asked, budget, fetch_plan, lease, millis};
-use crate::commands::client::{Client, request, with_retries};
-use crate::commands::cluster;
-use crate::commands::rows::time;
-use crate::output;
+use crate::client::{Client, request, with_retries};
+use crate::clock::{Clock, millis, rfc3339};
+use crate::drill::audit::{Audit, Findings};
+use crate::drill::census::Census;
+use crate::drill::report::{DrillInfo, Report, Verdict};
+use crate::drill::requests::Requests;
+use crate::drill::watch::{DrillSnapshot, ServiceSnapshot, Stage, Watch};
+use crate::query;
+
+/// Exit code: the drill exceeded its budget.
+pub const OVER_BUDGET: u8 = 1;
+/// Exit code: the drill was not started.
+pub const REFUSED: u8 = 15;
 
 /// Services are asked so long before it begins.
 const WARM_UP: Duration = Duration::from_secs(1);
@@ -46,6 +53,7 @@ const QUEUE_CAPACITY: usize = 4096;
 /// Watches a running drill.
 struct Watcher<'a> {
     client: &'a Client,
+    host: &'a dyn DrillHost,
     clock: Clock,
     drill: Drill,
     watch: Watch,
@@ -63,7 +71,7 @@ pub enum Ending {
     Seen,
     /// The node could not inject the fault; nothing was changed.
     Refused,
-    /// The user pressed Ctrl-C.
+    /// The user asked to stop.
     Interrupted,
 }
 
@@ -71,24 +79,46 @@ pub enum Ending {
 ///
 /// # Errors
 /// Fails if the drill is not started; nothing is changed then.
-pub async fn run_drill(client: &Client, wanted: DrillOptions) -> anyhow::Result<(Report, Ending)> {
+pub fn run_drill<'a>(
+    client: &'a Client,
+    host: &'a Arc<dyn DrillHost>,
+    wanted: &'a DrillOptions,
+) -> BoxFuture<'a, anyhow::Result<(Report, Ending)>> {
+    Box::pin(run(client, host, wanted))
+}
+
+/// Returns the exit code of a drill that was started.
+pub fn exit_code(report: &Report, ending: Ending) -> u8 {
+    match (report.verdict, ending) {
+        (_, Ending::Refused) => REFUSED,
+        (Verdict::Passed, _) => 0,
+        (Verdict::Failed, _) => OVER_BUDGET,
+    }
+}
+
+async fn run(
+    client: &Client,
+    host: &Arc<dyn DrillHost>,
+    wanted: &DrillOptions,
+) -> anyhow::Result<(Report, Ending)> {
     let (kind, measure) = (wanted.kind, &wanted.measure);
-    let mut message = asked(client, &wanted.asked()).await?;
-    let plan = fetch_plan(client, &message).await?;
+    let mut message = drill_request(client, wanted.params()).await?;
+    let plan = plan(client, &message).await?;
     if plan.refusals.is_empty() {
         // Pin the planned target, even if the manager chose it.
         message.target = chosen(kind, &plan)?;
     }
-    let nodes = cluster::nodes(client).await?;
+    let nodes = query::nodes(client).await?;
     let nodes: Vec<Node> = nodes.into_iter().map(|(node, _)| node).collect();
-    let ground = TargetSelector {
+    let selector = TargetSelector {
         kind,
         plan: &plan,
         nodes: &nodes,
+        host: &**host,
     };
-    let doors = match measure.no_probe || !plan.refusals.is_empty() {
+    let targets = match measure.no_probe || !plan.refusals.is_empty() {
         true => Vec::new(),
-        false => ground.doors(client, &measure.probe).await?,
+        false => selector.targets(client, &measure.probe).await?,
     };
     let names: BTreeMap<NodeId, String> = nodes
         .into_iter()
@@ -96,10 +126,11 @@ pub async fn run_drill(client: &Client, wanted: DrillOptions) -> anyhow::Result<
         .collect();
     let leader = name(&names, leader(client).await?);
     let clock = Clock::new();
-    let (told, requests) = mpsc::channel(QUEUE_CAPACITY);
+    let (results, requests) = mpsc::channel(QUEUE_CAPACITY);
     let (rate, within) = (measure.rate, measure.probe_timeout);
-    let asking = probe_all(client, &doors, ProbeTiming { rate, within }, clock, &told).await?;
-    if !asking.is_empty() {
+    let timing = ProbeTiming { rate, within };
+    let probers = probe_all(client, host, &targets, timing, clock, &results).await?;
+    if !probers.is_empty() {
         tokio::time::sleep(WARM_UP).await;
     }
     let audit = Audit::new(
@@ -110,19 +141,13 @@ pub async fn run_drill(client: &Client, wanted: DrillOptions) -> anyhow::Result<
     // A lease that is too long without the monitor time stays so, and is refused.
     let monitored = watched.saturating_add(audit.longest_monitor());
     message.lease_ms = millis(monitored.min(MAX_LEASE).max(watched));
-    let answer = with_retries(|| {
-        let (mut drills, message) = (client.drills.clone(), message.clone());
-        async move { drills.begin_drill(message).await }
-    })
-    .await?;
-    let drill = answer.drill.context("the response has no drill")?;
-    let drill = Drill::try_from(drill)?;
-    let fuse = u64::try_from(START_DELAY.as_millis()).unwrap_or_default();
+    let drill = begin(client, &message).await?;
     let mut watcher = Watcher {
         client,
+        host: &**host,
         clock,
-        watch: Watch::new(kind, fuse, &leader),
-        requests: Requests::new(doors.iter().map(|door| door.name.clone())),
+        watch: Watch::new(kind, millis(START_DELAY), &leader),
+        requests: Requests::new(targets.iter().map(|target| target.name.clone())),
         asked: requests,
         audit,
         names,
@@ -130,7 +155,7 @@ pub async fn run_drill(client: &Client, wanted: DrillOptions) -> anyhow::Result<
         drill,
     };
     let target = &watcher.drill.target;
-    output::notice(&format!(
+    host.notice(&format!(
         "drill {} of {target} is begun: {}",
         kind, watcher.drill.id
     ));
@@ -138,8 +163,8 @@ pub async fn run_drill(client: &Client, wanted: DrillOptions) -> anyhow::Result<
     if ending == Ending::Seen {
         watcher.drain(within).await;
     }
-    drop((asking, told));
-    let report = watcher.end(&wanted, ending).await?;
+    drop((probers, results));
+    let report = watcher.end(wanted, ending).await?;
     Ok((report, ending))
 }
 
@@ -171,8 +196,8 @@ async fn leader(client: &Client) -> anyhow::Result<NodeId> {
 impl Watcher<'_> {
     /// Watches until the cluster is back to its previous state, or clearly will not be.
     async fn until_back(&mut self, lease: Duration, max_recovery: Duration) -> Ending {
-        let begin = tokio::time::Instant::now();
-        let (unrecovered, accepts) = (begin + lease, begin + ACCEPT_TIMEOUT);
+        let start = tokio::time::Instant::now();
+        let (unrecovered, accepts) = (start + lease, start + ACCEPT_TIMEOUT);
         let unverified = unrecovered + self.audit.longest_monitor();
         let (sender, mut heard) = mpsc::channel(QUEUE_CAPACITY);
         let mut hearing = JoinSet::new();
@@ -185,8 +210,7 @@ impl Watcher<'_> {
             sender.clone(),
         ));
         let mut censuses = Some(take_censuses(client(), self.clock, sender));
-        let interrupted = tokio::signal::ctrl_c();
-        tokio::pin!(interrupted);
+        let mut interrupted = self.host.interrupted();
         loop {
             let unheard = self.watch.stage() == Stage::Asked;
             let over = self.watch.refused().is_some() || self.watch.ended();
@@ -198,7 +222,8 @@ impl Watcher<'_> {
             }
             if let Some(findings) = self.findings(max_recovery) {
                 if findings.reasons.is_empty() {
-                    output::notice("the cluster is back to its previous state");
+                    self.host
+                        .notice("the cluster is back to its previous state");
                 }
                 self.watch.audited(findings);
                 return Ending::Seen;
@@ -209,7 +234,7 @@ impl Watcher<'_> {
             }
             let back = self.watch.stage() == Stage::Back;
             tokio::select! {
-                _ = &mut interrupted => return Ending::Interrupted,
+                () = &mut interrupted => return Ending::Interrupted,
                 () = tokio::time::sleep_until(unrecovered), if !back => return Ending::Seen,
                 () = tokio::time::sleep_until(unverified), if back => {
                     self.watch.audited(self.audit.unfinished(&self.requests, self.clock.now()));
@@ -218,7 +243,7 @@ impl Watcher<'_> {
                 () = tokio::time::sleep_until(accepts), if unheard => return Ending::Seen,
                 Some(progress) = self.asked.recv() => self.count(progress),
                 Some(heard) = heard.recv() => match heard {
-                    WatchEvent::Picture(at, picture) => self.see(*picture, at),
+                    WatchEvent::Snapshot(at, snapshot) => self.see(*snapshot, at),
                     WatchEvent::Census(at, census) => self.audit.see(census, at),
                     WatchEvent::Leads(at, leader) => {
                         self.watch.led_by(&name(&self.names, leader), at);
@@ -247,7 +272,7 @@ impl Watcher<'_> {
                 self.requests.take(&asked);
                 self.requests.settle(asked.door, settled);
             }
-            Progress::Stopped(door) => self.requests.stop(door),
+            Progress::Stopped(target) => self.requests.stop(target),
         }
     }
 
@@ -263,8 +288,10 @@ impl Watcher<'_> {
 
     fn see(&mut self, message: v1::DrillPicture, at: u64) {
         match convert_snapshot(message, at, &self.names) {
-            Ok(picture) => self.watch.see(picture),
-            Err(error) => output::notice(&format!("cannot read a drill snapshot: {error:#}")),
+            Ok(snapshot) => self.watch.see(snapshot),
+            Err(error) => self
+                .host
+                .notice(&format!("cannot read a drill snapshot: {error:#}")),
         }
         let stage = self.watch.stage();
         if stage != self.stage {
@@ -278,7 +305,7 @@ impl Watcher<'_> {
                 }
                 Stage::Back => "the fault is undone; comparing the cluster with its state before",
             };
-            output::notice(word);
+            self.host.notice(word);
         }
     }
 
@@ -290,12 +317,12 @@ impl Watcher<'_> {
             kind: drill.kind.to_string(),
             target: drill.target.clone(),
             by: drill.by.clone(),
-            begun: time(drill.begun),
+            begun: rfc3339(drill.begun),
         };
-        let budget = budget(&wanted.measure);
+        let budget = wanted.measure.budget();
         let mut report = Report::new(headline, wanted.kind, budget, &self.watch, &self.requests);
         if ending == Ending::Interrupted {
-            report.verdict = skep_deploy::drill::Verdict::Failed;
+            report.verdict = Verdict::Failed;
             report.reasons.insert(0, "it was interrupted".to_owned());
         }
         let message = v1::EndDrillRequest {
@@ -312,14 +339,15 @@ impl Watcher<'_> {
             async move { drills.end_drill(message).await }
         });
         if ending == Ending::Interrupted && wanted.kind.cuts() {
-            output::notice(&format!(
+            self.host.notice(&format!(
                 "{} reconnects by itself, at most {:?} after the fault started",
                 drill.target, drill.lasts
             ));
         }
         if let Err(error) = ended.await {
             // The report is printed anyway, and the drill ends when its lease expires.
-            output::notice(&format!("cannot save the report in the cluster: {error:#}"));
+            self.host
+                .notice(&format!("cannot save the report in the cluster: {error:#}"));
         }
         Ok(report)
     }
@@ -328,7 +356,7 @@ impl Watcher<'_> {
 /// An observation made during a drill.
 enum WatchEvent {
     /// A snapshot, with its arrival time.
-    Picture(u64, Box<v1::DrillPicture>),
+    Snapshot(u64, Box<v1::DrillPicture>),
     /// The leader known to this node at this time.
     Leads(u64, NodeId),
     /// What ran at this time.
@@ -365,11 +393,11 @@ async fn watch_snapshots(
         let opened = tokio::time::timeout(OPEN_TIMEOUT, drills.watch_drill(message)).await;
         if let Ok(Ok(answer)) = opened {
             let mut stream = answer.into_inner();
-            while let Ok(Ok(Some(picture))) =
+            while let Ok(Ok(Some(snapshot))) =
                 tokio::time::timeout(IDLE_TIMEOUT, stream.message()).await
             {
-                let picture = WatchEvent::Picture(clock.now(), Box::new(picture));
-                if heard.send(picture).await.is_err() {
+                let snapshot = WatchEvent::Snapshot(clock.now(), Box::new(snapshot));
+                if heard.send(snapshot).await.is_err() {
                     return;
                 }
             }

@@ -1,33 +1,34 @@
-//! `skep stack rm`.
+//! Removes a stack with its services, secrets, configs and networks.
 
-use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use anyhow::bail;
-use skep_deploy::stack::NAMESPACE;
+use futures_util::future::BoxFuture;
 
-use super::args::RmArgs;
+use super::session::Session;
 use super::{cluster, stored};
-use crate::commands::client::Client;
-use crate::commands::objects::for_each;
-use crate::output;
-use skep_deploy::rollout::RolloutResult;
+use crate::rollout::RolloutResult;
+use crate::stack::desired::NAMESPACE;
 
 /// How long to wait for tasks to stop and release their networks: a little more than the longest usual grace period.
 const REMOVE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The interval between attempts.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Runs `skep stack rm`.
-pub async fn run(client: &Client, args: RmArgs) -> anyhow::Result<ExitCode> {
-    for_each(&args.stacks, |stack| {
-        let client = client.clone();
-        async move { remove(&client, &stack, args.detach).await }
-    })
-    .await
+/// Removes `stack`. Unless `detach` is set, waits for its tasks to release its networks.
+///
+/// # Errors
+/// Fails if the stack does not exist or one of its objects cannot be removed.
+pub fn remove<'a>(
+    session: Session<'a>,
+    stack: &'a str,
+    detach: bool,
+) -> BoxFuture<'a, anyhow::Result<()>> {
+    Box::pin(remove_objects(session, stack, detach))
 }
 
-async fn remove(client: &Client, stack: &str, detach: bool) -> anyhow::Result<()> {
+async fn remove_objects(session: Session<'_>, stack: &str, detach: bool) -> anyhow::Result<()> {
+    let client = session.client;
     let present = cluster::present(client).await?;
     let label = Some(stack.to_owned());
     let ours = |labels: &std::collections::BTreeMap<String, String>| {
@@ -49,24 +50,32 @@ async fn remove(client: &Client, stack: &str, detach: bool) -> anyhow::Result<()
         bail!("there is no stack \"{stack}\"; list the stacks with: skep stack ls");
     }
     for service in services {
-        output::line(&format!("Removing service {}", service.spec.name))?;
+        session.announce("Removing", "service", &service.spec.name)?;
         cluster::remove_service(client, &service.id.to_string()).await?;
     }
     let mut in_use = None;
     for file in files {
         let (kind, name) = (file.id.kind(), &file.spec.name);
-        output::line(&format!("Removing {kind} {name}"))?;
+        session.announce("Removing", &kind.to_string(), name)?;
         if let Err(error) = stored::remove(client, file.id).await {
-            defer_error(error.context(format!("{kind} {name}")), &mut in_use)?;
+            defer_error(
+                session,
+                error.context(format!("{kind} {name}")),
+                &mut in_use,
+            )?;
         }
     }
     let begin = Instant::now();
     for network in networks {
         let name = &network.spec.name;
-        output::line(&format!("Removing network {name}"))?;
+        session.announce("Removing", "network", name)?;
         while let Err(error) = cluster::remove_network(client, network.id).await {
             if detach || !is_refused(&error) || begin.elapsed() > REMOVE_TIMEOUT {
-                defer_error(error.context(format!("network {name}")), &mut in_use)?;
+                defer_error(
+                    session,
+                    error.context(format!("network {name}")),
+                    &mut in_use,
+                )?;
                 break;
             }
             // Its tasks are still stopping.
@@ -85,12 +94,16 @@ fn is_refused(error: &anyhow::Error) -> bool {
 
 /// Defers the error for an object that other services use, so that the rest of the stack is removed. The last such
 /// error is returned at the end.
-fn defer_error(error: anyhow::Error, last: &mut Option<anyhow::Error>) -> anyhow::Result<()> {
+fn defer_error(
+    session: Session<'_>,
+    error: anyhow::Error,
+    last: &mut Option<anyhow::Error>,
+) -> anyhow::Result<()> {
     if !is_refused(&error) {
         return Err(error);
     }
     if let Some(before) = last.replace(error) {
-        output::notice(&format!("Error: {before:#}"));
+        session.observer.notice(&format!("Error: {before:#}"));
     }
     Ok(())
 }

@@ -1,21 +1,19 @@
 //! Deploys a stack with a deploy token, which can only update existing services within its limits.
 
-use skep_deploy::rollout::RolloutResult;
-use skep_deploy::stack::{DesiredStack, Plan, plan};
-
-use super::args::OriginArgs;
 use super::cluster::{self, ApplyMode};
-use super::origin::{self, Origin};
-use crate::commands::client::Client;
-use crate::output;
+use super::origin::{self, ImageOptions, Origin};
+use super::session::Session;
+use crate::rollout::RolloutResult;
+use crate::stack::desired::DesiredStack;
+use crate::stack::plan::{Plan, plan};
 
 /// Plans the service updates. Anything that the token does not permit is rejected before any service changes.
 pub async fn compared(
-    client: &Client,
+    session: Session<'_>,
     wanted: &DesiredStack,
-    origin: Option<&OriginArgs>,
+    images: Option<ImageOptions<'_>>,
 ) -> anyhow::Result<Plan> {
-    let present = cluster::present_of(client, wanted).await?;
+    let present = cluster::present_of(session.client, wanted).await?;
     let mut plan = plan(wanted, &present)?;
     if let Some(what) = plan.makes() {
         let text = format!(
@@ -30,7 +28,7 @@ pub async fn compared(
         kept.push(format!("{} \"{}\"", step.kind, step.wanted.name));
     }
     if !kept.is_empty() {
-        output::notice(&format!(
+        session.observer.notice(&format!(
             "Warning: a deploy token cannot change the content of secrets and configs; left unchanged: {}",
             kept.join(", ")
         ));
@@ -41,9 +39,8 @@ pub async fn compared(
             continue;
         };
         // Include the logins of the real update: they may be what is rejected.
-        let origin =
-            origin.map_or_else(|| Ok(Origin::default()), |args| origin::of(args, &spec))?;
-        let tried = cluster::update_service(client, present, &spec, origin, ApplyMode::Try);
+        let origin = images.map_or_else(|| Ok(Origin::default()), |it| origin::of(it, &spec))?;
+        let tried = cluster::update_service(session, present, &spec, origin, ApplyMode::Try);
         tried
             .await
             .map_err(|error| match error.downcast::<RolloutResult>() {

@@ -1,9 +1,9 @@
-//! Follows a service until the outcome of a request is final. Every command that waits for a rollout uses this.
+//! Follows a service until the outcome of a request is final. Everything that waits for a rollout uses this.
 
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
-use skep_deploy::rollout::{Fallback, RolloutResult, RolloutSnapshot};
+use futures_util::future::BoxFuture;
 use skep_proto::rollout::{Outcome, OutcomeState, Request, RequestKind};
 use skep_proto::service::Service;
 use skep_proto::spec::Mode;
@@ -11,13 +11,29 @@ use skep_proto::task::{Task, TaskState};
 use skep_proto::wire::v1;
 use tonic::Code;
 
-use super::client::{Client, is_not_found, said, with_retries};
-use crate::output::progress::SlotProgress;
+use super::exit::RolloutResult;
+use super::fallback::{Fallback, RolloutSnapshot};
+use crate::client::{Client, RpcError, is_not_found, said, with_retries};
+use crate::query;
 
 /// How often the outcome is worked out again for a manager that sends none.
 const FALLBACK_INTERVAL: Duration = Duration::from_millis(200);
 /// The steps of a progress bar, from a new task to a running one.
 const STEPS: u64 = 8;
+
+/// The progress of one slot of a service.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct SlotProgress {
+    /// Slot number or node name.
+    pub slot: String,
+    /// Steps completed, out of eight.
+    pub rung: u64,
+    /// The task's state, and the reason if there is one.
+    pub message: String,
+}
+
+/// Receives each snapshot of a followed service. An error ends the wait.
+pub type OnSnapshot<'a> = dyn FnMut(&Snapshot) -> anyhow::Result<()> + Send + 'a;
 
 /// A service at one moment.
 pub struct Snapshot {
@@ -76,12 +92,22 @@ impl Snapshot {
 ///
 /// # Errors
 /// When there is no such service, no manager answers, or `show` fails.
-pub async fn follow(
+pub fn follow<'a>(
+    client: &'a Client,
+    service: &'a str,
+    request: Request,
+    deadline: Option<Instant>,
+    show: &'a mut OnSnapshot<'a>,
+) -> BoxFuture<'a, anyhow::Result<RolloutResult>> {
+    Box::pin(until_final(client, service, request, deadline, show))
+}
+
+async fn until_final(
     client: &Client,
     service: &str,
     request: Request,
     deadline: Option<Instant>,
-    show: &mut dyn FnMut(&Snapshot) -> anyhow::Result<()>,
+    show: &mut OnSnapshot<'_>,
 ) -> anyhow::Result<RolloutResult> {
     let message = v1::WatchServiceRequest {
         reference: service.to_owned(),
@@ -157,7 +183,7 @@ pub async fn with_last_error(client: &Client, service: &str, why: String) -> Str
         services: vec![service.to_owned()],
         ..Default::default()
     };
-    let answer = with_retries(|| super::task::fetch(client, message.clone()));
+    let answer = with_retries(|| query::task_pages(client, message.clone()));
     let Ok(answer) = answer.await else { return why };
     let tasks = answer.tasks.into_iter().filter_map(|entry| entry.task);
     let tasks = tasks.filter_map(|task| Task::try_from(task).ok());
@@ -243,5 +269,40 @@ fn slot(task: &Task, desired: u32) -> SlotProgress {
         slot: format!("{}/{desired}", task.slot),
         rung,
         message,
+    }
+}
+
+/// Converts the error of a failed call into a rollout result.
+pub fn result_of_error(error: &anyhow::Error) -> RolloutResult {
+    let text = format!("{error:#}");
+    match error.downcast_ref::<RpcError>().map(|it| it.code) {
+        Some(Code::Unavailable | Code::DeadlineExceeded | Code::Unknown) => {
+            RolloutResult::NoAnswer(text)
+        }
+        // A concurrent update of the same revision came first.
+        Some(Code::Aborted) => RolloutResult::Superseded(text),
+        _ => RolloutResult::Refused(text),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tonic::Status;
+
+    use super::*;
+
+    #[test]
+    fn what_a_manager_said_has_the_code_of_its_end() {
+        for (status, code) in [
+            (Status::aborted("it was changed meanwhile"), 14),
+            (Status::invalid_argument("a wrong word"), 15),
+            (Status::not_found("there is none"), 15),
+            (Status::unavailable("no leader"), 16),
+        ] {
+            let error = said(&status).context("service shop_web");
+            let end = result_of_error(&error);
+            assert_eq!(end.code(), code, "{status}");
+            assert!(end.text().contains(status.message()), "{end}");
+        }
     }
 }

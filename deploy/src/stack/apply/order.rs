@@ -6,32 +6,31 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::{StreamExt, TryStreamExt, stream};
-use skep_deploy::rollout::RolloutResult;
-use skep_deploy::stack::{ExistingService, FileStep, Plan, Step};
 use skep_proto::rollout::RequestKind;
 use skep_proto::wire::v1;
 
-use super::args::OriginArgs;
 use super::cluster::{self, ApplyMode};
+use super::origin::{self, ImageOptions};
+use super::session::Session;
+use super::stored;
 use super::wait::{Waiter, WatchedService};
-use super::{origin, stored};
-use crate::commands::client::Client;
-use crate::commands::service;
-use crate::output;
+use crate::query;
+use crate::rollout::RolloutResult;
+use crate::stack::plan::{ExistingService, FileStep, Plan, Step};
 
 /// The number of services checked concurrently: a manager may have to query a registry for each.
-pub const CONCURRENCY: usize = 8;
+const CONCURRENCY: usize = 8;
 /// The revision of a new service.
 const FIRST_REVISION: u64 = 1;
 
 /// The service changes of a deploy, to apply in dependency order.
 pub struct OrderedDeploy<'a> {
-    /// The client, deadline and progress display.
+    /// The session and the deadline.
     pub waiting: &'a Waiter<'a>,
     /// The plan; each service comes after its dependencies.
     pub plan: &'a Plan,
     /// The image resolution options.
-    pub origin: &'a OriginArgs,
+    pub images: ImageOptions<'a>,
     /// The rotated secrets and configs, whose new content the services of [`Plan::in_turn`] do not have yet.
     pub renewed: &'a [FileStep],
     /// Names of the services that use them.
@@ -42,10 +41,10 @@ impl OrderedDeploy<'_> {
     /// Applies all changes, and returns the changed services by name.
     ///
     /// # Errors
-    /// Fails with an [`RolloutResult`] if a change is rejected or a dependency does not become ready; its dependents are left
+    /// Fails with a [`RolloutResult`] if a change is rejected or a dependency does not become ready; its dependents are left
     /// unchanged.
     pub async fn apply_all(&self) -> anyhow::Result<BTreeMap<String, WatchedService>> {
-        let (client, before) = (self.waiting.client, existing_services(self.plan));
+        let (session, before) = (self.waiting.session, existing_services(self.plan));
         let (moved, mut held) = (self.moved().await?, self.plan.in_turn());
         let mut changed = BTreeMap::new();
         for step in &self.plan.services {
@@ -71,17 +70,17 @@ impl OrderedDeploy<'_> {
             };
             if moved
                 && let Some((_, answer)) =
-                    refresh_image(client, self.plan, step, self.origin, run).await?
+                    refresh_image(session, self.plan, step, self.images, run).await?
             {
-                self.waiting.board.said("Updating", "service", name)?;
+                session.announce("Updating", "service", name)?;
                 watched.revision = answer.revision;
             }
             if rotated && held.contains(&watched.id) {
                 held.retain(|id| *id != watched.id);
                 for file in self.renewed {
-                    stored::renew(client, file, &held).await?;
+                    stored::renew(session.client, file, &held).await?;
                 }
-                let now = service::read(client, &watched.id.to_string()).await?;
+                let now = query::service(session.client, &watched.id.to_string()).await?;
                 watched.revision = watched.revision.max(now.asked_for_last());
             }
             watched.kind = RequestKind::Change;
@@ -93,26 +92,16 @@ impl OrderedDeploy<'_> {
     /// Returns the names of the services that match their files, but whose image tag has a new digest or that lack a
     /// login.
     async fn moved(&self) -> anyhow::Result<BTreeSet<String>> {
-        let client = self.waiting.client;
-        let same = self.plan.services.iter().filter(|step| step.same);
-        let looks =
-            same.map(|step| refresh_image(client, self.plan, step, self.origin, ApplyMode::Try));
-        let found: Vec<_> = stream::iter(looks)
-            .buffered(CONCURRENCY)
-            .try_collect()
-            .await?;
-        let moved = found
+        let outdated = outdated_images(self.waiting.session, self.plan, self.images).await?;
+        let names = outdated
             .into_iter()
-            .flatten()
-            .filter(|(_, answer)| !answer.unchanged);
-        Ok(moved
-            .map(|(present, _)| present.spec.name.clone())
-            .collect())
+            .map(|(present, _)| present.spec.name.clone());
+        Ok(names.collect())
     }
 
     /// Creates a service, or updates it to match its files.
     async fn apply(&self, step: &Step) -> anyhow::Result<WatchedService> {
-        let Waiter { client, board, .. } = *self.waiting;
+        let session = self.waiting.session;
         let name = step.wanted.spec.name.clone();
         let spec = self.plan.bind(&step.wanted, step.present.as_ref());
         let mut spec = spec.ok_or_else(|| {
@@ -127,18 +116,18 @@ impl OrderedDeploy<'_> {
             Ok(end) => end.into(),
             Err(error) => error.context(format!("service {name}")),
         };
-        origin::follow_tag(self.origin, step, &mut spec);
-        let origin = origin::of(self.origin, &spec)?;
+        origin::follow_tag(self.images, step, &mut spec);
+        let origin = origin::of(self.images, &spec)?;
         let made = match &step.present {
             None => {
-                board.said("Creating", "service", &name)?;
-                let id = cluster::create_service(client, &spec, origin).await;
+                session.announce("Creating", "service", &name)?;
+                let id = cluster::create_service(session, &spec, origin).await;
                 id.map(|id| (id, FIRST_REVISION))
             }
             Some(present) => {
-                board.said("Updating", "service", &name)?;
+                session.announce("Updating", "service", &name)?;
                 let answer =
-                    cluster::update_service(client, present, &spec, origin, ApplyMode::Change)
+                    cluster::update_service(session, present, &spec, origin, ApplyMode::Change)
                         .await;
                 answer.map(|answer| (present.id, answer.revision))
             }
@@ -168,33 +157,54 @@ pub fn existing_services(plan: &Plan) -> BTreeMap<String, WatchedService> {
     watched.map(|it| (it.name.clone(), it)).collect()
 }
 
-/// Resolves the image and login again for a service that matches its files; `None` if the flags do not ask for that. An
+/// Returns the services that match their files but would get another image or login, each with its dry run's response.
+pub async fn outdated_images<'a>(
+    session: Session<'_>,
+    plan: &'a Plan,
+    images: ImageOptions<'_>,
+) -> anyhow::Result<Vec<(&'a ExistingService, v1::UpdateServiceAnswer)>> {
+    // Collected first: the compiler cannot prove that a stream over a borrowing closure is `Send`.
+    let same = plan.services.iter().filter(|step| step.same);
+    let dry_runs: Vec<_> = same
+        .map(|step| refresh_image(session, plan, step, images, ApplyMode::Try))
+        .collect();
+    let found: Vec<_> = stream::iter(dry_runs)
+        .buffered(CONCURRENCY)
+        .try_collect()
+        .await?;
+    let found = found.into_iter().flatten();
+    Ok(found.filter(|(_, answer)| !answer.unchanged).collect())
+}
+
+/// Resolves the image and login again for a service that matches its files; `None` if `images` does not ask for that. An
 /// unreachable registry changes nothing.
 ///
 /// # Errors
 /// Fails if no manager responds or the service was changed concurrently.
-pub async fn refresh_image<'a>(
-    client: &Client,
+async fn refresh_image<'a>(
+    session: Session<'_>,
     plan: &Plan,
     step: &'a Step,
-    args: &OriginArgs,
+    images: ImageOptions<'_>,
     run: ApplyMode,
 ) -> anyhow::Result<Option<(&'a ExistingService, v1::UpdateServiceAnswer)>> {
     let bound = plan.bind(&step.wanted, step.present.as_ref());
     let (Some(present), Some(mut spec)) = (&step.present, bound) else {
         return Ok(None);
     };
-    if !origin::needs_refresh(args, step) {
+    if !origin::needs_refresh(images, step) {
         return Ok(None);
     }
-    origin::follow_tag(args, step, &mut spec);
-    let origin = origin::of(args, &spec)?;
-    match cluster::update_service(client, present, &spec, origin, run).await {
+    origin::follow_tag(images, step, &mut spec);
+    let origin = origin::of(images, &spec)?;
+    match cluster::update_service(session, present, &spec, origin, run).await {
         Ok(answer) => Ok(Some((present, answer))),
         Err(error) => match error.downcast::<RolloutResult>() {
             Ok(RolloutResult::Refused(why)) => {
                 let name = &spec.name;
-                output::notice(&format!("Warning: service {name} is left unchanged: {why}"));
+                session
+                    .observer
+                    .notice(&format!("Warning: service {name} is left unchanged: {why}"));
                 Ok(None)
             }
             Ok(end) => Err(end.into()),

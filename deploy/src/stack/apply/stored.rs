@@ -1,14 +1,15 @@
-//! The secret and config calls that stack commands make.
+//! The secret and config calls of a stack.
 
 use anyhow::Context;
-use skep_deploy::stack::{DesiredFile, FileStep};
 use skep_proto::file::{File, FileId, FileKind, FileSpec, Rotation};
 use skep_proto::ids::ServiceId;
 use skep_proto::level::Feature;
 use skep_proto::wire::{WireId, v1};
 
-use super::cluster::call_with_retries;
-use crate::commands::client::{Client, request, require_cluster_feature};
+use super::call::call_with_retries;
+use crate::client::{Client, request, require_cluster_feature};
+use crate::stack::desired::DesiredFile;
+use crate::stack::plan::FileStep;
 
 /// All secrets and configs.
 pub async fn all(client: &Client) -> anyhow::Result<Vec<File>> {

@@ -1,0 +1,235 @@
+//! The API client: the connection to a daemon or a remote cluster, and retries while the cluster has no leader.
+
+use std::error::Error as _;
+use std::future::Future;
+use std::path::Path;
+
+use futures_util::future::BoxFuture;
+use skep_proto::channel::{
+    self, AccessToken, ConnectError, Managers, NoManager, RemoteChannel, retry,
+};
+use skep_proto::ids::RequestId;
+use skep_proto::level::Feature;
+use skep_proto::wire::v1;
+use skep_proto::wire::v1::containers_client::ContainersClient;
+use skep_proto::wire::v1::control_client::ControlClient;
+use skep_proto::wire::v1::drills_client::DrillsClient;
+use skep_proto::wire::v1::images_client::ImagesClient;
+use skep_proto::wire::v1::local_client::LocalClient;
+use skep_proto::wire::v1::streams_client::StreamsClient;
+use skep_proto::wire::v1::tokens_client::TokensClient;
+use skep_proto::wire::v1::volumes_client::VolumesClient;
+use tonic::metadata::{Ascii, MetadataValue};
+use tonic::service::Interceptor;
+use tonic::service::interceptor::InterceptedService;
+use tonic::transport::Channel;
+use tonic::{Code, Request, Response, Status};
+use tower::util::Either;
+
+/// The error for an RPC that the server does not implement.
+const UNIMPLEMENTED_HINT: &str = "the server runs an older release, which does not support this request; upgrade it, managers first";
+
+/// The maximum response size in bytes: a list of 100,000 tasks takes 40 MB.
+const MAX_RESPONSE_BYTES: usize = 256 << 20;
+
+/// A transport that adds the token, if any, to each call.
+type AuthTransport = InterceptedService<Transport, CallAuth>;
+
+/// A channel to the local daemon or to a remote cluster.
+type Transport = Either<Channel, RemoteChannel>;
+
+/// The credentials sent with each call.
+#[derive(Clone)]
+pub enum CallAuth {
+    /// None: on a Unix socket, the kernel identifies the peer.
+    Nothing,
+    /// A bearer token.
+    Token(MetadataValue<Ascii>),
+    /// The call is rejected: only a node's own daemon can serve it.
+    NotFromHere,
+}
+
+impl Interceptor for CallAuth {
+    fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
+        match self {
+            Self::Nothing => Ok(request),
+            Self::Token(token) => {
+                request
+                    .metadata_mut()
+                    .insert("authorization", token.clone());
+                Ok(request)
+            }
+            Self::NotFromHere => Err(Status::failed_precondition(
+                "this command needs a node's own daemon (its status, containers, images or volumes) and is not \
+                 available remotely; run it on the node, or with: skep --context default",
+            )),
+        }
+    }
+}
+
+/// The gRPC clients for the local daemon or a remote cluster.
+#[derive(Clone)]
+pub struct Client {
+    /// The cluster control API.
+    pub control: ControlClient<AuthTransport>,
+    /// Access tokens.
+    pub tokens: TokensClient<AuthTransport>,
+    /// The daemon itself.
+    pub local: LocalClient<AuthTransport>,
+    /// Images of this node.
+    pub images: ImagesClient<AuthTransport>,
+    /// Volumes of this node.
+    pub volumes: VolumesClient<AuthTransport>,
+    /// The containers of this node.
+    pub containers: ContainersClient<AuthTransport>,
+    /// Failover drills.
+    pub drills: DrillsClient<AuthTransport>,
+    /// Logs and exec sessions across the cluster.
+    pub streams: StreamsClient<AuthTransport>,
+}
+
+impl Client {
+    /// Connects to the daemon that listens on the Unix socket `path`.
+    ///
+    /// # Errors
+    /// Fails if the socket is unreachable.
+    pub fn local(path: &Path) -> BoxFuture<'_, Result<Self, ConnectError>> {
+        Box::pin(async move {
+            let transport = Either::Left(channel::connect_unix(path).await?);
+            Ok(Self::over(
+                &transport,
+                &CallAuth::Nothing,
+                &CallAuth::Nothing,
+            ))
+        })
+    }
+
+    /// Connects to any of `managers` that responds, and authenticates with `token`.
+    ///
+    /// # Errors
+    /// Fails if no manager of the token's cluster responds.
+    pub fn remote(
+        managers: Managers,
+        token: AccessToken,
+    ) -> BoxFuture<'static, anyhow::Result<Self>> {
+        Box::pin(async move {
+            let transport =
+                Either::Right(channel::connect_remote(managers, token.root_digest).await?);
+            let mut bearer = MetadataValue::try_from(format!("Bearer {token}"))?;
+            bearer.set_sensitive(true);
+            Ok(Self::over(
+                &transport,
+                &CallAuth::Token(bearer),
+                &CallAuth::NotFromHere,
+            ))
+        })
+    }
+
+    /// `cluster` is sent with cluster calls, `node` with node-local calls.
+    fn over(transport: &Transport, cluster: &CallAuth, node: &CallAuth) -> Self {
+        let with = |auth: &CallAuth| InterceptedService::new(transport.clone(), auth.clone());
+        Self {
+            control: ControlClient::new(with(cluster))
+                .max_decoding_message_size(MAX_RESPONSE_BYTES),
+            tokens: TokensClient::new(with(cluster)),
+            local: LocalClient::new(with(node)),
+            images: ImagesClient::new(with(node)),
+            volumes: VolumesClient::new(with(node)),
+            containers: ContainersClient::new(with(node)),
+            drills: DrillsClient::new(with(cluster)),
+            streams: StreamsClient::new(with(cluster)),
+        }
+    }
+}
+
+/// Returns a new request ID in wire format.
+pub fn request() -> Vec<u8> {
+    RequestId::new(rand::random()).bits().to_be_bytes().to_vec()
+}
+
+/// A failed call: the message for the user, without gRPC details, and the status code.
+#[derive(Clone, Debug)]
+pub struct RpcError {
+    /// The gRPC status code.
+    pub code: Code,
+    text: String,
+}
+
+impl std::fmt::Display for RpcError {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&self.text)
+    }
+}
+
+impl std::error::Error for RpcError {}
+
+/// Converts the status of a failed call into an error.
+pub fn said(status: &Status) -> anyhow::Error {
+    anyhow::Error::new(RpcError {
+        code: status.code(),
+        text: text_of(status),
+    })
+}
+
+/// Returns the message of a failed call. If no manager responded, lists the error of each one tried.
+pub fn text_of(status: &Status) -> String {
+    if status.code() == Code::Unimplemented && status.message().is_empty() {
+        return UNIMPLEMENTED_HINT.to_owned();
+    }
+    let nobody = status.source().and_then(NoManager::below);
+    nobody.map_or_else(|| status.message().to_owned(), |it| it.to_string())
+}
+
+/// Returns whether `error` means that no server is reachable, as opposed to an invalid request.
+pub fn is_unreachable(error: &anyhow::Error) -> bool {
+    let mut causes = error.chain();
+    causes.any(|cause| match cause.downcast_ref::<NoManager>() {
+        Some(nobody) => !nobody.all_foreign(),
+        None => cause.is::<ConnectError>(),
+    })
+}
+
+/// Returns whether a manager responded with `NotFound`.
+pub fn is_not_found(error: &anyhow::Error) -> bool {
+    let refusal = error.downcast_ref::<RpcError>();
+    refusal.is_some_and(|refusal| refusal.code == Code::NotFound)
+}
+
+/// Retries `call` for up to 15 s while the cluster has no leader. The call must be idempotent: a read, or a command
+/// with a request ID.
+///
+/// # Errors
+/// Returns the error of the last attempt.
+pub async fn with_retries<T, F, Fut>(call: F) -> anyhow::Result<T>
+where
+    F: FnMut() -> Fut,
+    Fut: Future<Output = Result<Response<T>, Status>>,
+{
+    retry(call).await.map_err(|status| said(&status))
+}
+
+/// Checks that all managers support `feature`. An older manager would ignore unknown fields and apply the rest of the
+/// request.
+///
+/// # Errors
+/// Fails if the cluster's feature level, `level`, is too low.
+pub fn require_feature(feature: Feature, level: u32) -> anyhow::Result<()> {
+    anyhow::ensure!(
+        level >= feature.level(),
+        "not all managers support {feature} yet: upgrade them first (skep node ls shows the release of each)"
+    );
+    Ok(())
+}
+
+/// Like [`require_feature`], but fetches the feature level from the cluster.
+///
+/// # Errors
+/// Fails if the level is too low or cannot be fetched.
+pub async fn require_cluster_feature(client: &Client, feature: Feature) -> anyhow::Result<()> {
+    let cluster = with_retries(|| {
+        let mut control = client.control.clone();
+        async move { control.get_cluster(v1::GetClusterRequest::default()).await }
+    })
+    .await?;
+    require_feature(feature, cluster.feature_level)
+}

@@ -1,0 +1,95 @@
+//! The calls that plan, start and stop a drill.
+
+use std::time::Duration;
+
+use anyhow::Context;
+use skep_proto::drill::{Drill, START_DELAY};
+use skep_proto::wire::v1;
+use tonic::Code;
+
+use super::options::DrillParams;
+use crate::client::{Client, request, said, with_retries};
+use crate::clock::millis;
+
+/// The time added to the lease, beyond the fault's duration and the recovery budget, for the cluster to settle.
+const SETTLE_TIME: Duration = Duration::from_secs(45);
+
+/// Returns the ID of the local node; empty with a remote context.
+async fn local_node_id(client: &Client) -> anyhow::Result<Vec<u8>> {
+    let status = client.local.clone().status(v1::StatusRequest {}).await;
+    match status {
+        Ok(status) => Ok(status.into_inner().node.unwrap_or_default()),
+        Err(status) if status.code() == Code::FailedPrecondition => Ok(Vec::new()),
+        Err(status) => Err(said(&status)),
+    }
+}
+
+/// Builds the request that plans or starts a drill.
+///
+/// # Errors
+/// Fails if the local daemon does not respond.
+pub async fn drill_request(
+    client: &Client,
+    params: DrillParams<'_>,
+) -> anyhow::Result<v1::DrillRequest> {
+    Ok(v1::DrillRequest {
+        request: request(),
+        kind: v1::DrillKind::from(params.kind).into(),
+        target: params.target.map(str::to_owned),
+        lasts_ms: millis(params.lasts),
+        lease_ms: millis(lease(params.lasts, params.max_recovery)),
+        asked_on: local_node_id(client).await?,
+        fill: params.fill.map(Into::into),
+    })
+}
+
+/// Returns the maximum time for which a drill is watched.
+pub fn lease(lasts: Duration, max_recovery: Duration) -> Duration {
+    START_DELAY
+        .saturating_add(lasts)
+        .saturating_add(max_recovery)
+        .saturating_add(SETTLE_TIME)
+}
+
+/// Asks a manager what the drill would do, and whether it would be refused.
+///
+/// # Errors
+/// Fails if the target does not exist or no manager responds.
+pub async fn plan(client: &Client, message: &v1::DrillRequest) -> anyhow::Result<v1::DrillPlan> {
+    with_retries(|| {
+        let (mut drills, message) = (client.drills.clone(), message.clone());
+        async move { drills.plan_drill(message).await }
+    })
+    .await
+}
+
+/// Starts the drill.
+pub async fn begin(client: &Client, message: &v1::DrillRequest) -> anyhow::Result<Drill> {
+    let answer = with_retries(|| {
+        let (mut drills, message) = (client.drills.clone(), message.clone());
+        async move { drills.begin_drill(message).await }
+    })
+    .await?;
+    let drill = answer.drill.context("the response has no drill")?;
+    Ok(Drill::try_from(drill)?)
+}
+
+/// Stops the drill with this ID or ID prefix, or the running one, and returns it.
+///
+/// # Errors
+/// Fails if there is no such drill or no manager responds.
+pub async fn stop(client: &Client, reference: Option<String>) -> anyhow::Result<Drill> {
+    let message = v1::EndDrillRequest {
+        request: request(),
+        reference,
+        verdict: "stopped".to_owned(),
+        report: String::new(),
+    };
+    let answer = with_retries(|| {
+        let (mut drills, message) = (client.drills.clone(), message.clone());
+        async move { drills.end_drill(message).await }
+    })
+    .await?;
+    let drill = answer.drill.context("the response has no drill")?;
+    Ok(Drill::try_from(drill)?)
+}

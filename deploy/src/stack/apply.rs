@@ -1,0 +1,18 @@
+//! Deploys, compares and removes stacks on a cluster. Progress goes to the caller's [`Observer`].
+
+mod call;
+mod cluster;
+mod deploy;
+mod order;
+mod origin;
+mod remove;
+mod scoped;
+mod session;
+mod stored;
+mod wait;
+
+pub use cluster::services;
+pub use deploy::{DeployOptions, compare, deploy, image_changes, result_of_failure};
+pub use origin::{ImageOptions, LoginLookup, ResolveImage};
+pub use remove::remove;
+pub use session::{DeployAction, Observer, ServiceSummary, Session};
