@@ -9,18 +9,18 @@ pub mod in_root {
 
 pub mod in_args {
     pub use crate::args::objects::{InspectArgs, ListArgs, RemoveArgs};
-    pub use crate::args::unsupported as foreign;
     pub use crate::check::args as check;
     pub use crate::commands::container::args as streams;
     pub use crate::commands::context::args as context;
     pub use crate::commands::drill::args as drill;
     pub use crate::commands::events::args as events;
     pub use crate::commands::file::args as file;
+    pub use crate::commands::grammar::unsupported as foreign;
+    pub use crate::commands::grammar::{Cli, Command, DemoArgs, shell, short, switch};
     pub use crate::commands::image::args as image;
     pub use crate::commands::import::args as import;
     pub use crate::commands::network::args as network;
     pub use crate::commands::service::args as service;
-    pub use crate::commands::shell::args as shell;
     pub use crate::commands::stack::args as stack;
     pub use crate::commands::swarm::{args as swarm, listen_args as door};
     pub use crate::commands::system::args as system;
@@ -41,12 +41,21 @@ pub mod in_check {
     pub use crate::check::USERNS_PROBE_ARG as ALONE;
 }
 
+pub mod in_commands {
+    pub use crate::commands::system::machine;
+}
+
 pub mod in_commands_client {
     pub use crate::commands::client::{
         CallAuth as Shown, RpcError as Refusal, is_unreachable as reaches_nobody,
         require_cluster_feature as cluster_knows, require_feature as all_know,
         with_retries as persist,
     };
+}
+
+pub mod in_commands_container_args {
+    pub use crate::commands::exec::args::ExecArgs;
+    pub use crate::commands::logs::args::LogsArgs;
 }
 
 pub mod in_commands_docker {
@@ -78,16 +87,18 @@ pub mod in_commands_network_args {
 }
 
 pub mod in_commands_rows {
-    pub use crate::commands::rows::ServiceDetails as ServiceSheet;
+    pub use crate::commands::service::ServiceDetails as ServiceSheet;
 }
 
 pub mod in_commands_service {
-    pub use crate::commands::service::current_user as me;
+    pub use crate::commands::user::current_user as me;
     pub use skep_deploy::query::service as read;
 }
 
 pub mod in_commands_service_args {
     pub use crate::commands::service::args::RolloutPauseArgs as RolloutTurnArgs;
+    pub use crate::commands::task::args::{TaskCommand, WhyArgs};
+    pub use crate::commands::watch::args::{OutputArg, WaitArgs};
 }
 
 pub mod in_commands_swarm_listen_args {
@@ -111,6 +122,11 @@ pub mod in_commands_watch {
 
 pub mod in_demo {
     pub use crate::demo::client as ask;
+}
+
+pub mod in_login {
+    pub use crate::commands::image::origin::{for_image, policy};
+    pub use crate::commands::login::{log_in, log_out};
 }
 
 pub mod in_output {

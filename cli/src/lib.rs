@@ -1,7 +1,7 @@
 //! The `skep` binary: arguments, output and the daemon.
 //!
-//! `args` defines the command line, `output` formats results, and `commands` turns arguments into daemon calls and
-//! responses into output. `daemon` is the only place that wires manager, worker and netd together.
+//! `args` parses shared flags, `output` formats results, and `commands` defines the command line and turns it into daemon
+//! calls and output. `daemon` is the only place that wires manager, worker and netd together.
 
 pub mod args;
 pub mod check;
@@ -21,7 +21,7 @@ use anyhow::Context;
 
 #[doc(hidden)]
 pub use crate::compat::in_root::*;
-use args::{Cli, Command};
+use commands::grammar::{self, Cli, Command};
 use endpoint::TargetOptions;
 
 /// Exit code for an invalid command line, as in Docker. The usual 2 is taken: here it means that something would
@@ -46,9 +46,9 @@ pub fn run() -> ExitCode {
     {
         return check::user_namespace_main();
     }
-    let cli = match args::switch::read(std::env::args_os().collect()) {
+    let cli = match grammar::switch::read(std::env::args_os().collect()) {
         Ok(cli) => cli,
-        Err(error) => return report_parse_error(&args::without_mount_options(error)),
+        Err(error) => return report_parse_error(&grammar::without_mount_options(error)),
     };
     match dispatch(cli) {
         Ok(code) => code,
@@ -61,7 +61,7 @@ pub fn run() -> ExitCode {
 
 /// Prints the requested help or the usage error.
 fn report_parse_error(error: &clap::Error) -> ExitCode {
-    if let Some(why) = args::unsupported::why(error) {
+    if let Some(why) = grammar::unsupported::why(error) {
         output::notice(&format!("Error: {why}"));
         return ExitCode::from(USAGE_ERROR);
     }

@@ -70,16 +70,6 @@ impl Drop for NoEcho {
     }
 }
 
-/// Returns the rows and columns of the user's terminal, or 24 by 80 if unknown.
-pub fn size() -> (u16, u16) {
-    let found = rustix::termios::tcgetwinsize(io::stdout());
-    let found = found.or_else(|_| rustix::termios::tcgetwinsize(io::stdin()));
-    match found {
-        Ok(size) if size.ws_row > 0 && size.ws_col > 0 => (size.ws_row, size.ws_col),
-        _ => (24, 80),
-    }
-}
-
 /// Returns a channel with the data of the standard input; it closes at end of file.
 ///
 /// A detached thread does the reading, because a terminal read cannot be cancelled and must not block exit.

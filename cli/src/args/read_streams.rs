@@ -42,7 +42,7 @@ fn moment_at(text: &str, now: Duration) -> Result<u64, String> {
     if let Some(since) = seconds(text) {
         return Ok(nanos(since));
     }
-    if let Ok(ago) = super::duration(text) {
+    if let Ok(ago) = skep_proto::unit::duration(text) {
         return Ok(nanos(now.saturating_sub(ago)));
     }
     let stamp = text.parse::<Timestamp>().or_else(|_| local(text));

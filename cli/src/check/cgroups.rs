@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use skep_runtime::cgroup::{Hierarchies, Layout};
 
-use super::Finding;
+use super::finding::Finding;
 
 /// The name prefix of probe cgroups, followed by the PID.
 const PREFIX: &str = "skep-check-";

@@ -19,7 +19,7 @@ use netlink_packet_netfilter::{
 use netlink_sys::protocols::NETLINK_NETFILTER;
 use netlink_sys::{Socket, SocketAddr};
 
-use super::{Finding, incoming};
+use super::finding::Finding;
 
 const CHECK: &str = "forwarding";
 /// The name prefix of skep's interfaces in the host namespace.
@@ -66,12 +66,10 @@ pub(super) struct Rules {
     pub(super) with_sets: Vec<String>,
 }
 
-pub(super) fn findings(control: u16, data_path: u16) -> Vec<Finding> {
-    let legacy = std::fs::read_to_string(Path::new(LEGACY)).unwrap_or_default();
-    let rules = read(&[control, data_path]);
-    let legacy = legacy.lines().any(|table| table == "filter");
-    let incoming = incoming::judge(&rules, legacy, control, data_path);
-    vec![judge(rules, legacy), incoming]
+/// Returns whether legacy iptables has a filter table.
+pub(super) fn has_legacy_filter() -> bool {
+    let tables = std::fs::read_to_string(Path::new(LEGACY)).unwrap_or_default();
+    tables.lines().any(|table| table == "filter")
 }
 
 /// Evaluates the forward chains. `legacy` is whether legacy iptables has a filter table.

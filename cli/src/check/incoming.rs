@@ -2,7 +2,7 @@
 
 use std::io;
 
-use super::Finding;
+use super::finding::Finding;
 use super::firewall::{Chain, FIREWALLD, Rules};
 
 const CHECK: &str = "from other nodes";

@@ -9,8 +9,9 @@ use nix::fcntl::{Flock, FlockArg};
 use rustix::thread::CapabilitySet;
 use skep_proto::network::OVERLAY_MTU;
 
+use super::finding::Finding;
+use super::kernel;
 use super::overlay::existing;
-use super::{Finding, kernel};
 use skep_daemon::address;
 use skep_daemon::address::Candidate;
 

@@ -5,21 +5,19 @@
 
 pub mod args;
 mod cgroups;
+mod finding;
 mod firewall;
 mod incoming;
 mod kernel;
 mod machine;
+mod namespace;
 mod network;
 mod overlay;
 mod syscalls;
 pub mod warning;
 
-use std::io;
 use std::path::Path;
 use std::process::ExitCode;
-
-use nix::sched::{CloneFlags, unshare};
-use serde::Serialize;
 
 use crate::args::objects::ListArgs;
 use crate::output::{self, Column, Format};
@@ -29,6 +27,7 @@ use skep_daemon::config::DaemonArgs;
 
 #[doc(hidden)]
 pub use crate::compat::in_check::*;
+pub use finding::{Finding, State};
 pub use syscalls::{USERNS_PROBE_ARG, user_namespace_main};
 
 /// The table columns; fixes are printed below the table.
@@ -37,78 +36,6 @@ const COLUMNS: &[Column<Finding>] = &[
     ("STATE", |it, _| it.state.word().to_owned()),
     ("FOUND", |it, _| it.found.clone()),
 ];
-
-/// The result of one check.
-#[derive(Serialize, Debug, Clone, PartialEq, Eq)]
-pub struct Finding {
-    /// The name of the check.
-    pub check: String,
-    /// The outcome.
-    pub state: State,
-    /// What was found, and what does not work without it.
-    pub found: String,
-    /// A command or step that fixes the problem.
-    pub mend: Option<String>,
-}
-
-/// The outcome of a check.
-#[derive(Serialize, Debug, Clone, Copy, PartialEq, Eq)]
-#[serde(rename_all = "lowercase")]
-pub enum State {
-    /// The requirement is met.
-    Ok,
-    /// skep runs, with fewer features or a fallback.
-    Degraded,
-    /// A node does not work without it.
-    Missing,
-}
-
-impl State {
-    fn word(self) -> &'static str {
-        match self {
-            Self::Ok => "ok",
-            Self::Degraded => "degraded",
-            Self::Missing => "missing",
-        }
-    }
-}
-
-impl Finding {
-    fn ok(check: impl Into<String>, found: impl Into<String>) -> Self {
-        Self {
-            check: check.into(),
-            state: State::Ok,
-            found: found.into(),
-            mend: None,
-        }
-    }
-
-    fn degraded(
-        check: impl Into<String>,
-        found: impl Into<String>,
-        mend: impl Into<String>,
-    ) -> Self {
-        Self {
-            check: check.into(),
-            state: State::Degraded,
-            found: found.into(),
-            mend: Some(mend.into()),
-        }
-    }
-
-    fn missing(
-        check: impl Into<String>,
-        found: impl Into<String>,
-        mend: impl Into<String>,
-    ) -> Self {
-        Self {
-            check: check.into(),
-            state: State::Missing,
-            found: found.into(),
-            mend: Some(mend.into()),
-        }
-    }
-}
 
 /// Checks this machine and prints the findings.
 ///
@@ -146,12 +73,20 @@ fn findings(data_root: &Path, control: u16, data_path: u16) -> Vec<Finding> {
     all.push(overlay::finding(data_root, "overlay"));
     all.extend(cgroups::findings());
     all.extend(network::findings());
-    all.extend(firewall::findings(control, data_path));
+    all.extend(firewall_findings(control, data_path));
     all.extend(machine::ports(data_root, control, data_path));
     all.push(machine::clock());
     all.push(machine::mtu());
     all.push(machine::disk_space(data_root));
     all
+}
+
+/// Checks the firewall for forwarded and for incoming traffic.
+fn firewall_findings(control: u16, data_path: u16) -> Vec<Finding> {
+    let legacy = firewall::has_legacy_filter();
+    let rules = firewall::read(&[control, data_path]);
+    let incoming = incoming::judge(&rules, legacy, control, data_path);
+    vec![firewall::judge(rules, legacy), incoming]
 }
 
 fn fix_lines(findings: &[Finding]) -> Vec<String> {
@@ -173,23 +108,6 @@ fn code(findings: &[Finding]) -> ExitCode {
     } else {
         ExitCode::SUCCESS
     }
-}
-
-/// Runs `work` on a new thread in new namespaces, which are destroyed when the thread exits.
-fn in_namespaces<T: Send>(
-    flags: CloneFlags,
-    work: impl FnOnce() -> io::Result<T> + Send,
-) -> io::Result<T> {
-    std::thread::scope(|scope| {
-        let thread = std::thread::Builder::new()
-            .name("check".to_owned())
-            .spawn_scoped(scope, || {
-                unshare(flags)?;
-                work()
-            })?;
-        let ended_early = |_| io::Error::other("the probe thread panicked");
-        thread.join().map_err(ended_early)?
-    })
 }
 
 #[cfg(test)]

@@ -14,7 +14,8 @@ use skep_netd::nft::{
 use skep_netd::step::{Peer, Port, Step, Tunnel};
 use skep_netd::{Kernel, KernelError, LinuxKernel};
 
-use super::{Finding, in_namespaces};
+use super::finding::Finding;
+use super::namespace::in_namespaces;
 
 const BRIDGE: &str = "check0";
 const MTU: u32 = 1400;

@@ -11,7 +11,7 @@ use rustix::mount::{
     fsopen,
 };
 
-use super::Finding;
+use super::finding::Finding;
 
 /// The name prefix of probe directories, followed by the PID.
 const PREFIX: &str = ".skep-check-";

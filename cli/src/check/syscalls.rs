@@ -8,7 +8,9 @@ use nix::sched::{CloneFlags, unshare};
 use rustix::fs::{Mode, OFlags, ResolveFlags};
 use rustix::process::PidfdFlags;
 
-use super::{Finding, State, in_namespaces, kernel};
+use super::finding::{Finding, State};
+use super::kernel;
+use super::namespace::in_namespaces;
 
 /// The argument with which skep re-executes itself to test user namespaces, which needs a single-threaded process.
 pub const USERNS_PROBE_ARG: &str = "skep-check-user-namespace";

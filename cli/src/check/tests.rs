@@ -4,6 +4,7 @@ use std::io;
 use std::net::{Ipv4Addr, TcpListener, UdpSocket};
 
 use nix::mount::{MsFlags, mount};
+use nix::sched::CloneFlags;
 use rustix::thread::{CapabilitySet, CapabilitySets};
 use skep_netd::names::Ns;
 use skep_netd::nft::{Base, Edit, Expr, Family, Hook, Kind, Policy, Table};
@@ -11,6 +12,7 @@ use skep_netd::step::Step;
 use skep_netd::{Kernel, LinuxKernel};
 use skep_runtime::cgroup::Hierarchies;
 
+use super::namespace::in_namespaces;
 use super::*;
 
 fn states(findings: &[Finding]) -> Vec<(&str, State)> {
@@ -53,7 +55,7 @@ fn a_machine_that_runs_containers_passes_and_nothing_is_left() {
         let mut found = syscalls::findings();
         found.push(overlay::finding(&missing, "overlay"));
         found.extend(network::findings());
-        found.extend(firewall::findings(2377, 4789));
+        found.extend(firewall_findings(2377, 4789));
         found.extend(cgroups::findings());
         found.extend(machine::ports(&missing, 2377, 4789));
         assert_eq!(before, traces());

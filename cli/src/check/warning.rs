@@ -3,8 +3,9 @@
 
 use std::io;
 
+use super::finding::State;
 use super::firewall::{self, Rules};
-use super::{State, incoming};
+use super::incoming;
 
 /// Returns a warning if the firewall blocks a node's traffic; `None` if it does not or cannot be read. `ports` are the
 /// control and data path ports, if both are known.

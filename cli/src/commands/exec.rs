@@ -1,5 +1,7 @@
 //! `skep task exec` and `skep container exec`: runs a command in a container, attached to this terminal.
 
+pub mod args;
+
 use std::io::{self, IsTerminal, Write};
 use std::process::ExitCode;
 
@@ -13,11 +15,11 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Response, Status, Streaming};
 
 use super::client::{Client, said};
-use super::container::args::ExecArgs;
 #[doc(hidden)]
 pub use crate::compat::in_commands_exec::*;
 use crate::output;
 use crate::terminal::{self, RawMode};
+use args::ExecArgs;
 
 /// The capacity of the send queue.
 const SEND_QUEUE: usize = 4;
@@ -82,7 +84,7 @@ pub async fn run(client: &Client, args: ExecArgs, place: ExecScope) -> anyhow::R
 }
 
 fn start(args: ExecArgs) -> v1::ExecStart {
-    let (rows, columns) = terminal::size();
+    let (rows, columns) = output::terminal_size();
     let size = v1::TerminalSize {
         rows: rows.into(),
         columns: columns.into(),
@@ -178,7 +180,7 @@ impl Session {
                     }
                 },
                 _ = signals.resized.recv(), if self.tty => {
-                    let (rows, columns) = terminal::size();
+                    let (rows, columns) = output::terminal_size();
                     let (rows, columns) = (rows.into(), columns.into());
                     self.send(In::Resize(v1::TerminalSize { rows, columns })).await;
                 }

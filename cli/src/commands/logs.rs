@@ -1,5 +1,7 @@
 //! `skep service logs`, `skep task logs` and `skep container logs`.
 
+pub mod args;
+
 use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::process::ExitCode;
@@ -11,10 +13,10 @@ use skep_proto::wire::{self, v1};
 use tonic::Response;
 
 use super::client::{Client, next_shown, said};
-use super::container::args::LogsArgs;
 #[doc(hidden)]
 pub use crate::compat::in_commands_logs::*;
 use crate::output;
+use args::LogsArgs;
 
 /// The length of the IDs in a line's prefix.
 const SHORT_ID: usize = 12;
@@ -215,7 +217,7 @@ fn stamp(at_ns: u64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::args::{Cli, Command};
+    use crate::commands::grammar::{Cli, Command};
     use clap::Parser;
 
     fn args(options: &[&str]) -> LogsArgs {

@@ -4,15 +4,15 @@ pub mod client;
 pub mod container;
 pub mod context;
 pub mod docker;
-mod drain;
 pub mod drill;
 pub mod events;
 pub mod exec;
 pub mod file;
+pub mod grammar;
 pub mod image;
 pub mod import;
+pub mod login;
 pub mod logs;
-pub mod machine;
 pub mod network;
 pub mod node;
 mod objects;
@@ -26,19 +26,21 @@ pub mod system;
 pub mod task;
 pub mod token;
 mod usage;
+pub(crate) mod user;
 pub mod volume;
 pub mod watch;
-mod why;
 
 use std::process::ExitCode;
 
 use skep_proto::file::FileKind;
 
-use crate::args::Command;
+#[doc(hidden)]
+pub use crate::compat::in_commands::*;
 use crate::endpoint::TargetOptions;
-use crate::login;
 use client::Client;
-use service::args::{ServiceCommand, WaitArgs};
+use grammar::Command;
+use service::args::ServiceCommand;
+use watch::args::WaitArgs;
 
 /// Runs a command that needs a running daemon.
 ///

@@ -1,24 +1,27 @@
 //! `skep node`.
 
+mod drain;
+mod lookup;
+
 use std::collections::BTreeSet;
 use std::process::ExitCode;
 
 use anyhow::Context;
 use skep_deploy::query;
-use skep_proto::ids::NodeId;
 use skep_proto::node::{Node, NodeSpec, Role};
 use skep_proto::spec::MountSource;
-use skep_proto::wire::{self, v1};
+use skep_proto::wire::v1;
 use tonic::Code;
 
-use super::client::{Client, RpcError, request, said, with_retries};
+use super::client::{Client, RpcError, request, with_retries};
 use super::objects::{for_each, labels};
 use super::rows::NodeRow;
 use super::swarm::args::{NodeCommand, NodePsArgs, NodeRmArgs, NodeUpdateArgs, RoleArg};
 use super::task::capital;
-use super::{docker, drain, task};
+use super::{docker, task};
 use crate::args::objects::{InspectArgs, ListArgs};
 use crate::output::{self, Column, ListLayout};
+use lookup::{get, reference};
 
 /// The maximum number of attempts to update a node that keeps changing.
 const MAX_ATTEMPTS: u32 = 5;
@@ -93,29 +96,6 @@ async fn find_own(client: &Client, rows: &mut [NodeRow]) {
     for row in rows {
         row.own = own.as_ref() == Some(&row.id);
     }
-}
-
-/// Resolves `self` to the ID of the local node; returns other references unchanged.
-pub(super) async fn reference(client: &Client, text: &str) -> anyhow::Result<String> {
-    if text != "self" {
-        return Ok(text.to_owned());
-    }
-    let status = client.local.clone().status(v1::StatusRequest {}).await;
-    let node = status.map_err(|status| said(&status))?.into_inner().node;
-    let node = node.context("this node is not in a cluster; create one with: skep swarm init")?;
-    Ok(wire::id::<NodeId>(&node, "node")?.to_string())
-}
-
-pub(super) async fn get(client: &Client, text: &str) -> anyhow::Result<v1::NodeEntry> {
-    let message = v1::GetRequest {
-        reference: reference(client, text).await?,
-        read: None,
-    };
-    with_retries(|| {
-        let (mut control, message) = (client.control.clone(), message.clone());
-        async move { control.get_node(message).await }
-    })
-    .await
 }
 
 async fn inspect(client: &Client, args: InspectArgs) -> anyhow::Result<ExitCode> {

@@ -12,10 +12,12 @@ use skep_proto::wire::v1;
 use super::client::{Client, request, with_retries};
 use super::rows::{ago, time};
 use super::service::args::{
-    RolloutCommand, RolloutHistoryArgs, RolloutPauseArgs, RolloutResumeArgs, WaitArgs,
+    RolloutCommand, RolloutHistoryArgs, RolloutPauseArgs, RolloutResumeArgs,
 };
-use super::service::{NetworkNames, current_user, differences, rollback};
+use super::service::{NetworkNames, differences, rollback};
+use super::user::current_user;
 use super::watch;
+use super::watch::args::WaitArgs;
 use crate::output::{self, Column};
 
 /// Runs a `skep rollout` command.

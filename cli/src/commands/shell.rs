@@ -1,7 +1,5 @@
 //! `skep completion` and `skep man`: completion scripts and manual pages, generated from the clap grammar.
 
-pub mod args;
-
 use std::fs;
 use std::io::{self, Write};
 use std::path::Path;
@@ -11,8 +9,8 @@ use anyhow::Context;
 use clap::CommandFactory;
 use clap_complete::{generate, shells};
 
-use crate::args::Cli;
-use args::{CompletionArgs, ManArgs, Shell};
+use crate::commands::grammar::Cli;
+use crate::commands::grammar::shell::{CompletionArgs, ManArgs, Shell};
 
 /// The program name.
 const NAME: &str = "skep";

@@ -1,11 +1,12 @@
 //! `skep system`.
 
 pub mod args;
+pub mod machine;
 
 use std::process::ExitCode;
 
 use super::client::Client;
-use super::{events, machine};
+use super::events;
 use args::SystemCommand;
 
 /// Runs a `skep system` command.

@@ -1,5 +1,8 @@
 //! `skep task`, and the lists of tasks that other commands show.
 
+pub mod args;
+mod why;
+
 use std::collections::BTreeMap;
 use std::process::ExitCode;
 
@@ -8,10 +11,10 @@ use skep_proto::wire::v1;
 
 use super::client::{Client, with_retries};
 use super::rows::{TaskRow, ago};
-use super::service::args::TaskCommand;
-use super::{docker, exec, logs, why};
+use super::{docker, exec, logs};
 use crate::args::objects::{InspectArgs, ListArgs};
 use crate::output::{self, Column, ListLayout};
+use args::TaskCommand;
 
 /// Runs a `skep task` command.
 ///

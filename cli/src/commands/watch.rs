@@ -1,5 +1,7 @@
 //! Shows the progress of one service and reports the outcome of a request as a sentence and an exit code.
 
+pub mod args;
+
 use std::process::ExitCode;
 use std::time::Instant;
 
@@ -9,10 +11,10 @@ use skep_deploy::rollout::{RolloutResult, Snapshot, follow, result_of_error};
 use skep_proto::rollout::{OutcomeState, Request};
 
 use super::client::Client;
-use super::service::args::{OutputArg, WaitArgs};
 #[doc(hidden)]
 pub use crate::compat::in_commands_watch::*;
 use crate::output::progress::Progress;
+use args::{OutputArg, WaitArgs};
 
 /// As [`rollout`], for a service that was created or scaled: it also fails when another program holds one of its ports.
 ///
@@ -179,4 +181,17 @@ impl<'a> Event<'a> {
             failed: update.map_or(0, |update| update.failed.len()),
         }
     }
+}
+
+/// Waits until the service has converged, unless detached.
+pub(super) async fn unless_detached(
+    client: &Client,
+    service: &str,
+    request: Request,
+    wait: WaitArgs,
+) -> anyhow::Result<ExitCode> {
+    if wait.detach {
+        return Ok(ExitCode::SUCCESS);
+    }
+    until_converged(client, service, request, wait).await
 }

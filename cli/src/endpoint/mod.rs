@@ -15,10 +15,8 @@ use skep_daemon::config;
 
 #[doc(hidden)]
 pub use crate::compat::in_target::*;
-pub use store::{Store, StoredContext};
+pub use store::{DEFAULT, Store, StoredContext};
 
-/// Name of the context for the local daemon.
-pub const DEFAULT: &str = "default";
 /// The default manager port.
 const PORT: u16 = 2377;
 

@@ -12,10 +12,11 @@ use skep_proto::channel::AccessToken;
 use skep_proto::limits::{INPUT_FILE, INPUT_LINE};
 use skep_proto::validate;
 
-use super::DEFAULT;
 use crate::output;
 use skep_fs::input;
 
+/// Name of the context for the local daemon.
+pub const DEFAULT: &str = "default";
 /// The file that names the current context.
 const CURRENT: &str = "current-context";
 

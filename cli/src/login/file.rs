@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
 use serde_json::{Map, Value, json};
+use skep_image::registry::normal;
 use skep_proto::image::RegistryAuth;
 use skep_proto::limits::INPUT_FILE;
 
@@ -20,14 +21,14 @@ const DOCKER_IO: &str = "https://index.docker.io/v1/";
 const TOKEN: &str = "<token>";
 
 /// The current user's registry credentials.
-pub(super) struct Logins {
+pub(crate) struct Logins {
     path: PathBuf,
     file: Map<String, Value>,
 }
 
 impl Logins {
     /// Reads `$DOCKER_CONFIG/config.json`, by default `~/.docker/config.json`. A missing file counts as empty.
-    pub(super) fn open() -> anyhow::Result<Self> {
+    pub(crate) fn open() -> anyhow::Result<Self> {
         let (named, home) = (std::env::var_os("DOCKER_CONFIG"), std::env::var_os("HOME"));
         let directory = directory(named, home)?;
         Self::read(&directory.join("config.json"))
@@ -54,7 +55,7 @@ impl Logins {
     }
 
     /// Returns the helper or file that stores a registry's credentials, for display.
-    pub(super) fn place(&self, registry: &str) -> String {
+    pub(crate) fn place(&self, registry: &str) -> String {
         match self.program(registry) {
             Some(program) => program.name().to_owned(),
             None => self.path.display().to_string(),
@@ -62,7 +63,7 @@ impl Logins {
     }
 
     /// Returns the credentials for a registry.
-    pub(super) fn get(&self, registry: &str) -> anyhow::Result<Option<RegistryAuth>> {
+    pub(crate) fn get(&self, registry: &str) -> anyhow::Result<Option<RegistryAuth>> {
         if let Some(program) = self.program(registry) {
             let found = match program.get(key(registry))? {
                 None => written(&program, registry)
@@ -75,7 +76,7 @@ impl Logins {
         }
         let auths = self.file.get("auths").and_then(Value::as_object);
         let Some(auths) = auths else { return Ok(None) };
-        let same = |written: &&String| super::registry(Some(written)) == registry;
+        let same = |written: &&String| self::registry(Some(written)) == registry;
         let exact = auths.get_key_value(key(registry));
         let entry = exact.or_else(|| auths.iter().find(|(written, _)| same(written)));
         let Some((_, entry)) = entry else {
@@ -115,7 +116,7 @@ impl Logins {
     }
 
     /// Stores credentials for a registry.
-    pub(super) fn put(&mut self, registry: &str, auth: &RegistryAuth) -> anyhow::Result<()> {
+    pub(crate) fn put(&mut self, registry: &str, auth: &RegistryAuth) -> anyhow::Result<()> {
         if let Some(program) = self.program(registry) {
             let (name, secret) = match auth.identity_token.as_str() {
                 "" => (auth.username.as_str(), auth.password.as_str()),
@@ -145,7 +146,7 @@ impl Logins {
     }
 
     /// Removes a registry's credentials, and returns whether there were any.
-    pub(super) fn remove(&mut self, registry: &str) -> anyhow::Result<bool> {
+    pub(crate) fn remove(&mut self, registry: &str) -> anyhow::Result<bool> {
         let mut known = false;
         if let Some(program) = self.program(registry) {
             if let Some(other) = written(&program, registry) {
@@ -155,7 +156,7 @@ impl Logins {
         }
         if let Some(auths) = self.file.get_mut("auths").and_then(Value::as_object_mut) {
             let before = auths.len();
-            auths.retain(|written, _| super::registry(Some(written)) != registry);
+            auths.retain(|written, _| self::registry(Some(written)) != registry);
             if auths.len() != before {
                 known = true;
                 self.write()?;
@@ -234,7 +235,7 @@ fn auth(name: String, secret: String) -> RegistryAuth {
 /// scheme. Returns `None` if the helper cannot list its keys.
 fn written(program: &CredentialHelper, registry: &str) -> Option<String> {
     let known = program.list().unwrap_or_default();
-    let same = |it: &String| it != key(registry) && super::registry(Some(it)) == registry;
+    let same = |it: &String| it != key(registry) && self::registry(Some(it)) == registry;
     known.into_iter().find(same)
 }
 
@@ -243,4 +244,14 @@ fn key(registry: &str) -> &str {
         "docker.io" => DOCKER_IO,
         other => other,
     }
+}
+
+/// Normalizes a registry given by the user, removing the scheme and path.
+pub(crate) fn registry(typed: Option<&str>) -> String {
+    let bare = typed.unwrap_or("docker.io");
+    let bare = bare
+        .strip_prefix("https://")
+        .or_else(|| bare.strip_prefix("http://"))
+        .unwrap_or(bare);
+    normal(bare.split('/').next().unwrap_or(bare)).to_owned()
 }

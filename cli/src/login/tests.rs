@@ -4,7 +4,6 @@ use std::os::unix::fs::PermissionsExt;
 use std::time::Duration;
 
 use super::credential_helper::CredentialHelper;
-use super::file::Logins;
 use super::*;
 
 /// Longer than any script of these tests takes.

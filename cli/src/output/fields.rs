@@ -5,7 +5,7 @@ use serde::Serialize;
 use serde_json::{Map, Value};
 use skep_proto::template::LABEL;
 
-use super::{ListLayout, Width};
+use super::layout::{ListLayout, Width};
 
 /// Converts a heading or key to a field name: `DESIRED STATE` and `desired_state` become `DesiredState`; `ID` is
 /// unchanged.

@@ -6,12 +6,15 @@ pub mod fields;
 pub mod filter;
 pub mod format;
 pub mod hangup;
+mod layout;
+mod list_args;
 pub mod ports;
 pub mod progress;
 mod redact;
 pub mod size;
+mod write;
 
-use std::io::{self, IsTerminal, Write};
+use std::io::{self, IsTerminal};
 
 use anyhow::{Context, bail};
 use comfy_table::{ContentArrangement, Table};
@@ -19,141 +22,14 @@ use serde::Serialize;
 use serde_json::Value;
 use skep_proto::template::Template;
 
-use crate::args::objects::ListArgs;
 #[doc(hidden)]
 pub use crate::compat::in_output::*;
-use crate::terminal;
 pub use format::Format;
-
-/// Length of an id in a table.
-const SHORT_ID: usize = 12;
-/// Maximum length of a message in a table.
-const SHORT_TEXT: usize = 60;
-/// Maximum length of a reason in a table.
-const SHORT_REASON: usize = 160;
-/// On a terminal, a reason gets half of the width but at least this many characters, so that a row fits in two lines.
-const MIN_REASON: usize = 40;
-
-/// A column: its heading and a function that renders a cell. The `Width` says whether to truncate.
-pub type Column<T> = (&'static str, fn(&T, Width) -> String);
-
-/// The columns and template fields of a list.
-pub struct ListLayout<T: 'static> {
-    /// The table's columns.
-    pub columns: &'static [Column<T>],
-    /// Docker's other fields, available to templates. They override columns of the same name.
-    pub fields: &'static [Column<T>],
-}
-
-impl<T: 'static> ListLayout<T> {
-    /// Returns the columns, then the fields; later entries take precedence.
-    fn all(&self) -> impl Iterator<Item = &'static Column<T>> + use<T> {
-        self.columns.iter().chain(self.fields)
-    }
-}
-
-impl<T: 'static> From<&'static [Column<T>]> for ListLayout<T> {
-    fn from(columns: &'static [Column<T>]) -> Self {
-        let fields = &[];
-        Self { columns, fields }
-    }
-}
-
-/// How cells are truncated.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Width {
-    /// Ids and messages are truncated.
-    Short,
-    /// Like `Short`, on a terminal with this many columns; reasons are truncated further.
-    Terminal(u16),
-    /// Nothing is truncated.
-    Whole,
-}
-
-impl Width {
-    /// Returns an id, shortened unless the width is `Whole`.
-    pub fn id(self, id: &str) -> String {
-        self.cut(id, SHORT_ID, "")
-    }
-
-    /// Returns an image name, without its digest unless the width is `Whole`.
-    pub fn image(self, image: &str) -> String {
-        let name = image.split_once('@').map(|(name, _)| name);
-        let name = name.filter(|_| self != Self::Whole);
-        name.unwrap_or(image).to_owned()
-    }
-
-    /// Returns a message on one line, truncated unless the width is `Whole`.
-    pub fn text(self, text: &str) -> String {
-        self.cut(&text.replace('\n', " "), SHORT_TEXT, "…")
-    }
-
-    /// Returns a failure reason on one line. Its limit is higher than a message's, because the next step is at its end.
-    pub fn reason(self, text: &str) -> String {
-        let most = match self {
-            Self::Terminal(columns) => usize::from(columns / 2).clamp(MIN_REASON, SHORT_REASON),
-            Self::Short | Self::Whole => SHORT_REASON,
-        };
-        self.cut(&text.replace('\n', " "), most, "…")
-    }
-
-    fn cut(self, text: &str, most: usize, mark: &str) -> String {
-        if self == Self::Whole || text.chars().count() <= most {
-            return text.to_owned();
-        }
-        let kept = most - mark.chars().count();
-        text.chars().take(kept).chain(mark.chars()).collect()
-    }
-}
-
-/// Writes `text` and a line's end to the standard output, with control characters escaped. A reader that has gone
-/// away is no error.
-///
-/// # Errors
-/// What the system says when it cannot write.
-pub fn line(text: &str) -> io::Result<()> {
-    raw_line(&escape::lines(text))
-}
-
-fn raw_line(text: &str) -> io::Result<()> {
-    let mut out = io::stdout().lock();
-    match out
-        .write_all(text.as_bytes())
-        .and_then(|()| out.write_all(b"\n"))
-    {
-        Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
-        other => other,
-    }
-}
-
-/// Clears the terminal and moves the cursor to the top.
-///
-/// # Errors
-/// Fails if the write fails.
-pub fn clear() -> io::Result<()> {
-    io::stdout().lock().write_all(b"\x1b[2J\x1b[H")
-}
-
-/// Writes `text` and a newline to the standard error.
-pub fn notice(text: &str) {
-    // If this write fails, there is nowhere left to report it.
-    drop(writeln!(io::stderr().lock(), "{}", escape::lines(text)));
-}
-
-/// Writes a prompt to the standard error, without a newline.
-///
-/// # Errors
-/// Fails if the write fails.
-pub fn ask(question: &str) -> io::Result<()> {
-    let mut err = io::stderr().lock();
-    err.write_all(escape::lines(question).as_bytes())?;
-    err.flush()
-}
-
-/// Prints an error with its causes, without the credentials that it may repeat.
-pub fn error(error: &anyhow::Error) {
-    notice(&format!("Error: {}", redact::redact(&format!("{error:#}"))));
-}
+pub(crate) use layout::terminal_size;
+pub use layout::{Column, ListLayout, Width};
+pub use list_args::ListArgs;
+use write::raw_line;
+pub use write::{ask, clear, error, line, notice};
 
 /// Prints the rows that match the filters, in the requested format. `id` returns what `--quiet` prints.
 ///
@@ -168,7 +44,7 @@ pub fn list<T: Serialize + 'static>(
     let shown = shown.into();
     let width = match &args.format {
         _ if args.no_trunc => Width::Whole,
-        Format::Table if io::stdout().is_terminal() => Width::Terminal(terminal::size().1),
+        Format::Table if io::stdout().is_terminal() => Width::Terminal(terminal_size().1),
         _ => Width::Short,
     };
     let rows = filter::pass(rows, &args.filter)?;

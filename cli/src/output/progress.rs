@@ -87,7 +87,7 @@ impl Progress {
                     .unwrap_or_default();
                 let text = format!("overall progress: {sum}{reason}{verifies}");
                 if *last != text {
-                    super::notice(&text);
+                    super::write::notice(&text);
                     *last = text;
                 }
             }
@@ -106,13 +106,13 @@ impl Progress {
     pub fn finish(self, verdict: &str) {
         match self {
             Self::Quiet => {}
-            Self::Lines { .. } => super::notice(verdict),
+            Self::Lines { .. } => super::write::notice(verdict),
             Self::Bars { overall, slots, .. } => {
                 for bar in slots {
                     bar.abandon();
                 }
                 overall.abandon();
-                super::notice(verdict);
+                super::write::notice(verdict);
             }
         }
     }

@@ -9,8 +9,8 @@ use std::process::{Command, Output};
 
 use clap::Parser;
 use granit_parser::{Event, Parser as Yaml};
-use skep_cli::args::Cli;
-use skep_cli::args::Command as Typed;
+use skep_cli::commands::grammar::Cli;
+use skep_cli::commands::grammar::Command as Typed;
 use skep_cli::commands::service::args::ServiceCommand;
 use skep_deploy::rollout::RolloutResult;
 

@@ -1,4 +1,4 @@
-//! `logs`, `exec` and `skep container`.
+//! `skep container`.
 
 use anyhow::bail;
 use clap::{Args, Subcommand};
@@ -6,84 +6,9 @@ use skep_proto::spec::LogDriver;
 
 use crate::args::objects::{InspectArgs, ListArgs};
 use crate::args::{Format, read};
-
-/// Arguments of `logs` commands.
-#[derive(Args, Debug)]
-pub struct LogsArgs {
-    /// IDs, ID prefixes or names.
-    #[arg(required = true, value_name = "OBJECT")]
-    pub objects: Vec<String>,
-    /// Follow log output.
-    #[arg(long, short)]
-    pub follow: bool,
-    /// Number of lines to show from the end of each log, or all.
-    #[arg(long, short = 'n', default_value = "all", value_name = "LINES", value_parser = read::tail)]
-    pub tail: read::Tail,
-    /// Show logs since a timestamp (2026-03-01T12:00:00Z; local time without a zone), Unix time, or a relative time
-    /// (42m).
-    #[arg(long, value_name = "TIME", value_parser = read::moment)]
-    pub since: Option<u64>,
-    /// Show logs until this time.
-    #[arg(long, value_name = "TIME", value_parser = read::moment)]
-    pub until: Option<u64>,
-    /// Show timestamps.
-    #[arg(long, short)]
-    pub timestamps: bool,
-    /// Show the node, service and task of each line.
-    #[arg(long)]
-    pub details: bool,
-    /// Do not show task IDs.
-    #[arg(long)]
-    pub no_task_ids: bool,
-    /// Show IDs instead of names.
-    #[arg(long)]
-    pub no_resolve: bool,
-    /// Do not truncate IDs.
-    #[arg(long)]
-    pub no_trunc: bool,
-    /// Show no prefix.
-    #[arg(long)]
-    pub raw: bool,
-}
-
-/// Arguments of `exec` commands.
-#[derive(Args, Debug)]
-pub struct ExecArgs {
-    /// Keep standard input open.
-    #[arg(long, short)]
-    pub interactive: bool,
-    /// Allocate a pseudo-TTY.
-    #[arg(long, short)]
-    pub tty: bool,
-    /// Run the command in the background.
-    #[arg(long, short, conflicts_with_all = ["interactive", "tty"])]
-    pub detach: bool,
-    /// Set an environment variable; NAME alone takes the value from your environment.
-    #[arg(long, short, value_name = "NAME=VALUE")]
-    pub env: Vec<String>,
-    /// Working directory [default: the container's].
-    #[arg(long, short, value_name = "DIR")]
-    pub workdir: Option<String>,
-    /// User: NAME|UID[:NAME|GID] [default: the container's].
-    #[arg(long, short, value_name = "USER")]
-    pub user: Option<String>,
-    /// Grant all capabilities.
-    #[arg(long)]
-    pub privileged: bool,
-    /// Key sequence for detaching from a TTY.
-    #[arg(long, default_value = "ctrl-p,ctrl-q", value_name = "KEYS", value_parser = read::keys)]
-    pub detach_keys: read::Keys,
-    /// ID, ID prefix or name.
-    pub object: String,
-    /// Command and arguments.
-    #[arg(
-        required = true,
-        trailing_var_arg = true,
-        allow_hyphen_values = true,
-        value_name = "COMMAND"
-    )]
-    pub command: Vec<String>,
-}
+use crate::commands::{exec, logs};
+#[doc(hidden)]
+pub use crate::compat::in_commands_container_args::*;
 
 /// Subcommands of `skep container`.
 #[derive(Subcommand, Debug)]
@@ -94,9 +19,9 @@ pub enum ContainerCommand {
     /// Display detailed information on containers.
     Inspect(InspectArgs),
     /// Show the logs of containers.
-    Logs(LogsArgs),
+    Logs(logs::args::LogsArgs),
     /// Run a command in a container.
-    Exec(ExecArgs),
+    Exec(exec::args::ExecArgs),
     /// Stream the resource usage of containers.
     Stats(StatsArgs),
     /// Show the processes of a container.

@@ -7,7 +7,7 @@ use skep_proto::spec::{
     Ulimit,
 };
 
-use super::{nanos, texts};
+use super::values::{nanos, texts};
 
 /// `name:tag@sha256:…`
 pub fn image(image: &ImageRef) -> String {

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use skep_proto::network::{MTU_OPTION, Network};
 use skep_proto::wire::v1;
 
-use super::time;
+use super::values::time;
 
 /// Converts a network entry.
 ///

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use skep_proto::node::{Availability, Node};
 use skep_proto::wire::v1;
 
-use super::{time, version};
+use super::values::{time, version};
 
 /// Converts a node entry.
 ///

@@ -9,7 +9,7 @@ use skep_proto::time::WallTime;
 use skep_proto::wire::{self, v1};
 
 use super::container::{health, signal, ulimits};
-use super::{texts, time};
+use super::values::{texts, time};
 
 /// Docker's value for an unset time.
 const NEVER: &str = "0001-01-01T00:00:00Z";

@@ -10,7 +10,7 @@ use skep_proto::spec::{
 use skep_proto::wire::v1;
 
 use super::container::container;
-use super::{nanos, texts, time, version};
+use super::values::{nanos, texts, time, version};
 
 /// Converts a service entry.
 ///

@@ -7,7 +7,7 @@ use skep_proto::task::{Slot, Task};
 use skep_proto::wire::v1;
 
 use super::service::task_spec;
-use super::{time, version};
+use super::values::{time, version};
 
 /// Converts a task entry.
 ///

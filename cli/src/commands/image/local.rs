@@ -14,7 +14,7 @@ use crate::args::objects::InspectArgs;
 use crate::commands::client::{Client, said};
 use crate::commands::objects::for_each;
 use crate::commands::rows::{ago, stamp};
-use crate::output::{self, Column, ListLayout};
+use crate::output::{self, Column, ListLayout, Width};
 
 pub(super) async fn inspect(client: &Client, args: InspectArgs) -> anyhow::Result<ExitCode> {
     let mut sheets: Vec<Value> = Vec::new();
@@ -63,7 +63,7 @@ const STEPS: &[Column<StepRow>] = &[
 ];
 
 const STEP_FIELDS: &[Column<StepRow>] = &[
-    ("ID", |row, width| super::id(&row.id, width)),
+    ("ID", |row, width| id(&row.id, width)),
     ("CREATED SINCE", |row, _| ago(&row.created)),
     ("CREATED AT", |row, _| stamp(&row.created)),
 ];
@@ -220,6 +220,14 @@ pub(super) fn size(bytes: u64) -> String {
         amount /= 1000.0;
     }
     format!("{amount:.2}GB")
+}
+
+/// Formats a digest as a Docker image ID: twelve hex digits, or in full with the algorithm.
+pub(super) fn id(digest: &str, width: Width) -> String {
+    match width {
+        Width::Short | Width::Terminal(_) => width.id(digest.trim_start_matches("sha256:")),
+        Width::Whole => digest.to_owned(),
+    }
 }
 
 #[cfg(test)]

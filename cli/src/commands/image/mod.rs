@@ -2,6 +2,7 @@
 
 pub mod args;
 pub(super) mod local;
+pub mod origin;
 mod pull;
 mod save;
 
@@ -19,8 +20,9 @@ use tokio_util::io::ReaderStream;
 
 use crate::commands::client::{Client, said, with_retries};
 use crate::commands::rows::{ago, stamp};
-use crate::output::{self, Column, ListLayout, Width};
+use crate::output::{self, Column, ListLayout};
 use args::{ImageCommand, ImportArgs, LoadArgs, LsArgs};
+use local::id;
 
 /// The bytes per message; well below gRPC's message size limit.
 const CHUNK: usize = 256 * 1024;
@@ -164,14 +166,6 @@ fn named(name: &str) -> (&str, &str) {
     }
 }
 
-/// Formats a digest as a Docker image ID: twelve hex digits, or in full with the algorithm.
-fn id(digest: &str, width: Width) -> String {
-    match width {
-        Width::Short | Width::Terminal(_) => width.id(digest.trim_start_matches("sha256:")),
-        Width::Whole => digest.to_owned(),
-    }
-}
-
 /// Lists the cluster's named images and the other images of this node.
 async fn ls(client: &Client, args: LsArgs) -> anyhow::Result<ExitCode> {
     let mut list = args.list;
@@ -261,6 +255,9 @@ mod tests {
         ] {
             assert_eq!(named(name), expected);
         }
-        assert_eq!(id("sha256:0123456789abcdef", Width::Short), "0123456789ab");
+        assert_eq!(
+            id("sha256:0123456789abcdef", output::Width::Short),
+            "0123456789ab"
+        );
     }
 }

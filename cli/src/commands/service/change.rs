@@ -9,6 +9,7 @@ use skep_proto::spec::{
 
 use super::args::{ConditionArg, UpdateArgs};
 use super::{change_container, change_placement, container};
+use crate::commands::image::origin::policy;
 use crate::commands::objects::labels;
 
 /// The resolved networks of `--network-add` and `--network-rm`.
@@ -82,7 +83,7 @@ fn change_container(spec: &mut ContainerSpec, args: &UpdateArgs) -> anyhow::Resu
         spec.args = text.0.clone();
     }
     if args.origin.pull.is_some() {
-        spec.pull = crate::login::policy(args.origin.pull);
+        spec.pull = policy(args.origin.pull);
     }
     change_env(&mut spec.env, args);
     change_container::change(spec, &args.container);

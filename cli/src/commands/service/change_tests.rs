@@ -2,7 +2,7 @@ use clap::Parser;
 use skep_proto::spec::{FailureAction, Mode, UpdateOrder};
 
 use super::*;
-use crate::args::{Cli, Command};
+use crate::commands::grammar::{Cli, Command};
 use crate::commands::service::args::ServiceCommand;
 
 fn typed(words: &[&str]) -> UpdateArgs {

@@ -5,7 +5,7 @@ use skep_proto::spec::{MountSource, Seccomp};
 use skep_proto::validate;
 
 use super::*;
-use crate::args::{Cli, Command};
+use crate::commands::grammar::{Cli, Command};
 use crate::commands::service::args::ServiceCommand;
 
 fn typed(words: &[&str]) -> ContainerSpec {

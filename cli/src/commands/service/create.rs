@@ -11,17 +11,20 @@ use skep_proto::spec::{
 use skep_proto::wire::{self, v1};
 
 use super::args::{ConditionArg, CreateArgs};
+use super::container;
 use super::files::{self, Files};
 use super::networks::network_id;
-use super::{container, current_user, finish};
 use crate::commands::client::{Client, request, with_retries};
+use crate::commands::image::origin::{for_image, policy};
 use crate::commands::objects::labels;
-use crate::{login, output};
+use crate::commands::user::current_user;
+use crate::commands::watch;
+use crate::output;
 
 /// Creates the service and, unless detached, waits until it runs.
 pub(super) async fn run(client: &Client, args: CreateArgs) -> anyhow::Result<ExitCode> {
     let (wait, why, origin) = (args.wait, args.reason.clone(), args.origin.clone());
-    let registry_auth = login::for_image(args.image(), &origin)?;
+    let registry_auth = for_image(args.image(), &origin)?;
     let spec = v1::ServiceSpec::from(&spec(client, args).await?);
     let message = v1::CreateServiceRequest {
         request: request(),
@@ -41,7 +44,7 @@ pub(super) async fn run(client: &Client, args: CreateArgs) -> anyhow::Result<Exi
     }
     let id = wire::id::<ServiceId>(&answer.id, "id")?.to_string();
     output::line(&id)?;
-    finish(client, &id, Request::new(1, RequestKind::Change), wait).await
+    watch::unless_detached(client, &id, Request::new(1, RequestKind::Change), wait).await
 }
 
 /// Builds the spec from the flags, resolving networks, secrets and configs.
@@ -116,7 +119,7 @@ pub(super) fn build_spec(
 fn container(args: CreateArgs) -> anyhow::Result<ContainerSpec> {
     let image = args.image().to_owned();
     let mut spec = ContainerSpec {
-        pull: login::policy(args.origin.pull),
+        pull: policy(args.origin.pull),
         args: args.args().to_vec(),
         env: args
             .env

@@ -14,7 +14,7 @@ use super::options::typed;
 use crate::args::read::NetworkArg;
 use crate::args::read::container::command;
 use crate::args::read::file::FileOptions;
-use crate::args::{Cli, Command};
+use crate::commands::grammar::{Cli, Command};
 
 /// What create has and update has not, and why.
 const NOT_IN_UPDATE: &[(&str, &str)] = &[

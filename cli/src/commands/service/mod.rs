@@ -6,6 +6,7 @@ mod change_container;
 mod change_placement;
 mod container;
 mod create;
+mod details;
 mod diff;
 pub mod files;
 #[cfg(test)]
@@ -27,18 +28,20 @@ use skep_proto::wire::{self, v1};
 
 use super::client::{Client, is_not_found, request, with_retries};
 use super::objects::for_each;
-use super::rows::{ServiceDetails, ServiceRow};
+use super::rows::ServiceRow;
+use super::user::current_user;
 use super::{docker, logs, task, watch};
 use crate::args::objects::{InspectArgs, ListArgs, RemoveArgs};
 use crate::output::{self, Column, Format};
-use args::{PsArgs, ScaleArgs, ServiceCommand, WaitArgs};
+use args::{PsArgs, ScaleArgs, ServiceCommand};
 
 #[doc(hidden)]
 pub use crate::compat::in_commands_service::*;
+pub use details::ServiceDetails;
 pub use diff::differences;
 pub use networks::NetworkNames;
 pub use options::typed;
-pub use update::{current_user, rollback};
+pub use update::rollback;
 
 /// Runs a `skep service` command.
 ///
@@ -56,19 +59,6 @@ pub async fn run(client: &Client, command: ServiceCommand) -> anyhow::Result<Exi
         ServiceCommand::Scale(args) => scale(client, args).await,
         ServiceCommand::Rm(args) => rm(client, args).await,
     }
-}
-
-/// Waits until the service has converged, unless detached.
-async fn finish(
-    client: &Client,
-    service: &str,
-    request: Request,
-    wait: WaitArgs,
-) -> anyhow::Result<ExitCode> {
-    if wait.detach {
-        return Ok(ExitCode::SUCCESS);
-    }
-    watch::until_converged(client, service, request, wait).await
 }
 
 pub(super) const COLUMNS: &[Column<ServiceRow>] = &[
@@ -166,7 +156,7 @@ async fn scale(client: &Client, args: ScaleArgs) -> anyhow::Result<ExitCode> {
     }
     for (service, revision) in scaled {
         let request = Request::new(revision, RequestKind::Scale);
-        let code = finish(client, &service.to_string(), request, args.wait).await?;
+        let code = watch::unless_detached(client, &service.to_string(), request, args.wait).await?;
         if code != ExitCode::SUCCESS {
             return Ok(code);
         }

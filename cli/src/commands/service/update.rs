@@ -11,7 +11,7 @@ use skep_proto::service::Service;
 use skep_proto::spec::{ContainerSpec, NetworkUse, ServiceSpec, TaskSpec};
 use skep_proto::wire::v1;
 
-use super::args::{OutputArg, RollbackArgs, UpdateArgs, WaitArgs};
+use super::args::{RollbackArgs, UpdateArgs};
 use super::change::{Networks, changed};
 use super::diff::differences;
 use super::files;
@@ -19,8 +19,11 @@ use super::networks::{NetworkNames, network_id};
 use crate::args::read;
 use crate::commands::client::{Client, request, require_feature, with_retries};
 use crate::commands::image::args::AuthFromArg;
+use crate::commands::image::origin::for_image;
+use crate::commands::user::current_user;
 use crate::commands::watch;
-use crate::{login, output};
+use crate::commands::watch::args::{OutputArg, WaitArgs};
+use crate::output;
 
 /// The exit code of `--plan` if there are changes.
 const WOULD_CHANGE: u8 = 2;
@@ -70,7 +73,7 @@ async fn update(client: &Client, args: UpdateArgs) -> anyhow::Result<ExitCode> {
     files::change(&mut new.task.container, container, added);
     let scales = only_scales(&old.spec, &new, &args);
     // Sent even without `--image`, as in Docker, so that a running service can be given a missing login.
-    let registry_auth = login::for_image(&new.task.container.image.name, &args.origin)?;
+    let registry_auth = for_image(&new.task.container.image.name, &args.origin)?;
     let message = v1::UpdateServiceRequest {
         registry_auth,
         registry_auth_from: auth_from(args.registry_auth_from).into(),
@@ -251,22 +254,12 @@ async fn networks(client: &Client, args: &UpdateArgs) -> anyhow::Result<Networks
     Ok(found)
 }
 
-/// Returns `user@host`, for the rollout history.
-pub fn current_user() -> String {
-    let user = nix::unistd::User::from_uid(nix::unistd::getuid());
-    let user = user.ok().flatten().map(|user| user.name);
-    let user = user.unwrap_or_else(|| nix::unistd::getuid().to_string());
-    let host = nix::unistd::gethostname().ok();
-    let host = host.and_then(|host| host.into_string().ok());
-    format!("{user}@{}", host.unwrap_or_default())
-}
-
 #[cfg(test)]
 mod tests {
     use clap::Parser;
 
     use super::*;
-    use crate::args::{Cli, Command};
+    use crate::commands::grammar::{Cli, Command};
     use crate::commands::service::args::ServiceCommand;
 
     #[test]

@@ -7,7 +7,7 @@ use clap::{Args, Subcommand, ValueEnum};
 
 use crate::args::objects::ListArgs;
 use crate::args::read;
-use crate::commands::service::args::OutputArg;
+use crate::commands::watch::args::OutputArg;
 
 /// Subcommands of `skep stack`.
 #[derive(Subcommand, Debug)]

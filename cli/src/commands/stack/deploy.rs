@@ -15,8 +15,9 @@ use super::display::DeployProgress;
 use super::files;
 use crate::commands::client::{Client, is_unreachable};
 use crate::commands::objects::for_each;
-use crate::commands::service::args::OutputArg;
-use crate::commands::service::{NetworkNames, current_user, differences};
+use crate::commands::service::{NetworkNames, differences};
+use crate::commands::user::current_user;
+use crate::commands::watch::args::OutputArg;
 use crate::endpoint::TargetOptions;
 use crate::{login, output};
 

@@ -9,7 +9,7 @@ use serde::Serialize;
 use skep_deploy::rollout::{RolloutResult, SlotProgress};
 use skep_deploy::stack::apply::{DeployAction, Observer, ServiceSummary};
 
-use crate::commands::service::args::OutputArg;
+use crate::commands::watch::args::OutputArg;
 use crate::output;
 use crate::output::progress::show_slots;
 

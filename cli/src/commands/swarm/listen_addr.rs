@@ -80,7 +80,7 @@ mod tests {
     use clap::Parser;
 
     use super::*;
-    use crate::args::{Cli, Command};
+    use crate::commands::grammar::{Cli, Command};
     use crate::commands::swarm::args::SwarmCommand;
 
     /// Where a machine is reached and listens after `skep swarm init OPTIONS`.

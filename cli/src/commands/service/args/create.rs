@@ -4,10 +4,13 @@ use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 
-use super::{ContainerArgs, HealthArgs, PlacementArgs, RolloutArgs, WaitArgs};
+use super::container::{ContainerArgs, HealthArgs};
+use super::placement::PlacementArgs;
+use super::rollout::RolloutArgs;
 use crate::args::read;
 use crate::commands::container::args::LogDriverArgs;
 use crate::commands::image::args::OriginArgs;
+use crate::commands::watch::args::WaitArgs;
 
 /// The restart condition of a service.
 #[derive(ValueEnum, Clone, Copy, Debug, PartialEq, Eq)]

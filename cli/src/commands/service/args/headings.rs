@@ -61,7 +61,7 @@ mod tests {
 
     #[test]
     fn only_general_flags_have_no_heading() {
-        let skep = crate::args::Cli::command();
+        let skep = crate::commands::grammar::Cli::command();
         let create = skep
             .find_subcommand("service")
             .and_then(|it| it.find_subcommand("create"));

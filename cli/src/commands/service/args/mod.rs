@@ -1,4 +1,4 @@
-//! `skep service` and `skep task`.
+//! `skep service`.
 
 mod container;
 mod create;
@@ -9,13 +9,12 @@ mod update;
 mod update_container;
 mod update_placement;
 
-use std::time::Duration;
-
-use clap::{Args, Subcommand, ValueEnum};
+use clap::{Args, Subcommand};
 
 use crate::args::objects::{InspectArgs, ListArgs, RemoveArgs};
 use crate::args::read;
-use crate::commands::container::args::{ExecArgs, LogsArgs};
+use crate::commands::logs::args::LogsArgs;
+use crate::commands::watch;
 
 #[doc(hidden)]
 pub use crate::compat::in_commands_service_args::*;
@@ -55,59 +54,6 @@ pub enum ServiceCommand {
     Rm(RemoveArgs),
 }
 
-/// Subcommands of `skep task`.
-#[derive(Subcommand, Debug)]
-pub enum TaskCommand {
-    /// List all tasks in the cluster.
-    Ls(ListArgs),
-    /// Display detailed information on tasks.
-    Inspect(InspectArgs),
-    /// Show the logs of tasks.
-    Logs(LogsArgs),
-    /// Run a command in a task's container, on any node.
-    Exec(ExecArgs),
-    /// Explain why a task is not running, and the smallest change that would schedule it.
-    Why(WhyArgs),
-}
-
-/// Arguments of `skep task why`.
-#[derive(Args, Debug)]
-pub struct WhyArgs {
-    /// Task ID, ID prefix or name, such as web.1.
-    pub task: String,
-    /// Output format.
-    #[arg(long, value_enum, default_value = "table")]
-    pub format: crate::args::Format,
-}
-
-/// Options for waiting until a service converges.
-#[derive(Args, Debug, Clone, Copy, Default)]
-pub struct WaitArgs {
-    /// Do not wait until the service runs.
-    #[arg(long, short)]
-    pub detach: bool,
-    /// Suppress progress output.
-    #[arg(long, short)]
-    pub quiet: bool,
-    /// Stop waiting after this time and exit with 12; the rollout continues [default: no timeout].
-    #[arg(long, value_name = "DURATION", value_parser = read::duration)]
-    pub timeout: Option<Duration>,
-    /// Progress format [default: tty on a terminal, otherwise lines].
-    #[arg(long, value_enum, value_name = "FORM")]
-    pub output: Option<OutputArg>,
-}
-
-/// The progress format.
-#[derive(ValueEnum, Clone, Copy, Debug, PartialEq, Eq)]
-pub enum OutputArg {
-    /// Progress bars.
-    Tty,
-    /// One line per event.
-    Lines,
-    /// One JSON object per event, on standard output.
-    Json,
-}
-
 /// Arguments of `skep service ps`.
 #[derive(Args, Debug)]
 pub struct PsArgs {
@@ -127,5 +73,5 @@ pub struct ScaleArgs {
     pub services: Vec<(String, u32)>,
     /// Wait options.
     #[command(flatten)]
-    pub wait: WaitArgs,
+    pub wait: watch::args::WaitArgs,
 }

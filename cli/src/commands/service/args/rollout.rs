@@ -5,8 +5,8 @@ use std::time::Duration;
 use clap::{Args, Subcommand, ValueEnum};
 use skep_proto::spec::{FailureAction, UpdateConfig, UpdateOrder};
 
-use super::WaitArgs;
 use crate::args::read;
+use crate::commands::watch::args::WaitArgs;
 
 /// The update and rollback options of a service.
 #[derive(Args, Debug, Clone, Default, PartialEq, Eq)]

@@ -5,12 +5,14 @@ use std::time::Duration;
 use clap::{Arg, ArgAction, Args};
 use skep_proto::constraint::Constraint;
 
-use super::{
-    ConditionArg, EXIT_CODES, RolloutArgs, UpdateContainerArgs, UpdatePlacementArgs, WaitArgs,
-};
+use super::create::ConditionArg;
+use super::rollout::{EXIT_CODES, RolloutArgs};
+use super::update_container::UpdateContainerArgs;
+use super::update_placement::UpdatePlacementArgs;
 use crate::args::read;
 use crate::commands::container::args::LogDriverArgs;
 use crate::commands::image::args::{AuthFromArg, OriginArgs};
+use crate::commands::watch::args::WaitArgs;
 
 /// The arguments that a rollback takes. It would drop any other.
 const WITH_ROLLBACK: [&str; 8] = [

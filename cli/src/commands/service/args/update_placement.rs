@@ -5,7 +5,7 @@ use std::time::Duration;
 use clap::Args;
 use skep_proto::constraint::Key;
 
-use super::{EndpointArg, ModeArg};
+use super::placement::{EndpointArg, ModeArg};
 use crate::args::read;
 
 /// Changes to a service's placement options.

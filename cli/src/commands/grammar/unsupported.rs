@@ -130,7 +130,7 @@ mod tests {
     use clap::Parser;
 
     use super::*;
-    use crate::args::Cli;
+    use crate::commands::grammar::Cli;
 
     #[test]
     fn what_only_docker_has_is_refused_with_what_to_type_instead() {

@@ -9,9 +9,9 @@ use serde_json::{Value, json};
 use skep_proto::ids::{ClusterId, NodeId};
 use skep_proto::wire::{self, v1};
 
-use super::client::{Client, said};
-use super::system::args::{DfArgs, InfoArgs, PruneArgs};
-use super::{image, usage, volume};
+use super::args::{DfArgs, InfoArgs, PruneArgs};
+use crate::commands::client::{Client, said};
+use crate::commands::{image, usage, volume};
 use crate::output::size::{binary, decimal};
 use crate::output::{self, Column, Format, ListLayout};
 

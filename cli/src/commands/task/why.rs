@@ -6,9 +6,9 @@ use anyhow::Context;
 use serde::Serialize;
 use skep_proto::wire::v1;
 
-use super::client::{Client, with_retries};
-use super::rows::TaskRow;
-use super::service::args::WhyArgs;
+use super::args::WhyArgs;
+use crate::commands::client::{Client, with_retries};
+use crate::commands::rows::TaskRow;
 use crate::output::{self, Column, Format, Width};
 
 /// The explanation of why a task is not running, for JSON output.

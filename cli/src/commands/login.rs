@@ -9,10 +9,9 @@ use skep_proto::limits::INPUT_LINE;
 use skep_proto::wire::v1;
 use tonic::{Code, Status};
 
-use super::file::Logins;
-use super::registry;
 use crate::commands::client::{Client, said};
 use crate::commands::image::args::{LoginArgs, LogoutArgs};
+use crate::login::{Logins, registry};
 use crate::output;
 use crate::terminal::NoEcho;
 use skep_fs::input;

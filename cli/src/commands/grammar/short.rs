@@ -2,14 +2,11 @@
 
 use clap::Subcommand;
 
-use super::Command;
-use crate::commands::container::args::{
-    ContainerCommand, ContainerLsArgs, ExecArgs, LogsArgs, StatsArgs,
-};
-use crate::commands::image::args::{
-    ImageCommand, LoadArgs, LsArgs, PullArgs, RmArgs, SaveArgs, TagArgs,
-};
-use crate::commands::system::args::{InfoArgs, SystemCommand};
+use crate::commands::container::args::{ContainerLsArgs, StatsArgs};
+use crate::commands::exec::args::ExecArgs;
+use crate::commands::image::args::{LoadArgs, LsArgs, PullArgs, RmArgs, SaveArgs, TagArgs};
+use crate::commands::logs::args::LogsArgs;
+use crate::commands::system::args::InfoArgs;
 
 /// The note on shortcuts in `skep --help`.
 pub const SHORT_FORMS: &str = "Docker's shortcuts also work: exec, images, info, load, logs, ps, pull, rmi, \
@@ -53,31 +50,12 @@ pub enum ShortForm {
     Tag(TagArgs),
 }
 
-impl ShortForm {
-    /// Returns the full command.
-    pub fn meant(self) -> Command {
-        match self {
-            Self::Exec(args) => Command::Container(ContainerCommand::Exec(args)),
-            Self::Images(args) => Command::Image(ImageCommand::Ls(args)),
-            Self::Info(args) => Command::System(SystemCommand::Info(args)),
-            Self::Load(args) => Command::Image(ImageCommand::Load(args)),
-            Self::Logs(args) => Command::Container(ContainerCommand::Logs(args)),
-            Self::Ps(args) => Command::Container(ContainerCommand::Ls(args)),
-            Self::Pull(args) => Command::Image(ImageCommand::Pull(args)),
-            Self::Rmi(args) => Command::Image(ImageCommand::Rm(args)),
-            Self::Save(args) => Command::Image(ImageCommand::Save(args)),
-            Self::Stats(args) => Command::Container(ContainerCommand::Stats(args)),
-            Self::Tag(args) => Command::Image(ImageCommand::Tag(args)),
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use clap::{CommandFactory, Parser};
 
     use super::*;
-    use crate::args::Cli;
+    use crate::commands::grammar::{Cli, Command};
 
     /// What a line means.
     fn typed(line: &str) -> Command {

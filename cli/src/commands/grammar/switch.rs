@@ -79,7 +79,7 @@ fn error_context(error: &clap::Error, kind: ContextKind) -> Option<&str> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::args::Command;
+    use crate::commands::grammar::Command;
     use crate::commands::service::args::ServiceCommand;
 
     /// Whether `skep service scale` is to wait, and to be quiet.

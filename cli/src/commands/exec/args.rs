@@ -1,0 +1,44 @@
+//! The arguments of `exec` commands.
+
+use clap::Args;
+
+use crate::args::read;
+
+/// Arguments of `exec` commands.
+#[derive(Args, Debug)]
+pub struct ExecArgs {
+    /// Keep standard input open.
+    #[arg(long, short)]
+    pub interactive: bool,
+    /// Allocate a pseudo-TTY.
+    #[arg(long, short)]
+    pub tty: bool,
+    /// Run the command in the background.
+    #[arg(long, short, conflicts_with_all = ["interactive", "tty"])]
+    pub detach: bool,
+    /// Set an environment variable; NAME alone takes the value from your environment.
+    #[arg(long, short, value_name = "NAME=VALUE")]
+    pub env: Vec<String>,
+    /// Working directory [default: the container's].
+    #[arg(long, short, value_name = "DIR")]
+    pub workdir: Option<String>,
+    /// User: NAME|UID[:NAME|GID] [default: the container's].
+    #[arg(long, short, value_name = "USER")]
+    pub user: Option<String>,
+    /// Grant all capabilities.
+    #[arg(long)]
+    pub privileged: bool,
+    /// Key sequence for detaching from a TTY.
+    #[arg(long, default_value = "ctrl-p,ctrl-q", value_name = "KEYS", value_parser = read::keys)]
+    pub detach_keys: read::Keys,
+    /// ID, ID prefix or name.
+    pub object: String,
+    /// Command and arguments.
+    #[arg(
+        required = true,
+        trailing_var_arg = true,
+        allow_hyphen_values = true,
+        value_name = "COMMAND"
+    )]
+    pub command: Vec<String>,
+}

@@ -1,0 +1,30 @@
+//! Finds the node that an argument names.
+
+use anyhow::Context;
+use skep_proto::ids::NodeId;
+use skep_proto::wire::{self, v1};
+
+use crate::commands::client::{Client, said, with_retries};
+
+/// Resolves `self` to the ID of the local node; returns other references unchanged.
+pub(super) async fn reference(client: &Client, text: &str) -> anyhow::Result<String> {
+    if text != "self" {
+        return Ok(text.to_owned());
+    }
+    let status = client.local.clone().status(v1::StatusRequest {}).await;
+    let node = status.map_err(|status| said(&status))?.into_inner().node;
+    let node = node.context("this node is not in a cluster; create one with: skep swarm init")?;
+    Ok(wire::id::<NodeId>(&node, "node")?.to_string())
+}
+
+pub(super) async fn get(client: &Client, text: &str) -> anyhow::Result<v1::NodeEntry> {
+    let message = v1::GetRequest {
+        reference: reference(client, text).await?,
+        read: None,
+    };
+    with_retries(|| {
+        let (mut control, message) = (client.control.clone(), message.clone());
+        async move { control.get_node(message).await }
+    })
+    .await
+}

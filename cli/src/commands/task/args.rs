@@ -1,0 +1,32 @@
+//! `skep task`.
+
+use clap::{Args, Subcommand};
+
+use crate::args::objects::{InspectArgs, ListArgs};
+use crate::commands::exec::args::ExecArgs;
+use crate::commands::logs::args::LogsArgs;
+
+/// Subcommands of `skep task`.
+#[derive(Subcommand, Debug)]
+pub enum TaskCommand {
+    /// List all tasks in the cluster.
+    Ls(ListArgs),
+    /// Display detailed information on tasks.
+    Inspect(InspectArgs),
+    /// Show the logs of tasks.
+    Logs(LogsArgs),
+    /// Run a command in a task's container, on any node.
+    Exec(ExecArgs),
+    /// Explain why a task is not running, and the smallest change that would schedule it.
+    Why(WhyArgs),
+}
+
+/// Arguments of `skep task why`.
+#[derive(Args, Debug)]
+pub struct WhyArgs {
+    /// Task ID, ID prefix or name, such as web.1.
+    pub task: String,
+    /// Output format.
+    #[arg(long, value_enum, default_value = "table")]
+    pub format: crate::args::Format,
+}
