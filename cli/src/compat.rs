@@ -1,5 +1,48 @@
 //! Names of earlier releases, forwarded to what replaces them.
 
+use std::ops::{Deref, DerefMut};
+
+use skep_proto::spec::EndpointMode;
+
+use crate::commands::service::args::{
+    ContainerArgs, CreateArgs, PlacementArgs, SharedContainerArgs, SharedPlacementArgs,
+    SharedTaskArgs, UpdateArgs, UpdateContainerArgs, UpdatePlacementArgs,
+};
+
+/// Keeps the fields that moved to `shared` accessible on the struct that had them.
+macro_rules! forward_to_shared {
+    ($shared:ty: $($args:ty),+) => {$(
+        #[doc(hidden)]
+        impl Deref for $args {
+            type Target = $shared;
+
+            fn deref(&self) -> &$shared {
+                &self.shared
+            }
+        }
+
+        #[doc(hidden)]
+        impl DerefMut for $args {
+            fn deref_mut(&mut self) -> &mut $shared {
+                &mut self.shared
+            }
+        }
+    )+};
+}
+
+forward_to_shared!(SharedTaskArgs: CreateArgs, UpdateArgs);
+forward_to_shared!(SharedContainerArgs: ContainerArgs, UpdateContainerArgs);
+forward_to_shared!(SharedPlacementArgs: PlacementArgs, UpdatePlacementArgs);
+
+impl PlacementArgs {
+    #[doc(hidden)]
+    pub fn endpoint(&self) -> EndpointMode {
+        self.shared
+            .endpoint_mode
+            .map_or(EndpointMode::Vip, Into::into)
+    }
+}
+
 // Moved and renamed items, by the module that had them.
 
 pub mod in_root {

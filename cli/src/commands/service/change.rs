@@ -3,13 +3,11 @@
 use std::collections::BTreeMap;
 
 use skep_proto::image::ImageRef;
-use skep_proto::spec::{
-    ContainerSpec, NetworkUse, PortSpec, RestartCondition, ServiceSpec, TaskSpec,
-};
+use skep_proto::spec::{ContainerSpec, NetworkUse, PortSpec, ServiceSpec, TaskSpec};
 
-use super::args::{ConditionArg, UpdateArgs};
+use super::args::UpdateArgs;
+use super::shared::SharedOptions;
 use super::{change_container, change_placement, container};
-use crate::commands::image::origin::policy;
 use crate::commands::objects::labels;
 
 /// The resolved networks of `--network-add` and `--network-rm`.
@@ -36,9 +34,8 @@ pub(super) fn changed(
     change_ports(&mut new.ports, args);
     change_container(&mut new.task.container, args)?;
     change_task(&mut new.task, args, networks);
-    new.task.log = args.log.driver(new.task.log.take())?;
+    SharedOptions::of_update(args).apply(&mut new)?;
     change_placement::change(&mut new, &args.placement)?;
-    args.rollout.fill(&mut new.update, &mut new.rollback);
     Ok(new)
 }
 
@@ -82,9 +79,6 @@ fn change_container(spec: &mut ContainerSpec, args: &UpdateArgs) -> anyhow::Resu
     if let Some(text) = &args.args {
         spec.args = text.0.clone();
     }
-    if args.origin.pull.is_some() {
-        spec.pull = policy(args.origin.pull);
-    }
     change_env(&mut spec.env, args);
     change_container::change(spec, &args.container);
     change_labels(
@@ -92,9 +86,6 @@ fn change_container(spec: &mut ContainerSpec, args: &UpdateArgs) -> anyhow::Resu
         &args.container_label_add,
         &args.container_label_rm,
     )?;
-    if let Some(name) = &args.hostname {
-        spec.hostname = Some(name.clone()).filter(|name| !name.is_empty());
-    }
     if let Some(typed) = args.stop_signal {
         spec.stop_signal = typed.0;
     }
@@ -122,29 +113,6 @@ fn change_env(env: &mut Vec<String>, args: &UpdateArgs) {
 fn change_task(task: &mut TaskSpec, args: &UpdateArgs, networks: Networks) {
     if args.force {
         task.force = task.force.wrapping_add(1);
-    }
-    let limit = |typed: Option<u64>, had: Option<u64>| match typed {
-        None => had,
-        some => some.filter(|limit| *limit > 0),
-    };
-    task.limits.nano_cpus = limit(args.limit_cpu, task.limits.nano_cpus);
-    task.limits.memory = limit(args.limit_memory, task.limits.memory);
-    task.limits.pids = limit(args.limit_pids, task.limits.pids);
-    let reservations = &mut task.reservations;
-    reservations.nano_cpus = args.reserve_cpu.unwrap_or(reservations.nano_cpus);
-    reservations.memory = args.reserve_memory.unwrap_or(reservations.memory);
-    let restart = &mut task.restart;
-    if let Some(condition) = args.restart_condition {
-        restart.condition = match condition {
-            ConditionArg::None => RestartCondition::None,
-            ConditionArg::OnFailure => RestartCondition::OnFailure,
-            ConditionArg::Any => RestartCondition::Any,
-        };
-    }
-    restart.delay = args.restart_delay.unwrap_or(restart.delay);
-    restart.window = args.restart_window.unwrap_or(restart.window);
-    if let Some(most) = args.restart_max_attempts {
-        restart.max_attempts = Some(most).filter(|most| *most > 0);
     }
     task.constraints
         .retain(|constraint| !args.constraint_rm.contains(constraint));

@@ -1,31 +1,15 @@
 //! Applies the container flags of `service update`. Pure.
 
-use std::time::Duration;
-
-use skep_proto::spec::{ContainerSpec, HealthCheck, HealthTest, Privileges};
+use skep_proto::spec::{ContainerSpec, Privileges};
 
 use super::args::UpdateContainerArgs;
 use super::container::secure;
 
 /// Applies the flags to `spec`.
 pub(super) fn change(spec: &mut ContainerSpec, args: &UpdateContainerArgs) {
-    let text = |typed: &Option<String>, had: &mut Option<String>| {
-        if let Some(typed) = typed {
-            *had = Some(typed.clone()).filter(|text| !text.is_empty());
-        }
-    };
-    if let Some(words) = &args.entrypoint {
-        spec.entrypoint.clone_from(&words.0);
-    }
-    text(&args.user, &mut spec.user);
-    text(&args.workdir, &mut spec.workdir);
     spec.read_only = args.read_only.unwrap_or(spec.read_only);
     spec.init = args.init.unwrap_or(spec.init);
     spec.tty = args.tty.unwrap_or(spec.tty);
-    spec.oom_score_adj = args.oom_score_adj.unwrap_or(spec.oom_score_adj);
-    if let Some(size) = args.shm_size {
-        spec.shm_size = Some(size).filter(|size| *size > 0);
-    }
     list(&mut spec.groups, &args.group_add, &args.group_rm);
     let gone = |(name, address): &(String, _)| {
         let host = |(gone, only): &(String, Option<_>)| {
@@ -61,7 +45,6 @@ pub(super) fn change(spec: &mut ContainerSpec, args: &UpdateContainerArgs) {
         !anew && !args.mount_rm.contains(&mount.target)
     });
     spec.mounts.extend(args.mount_add.iter().cloned());
-    change_health(&mut spec.health, args);
 }
 
 fn change_privileges(privileges: &mut Privileges, args: &UpdateContainerArgs) {
@@ -83,35 +66,4 @@ fn list<T: Clone + PartialEq>(had: &mut Vec<T>, add: &[T], remove: &[T]) {
             had.push(added.clone());
         }
     }
-}
-
-fn change_health(health: &mut Option<HealthCheck>, args: &UpdateContainerArgs) {
-    if args.no_healthcheck {
-        *health = Some(HealthCheck {
-            test: Some(HealthTest::None),
-            ..HealthCheck::default()
-        });
-        return;
-    }
-    let had = health.clone().unwrap_or_default();
-    let mut new = had.clone();
-    // As in Docker, zero restores the image's value.
-    let time = |typed: Option<Duration>, had: Option<Duration>| match typed {
-        None => had,
-        some => some.filter(|time| !time.is_zero()),
-    };
-    new.interval = time(args.health_interval, had.interval);
-    new.timeout = time(args.health_timeout, had.timeout);
-    if let Some(retries) = args.health_retries {
-        new.retries = Some(retries).filter(|retries| *retries > 0);
-    }
-    new.start_period = time(args.health_start_period, had.start_period);
-    new.start_interval = time(args.health_start_interval, had.start_interval);
-    if let Some(line) = &args.health_cmd {
-        // As in Docker, an empty command restores the image's health check.
-        new.test = (!line.is_empty()).then(|| HealthTest::Shell(line.clone()));
-    } else if had.test == Some(HealthTest::None) && new != had {
-        new.test = None;
-    }
-    *health = Some(new).filter(|check| *check != HealthCheck::default());
 }

@@ -59,12 +59,6 @@ pub(super) fn change(spec: &mut ServiceSpec, args: &UpdatePlacementArgs) -> anyh
             max_concurrent,
         };
     }
-    if let Some(after) = args.lost_after {
-        spec.lost_after = Some(after).filter(|after| !after.is_zero());
-    }
-    if let Some(endpoint) = args.endpoint_mode {
-        spec.endpoint = endpoint.into();
-    }
     change_task(&mut spec.task, args);
     Ok(())
 }
@@ -76,9 +70,6 @@ fn change_task(task: &mut TaskSpec, args: &UpdatePlacementArgs) {
         if !task.spread.contains(added) {
             task.spread.push(added.clone());
         }
-    }
-    if let Some(most) = args.replicas_max_per_node {
-        task.max_per_node = Some(most).filter(|most| *most > 0);
     }
     for kind in &args.generic_resource_rm {
         task.generic.remove(kind);

@@ -2,9 +2,9 @@
 
 use anyhow::Context;
 use skep_proto::limits::INPUT_FILE;
-use skep_proto::spec::{ContainerSpec, DnsConfig, HealthCheck, HealthTest, Privileges};
+use skep_proto::spec::{ContainerSpec, DnsConfig, Privileges};
 
-use super::args::{ContainerArgs, HealthArgs};
+use super::args::ContainerArgs;
 use crate::args::read::container::{Security, env_file};
 use skep_fs::input;
 
@@ -24,10 +24,7 @@ pub(super) fn fill(args: ContainerArgs, spec: &mut ContainerSpec) -> anyhow::Res
     env.append(&mut spec.env);
     spec.env = env;
     spec.privileges = privileges(&args);
-    spec.entrypoint = args.entrypoint.map(|words| words.0).unwrap_or_default();
-    spec.user = args.user;
     spec.groups = args.group;
-    spec.workdir = args.workdir;
     spec.read_only = args.read_only;
     spec.init = args.init;
     spec.hosts = args.hosts;
@@ -38,38 +35,8 @@ pub(super) fn fill(args: ContainerArgs, spec: &mut ContainerSpec) -> anyhow::Res
     };
     spec.ulimits = args.ulimit;
     spec.sysctls = args.sysctl.into_iter().collect();
-    spec.oom_score_adj = args.oom_score_adj;
-    spec.shm_size = args.shm_size;
     spec.mounts = args.mount.into_iter().chain(args.volume).collect();
     Ok(())
-}
-
-/// Returns the health check that the flags describe, or `None` without any.
-///
-/// # Errors
-/// Fails if `--no-healthcheck` is combined with a `--health` option.
-pub(super) fn health(args: HealthArgs) -> anyhow::Result<Option<HealthCheck>> {
-    let check = HealthCheck {
-        test: args.health_cmd.map(HealthTest::Shell),
-        interval: args.health_interval.filter(|time| !time.is_zero()),
-        timeout: args.health_timeout.filter(|time| !time.is_zero()),
-        retries: args.health_retries.filter(|retries| *retries > 0),
-        start_period: args.health_start_period.filter(|time| !time.is_zero()),
-        start_interval: args.health_start_interval.filter(|time| !time.is_zero()),
-    };
-    let asked = check != HealthCheck::default();
-    anyhow::ensure!(
-        !(args.no_healthcheck && asked),
-        "--no-healthcheck cannot be combined with any --health option"
-    );
-    if args.no_healthcheck {
-        let test = Some(HealthTest::None);
-        return Ok(Some(HealthCheck {
-            test,
-            ..HealthCheck::default()
-        }));
-    }
-    Ok(asked.then_some(check))
 }
 
 /// As in Docker, a bare name takes its value from this environment, and is omitted if unset.

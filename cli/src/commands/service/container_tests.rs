@@ -7,6 +7,8 @@ use skep_proto::validate;
 use super::*;
 use crate::commands::grammar::{Cli, Command};
 use crate::commands::service::args::ServiceCommand;
+use crate::commands::service::create::build_spec;
+use crate::commands::service::files::Files;
 
 fn typed(words: &[&str]) -> ContainerSpec {
     let line = ["skep", "service", "create"]
@@ -17,12 +19,8 @@ fn typed(words: &[&str]) -> ContainerSpec {
     else {
         panic!("another command")
     };
-    let mut spec = ContainerSpec {
-        env: args.env.clone(),
-        ..ContainerSpec::new("app")
-    };
-    fill(args.container, &mut spec).unwrap();
-    spec
+    let spec = build_spec(*args, Vec::new(), Files::default()).unwrap();
+    spec.task.container
 }
 
 #[test]
@@ -95,6 +93,17 @@ fn options_have_dockers_names_and_reach_the_spec() {
     let task = skep_proto::spec::TaskSpec::new(spec);
     let service = skep_proto::spec::ServiceSpec::new("app", task);
     assert_eq!(validate::service(&service), Ok(()));
+}
+
+#[test]
+fn empty_values_are_stored_as_given() {
+    let spec = typed(&["--user=", "--shm-size=0", "--health-cmd="]);
+    assert_eq!((spec.user.as_deref(), spec.shm_size), (Some(""), Some(0)));
+    let test = spec.health.unwrap().test;
+    assert_eq!(
+        test,
+        Some(skep_proto::spec::HealthTest::Shell(String::new()))
+    );
 }
 
 #[test]

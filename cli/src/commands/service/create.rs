@@ -3,19 +3,17 @@
 use std::process::ExitCode;
 
 use skep_proto::ids::ServiceId;
-use skep_proto::resources::{Limits, Resources};
 use skep_proto::rollout::{Request, RequestKind};
-use skep_proto::spec::{
-    ContainerSpec, NetworkUse, RestartCondition, RestartPolicy, ServiceSpec, TaskSpec, UpdateConfig,
-};
+use skep_proto::spec::{ContainerSpec, NetworkUse, ServiceSpec, TaskSpec};
 use skep_proto::wire::{self, v1};
 
-use super::args::{ConditionArg, CreateArgs};
+use super::args::CreateArgs;
 use super::container;
 use super::files::{self, Files};
 use super::networks::network_id;
+use super::shared::SharedOptions;
 use crate::commands::client::{Client, request, with_retries};
-use crate::commands::image::origin::{for_image, policy};
+use crate::commands::image::origin::for_image;
 use crate::commands::objects::labels;
 use crate::commands::user::current_user;
 use crate::commands::watch;
@@ -67,74 +65,30 @@ pub(super) fn build_spec(
     wanted: Files,
 ) -> anyhow::Result<ServiceSpec> {
     let name = args.name.clone().unwrap_or_else(random_name);
-    let (labels, ports) = (labels(&args.label)?, args.publish.concat());
-    let (mut update, mut rollback) = (UpdateConfig::default(), UpdateConfig::default());
-    args.rollout.fill(&mut update, &mut rollback);
-    let placement = args.placement.clone();
-    let mode = placement.mode()?;
-    let task = TaskSpec {
-        limits: Limits {
-            nano_cpus: args.limit_cpu,
-            memory: args.limit_memory,
-            pids: args.limit_pids,
-        },
-        reservations: Resources {
-            nano_cpus: args.reserve_cpu.unwrap_or(0),
-            memory: args.reserve_memory.unwrap_or(0),
-        },
-        restart: RestartPolicy {
-            condition: match args.restart_condition {
-                ConditionArg::None => RestartCondition::None,
-                ConditionArg::OnFailure => RestartCondition::OnFailure,
-                ConditionArg::Any => RestartCondition::Any,
-            },
-            delay: args.restart_delay,
-            max_attempts: args.restart_max_attempts.filter(|most| *most > 0),
-            window: args.restart_window,
-        },
-        constraints: args.constraint.clone(),
-        networks,
-        log: args.log.driver(None)?,
-        spread: placement.placement_pref.clone(),
-        max_per_node: placement.replicas_max_per_node.filter(|most| *most > 0),
-        generic: placement.generic_resource.iter().cloned().collect(),
-        ..TaskSpec::new(ContainerSpec {
-            secrets: wanted.secrets,
-            configs: wanted.configs,
-            ..container(args)?
-        })
-    };
-    Ok(ServiceSpec {
-        labels,
-        mode,
-        ports,
-        update,
-        rollback,
-        endpoint: placement.endpoint(),
-        lost_after: placement.lost_after,
-        ..ServiceSpec::new(name, task)
-    })
-}
-
-fn container(args: CreateArgs) -> anyhow::Result<ContainerSpec> {
-    let image = args.image().to_owned();
-    let mut spec = ContainerSpec {
-        pull: policy(args.origin.pull),
-        args: args.args().to_vec(),
-        env: args
-            .env
-            .into_iter()
-            .filter_map(container::with_value)
-            .collect(),
-        labels: labels(&args.container_label)?,
-        hostname: args.hostname,
-        stop_signal: args.stop_signal,
-        tty: args.tty,
-        stop_grace: args.stop_grace_period,
-        ..ContainerSpec::new(image)
-    };
-    container::fill(args.container, &mut spec)?;
-    spec.health = container::health(args.health)?;
+    let mut spec = ServiceSpec::new(name, TaskSpec::new(ContainerSpec::new(args.image())));
+    spec.labels = labels(&args.label)?;
+    spec.ports = args.publish.concat();
+    spec.mode = args.placement.mode()?;
+    SharedOptions::of_create(&args).apply(&mut spec)?;
+    let task = &mut spec.task;
+    task.container.args = args.args().to_vec();
+    task.constraints = args.constraint;
+    task.networks = networks;
+    task.spread = args.placement.placement_pref;
+    task.generic = args.placement.generic_resource.into_iter().collect();
+    let container = &mut task.container;
+    container.env = args
+        .env
+        .into_iter()
+        .filter_map(container::with_value)
+        .collect();
+    container.labels = labels(&args.container_label)?;
+    container.stop_signal = args.stop_signal;
+    container.stop_grace = args.stop_grace_period;
+    container.tty = args.tty;
+    container.secrets = wanted.secrets;
+    container.configs = wanted.configs;
+    container::fill(args.container, container)?;
     Ok(spec)
 }
 

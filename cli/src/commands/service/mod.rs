@@ -13,6 +13,7 @@ pub mod files;
 mod grammar_tests;
 mod networks;
 mod options;
+mod shared;
 mod update;
 mod values;
 

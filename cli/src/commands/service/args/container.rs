@@ -7,6 +7,7 @@ use std::time::Duration;
 use clap::Args;
 use skep_proto::spec::{Device, Mount, Ulimit};
 
+use super::shared::SharedContainerArgs;
 use crate::args::read;
 
 /// The container options of a service, other than the image.
@@ -15,18 +16,15 @@ pub struct ContainerArgs {
     /// Read environment variables from a file; --env overrides them.
     #[arg(long, value_name = "FILE")]
     pub env_file: Vec<PathBuf>,
-    /// Override the image's entrypoint; split into words as by a shell.
-    #[arg(long, value_name = "COMMAND", value_parser = read::container::command)]
-    pub entrypoint: Option<read::container::Words>,
-    /// User: USER, UID, USER:GROUP or UID:GID [default: the image's, then root].
-    #[arg(long, short, value_name = "USER")]
-    pub user: Option<String>,
+    /// Set a ulimit: NAME=SOFT or NAME=SOFT:HARD, such as nofile=1024:2048; -1 is unlimited.
+    #[arg(long, value_name = "LIMIT", value_parser = read::container::ulimit)]
+    pub ulimit: Vec<Ulimit>,
+    /// The options that create and update share.
+    #[command(flatten)]
+    pub shared: SharedContainerArgs,
     /// Add a supplementary group, by name or ID.
     #[arg(long, value_name = "GROUP")]
     pub group: Vec<String>,
-    /// Working directory [default: the image's].
-    #[arg(long, short, value_name = "DIR")]
-    pub workdir: Option<String>,
     /// Make the container's root file system read-only.
     #[arg(long)]
     pub read_only: bool,
@@ -45,9 +43,6 @@ pub struct ContainerArgs {
     /// DNS resolver option, such as ndots:2.
     #[arg(long, value_name = "OPTION")]
     pub dns_option: Vec<String>,
-    /// Set a ulimit: NAME=SOFT or NAME=SOFT:HARD, such as nofile=1024:2048; -1 is unlimited.
-    #[arg(long, value_name = "LIMIT", value_parser = read::container::ulimit)]
-    pub ulimit: Vec<Ulimit>,
     /// Set a namespaced sysctl, such as net.core.somaxconn=1024.
     #[arg(long, value_name = "NAME=VALUE", value_parser = read::container::sysctl)]
     pub sysctl: Vec<(String, String)>,
@@ -66,17 +61,6 @@ pub struct ContainerArgs {
     /// Add a host device: `PATH[:CONTAINER-PATH[:rwm]]`.
     #[arg(long, value_name = "DEVICE", value_parser = read::container::device)]
     pub device: Vec<Device>,
-    /// Adjust the OOM score, from -1000 to 1000.
-    #[arg(
-        long,
-        value_name = "NUMBER",
-        default_value_t = 0,
-        allow_negative_numbers = true
-    )]
-    pub oom_score_adj: i32,
-    /// Size of /dev/shm [default: 64m].
-    #[arg(long, value_name = "BYTES", value_parser = read::bytes)]
-    pub shm_size: Option<u64>,
     /// Add a mount: `type=volume|bind|tmpfs,source=…,target=…[,readonly][,…]`.
     #[arg(long, value_name = "MOUNT", value_parser = read::mount::mount)]
     pub mount: Vec<Mount>,
@@ -92,7 +76,7 @@ pub struct ContainerArgs {
 }
 
 /// The health check of a service's containers.
-#[derive(Args, Debug, Default)]
+#[derive(Args, Debug, Clone, Default)]
 pub struct HealthArgs {
     /// Shell command that exits with 0 if the container is healthy.
     #[arg(long, value_name = "COMMAND")]

@@ -2,29 +2,20 @@
 
 use std::time::Duration;
 
-use clap::{Args, ValueEnum};
+use clap::Args;
 
 use super::container::{ContainerArgs, HealthArgs};
 use super::placement::PlacementArgs;
 use super::rollout::RolloutArgs;
+use super::shared::SharedTaskArgs;
 use crate::args::read;
 use crate::commands::container::args::LogDriverArgs;
 use crate::commands::image::args::OriginArgs;
 use crate::commands::watch::args::WaitArgs;
 
-/// The restart condition of a service.
-#[derive(ValueEnum, Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ConditionArg {
-    /// Never.
-    None,
-    /// After a failure.
-    OnFailure,
-    /// After any exit.
-    Any,
-}
-
 /// Arguments of `skep service create`.
 #[derive(Args, Debug)]
+#[command(mut_args = super::shared::for_create)]
 #[command(mut_args = super::headings::group, after_help = "Example:\n  \
     skep service create --name web --replicas 3 --publish 8080:80 nginx:1.27")]
 pub struct CreateArgs {
@@ -47,9 +38,9 @@ pub struct CreateArgs {
     /// Set a container label.
     #[arg(long, value_name = "NAME=VALUE")]
     pub container_label: Vec<String>,
-    /// Container host name.
-    #[arg(long, value_name = "NAME")]
-    pub hostname: Option<String>,
+    /// The options that create and update share.
+    #[command(flatten)]
+    pub shared: SharedTaskArgs,
     /// Publish a port or range: `PUBLISHED:TARGET`, `TARGET`, `TARGET/udp`, `8081-8083:80-82`, or
     /// `published=,target=,protocol=,mode=`.
     #[arg(long, short, value_name = "PORT", value_parser = read::ports)]
@@ -60,33 +51,6 @@ pub struct CreateArgs {
     /// Placement constraint, such as node.role==worker or node.labels.disk!=ssd.
     #[arg(long, value_name = "EXPRESSION")]
     pub constraint: Vec<skep_proto::constraint::Constraint>,
-    /// CPU limit, in cores.
-    #[arg(long, value_name = "CORES", value_parser = read::cpus)]
-    pub limit_cpu: Option<u64>,
-    /// Memory limit, such as 64m; a task that exceeds it is killed.
-    #[arg(long, value_name = "BYTES", value_parser = read::bytes)]
-    pub limit_memory: Option<u64>,
-    /// Limit on processes and threads.
-    #[arg(long, value_name = "NUMBER")]
-    pub limit_pids: Option<u64>,
-    /// CPU to reserve, in cores.
-    #[arg(long, value_name = "CORES", value_parser = read::cpus)]
-    pub reserve_cpu: Option<u64>,
-    /// Memory to reserve, such as 64m.
-    #[arg(long, value_name = "BYTES", value_parser = read::bytes)]
-    pub reserve_memory: Option<u64>,
-    /// When to restart a task.
-    #[arg(long, value_enum, default_value = "any")]
-    pub restart_condition: ConditionArg,
-    /// Delay between restart attempts.
-    #[arg(long, value_name = "DURATION", value_parser = read::duration, default_value = "5s")]
-    pub restart_delay: Duration,
-    /// Maximum number of restart attempts [default: unlimited].
-    #[arg(long, value_name = "NUMBER")]
-    pub restart_max_attempts: Option<u32>,
-    /// Window in which restart attempts are counted; 0s is unlimited.
-    #[arg(long, value_name = "DURATION", value_parser = read::duration, default_value = "0s")]
-    pub restart_window: Duration,
     /// Signal that stops a task [default: the image's, then SIGTERM].
     #[arg(long, value_name = "SIGNAL", value_parser = read::signal)]
     pub stop_signal: Option<i32>,

@@ -5,6 +5,7 @@ mod create;
 mod headings;
 mod placement;
 mod rollout;
+mod shared;
 mod update;
 mod update_container;
 mod update_placement;
@@ -19,11 +20,14 @@ use crate::commands::watch;
 #[doc(hidden)]
 pub use crate::compat::in_commands_service_args::*;
 pub use container::{ContainerArgs, HealthArgs};
-pub use create::{ConditionArg, CreateArgs};
-pub use placement::{EndpointArg, ModeArg, PlacementArgs};
+pub use create::CreateArgs;
+pub use placement::{ModeArg, PlacementArgs};
 pub use rollout::{
     EXIT_CODES, RollbackArgs, RolloutArgs, RolloutCommand, RolloutHistoryArgs, RolloutPauseArgs,
     RolloutResumeArgs, RolloutWaitArgs,
+};
+pub use shared::{
+    ConditionArg, EndpointArg, SharedContainerArgs, SharedPlacementArgs, SharedTaskArgs,
 };
 pub use update::UpdateArgs;
 pub use update_container::UpdateContainerArgs;

@@ -1,11 +1,10 @@
 //! The mode and placement flags of a service.
 
-use std::time::Duration;
-
 use clap::{Args, ValueEnum};
 use skep_proto::constraint::Key;
-use skep_proto::spec::{EndpointMode, Mode};
+use skep_proto::spec::Mode;
 
+use super::shared::SharedPlacementArgs;
 use crate::args::read;
 
 /// The service mode.
@@ -19,15 +18,6 @@ pub enum ModeArg {
     ReplicatedJob,
     /// Run a task on each node that meets the constraints until it has succeeded.
     GlobalJob,
-}
-
-/// The endpoint mode of a service.
-#[derive(ValueEnum, Clone, Copy, Debug, PartialEq, Eq)]
-pub enum EndpointArg {
-    /// One virtual IP address.
-    Vip,
-    /// DNS round robin over the tasks' addresses.
-    Dnsrr,
 }
 
 /// The mode and placement options of a service.
@@ -45,18 +35,12 @@ pub struct PlacementArgs {
     /// Spread tasks over a node attribute, such as spread=node.labels.zone; repeat it to nest.
     #[arg(long, value_name = "spread=KEY", value_parser = read::preference)]
     pub placement_pref: Vec<Key>,
-    /// Maximum number of tasks per node; 0 is unlimited.
-    #[arg(long, value_name = "NUMBER")]
-    pub replicas_max_per_node: Option<u32>,
     /// Reserve a generic resource, such as gpu=2.
     #[arg(long, value_name = "KIND=AMOUNT", value_parser = read::reserved)]
     pub generic_resource: Vec<(String, u64)>,
-    /// Replace tasks after their node has been silent for this long [default: the cluster's --down-after].
-    #[arg(long, value_name = "DURATION", value_parser = read::duration)]
-    pub lost_after: Option<Duration>,
-    /// How clients find the service on its networks.
-    #[arg(long, value_enum, default_value = "vip")]
-    pub endpoint_mode: EndpointArg,
+    /// The options that create and update share.
+    #[command(flatten)]
+    pub shared: SharedPlacementArgs,
 }
 
 impl PlacementArgs {
@@ -89,19 +73,5 @@ impl PlacementArgs {
                     .unwrap_or(replicas.max(1)),
             },
         })
-    }
-
-    /// Returns the endpoint mode.
-    pub fn endpoint(&self) -> EndpointMode {
-        self.endpoint_mode.into()
-    }
-}
-
-impl From<EndpointArg> for EndpointMode {
-    fn from(typed: EndpointArg) -> Self {
-        match typed {
-            EndpointArg::Vip => Self::Vip,
-            EndpointArg::Dnsrr => Self::Dnsrr,
-        }
     }
 }

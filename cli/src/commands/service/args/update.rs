@@ -5,8 +5,8 @@ use std::time::Duration;
 use clap::{Arg, ArgAction, Args};
 use skep_proto::constraint::Constraint;
 
-use super::create::ConditionArg;
 use super::rollout::{EXIT_CODES, RolloutArgs};
+use super::shared::SharedTaskArgs;
 use super::update_container::UpdateContainerArgs;
 use super::update_placement::UpdatePlacementArgs;
 use crate::args::read;
@@ -29,6 +29,7 @@ fn not_with_rollback(arg: Arg) -> Arg {
 /// Arguments of `skep service update`.
 #[derive(Args, Debug)]
 #[command(after_help = EXIT_CODES, mut_args = not_with_rollback)]
+#[command(mut_args = super::shared::for_update)]
 #[command(mut_args = super::headings::group)]
 pub struct UpdateArgs {
     /// Service ID, ID prefix or name.
@@ -74,9 +75,9 @@ pub struct UpdateArgs {
     /// Remove a container label.
     #[arg(long, value_name = "NAME", value_parser = read::remove::name)]
     pub container_label_rm: Vec<String>,
-    /// Container host name; "" restores the default.
-    #[arg(long, value_name = "NAME")]
-    pub hostname: Option<String>,
+    /// The options that create and update share.
+    #[command(flatten)]
+    pub shared: SharedTaskArgs,
     /// Add or update a published port; same forms as --publish.
     #[arg(long, value_name = "PORT", value_parser = read::ports)]
     pub publish_add: Vec<read::Ports>,
@@ -95,33 +96,6 @@ pub struct UpdateArgs {
     /// Remove a placement constraint.
     #[arg(long, value_name = "EXPRESSION")]
     pub constraint_rm: Vec<Constraint>,
-    /// CPU limit, in cores; 0 is unlimited.
-    #[arg(long, value_name = "CORES", value_parser = read::cpus)]
-    pub limit_cpu: Option<u64>,
-    /// Memory limit, such as 64m; 0 is unlimited.
-    #[arg(long, value_name = "BYTES", value_parser = read::bytes)]
-    pub limit_memory: Option<u64>,
-    /// Limit on processes and threads; 0 is unlimited.
-    #[arg(long, value_name = "NUMBER")]
-    pub limit_pids: Option<u64>,
-    /// CPU to reserve, in cores.
-    #[arg(long, value_name = "CORES", value_parser = read::cpus)]
-    pub reserve_cpu: Option<u64>,
-    /// Memory to reserve, such as 64m.
-    #[arg(long, value_name = "BYTES", value_parser = read::bytes)]
-    pub reserve_memory: Option<u64>,
-    /// When to restart a task.
-    #[arg(long, value_enum)]
-    pub restart_condition: Option<ConditionArg>,
-    /// Delay between restart attempts.
-    #[arg(long, value_name = "DURATION", value_parser = read::duration)]
-    pub restart_delay: Option<Duration>,
-    /// Maximum number of restart attempts; 0 is unlimited.
-    #[arg(long, value_name = "NUMBER")]
-    pub restart_max_attempts: Option<u32>,
-    /// Window in which restart attempts are counted; 0s is unlimited.
-    #[arg(long, value_name = "DURATION", value_parser = read::duration)]
-    pub restart_window: Option<Duration>,
     /// Signal that stops a task; "" restores the image's.
     #[arg(long, value_name = "SIGNAL", value_parser = read::container::stop_signal)]
     pub stop_signal: Option<read::container::StopSignal>,

@@ -6,20 +6,22 @@ use std::time::Duration;
 use clap::Args;
 use skep_proto::spec::{Device, Mount, Ulimit};
 
+use super::container::HealthArgs;
+use super::shared::SharedContainerArgs;
 use crate::args::read;
 
 /// Changes to a service's container options.
 #[derive(Args, Debug, Default)]
 pub struct UpdateContainerArgs {
-    /// Override the image's entrypoint; "" restores it.
-    #[arg(long, value_name = "COMMAND", value_parser = read::container::command)]
-    pub entrypoint: Option<read::container::Words>,
-    /// User: USER, UID, USER:GROUP or UID:GID; "" restores the image's.
-    #[arg(long, short, value_name = "USER")]
-    pub user: Option<String>,
-    /// Working directory; "" restores the image's.
-    #[arg(long, short, value_name = "DIR")]
-    pub workdir: Option<String>,
+    /// Add or update a ulimit: NAME=SOFT or NAME=SOFT:HARD.
+    #[arg(long, value_name = "LIMIT", value_parser = read::container::ulimit)]
+    pub ulimit_add: Vec<Ulimit>,
+    /// Remove a ulimit.
+    #[arg(long, value_name = "NAME", value_parser = read::remove::name)]
+    pub ulimit_rm: Vec<String>,
+    /// The options that create and update share.
+    #[command(flatten)]
+    pub shared: SharedContainerArgs,
     /// Add a supplementary group.
     #[arg(long, value_name = "GROUP")]
     pub group_add: Vec<String>,
@@ -59,12 +61,6 @@ pub struct UpdateContainerArgs {
     /// Remove a resolver option.
     #[arg(long, value_name = "OPTION")]
     pub dns_option_rm: Vec<String>,
-    /// Add or update a ulimit: NAME=SOFT or NAME=SOFT:HARD.
-    #[arg(long, value_name = "LIMIT", value_parser = read::container::ulimit)]
-    pub ulimit_add: Vec<Ulimit>,
-    /// Remove a ulimit.
-    #[arg(long, value_name = "NAME", value_parser = read::remove::name)]
-    pub ulimit_rm: Vec<String>,
     /// Add or update a sysctl.
     #[arg(long, value_name = "NAME=VALUE", value_parser = read::container::sysctl)]
     pub sysctl_add: Vec<(String, String)>,
@@ -89,12 +85,6 @@ pub struct UpdateContainerArgs {
     /// Remove the device at this container path.
     #[arg(long, value_name = "PATH", value_parser = read::remove::device)]
     pub device_rm: Vec<String>,
-    /// Adjust the OOM score, from -1000 to 1000.
-    #[arg(long, value_name = "NUMBER", allow_negative_numbers = true)]
-    pub oom_score_adj: Option<i32>,
-    /// Size of /dev/shm; 0 restores the default of 64m.
-    #[arg(long, value_name = "BYTES", value_parser = read::bytes)]
-    pub shm_size: Option<u64>,
     /// Add or replace a mount; same forms as --mount.
     #[arg(long, value_name = "MOUNT", value_parser = read::mount::mount)]
     pub mount_add: Vec<Mount>,
@@ -144,4 +134,19 @@ pub struct UpdateContainerArgs {
         ]
     )]
     pub no_healthcheck: bool,
+}
+
+impl UpdateContainerArgs {
+    /// Returns the health check options, which have their own help and conflicts here.
+    pub fn health(&self) -> HealthArgs {
+        HealthArgs {
+            health_cmd: self.health_cmd.clone(),
+            health_interval: self.health_interval,
+            health_timeout: self.health_timeout,
+            health_retries: self.health_retries,
+            health_start_period: self.health_start_period,
+            health_start_interval: self.health_start_interval,
+            no_healthcheck: self.no_healthcheck,
+        }
+    }
 }

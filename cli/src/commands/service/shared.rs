@@ -1,0 +1,157 @@
+//! Applies the options that `service create` and `service update` share. Pure.
+
+use anyhow::ensure;
+use skep_proto::spec::{ContainerSpec, HealthCheck, HealthTest, ServiceSpec, TaskSpec};
+
+use super::args::{
+    CreateArgs, HealthArgs, RolloutArgs, SharedContainerArgs, SharedPlacementArgs, SharedTaskArgs,
+    UpdateArgs,
+};
+use crate::commands::container::args::LogDriverArgs;
+use crate::commands::image::args::OriginArgs;
+use crate::commands::image::origin::policy;
+
+/// What a value of `0` or `""` does to an optional setting.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Zero {
+    /// It is stored as given.
+    Literal,
+    /// It restores the default.
+    Resets,
+}
+
+/// The shared options of one command line.
+pub(super) struct SharedOptions<'a> {
+    placement: &'a SharedPlacementArgs,
+    task: &'a SharedTaskArgs,
+    container: &'a SharedContainerArgs,
+    health: HealthArgs,
+    origin: &'a OriginArgs,
+    log: &'a LogDriverArgs,
+    rollout: &'a RolloutArgs,
+    /// For the settings on which the two commands differ.
+    zero: Zero,
+}
+
+impl<'a> SharedOptions<'a> {
+    pub(super) fn of_create(args: &'a CreateArgs) -> Self {
+        Self {
+            placement: &args.placement.shared,
+            task: &args.shared,
+            container: &args.container.shared,
+            health: args.health.clone(),
+            origin: &args.origin,
+            log: &args.log,
+            rollout: &args.rollout,
+            zero: Zero::Literal,
+        }
+    }
+
+    pub(super) fn of_update(args: &'a UpdateArgs) -> Self {
+        Self {
+            placement: &args.placement.shared,
+            task: &args.shared,
+            container: &args.container.shared,
+            health: args.container.health(),
+            origin: &args.origin,
+            log: &args.log,
+            rollout: &args.rollout,
+            zero: Zero::Resets,
+        }
+    }
+
+    /// Applies the options that are given, and leaves the other settings of `spec` unchanged.
+    ///
+    /// # Errors
+    /// Fails if a log option is invalid, or `--no-healthcheck` is combined with a `--health` option.
+    pub(super) fn apply(&self, spec: &mut ServiceSpec) -> anyhow::Result<()> {
+        let args = self.placement;
+        set_optional(&mut spec.lost_after, args.lost_after, self.zero);
+        set(&mut spec.endpoint, args.endpoint_mode.map(Into::into));
+        set_optional(
+            &mut spec.task.max_per_node,
+            args.replicas_max_per_node,
+            Zero::Resets,
+        );
+        self.rollout.fill(&mut spec.update, &mut spec.rollback);
+        spec.task.log = self.log.driver(spec.task.log.take())?;
+        self.apply_task(&mut spec.task);
+        self.apply_container(&mut spec.task.container);
+        self.apply_health(&mut spec.task.container.health)
+    }
+
+    fn apply_task(&self, task: &mut TaskSpec) {
+        let (args, zero) = (self.task, self.zero);
+        set_optional(&mut task.limits.nano_cpus, args.limit_cpu, zero);
+        set_optional(&mut task.limits.memory, args.limit_memory, zero);
+        set_optional(&mut task.limits.pids, args.limit_pids, zero);
+        set(&mut task.reservations.nano_cpus, args.reserve_cpu);
+        set(&mut task.reservations.memory, args.reserve_memory);
+        let restart = &mut task.restart;
+        set(
+            &mut restart.condition,
+            args.restart_condition.map(Into::into),
+        );
+        set(&mut restart.delay, args.restart_delay);
+        set(&mut restart.window, args.restart_window);
+        set_optional(
+            &mut restart.max_attempts,
+            args.restart_max_attempts,
+            Zero::Resets,
+        );
+        set_optional(&mut task.container.hostname, args.hostname.clone(), zero);
+    }
+
+    fn apply_container(&self, spec: &mut ContainerSpec) {
+        let (args, zero) = (self.container, self.zero);
+        set(&mut spec.pull, self.origin.pull.map(|it| policy(Some(it))));
+        set(&mut spec.entrypoint, args.entrypoint.clone().map(|it| it.0));
+        set_optional(&mut spec.user, args.user.clone(), zero);
+        set_optional(&mut spec.workdir, args.workdir.clone(), zero);
+        set(&mut spec.oom_score_adj, args.oom_score_adj);
+        set_optional(&mut spec.shm_size, args.shm_size, zero);
+    }
+
+    fn apply_health(&self, health: &mut Option<HealthCheck>) -> anyhow::Result<()> {
+        let args = &self.health;
+        let had = health.clone().unwrap_or_default();
+        let mut new = had.clone();
+        // As in Docker, zero restores the image's value.
+        let zero = Zero::Resets;
+        set_optional(&mut new.interval, args.health_interval, zero);
+        set_optional(&mut new.timeout, args.health_timeout, zero);
+        set_optional(&mut new.retries, args.health_retries, zero);
+        set_optional(&mut new.start_period, args.health_start_period, zero);
+        set_optional(&mut new.start_interval, args.health_start_interval, zero);
+        if let Some(line) = &args.health_cmd {
+            let resets = line.is_empty() && self.zero == Zero::Resets;
+            new.test = (!resets).then(|| HealthTest::Shell(line.clone()));
+        } else if had.test == Some(HealthTest::None) && new != had {
+            new.test = None;
+        }
+        if args.no_healthcheck {
+            ensure!(
+                new == had,
+                "--no-healthcheck cannot be combined with any --health option"
+            );
+            new = HealthCheck {
+                test: Some(HealthTest::None),
+                ..HealthCheck::default()
+            };
+        }
+        *health = Some(new).filter(|check| *check != HealthCheck::default());
+        Ok(())
+    }
+}
+
+fn set<T>(field: &mut T, given: Option<T>) {
+    if let Some(value) = given {
+        *field = value;
+    }
+}
+
+fn set_optional<T: Default + PartialEq>(field: &mut Option<T>, given: Option<T>, zero: Zero) {
+    if let Some(value) = given {
+        *field = Some(value).filter(|it| zero == Zero::Literal || *it != T::default());
+    }
+}
