@@ -1,5 +1,48 @@
 //! Names of earlier releases, forwarded to what replaces them.
 
+use std::ops::{Deref, DerefMut};
+
+use skep_proto::spec::EndpointMode;
+
+use crate::commands::service::args::{
+    ContainerArgs, CreateArgs, PlacementArgs, SharedContainerArgs, SharedPlacementArgs,
+    SharedTaskArgs, UpdateArgs, UpdateContainerArgs, UpdatePlacementArgs,
+};
+
+/// Keeps the fields that moved to `shared` accessible on the struct that had them.
+macro_rules! forward_to_shared {
+    ($shared:ty: $($args:ty),+) => {$(
+        #[doc(hidden)]
+        impl Deref for $args {
+            type Target = $shared;
+
+            fn deref(&self) -> &$shared {
+                &self.shared
+            }
+        }
+
+        #[doc(hidden)]
+        impl DerefMut for $args {
+            fn deref_mut(&mut self) -> &mut $shared {
+                &mut self.shared
+            }
+        }
+    )+};
+}
+
+forward_to_shared!(SharedTaskArgs: CreateArgs, UpdateArgs);
+forward_to_shared!(SharedContainerArgs: ContainerArgs, UpdateContainerArgs);
+forward_to_shared!(SharedPlacementArgs: PlacementArgs, UpdatePlacementArgs);
+
+impl PlacementArgs {
+    #[doc(hidden)]
+    pub fn endpoint(&self) -> EndpointMode {
+        self.shared
+            .endpoint_mode
+            .map_or(EndpointMode::Vip, Into::into)
+    }
+}
+
 // Moved and renamed items, by the module that had them.
 
 pub mod in_root {
@@ -9,18 +52,18 @@ pub mod in_root {
 
 pub mod in_args {
     pub use crate::args::objects::{InspectArgs, ListArgs, RemoveArgs};
-    pub use crate::args::unsupported as foreign;
     pub use crate::check::args as check;
     pub use crate::commands::container::args as streams;
     pub use crate::commands::context::args as context;
     pub use crate::commands::drill::args as drill;
     pub use crate::commands::events::args as events;
     pub use crate::commands::file::args as file;
+    pub use crate::commands::grammar::unsupported as foreign;
+    pub use crate::commands::grammar::{Cli, Command, DemoArgs, shell, short, switch};
     pub use crate::commands::image::args as image;
     pub use crate::commands::import::args as import;
     pub use crate::commands::network::args as network;
     pub use crate::commands::service::args as service;
-    pub use crate::commands::shell::args as shell;
     pub use crate::commands::stack::args as stack;
     pub use crate::commands::swarm::{args as swarm, listen_args as door};
     pub use crate::commands::system::args as system;
@@ -41,6 +84,10 @@ pub mod in_check {
     pub use crate::check::USERNS_PROBE_ARG as ALONE;
 }
 
+pub mod in_commands {
+    pub use crate::commands::system::machine;
+}
+
 pub mod in_commands_client {
     pub use crate::commands::client::{
         CallAuth as Shown, RpcError as Refusal, is_unreachable as reaches_nobody,
@@ -49,12 +96,21 @@ pub mod in_commands_client {
     };
 }
 
+pub mod in_commands_container_args {
+    pub use crate::commands::exec::args::ExecArgs;
+    pub use crate::commands::logs::args::LogsArgs;
+}
+
 pub mod in_commands_docker {
     pub use crate::commands::docker::state_name as word;
 }
 
 pub mod in_commands_drill_args {
     pub use crate::commands::drill::args::ReportFormat as ReportForm;
+}
+
+pub mod in_commands_drill_probe {
+    pub use skep_deploy::drill::driver::Probe;
 }
 
 pub mod in_commands_events_args {
@@ -74,15 +130,18 @@ pub mod in_commands_network_args {
 }
 
 pub mod in_commands_rows {
-    pub use crate::commands::rows::ServiceDetails as ServiceSheet;
+    pub use crate::commands::service::ServiceDetails as ServiceSheet;
 }
 
 pub mod in_commands_service {
-    pub use crate::commands::service::current_user as me;
+    pub use crate::commands::user::current_user as me;
+    pub use skep_deploy::query::service as read;
 }
 
 pub mod in_commands_service_args {
     pub use crate::commands::service::args::RolloutPauseArgs as RolloutTurnArgs;
+    pub use crate::commands::task::args::{TaskCommand, WhyArgs};
+    pub use crate::commands::watch::args::{OutputArg, WaitArgs};
 }
 
 pub mod in_commands_swarm_listen_args {
@@ -100,12 +159,17 @@ pub mod in_commands_token_args {
 }
 
 pub mod in_commands_watch {
-    pub use crate::commands::follow::with_last_error as with_last_words;
     pub use crate::commands::watch::report as tell;
+    pub use skep_deploy::rollout::{result_of_error as end_of, with_last_error as with_last_words};
 }
 
 pub mod in_demo {
     pub use crate::demo::client as ask;
+}
+
+pub mod in_login {
+    pub use crate::commands::image::origin::{for_image, policy};
+    pub use crate::commands::login::{log_in, log_out};
 }
 
 pub mod in_output {

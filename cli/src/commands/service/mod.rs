@@ -6,18 +6,21 @@ mod change_container;
 mod change_placement;
 mod container;
 mod create;
+mod details;
 mod diff;
 pub mod files;
 #[cfg(test)]
 mod grammar_tests;
 mod networks;
 mod options;
+mod shared;
 mod update;
 mod values;
 
 use std::cell::RefCell;
 use std::process::ExitCode;
 
+use skep_deploy::query;
 use skep_proto::ids::ServiceId;
 use skep_proto::rollout::{Request, RequestKind};
 use skep_proto::service::Service;
@@ -26,18 +29,20 @@ use skep_proto::wire::{self, v1};
 
 use super::client::{Client, is_not_found, request, with_retries};
 use super::objects::for_each;
-use super::rows::{ServiceDetails, ServiceRow};
+use super::rows::ServiceRow;
+use super::user::current_user;
 use super::{docker, logs, task, watch};
 use crate::args::objects::{InspectArgs, ListArgs, RemoveArgs};
 use crate::output::{self, Column, Format};
-use args::{PsArgs, ScaleArgs, ServiceCommand, WaitArgs};
+use args::{PsArgs, ScaleArgs, ServiceCommand};
 
 #[doc(hidden)]
 pub use crate::compat::in_commands_service::*;
+pub use details::ServiceDetails;
 pub use diff::differences;
 pub use networks::NetworkNames;
 pub use options::typed;
-pub use update::{current_user, read, rollback};
+pub use update::rollback;
 
 /// Runs a `skep service` command.
 ///
@@ -55,19 +60,6 @@ pub async fn run(client: &Client, command: ServiceCommand) -> anyhow::Result<Exi
         ServiceCommand::Scale(args) => scale(client, args).await,
         ServiceCommand::Rm(args) => rm(client, args).await,
     }
-}
-
-/// Waits until the service has converged, unless detached.
-async fn finish(
-    client: &Client,
-    service: &str,
-    request: Request,
-    wait: WaitArgs,
-) -> anyhow::Result<ExitCode> {
-    if wait.detach {
-        return Ok(ExitCode::SUCCESS);
-    }
-    watch::until_converged(client, service, request, wait).await
 }
 
 pub(super) const COLUMNS: &[Column<ServiceRow>] = &[
@@ -90,7 +82,7 @@ pub(super) const COLUMNS: &[Column<ServiceRow>] = &[
 ];
 
 async fn ls(client: &Client, args: ListArgs) -> anyhow::Result<ExitCode> {
-    let pages = || super::cluster::service_pages(client, v1::ListServicesRequest::default());
+    let pages = || query::service_pages(client, v1::ListServicesRequest::default());
     let answer = with_retries(pages).await?;
     let mut rows = answer
         .services
@@ -100,18 +92,6 @@ async fn ls(client: &Client, args: ListArgs) -> anyhow::Result<ExitCode> {
     rows.sort_by(|a, b| a.name.cmp(&b.name));
     output::list(&rows, COLUMNS, |row| &row.id, &args)?;
     Ok(ExitCode::SUCCESS)
-}
-
-async fn get(client: &Client, reference: &str) -> anyhow::Result<v1::ServiceEntry> {
-    let message = v1::GetRequest {
-        reference: reference.to_owned(),
-        read: None,
-    };
-    with_retries(|| {
-        let (mut control, message) = (client.control.clone(), message.clone());
-        async move { control.get_service(message).await }
-    })
-    .await
 }
 
 async fn ps(client: &Client, args: PsArgs) -> anyhow::Result<ExitCode> {
@@ -129,11 +109,11 @@ async fn ps(client: &Client, args: PsArgs) -> anyhow::Result<ExitCode> {
 async fn inspect(client: &Client, args: InspectArgs) -> anyhow::Result<ExitCode> {
     let (form, mut rows, mut sheets) = (args.form(), Vec::new(), Vec::new());
     for reference in &args.objects {
-        let entry = get(client, reference).await?;
+        let entry = query::service_entry(client, reference).await?;
         // Machine-readable formats show network IDs, as in Docker.
         let names = match &form {
             Format::Table => {
-                let service = update::of(entry.clone())?;
+                let service = query::service_of(entry.clone())?;
                 NetworkNames::of(client, [&*service.spec]).await?
             }
             _ => NetworkNames::default(),
@@ -148,7 +128,7 @@ async fn inspect(client: &Client, args: InspectArgs) -> anyhow::Result<ExitCode>
 async fn scale(client: &Client, args: ScaleArgs) -> anyhow::Result<ExitCode> {
     let mut scaled = Vec::new();
     for (reference, replicas) in &args.services {
-        let entry = get(client, reference).await?;
+        let entry = query::service_entry(client, reference).await?;
         let service = entry
             .service
             .ok_or_else(|| anyhow::anyhow!("the response has no service"))?;
@@ -177,7 +157,7 @@ async fn scale(client: &Client, args: ScaleArgs) -> anyhow::Result<ExitCode> {
     }
     for (service, revision) in scaled {
         let request = Request::new(revision, RequestKind::Scale);
-        let code = finish(client, &service.to_string(), request, args.wait).await?;
+        let code = watch::unless_detached(client, &service.to_string(), request, args.wait).await?;
         if code != ExitCode::SUCCESS {
             return Ok(code);
         }

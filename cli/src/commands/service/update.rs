@@ -3,23 +3,27 @@
 use std::process::ExitCode;
 
 use anyhow::{Context, anyhow, bail};
-use skep_deploy::rollout::{RolloutResult, held};
+use skep_deploy::query;
+use skep_deploy::rollout::{RolloutResult, held, result_of_error};
 use skep_proto::level::Feature;
 use skep_proto::rollout::{Request, RequestKind};
 use skep_proto::service::Service;
 use skep_proto::spec::{ContainerSpec, NetworkUse, ServiceSpec, TaskSpec};
 use skep_proto::wire::v1;
 
-use super::args::{OutputArg, RollbackArgs, UpdateArgs, WaitArgs};
+use super::args::{RollbackArgs, UpdateArgs};
 use super::change::{Networks, changed};
 use super::diff::differences;
+use super::files;
 use super::networks::{NetworkNames, network_id};
-use super::{files, get};
 use crate::args::read;
 use crate::commands::client::{Client, request, require_feature, with_retries};
 use crate::commands::image::args::AuthFromArg;
+use crate::commands::image::origin::for_image;
+use crate::commands::user::current_user;
 use crate::commands::watch;
-use crate::{login, output};
+use crate::commands::watch::args::{OutputArg, WaitArgs};
+use crate::output;
 
 /// The exit code of `--plan` if there are changes.
 const WOULD_CHANGE: u8 = 2;
@@ -39,7 +43,7 @@ pub(super) async fn run(client: &Client, args: UpdateArgs) -> anyhow::Result<Exi
     } else {
         update(client, args).await
     };
-    done.or_else(|error| watch::report(&service, &watch::end_of(&error), wait))
+    done.or_else(|error| watch::report(&service, &result_of_error(&error), wait))
 }
 
 /// Rolls a service back and, unless detached, waits for the rollout.
@@ -49,11 +53,11 @@ pub(super) async fn run(client: &Client, args: UpdateArgs) -> anyhow::Result<Exi
 pub async fn rollback(client: &Client, args: RollbackArgs) -> anyhow::Result<ExitCode> {
     let (service, wait) = (args.service.clone(), args.wait);
     let done = back(client, args).await;
-    done.or_else(|error| watch::report(&service, &watch::end_of(&error), wait))
+    done.or_else(|error| watch::report(&service, &result_of_error(&error), wait))
 }
 
 async fn update(client: &Client, args: UpdateArgs) -> anyhow::Result<ExitCode> {
-    let entry = get(client, &args.service).await?;
+    let entry = query::service_entry(client, &args.service).await?;
     if args.canary.is_some() {
         require_feature(Feature::Canaries, entry.feature_level)?;
     }
@@ -61,7 +65,7 @@ async fn update(client: &Client, args: UpdateArgs) -> anyhow::Result<ExitCode> {
     if before.is_some() {
         require_feature(Feature::JobsBefore, entry.feature_level)?;
     }
-    let old = of(entry)?;
+    let old = query::service_of(entry)?;
     let networks = networks(client, &args).await?;
     let container = &args.container;
     let added = files::find(client, &container.secret_add, &container.config_add).await?;
@@ -69,7 +73,7 @@ async fn update(client: &Client, args: UpdateArgs) -> anyhow::Result<ExitCode> {
     files::change(&mut new.task.container, container, added);
     let scales = only_scales(&old.spec, &new, &args);
     // Sent even without `--image`, as in Docker, so that a running service can be given a missing login.
-    let registry_auth = login::for_image(&new.task.container.image.name, &args.origin)?;
+    let registry_auth = for_image(&new.task.container.image.name, &args.origin)?;
     let message = v1::UpdateServiceRequest {
         registry_auth,
         registry_auth_from: auth_from(args.registry_auth_from).into(),
@@ -147,7 +151,7 @@ fn auth_from(asked: Option<AuthFromArg>) -> v1::RegistryAuthFrom {
 }
 
 async fn back(client: &Client, args: RollbackArgs) -> anyhow::Result<ExitCode> {
-    let old = read(client, &args.service).await?;
+    let old = query::service(client, &args.service).await?;
     let message = v1::RollbackServiceRequest {
         request: request(),
         reference: old.id.to_string(),
@@ -236,19 +240,6 @@ fn warn(answer: &v1::UpdateServiceAnswer) {
     }
 }
 
-/// Fetches a service.
-///
-/// # Errors
-/// Returns an error to show to the user.
-pub async fn read(client: &Client, reference: &str) -> anyhow::Result<Service> {
-    of(get(client, reference).await?)
-}
-
-pub(super) fn of(entry: v1::ServiceEntry) -> anyhow::Result<Service> {
-    let service = entry.service.context("the response has no service")?;
-    Ok(Service::try_from(service)?)
-}
-
 async fn networks(client: &Client, args: &UpdateArgs) -> anyhow::Result<Networks> {
     let mut found = Networks::default();
     for added in &args.network_add {
@@ -263,22 +254,12 @@ async fn networks(client: &Client, args: &UpdateArgs) -> anyhow::Result<Networks
     Ok(found)
 }
 
-/// Returns `user@host`, for the rollout history.
-pub fn current_user() -> String {
-    let user = nix::unistd::User::from_uid(nix::unistd::getuid());
-    let user = user.ok().flatten().map(|user| user.name);
-    let user = user.unwrap_or_else(|| nix::unistd::getuid().to_string());
-    let host = nix::unistd::gethostname().ok();
-    let host = host.and_then(|host| host.into_string().ok());
-    format!("{user}@{}", host.unwrap_or_default())
-}
-
 #[cfg(test)]
 mod tests {
     use clap::Parser;
 
     use super::*;
-    use crate::args::{Cli, Command};
+    use crate::commands::grammar::{Cli, Command};
     use crate::commands::service::args::ServiceCommand;
 
     #[test]

@@ -1,0 +1,135 @@
+//! Parses a command line whose boolean flags may have a value, as in Docker: `--detach=false`, `-d=false`.
+
+use std::ffi::OsString;
+
+use clap::Parser;
+use clap::error::{ContextKind, ContextValue, ErrorKind};
+
+use super::Cli;
+
+/// Parses `words`, starting with the program name.
+///
+/// # Errors
+/// Returns clap's usage error, or the requested help.
+pub fn read(mut words: Vec<OsString>) -> Result<Cli, clap::Error> {
+    loop {
+        let error = match Cli::try_parse_from(&words) {
+            Ok(cli) => return Ok(cli),
+            Err(error) => error,
+        };
+        let Some((at, plain)) = flag_with_value(&error, &words) else {
+            return Err(error);
+        };
+        drop(words.splice(at..=at, plain));
+    }
+}
+
+/// Returns the index of the boolean flag that clap rejected for having a value, and its equivalent without one (`None`
+/// for `false`).
+fn flag_with_value(error: &clap::Error, words: &[OsString]) -> Option<(usize, Option<OsString>)> {
+    let at = match error.kind() {
+        ErrorKind::TooManyValues => {
+            let name = error_context(error, ContextKind::InvalidArg)?;
+            let value = error_context(error, ContextKind::InvalidValue)?;
+            let whole = OsString::from(format!("{name}={value}"));
+            words.iter().position(|word| *word == whole)?
+        }
+        ErrorKind::UnknownArgument => short(error, words)?,
+        _ => return None,
+    };
+    let (switches, value) = words.get(at)?.to_str()?.split_once('=')?;
+    let plain = match value {
+        "true" | "True" | "TRUE" | "t" | "T" | "1" => switches,
+        "false" | "False" | "FALSE" | "f" | "F" | "0" if switches.starts_with("--") => "",
+        // The value applies to the last flag: `-qd=false` means `-q`.
+        "false" | "False" | "FALSE" | "f" | "F" | "0" => switches.get(..switches.len() - 1)?,
+        _ => return None,
+    };
+    let plain = Some(plain).filter(|plain| !["", "-"].contains(plain));
+    Some((at, plain.map(OsString::from)))
+}
+
+/// Returns the index of the short flag that clap rejected for having a value. For `-d=false`, the error names only
+/// `-=`.
+fn short(error: &clap::Error, words: &[OsString]) -> Option<usize> {
+    let names_the_sign =
+        |error: &clap::Error| error_context(error, ContextKind::InvalidArg) == Some("-=");
+    if !names_the_sign(error) {
+        return None;
+    }
+    let is_short = |word: &OsString| {
+        let word = word.to_str().and_then(|word| word.strip_prefix('-'));
+        word.is_some_and(|word| !word.starts_with(['-', '=']) && word.contains('='))
+    };
+    // Other words may look the same, such as `-e=1`. The rejected one ends the shortest prefix that fails to parse.
+    let mut places = (0..words.len()).filter(|at| is_short(&words[*at]));
+    places.find(|at| {
+        let read = Cli::try_parse_from(&words[..=*at]);
+        read.is_err_and(|error| names_the_sign(&error))
+    })
+}
+
+fn error_context(error: &clap::Error, kind: ContextKind) -> Option<&str> {
+    match error.get(kind) {
+        Some(ContextValue::String(text)) => Some(text.as_str()),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::commands::grammar::Command;
+    use crate::commands::service::args::ServiceCommand;
+
+    /// Whether `skep service scale` is to wait, and to be quiet.
+    fn typed(options: &str) -> Result<(bool, bool), clap::Error> {
+        let line = format!("skep service scale {options} web=2");
+        let words = line.split_whitespace().map(OsString::from);
+        match read(words.collect())?.command {
+            Command::Service(ServiceCommand::Scale(args)) => {
+                Ok((!args.wait.detach, args.wait.quiet))
+            }
+            other => panic!("{other:?}"),
+        }
+    }
+
+    #[test]
+    fn switches_may_say_true_or_false() {
+        for (options, expected) in [
+            ("", (true, false)),
+            ("--detach", (false, false)),
+            ("--detach=true", (false, false)),
+            ("--detach=false", (true, false)),
+            ("--detach=0 --quiet=1", (true, true)),
+            ("-d=true", (false, false)),
+            ("-d=false", (true, false)),
+            ("-d=0 -q=1", (true, true)),
+            ("-qd=false", (true, true)),
+        ] {
+            assert_eq!(typed(options).unwrap(), expected, "{options}");
+        }
+    }
+
+    #[test]
+    fn what_is_neither_is_refused_as_it_was_typed() {
+        let error = typed("--detach=maybe").unwrap_err().to_string();
+        assert!(error.contains("maybe"), "{error}");
+        assert!(typed("--timeout=true").is_err());
+        assert!(typed("-d=maybe").is_err());
+        assert!(typed("-=false").is_err());
+    }
+
+    #[test]
+    fn what_only_looks_like_a_switch_stays_as_it_was_typed() {
+        let line = "skep service create -l=true -d=false -e=0 app -d=true";
+        let read = read(line.split(' ').map(OsString::from).collect());
+        let Command::Service(ServiceCommand::Create(args)) = read.unwrap().command else {
+            panic!("another command")
+        };
+        assert!(!args.wait.detach);
+        assert_eq!(args.label, ["true"]);
+        assert_eq!(args.env, ["0"]);
+        assert_eq!(args.args(), ["-d=true"]);
+    }
+}

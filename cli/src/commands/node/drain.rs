@@ -1,0 +1,162 @@
+//! `skep node drain`.
+
+use std::collections::BTreeSet;
+use std::process::ExitCode;
+use std::time::{Duration, Instant};
+
+use anyhow::{bail, ensure};
+use skep_deploy::query;
+use skep_proto::ids::ServiceId;
+use skep_proto::node::{Node, NodeState};
+use skep_proto::task::{Slot, Task, TaskState};
+use skep_proto::wire::{self, v1};
+use tonic::{Code, Response};
+
+use super::lookup;
+use crate::commands::client::{Client, request, with_retries};
+use crate::commands::swarm::args::DrainArgs;
+use crate::output;
+
+/// The exit code on timeout, as of timeout(1). The drain continues.
+const EXIT_TIMED_OUT: u8 = 124;
+/// The interval between polls.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+type Slots = BTreeSet<(ServiceId, Slot)>;
+
+/// Drains a node. With `--wait`, waits until no task runs on it and, without `--force`, until the replacements run.
+pub(super) async fn run(client: &Client, args: DrainArgs) -> anyhow::Result<ExitCode> {
+    let reference = lookup::reference(client, &args.node).await?;
+    let mut moving = match args.wait && !args.force {
+        true => to_move(client, &reference).await?,
+        false => Slots::new(),
+    };
+    let message = v1::DrainNodeRequest {
+        request: request(),
+        reference: reference.clone(),
+        force: args.force,
+    };
+    with_retries(|| {
+        let (mut control, message) = (client.control.clone(), message.clone());
+        async move { control.drain_node(message).await }
+    })
+    .await?;
+    if !args.wait {
+        output::line(&args.node)?;
+        return Ok(ExitCode::SUCCESS);
+    }
+    let begin = Instant::now();
+    let (mut last, mut lagged) = (None, Vec::new());
+    loop {
+        let here = still_there(client, &reference).await?;
+        let lagging = lagging(client, &(&moving - &here)).await?;
+        // A restart creates the next task at once, even with a delay, so a task still unreplaced a poll later has
+        // failed for good.
+        let given_up = |it: &&Task| {
+            it.status.state.ended() && it.desired == TaskState::Running && lagged.contains(*it)
+        };
+        if let Some(task) = lagging.iter().find(given_up) {
+            bail!(
+                "the replacement for a task of {} failed and is not tried again; see: skep task why {}",
+                args.node,
+                task.id
+            );
+        }
+        moving = &moving & &here;
+        moving.extend(lagging.iter().map(slot));
+        lagged = lagging;
+        let left = here.union(&moving).count();
+        if left == 0 {
+            output::line(&args.node)?;
+            return Ok(ExitCode::SUCCESS);
+        }
+        if last.replace(left) != Some(left) {
+            let tasks = if left == 1 { "task" } else { "tasks" };
+            output::notice(&format!("{left} {tasks} left to move from {}", args.node));
+        }
+        if !args.timeout.is_zero() && begin.elapsed() >= args.timeout {
+            output::notice(&format!(
+                "Error: {left} still to move from {} after {:?}; the drain continues, see what it waits for with: \
+                 skep node ps {}, and skep service ls",
+                args.node, args.timeout, args.node
+            ));
+            return Ok(ExitCode::from(EXIT_TIMED_OUT));
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Returns the slots that run on the node; if it is already draining, also those that were stopped on it.
+async fn to_move(client: &Client, reference: &str) -> anyhow::Result<Slots> {
+    let node: Node = wire::message(lookup::get(client, reference).await?.node, "node")?;
+    let moves = |task: &&Task| match (task.slot, task.status.state) {
+        (Slot::Replica(_), TaskState::Running) => true,
+        (Slot::Replica(_), TaskState::Shutdown) => node.spec.availability.drains(),
+        _ => false,
+    };
+    let there = tasks(client, Vec::new(), vec![reference.to_owned()]).await?;
+    Ok(there.iter().filter(moves).map(slot).collect())
+}
+
+/// Returns the slots with an unfinished task on the node. A down node reports nothing, so there the desired state
+/// decides.
+async fn still_there(client: &Client, reference: &str) -> anyhow::Result<Slots> {
+    let node: Node = wire::message(lookup::get(client, reference).await?.node, "node")?;
+    ensure!(
+        node.spec.availability.drains(),
+        "the drain of {} was cancelled; see by whom with: skep events --since 1h --until 0s -f type=node",
+        node.description.hostname
+    );
+    let down = node.status.state == NodeState::Down;
+    let gone =
+        |task: &Task| task.status.state.ended() || (down && task.desired > TaskState::Running);
+    let there = tasks(client, Vec::new(), vec![reference.to_owned()]).await?;
+    Ok(there.iter().filter(|task| !gone(task)).map(slot).collect())
+}
+
+/// Returns the tasks of these slots that should be running but are not.
+async fn lagging(client: &Client, slots: &Slots) -> anyhow::Result<Vec<Task>> {
+    let lags = |task: &Task| {
+        let arrived = matches!(task.status.state, TaskState::Running | TaskState::Complete);
+        task.desired <= TaskState::Running && !arrived && slots.contains(&slot(task))
+    };
+    let mut found = Vec::new();
+    for service in slots.iter().map(|it| it.0).collect::<BTreeSet<_>>() {
+        let all = tasks(client, vec![service.to_string()], Vec::new()).await?;
+        found.extend(all.into_iter().filter(lags));
+    }
+    Ok(found)
+}
+
+/// Lists tasks. An object that does not exist, such as a service that was just removed, has none.
+async fn tasks(
+    client: &Client,
+    services: Vec<String>,
+    nodes: Vec<String>,
+) -> anyhow::Result<Vec<Task>> {
+    let message = v1::ListTasksRequest {
+        services,
+        nodes,
+        ..Default::default()
+    };
+    let answer = with_retries(|| {
+        let message = message.clone();
+        async move {
+            match query::task_pages(client, message).await {
+                Err(status) if status.code() == Code::NotFound => {
+                    Ok(Response::new(v1::ListTasksAnswer::default()))
+                }
+                answer => answer,
+            }
+        }
+    })
+    .await?;
+    let entries = answer.tasks.into_iter();
+    entries
+        .map(|entry| Ok(wire::message(entry.task, "task")?))
+        .collect()
+}
+
+fn slot(task: &Task) -> (ServiceId, Slot) {
+    (task.service, task.slot)
+}

@@ -1,0 +1,79 @@
+//! Reads what runs in the whole cluster, to compare it before and after a drill.
+
+use std::collections::BTreeSet;
+
+use anyhow::Context;
+use skep_proto::drill::DrillKind;
+use skep_proto::ids::ServiceId;
+use skep_proto::task::Task;
+use skep_proto::wire::{self, v1};
+use tonic::{Code, Response};
+
+use crate::client::{Client, with_retries};
+use crate::clock::wall_time;
+use crate::drill::census::Census;
+use crate::query;
+
+/// The cluster now.
+pub async fn now(client: &Client) -> anyhow::Result<Census> {
+    Ok(with_tasks(client).await?.0)
+}
+
+/// What has to run again after the drill of this plan.
+pub async fn before(client: &Client, plan: &v1::DrillPlan) -> anyhow::Result<Census> {
+    let (mut census, tasks) = with_tasks(client).await?;
+    add_image_volumes(client, &mut census, plan).await?;
+    let touched = plan.services.iter().map(|it| wire::id(&it.id, "service"));
+    let touched: BTreeSet<_> = touched.collect::<Result<_, _>>()?;
+    Ok(census.without_unsteady(&tasks, &touched, wall_time()))
+}
+
+/// What may fail the drill of this plan although it is not refused.
+pub async fn warnings(
+    client: &Client,
+    kind: DrillKind,
+    plan: &v1::DrillPlan,
+) -> anyhow::Result<Vec<String>> {
+    let task = plan.task.as_ref().map(|task| wire::id(task, "task"));
+    let mut census = now(client).await?;
+    let unknown = add_image_volumes(client, &mut census, plan).await.err();
+    let mut warnings = census.at_risk(kind, wire::id(&plan.node, "node")?, task.transpose()?);
+    warnings.extend(unknown.map(|error| format!("{error:#}")));
+    Ok(warnings)
+}
+
+/// Adds the volumes that images declare, for the services that the drill touches.
+async fn add_image_volumes(
+    client: &Client,
+    census: &mut Census,
+    plan: &v1::DrillPlan,
+) -> anyhow::Result<()> {
+    for service in &plan.services {
+        let id: ServiceId = wire::id(&service.id, "service")?;
+        let response = with_retries(|| {
+            let (mut streams, service) = (client.streams.clone(), id.to_string());
+            async move {
+                let request = v1::AnonymousVolumesRequest { service };
+                match streams.anonymous_volumes(request).await {
+                    // A manager of an older release.
+                    Err(it) if it.code() == Code::Unimplemented => {
+                        Ok(Response::new(<_>::default()))
+                    }
+                    response => response,
+                }
+            }
+        });
+        let response = response.await;
+        let name = &service.name;
+        let response = response.with_context(|| format!("cannot list the volumes of {name}"))?;
+        census.add_anonymous_volumes(id, response.targets);
+    }
+    Ok(())
+}
+
+async fn with_tasks(client: &Client) -> anyhow::Result<(Census, Vec<Task>)> {
+    let nodes = query::nodes(client).await?;
+    let services = query::services(client).await?;
+    let tasks = query::tasks(client).await?;
+    Ok((Census::new(&nodes, &services, &tasks), tasks))
+}

@@ -1,0 +1,256 @@
+//! The control API calls for the services and networks of a stack.
+
+use std::collections::BTreeMap;
+
+use anyhow::Context;
+use skep_proto::ids::{NetworkId, ServiceId};
+use skep_proto::network::{Network, NetworkSpec};
+use skep_proto::service::Service;
+use skep_proto::spec::ServiceSpec;
+use skep_proto::wire::{self, v1};
+
+use super::call::{RejectReason, call_with_retries};
+use super::origin::Origin;
+use super::session::Session;
+use super::stored;
+use crate::client::{Client, request};
+use crate::query;
+use crate::stack::desired::{DesiredStack, NAMESPACE};
+use crate::stack::plan::{ExistingObjects, ExistingService};
+
+/// How an update is applied.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ApplyMode {
+    /// Apply the update.
+    Change,
+    /// Apply only changes to the image and its login; secrets and configs keep their content.
+    Look,
+    /// Dry run: only report what would change.
+    Try,
+}
+
+/// Lists the services of one stack, or all services.
+pub async fn services(
+    client: &Client,
+    stack: Option<&str>,
+) -> anyhow::Result<Vec<v1::ServiceEntry>> {
+    let labels: BTreeMap<String, String> = stack
+        .map(|stack| (NAMESPACE.to_owned(), stack.to_owned()))
+        .into_iter()
+        .collect();
+    let message = v1::ListServicesRequest {
+        labels,
+        ..Default::default()
+    };
+    let answer = call_with_retries(|| query::service_pages(client, message.clone())).await?;
+    Ok(answer.services)
+}
+
+/// All networks.
+pub async fn networks(client: &Client) -> anyhow::Result<Vec<Network>> {
+    let answer = call_with_retries(|| {
+        let mut control = client.control.clone();
+        async move {
+            control
+                .list_networks(v1::ListNetworksRequest::default())
+                .await
+        }
+    })
+    .await?;
+    let networks = answer.networks.into_iter().map(|entry| {
+        let network = entry.network.context("the response has no network")?;
+        Ok(Network::try_from(network)?)
+    });
+    networks.collect()
+}
+
+/// Fetches the cluster's networks, secrets, configs and services.
+pub async fn present(client: &Client) -> anyhow::Result<ExistingObjects> {
+    let (networks, files, entries) = tokio::try_join!(
+        networks(client),
+        stored::all(client),
+        services(client, None)
+    )?;
+    let mut services = Vec::new();
+    for entry in entries {
+        services.extend(existing_service(entry)?);
+    }
+    Ok(ExistingObjects {
+        networks,
+        files,
+        services,
+    })
+}
+
+/// Converts a service for planning; `None` if it is being removed.
+fn existing_service(entry: v1::ServiceEntry) -> anyhow::Result<Option<ExistingService>> {
+    let service = Service::try_from(entry.service.context("the response has no service")?)?;
+    let left = match service.spec.mode.is_job() {
+        true => entry.desired > 0,
+        false => entry.running < entry.desired,
+    };
+    let there = service.removed.is_none();
+    Ok(there.then(|| ExistingService {
+        id: service.id,
+        version: service.version,
+        revision: service.revision,
+        unsettled: left || service.unfinished().is_some(),
+        canary: service
+            .unfinished()
+            .is_some_and(|it| it.canary_of().is_some()),
+        spec: service.spec,
+    }))
+}
+
+/// Fetches the services in `wanted` and their networks one by one, skipping services that do not exist.
+pub async fn present_of(client: &Client, wanted: &DesiredStack) -> anyhow::Result<ExistingObjects> {
+    let (mut services, mut networks) = (Vec::new(), BTreeMap::new());
+    for service in &wanted.services {
+        let entry = call_with_retries(|| {
+            let (mut control, message) = (client.control.clone(), get(&service.spec.name));
+            async move { control.get_service(message).await }
+        });
+        match entry.await {
+            Ok(entry) => services.extend(existing_service(entry)?),
+            Err(error) if error.downcast_ref() == Some(&RejectReason::Missing) => {}
+            Err(error) => return Err(error),
+        }
+    }
+    let used = services.iter().flat_map(|it| &it.spec.task.networks);
+    for used in used.collect::<Vec<_>>() {
+        if networks.contains_key(&used.network) {
+            continue;
+        }
+        let entry = call_with_retries(|| {
+            let message = v1::GetNetworkRequest {
+                reference: used.network.to_string(),
+                alone: true,
+                ..Default::default()
+            };
+            let mut control = client.control.clone();
+            async move { control.get_network(message).await }
+        });
+        let network = entry
+            .await?
+            .network
+            .context("the response has no network")?;
+        networks.insert(used.network, Network::try_from(network)?);
+    }
+    let networks = networks.into_values().collect();
+    Ok(ExistingObjects::of_services(
+        &wanted.stack,
+        services,
+        networks,
+    ))
+}
+
+fn get(reference: &str) -> v1::GetRequest {
+    v1::GetRequest {
+        reference: reference.to_owned(),
+        read: None,
+    }
+}
+
+/// Creates a network.
+pub async fn create_network(session: Session<'_>, spec: &NetworkSpec) -> anyhow::Result<NetworkId> {
+    let client = session.client;
+    let message = v1::CreateNetworkRequest {
+        request: request(),
+        spec: Some(v1::NetworkSpec::from(spec)),
+    };
+    let answer = call_with_retries(|| {
+        let (mut control, message) = (client.control.clone(), message.clone());
+        async move { control.create_network(message).await }
+    })
+    .await?;
+    warn(session, &answer.warnings);
+    Ok(wire::id(&answer.id, "id")?)
+}
+
+/// Creates a service.
+pub async fn create_service(
+    session: Session<'_>,
+    spec: &ServiceSpec,
+    origin: Origin,
+) -> anyhow::Result<ServiceId> {
+    let client = session.client;
+    let message = v1::CreateServiceRequest {
+        request: request(),
+        registry_auth: origin.auth,
+        no_resolve_image: origin.no_resolve_image,
+        spec: Some(v1::ServiceSpec::from(spec)),
+        by: session.user.to_owned(),
+        why: String::new(),
+    };
+    let answer = call_with_retries(|| {
+        let (mut control, message) = (client.control.clone(), message.clone());
+        async move { control.create_service(message).await }
+    })
+    .await?;
+    warn(session, &answer.warnings);
+    Ok(wire::id(&answer.id, "id")?)
+}
+
+/// Updates the service `old`, or does a dry run.
+pub async fn update_service(
+    session: Session<'_>,
+    old: &ExistingService,
+    spec: &ServiceSpec,
+    origin: Origin,
+    run: ApplyMode,
+) -> anyhow::Result<v1::UpdateServiceAnswer> {
+    let client = session.client;
+    let message = v1::UpdateServiceRequest {
+        request: request(),
+        registry_auth: origin.auth,
+        no_resolve_image: origin.no_resolve_image,
+        only_try: run == ApplyMode::Try,
+        reference: old.id.to_string(),
+        revision: Some(old.revision),
+        spec: Some(v1::ServiceSpec::from(spec)),
+        by: session.user.to_owned(),
+        newest_files: run == ApplyMode::Change,
+        ..Default::default()
+    };
+    let answer = call_with_retries(|| {
+        let (mut control, message) = (client.control.clone(), message.clone());
+        async move { control.update_service(message).await }
+    })
+    .await?;
+    warn(session, &answer.warnings);
+    Ok(answer)
+}
+
+/// Removes a service.
+pub async fn remove_service(client: &Client, reference: &str) -> anyhow::Result<()> {
+    let message = v1::RemoveServiceRequest {
+        request: request(),
+        reference: reference.to_owned(),
+    };
+    call_with_retries(|| {
+        let (mut control, message) = (client.control.clone(), message.clone());
+        async move { control.remove_service(message).await }
+    })
+    .await?;
+    Ok(())
+}
+
+/// Removes a network.
+pub async fn remove_network(client: &Client, id: NetworkId) -> anyhow::Result<()> {
+    let message = v1::RemoveNetworkRequest {
+        request: request(),
+        reference: id.to_string(),
+    };
+    call_with_retries(|| {
+        let (mut control, message) = (client.control.clone(), message.clone());
+        async move { control.remove_network(message).await }
+    })
+    .await?;
+    Ok(())
+}
+
+fn warn(session: Session<'_>, warnings: &[String]) {
+    for warning in warnings {
+        session.observer.notice(&format!("Warning: {warning}"));
+    }
+}

@@ -1,0 +1,214 @@
+//! Creates and updates the services of a stack in dependency order.
+//!
+//! Tasks are replaced for three reasons: the Compose files changed, an image tag resolves to a new digest, or a secret
+//! or config has new content. `depends_on` applies in all three cases.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures_util::{StreamExt, TryStreamExt, stream};
+use skep_proto::rollout::RequestKind;
+use skep_proto::wire::v1;
+
+use super::cluster::{self, ApplyMode};
+use super::origin::{self, ImageOptions};
+use super::session::Session;
+use super::stored;
+use super::wait::{Waiter, WatchedService};
+use crate::query;
+use crate::rollout::RolloutResult;
+use crate::stack::plan::{ExistingService, FileStep, Plan, Step};
+
+/// The number of services checked concurrently: a manager may have to query a registry for each.
+const CONCURRENCY: usize = 8;
+/// The revision of a new service.
+const FIRST_REVISION: u64 = 1;
+
+/// The service changes of a deploy, to apply in dependency order.
+pub struct OrderedDeploy<'a> {
+    /// The session and the deadline.
+    pub waiting: &'a Waiter<'a>,
+    /// The plan; each service comes after its dependencies.
+    pub plan: &'a Plan,
+    /// The image resolution options.
+    pub images: ImageOptions<'a>,
+    /// The rotated secrets and configs, whose new content the services of [`Plan::in_turn`] do not have yet.
+    pub renewed: &'a [FileStep],
+    /// Names of the services that use them.
+    pub rotated: &'a BTreeSet<String>,
+}
+
+impl OrderedDeploy<'_> {
+    /// Applies all changes, and returns the changed services by name.
+    ///
+    /// # Errors
+    /// Fails with a [`RolloutResult`] if a change is rejected or a dependency does not become ready; its dependents are left
+    /// unchanged.
+    pub async fn apply_all(&self) -> anyhow::Result<BTreeMap<String, WatchedService>> {
+        let (session, before) = (self.waiting.session, existing_services(self.plan));
+        let (moved, mut held) = (self.moved().await?, self.plan.in_turn());
+        let mut changed = BTreeMap::new();
+        for step in &self.plan.services {
+            let name = &step.wanted.spec.name;
+            let (moved, rotated) = (moved.contains(name), self.rotated.contains(name));
+            if step.same && !moved && !rotated {
+                continue;
+            }
+            for needed in self.plan.needed_by(name) {
+                if let Some(there) = changed.get(&needed.service).or(before.get(&needed.service)) {
+                    self.waiting.until(there, needed.condition).await?;
+                }
+            }
+            let Some(mut watched) = before.get(name).filter(|_| step.same).cloned() else {
+                changed.insert(name.clone(), self.apply(step).await?);
+                continue;
+            };
+            // A new image must not start with the old content.
+            let run = if rotated {
+                ApplyMode::Change
+            } else {
+                ApplyMode::Look
+            };
+            if moved
+                && let Some((_, answer)) =
+                    refresh_image(session, self.plan, step, self.images, run).await?
+            {
+                session.announce("Updating", "service", name)?;
+                watched.revision = answer.revision;
+            }
+            if rotated && held.contains(&watched.id) {
+                held.retain(|id| *id != watched.id);
+                for file in self.renewed {
+                    stored::renew(session.client, file, &held).await?;
+                }
+                let now = query::service(session.client, &watched.id.to_string()).await?;
+                watched.revision = watched.revision.max(now.asked_for_last());
+            }
+            watched.kind = RequestKind::Change;
+            changed.insert(name.clone(), watched);
+        }
+        Ok(changed)
+    }
+
+    /// Returns the names of the services that match their files, but whose image tag has a new digest or that lack a
+    /// login.
+    async fn moved(&self) -> anyhow::Result<BTreeSet<String>> {
+        let outdated = outdated_images(self.waiting.session, self.plan, self.images).await?;
+        let names = outdated
+            .into_iter()
+            .map(|(present, _)| present.spec.name.clone());
+        Ok(names.collect())
+    }
+
+    /// Creates a service, or updates it to match its files.
+    async fn apply(&self, step: &Step) -> anyhow::Result<WatchedService> {
+        let session = self.waiting.session;
+        let name = step.wanted.spec.name.clone();
+        let spec = self.plan.bind(&step.wanted, step.present.as_ref());
+        let mut spec = spec.ok_or_else(|| {
+            RolloutResult::Refused(format!(
+                "service {name}: a network, secret or config is missing"
+            ))
+        })?;
+        let wrong = |error: anyhow::Error| match error.downcast::<RolloutResult>() {
+            Ok(RolloutResult::Refused(why)) => {
+                RolloutResult::Refused(format!("{}: {name}: {why}", step.wanted.at)).into()
+            }
+            Ok(end) => end.into(),
+            Err(error) => error.context(format!("service {name}")),
+        };
+        origin::follow_tag(self.images, step, &mut spec);
+        let origin = origin::of(self.images, &spec)?;
+        let made = match &step.present {
+            None => {
+                session.announce("Creating", "service", &name)?;
+                let id = cluster::create_service(session, &spec, origin).await;
+                id.map(|id| (id, FIRST_REVISION))
+            }
+            Some(present) => {
+                session.announce("Updating", "service", &name)?;
+                let answer =
+                    cluster::update_service(session, present, &spec, origin, ApplyMode::Change)
+                        .await;
+                answer.map(|answer| (present.id, answer.revision))
+            }
+        };
+        let (id, revision) = made.map_err(wrong)?;
+        Ok(WatchedService {
+            name,
+            id,
+            revision,
+            kind: RequestKind::Change,
+        })
+    }
+}
+
+/// Returns the planned services that already exist, by name.
+pub fn existing_services(plan: &Plan) -> BTreeMap<String, WatchedService> {
+    let there = plan
+        .services
+        .iter()
+        .filter_map(|step| step.present.as_ref());
+    let watched = there.map(|there| WatchedService {
+        name: there.spec.name.clone(),
+        id: there.id,
+        revision: there.revision,
+        kind: RequestKind::Repeat,
+    });
+    watched.map(|it| (it.name.clone(), it)).collect()
+}
+
+/// Returns the services that match their files but would get another image or login, each with its dry run's response.
+pub async fn outdated_images<'a>(
+    session: Session<'_>,
+    plan: &'a Plan,
+    images: ImageOptions<'_>,
+) -> anyhow::Result<Vec<(&'a ExistingService, v1::UpdateServiceAnswer)>> {
+    // Collected first: the compiler cannot prove that a stream over a borrowing closure is `Send`.
+    let same = plan.services.iter().filter(|step| step.same);
+    let dry_runs: Vec<_> = same
+        .map(|step| refresh_image(session, plan, step, images, ApplyMode::Try))
+        .collect();
+    let found: Vec<_> = stream::iter(dry_runs)
+        .buffered(CONCURRENCY)
+        .try_collect()
+        .await?;
+    let found = found.into_iter().flatten();
+    Ok(found.filter(|(_, answer)| !answer.unchanged).collect())
+}
+
+/// Resolves the image and login again for a service that matches its files; `None` if `images` does not ask for that. An
+/// unreachable registry changes nothing.
+///
+/// # Errors
+/// Fails if no manager responds or the service was changed concurrently.
+async fn refresh_image<'a>(
+    session: Session<'_>,
+    plan: &Plan,
+    step: &'a Step,
+    images: ImageOptions<'_>,
+    run: ApplyMode,
+) -> anyhow::Result<Option<(&'a ExistingService, v1::UpdateServiceAnswer)>> {
+    let bound = plan.bind(&step.wanted, step.present.as_ref());
+    let (Some(present), Some(mut spec)) = (&step.present, bound) else {
+        return Ok(None);
+    };
+    if !origin::needs_refresh(images, step) {
+        return Ok(None);
+    }
+    origin::follow_tag(images, step, &mut spec);
+    let origin = origin::of(images, &spec)?;
+    match cluster::update_service(session, present, &spec, origin, run).await {
+        Ok(answer) => Ok(Some((present, answer))),
+        Err(error) => match error.downcast::<RolloutResult>() {
+            Ok(RolloutResult::Refused(why)) => {
+                let name = &spec.name;
+                session
+                    .observer
+                    .notice(&format!("Warning: service {name} is left unchanged: {why}"));
+                Ok(None)
+            }
+            Ok(end) => Err(end.into()),
+            Err(error) => Err(error),
+        },
+    }
+}

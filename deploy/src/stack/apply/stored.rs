@@ -1,0 +1,141 @@
+//! The secret and config calls of a stack.
+
+use anyhow::Context;
+use skep_proto::file::{File, FileId, FileKind, FileSpec, Rotation};
+use skep_proto::ids::ServiceId;
+use skep_proto::level::Feature;
+use skep_proto::wire::{WireId, v1};
+
+use super::call::call_with_retries;
+use crate::client::{Client, request, require_cluster_feature};
+use crate::stack::desired::DesiredFile;
+use crate::stack::plan::FileStep;
+
+/// All secrets and configs.
+pub async fn all(client: &Client) -> anyhow::Result<Vec<File>> {
+    let mut found = Vec::new();
+    for kind in FileKind::ALL {
+        let message = v1::ListFilesRequest {
+            kind: v1::FileKind::from(kind).into(),
+            stale: false,
+        };
+        let answer = call_with_retries(|| {
+            let mut control = client.control.clone();
+            async move { control.list_files(message).await }
+        })
+        .await?;
+        for entry in answer.files {
+            found.push(File::try_from(
+                entry.file.context("the response has no secret or config")?,
+            )?);
+        }
+    }
+    Ok(found)
+}
+
+/// Creates a secret or config.
+pub async fn create(
+    client: &Client,
+    kind: FileKind,
+    wanted: &DesiredFile,
+) -> anyhow::Result<FileId> {
+    let spec = FileSpec {
+        name: wanted.name.clone(),
+        labels: wanted.labels.clone(),
+        template: wanted.template,
+    };
+    if spec.template {
+        require_cluster_feature(client, Feature::Templates).await?;
+    }
+    let message = v1::CreateFileRequest {
+        request: request(),
+        kind: v1::FileKind::from(kind).into(),
+        spec: Some((&spec).into()),
+        content: wanted.content.clone().unwrap_or_default(),
+    };
+    let answer = call_with_retries(|| {
+        let (mut control, message) = (client.control.clone(), message.clone());
+        async move { control.create_file(message).await }
+    })
+    .await?;
+    Ok(FileId::try_from(
+        answer.id.context("the response has no ID")?,
+    )?)
+}
+
+/// Returns whether the stored content, or the revision that services use, differs from the desired content. The
+/// services in `changing` are about to be updated and get it then.
+pub async fn differs(
+    client: &Client,
+    step: &FileStep,
+    changing: &[ServiceId],
+) -> anyhow::Result<bool> {
+    let answer = rotate(client, step, changing, DryRun::Only).await?;
+    Ok(!answer.unchanged)
+}
+
+/// Rotates an existing secret or config to the desired content. Updates the services that use it, except those in
+/// `changing`, which get it with their own update.
+pub async fn renew(
+    client: &Client,
+    step: &FileStep,
+    changing: &[ServiceId],
+) -> anyhow::Result<Vec<String>> {
+    Ok(rotate(client, step, changing, DryRun::No).await?.services)
+}
+
+/// Updates any service that still lacks the new content, and returns whether there was one. An older manager skips
+/// some, and so may a concurrent deploy.
+pub async fn update_outdated(client: &Client, renewed: &[FileStep]) -> anyhow::Result<bool> {
+    let mut updated = false;
+    for step in renewed {
+        updated |= !rotate(client, step, &[], DryRun::No).await?.unchanged;
+    }
+    Ok(updated)
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum DryRun {
+    Only,
+    No,
+}
+
+async fn rotate(
+    client: &Client,
+    step: &FileStep,
+    changing: &[ServiceId],
+    run: DryRun,
+) -> anyhow::Result<v1::RotateFileAnswer> {
+    let message = v1::RotateFileRequest {
+        request: request(),
+        kind: v1::FileKind::from(step.kind).into(),
+        reference: step.wanted.name.clone(),
+        content: step.wanted.content.clone().unwrap_or_default(),
+        rotation: Some(Rotation::Rolling.into()),
+        labels: Some(v1::FileLabels {
+            labels: step.wanted.labels.clone(),
+        }),
+        only_try: run == DryRun::Only,
+        changing: changing.iter().map(|id| id.to_bytes()).collect(),
+    };
+    call_with_retries(|| {
+        let (mut control, message) = (client.control.clone(), message.clone());
+        async move { control.rotate_file(message).await }
+    })
+    .await
+}
+
+/// Removes a secret or config.
+pub async fn remove(client: &Client, id: FileId) -> anyhow::Result<()> {
+    let message = v1::RemoveFileRequest {
+        request: request(),
+        kind: v1::FileKind::from(id.kind()).into(),
+        reference: id.to_string(),
+    };
+    call_with_retries(|| {
+        let (mut control, message) = (client.control.clone(), message.clone());
+        async move { control.remove_file(message).await }
+    })
+    .await?;
+    Ok(())
+}

@@ -1,0 +1,108 @@
+//! Waits for services: for one dependency, or for all concurrently.
+
+use std::time::Instant;
+
+use futures_util::future::join_all;
+use skep_proto::ids::ServiceId;
+use skep_proto::rollout::{Request, RequestKind, Until};
+
+use super::session::{ServiceSummary, Session};
+use crate::rollout::{RolloutResult, Snapshot, follow, result_of_error};
+use crate::stack::desired::Condition;
+
+/// Waits for the services of a deploy.
+pub struct Waiter<'a> {
+    /// The cluster and the observer.
+    pub session: Session<'a>,
+    /// When to stop waiting.
+    pub deadline: Option<Instant>,
+}
+
+/// A service to wait for.
+#[derive(Clone)]
+pub struct WatchedService {
+    /// Its name.
+    pub name: String,
+    /// Its ID.
+    pub id: ServiceId,
+    /// The requested revision.
+    pub revision: u64,
+    /// Whether this deploy made the revision or found it.
+    pub kind: RequestKind,
+}
+
+impl Waiter<'_> {
+    /// Waits until a dependency meets `condition`.
+    ///
+    /// # Errors
+    /// Fails with a [`RolloutResult`] that says why it will not.
+    pub async fn until(&self, before: &WatchedService, condition: Condition) -> anyhow::Result<()> {
+        let until = match condition {
+            Condition::Started => Until::Started,
+            Condition::Healthy => Until::There,
+            Condition::Completed => Until::Completed,
+        };
+        match self.watch(before, until).await {
+            RolloutResult::Converged | RolloutResult::NothingToDo | RolloutResult::Canary(_) => {
+                Ok(())
+            }
+            end => Err(end.into()),
+        }
+    }
+
+    /// Waits for all services concurrently, and returns the result of each.
+    pub async fn all(&self, services: Vec<WatchedService>) -> Vec<RolloutResult> {
+        let watches = services.iter();
+        join_all(watches.map(|watched| self.watch(watched, Until::Stays))).await
+    }
+
+    async fn watch(&self, of: &WatchedService, until: Until) -> RolloutResult {
+        let mut shown = String::new();
+        let mut show = |snapshot: &Snapshot| {
+            let (running, desired) = (snapshot.running, snapshot.desired);
+            let line = format!("{running} out of {desired} tasks{}", snapshot.waiting());
+            if shown != line {
+                self.session.observer.service(ServiceSummary {
+                    service: &of.name,
+                    running,
+                    desired,
+                    message: &line,
+                });
+                shown = line;
+            }
+            self.session.observer.tasks(&of.name, &snapshot.slots);
+            Ok(())
+        };
+        let request = Request {
+            until,
+            ..Request::new(of.revision, of.kind)
+        };
+        let end = follow(
+            self.session.client,
+            &of.id.to_string(),
+            request,
+            self.deadline,
+            &mut show,
+        )
+        .await;
+        let end = match end.unwrap_or_else(|error| result_of_error(&error)) {
+            RolloutResult::Stuck(why) if until == Until::Completed => {
+                RolloutResult::Stuck(format!(
+                    "it failed, and other services wait for it to complete: {why}; run it again with: skep service \
+                 update --force {}",
+                    of.name
+                ))
+            }
+            end => end,
+        };
+        let end = end.of(&of.name);
+        match end {
+            // Free the screen for the services that have not converged yet.
+            RolloutResult::Converged | RolloutResult::NothingToDo => {
+                self.session.observer.tasks(&of.name, &[])
+            }
+            _ => self.session.observer.ended(&end),
+        }
+        end
+    }
+}
