@@ -4,13 +4,14 @@
 pub type Rule = fn(&str, &str) -> Vec<String>;
 
 /// All of them.
-pub const ALL: [Rule; 9] = [
+pub const ALL: [Rule; 10] = [
     is_short,
     opens_with_its_purpose,
     pure_stays_pure,
     uses_our_words,
     wire_types_stay_at_the_boundary,
     crates_depend_one_way,
+    containers_do_not_depend_on_the_agent,
     crates_take_the_lints,
     nothing_is_silenced,
     unsafe_is_named,
@@ -276,6 +277,30 @@ fn crates_depend_one_way(path: &str, text: &str) -> Vec<String> {
         if known {
             wrong.push("openraft is known to manager/raft alone".to_owned());
         }
+    }
+    wrong
+}
+
+/// The modules of `worker/src` below the cluster agent: the node's containers and what they use.
+const CONTAINER_LAYER: [&str; 6] = ["exec", "volumes", "clock", "health", "metrics", "resources"];
+
+fn containers_do_not_depend_on_the_agent(path: &str, text: &str) -> Vec<String> {
+    let module = path.strip_prefix("worker/src/");
+    let module = module.and_then(|rest| words(rest).next());
+    if is_test(path) || !module.is_some_and(|module| CONTAINER_LAYER.contains(&module)) {
+        return Vec::new();
+    }
+    let mut wrong = Vec::new();
+    for (number, line) in numbered(text) {
+        let imported = line.split("crate::").skip(1);
+        // A group may continue on the next line, so it is never accepted.
+        let mut imported = imported.map(|rest| match rest.starts_with('{') {
+            true => "a group of modules",
+            false => words(rest).next().unwrap_or_default(),
+        });
+        let above = imported.find(|name| *name != "compat" && !CONTAINER_LAYER.contains(name));
+        let named = above.or_else(|| words(&line).find(|word| word.starts_with("Assigned")));
+        wrong.extend(named.map(|name| format!("line {number}: the container layer names {name}")));
     }
     wrong
 }

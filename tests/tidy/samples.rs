@@ -90,6 +90,16 @@ const WRONG: &[(&str, &str, &str)] = &[
         "//! A.\nuse openraft::Raft;\n",
         "openraft",
     ),
+    (
+        "worker/src/exec/a.rs",
+        "//! A.\nuse skep_proto::assignment::AssignedTask;\n",
+        "layer names AssignedTask",
+    ),
+    (
+        "worker/src/volumes/a.rs",
+        "//! A.\nuse crate::task::Driver;\n",
+        "layer names task",
+    ),
     ("netd/Cargo.toml", "[dependencies]\n", "lints"),
     (
         "cli/src/a.rs",

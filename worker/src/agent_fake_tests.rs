@@ -57,21 +57,25 @@ impl FakeExec {
 }
 
 impl Exec for FakeExec {
-    async fn fetch(&self, task: &AssignedTask) -> Result<(), ExecError> {
+    async fn pull(&self, request: &ContainerRequest) -> Result<(), ExecError> {
         self.note("fetch");
         if self.no_image.load(Ordering::SeqCst) {
             std::future::pending::<()>().await;
         }
-        match task.spec.container.image.name.as_str() {
+        match request.spec.image.name.as_str() {
             "missing:latest" => Err(ExecError::new("nobody has it")),
             _ => Ok(()),
         }
     }
 
-    async fn create(&self, task: &AssignedTask, _netns: &Path) -> Result<(), ExecError> {
+    async fn create_container(
+        &self,
+        request: &ContainerRequest,
+        _netns: &Path,
+    ) -> Result<(), ExecError> {
         self.note("create");
-        self.may_panic("create", task.id);
-        self.set(task.id, FakeStage::Created);
+        self.may_panic("create", request.id);
+        self.set(request.id, FakeStage::Created);
         Ok(())
     }
 
@@ -141,9 +145,9 @@ impl Exec for FakeExec {
         self.paused.load(Ordering::SeqCst)
     }
 
-    async fn check(&self, task: &AssignedTask) -> Option<Check> {
-        self.may_panic("check", task.id);
-        Check::of(task.spec.container.health.as_ref(), None)
+    async fn health_check(&self, request: &ContainerRequest) -> Option<Check> {
+        self.may_panic("check", request.id);
+        Check::of(request.spec.health.as_ref(), None)
     }
 
     async fn unmount(&self, _task: TaskId) -> Result<(), ExecError> {

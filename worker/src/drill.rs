@@ -21,9 +21,9 @@ use tokio_util::sync::CancellationToken;
 
 use self::filler::{Filled, Filler};
 use crate::agent::Agent;
+use crate::clock::wall_now;
 use crate::db::{Db, DbError};
 use crate::exec::Exec;
-use crate::task::wall_now;
 use skep_proto::error::with_causes;
 
 /// Re-executes the daemon without a graceful shutdown. Returns only on failure.

@@ -8,9 +8,9 @@ use std::time::Duration;
 use skep_proto::spec::health::{INTERVAL, RETRIES, START_INTERVAL, TIMEOUT};
 use skep_proto::spec::{HealthCheck, HealthTest};
 
+use crate::clock::Moment;
 #[doc(hidden)]
 pub use crate::compat::in_health::*;
-use crate::step::Moment;
 
 /// A check with all defaults filled in.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -1,10 +1,12 @@
 //! The worker: runs the tasks that managers assign to this node.
 //!
 //! It carries out its assignment and reports status; it creates no work of its own. `step` decides the next action for
-//! one task, and the other modules perform it.
+//! one task, and the other modules perform it. `exec` and `volumes` are the node's containers; they know nothing of
+//! the agent above them.
 
 mod agent;
 pub mod blobs;
+mod clock;
 mod compat;
 mod connect;
 pub mod db;

@@ -1,15 +1,12 @@
 //! Describes this machine: platform, resources and routes.
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::Ipv4Addr;
 
 use ipnet::Ipv4Net;
-use skep_proto::channel::has_address;
 use skep_proto::level;
 use skep_proto::node::NodeDescription;
 use skep_proto::resources::Resources;
-
-use crate::db::Db;
 
 /// The label that carries the kernel release.
 pub const KERNEL: &str = "skep.kernel";
@@ -47,21 +44,6 @@ pub fn describe(labels: &BTreeMap<String, String>) -> NodeDescription {
         level: level::KNOWN,
         roots: None,
     }
-}
-
-/// Returns whether this node must be reached at its current source address instead of `joined`, the address it joined
-/// with. Once true it stays true: managers have forgotten the old address and would not find the machine there again.
-pub(crate) async fn has_moved(joined: IpAddr, db: &Db) -> bool {
-    let held = db.clone();
-    let known = tokio::task::spawn_blocking(move || held.has_moved()).await;
-    if matches!(known, Ok(Ok(true))) {
-        return true;
-    }
-    let moved = !has_address(joined);
-    if moved && let Err(error) = db.keep_moved().await {
-        tracing::warn!(%error, "cannot record the address change; this node will be unreachable if it gets its original address back");
-    }
-    moved
 }
 
 /// This machine's host name.
@@ -126,22 +108,6 @@ mod tests {
         assert!(description.resources.memory > 1 << 20);
         assert_eq!(description.labels["disk"], "ssd");
         assert!(description.labels.contains_key(KERNEL));
-    }
-
-    #[test]
-    fn an_address_that_is_gone_is_noticed() {
-        assert!(has_address([127, 0, 0, 1].into()));
-        assert!(!has_address([192, 0, 2, 1].into()));
-    }
-
-    #[tokio::test]
-    async fn a_machine_that_gets_its_address_back_is_found_there() {
-        let directory = tempfile::tempdir().unwrap();
-        let db = Db::open(directory.path()).unwrap();
-        let (here, gone): (IpAddr, IpAddr) = ([127, 0, 0, 1].into(), [192, 0, 2, 1].into());
-        assert!(!has_moved(here, &db).await);
-        assert!(has_moved(gone, &db).await);
-        assert!(has_moved(here, &db).await, "managers know another one");
     }
 
     #[test]

@@ -29,6 +29,7 @@ use crate::exec::Exec;
 use crate::report::Outbox;
 use crate::{connect, resources};
 
+mod address;
 mod cluster_info;
 mod managers;
 mod removed;
@@ -292,7 +293,7 @@ impl<E: Exec, K: Kernel> Session<E, K> {
             description: Some((&description).into()),
             held: self.agent.held().await.map(Into::into),
             images: Some(images.as_slice().into()),
-            moved: resources::has_moved(self.door.ip(), &self.db).await,
+            moved: address::has_moved(self.door.ip(), &self.db).await,
         };
         send(&sender, v1::worker_message::Message::Hello(hello))?;
         let greeted = async {

@@ -18,23 +18,12 @@ use skep_proto::spec::{Mount, MountSource, STOP_GRACE};
 use skep_proto::task::{TaskState, TaskStatus};
 use skep_proto::time::WallTime;
 
+pub use crate::clock::Moment;
 #[doc(hidden)]
 pub use crate::compat::in_step::*;
 use crate::exec::ExecError;
 use crate::health::{Health, PriorHealth};
 use status::status;
-
-/// A time on this node's monotonic clock, from an arbitrary origin.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
-pub struct Moment(pub Duration);
-
-impl Moment {
-    /// Returns this moment plus `delay`.
-    #[must_use]
-    pub fn after(self, delay: Duration) -> Self {
-        Self(self.0.saturating_add(delay))
-    }
-}
 
 /// The actual state of a task on this node.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]

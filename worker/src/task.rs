@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::error::Error;
 use std::future::Future;
 use std::sync::Arc;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use skep_netd::{HostPort, Kernel, Netd};
 use skep_proto::assignment::AssignedTask;
@@ -17,21 +17,22 @@ use skep_proto::task::TaskState;
 use skep_proto::time::WallTime;
 use tokio::sync::watch;
 
+use crate::clock::{Clock, Moment, wall_now};
 use crate::db::Db;
 use crate::exec::{Exec, ExecError, Exit};
 use crate::health::{Health, PriorHealth};
 use crate::health_log::HealthLog;
 use crate::report::Outbox;
-use crate::step::{
-    Action, Cause, Ending, HealthState, Local, Moment, Mounts, PullBackoff, Stage, step,
-};
+use crate::step::{Action, Cause, Ending, HealthState, Local, Mounts, PullBackoff, Stage, step};
 use skep_proto::error::with_causes;
 
 mod check;
 mod files;
 mod panic;
+mod request;
 mod templates;
 
+pub(crate) use request::container_request;
 use templates::expand_templates;
 
 /// Delay before retrying a required operation.
@@ -73,31 +74,6 @@ pub(crate) struct DriverDeps<E, K> {
     pub(crate) outbox: Arc<Outbox>,
     pub(crate) healths: HealthLog,
     pub(crate) clock: Clock,
-}
-
-/// The machine's clocks.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Clock(Instant);
-
-impl Clock {
-    pub(crate) fn new() -> Self {
-        Self(Instant::now())
-    }
-
-    pub(crate) fn now(self) -> Moment {
-        Moment(self.0.elapsed())
-    }
-
-    fn until(self, moment: Moment) -> Duration {
-        moment.0.saturating_sub(self.0.elapsed())
-    }
-}
-
-pub(crate) fn wall_now() -> WallTime {
-    let since = SystemTime::now()
-        .duration_since(UNIX_EPOCH)
-        .unwrap_or_default();
-    WallTime::from_unix_millis(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
 }
 
 /// Drives one task.
@@ -157,7 +133,8 @@ impl<E: Exec, K: Kernel> Driver<E, K> {
                     false => PriorHealth::Nothing,
                 };
                 let begin = |check| Health::begin(check, self.tools.clock.now(), known);
-                let check = self.tools.exec.check(&order.task).await;
+                let request = container_request(&order.task);
+                let check = self.tools.exec.health_check(&request).await;
                 self.local.health =
                     check.map_or(HealthState::Never, |check| HealthState::By(begin(check)));
                 self.tell_health(None);
@@ -218,8 +195,9 @@ impl<E: Exec, K: Kernel> Driver<E, K> {
                 .as_ref()
                 .is_none_or(|order| order.task.desired > TaskState::Running)
         };
+        let request = container_request(&order.task);
         let fetched = tokio::select! {
-            fetched = exec.fetch(&order.task) => Some(fetched),
+            fetched = exec.pull(&request) => Some(fetched),
             _ = self.wanted.wait_for(stop) => None,
         };
         match fetched {
@@ -271,7 +249,8 @@ impl<E: Exec, K: Kernel> Driver<E, K> {
         };
         // Also if the creation fails: it may have mounted some of its volumes.
         self.local.mounts = Mounts::of(&task);
-        match self.tools.exec.create(&task, &netns).await {
+        let request = container_request(&task);
+        match self.tools.exec.create_container(&request, &netns).await {
             Ok(()) => {
                 self.local.files.clear();
                 self.local.note = self.tools.exec.note(self.id);

@@ -16,7 +16,6 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use skep_proto::assignment::AssignedTask;
 use skep_proto::ids::TaskId;
 use skep_proto::image::Digest;
 use skep_proto::spec::HealthCheck;
@@ -26,7 +25,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::containers::Containers;
 use super::pull::ImagePuller;
-use super::{Exec, ExecError, Exit, InjectedFile, RecoveredContainer, inject};
+use super::{ContainerRequest, Exec, ExecError, Exit, InjectedFile, RecoveredContainer, inject};
 use crate::health::Check;
 use crate::metrics::metrics;
 use crate::volumes::Volumes;
@@ -116,15 +115,19 @@ impl<S: Source + 'static> ContainerExec<S> {
     }
 
     /// Checks a task's bind sources and acquires its volumes. Times out if a file server does not respond.
-    async fn acquire(&self, task: &AssignedTask, image: Digest) -> Result<Acquired, ExecError> {
+    async fn acquire(
+        &self,
+        request: &ContainerRequest,
+        image: Digest,
+    ) -> Result<Acquired, ExecError> {
         let held = self.store.image(&image);
         let held = held.ok_or_else(|| ExecError::new("the image is not on this node"))?;
-        let (owned, known) = (task.clone(), self.volumes.clone());
+        let (owned, known) = (request.clone(), self.volumes.clone());
         let (files, placeholders) = (self.files.clone(), self.placeholders.clone());
         let given_up = CancellationToken::new();
         let _waits = given_up.clone().drop_guard();
         let acquired = off_runtime(move || {
-            mounts::check_sources(&owned.spec.container.mounts)?;
+            mounts::check_sources(&owned.spec.mounts)?;
             let acquired = volumes::acquire(&known, &owned, &held, &files);
             let acquired = acquired.map(|mut acquired| {
                 placeholders.create(owned.id, &mut acquired.mounts);
@@ -150,8 +153,8 @@ impl<S: Source + 'static> ContainerExec<S> {
         late.inspect(|acquired| {
             if !acquired.note.is_empty() {
                 // Saved so that it survives a daemon restart.
-                files::save_note(&self.files, task.id, &acquired.note);
-                self.notes().insert(task.id, acquired.note.clone());
+                files::save_note(&self.files, request.id, &acquired.note);
+                self.notes().insert(request.id, acquired.note.clone());
             }
         })
     }
@@ -159,14 +162,14 @@ impl<S: Source + 'static> ContainerExec<S> {
     /// Creates a container without starting its program.
     async fn make(
         &self,
-        task: &AssignedTask,
+        request: &ContainerRequest,
         image: Digest,
         netns: &Path,
     ) -> Result<Container, ExecError> {
         // Before taking a permit, so that other containers do not wait for a file server.
-        let acquired = self.acquire(task, image).await?;
+        let acquired = self.acquire(request, image).await?;
         let (store, files) = (self.store.clone(), self.files.clone());
-        let (owned, netns) = (task.clone(), netns.to_owned());
+        let (owned, netns) = (request.clone(), netns.to_owned());
         let _turn = self.making.acquire().await;
         let plan = off_runtime(move || {
             let rootfs = store
@@ -199,20 +202,24 @@ impl<S: Source + 'static> ContainerExec<S> {
 }
 
 impl<S: Source + 'static> Exec for ContainerExec<S> {
-    async fn fetch(&self, task: &AssignedTask) -> Result<(), ExecError> {
-        self.origins.obtain(task).await
+    async fn pull(&self, request: &ContainerRequest) -> Result<(), ExecError> {
+        self.origins.obtain(request).await
     }
 
-    async fn create(&self, task: &AssignedTask, netns: &Path) -> Result<(), ExecError> {
-        let digest = self.origins.obtained(task).await?;
-        match self.make(task, digest, netns).await {
+    async fn create_container(
+        &self,
+        request: &ContainerRequest,
+        netns: &Path,
+    ) -> Result<(), ExecError> {
+        let digest = self.origins.obtained(request).await?;
+        match self.make(request, digest, netns).await {
             Ok(container) => {
-                self.containers().insert(task.id, container);
+                self.containers().insert(request.id, container);
                 Ok(())
             }
             Err(error) => {
-                if let Err(left) = self.release(task.id).await {
-                    tracing::warn!(task.id = %task.id, error = %left, "cannot clean up after a failed container creation");
+                if let Err(left) = self.release(request.id).await {
+                    tracing::warn!(task.id = %request.id, error = %left, "cannot clean up after a failed container creation");
                 }
                 Err(error)
             }
@@ -332,11 +339,11 @@ impl<S: Source + 'static> Exec for ContainerExec<S> {
         self.notes().get(&task).cloned().unwrap_or_default()
     }
 
-    async fn check(&self, task: &AssignedTask) -> Option<Check> {
-        let digest = self.origins.obtained(task).await.ok();
+    async fn health_check(&self, request: &ContainerRequest) -> Option<Check> {
+        let digest = self.origins.obtained(request).await.ok();
         let held = digest.and_then(|digest| self.store.image(&digest));
         let image = held.and_then(|held| held.config.healthcheck.as_ref().map(HealthCheck::from));
-        Check::of(task.spec.container.health.as_ref(), image.as_ref())
+        Check::of(request.spec.health.as_ref(), image.as_ref())
     }
 
     fn volumes(&self) -> Vec<String> {

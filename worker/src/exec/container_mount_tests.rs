@@ -31,15 +31,19 @@ fn bind(source: &Path, target: &str, propagation: Propagation) -> Mount {
     }
 }
 
-pub(super) fn with(mounts: Vec<Mount>) -> AssignedTask {
+pub(super) fn with(mounts: Vec<Mount>) -> ContainerRequest {
     let mut task = hello(&["sleep", "1000"]);
-    Arc::make_mut(&mut task.spec).container.mounts = mounts;
+    task.spec.mounts = mounts;
     task
 }
 
 /// Starts a task and returns its root as the node sees it.
-pub(super) async fn run(rig: &Rig, exec: &ContainerExec<Peers>, task: &AssignedTask) -> PathBuf {
-    exec.create(task, &rig.netns()).await.unwrap();
+pub(super) async fn run(
+    rig: &Rig,
+    exec: &ContainerExec<Peers>,
+    task: &ContainerRequest,
+) -> PathBuf {
+    exec.create_container(task, &rig.netns()).await.unwrap();
     PathBuf::from(format!("/proc/{}/root", exec.start(task.id).await.unwrap()))
 }
 
@@ -111,10 +115,10 @@ async fn own_files_lie_on_top_of_mounts_and_leave_nothing_in_them() {
         nix::sys::stat::Mode::S_IRWXU,
     );
     nix::sys::stat::mknod(&dev.join("null"), kind, mode, libc::makedev(1, 3)).unwrap();
-    let container = &mut Arc::make_mut(&mut first.spec).container;
+    let container = &mut first.spec;
     container.init = true;
     container.configs = vec![used(ConfigId::new(1), "/etc/page")];
-    let second = AssignedTask {
+    let second = ContainerRequest {
         id: TaskId::new(8),
         ..first.clone()
     };
@@ -215,8 +219,8 @@ async fn the_init_passes_on_a_real_time_signal_and_reports_death_by_it() {
     let rig = Rig::new("real-time");
     let exec = rig.exec();
     let mut task = hello(&[]);
-    Arc::make_mut(&mut task.spec).container.init = true;
-    exec.create(&task, &rig.netns()).await.unwrap();
+    task.spec.init = true;
+    exec.create_container(&task, &rig.netns()).await.unwrap();
     let pid = exec.start(TASK).await.unwrap();
     let deadline = Instant::now() + SOON;
     while !takes_sigterm(pid) {

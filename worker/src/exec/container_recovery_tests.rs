@@ -121,7 +121,7 @@ async fn an_unstarted_container_gives_up_its_mounts() {
     let rig = Rig::new("unstarted");
     let exec = rig.exec();
     let task = with(vec![volume(Some("rows"), "/rows")]);
-    exec.create(&task, &rig.netns()).await.unwrap();
+    exec.create_container(&task, &rig.netns()).await.unwrap();
     make_old(&rig);
     let (exec, found) = restart(&rig, exec).await;
     assert!(found.is_empty() && exec.volumes.users().unwrap().is_empty());

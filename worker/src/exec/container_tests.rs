@@ -10,11 +10,9 @@ use std::time::Duration;
 use futures_util::future::FutureExt;
 use skep_proto::file::{Content, FileKind};
 use skep_proto::ids::{ConfigId, SecretId};
-use skep_proto::spec::{FileUse, PullPolicy};
-use skep_proto::task::TaskState;
+use skep_proto::spec::{ContainerSpec, FileUse, PullPolicy};
 
 use super::*;
-use crate::agent::tests::{TASK, task};
 use crate::blobs::Peers;
 use crate::exec::RecoveredStage;
 use skep_proto::image::BUILT_IN;
@@ -25,6 +23,7 @@ mod mounting;
 #[path = "container_recovery_tests.rs"]
 mod recovery;
 
+const TASK: TaskId = TaskId::new(7);
 const SOON: Duration = Duration::from_secs(20);
 
 struct Rig {
@@ -108,12 +107,21 @@ impl Drop for Rig {
     }
 }
 
-fn hello(args: &[&str]) -> AssignedTask {
-    let mut task = task(TaskState::Running);
-    let container = &mut Arc::make_mut(&mut task.spec).container;
-    container.image.name = BUILT_IN.to_owned();
-    container.args = args.iter().map(|arg| (*arg).to_owned()).collect();
-    task
+fn hello(args: &[&str]) -> ContainerRequest {
+    ContainerRequest {
+        id: TASK,
+        name: format!("web.1.{TASK}"),
+        spec: ContainerSpec {
+            args: args.iter().map(|arg| (*arg).to_owned()).collect(),
+            ..ContainerSpec::new(BUILT_IN)
+        },
+        limits: Default::default(),
+        reservations: Default::default(),
+        log: None,
+        owner_labels: BTreeMap::new(),
+        auth: None,
+        addresses: Vec::new(),
+    }
 }
 
 async fn ended(exec: &ContainerExec<Peers>) -> Exit {
@@ -125,8 +133,8 @@ async fn the_built_in_image_runs_and_leaves_nothing() {
     let rig = Rig::new("runs");
     let exec = rig.exec();
     let task = hello(&["exit", "3"]);
-    exec.fetch(&task).await.unwrap();
-    exec.create(&task, &rig.netns()).await.unwrap();
+    exec.pull(&task).await.unwrap();
+    exec.create_container(&task, &rig.netns()).await.unwrap();
     assert!(exec.start(TASK).await.unwrap() > 0);
     assert_eq!(ended(&exec).await.code, Some(3));
     assert!(exec.store.in_use(&exec.origins.built_in));
@@ -141,8 +149,8 @@ async fn what_waits_for_its_start_can_be_killed() {
     let rig = Rig::new("waits");
     let exec = rig.exec();
     let task = hello(&[]);
-    exec.fetch(&task).await.unwrap();
-    exec.create(&task, &rig.netns()).await.unwrap();
+    exec.pull(&task).await.unwrap();
+    exec.create_container(&task, &rig.netns()).await.unwrap();
     exec.kill(TASK).await.unwrap();
     assert_eq!(ended(&exec).await.code, Some(137));
     assert_eq!(exec.shared().counts().running, 0);
@@ -155,8 +163,8 @@ async fn what_counts_as_not_started_does_not_run() {
     let rig = Rig::new("late");
     let exec = rig.exec();
     let task = hello(&["sleep", "1000"]);
-    exec.fetch(&task).await.unwrap();
-    exec.create(&task, &rig.netns()).await.unwrap();
+    exec.pull(&task).await.unwrap();
+    exec.create_container(&task, &rig.netns()).await.unwrap();
     exec.start(TASK).await.unwrap();
     // Its supervisor says no, and the program runs: as after an answer that came too late.
     exec.start(TASK).await.unwrap_err();
@@ -170,10 +178,10 @@ async fn the_built_in_image_of_another_release_is_that_of_this_one() {
     let rig = Rig::new("release");
     let exec = rig.exec();
     let mut task = hello(&[]);
-    let container = &mut Arc::make_mut(&mut task.spec).container;
+    let container = &mut task.spec;
     container.image.digest = Some(Digest([9; 32]));
     container.pull = PullPolicy::Always;
-    exec.fetch(&task).await.unwrap();
+    exec.pull(&task).await.unwrap();
     assert!(exec.store.in_use(&exec.origins.built_in));
 }
 
@@ -193,12 +201,12 @@ async fn secrets_and_configs_show_in_memory_and_are_replaced_at_once() {
     let rig = Rig::new("given");
     let exec = rig.exec();
     let mut task = hello(&[]);
-    let container = &mut Arc::make_mut(&mut task.spec).container;
+    let container = &mut task.spec;
     container.read_only = true;
     container.secrets = vec![used(SecretId::new(1), "/run/secrets/key")];
     container.configs = vec![used(ConfigId::new(1), "/etc/deep/down/page")];
-    exec.fetch(&task).await.unwrap();
-    exec.create(&task, &rig.netns()).await.unwrap();
+    exec.pull(&task).await.unwrap();
+    exec.create_container(&task, &rig.netns()).await.unwrap();
     let files = |key: &str, page: &str| {
         vec![
             shown("/run/secrets/key", key, FileKind::Secret),
@@ -264,7 +272,7 @@ async fn a_server_is_found_again_and_ends_at_once_when_asked() {
     let rig = Rig::new("again");
     let exec = rig.exec();
     let task = hello(&[]);
-    exec.create(&task, &rig.netns()).await.unwrap();
+    exec.create_container(&task, &rig.netns()).await.unwrap();
     let pid = exec.start(TASK).await.unwrap();
     let started = wall(SystemTime::now());
     drop(exec);
@@ -291,18 +299,18 @@ async fn what_cannot_be_made_leaves_nothing() {
     let exec = rig.exec();
     let netns = rig.directory.path().join("no-namespace");
     let refused = exec
-        .create(&hello(&[]), &netns)
+        .create_container(&hello(&[]), &netns)
         .await
         .unwrap_err()
         .to_string();
     assert!(refused.contains("network namespace"), "{refused}");
     rig.is_empty();
     let mut unknown = hello(&[]);
-    let container = &mut Arc::make_mut(&mut unknown.spec).container;
+    let container = &mut unknown.spec;
     container.image.name = "unresolved:1".to_owned();
     container.pull = skep_proto::spec::PullPolicy::Never;
     let refused = exec
-        .create(&unknown, &rig.netns())
+        .create_container(&unknown, &rig.netns())
         .await
         .unwrap_err()
         .to_string();
@@ -347,16 +355,18 @@ async fn an_init_passes_signals_on_and_ends_as_its_program_does() {
     let exec = rig.exec();
     let with_init = |args: &[&str]| {
         let mut task = hello(args);
-        Arc::make_mut(&mut task.spec).container.init = true;
+        task.spec.init = true;
         task
     };
-    exec.create(&with_init(&["exit", "3"]), &rig.netns())
+    exec.create_container(&with_init(&["exit", "3"]), &rig.netns())
         .await
         .unwrap();
     exec.start(TASK).await.unwrap();
     assert_eq!(ended(&exec).await.code, Some(3));
     exec.remove(TASK).await.unwrap();
-    exec.create(&with_init(&[]), &rig.netns()).await.unwrap();
+    exec.create_container(&with_init(&[]), &rig.netns())
+        .await
+        .unwrap();
     let pid = exec.start(TASK).await.unwrap();
     let comm = fs::read_to_string(format!("/proc/{pid}/comm")).unwrap();
     assert_eq!(comm.trim(), "skep-init");
@@ -379,7 +389,7 @@ async fn a_mount_source_that_is_missing_is_named_with_the_node() {
     let rig = Rig::new("missing");
     let exec = rig.exec();
     let mut task = hello(&[]);
-    Arc::make_mut(&mut task.spec).container.mounts = vec![skep_proto::spec::Mount {
+    task.spec.mounts = vec![skep_proto::spec::Mount {
         source: skep_proto::spec::MountSource::Bind {
             path: "/no/such/source".to_owned(),
             propagation: skep_proto::spec::Propagation::Rprivate,
@@ -392,7 +402,7 @@ async fn a_mount_source_that_is_missing_is_named_with_the_node() {
     let turns = u32::try_from(MAX_CONCURRENT_CREATES).unwrap();
     let _others = exec.making.acquire_many(turns).await.unwrap();
     let netns = rig.netns();
-    let made = tokio::time::timeout(SOON, exec.create(&task, &netns)).await;
+    let made = tokio::time::timeout(SOON, exec.create_container(&task, &netns)).await;
     let error = made.unwrap().unwrap_err().to_string();
     assert!(error.contains("/no/such/source on node"), "{error}");
     rig.is_empty();
@@ -410,7 +420,7 @@ async fn who_gave_up_on_a_volume_does_not_use_it_once_it_is_there() {
     fs::remove_file(&record).unwrap();
     nix::unistd::mkfifo(&record, nix::sys::stat::Mode::S_IRWXU).unwrap();
     let mut task = hello(&[]);
-    Arc::make_mut(&mut task.spec).container.mounts = vec![skep_proto::spec::Mount {
+    task.spec.mounts = vec![skep_proto::spec::Mount {
         source: skep_proto::spec::MountSource::Volume(skep_proto::spec::VolumeUse {
             name: Some("data1".to_owned()),
             ..Default::default()
@@ -419,7 +429,7 @@ async fn who_gave_up_on_a_volume_does_not_use_it_once_it_is_there() {
         read_only: false,
     }];
     let netns = rig.netns();
-    let mut creating = Box::pin(exec.create(&task, &netns));
+    let mut creating = Box::pin(exec.create_container(&task, &netns));
     let mut writer = fs::OpenOptions::new();
     writer.write(true).custom_flags(libc::O_NONBLOCK);
     let deadline = Instant::now() + SOON;

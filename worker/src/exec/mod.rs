@@ -1,18 +1,18 @@
 //! Containers on this node: their images, and their life cycle from creation to removal.
 //!
-//! [`Exec`] is the interface between a task's needs and their implementation; the simulation has an in-memory one. Each
-//! submodule handles one aspect of a container and knows nothing of services or managers.
+//! The owner of a container describes it in a [`ContainerRequest`] and controls it through [`Exec`]. This layer knows
+//! nothing of services, assignments or managers, and imports nothing from the agent.
 
 pub mod container;
 pub mod containers;
 mod inject;
 mod pull;
+mod request;
 
 use std::future::Future;
 use std::path::Path;
 use std::time::Duration;
 
-use skep_proto::assignment::AssignedTask;
 use skep_proto::file::{Content, FileKind};
 use skep_proto::ids::TaskId;
 use skep_proto::image::Digest;
@@ -22,6 +22,7 @@ use crate::health::Check;
 
 #[doc(hidden)]
 pub use crate::compat::in_exec::*;
+pub use request::ContainerRequest;
 use skep_runtime::runtime::{ExecPlan, RunOutcome};
 
 /// A failed container operation, with a message for the user.
@@ -140,16 +141,19 @@ pub struct InjectedFile {
     pub mode: u32,
 }
 
-/// The container operations that a task needs from this machine, apart from networking.
+/// The container operations that an owner needs from this machine, apart from networking.
 pub trait Exec: Send + Sync + 'static {
-    /// Pulls and verifies the task's image, and keeps it until the task is removed. Cancel-safe.
-    fn fetch(&self, task: &AssignedTask) -> impl Future<Output = Result<(), ExecError>> + Send;
-
-    /// Creates a task's container in the network namespace at `netns`, without starting its program. Leaves nothing
-    /// behind on failure.
-    fn create(
+    /// Pulls and verifies the image, and keeps it until the container is removed. Cancel-safe.
+    fn pull(
         &self,
-        task: &AssignedTask,
+        request: &ContainerRequest,
+    ) -> impl Future<Output = Result<(), ExecError>> + Send;
+
+    /// Creates a container in the network namespace at `netns`, without starting its program. Leaves nothing
+    /// behind on failure.
+    fn create_container(
+        &self,
+        request: &ContainerRequest,
         netns: &Path,
     ) -> impl Future<Output = Result<(), ExecError>> + Send;
 
@@ -215,8 +219,11 @@ pub trait Exec: Send + Sync + 'static {
         String::new()
     }
 
-    /// Returns a task's health check: the service's, or else the image's.
-    fn check(&self, _task: &AssignedTask) -> impl Future<Output = Option<Check>> + Send {
+    /// Returns a container's health check: its spec's, or else the image's.
+    fn health_check(
+        &self,
+        _request: &ContainerRequest,
+    ) -> impl Future<Output = Option<Check>> + Send {
         std::future::ready(None)
     }
 

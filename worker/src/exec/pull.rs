@@ -1,4 +1,4 @@
-//! Pulls a task's image: from the local store, then other nodes, then its registry.
+//! Pulls a container's image: from the local store, then other nodes, then its registry.
 //!
 //! Other nodes come first: they are close, need no login and have no pull rate limit, and their data is verified like
 //! any other. The registry is used if no node has the image or a transfer breaks.
@@ -8,12 +8,11 @@ use std::io;
 use std::sync::{Mutex, PoisonError};
 
 use futures_util::future::{BoxFuture, FutureExt};
-use skep_proto::assignment::AssignedTask;
 use skep_proto::image::{BUILT_IN, Digest, RegistryAuth, familiar};
 use skep_proto::spec::PullPolicy;
 use tokio::sync::oneshot;
 
-use super::ExecError;
+use super::{ContainerRequest, ExecError};
 use skep_image::registry::{Reference, Registries, RegistryError};
 use skep_image::retry;
 use skep_image::retry::RetryHint;
@@ -24,7 +23,7 @@ const MAX_REFETCHES: usize = 3;
 /// Maximum number of peer transfers remembered: more than a few images have in flight at once.
 const MAX_PEER_TRANSFERS: usize = 256;
 
-/// The sources of task images.
+/// The sources of container images.
 pub(super) struct ImagePuller<S> {
     store: Store,
     nodes: S,
@@ -122,59 +121,54 @@ impl<S: Source> ImagePuller<S> {
         }
     }
 
-    /// Pulls a task's image and keeps it until the task is removed.
-    pub(super) async fn obtain(&self, task: &AssignedTask) -> Result<(), ExecError> {
+    /// Pulls a container's image and keeps it until the container is removed.
+    pub(super) async fn obtain(&self, request: &ContainerRequest) -> Result<(), ExecError> {
         for _ in 0..MAX_REFETCHES {
-            let digest = self.bring(task).await?;
+            let digest = self.bring(request).await?;
             // If the image was removed between the two calls, fetch it again.
-            if self.claim(task, digest).await {
+            if self.claim(request, digest).await {
                 return Ok(());
             }
         }
         Err(ExecError::passing(format!(
             "image {} was repeatedly removed while being pulled",
-            task.spec.container.image
+            request.spec.image
         )))
     }
 
-    /// Returns the task's image, pulling it if necessary.
-    pub(super) async fn obtained(&self, task: &AssignedTask) -> Result<Digest, ExecError> {
-        if self.used_by(task).await.is_none() {
-            self.obtain(task).await?;
+    /// Returns the container's image, pulling it if necessary.
+    pub(super) async fn obtained(&self, request: &ContainerRequest) -> Result<Digest, ExecError> {
+        if self.used_by(request).await.is_none() {
+            self.obtain(request).await?;
         }
-        let gone = || {
-            ExecError::new(format!(
-                "image {} no longer exists",
-                task.spec.container.image
-            ))
-        };
-        self.used_by(task).await.ok_or_else(gone)
+        let gone = || ExecError::new(format!("image {} no longer exists", request.spec.image));
+        self.used_by(request).await.ok_or_else(gone)
     }
 
-    /// Registers a task's use of an image. Returns false if the image was removed in the meantime. The store may block
+    /// Registers a container's use of an image. Returns false if the image was removed in the meantime. The store may block
     /// on I/O.
-    async fn claim(&self, task: &AssignedTask, image: Digest) -> bool {
-        let (store, task) = (self.store.clone(), task.id.to_string());
+    async fn claim(&self, request: &ContainerRequest, image: Digest) -> bool {
+        let (store, user) = (self.store.clone(), request.id.to_string());
         let (tell, told) = oneshot::channel();
         tokio::task::spawn_blocking(move || {
-            let claimed = store.claim(&task, &image).is_ok();
+            let claimed = store.claim(&user, &image).is_ok();
             // The caller was cancelled and may already have released the image.
             if tell.send(claimed).is_err() {
-                store.forget_use(&task);
+                store.forget_use(&user);
             }
         });
         told.await.unwrap_or(false)
     }
 
-    async fn used_by(&self, task: &AssignedTask) -> Option<Digest> {
-        let (store, task) = (self.store.clone(), task.id.to_string());
-        let used = tokio::task::spawn_blocking(move || store.used_by(&task)).await;
+    async fn used_by(&self, request: &ContainerRequest) -> Option<Digest> {
+        let (store, user) = (self.store.clone(), request.id.to_string());
+        let used = tokio::task::spawn_blocking(move || store.used_by(&user)).await;
         used.ok().flatten()
     }
 
-    async fn bring(&self, task: &AssignedTask) -> Result<Digest, ExecError> {
-        let container = &task.spec.container;
-        let (image, auth) = (&container.image, task.auth.as_deref());
+    async fn bring(&self, request: &ContainerRequest) -> Result<Digest, ExecError> {
+        let container = &request.spec;
+        let (image, auth) = (&container.image, request.auth.as_deref());
         let is_built_in = image.name == BUILT_IN;
         let digest = match image.digest {
             // The built-in image differs by release and architecture, so the first manager's digest may no longer exist

@@ -7,7 +7,8 @@ use skep_netd::Kernel;
 use skep_proto::task::TaskState;
 use skep_proto::time::WallTime;
 
-use super::{DesiredTask, Driver, wall_now};
+use super::{DesiredTask, Driver};
+use crate::clock::wall_now;
 use crate::exec::{Exec, ExecError, Exit};
 use crate::health::{Check, Outcome};
 use crate::health_log::{CheckRun, Condition};

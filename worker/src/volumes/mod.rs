@@ -192,7 +192,7 @@ impl Volumes {
                 self.make(&place, options.clone(), labels, None)?;
             }
             Err(VolumeError::Damaged { .. }) => {
-                let now = crate::task::wall_now().unix_millis();
+                let now = crate::clock::wall_now().unix_millis();
                 place.write(&Record::new(options.clone(), labels, now, None))?;
             }
             Err(error) => return Err(error),
@@ -417,7 +417,7 @@ impl Volumes {
         labels: BTreeMap<String, String>,
         task: Option<String>,
     ) -> Result<Record, VolumeError> {
-        let now = crate::task::wall_now().unix_millis();
+        let now = crate::clock::wall_now().unix_millis();
         let record = Record::new(options, labels, now, task);
         let fresh = self.place(&format!("{CREATING_PREFIX}{:032x}", rand::random::<u128>()));
         let made = fresh.make(&record).and_then(|()| {

@@ -2,14 +2,14 @@
 
 use std::fs;
 use std::io::Write;
+use std::net::Ipv4Addr;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
-use skep_proto::assignment::{AssignedAttachment, AssignedTask};
 use skep_proto::ids::TaskId;
 use skep_proto::spec::{ContainerSpec, DnsConfig};
 
-use super::super::ExecError;
+use super::super::{ContainerRequest, ExecError};
 use super::mounts::{Owner, Planned};
 use skep_runtime::bundle::{Attachment, Bind};
 
@@ -92,8 +92,8 @@ pub(super) fn hostname(files: &Path, task: TaskId) -> PathBuf {
 
 /// The mounts of the files that [`write`] makes. Until a secret or config is given, an empty file that cannot be written
 /// stands in its place.
-pub(super) fn mounts(files: &Path, task: &AssignedTask) -> Vec<(Attachment, Owner)> {
-    let (spec, directory) = (&task.spec.container, files.join(task.id.to_string()));
+pub(super) fn mounts(files: &Path, request: &ContainerRequest) -> Vec<(Attachment, Owner)> {
+    let (spec, directory) = (&request.spec, files.join(request.id.to_string()));
     let names = FILES.iter().map(|name| {
         let bind = Bind::new(directory.join(name), Path::new("/etc").join(name));
         (Attachment::Bind(bind), Owner::Names)
@@ -122,16 +122,20 @@ pub(super) fn init(files: &Path, others: &[Planned]) -> (Attachment, &'static st
 }
 
 /// Writes a container's own files below `files`.
-pub(super) fn write(files: &Path, task: &AssignedTask, hostname: &str) -> Result<(), ExecError> {
-    let spec = &task.spec.container;
-    let own = own_addresses(&task.attachments);
+pub(super) fn write(
+    files: &Path,
+    request: &ContainerRequest,
+    hostname: &str,
+) -> Result<(), ExecError> {
+    let spec = &request.spec;
+    let own = own_addresses(&request.addresses);
     let nodes = fs::read_to_string(HOST_RESOLV_CONF).unwrap_or_default();
     let contents = [
         format!("{hostname}\n"),
         hosts(spec, &own, hostname),
         resolv_conf(&spec.dns, &nodes),
     ];
-    let directory = files.join(task.id.to_string());
+    let directory = files.join(request.id.to_string());
     fs::create_dir_all(&directory).map_err(|error| failed(&directory, &error))?;
     let has_places = !spec.secrets.is_empty() || !spec.configs.is_empty();
     let place = has_places.then(|| (PLACEHOLDER_FILE, String::new()));
@@ -143,17 +147,11 @@ pub(super) fn write(files: &Path, task: &AssignedTask, hostname: &str) -> Result
 }
 
 /// Returns the addresses of a container's own host name. There is always one: programs such as RabbitMQ do not start if
-/// it does not resolve, and no DNS server knows it. Ingress addresses are a last resort, since other tasks cannot reach
-/// them.
-fn own_addresses(attachments: &[AssignedAttachment]) -> Vec<String> {
-    let (ingress, networks): (Vec<_>, Vec<_>) = attachments.iter().partition(|one| one.ingress);
-    let own = match networks.is_empty() {
-        true => ingress,
-        false => networks,
-    };
-    match own.is_empty() {
+/// it does not resolve, and no DNS server knows it.
+fn own_addresses(addresses: &[Ipv4Addr]) -> Vec<String> {
+    match addresses.is_empty() {
         true => vec![FALLBACK_ADDRESS.to_owned()],
-        false => own.iter().map(|one| one.address.to_string()).collect(),
+        false => addresses.iter().map(Ipv4Addr::to_string).collect(),
     }
 }
 
@@ -211,7 +209,6 @@ fn resolv_conf(dns: &DnsConfig, nodes: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use skep_proto::ids::NetworkId;
 
     #[test]
     fn a_start_needs_no_room_where_nothing_changed() {
@@ -256,25 +253,10 @@ mod tests {
     }
 
     #[test]
-    fn a_host_name_leads_somewhere_on_every_network_and_on_none() {
-        let on = |address: &str, ingress| AssignedAttachment {
-            network: NetworkId::new(1),
-            address: address.parse().unwrap(),
-            subnet: "10.0.0.0/8".parse().unwrap(),
-            aliases: Vec::new(),
-            ingress,
-        };
-        let (ingress, front, back) = (
-            on("10.0.0.2", true),
-            on("10.1.0.2", false),
-            on("10.2.0.2", false),
-        );
+    fn the_host_name_resolves_with_and_without_a_network() {
         assert_eq!(own_addresses(&[]), ["127.0.1.1"]);
-        assert_eq!(own_addresses(std::slice::from_ref(&ingress)), ["10.0.0.2"]);
-        assert_eq!(
-            own_addresses(&[ingress, front, back]),
-            ["10.1.0.2", "10.2.0.2"]
-        );
+        let addresses = [Ipv4Addr::new(10, 1, 0, 2), Ipv4Addr::new(10, 2, 0, 2)];
+        assert_eq!(own_addresses(&addresses), ["10.1.0.2", "10.2.0.2"]);
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Converts the mounts of a service to mounts on this node.
+//! Converts the mounts of a container spec to mounts on this node.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -45,7 +45,7 @@ pub(super) enum Owner {
     Secret,
 }
 
-/// The mounts of a service with their resolved targets, then an anonymous volume for each `VOLUME` of the image that none
+/// The mounts of a container spec with their resolved targets, then an anonymous volume for each `VOLUME` of the image that none
 /// of them is at.
 pub(super) fn with_targets(
     mounts: &[Mount],
@@ -85,7 +85,7 @@ pub(super) fn with_targets(
     Ok(found)
 }
 
-/// What is mounted for a mount of the service or the image. `given` is its volume, if it is one.
+/// What is mounted for a mount of the spec or the image. `given` is its volume, if it is one.
 pub(super) fn planned(
     mount: &Mount,
     target: Target,

@@ -1,4 +1,4 @@
-//! Converts a service's capabilities, ulimits and seccomp setting to the runtime's types.
+//! Converts a container's capabilities, ulimits and seccomp setting to the runtime's types.
 
 use std::collections::HashSet;
 

@@ -1,14 +1,13 @@
-//! Builds the container plan from an assigned task and its image. Reads and writes small files.
+//! Builds the container plan from a request and its image. Reads and writes small files.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use skep_proto::assignment::AssignedTask;
 use skep_proto::log::LogRetention;
 use skep_proto::spec::ContainerSpec;
 
-use super::super::ExecError;
 use super::super::containers::NAME;
+use super::super::{ContainerRequest, ExecError};
 use super::volumes::Acquired;
 use super::{devices, files, options};
 use skep_image::{ImageConfig, Rootfs};
@@ -19,24 +18,27 @@ const SHM: u64 = 64 << 20;
 
 /// Builds the container plan. `files` is the directory of the per-container files.
 pub(super) fn plan(
-    task: &AssignedTask,
+    request: &ContainerRequest,
     rootfs: &Rootfs,
     files: &Path,
     netns: PathBuf,
     acquired: Acquired,
 ) -> Result<ContainerPlan, ExecError> {
-    let (spec, image) = (&task.spec.container, &rootfs.image.config);
+    let (spec, image) = (&request.spec, &rootfs.image.config);
     let root = RootSource::Overlay {
         lower: rootfs.lower.clone(),
         upper: rootfs.upper.clone(),
         work: rootfs.work.clone(),
     };
-    let id = task.id.to_string();
-    let hostname = spec.hostname.clone().unwrap_or_else(|| task.id.hostname());
+    let id = request.id.to_string();
+    let hostname = spec
+        .hostname
+        .clone()
+        .unwrap_or_else(|| request.id.hostname());
     let (user, home) = user(&root, spec, image)?;
-    let (limits, reservations) = (task.spec.limits, task.spec.reservations);
+    let (limits, reservations) = (request.limits, request.reservations);
     let some = |amount: u64| (amount > 0).then_some(amount);
-    files::write(files, task, &hostname)?;
+    files::write(files, request, &hostname)?;
     let init = spec.init.then(|| files::init(files, &acquired.mounts));
     let mut attachments: Vec<_> = acquired
         .mounts
@@ -78,8 +80,8 @@ pub(super) fn plan(
         rlimits: options::rlimits(&spec.ulimits)?,
         shm_bytes: spec.shm_size.unwrap_or(SHM),
         tty: spec.tty,
-        log: log_bounds(task)?,
-        labels: labels(task),
+        log: log_bounds(request)?,
+        labels: labels(request),
         stop_signal: spec.stop_signal.map_or_else(|| stop_signal(image), Ok)?,
         stop_grace: spec.stop_grace,
         writes_to: [vec![rootfs.upper.clone()], acquired.volumes].concat(),
@@ -110,8 +112,8 @@ fn workdir(image: &ImageConfig, spec: &ContainerSpec) -> PathBuf {
 }
 
 /// Returns the log limits; `None` discards the output.
-fn log_bounds(task: &AssignedTask) -> Result<Option<LogLimits>, ExecError> {
-    match LogRetention::of(task.spec.log.as_ref()).map_err(ExecError::new)? {
+fn log_bounds(request: &ContainerRequest) -> Result<Option<LogLimits>, ExecError> {
+    match LogRetention::of(request.log.as_ref()).map_err(ExecError::new)? {
         LogRetention::None => Ok(None),
         LogRetention::Files {
             max_bytes,
@@ -123,22 +125,17 @@ fn log_bounds(task: &AssignedTask) -> Result<Option<LogLimits>, ExecError> {
     }
 }
 
-fn labels(task: &AssignedTask) -> BTreeMap<String, String> {
-    let mut labels = task.spec.container.labels.clone();
+fn labels(request: &ContainerRequest) -> BTreeMap<String, String> {
+    let mut labels = request.spec.labels.clone();
+    labels.extend(request.owner_labels.clone());
     labels.extend([
-        ("skep.task".to_owned(), task.id.to_string()),
-        (NAME.to_owned(), task.container_name()),
-        (
-            "skep.image".to_owned(),
-            task.spec.container.image.to_string(),
-        ),
-        ("skep.service".to_owned(), task.service.to_string()),
-        ("skep.service.name".to_owned(), task.service_name.clone()),
+        (NAME.to_owned(), request.name.clone()),
+        ("skep.image".to_owned(), request.spec.image.to_string()),
     ]);
     labels
 }
 
-/// Returns the entrypoint followed by the arguments: the service's if set, or else the image's. If the service sets an
+/// Returns the entrypoint followed by the arguments: the spec's if set, or else the image's. If the spec sets an
 /// entrypoint, the image's arguments are ignored, since they were meant for another program.
 fn arguments(image: &ImageConfig, spec: &ContainerSpec) -> Result<Vec<String>, ExecError> {
     let (entrypoint, default) = match spec.entrypoint.as_slice() {

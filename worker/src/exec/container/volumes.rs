@@ -2,10 +2,9 @@
 
 use std::path::{Path, PathBuf};
 
-use skep_proto::assignment::AssignedTask;
 use skep_proto::spec::{MountSource, VolumeUse};
 
-use super::super::ExecError;
+use super::super::{ContainerRequest, ExecError};
 use super::mounts::{self, Owner, Planned};
 use super::{files, targets};
 use crate::volumes::{AcquiredVolume, VolumeOrigin, VolumeRequest, Volumes};
@@ -26,19 +25,18 @@ pub(super) struct Acquired {
 /// server of files does not answer.
 pub(super) fn acquire(
     volumes: &Volumes,
-    task: &AssignedTask,
+    request: &ContainerRequest,
     image: &StoredImage,
     own: &Path,
 ) -> Result<Acquired, ExecError> {
     let mut acquired = Acquired::default();
     let mut notes = Vec::new();
-    let task_name = task.container_name();
-    for (mount, target) in mounts::with_targets(&task.spec.container.mounts, image)? {
+    for (mount, target) in mounts::with_targets(&request.spec.mounts, image)? {
         let mut given = None;
         if let MountSource::Volume(wanted) = &mount.source {
             let asked = VolumeRequest {
-                task: task.id,
-                task_name: &task_name,
+                task: request.id,
+                task_name: &request.name,
                 wanted,
                 target: &target.resolved.to_string_lossy(),
                 layers: &image.layers,
@@ -54,7 +52,7 @@ pub(super) fn acquire(
             .push(mounts::planned(&mount, target, given)?);
     }
     let covers: Vec<&Path> = acquired.mounts.iter().map(|it| &*it.at).collect();
-    let own = files::mounts(own, task)
+    let own = files::mounts(own, request)
         .into_iter()
         .map(|(attachment, owner)| {
             let target = attachment.target();

@@ -1,0 +1,42 @@
+//! This node's monotonic clock and wall clock.
+
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+use skep_proto::time::WallTime;
+
+/// A time on this node's monotonic clock, from an arbitrary origin.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+pub struct Moment(pub Duration);
+
+impl Moment {
+    /// Returns this moment plus `delay`.
+    #[must_use]
+    pub fn after(self, delay: Duration) -> Self {
+        Self(self.0.saturating_add(delay))
+    }
+}
+
+/// The monotonic clock.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Clock(Instant);
+
+impl Clock {
+    pub(crate) fn new() -> Self {
+        Self(Instant::now())
+    }
+
+    pub(crate) fn now(self) -> Moment {
+        Moment(self.0.elapsed())
+    }
+
+    pub(crate) fn until(self, moment: Moment) -> Duration {
+        moment.0.saturating_sub(self.0.elapsed())
+    }
+}
+
+pub(crate) fn wall_now() -> WallTime {
+    let since = SystemTime::now()
+        .duration_since(UNIX_EPOCH)
+        .unwrap_or_default();
+    WallTime::from_unix_millis(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
+}

@@ -1,0 +1,33 @@
+//! What the owner of a container asks of this node.
+
+use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+
+use skep_proto::ids::TaskId;
+use skep_proto::image::RegistryAuth;
+use skep_proto::resources::{Limits, Resources};
+use skep_proto::spec::{ContainerSpec, LogDriver};
+
+/// A container to create. The content of its secrets and configs is injected separately, since it can change later.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ContainerRequest {
+    /// The container's id, which also names its directories and its claims on images and volumes.
+    pub id: TaskId,
+    /// The name that users see.
+    pub name: String,
+    /// What to run. It is taken literally: the owner expands any templates before the container is created.
+    pub spec: ContainerSpec,
+    /// Resource limits.
+    pub limits: Limits,
+    /// Resources that are reserved for it.
+    pub reservations: Resources,
+    /// The log driver; `None` is the node's default.
+    pub log: Option<LogDriver>,
+    /// Labels that identify its owner. They override those of `spec`.
+    pub owner_labels: BTreeMap<String, String>,
+    /// Credentials for the image's registry; never written to disk.
+    pub auth: Option<Arc<RegistryAuth>>,
+    /// The addresses that its host name resolves to; empty if it has no network.
+    pub addresses: Vec<Ipv4Addr>,
+}
