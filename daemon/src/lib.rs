@@ -1,7 +1,7 @@
 //! The daemon: the only place that wires manager, worker and netd together.
 //!
-//! `node` is the daemon's life cycle in and out of a cluster, `local` its gRPC service for clients, and `serve` its
-//! listeners. It makes no decisions: managers decide, and workers execute.
+//! `node` is the daemon's life cycle in and out of a cluster, `local` its gRPC service for clients, and `serve` and
+//! `listener` its sockets. It makes no decisions: managers decide, and workers execute.
 
 pub mod address;
 mod backup_stream;
@@ -12,6 +12,7 @@ mod compat;
 pub mod config;
 mod images;
 mod joining;
+mod listener;
 mod local;
 pub mod lock;
 mod logging;

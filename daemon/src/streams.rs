@@ -21,8 +21,6 @@ use tonic::server::NamedService;
 use tonic::service::Routes;
 use tonic::service::interceptor::InterceptedService;
 
-use super::node::{LOCKED, Node};
-
 /// The error for a cluster-wide request on a worker.
 const NOT_A_MANAGER: &str = "this node is a worker; ask a manager instead, or use skep container logs and skep container exec for containers \
  on this node";
@@ -69,12 +67,12 @@ impl Streams {
         });
     }
 
-    /// Enables only the local container service, because the manager is locked.
-    pub fn open_locked(&self, containers: StreamServer) {
+    /// Enables only the local container service, because the manager is locked. Other requests fail with `reason`.
+    pub fn open_locked(&self, containers: StreamServer, reason: &'static str) {
         self.set(Parts {
             containers: Some(ContainersServer::new(containers)),
             relay: None,
-            without: LOCKED,
+            without: reason,
         });
     }
 
@@ -102,13 +100,6 @@ pub struct ContainersService(pub Streams);
 /// Serves cluster-wide logs and exec on the Unix socket.
 #[derive(Clone)]
 pub struct RelayService(pub Streams);
-
-impl Node {
-    /// Returns the log, exec and container services for the Unix socket.
-    pub fn streams(&self) -> Streams {
-        self.streams.clone()
-    }
-}
 
 type ResponseFuture = Pin<Box<dyn Future<Output = Result<Response<Body>, Infallible>> + Send>>;
 

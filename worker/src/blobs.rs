@@ -16,7 +16,7 @@ use skep_proto::wire::{self, v1};
 use tokio::sync::{Semaphore, watch};
 use tonic::{Request, Response, Status};
 
-use self::cache::PeerCache;
+use self::cache::{Client, PeerCache};
 use crate::dial::Dial;
 use crate::holders::Holders;
 use crate::members::Members;
@@ -180,8 +180,6 @@ impl std::fmt::Debug for Peers {
             .finish_non_exhaustive()
     }
 }
-
-type Client = v1::blobs_client::BlobsClient<tonic::transport::Channel>;
 
 impl Peers {
     /// Creates a source that initially knows only the peers that the leader names.

@@ -14,15 +14,17 @@ use skep_proto::assignment::Assignment;
 use skep_proto::ids::TaskId;
 use skep_proto::wire::v1;
 
-use crate::drill::DrillRecord;
 use crate::step::{Local, Moment};
+pub use error::DbError;
+use error::{FILE, failed, unreadable};
+pub(crate) use record::{DrillRecord, UndoneRecord};
 use record::{Format, ManagersRecord, Record, RecordError, TaskRecord};
 
+mod error;
 mod positional;
 mod record;
 mod recover;
 
-const FILE: &str = "worker.redb";
 /// The first byte of the records that have only ever had one format.
 const VERSION: u8 = Format::Positional as u8;
 
@@ -38,58 +40,6 @@ const DRILL: &str = "drill";
 const MOVED: &str = "moved";
 /// Present once the records are in the tagged format.
 const MIGRATED: &str = "tagged";
-
-/// An error of the worker database.
-#[derive(Debug, thiserror::Error)]
-pub enum DbError {
-    /// A database operation failed.
-    #[error("cannot {act} in the worker database {FILE}: {source}")]
-    Database {
-        /// The operation.
-        act: &'static str,
-        /// The cause.
-        source: Box<redb::Error>,
-    },
-    /// A record that a later release wrote.
-    #[error(
-        "the worker database {FILE} holds {what} that this release cannot read ({reason}): \
-         start the release that wrote it"
-    )]
-    Unreadable {
-        /// Which record.
-        what: &'static str,
-        /// What is wrong with it.
-        reason: String,
-    },
-    /// A record that no release wrote in this form.
-    #[error("the worker database {FILE} holds {what} that is damaged: {reason}")]
-    Damaged {
-        /// Which record.
-        what: &'static str,
-        /// What is wrong with it.
-        reason: String,
-    },
-    /// The daemon is shutting down.
-    #[error("the daemon is shutting down")]
-    Ending,
-}
-
-fn failed<E: Into<redb::Error>>(act: &'static str) -> impl FnOnce(E) -> DbError {
-    move |error| DbError::Database {
-        act,
-        source: Box::new(error.into()),
-    }
-}
-
-fn unreadable(what: &'static str) -> impl Fn(RecordError) -> DbError {
-    move |error| match error {
-        RecordError::Newer(version) => DbError::Unreadable {
-            what,
-            reason: format!("version {version}"),
-        },
-        RecordError::Damaged(reason) => DbError::Damaged { what, reason },
-    }
-}
 
 /// The worker database; clones share the same handle.
 #[derive(Clone, Debug)]
@@ -171,7 +121,7 @@ impl Db {
     /// Opens or creates the database below `root`. A damaged one is set aside and replaced by an empty one: managers
     /// send its content again, and containers keep running until then.
     pub fn open(root: &Path) -> Result<Self, DbError> {
-        recover::open(root)
+        recover::open(root, Self::open_checked)
     }
 
     /// Opens the file and reads every record once.

@@ -9,7 +9,6 @@ use skep_proto::time::WallTime;
 use skep_proto::view::View;
 
 use super::*;
-use crate::drill::UndoneRecord;
 use crate::step::{Cause, Ending, Stage};
 
 fn reopened(directory: &tempfile::TempDir, db: Db) -> Db {

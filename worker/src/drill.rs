@@ -22,7 +22,7 @@ use tokio_util::sync::CancellationToken;
 use self::filler::{Filled, Filler};
 use crate::agent::Agent;
 use crate::clock::wall_now;
-use crate::db::{Db, DbError};
+use crate::db::{Db, DbError, DrillRecord, UndoneRecord};
 use crate::exec::Exec;
 use skep_proto::error::with_causes;
 
@@ -53,28 +53,6 @@ pub(crate) fn cutter() -> PartitionFn {
         Ok(cut) => Ok(Box::new(cut) as Box<dyn Send>),
         Err(error) => Err(with_causes(&error)),
     })
-}
-
-/// The saved record of the last drill.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct DrillRecord {
-    pub(crate) id: u128,
-    /// When it was accepted, in wall-clock time.
-    pub(crate) accepted_ms: u64,
-    pub(crate) fuse_ms: u64,
-    /// The drill restarts the daemon, so a new daemon treats it as completed.
-    pub(crate) restarts: bool,
-    pub(crate) undone: Option<UndoneRecord>,
-}
-
-#[derive(Clone, PartialEq, Eq, prost::Message)]
-pub(crate) struct UndoneRecord {
-    #[prost(uint64, tag = "1")]
-    pub(crate) failed_after_ms: u64,
-    #[prost(uint64, tag = "2")]
-    pub(crate) undone_after_ms: u64,
-    #[prost(string, tag = "3")]
-    pub(crate) error: String,
 }
 
 /// The status of the last drill, as reported to managers.

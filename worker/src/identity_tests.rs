@@ -1,6 +1,7 @@
 //! Tests of joining and renewing against a test CA, over mutual TLS on loopback.
 
 use std::fs;
+use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 

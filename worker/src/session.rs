@@ -34,8 +34,7 @@ mod cluster_info;
 mod managers;
 mod removed;
 
-pub use cluster_info::ClusterInfo;
-pub use removed::REMOVED;
+pub use cluster_info::{ClusterInfo, REMOVED};
 
 /// The protocol version.
 const VERSION: u32 = 1;

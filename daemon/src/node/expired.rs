@@ -9,7 +9,7 @@ use futures_util::FutureExt;
 use skep_proto::channel::Credentials;
 use skep_worker::identity::LocalSigner;
 
-use super::{Active, IDENTITY_MISSING, Joined, Node, Phase};
+use super::state::{Active, IDENTITY_MISSING, Joined, Node, Phase};
 use crate::joining;
 
 impl Node {

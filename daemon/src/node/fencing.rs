@@ -13,7 +13,7 @@ use skep_manager::raft::has_log;
 use skep_proto::channel::has_address;
 use skep_proto::ids::RaftId;
 
-use super::{Active, MANAGER, Node, Phase};
+use super::state::{Active, MANAGER, Node, Phase};
 use crate::membership::Membership;
 
 const LOG_LOST: &str = "this manager's log is gone, and with it what it voted for and acknowledged: it takes no part in the cluster's \

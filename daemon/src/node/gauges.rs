@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use skep_proto::node::NodeState;
 
-use super::{Node, Phase};
+use super::state::{Node, Phase};
 
 /// Receives a gauge's name, help text and samples (labels and value).
 pub type GaugeSink<'a> = dyn FnMut(&str, &str, Vec<(Vec<(&'static str, String)>, i64)>) + Send + 'a;

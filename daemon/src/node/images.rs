@@ -10,7 +10,7 @@ use skep_proto::wire::v1;
 use skep_proto::wire::v1::control_client::ControlClient;
 use skep_worker::Worker;
 
-use super::{Node, Phase};
+use super::state::{Node, Phase};
 
 /// What an image name must refer to for the cluster to remove it.
 pub(super) enum NameTarget {

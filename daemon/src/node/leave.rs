@@ -10,7 +10,8 @@ use skep_proto::wire::v1::control_client::ControlClient;
 use skep_proto::wire::{WireId, v1};
 use skep_worker::Worker;
 
-use super::{Active, Node, Phase, locked};
+use super::locked;
+use super::state::{Active, Node, Phase};
 use crate::membership::Membership;
 use crate::notify::Notifier;
 use crate::shutdown::ShutdownScope;

@@ -10,7 +10,8 @@ use anyhow::bail;
 use skep_proto::ids::{ClusterId, NodeId};
 use skep_worker::db::Db;
 
-use super::{MANAGER, Node, locked, manager_state};
+use super::state::{MANAGER, Node};
+use super::{locked, manager_state};
 use crate::membership::{FILE, Membership};
 
 impl Node {

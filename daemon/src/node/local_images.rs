@@ -7,8 +7,8 @@ use skep_image::registry::Reference;
 use skep_image::{DiskUse, ImageError, Step, Store, StoredImage};
 use skep_proto::image::{Digest, Image, familiar};
 
-use super::Node;
 use super::images::NameTarget;
+use super::state::Node;
 
 /// An image stored on this node.
 pub struct NodeImage {

@@ -14,18 +14,15 @@ use skep_proto::channel::Identity;
 use skep_proto::ids::RaftId;
 use skep_proto::unlock::{Autolock, UnlockKey};
 use skep_worker::identity::KeySeal;
-use skep_worker::{CurrentRoots, Dial, Worker, dial};
+use skep_worker::{CurrentRoots, Dial, dial};
 use tokio::net::TcpListener;
 
-use super::{Active, IDENTITY_MISSING, MANAGER, Node, Phase};
+use super::state::{Active, IDENTITY_MISSING, LOCKED, Locked, MANAGER, Node, Phase};
+use crate::listener;
 use crate::membership::Membership;
-use crate::serve;
 
 /// Delay before retrying after the node's key could not be resealed.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// The error shown to users of a locked manager.
-pub const LOCKED: &str =
-    "this manager is locked after a daemon restart; unlock it with: skep swarm unlock";
 /// The error for `swarm leave` on a locked manager.
 pub const LOCKED_ON_LEAVE: &str = "this manager is locked, so it cannot notify the other managers that it is leaving; unlock it with: skep swarm \
  unlock, or leave with: skep swarm leave --force, and remove it on another manager with: skep node demote, then \
@@ -42,14 +39,6 @@ pub(super) enum Keys {
     Open(Option<Vault>),
     /// The keys are not available yet, for this reason.
     Locked(&'static str),
-}
-
-/// The parts that run on a locked manager.
-pub struct Locked {
-    pub(super) membership: Membership,
-    pub(super) worker: Worker,
-    /// The identity that the worker connects with, set on unlock.
-    identity: Arc<OnceLock<Identity>>,
 }
 
 /// Seals the node's private key with the manager's keys.
@@ -157,7 +146,7 @@ impl Node {
     ) -> anyhow::Result<Locked> {
         let identity: Arc<OnceLock<Identity>> = Arc::default();
         let worker = self.work(&membership, deferred_dial(&identity)).await?;
-        self.streams.open_locked(worker.streams());
+        self.streams.open_locked(worker.streams(), LOCKED);
         tracing::warn!("{why}");
         Ok(Locked {
             membership,
@@ -185,7 +174,7 @@ impl Node {
         };
         self.seal_with(vault.as_ref());
         let identity = Identity::new(&self.home.load()?.context(IDENTITY_MISSING)?)?;
-        let listener: TcpListener = serve::listen_again(membership.listen)?;
+        let listener: TcpListener = listener::listen_again(membership.listen)?;
         let manager = match (number, vault) {
             (Some(raft), Some(vault)) => {
                 Some(self.manage((&membership, raft), &identity, vault).await?)

@@ -12,8 +12,8 @@ use skep_worker::features::{self, Presence};
 use skep_worker::resources;
 use skep_worker::volumes::Volumes;
 
-use super::locked::LOCKED;
-use super::{Active, Membership, Node, Phase, known_managers};
+use super::state::{Active, LOCKED, Node, Phase, known_managers};
+use crate::membership::Membership;
 
 /// Maximum number of files examined per disk usage category; the rest are not counted.
 const MAX_FILES: usize = 1_000_000;

@@ -7,7 +7,7 @@ use anyhow::bail;
 use skep_proto::node::Role;
 use skep_worker::dial;
 
-use super::{Active, Joined};
+use super::state::{Active, Joined};
 
 /// How long to wait for a session with the managers that this node already knows.
 const KNOWN_MANAGER_TIMEOUT: Duration = Duration::from_secs(5);

@@ -13,10 +13,9 @@ use skep_proto::ids::{NodeId, RaftId};
 use skep_proto::image::{BUILT_IN, Image};
 use skep_proto::node::Role;
 
-use super::locked::LOCKED;
-use super::{Active, IDENTITY_MISSING, InitOutcome, MANAGER, Node, Phase};
+use super::state::{Active, IDENTITY_MISSING, InitOutcome, LOCKED, MANAGER, Node, Phase};
 use crate::membership::Membership;
-use crate::{address, bootstrap, serve};
+use crate::{address, bootstrap, listener};
 
 impl Node {
     /// Returns a backup of all committed cluster state.
@@ -60,7 +59,7 @@ impl Node {
         }
         self.prepare_for_cluster()?;
         let advertise = address::choose(advertise, listen.port())?;
-        let listener = serve::listen(listen).await?;
+        let listener = listener::listen(listen).await?;
         let raft = RaftId(rand::random());
         let (node, credentials) = new_node(&cluster, raft)?;
         let built_in = self.on_store(|store| store.built_in()).await?;
@@ -177,7 +176,7 @@ impl Node {
         recovery::force(&directory, &vault, reached).await?;
         membership.save(&root)?;
         let held = self.home.load()?.context(IDENTITY_MISSING)?;
-        let listener = serve::listen_soon(membership.listen).await?;
+        let listener = listener::listen_soon(membership.listen).await?;
         let active = self.take_part(membership.clone(), &held, Some(vault), listener);
         let active = active.await?;
         let active = wait_until_leader(active).await?;

@@ -8,7 +8,7 @@ use skep_image::registry::{DEFAULT_REGISTRY, LoggedIn, Reference, Registries, Re
 use skep_manager::control::{ImageResolver, ResolvedImage, Unresolved};
 use skep_proto::image::{Image, RegistryAuth, familiar};
 
-use super::Node;
+use super::state::Node;
 
 /// Lets a manager query registries through the worker's registry client.
 struct Resolver(Registries);

@@ -17,8 +17,9 @@ use skep_worker::identity::{self, Renewed};
 use skep_worker::{ClusterInfo, dial};
 use tokio::sync::watch;
 
-use super::super::streams;
-use super::{Active, MANAGER, Node, Phase, manager_state};
+use super::manager_state;
+use super::state::{Active, MANAGER, Node, Phase};
+use crate::streams;
 
 /// Delay before retrying a failed role change.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);

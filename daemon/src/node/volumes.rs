@@ -2,7 +2,7 @@
 
 use skep_worker::volumes::Volumes;
 
-use super::Node;
+use super::state::Node;
 
 impl Node {
     /// Returns this node's volumes.

@@ -5,9 +5,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use skep_proto::image::Digest;
+use skep_proto::wire::v1;
 use tokio::time::{Instant, sleep};
 
-use super::Client;
+/// A connection to a node that holds blobs.
+pub(super) type Client = v1::blobs_client::BlobsClient<tonic::transport::Channel>;
 
 /// Long enough to span two blobs of an image. If the holders change meanwhile, the next holder is tried or the leader
 /// is queried again.

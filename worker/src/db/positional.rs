@@ -7,9 +7,9 @@ use std::net::SocketAddr;
 use serde::{Deserialize, Serialize};
 
 use super::record::{
-    CauseRecord, EndingRecord, FileRecord, ManagersRecord, Positional, RecordError, TaskRecord,
+    CauseRecord, DrillRecord, EndingRecord, FileRecord, ManagersRecord, Positional, RecordError,
+    TaskRecord, UndoneRecord,
 };
-use crate::drill::{DrillRecord, UndoneRecord};
 use crate::step::Cause;
 
 /// Since, stopped, killed, and the cause, error and removal of its end.

@@ -10,7 +10,6 @@ use prost::Message;
 use skep_proto::file::{FileId, FileKind};
 use skep_proto::time::WallTime;
 
-use crate::drill::{DrillRecord, UndoneRecord};
 use crate::health::PriorHealth;
 use crate::step::{Cause, Ending, HealthState, Local, Moment, Stage};
 
@@ -288,6 +287,28 @@ struct DrillMessage {
     restarts: bool,
     #[prost(message, optional, tag = "5")]
     undone: Option<UndoneRecord>,
+}
+
+/// The saved record of the last drill.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct DrillRecord {
+    pub(crate) id: u128,
+    /// When it was accepted, in wall-clock time.
+    pub(crate) accepted_ms: u64,
+    pub(crate) fuse_ms: u64,
+    /// The drill restarts the daemon, so a new daemon treats it as completed.
+    pub(crate) restarts: bool,
+    pub(crate) undone: Option<UndoneRecord>,
+}
+
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub(crate) struct UndoneRecord {
+    #[prost(uint64, tag = "1")]
+    pub(crate) failed_after_ms: u64,
+    #[prost(uint64, tag = "2")]
+    pub(crate) undone_after_ms: u64,
+    #[prost(string, tag = "3")]
+    pub(crate) error: String,
 }
 
 impl Record for DrillRecord {

@@ -3,11 +3,15 @@
 use std::io::ErrorKind;
 use std::path::Path;
 
-use super::{Db, DbError, FILE, failed};
+use super::error::{DbError, FILE, failed};
 
-pub(super) fn open(root: &Path) -> Result<Db, DbError> {
+/// Calls `open_checked`, and once more after setting a damaged file aside.
+pub(super) fn open<T>(
+    root: &Path,
+    open_checked: fn(&Path) -> Result<T, DbError>,
+) -> Result<T, DbError> {
     // redb panics on some damaged files instead of returning an error.
-    let damage = match std::panic::catch_unwind(|| Db::open_checked(root)) {
+    let damage = match std::panic::catch_unwind(|| open_checked(root)) {
         Ok(Err(error)) if is_damage(&error) => error.to_string(),
         Ok(opened) => return opened,
         Err(_) => "reading it caused a panic".to_owned(),
@@ -21,7 +25,7 @@ pub(super) fn open(root: &Path) -> Result<Db, DbError> {
         path.display(),
         aside.display()
     );
-    Db::open_checked(root)
+    open_checked(root)
 }
 
 /// A full disk, a lock or a newer format is no reason to give up the file.

@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use prost::Message;
 use skep_proto::channel::Credentials;
 
-use super::IdentityFault;
+use super::error::IdentityFault;
 
 const FILE: &str = "identity";
 /// The first byte of the file up to feature level 5, which is followed by postcard.

@@ -5,6 +5,10 @@ use std::net::SocketAddr;
 use skep_proto::ids::NodeId;
 use skep_proto::node::{NodeMembership, Roots};
 
+/// The message that a removed node logs and shows.
+pub const REMOVED: &str = "this node was removed from its cluster, so its containers were told to stop: other nodes run its tasks. Its named \
+ volumes are kept. To join again: skep swarm leave --force, then skep swarm join";
+
 /// Cluster information that managers send to a node besides its assignment.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ClusterInfo {

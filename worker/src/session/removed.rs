@@ -6,12 +6,9 @@
 use skep_netd::Kernel;
 use skep_proto::channel;
 
+use super::cluster_info::REMOVED;
 use super::{Session, SessionError};
 use crate::exec::Exec;
-
-/// The message that a removed node logs and shows.
-pub const REMOVED: &str = "this node was removed from its cluster, so its containers were told to stop: other nodes run its tasks. Its named \
- volumes are kept. To join again: skep swarm leave --force, then skep swarm join";
 
 impl SessionError {
     /// Returns the incarnation of the cluster that removed this node, if the manager reports a removal.

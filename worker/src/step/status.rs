@@ -4,7 +4,7 @@ use skep_proto::assignment::{AssignedFile, AssignedTask};
 use skep_proto::file::FileId;
 use skep_proto::task::{TaskState, TaskStatus};
 
-use super::{Action, Cause, Ending, HealthState, Local, Mounts, Stage, pending_files};
+use super::local::{Action, Cause, Ending, HealthState, Local, Mounts, Stage, pending_files};
 
 pub(super) fn status(task: &AssignedTask, local: &Local, next: Action) -> TaskStatus {
     let of = |state, message: &str| TaskStatus {

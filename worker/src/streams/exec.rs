@@ -8,7 +8,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::mpsc;
 use tonic::{Status, Streaming};
 
-use super::ResponseStream;
+use super::response::ResponseStream;
 use skep_proto::error::with_causes;
 use skep_runtime::runtime::{
     Container, ExecPlan, Privileges, Process, ProcessControl, Reader, RuntimeError, Streams,

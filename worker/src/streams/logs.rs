@@ -7,7 +7,7 @@ use skep_proto::wire::v1;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tonic::Status;
 
-use super::ResponseStream;
+use super::response::ResponseStream;
 use skep_runtime::logs::{Next, Range, Reader, Record, Stream};
 use skep_runtime::runtime::Container;
 

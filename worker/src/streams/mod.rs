@@ -11,18 +11,19 @@ mod list;
 mod logs;
 mod probes;
 mod processes;
+mod response;
 mod stats;
 
 use skep_proto::channel::{self, Connection};
 use skep_proto::node::Role;
 use skep_proto::wire::v1;
 use tokio::sync::watch;
-use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
-use crate::ClusterInfo;
 use crate::exec::containers::Containers;
+use crate::session::ClusterInfo;
 pub(crate) use details::Sources;
+use response::ResponseStream;
 use skep_runtime::runtime::Container;
 
 /// The RPC service for this node's containers.
@@ -34,8 +35,6 @@ pub struct StreamServer {
     told: watch::Receiver<ClusterInfo>,
     sources: Sources,
 }
-
-type ResponseStream<T> = ReceiverStream<Result<T, Status>>;
 
 impl StreamServer {
     /// Creates the service for these containers; `told` identifies the managers.

@@ -16,7 +16,7 @@ use skep_proto::wire::{self, v1};
 use tokio::sync::{Semaphore, mpsc};
 use tonic::Status;
 
-use super::ResponseStream;
+use super::response::ResponseStream;
 use crate::probe::{MAX_RATE, ProbeEndpoint, ProbeKind, ProbeTiming};
 use skep_runtime::runtime::Container;
 

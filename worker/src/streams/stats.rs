@@ -7,7 +7,8 @@ use skep_proto::wire::v1;
 use tokio::sync::mpsc;
 use tokio::time::MissedTickBehavior;
 
-use super::{ResponseStream, list};
+use super::list;
+use super::response::ResponseStream;
 use crate::exec::containers::Containers;
 use skep_runtime::cgroup::Usage;
 use skep_runtime::runtime::Container;

@@ -3,23 +3,18 @@
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use super::Volumes;
-use super::record::VolumeDir;
-
 /// A guard that holds a volume's lock.
 pub(super) struct VolumeGuard<'v> {
-    volumes: &'v Volumes,
-    place: &'v VolumeDir,
     held: Option<MutexGuard<'v, ()>>,
+    clean_up: Box<dyn Fn() + 'v>,
 }
 
 impl<'v> VolumeGuard<'v> {
-    /// Waits for `lock`, which must be the lock of `place`.
-    pub(super) fn begin(volumes: &'v Volumes, lock: &'v Mutex<()>, place: &'v VolumeDir) -> Self {
+    /// Waits for `lock`. `clean_up` runs after it is unlocked.
+    pub(super) fn new(lock: &'v Mutex<()>, clean_up: impl Fn() + 'v) -> Self {
         Self {
-            volumes,
-            place,
             held: Some(lock.lock().unwrap_or_else(PoisonError::into_inner)),
+            clean_up: Box::new(clean_up),
         }
     }
 }
@@ -27,6 +22,6 @@ impl<'v> VolumeGuard<'v> {
 impl Drop for VolumeGuard<'_> {
     fn drop(&mut self) {
         self.held = None;
-        self.volumes.look_after(self.place);
+        (self.clean_up)();
     }
 }

@@ -42,16 +42,9 @@ use driver::BackingMount;
 use error::IoContext;
 pub use error::VolumeError;
 use guard::VolumeGuard;
-use record::{Record, VolumeDir, anonymous_name, sync_directory};
+pub use record::ANONYMOUS;
+use record::{CREATING_PREFIX, REMOVING_PREFIX, Record, VolumeDir, anonymous_name, sync_directory};
 use skep_fs::cleanup;
-
-/// Name prefixes of volumes that are being created or removed.
-const CREATING_PREFIX: &str = ".new-";
-const REMOVING_PREFIX: &str = ".gone-";
-const VIEW_PREFIX: &str = ".view-";
-
-/// Docker's label for an anonymous volume.
-pub const ANONYMOUS: &str = "com.docker.volume.anonymous";
 
 /// The volumes below one directory. Clones share the state.
 #[derive(Clone, Debug)]
@@ -181,7 +174,7 @@ impl Volumes {
         validate::volume_sizes(options, &labels)?;
         validate::volume_driver("--opt", None, options)?;
         let (lock, place) = (self.lock_of(&name), self.place(&name));
-        let _turn = VolumeGuard::begin(self, &lock, &place);
+        let _turn = self.guard(&lock, &place);
         match place.read() {
             Ok(held) if held.options == *options => {}
             Ok(held) => return Err(other(&name, &held)),
@@ -264,7 +257,7 @@ impl Volumes {
     pub fn remove(&self, name: &str) -> Result<(), VolumeError> {
         validate::volume_name("VOLUME", name)?;
         let (lock, place) = (self.lock_of(name), self.place(name));
-        let _turn = VolumeGuard::begin(self, &lock, &place);
+        let _turn = self.guard(&lock, &place);
         place.read()?;
         let users = place.used_by()?;
         if !users.is_empty() {
@@ -292,7 +285,7 @@ impl Volumes {
         };
         validate::volume_name("--mount", &name)?;
         let (lock, place) = (self.lock_of(&name), self.place(&name));
-        let _turn = VolumeGuard::begin(self, &lock, &place);
+        let _turn = self.guard(&lock, &place);
         let (mut record, new) = match place.read() {
             Ok(record) => (record, false),
             Err(VolumeError::Unknown(_)) => {
@@ -444,6 +437,11 @@ impl Volumes {
         let mut locks = self.0.locks.lock().unwrap_or_else(PoisonError::into_inner);
         locks.retain(|_, lock| Arc::strong_count(lock) > 1);
         Arc::clone(locks.entry(name.to_owned()).or_default())
+    }
+
+    /// Waits for `lock`, which must be the lock of `place`.
+    fn guard<'v>(&'v self, lock: &'v Mutex<()>, place: &'v VolumeDir) -> VolumeGuard<'v> {
+        VolumeGuard::new(lock, move || self.look_after(place))
     }
 }
 

@@ -10,8 +10,16 @@ use std::time::UNIX_EPOCH;
 use serde::{Deserialize, Serialize};
 
 use super::error::{IoContext, VolumeError};
-use super::{ANONYMOUS, CREATING_PREFIX, REMOVING_PREFIX, VIEW_PREFIX, driver, fill};
+use super::{driver, fill};
 use skep_fs::{cleanup, tree};
+
+/// Name prefixes of volumes that are being created or removed.
+pub(super) const CREATING_PREFIX: &str = ".new-";
+pub(super) const REMOVING_PREFIX: &str = ".gone-";
+const VIEW_PREFIX: &str = ".view-";
+
+/// Docker's label for an anonymous volume.
+pub const ANONYMOUS: &str = "com.docker.volume.anonymous";
 
 /// The record format version; a daemon leaves newer records untouched.
 const VERSION: u32 = 1;

@@ -18,7 +18,7 @@ fn what_was_let_go_of_during_a_turn_goes_with_its_end_or_the_next_start() {
         let places = [given.name, nameless.name].map(|name| volumes.place(&name));
         let [one, other] = places.each_ref().map(|place| volumes.lock_of(&place.name));
         let turns = [(&one, &places[0]), (&other, &places[1])];
-        let turns = turns.map(|(lock, place)| VolumeGuard::begin(&volumes, lock, place));
+        let turns = turns.map(|(lock, place)| volumes.guard(lock, place));
         volumes.release(TASK).unwrap();
         assert!(rows.exists() && nameless.path.exists());
         end(turns);

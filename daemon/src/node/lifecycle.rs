@@ -1,0 +1,385 @@
+//! Opens the node, creates or joins a cluster, and starts the components of a member.
+
+use std::net::SocketAddr;
+use std::sync::{Arc, PoisonError, RwLock};
+use std::time::SystemTime;
+
+use anyhow::{Context, bail};
+use skep_image::registry::Registries;
+use skep_manager::{Manager, UserService, Vault};
+use skep_proto::channel::{Credentials, Identity};
+use skep_proto::ids::RaftId;
+use skep_proto::image::{BUILT_IN, Image};
+use skep_proto::node::Availability;
+use skep_proto::unlock::Autolock;
+use skep_worker::identity::IdentityStore;
+use skep_worker::{CurrentRoots, Dial, Worker, dial, identity};
+use tokio::net::TcpListener;
+use tokio::sync::{Mutex, watch};
+use tokio_util::sync::CancellationToken;
+
+use super::locked::Keys;
+use super::state::{
+    Active, IDENTITY_MISSING, InitOutcome, Joined, LOCKED, MANAGER, Node, Phase, known_managers,
+};
+use super::{machine, reconnect};
+use crate::config::Config;
+use crate::listener::{self, NodeListener};
+use crate::membership::Membership;
+use crate::streams::Streams;
+use crate::{address, bootstrap, joining, reexec};
+
+/// The parent cgroup of containers.
+const CGROUP: &str = "skep";
+
+impl Node {
+    /// Opens the stored state, and resumes cluster membership if there is one.
+    ///
+    /// # Errors
+    /// Fails if any state cannot be opened; nothing is deleted.
+    pub async fn open(config: Config) -> anyhow::Result<Arc<Self>> {
+        let store = Worker::open_store(&config.data_root).context("cannot open the image store")?;
+        let volumes = Worker::open_volumes(&config.data_root)?;
+        let node = Arc::new(Self {
+            home: IdentityStore::new(&config.data_root),
+            store,
+            registries: Registries::new(config.registries.clone()),
+            volumes,
+            phase: Mutex::new(Phase::Inactive),
+            door: RwLock::new(None),
+            streams: Streams::default(),
+            fatal: watch::Sender::new(None),
+            config,
+        });
+        match Membership::recover(&node.config.data_root, node.has_cluster_state())? {
+            Some(membership) => node.begin(membership).await?,
+            None => node.finish_leaving().await?,
+        }
+        Ok(node)
+    }
+
+    /// Resumes cluster membership, or waits for the unlock key on a locked manager.
+    async fn begin(self: &Arc<Self>, membership: Membership) -> anyhow::Result<()> {
+        let mut phase = self.phase.lock().await;
+        let number = self.may_manage(&membership)?;
+        if number.is_some() {
+            // Clean up after a daemon that was killed during disaster recovery.
+            skep_manager::recovery::remove_staging(&self.config.data_root.join(MANAGER))?;
+        }
+        let vault = match self.keys(number, &Autolock::default())? {
+            Keys::Open(vault) => vault,
+            Keys::Locked(why) => {
+                *phase = Phase::Locked(Box::new(self.wait_locked(membership, why).await?));
+                return Ok(());
+            }
+        };
+        self.seal_with(vault.as_ref());
+        let held = self.home.load()?;
+        let held = held.context(IDENTITY_MISSING)?;
+        let listener = listener::listen_again(membership.listen)?;
+        // A node that must not be a manager may need the vault only for its own key.
+        let vault = vault.filter(|_| number.is_some());
+        let active = self.clone().take_part(membership, &held, vault, listener);
+        *phase = Phase::Active(Box::new(active.await?));
+        Ok(())
+    }
+
+    /// Starts the components of a cluster member.
+    pub(super) async fn take_part(
+        self: Arc<Self>,
+        membership: Membership,
+        held: &Credentials,
+        vault: Option<Vault>,
+        listener: TcpListener,
+    ) -> anyhow::Result<Active> {
+        let identity = Identity::new(held)?;
+        let manager = match (membership.raft, vault) {
+            (Some(raft), Some(vault)) => {
+                let number = (&membership, raft);
+                Some(self.manage(number, &identity, vault).await?)
+            }
+            _ => None,
+        };
+        let reach = (
+            dial::by_identity(identity.clone()),
+            dial::current_roots(identity.clone()),
+        );
+        let worker = self.work(&membership, reach).await?;
+        self.complete(membership, identity, manager, (worker, listener))
+    }
+
+    /// Starts this node's manager.
+    pub(super) async fn manage(
+        &self,
+        (membership, raft): (&Membership, RaftId),
+        identity: &Identity,
+        vault: Vault,
+    ) -> anyhow::Result<Manager> {
+        let config = skep_manager::Config {
+            directory: self.config.data_root.join(MANAGER),
+            node: membership.node,
+            home: membership.home(),
+            raft,
+            vault,
+            identity: identity.clone(),
+            election_timeout: self.config.election_timeout,
+            resolver: self.resolver(),
+        };
+        Ok(Manager::start(config).await?)
+    }
+
+    /// Starts this node's worker.
+    pub(super) async fn work(
+        &self,
+        membership: &Membership,
+        reach: (Dial, CurrentRoots),
+    ) -> anyhow::Result<Worker> {
+        let config = self.worker_config(membership, known_managers(membership), reach);
+        Ok(Worker::start(config, self.store.clone()).await?)
+    }
+
+    /// Starts the listeners and background tasks for a running worker and an optional manager.
+    pub(super) fn complete(
+        self: Arc<Self>,
+        membership: Membership,
+        identity: Identity,
+        manager: Option<Manager>,
+        (worker, listener): (Worker, TcpListener),
+    ) -> anyhow::Result<Active> {
+        let stop = CancellationToken::new();
+        let dial = dial::by_identity(identity.clone());
+        let mut active = Active {
+            door: NodeListener::new(listener)?,
+            membership,
+            identity,
+            manager,
+            worker,
+            stop,
+        };
+        self.open_doors(&mut active)?;
+        let renewed = identity::keep_renewed(
+            active.identity.clone(),
+            (dial, self.itself()),
+            active.worker.told(),
+            self.home.clone(),
+        );
+        let placed = self.keep_place(active.worker.told());
+        tokio::spawn(active.stop.clone().run_until_cancelled_owned(renewed));
+        tokio::spawn(active.stop.clone().run_until_cancelled_owned(placed));
+        Ok(active)
+    }
+
+    fn worker_config(
+        &self,
+        membership: &Membership,
+        managers: Vec<SocketAddr>,
+        (dial, worn): (Dial, CurrentRoots),
+    ) -> skep_worker::Config {
+        skep_worker::Config {
+            node: membership.node,
+            data_root: self.config.data_root.clone(),
+            exec_root: self.config.exec_root.clone(),
+            cgroup_parent: CGROUP.into(),
+            labels: self.config.labels.clone(),
+            generic: self.config.generic.clone(),
+            managers,
+            door: membership.advertise,
+            dial,
+            worn,
+            registries: self.registries.clone(),
+            volumes: self.volumes.clone(),
+            again: Arc::new(reexec::reexec),
+            aside: self.is_aside(),
+        }
+    }
+
+    pub(super) async fn watch_manager(
+        self: Arc<Self>,
+        mut fatal: watch::Receiver<Option<Arc<str>>>,
+        stop: CancellationToken,
+    ) {
+        let reason = tokio::select! {
+            reason = fatal.wait_for(Option::is_some) => reason.ok().and_then(|reason| reason.clone()),
+            () = stop.cancelled() => None,
+        };
+        if let Some(reason) = reason {
+            self.fatal.send_replace(Some(reason.to_string()));
+        }
+    }
+
+    /// Waits for a fatal error, and returns its message.
+    pub async fn fatal(&self) -> String {
+        let mut fatal = self.fatal.subscribe();
+        let reason = fatal.wait_for(Option::is_some).await;
+        reason
+            .ok()
+            .and_then(|reason| reason.clone())
+            .unwrap_or_default()
+    }
+
+    /// Returns the client API of this node's manager.
+    ///
+    /// # Errors
+    /// Fails with a message for the user if no manager is running.
+    pub async fn user_door(&self) -> Result<UserService, String> {
+        let door = || {
+            self.door
+                .read()
+                .unwrap_or_else(PoisonError::into_inner)
+                .clone()
+        };
+        if let Some(door) = door() {
+            return Ok(door);
+        }
+        match &*self.phase.lock().await {
+            Phase::Inactive => Err(self.orphaned().unwrap_or_else(|| {
+                "this node is not in a cluster; create one with: skep swarm init, or join one with: skep swarm join"
+                    .into()
+            })),
+            Phase::Locked(_) => Err(LOCKED.into()),
+            Phase::Active(active) => match door() {
+                Some(door) => Ok(door),
+                None => Err(machine::why_no_manager(active)),
+            },
+        }
+    }
+
+    /// Creates a cluster with this node as its first manager.
+    ///
+    /// # Errors
+    /// Fails with the cause, and leaves no cluster behind.
+    pub async fn init(
+        self: &Arc<Self>,
+        advertise: Option<SocketAddr>,
+        listen: SocketAddr,
+        wanted: bootstrap::InitOptions,
+    ) -> anyhow::Result<InitOutcome> {
+        let mut phase = self.phase.lock().await;
+        self.must_be_inactive(&phase)?;
+        self.prepare_for_cluster()?;
+        let advertise = address::choose(advertise, listen.port())?;
+        let listener = listener::listen(listen).await?;
+        let built_in = self.on_store(|store| store.built_in()).await?;
+        let built_in = Image {
+            name: BUILT_IN.into(),
+            digest: built_in.digest,
+            size: built_in.size,
+            named_by: None,
+        };
+        let plan = bootstrap::prepare(advertise, wanted, vec![built_in])?;
+        let membership = Membership {
+            cluster: plan.founding.cluster.id,
+            node: plan.founding.node.id,
+            raft: Some(plan.raft),
+            begun: true,
+            at_home: true,
+            advertise,
+            listen,
+            managers: vec![advertise],
+        };
+        let identity = Identity::new(&plan.credentials)?;
+        let vault = self.vault(&Autolock::from(&plan.founding.cluster))?;
+        self.seal_with(Some(&vault));
+        let number = (&membership, plan.raft);
+        let manager = self.manage(number, &identity, vault).await?;
+        let (worker_token, manager_token) = plan.tokens();
+        let unlock = plan.founding.cluster.unlock.clone();
+        let plan_credentials = plan.credentials;
+        manager.found(plan.founding).await?;
+        self.home.store(&plan_credentials)?;
+        membership.save(&self.config.data_root)?;
+        let (node, cluster) = (membership.node, membership.cluster);
+        let reach = (
+            dial::by_identity(identity.clone()),
+            dial::current_roots(identity.clone()),
+        );
+        let worker = self.work(&membership, reach).await?;
+        let parts = (worker, listener);
+        let active = self.clone();
+        let active = active.complete(membership, identity, Some(manager), parts)?;
+        *phase = Phase::Active(Box::new(active));
+        Ok(InitOutcome {
+            node,
+            cluster,
+            worker_token,
+            manager_token,
+            advertise,
+            unlock,
+        })
+    }
+
+    /// Joins the cluster of `token`. A member whose certificate has expired, or whose managers have moved, rejoins its
+    /// cluster with the same ID.
+    ///
+    /// # Errors
+    /// Fails with the cause and leaves no membership behind, unless a new manager has joined but the leader cannot
+    /// reach it.
+    pub async fn join(
+        self: &Arc<Self>,
+        token: &str,
+        managers: Vec<SocketAddr>,
+        (advertise, listen): (Option<SocketAddr>, SocketAddr),
+        wanted: (std::collections::BTreeMap<String, String>, Availability),
+    ) -> anyhow::Result<Joined> {
+        let mut phase = self.phase.lock().await;
+        if let Phase::Active(active) = &mut *phase {
+            if !active.identity.holds(SystemTime::now()) {
+                return self.come_back(active, token, &managers).await;
+            }
+            if let Some(found) = reconnect::reconnect_to_cluster(active, &managers).await? {
+                return Ok(found);
+            }
+        }
+        self.must_be_inactive(&phase)?;
+        self.prepare_for_cluster()?;
+        if let Some(asked) = advertise {
+            address::choose(Some(asked), listen.port())?;
+        }
+        let listener = listener::listen(listen).await?;
+        let availability = wanted.1;
+        let granted =
+            joining::request_join(token, &managers, advertise, listen.port(), wanted).await?;
+        let membership = joining::membership(&granted, advertise, listen)?;
+        let vault = granted.raft.map(|_| self.vault(&granted.lock));
+        let vault = vault.transpose()?;
+        self.seal_with(vault.as_ref());
+        self.home.store(&granted.credentials)?;
+        // Once other managers reach this one, it becomes a voter and counts toward the quorum, so the membership must
+        // be durable first.
+        membership.save(&self.config.data_root)?;
+        let active = self.clone();
+        let active = active.take_part(membership.clone(), &granted.credentials, vault, listener);
+        match active.await {
+            Ok(active) => *phase = Phase::Active(Box::new(active)),
+            Err(error) => {
+                Membership::forget(&self.config.data_root)?;
+                return Err(error);
+            }
+        }
+        if let Some(manager) = phase.manager() {
+            joining::until_member(manager).await?;
+        }
+        joining::check_availability(&granted, availability)?;
+        Ok(Joined {
+            node: membership.node,
+            cluster: membership.cluster,
+            role: granted.role,
+        })
+    }
+
+    fn must_be_inactive(&self, phase: &Phase) -> anyhow::Result<()> {
+        match phase {
+            Phase::Inactive => Ok(()),
+            Phase::Locked(_) => bail!("{LOCKED}"),
+            Phase::Active(active) => bail!(
+                "this node is in cluster {} already; to leave it: skep swarm leave{}",
+                active.membership.cluster,
+                if active.manager.is_some() {
+                    " --force"
+                } else {
+                    ""
+                }
+            ),
+        }
+    }
+}
