@@ -8,20 +8,20 @@ use std::io;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
-use std::sync::Arc;
 use std::time::Duration;
 
+use sd_notify::NotifyState;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 use tokio::time::MissedTickBehavior;
 
 /// How much more time is requested at once; as much as the unit's `TimeoutStopSec`.
-const EXTENSION: Duration = Duration::from_secs(60);
+const EXTENSION_MICROS: u32 = 60_000_000;
 
 /// Connection to the service manager, if there is one.
 #[derive(Clone, Debug)]
 pub struct Notifier {
-    to: Option<Arc<(UnixDatagram, SocketAddr)>>,
+    to: Option<SocketAddr>,
     watchdog: Option<Duration>,
 }
 
@@ -29,40 +29,39 @@ impl Notifier {
     /// Uses the socket in `NOTIFY_SOCKET`. The watchdog timeout is `WATCHDOG_USEC`, if that is set and meant for this
     /// process (`WATCHDOG_PID`).
     pub fn from_environment() -> Self {
-        let text = |name: &str| std::env::var(name).ok();
-        let meant = text("WATCHDOG_PID").is_none_or(|pid| pid == std::process::id().to_string());
-        let watchdog = text("WATCHDOG_USEC")
-            .filter(|_| meant)
-            .and_then(|microseconds| microseconds.parse().ok())
-            .filter(|microseconds| *microseconds > 0)
-            .map(Duration::from_micros);
-        Self::open(std::env::var_os("NOTIFY_SOCKET"), watchdog)
+        Self::new(
+            std::env::var_os("NOTIFY_SOCKET"),
+            sd_notify::watchdog_enabled(),
+        )
     }
 
-    /// Uses `socket`: a path, or `@` followed by an abstract socket name. The service manager kills the daemon if it
-    /// gets no keep-alive within `watchdog`.
-    pub fn open(socket: Option<OsString>, watchdog: Option<Duration>) -> Self {
-        let opened = socket
+    /// `socket` is the value of `NOTIFY_SOCKET`: a path, or `@` followed by an abstract socket name. The service manager
+    /// kills the daemon if it gets no keep-alive within `watchdog`; zero disables that.
+    fn new(socket: Option<OsString>, watchdog: Option<Duration>) -> Self {
+        let to = socket
             .filter(|name| !name.is_empty())
-            .map(|name| Ok::<_, io::Error>((UnixDatagram::unbound()?, address(&name)?)));
-        let to = opened.transpose().unwrap_or_else(|error| {
+            .map(|name| address(&name));
+        let to = to.transpose().unwrap_or_else(|error| {
             tracing::warn!(%error, "cannot notify the service manager: NOTIFY_SOCKET is invalid");
             None
         });
         Self {
-            to: to.map(Arc::new),
-            watchdog,
+            to,
+            watchdog: watchdog.filter(|timeout| !timeout.is_zero()),
         }
     }
 
     /// Reports that the daemon is accepting requests.
     pub fn ready(&self) {
-        self.send("READY=1\nSTATUS=Taking requests");
+        self.send(&[NotifyState::Ready, NotifyState::Status("Taking requests")]);
     }
 
     /// Reports that the daemon is stopping; its containers keep running.
     pub fn stopping(&self) {
-        self.send("STOPPING=1\nSTATUS=Stopping; containers keep running");
+        self.send(&[
+            NotifyState::Stopping,
+            NotifyState::Status("Stopping; containers keep running"),
+        ]);
     }
 
     /// Sends a keep-alive every half watchdog period, forever, but only after checking that the runtime can still fire
@@ -76,7 +75,7 @@ impl Notifier {
         loop {
             beat.tick().await;
             match probe_runtime().await {
-                Ok(()) => self.send("WATCHDOG=1"),
+                Ok(()) => self.send(&[NotifyState::Watchdog]),
                 Err(error) => {
                     tracing::warn!(%error, "watchdog keep-alive not sent: the runtime health check failed");
                 }
@@ -88,16 +87,25 @@ impl Notifier {
     /// their whole grace period, however long it is.
     pub async fn extend_stop(self) {
         loop {
-            tokio::time::sleep(EXTENSION / 4).await;
-            self.send(&format!("EXTEND_TIMEOUT_USEC={}", EXTENSION.as_micros()));
+            tokio::time::sleep(Duration::from_micros(EXTENSION_MICROS.into()) / 4).await;
+            self.send(&[NotifyState::ExtendTimeoutUsec(EXTENSION_MICROS)]);
         }
     }
 
-    fn send(&self, message: &str) {
-        let Some((socket, address)) = self.to.as_deref() else {
+    fn send(&self, states: &[NotifyState<'_>]) {
+        let Some(address) = &self.to else {
             return;
         };
-        if let Err(error) = socket.send_to_addr(message.as_bytes(), address) {
+        let lines: Vec<String> = states.iter().map(ToString::to_string).collect();
+        let message = lines.join("\n");
+        let sent = match address.as_abstract_name() {
+            // The crate reads `NOTIFY_SOCKET` itself, and would take `@NAME` for a path.
+            Some(_) => UnixDatagram::unbound()
+                .and_then(|socket| socket.send_to_addr(message.as_bytes(), address))
+                .map(drop),
+            None => sd_notify::notify(states),
+        };
+        if let Err(error) = sent {
             tracing::warn!(%error, "cannot send {message:?} to the service manager");
         }
     }

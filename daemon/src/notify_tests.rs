@@ -1,3 +1,6 @@
+//! These use abstract sockets. A path must be in the environment, so `cli/tests/delivered/notify.rs` tests that with a
+//! real daemon.
+
 use std::sync::mpsc;
 
 use super::*;
@@ -5,13 +8,13 @@ use super::*;
 /// Longer than any machine takes; a test that is right never waits for it.
 const PATIENCE: Duration = Duration::from_secs(20);
 
-/// A service manager's socket, and where it is.
-fn manager() -> (tempfile::TempDir, UnixDatagram, OsString) {
-    let directory = tempfile::tempdir().unwrap();
-    let path = directory.path().join("notify");
-    let socket = UnixDatagram::bind(&path).unwrap();
+/// A service manager's socket, and its value for `NOTIFY_SOCKET`.
+fn manager() -> (UnixDatagram, OsString) {
+    let name = format!("skep-notify-{:032x}", rand::random::<u128>());
+    let address = SocketAddr::from_abstract_name(&name).unwrap();
+    let socket = UnixDatagram::bind_addr(&address).unwrap();
     socket.set_read_timeout(Some(PATIENCE)).unwrap();
-    (directory, socket, path.into())
+    (socket, format!("@{name}").into())
 }
 
 fn heard(socket: &UnixDatagram) -> String {
@@ -22,22 +25,12 @@ fn heard(socket: &UnixDatagram) -> String {
 
 #[test]
 fn a_service_manager_hears_when_the_daemon_is_ready_and_when_it_ends() {
-    let (_directory, socket, path) = manager();
-    let notifier = Notifier::open(Some(path), None);
+    let (socket, name) = manager();
+    let notifier = Notifier::new(Some(name), None);
     notifier.ready();
     assert!(heard(&socket).starts_with("READY=1\n"));
     notifier.stopping();
     assert!(heard(&socket).starts_with("STOPPING=1\n"));
-}
-
-#[test]
-fn an_abstract_socket_is_found() {
-    let name = format!("skep-notify-{}", std::process::id());
-    let at = SocketAddr::from_abstract_name(&name).unwrap();
-    let socket = UnixDatagram::bind_addr(&at).unwrap();
-    socket.set_read_timeout(Some(PATIENCE)).unwrap();
-    Notifier::open(Some(format!("@{name}").into()), None).ready();
-    assert!(heard(&socket).starts_with("READY=1\n"));
 }
 
 #[test]
@@ -47,25 +40,28 @@ fn nobody_to_tell_is_no_trouble() {
         .enable_all()
         .build()
         .unwrap();
-    for socket in [None, Some("".into()), Some("/nowhere/notify".into())] {
-        Notifier::open(socket, watchdog).ready();
+    let (_, closed) = manager();
+    for socket in [None, Some("".into()), Some(closed)] {
+        Notifier::new(socket, watchdog).ready();
     }
     // Returns, since there is no service manager to notify.
-    runtime.block_on(Notifier::open(None, watchdog).keep_alive());
-    let (_directory, _socket, path) = manager();
-    runtime.block_on(Notifier::open(Some(path), None).keep_alive());
+    runtime.block_on(Notifier::new(None, watchdog).keep_alive());
+    let (_socket, name) = manager();
+    for disabled in [None, Some(Duration::ZERO)] {
+        runtime.block_on(Notifier::new(Some(name.clone()), disabled).keep_alive());
+    }
 }
 
 #[test]
 fn signs_of_life_end_when_the_runtime_is_stuck() {
-    let (_directory, socket, path) = manager();
+    let (socket, name) = manager();
     let watchdog = Duration::from_millis(20);
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(1)
         .enable_all()
         .build()
         .unwrap();
-    let notifier = Notifier::open(Some(path), Some(watchdog));
+    let notifier = Notifier::new(Some(name), Some(watchdog));
     runtime.spawn(notifier.keep_alive());
     assert_eq!(heard(&socket), "WATCHDOG=1");
     assert_eq!(heard(&socket), "WATCHDOG=1");
