@@ -146,3 +146,7 @@ fn file_target<I>(used: &FileUse<I>, id: impl Into<FileId>) -> (FileId, FileTarg
     };
     (id.into(), shown)
 }
+
+#[cfg(test)]
+#[path = "redaction_tests.rs"]
+mod tests;
