@@ -208,8 +208,8 @@ use skep_worker::exec::shim::{
     Connection as _, Launcher as _, ShimError as _, reap as _, receive_descriptor as _,
 };
 use skep_worker::exec::{
-    Found as _, FoundStage as _, GivenFile as _, bundle as _, cgroup as _, image as _, logs as _,
-    mounts as _, runtime as _, seccomp as _, shim as _,
+    Exec as _, Found as _, FoundStage as _, GivenFile as _, bundle as _, cgroup as _, image as _,
+    logs as _, mounts as _, runtime as _, seccomp as _, shim as _,
 };
 use skep_worker::health::Known as _;
 use skep_worker::identity::{Home as _, Itself as _, JoinAs as _, come_back as _};

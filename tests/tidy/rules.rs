@@ -299,7 +299,9 @@ fn containers_do_not_depend_on_the_agent(path: &str, text: &str) -> Vec<String> 
             false => words(rest).next().unwrap_or_default(),
         });
         let above = imported.find(|name| *name != "compat" && !CONTAINER_LAYER.contains(name));
-        let named = above.or_else(|| words(&line).find(|word| word.starts_with("Assigned")));
+        // `Exec` belongs to the agent, although its released path is in `exec`.
+        let is_agent_type = |word: &&str| word.starts_with("Assigned") || *word == "Exec";
+        let named = above.or_else(|| words(&line).find(is_agent_type));
         wrong.extend(named.map(|name| format!("line {number}: the container layer names {name}")));
     }
     wrong

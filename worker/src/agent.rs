@@ -18,11 +18,11 @@ use tokio::task::JoinSet;
 
 use crate::clock::Clock;
 use crate::db::{Db, DbError};
-use crate::exec::{Exec, ExecError, RecoveredContainer, RecoveredStage};
+use crate::exec::{ExecError, RecoveredContainer, RecoveredStage};
 use crate::health_log::HealthLog;
 use crate::report::Outbox;
 use crate::step::{Cause, Ending, Local, Mounts, Stage};
-use crate::task::{Contents, DesiredTask, Driver, DriverDeps, TaskAssignment};
+use crate::task::{Contents, DesiredTask, Driver, DriverDeps, Exec, TaskAssignment};
 use skep_proto::error::with_causes;
 
 /// Initial retry delay after a view could not be fully programmed; it doubles each time.

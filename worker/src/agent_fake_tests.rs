@@ -57,25 +57,21 @@ impl FakeExec {
 }
 
 impl Exec for FakeExec {
-    async fn pull(&self, request: &ContainerRequest) -> Result<(), ExecError> {
+    async fn fetch(&self, task: &AssignedTask) -> Result<(), ExecError> {
         self.note("fetch");
         if self.no_image.load(Ordering::SeqCst) {
             std::future::pending::<()>().await;
         }
-        match request.spec.image.name.as_str() {
+        match task.spec.container.image.name.as_str() {
             "missing:latest" => Err(ExecError::new("nobody has it")),
             _ => Ok(()),
         }
     }
 
-    async fn create_container(
-        &self,
-        request: &ContainerRequest,
-        _netns: &Path,
-    ) -> Result<(), ExecError> {
+    async fn create(&self, task: &AssignedTask, _netns: &Path) -> Result<(), ExecError> {
         self.note("create");
-        self.may_panic("create", request.id);
-        self.set(request.id, FakeStage::Created);
+        self.may_panic("create", task.id);
+        self.set(task.id, FakeStage::Created);
         Ok(())
     }
 
@@ -145,9 +141,9 @@ impl Exec for FakeExec {
         self.paused.load(Ordering::SeqCst)
     }
 
-    async fn health_check(&self, request: &ContainerRequest) -> Option<Check> {
-        self.may_panic("check", request.id);
-        Check::of(request.spec.health.as_ref(), None)
+    async fn check(&self, task: &AssignedTask) -> Option<Check> {
+        self.may_panic("check", task.id);
+        Check::of(task.spec.container.health.as_ref(), None)
     }
 
     async fn unmount(&self, _task: TaskId) -> Result<(), ExecError> {

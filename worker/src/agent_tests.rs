@@ -21,7 +21,7 @@ mod fake;
 mod files;
 #[path = "agent_stop_tests.rs"]
 mod stop;
-use crate::exec::{ContainerRequest, Exit, InjectedFile};
+use crate::exec::{Exit, InjectedFile};
 pub(crate) use fake::FakeExec;
 use fake::FakeStage;
 

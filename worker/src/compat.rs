@@ -1,32 +1,5 @@
 //! Names of earlier releases, forwarded to what replaces them.
 
-use std::path::Path;
-
-use skep_image::Source;
-use skep_proto::assignment::AssignedTask;
-
-use crate::exec::container::ContainerExec;
-use crate::exec::{Exec, ExecError};
-use crate::health::Check;
-use crate::task::container_request;
-
-impl<S: Source + 'static> ContainerExec<S> {
-    #[doc(hidden)]
-    pub async fn fetch(&self, task: &AssignedTask) -> Result<(), ExecError> {
-        self.pull(&container_request(task)).await
-    }
-
-    #[doc(hidden)]
-    pub async fn create(&self, task: &AssignedTask, netns: &Path) -> Result<(), ExecError> {
-        self.create_container(&container_request(task), netns).await
-    }
-
-    #[doc(hidden)]
-    pub async fn check(&self, task: &AssignedTask) -> Option<Check> {
-        self.health_check(&container_request(task)).await
-    }
-}
-
 // Moved and renamed items, by the module that had them.
 
 pub mod in_root {
@@ -43,6 +16,7 @@ pub mod in_dial {
 }
 
 pub mod in_exec {
+    pub use crate::Exec;
     pub use crate::exec::{
         InjectedFile as GivenFile, RecoveredContainer as Found, RecoveredStage as FoundStage,
     };

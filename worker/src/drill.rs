@@ -23,7 +23,7 @@ use self::filler::{Filled, Filler};
 use crate::agent::Agent;
 use crate::clock::wall_now;
 use crate::db::{Db, DbError, DrillRecord, UndoneRecord};
-use crate::exec::Exec;
+use crate::task::Exec;
 use skep_proto::error::with_causes;
 
 /// Re-executes the daemon without a graceful shutdown. Returns only on failure.

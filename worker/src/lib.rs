@@ -39,4 +39,5 @@ pub use dial::{CurrentRoots, Dial};
 pub use drill::RestartFn;
 pub use session::{ClusterInfo, REMOVED};
 pub use skep_image::unpack::{UNPACK_SUBCOMMAND, unpack_main};
+pub use task::Exec;
 pub use worker::{Config, Worker, WorkerError};

@@ -25,8 +25,8 @@ use crate::blobs::Peers;
 use crate::db::Db;
 use crate::dial::{CurrentRoots, Dial};
 use crate::drill::{DrillStatus, Drills};
-use crate::exec::Exec;
 use crate::report::Outbox;
+use crate::task::Exec;
 use crate::{connect, resources};
 
 mod address;

@@ -19,7 +19,7 @@ use tokio::sync::watch;
 
 use crate::clock::{Clock, Moment, wall_now};
 use crate::db::Db;
-use crate::exec::{Exec, ExecError, Exit};
+use crate::exec::{ExecError, Exit};
 use crate::health::{Health, PriorHealth};
 use crate::health_log::HealthLog;
 use crate::report::Outbox;
@@ -27,12 +27,13 @@ use crate::step::{Action, Cause, Ending, HealthState, Local, Mounts, PullBackoff
 use skep_proto::error::with_causes;
 
 mod check;
+mod exec;
 mod files;
 mod panic;
 mod request;
 mod templates;
 
-pub(crate) use request::container_request;
+pub use exec::Exec;
 use templates::expand_templates;
 
 /// Delay before retrying a required operation.
@@ -133,8 +134,7 @@ impl<E: Exec, K: Kernel> Driver<E, K> {
                     false => PriorHealth::Nothing,
                 };
                 let begin = |check| Health::begin(check, self.tools.clock.now(), known);
-                let request = container_request(&order.task);
-                let check = self.tools.exec.health_check(&request).await;
+                let check = self.tools.exec.check(&order.task).await;
                 self.local.health =
                     check.map_or(HealthState::Never, |check| HealthState::By(begin(check)));
                 self.tell_health(None);
@@ -195,9 +195,8 @@ impl<E: Exec, K: Kernel> Driver<E, K> {
                 .as_ref()
                 .is_none_or(|order| order.task.desired > TaskState::Running)
         };
-        let request = container_request(&order.task);
         let fetched = tokio::select! {
-            fetched = exec.pull(&request) => Some(fetched),
+            fetched = exec.fetch(&order.task) => Some(fetched),
             _ = self.wanted.wait_for(stop) => None,
         };
         match fetched {
@@ -249,8 +248,7 @@ impl<E: Exec, K: Kernel> Driver<E, K> {
         };
         // Also if the creation fails: it may have mounted some of its volumes.
         self.local.mounts = Mounts::of(&task);
-        let request = container_request(&task);
-        match self.tools.exec.create_container(&request, &netns).await {
+        match self.tools.exec.create(&task, &netns).await {
             Ok(()) => {
                 self.local.files.clear();
                 self.local.note = self.tools.exec.note(self.id);

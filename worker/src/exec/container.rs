@@ -1,4 +1,4 @@
-//! The real [`Exec`]: combines image, bundle and runtime.
+//! The operations on this node's containers: combines image, bundle and runtime.
 
 mod devices;
 mod files;
@@ -25,7 +25,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::containers::Containers;
 use super::pull::ImagePuller;
-use super::{ContainerRequest, Exec, ExecError, Exit, InjectedFile, RecoveredContainer, inject};
+use super::{ContainerRequest, ExecError, Exit, InjectedFile, RecoveredContainer, inject};
 use crate::health::Check;
 use crate::metrics::metrics;
 use crate::volumes::Volumes;
@@ -199,14 +199,21 @@ impl<S: Source + 'static> ContainerExec<S> {
         })
         .await
     }
-}
 
-impl<S: Source + 'static> Exec for ContainerExec<S> {
-    async fn pull(&self, request: &ContainerRequest) -> Result<(), ExecError> {
+    /// Pulls and verifies the image, and keeps it until the container is removed. Cancel-safe.
+    ///
+    /// # Errors
+    /// Fails if the image cannot be pulled or verified.
+    pub async fn pull(&self, request: &ContainerRequest) -> Result<(), ExecError> {
         self.origins.obtain(request).await
     }
 
-    async fn create_container(
+    /// Creates a container in the network namespace at `netns`, without starting its program. Leaves nothing
+    /// behind on failure.
+    ///
+    /// # Errors
+    /// Fails if the image, a mount or the spec cannot be used, or the runtime fails.
+    pub async fn create_container(
         &self,
         request: &ContainerRequest,
         netns: &Path,
@@ -226,7 +233,12 @@ impl<S: Source + 'static> Exec for ContainerExec<S> {
         }
     }
 
-    async fn give(&self, task: TaskId, given: Vec<InjectedFile>) -> Result<(), ExecError> {
+    /// Mounts files into the task's created or running container, each atomically replacing the previous one at its
+    /// path. Their content is never written to disk.
+    ///
+    /// # Errors
+    /// Fails if the container has no process, or a file cannot be mounted.
+    pub async fn give(&self, task: TaskId, given: Vec<InjectedFile>) -> Result<(), ExecError> {
         let container = self.container(task)?;
         let gone = || ExecError::new(format!("task {task} has no process"));
         let inside = inject::open(container.pid().ok_or_else(gone)?)?;
@@ -238,7 +250,11 @@ impl<S: Source + 'static> Exec for ContainerExec<S> {
         off_runtime(move || inject::show(&inside, &given)).await
     }
 
-    async fn start(&self, task: TaskId) -> Result<i32, ExecError> {
+    /// Starts the container's program and returns its process id.
+    ///
+    /// # Errors
+    /// Fails if the container does not exist, or its program cannot be started.
+    pub async fn start(&self, task: TaskId) -> Result<i32, ExecError> {
         let container = self.container(task)?;
         let begin = Instant::now();
         if let Err(error) = container.start().await {
@@ -253,13 +269,18 @@ impl<S: Source + 'static> Exec for ContainerExec<S> {
         Ok(container.pid().unwrap_or_default())
     }
 
-    async fn signal(&self, task: TaskId, signal: Option<i32>) -> Result<(), ExecError> {
+    /// Sends a signal to the container's init process; `None` sends the image's stop signal.
+    ///
+    /// # Errors
+    /// Fails if the container does not exist, or the signal cannot be sent.
+    pub async fn signal(&self, task: TaskId, signal: Option<i32>) -> Result<(), ExecError> {
         let container = self.container(task)?;
         let signal = signal.unwrap_or_else(|| container.stop_signal());
         container.kill(signal).await.map_err(chain)
     }
 
-    async fn waiting(&self, task: TaskId) -> usize {
+    /// Returns the number of connections that the container has not accepted yet.
+    pub async fn waiting(&self, task: TaskId) -> usize {
         let Some(pid) = self.container(task).ok().and_then(|it| it.pid()) else {
             return 0;
         };
@@ -267,14 +288,19 @@ impl<S: Source + 'static> Exec for ContainerExec<S> {
         counted.unwrap_or_default()
     }
 
-    async fn kill(&self, task: TaskId) -> Result<(), ExecError> {
+    /// Kills all processes of the container.
+    ///
+    /// # Errors
+    /// Fails if the container does not exist, or the signal cannot be sent.
+    pub async fn kill(&self, task: TaskId) -> Result<(), ExecError> {
         self.container(task)?
             .kill(libc::SIGKILL)
             .await
             .map_err(chain)
     }
 
-    async fn wait(&self, task: TaskId) -> Exit {
+    /// Waits until the container exits. Cancel-safe, and may be called again.
+    pub async fn wait(&self, task: TaskId) -> Exit {
         match self.container(task) {
             Ok(container) => exit(&container.wait().await),
             Err(error) => Exit {
@@ -285,7 +311,12 @@ impl<S: Source + 'static> Exec for ContainerExec<S> {
         }
     }
 
-    async fn run(
+    /// Runs an exec process, such as a health check, to completion and returns the last `keep` bytes of its output. A
+    /// process that takes longer than `within` is killed and has no exit code.
+    ///
+    /// # Errors
+    /// Fails if the container is not running, or the process cannot be started.
+    pub async fn run(
         &self,
         task: TaskId,
         plan: &ExecPlan,
@@ -296,7 +327,8 @@ impl<S: Source + 'static> Exec for ContainerExec<S> {
         container.run(plan, within, keep).await.map_err(chain)
     }
 
-    async fn is_paused(&self, task: TaskId) -> bool {
+    /// Returns whether the container is paused.
+    pub async fn is_paused(&self, task: TaskId) -> bool {
         let Ok(container) = self.container(task) else {
             return false;
         };
@@ -304,7 +336,12 @@ impl<S: Source + 'static> Exec for ContainerExec<S> {
         looked.await.unwrap_or_default()
     }
 
-    async fn unmount(&self, task: TaskId) -> Result<(), ExecError> {
+    /// Releases the mounts of a task that has ended: volumes that no other task uses are unmounted when this succeeds.
+    /// Its files and its claim on its volumes stay until it is removed. May be repeated.
+    ///
+    /// # Errors
+    /// Fails if the container cannot be killed, or a volume cannot be unmounted.
+    pub async fn unmount(&self, task: TaskId) -> Result<(), ExecError> {
         // One that was cancelled or could not start has been killed, and may not be gone yet.
         if let Ok(container) = self.container(task)
             && container.ended().is_none()
@@ -322,7 +359,11 @@ impl<S: Source + 'static> Exec for ContainerExec<S> {
         .await
     }
 
-    async fn remove(&self, task: TaskId) -> Result<(), ExecError> {
+    /// Removes everything that is left of the container. Missing parts are not an error.
+    ///
+    /// # Errors
+    /// Fails if the container cannot be deleted, or its resources cannot be released.
+    pub async fn remove(&self, task: TaskId) -> Result<(), ExecError> {
         if let Ok(container) = self.container(task) {
             container.delete().await.map_err(chain)?;
         }
@@ -331,29 +372,38 @@ impl<S: Source + 'static> Exec for ContainerExec<S> {
         Ok(())
     }
 
-    async fn recover(&self) -> Result<Vec<RecoveredContainer>, ExecError> {
+    /// Finds the containers that a previous daemon left, and removes orphaned resources.
+    ///
+    /// # Errors
+    /// Fails if the state of the containers cannot be read.
+    pub async fn recover(&self) -> Result<Vec<RecoveredContainer>, ExecError> {
         self.find_containers().await
     }
 
-    fn note(&self, task: TaskId) -> String {
+    /// Returns a notice for the user of a running task, for example that its volume was newly created; empty if there
+    /// is none.
+    pub fn note(&self, task: TaskId) -> String {
         self.notes().get(&task).cloned().unwrap_or_default()
     }
 
-    async fn health_check(&self, request: &ContainerRequest) -> Option<Check> {
+    /// Returns a container's health check: its spec's, or else the image's.
+    pub async fn health_check(&self, request: &ContainerRequest) -> Option<Check> {
         let digest = self.origins.obtained(request).await.ok();
         let held = digest.and_then(|digest| self.store.image(&digest));
         let image = held.and_then(|held| held.config.healthcheck.as_ref().map(HealthCheck::from));
         Check::of(request.spec.health.as_ref(), image.as_ref())
     }
 
-    fn volumes(&self) -> Vec<String> {
+    /// Lists this node's named volumes in ascending order. Blocks briefly.
+    pub fn volumes(&self) -> Vec<String> {
         self.volumes.names().unwrap_or_else(|error| {
             tracing::warn!(%error, "cannot list the volumes of this node");
             Vec::new()
         })
     }
 
-    fn images(&self) -> Vec<Digest> {
+    /// Lists the manifest digests of the complete images in ascending order.
+    pub fn images(&self) -> Vec<Digest> {
         self.store
             .images()
             .iter()

@@ -1,7 +1,8 @@
 //! Containers on this node: their images, and their life cycle from creation to removal.
 //!
-//! The owner of a container describes it in a [`ContainerRequest`] and controls it through [`Exec`]. This layer knows
-//! nothing of services, assignments or managers, and imports nothing from the agent.
+//! The owner of a container describes it in a [`ContainerRequest`] and controls it through
+//! [`container::ContainerExec`]. This layer knows nothing of services, assignments or managers, and imports nothing
+//! from the agent.
 
 pub mod container;
 pub mod containers;
@@ -9,21 +10,15 @@ mod inject;
 mod pull;
 mod request;
 
-use std::future::Future;
-use std::path::Path;
 use std::time::Duration;
 
 use skep_proto::file::{Content, FileKind};
 use skep_proto::ids::TaskId;
-use skep_proto::image::Digest;
 use skep_proto::time::WallTime;
-
-use crate::health::Check;
 
 #[doc(hidden)]
 pub use crate::compat::in_exec::*;
 pub use request::ContainerRequest;
-use skep_runtime::runtime::{ExecPlan, RunOutcome};
 
 /// A failed container operation, with a message for the user.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -139,99 +134,4 @@ pub struct InjectedFile {
     pub gid: u32,
     /// Permission bits.
     pub mode: u32,
-}
-
-/// The container operations that an owner needs from this machine, apart from networking.
-pub trait Exec: Send + Sync + 'static {
-    /// Pulls and verifies the image, and keeps it until the container is removed. Cancel-safe.
-    fn pull(
-        &self,
-        request: &ContainerRequest,
-    ) -> impl Future<Output = Result<(), ExecError>> + Send;
-
-    /// Creates a container in the network namespace at `netns`, without starting its program. Leaves nothing
-    /// behind on failure.
-    fn create_container(
-        &self,
-        request: &ContainerRequest,
-        netns: &Path,
-    ) -> impl Future<Output = Result<(), ExecError>> + Send;
-
-    /// Mounts files into the task's created or running container, each atomically replacing the previous one at its
-    /// path. Their content is never written to disk.
-    fn give(
-        &self,
-        task: TaskId,
-        files: Vec<InjectedFile>,
-    ) -> impl Future<Output = Result<(), ExecError>> + Send;
-
-    /// Starts the container's program and returns its process id.
-    fn start(&self, task: TaskId) -> impl Future<Output = Result<i32, ExecError>> + Send;
-
-    /// Sends a signal to the container's init process; `None` sends the image's stop signal.
-    fn signal(
-        &self,
-        task: TaskId,
-        signal: Option<i32>,
-    ) -> impl Future<Output = Result<(), ExecError>> + Send;
-
-    /// Returns the number of connections that the container has not accepted yet.
-    fn waiting(&self, _task: TaskId) -> impl Future<Output = usize> + Send {
-        std::future::ready(0)
-    }
-
-    /// Kills all processes of the container.
-    fn kill(&self, task: TaskId) -> impl Future<Output = Result<(), ExecError>> + Send;
-
-    /// Waits until the container exits. Cancel-safe, and may be called again.
-    fn wait(&self, task: TaskId) -> impl Future<Output = Exit> + Send;
-
-    /// Runs an exec process, such as a health check, to completion and returns the last `keep` bytes of its output. A
-    /// process that takes longer than `within` is killed and has no exit code.
-    fn run(
-        &self,
-        task: TaskId,
-        plan: &ExecPlan,
-        within: Duration,
-        keep: usize,
-    ) -> impl Future<Output = Result<RunOutcome, ExecError>> + Send;
-
-    /// Returns whether the container is paused.
-    fn is_paused(&self, _task: TaskId) -> impl Future<Output = bool> + Send {
-        std::future::ready(false)
-    }
-
-    /// Releases the mounts of a task that has ended: volumes that no other task uses are unmounted when this succeeds.
-    /// Its files and its claim on its volumes stay until it is removed. May be repeated.
-    fn unmount(&self, _task: TaskId) -> impl Future<Output = Result<(), ExecError>> + Send {
-        std::future::ready(Ok(()))
-    }
-
-    /// Removes everything that is left of the container. Missing parts are not an error.
-    fn remove(&self, task: TaskId) -> impl Future<Output = Result<(), ExecError>> + Send;
-
-    /// Finds the containers that a previous daemon left, and removes orphaned resources.
-    fn recover(&self) -> impl Future<Output = Result<Vec<RecoveredContainer>, ExecError>> + Send;
-
-    /// Returns a notice for the user of a running task, for example that its volume was newly created; empty if there
-    /// is none.
-    fn note(&self, _task: TaskId) -> String {
-        String::new()
-    }
-
-    /// Returns a container's health check: its spec's, or else the image's.
-    fn health_check(
-        &self,
-        _request: &ContainerRequest,
-    ) -> impl Future<Output = Option<Check>> + Send {
-        std::future::ready(None)
-    }
-
-    /// Lists this node's named volumes in ascending order. Blocks briefly.
-    fn volumes(&self) -> Vec<String> {
-        Vec::new()
-    }
-
-    /// Lists the manifest digests of the complete images in ascending order.
-    fn images(&self) -> Vec<Digest>;
 }

@@ -8,7 +8,7 @@ use skep_proto::level::Feature;
 use skep_proto::wire::{self, v1};
 
 use super::{Session, SessionError};
-use crate::exec::Exec;
+use crate::task::Exec;
 
 impl<E: Exec, K: Kernel> Session<E, K> {
     /// Remembers who and where the managers are. An empty list is ignored.

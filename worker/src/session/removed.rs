@@ -8,7 +8,7 @@ use skep_proto::channel;
 
 use super::cluster_info::REMOVED;
 use super::{Session, SessionError};
-use crate::exec::Exec;
+use crate::task::Exec;
 
 impl SessionError {
     /// Returns the incarnation of the cluster that removed this node, if the manager reports a removal.

@@ -7,9 +7,10 @@ use skep_netd::Kernel;
 use skep_proto::task::TaskState;
 use skep_proto::time::WallTime;
 
+use super::exec::Exec;
 use super::{DesiredTask, Driver};
 use crate::clock::wall_now;
-use crate::exec::{Exec, ExecError, Exit};
+use crate::exec::{ExecError, Exit};
 use crate::health::{Check, Outcome};
 use crate::health_log::{CheckRun, Condition};
 use crate::step::HealthState;

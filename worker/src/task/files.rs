@@ -6,9 +6,10 @@ use skep_proto::expand::TemplateContext;
 use skep_proto::file::{Content, FileId};
 use skep_proto::spec::FileUse;
 
+use super::exec::Exec;
 use super::templates::expand_templates;
 use super::{Contents, Driver, RETRY_DELAY, TaskAssignment};
-use crate::exec::{Exec, ExecError, InjectedFile};
+use crate::exec::{ExecError, InjectedFile};
 use crate::step::{Local, Stage, pending_files, signals};
 use skep_proto::error::with_causes;
 

@@ -6,8 +6,9 @@ use std::panic::AssertUnwindSafe;
 use futures_util::FutureExt;
 use skep_netd::Kernel;
 
+use super::exec::Exec;
 use super::{Driver, TaskAssignment};
-use crate::exec::{Exec, ExecError};
+use crate::exec::ExecError;
 use crate::step::{Action, Stage};
 
 impl<E: Exec, K: Kernel> Driver<E, K> {

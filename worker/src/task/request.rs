@@ -8,7 +8,7 @@ use skep_proto::assignment::{AssignedAttachment, AssignedTask};
 use crate::exec::ContainerRequest;
 
 /// Returns the request for a task's container. Templates are not expanded here.
-pub(crate) fn container_request(task: &AssignedTask) -> ContainerRequest {
+pub(super) fn container_request(task: &AssignedTask) -> ContainerRequest {
     ContainerRequest {
         id: task.id,
         name: task.container_name(),

@@ -8,7 +8,6 @@ use skep_proto::spec::STOP_GRACE;
 use tokio::task::JoinSet;
 
 use super::Worker;
-use crate::exec::Exec;
 use skep_proto::error::with_causes;
 use skep_runtime::runtime::Container;
 

@@ -8,7 +8,7 @@ use skep_proto::ids::TaskId;
 
 use super::{ContainerExec, chain, exit, files, off_runtime, wall};
 use crate::exec::containers::NAME;
-use crate::exec::{Exec, ExecError, Exit, RecoveredContainer, RecoveredStage};
+use crate::exec::{ExecError, Exit, RecoveredContainer, RecoveredStage};
 use skep_image::Source;
 use skep_runtime::runtime::{Anchor, Container, State};
 
