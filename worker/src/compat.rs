@@ -16,6 +16,7 @@ pub mod in_dial {
 }
 
 pub mod in_exec {
+    pub use crate::Exec;
     pub use crate::exec::{
         InjectedFile as GivenFile, RecoveredContainer as Found, RecoveredStage as FoundStage,
     };

@@ -25,16 +25,16 @@ use crate::blobs::Peers;
 use crate::db::Db;
 use crate::dial::{CurrentRoots, Dial};
 use crate::drill::{DrillStatus, Drills};
-use crate::exec::Exec;
 use crate::report::Outbox;
+use crate::task::Exec;
 use crate::{connect, resources};
 
+mod address;
 mod cluster_info;
 mod managers;
 mod removed;
 
-pub use cluster_info::ClusterInfo;
-pub use removed::REMOVED;
+pub use cluster_info::{ClusterInfo, REMOVED};
 
 /// The protocol version.
 const VERSION: u32 = 1;
@@ -292,7 +292,7 @@ impl<E: Exec, K: Kernel> Session<E, K> {
             description: Some((&description).into()),
             held: self.agent.held().await.map(Into::into),
             images: Some(images.as_slice().into()),
-            moved: resources::has_moved(self.door.ip(), &self.db).await,
+            moved: address::has_moved(self.door.ip(), &self.db).await,
         };
         send(&sender, v1::worker_message::Message::Hello(hello))?;
         let greeted = async {

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::error::Error;
 use std::future::Future;
 use std::sync::Arc;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use skep_netd::{HostPort, Kernel, Netd};
 use skep_proto::assignment::AssignedTask;
@@ -17,21 +17,23 @@ use skep_proto::task::TaskState;
 use skep_proto::time::WallTime;
 use tokio::sync::watch;
 
+use crate::clock::{Clock, Moment, wall_now};
 use crate::db::Db;
-use crate::exec::{Exec, ExecError, Exit};
+use crate::exec::{ExecError, Exit};
 use crate::health::{Health, PriorHealth};
 use crate::health_log::HealthLog;
 use crate::report::Outbox;
-use crate::step::{
-    Action, Cause, Ending, HealthState, Local, Moment, Mounts, PullBackoff, Stage, step,
-};
+use crate::step::{Action, Cause, Ending, HealthState, Local, Mounts, PullBackoff, Stage, step};
 use skep_proto::error::with_causes;
 
 mod check;
+mod exec;
 mod files;
 mod panic;
+mod request;
 mod templates;
 
+pub use exec::Exec;
 use templates::expand_templates;
 
 /// Delay before retrying a required operation.
@@ -73,31 +75,6 @@ pub(crate) struct DriverDeps<E, K> {
     pub(crate) outbox: Arc<Outbox>,
     pub(crate) healths: HealthLog,
     pub(crate) clock: Clock,
-}
-
-/// The machine's clocks.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Clock(Instant);
-
-impl Clock {
-    pub(crate) fn new() -> Self {
-        Self(Instant::now())
-    }
-
-    pub(crate) fn now(self) -> Moment {
-        Moment(self.0.elapsed())
-    }
-
-    fn until(self, moment: Moment) -> Duration {
-        moment.0.saturating_sub(self.0.elapsed())
-    }
-}
-
-pub(crate) fn wall_now() -> WallTime {
-    let since = SystemTime::now()
-        .duration_since(UNIX_EPOCH)
-        .unwrap_or_default();
-    WallTime::from_unix_millis(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
 }
 
 /// Drives one task.
