@@ -35,10 +35,10 @@ fn root() -> PathBuf {
 fn files() -> Vec<File> {
     let root = root();
     let mut found = Vec::new();
-    for room in [
+    for member in [
         "cli", "daemon", "deploy", "manager", "netd", "proto", "tests", "worker",
     ] {
-        collect(&root, &root.join(room), &mut found);
+        collect(&root, &root.join(member), &mut found);
     }
     found.sort_by(|one, other| one.path.cmp(&other.path));
     found

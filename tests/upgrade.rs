@@ -109,8 +109,8 @@ fn two_releases_run_side_by_side_and_no_container_stops() {
             .collect()
     };
     let risen = || {
-        let told = cluster.typed("node-1", "events --since rev:0 --until 0s -f type=cluster");
-        told.contains(&format!("featurelevel.new={KNOWN}"))
+        let output = cluster.typed("node-1", "events --since rev:0 --until 0s -f type=cluster");
+        output.contains(&format!("featurelevel.new={KNOWN}"))
     };
     let before = containers();
     assert_eq!(before.len(), NODES);

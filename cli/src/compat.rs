@@ -89,6 +89,7 @@ pub mod in_commands {
 }
 
 pub mod in_commands_client {
+    pub use crate::commands::client::rpc_error as said;
     pub use crate::commands::client::{
         CallAuth as Shown, RpcError as Refusal, is_unreachable as reaches_nobody,
         require_cluster_feature as cluster_knows, require_feature as all_know,

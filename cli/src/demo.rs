@@ -110,16 +110,16 @@ pub fn run(keep: bool) -> anyhow::Result<ExitCode> {
         next_when_kept(&lab)?;
     } else {
         lab.down()?;
-        say("\nThe nodes have been removed. Next steps:\n")?;
-        say("    skep demo --keep                 run it again and keep the cluster")?;
-        say("    skep lab up                      start a test cluster of three managers")?;
-        say(
+        narrate("\nThe nodes have been removed. Next steps:\n")?;
+        narrate("    skep demo --keep                 run it again and keep the cluster")?;
+        narrate("    skep lab up                      start a test cluster of three managers")?;
+        narrate(
             "    skep daemon                      run this machine as a node (then: skep swarm init)",
         )?;
-        say(&format!("\n{}", where_skep_is()))?;
+        narrate(&format!("\n{}", where_skep_is()))?;
     }
     let seconds = begin.elapsed().as_secs_f64();
-    say(&format!("\nThe demo took {seconds:.1} s."))?;
+    narrate(&format!("\nThe demo took {seconds:.1} s."))?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -146,7 +146,7 @@ fn clean() -> anyhow::Result<()> {
 fn show(lab: &Lab) -> anyhow::Result<()> {
     step(2, "Form a cluster of three managers")?;
     // A closed stdout is reported by the next line printed.
-    form(lab, |text| drop(say(&format!("    {text}"))))?;
+    form(lab, |text| drop(narrate(&format!("    {text}"))))?;
     typed(lab, &["node", "ls"])?;
 
     step(
@@ -172,7 +172,7 @@ fn show(lab: &Lab) -> anyhow::Result<()> {
     let began = Instant::now();
     typed(lab, &create)?;
     typed(lab, &["rollout", "status", SERVICE])?;
-    say(&format!(
+    narrate(&format!(
         "    ({REPLICAS} replicas running after {:.2} s)",
         began.elapsed().as_secs_f64()
     ))?;
@@ -187,7 +187,7 @@ fn show(lab: &Lab) -> anyhow::Result<()> {
         5,
         "Call the published port: every node serves it and preserves the client address",
     )?;
-    outside(lab, &addresses(lab)?)?;
+    call_from_outside(lab, &addresses(lab)?)?;
     step(6, "Kill a node")?;
     lose_a_node(lab)
 }
@@ -199,7 +199,7 @@ fn inside(lab: &Lab) -> anyhow::Result<()> {
     let pid = task.pid.context("the task has no process")?;
     let address = eventually(|| lab.in_network_of(&task.node, pid, || client::resolve(SERVICE))?)
         .with_context(|| format!("cannot resolve {SERVICE} in {}", task.name))?;
-    say(&format!(
+    narrate(&format!(
         "    in {} on {}, the name {SERVICE} resolves to {address}; {REQUESTS} requests:",
         task.name, task.node
     ))?;
@@ -213,27 +213,27 @@ fn inside(lab: &Lab) -> anyhow::Result<()> {
             .or_default() += 1;
     }
     seen.iter()
-        .try_for_each(|(who, count)| say(&format!("        {count} × {who} answered")))
+        .try_for_each(|(who, count)| narrate(&format!("        {count} × {who} answered")))
 }
 
 /// Calls the published port of these nodes from the client machine outside the cluster.
-fn outside(lab: &Lab, nodes: &[(String, Ipv4Addr)]) -> anyhow::Result<()> {
+fn call_from_outside(lab: &Lab, nodes: &[(String, Ipv4Addr)]) -> anyhow::Result<()> {
     let (tasks, client) = (tasks(lab)?, lab.address(OUTSIDE)?.to_string());
-    say(&format!("    requests from {client}, outside the cluster:"))?;
+    narrate(&format!("    requests from {client}, outside the cluster:"))?;
     for (name, address) in nodes {
         let url = SocketAddr::from((*address, PUBLISHED));
         let body =
             eventually(|| lab.in_network(OUTSIDE, || client::get(url))?).with_context(|| {
                 format!("cannot call port {PUBLISHED} of {name} from outside the cluster")
             })?;
-        let answer = HelloResponse::read(&body)?;
-        let (who, saw) = (answer.who(&tasks), &answer.client);
+        let response = HelloResponse::read(&body)?;
+        let (who, saw) = (response.who(&tasks), &response.client);
         if *saw != client {
             bail!(
                 "{who} answered a request from {client} to {name}, but saw the client address {saw}"
             );
         }
-        say(&format!(
+        narrate(&format!(
             "        http://{url} ({name}): {who} answered and saw the client {saw}"
         ))?;
     }
@@ -245,7 +245,7 @@ fn lose_a_node(lab: &Lab) -> anyhow::Result<()> {
         .iter()
         .filter(|task| task.runs() && task.node == VICTIM)
         .count();
-    say(&format!(
+    narrate(&format!(
         "    $ skep lab kill {VICTIM}      ({lost} of {REPLICAS} tasks run there)"
     ))?;
     lab.kill(VICTIM)?;
@@ -259,7 +259,7 @@ fn lose_a_node(lab: &Lab) -> anyhow::Result<()> {
             .count();
         if elsewhere == REPLICAS {
             let seconds = began.elapsed().as_secs_f64();
-            say(&format!(
+            narrate(&format!(
                 "    {REPLICAS} of {REPLICAS} run elsewhere {seconds:.1} s after the failure"
             ))?;
             typed(lab, &["node", "ls"])?;
@@ -268,7 +268,7 @@ fn lose_a_node(lab: &Lab) -> anyhow::Result<()> {
                 .into_iter()
                 .filter(|(name, _)| name != VICTIM)
                 .collect();
-            return outside(lab, &left);
+            return call_from_outside(lab, &left);
         }
         crate::lab::pause();
     }
@@ -280,23 +280,23 @@ fn lose_a_node(lab: &Lab) -> anyhow::Result<()> {
 
 fn next_when_kept(lab: &Lab) -> anyhow::Result<()> {
     let address = lab.address(FIRST)?;
-    say("\nThe cluster is running. Next steps:\n")?;
-    say(&format!(
+    narrate("\nThe cluster is running. Next steps:\n")?;
+    narrate(&format!(
         "    skep lab start {VICTIM}                              restart the killed node"
     ))?;
-    say(&format!(
+    narrate(&format!(
         "    skep lab exec {FIRST} -- skep service scale {SERVICE}=10"
     ))?;
-    say(&format!(
+    narrate(&format!(
         "    skep lab exec {FIRST} -- skep service ps {SERVICE}"
     ))?;
-    say(&format!(
+    narrate(&format!(
         "    skep lab exec outside -- curl -s http://{address}:{PUBLISHED}   (needs curl)"
     ))?;
-    say(
+    narrate(
         "    skep lab cut node-2                                partition a node; lab heal undoes it",
     )?;
-    say(&format!(
+    narrate(&format!(
         "    skep lab down --name {NAME}                          remove the cluster\n\n{}",
         where_skep_is()
     ))
@@ -304,11 +304,11 @@ fn next_when_kept(lab: &Lab) -> anyhow::Result<()> {
 
 /// Prints a command, runs it on the first node, and prints its output.
 fn typed(lab: &Lab, args: &[&str]) -> anyhow::Result<()> {
-    say(&format!("    $ skep {}", args.join(" ")))?;
+    narrate(&format!("    $ skep {}", args.join(" ")))?;
     let text = skep(lab, FIRST, args)?;
     text.trim_end()
         .lines()
-        .try_for_each(|line| say(&format!("    {line}")))
+        .try_for_each(|line| narrate(&format!("    {line}")))
 }
 
 fn tasks(lab: &Lab) -> anyhow::Result<Vec<Task>> {
@@ -333,9 +333,9 @@ fn eventually<T>(mut attempt: impl FnMut() -> anyhow::Result<T>) -> anyhow::Resu
 }
 
 fn step(number: u8, title: &str) -> anyhow::Result<()> {
-    say(&format!("\n[{number}/6] {title}"))
+    narrate(&format!("\n[{number}/6] {title}"))
 }
 
-fn say(text: &str) -> anyhow::Result<()> {
+fn narrate(text: &str) -> anyhow::Result<()> {
     Ok(output::line(text)?)
 }

@@ -75,7 +75,7 @@ fn report_parse_error(error: &clap::Error) -> ExitCode {
 
 fn dispatch(cli: Cli) -> anyhow::Result<ExitCode> {
     let host = cli.host.as_deref();
-    let said = TargetOptions::of(cli.context, cli.host.clone());
+    let options = TargetOptions::of(cli.context, cli.host.clone());
     match cli.command {
         Command::Daemon(args) => skep_daemon::run(skep_daemon::config::read(args, host)?),
         Command::Lab(args) => lab::run(args),
@@ -83,13 +83,13 @@ fn dispatch(cli: Cli) -> anyhow::Result<ExitCode> {
         Command::Check(args) => check::run(args),
         Command::Completion(args) => commands::shell::complete(args),
         Command::Man(args) => commands::shell::manual(&args),
-        Command::Context(command) => commands::context::run(command, &said),
+        Command::Context(command) => commands::context::run(command, &options),
         command => {
             let runtime = tokio::runtime::Builder::new_current_thread()
                 .enable_all()
                 .build()
                 .context("cannot start the async runtime")?;
-            runtime.block_on(commands::run(command, &said))
+            runtime.block_on(commands::run(command, &options))
         }
     }
 }

@@ -89,18 +89,18 @@ pub fn candidates() -> anyhow::Result<Vec<Candidate>> {
 ///
 /// # Errors
 /// Fails with a list of the candidates if there is not exactly one match.
-pub fn choose(asked: Option<SocketAddr>, port: u16) -> anyhow::Result<SocketAddr> {
-    pick(asked, port, &candidates()?)
+pub fn choose(requested: Option<SocketAddr>, port: u16) -> anyhow::Result<SocketAddr> {
+    pick(requested, port, &candidates()?)
 }
 
-fn pick(asked: Option<SocketAddr>, port: u16, all: &[Candidate]) -> anyhow::Result<SocketAddr> {
-    if let Some(asked) = asked {
-        if all.iter().any(|each| each.address == asked.ip()) || asked.ip().is_loopback() {
-            return Ok(asked);
+fn pick(requested: Option<SocketAddr>, port: u16, all: &[Candidate]) -> anyhow::Result<SocketAddr> {
+    if let Some(requested) = requested {
+        if all.iter().any(|each| each.address == requested.ip()) || requested.ip().is_loopback() {
+            return Ok(requested);
         }
         bail!(
             "--advertise-addr {}: no interface of this machine has it; choose from {}",
-            asked.ip(),
+            requested.ip(),
             listed(all)
         );
     }
@@ -183,12 +183,12 @@ mod tests {
             error.contains("192.0.2.1 (eth0), 198.51.100.1 (eth1)"),
             "{error}"
         );
-        let asked = "198.51.100.1:2377".parse().unwrap();
-        assert_eq!(pick(Some(asked), 2377, &all).unwrap(), asked);
+        let requested = "198.51.100.1:2377".parse().unwrap();
+        assert_eq!(pick(Some(requested), 2377, &all).unwrap(), requested);
     }
 
     #[test]
-    fn bridges_of_docker_beside_are_no_choice() {
+    fn docker_bridges_are_not_candidates() {
         let mut all = vec![
             on("docker0", "172.17.0.1"),
             on("docker_gwbridge", "172.18.0.1"),
@@ -207,14 +207,14 @@ mod tests {
         all.push(on("br-lan", "192.0.2.1"));
         let four = pick(None, 2377, &all).unwrap();
         assert_eq!(four, "192.0.2.1:2377".parse().unwrap());
-        let asked = "172.17.0.1:2377".parse().unwrap();
-        assert_eq!(pick(Some(asked), 2377, &all).unwrap(), asked);
+        let requested = "172.17.0.1:2377".parse().unwrap();
+        assert_eq!(pick(Some(requested), 2377, &all).unwrap(), requested);
         let bridge = of_interface("docker0", &all).unwrap();
-        assert_eq!(bridge, asked.ip());
+        assert_eq!(bridge, requested.ip());
     }
 
     #[test]
-    fn a_node_that_is_called_elsewhere_listens_there() {
+    fn a_node_listens_on_its_advertised_address() {
         for (before, address, now) in [
             ("0.0.0.0:2377", "198.51.100.1", "0.0.0.0:2377"),
             ("192.0.2.1:2400", "198.51.100.1", "198.51.100.1:2400"),
@@ -228,8 +228,8 @@ mod tests {
 
     #[test]
     fn an_address_of_another_machine_is_refused() {
-        let asked = Some("203.0.113.9:2377".parse().unwrap());
-        let error = pick(asked, 2377, &[on("eth0", "192.0.2.1")])
+        let requested = Some("203.0.113.9:2377".parse().unwrap());
+        let error = pick(requested, 2377, &[on("eth0", "192.0.2.1")])
             .unwrap_err()
             .to_string();
         assert!(

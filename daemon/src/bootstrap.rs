@@ -119,14 +119,14 @@ pub fn prepare(
     first.spec.availability = wanted.availability;
     // Set the routes now: the ingress subnet is chosen before the node's first session reports its description.
     first.description.routes = resources::describe(&BTreeMap::new()).routes;
-    let founding = Bootstrap {
+    let bootstrap = Bootstrap {
         cluster,
         node: first,
         address: advertise,
         images,
     };
     Ok(PreparedCluster {
-        founding,
+        founding: bootstrap,
         credentials,
         raft,
     })

@@ -157,14 +157,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_became_another_is_told_as_both() {
+    fn a_caller_who_switched_user_is_recorded_as_both() {
         assert_eq!(described("anna", None, "n1"), "anna@n1");
         assert_eq!(described("anna", Some("anna"), "n1"), "anna@n1");
         assert_eq!(described("root", Some("anna"), "n1"), "anna@n1 as root");
     }
 
     #[tokio::test]
-    async fn what_a_client_says_of_itself_is_thrown_away() {
+    async fn a_client_supplied_identity_is_discarded() {
         let mut request = Request::new(());
         let claim = HeaderValue::from_static("mallory@n1");
         request.headers_mut().insert(actor::HEADER, claim);
@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_directory_that_hangs_holds_up_only_who_asks_it() {
+    async fn a_hanging_user_directory_blocks_only_its_own_lookup() {
         let known: Arc<OnceLock<Option<HeaderValue>>> = Arc::default();
         let (answer, answered) = std::sync::mpsc::channel();
         let (begin, begun) = tokio::sync::oneshot::channel();

@@ -29,7 +29,7 @@ fn the_command_line_wins_over_the_file() {
 }
 
 #[test]
-fn a_wrong_file_is_refused_with_the_place() {
+fn an_invalid_file_is_refused_with_the_location() {
     let (_dir, args) = with_file("data-rot = \"/a\"\n");
     let error = format!("{:#}", read(args, None).unwrap_err());
     assert!(
@@ -112,7 +112,7 @@ fn metrics_are_off_unless_an_address_is_named() {
 }
 
 #[test]
-fn a_manager_is_as_patient_as_it_is_told() {
+fn the_election_timeout_is_configurable() {
     let patient = |text: &str, line: Option<u64>| {
         let (_dir, mut args) = with_file(text);
         args.election_timeout = line.map(Duration::from_millis);

@@ -41,17 +41,20 @@ pub async fn request_join(
     one_of(managers, |manager| identity::join(manager, &token, &plan)).await
 }
 
-/// Requests a new certificate from each manager in turn, for a member whose certificate in `held` has expired.
+/// Requests a new certificate from each manager in turn, for a member whose certificate in `credentials` has expired.
 ///
 /// # Errors
 /// As for [`request_join`].
 pub async fn request_rejoin(
     token: &str,
     managers: &[SocketAddr],
-    held: &Credentials,
+    credentials: &Credentials,
 ) -> anyhow::Result<Joined> {
     let token = read(token)?;
-    one_of(managers, |manager| identity::rejoin(manager, &token, held)).await
+    one_of(managers, |manager| {
+        identity::rejoin(manager, &token, credentials)
+    })
+    .await
 }
 
 fn read(token: &str) -> anyhow::Result<JoinToken> {
@@ -141,8 +144,8 @@ fn own_address(other: SocketAddr) -> Option<IpAddr> {
 /// # Errors
 /// Fails if the leader cannot reach this node, which remains in the cluster.
 pub async fn until_member(manager: &Manager) -> anyhow::Result<()> {
-    let mut standing = manager.standing();
-    let known = standing.wait_for(|it| !matches!(it, LeaderState::Unknown));
+    let mut leader_state = manager.leader_state();
+    let known = leader_state.wait_for(|it| !matches!(it, LeaderState::Unknown));
     match tokio::time::timeout(MEMBER_TIMEOUT, known).await {
         Ok(Ok(_)) => Ok(()),
         _ if manager.reading().leader_known => Ok(()),

@@ -73,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn containers_read_what_a_careful_shell_started_a_daemon_for() {
+    fn containers_can_read_files_despite_a_strict_umask() {
         // A mask is the whole program's, save for a thread that takes its own.
         let made = std::thread::spawn(|| {
             unshare(CloneFlags::CLONE_FS).unwrap();

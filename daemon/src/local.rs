@@ -282,11 +282,11 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn what_was_begun_is_done_though_its_user_hangs_up() {
-        let (go, told) = oneshot::channel::<()>();
+    async fn a_started_request_completes_after_the_client_disconnects() {
+        let (go, receiver) = oneshot::channel::<()>();
         let (done, seen) = oneshot::channel();
         let change = run_to_completion(async move {
-            told.await?;
+            receiver.await?;
             let _ = done.send(());
             Ok(())
         });

@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_saved_is_found_again() {
+    fn saved_membership_is_loaded_again() {
         let dir = tempfile::tempdir().unwrap();
         assert_eq!(Membership::load(dir.path()).unwrap(), None);
         sample().save(dir.path()).unwrap();
@@ -269,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_kept_is_not_changed() {
+    fn a_failed_save_changes_nothing() {
         let dir = tempfile::tempdir().unwrap();
         let mut membership = sample();
         let begin_anew = |it: &mut Membership| (it.raft, it.begun) = (None, false);

@@ -53,9 +53,9 @@ pub async fn serve(
 }
 
 async fn accept(listener: TcpListener, node: Arc<Node>) {
-    let places = Arc::new(Semaphore::new(MAX_CONNECTIONS));
+    let permits = Arc::new(Semaphore::new(MAX_CONNECTIONS));
     loop {
-        let Ok(place) = places.clone().acquire_owned().await else {
+        let Ok(place) = permits.clone().acquire_owned().await else {
             return;
         };
         match listener.accept().await {

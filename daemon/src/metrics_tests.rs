@@ -7,7 +7,7 @@ use crate::config;
 use crate::config::DaemonArgs;
 
 /// What a client reads that asks with these words.
-async fn ask(address: SocketAddr, words: &str) -> String {
+async fn http_request(address: SocketAddr, words: &str) -> String {
     let mut stream = TcpStream::connect(address).await.expect("a connection");
     let request = format!("{words} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n");
     stream
@@ -39,7 +39,7 @@ async fn metrics_are_at_their_path_and_nothing_else_is() {
         SocketAddr::from(([127, 0, 0, 1], 0)),
     );
     let address = serve(any, node, stop.clone()).await.expect("an address");
-    let text = ask(address, "GET /metrics").await;
+    let text = http_request(address, "GET /metrics").await;
     assert!(text.starts_with("HTTP/1.1 200 OK"), "{text}");
     assert!(text.contains("application/openmetrics-text"), "{text}");
     for line in [
@@ -51,9 +51,13 @@ async fn metrics_are_at_their_path_and_nothing_else_is() {
     }
     assert_eq!(text.matches("# EOF").count(), 1, "{text}");
     assert!(text.ends_with("# EOF\n"), "{text}");
-    assert!(ask(address, "GET /").await.starts_with("HTTP/1.1 404"));
     assert!(
-        ask(address, "POST /metrics")
+        http_request(address, "GET /")
+            .await
+            .starts_with("HTTP/1.1 404")
+    );
+    assert!(
+        http_request(address, "POST /metrics")
             .await
             .starts_with("HTTP/1.1 405")
     );

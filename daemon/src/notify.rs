@@ -70,10 +70,10 @@ impl Notifier {
         let Some(period) = self.watchdog.filter(|_| self.to.is_some()) else {
             return;
         };
-        let mut beat = tokio::time::interval(period / 2);
-        beat.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut ticker = tokio::time::interval(period / 2);
+        ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
-            beat.tick().await;
+            ticker.tick().await;
             match probe_runtime().await {
                 Ok(()) => self.send(&[NotifyState::Watchdog]),
                 Err(error) => {

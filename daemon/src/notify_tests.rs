@@ -6,35 +6,35 @@ use std::sync::mpsc;
 use super::*;
 
 /// Longer than any machine takes; a test that is right never waits for it.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A service manager's socket, and its value for `NOTIFY_SOCKET`.
 fn manager() -> (UnixDatagram, OsString) {
     let name = format!("skep-notify-{:032x}", rand::random::<u128>());
     let address = SocketAddr::from_abstract_name(&name).unwrap();
     let socket = UnixDatagram::bind_addr(&address).unwrap();
-    socket.set_read_timeout(Some(PATIENCE)).unwrap();
+    socket.set_read_timeout(Some(TIMEOUT)).unwrap();
     (socket, format!("@{name}").into())
 }
 
-fn heard(socket: &UnixDatagram) -> String {
+fn receive(socket: &UnixDatagram) -> String {
     let mut message = [0; 200];
     let length = socket.recv(&mut message).unwrap();
     String::from_utf8(message[..length].to_vec()).unwrap()
 }
 
 #[test]
-fn a_service_manager_hears_when_the_daemon_is_ready_and_when_it_ends() {
+fn the_service_manager_is_notified_of_ready_and_stopping() {
     let (socket, name) = manager();
     let notifier = Notifier::new(Some(name), None);
     notifier.ready();
-    assert!(heard(&socket).starts_with("READY=1\n"));
+    assert!(receive(&socket).starts_with("READY=1\n"));
     notifier.stopping();
-    assert!(heard(&socket).starts_with("STOPPING=1\n"));
+    assert!(receive(&socket).starts_with("STOPPING=1\n"));
 }
 
 #[test]
-fn nobody_to_tell_is_no_trouble() {
+fn a_missing_notify_socket_is_not_an_error() {
     let watchdog = Some(Duration::from_millis(1));
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
@@ -53,7 +53,7 @@ fn nobody_to_tell_is_no_trouble() {
 }
 
 #[test]
-fn signs_of_life_end_when_the_runtime_is_stuck() {
+fn watchdog_pings_stop_when_the_runtime_is_stuck() {
     let (socket, name) = manager();
     let watchdog = Duration::from_millis(20);
     let runtime = tokio::runtime::Builder::new_multi_thread()
@@ -63,8 +63,8 @@ fn signs_of_life_end_when_the_runtime_is_stuck() {
         .unwrap();
     let notifier = Notifier::new(Some(name), Some(watchdog));
     runtime.spawn(notifier.keep_alive());
-    assert_eq!(heard(&socket), "WATCHDOG=1");
-    assert_eq!(heard(&socket), "WATCHDOG=1");
+    assert_eq!(receive(&socket), "WATCHDOG=1");
+    assert_eq!(receive(&socket), "WATCHDOG=1");
 
     let (stuck, is_stuck) = mpsc::channel();
     let (free, is_free) = mpsc::channel::<()>();
@@ -72,7 +72,7 @@ fn signs_of_life_end_when_the_runtime_is_stuck() {
         stuck.send(()).unwrap();
         is_free.recv().unwrap();
     });
-    is_stuck.recv_timeout(PATIENCE).unwrap();
+    is_stuck.recv_timeout(TIMEOUT).unwrap();
     socket.set_nonblocking(true).unwrap();
     while socket.recv(&mut [0; 200]).is_ok() {}
     socket.set_nonblocking(false).unwrap();
@@ -81,6 +81,6 @@ fn signs_of_life_end_when_the_runtime_is_stuck() {
     assert_eq!(silence.kind(), io::ErrorKind::WouldBlock);
 
     free.send(()).unwrap();
-    socket.set_read_timeout(Some(PATIENCE)).unwrap();
-    assert_eq!(heard(&socket), "WATCHDOG=1");
+    socket.set_read_timeout(Some(TIMEOUT)).unwrap();
+    assert_eq!(receive(&socket), "WATCHDOG=1");
 }

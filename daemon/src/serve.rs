@@ -166,8 +166,8 @@ impl<N> Service<Request<Body>> for ManagerProxy<N> {
         let node = self.node.clone();
         Box::pin(async move {
             caller::name(&mut request).await;
-            match node.user_door().await {
-                Ok(mut door) => door.call(request).await,
+            match node.user_service().await {
+                Ok(mut user_service) => user_service.call(request).await,
                 Err(reason) => Ok(Status::failed_precondition(reason).into_http()),
             }
         })

@@ -25,16 +25,16 @@ impl ShutdownScope {
         }
         let mut question = Command::new("systemctl");
         question.arg("is-system-running").stdin(Stdio::null());
-        let answer = question.kill_on_drop(true).output();
-        match tokio::time::timeout(SYSTEMCTL_TIMEOUT, answer).await {
-            Ok(Ok(answer)) => Self::by(&answer.stdout),
+        let response = question.kill_on_drop(true).output();
+        match tokio::time::timeout(SYSTEMCTL_TIMEOUT, response).await {
+            Ok(Ok(response)) => Self::by(&response.stdout),
             _ => Self::Daemon,
         }
     }
 
     /// Parses the output of `systemctl is-system-running`.
-    fn by(answer: &[u8]) -> Self {
-        match answer.trim_ascii() {
+    fn by(response: &[u8]) -> Self {
+        match response.trim_ascii() {
             b"stopping" => Self::Machine,
             _ => Self::Daemon,
         }
@@ -46,7 +46,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_machine_that_stops_is_one() {
+    fn only_a_stopping_system_counts_as_shutdown() {
         assert_eq!(ShutdownScope::by(b"stopping\n"), ShutdownScope::Machine);
         for word in ["running\n", "degraded\n", "starting\n", ""] {
             assert_eq!(

@@ -32,15 +32,15 @@ pub fn node_routes(worker: &Worker, manager: Option<&Manager>) -> Routes {
     match manager {
         Some(manager) => {
             let routes = Routes::new(manager.for_nodes(blobs));
-            manager.node_door(routes.add_service(manager.for_managers(containers)))
+            manager.node_routes(routes.add_service(manager.for_managers(containers)))
         }
-        None => Routes::new(InterceptedService::new(blobs, nodes_alone))
-            .add_service(InterceptedService::new(containers, nodes_alone)),
+        None => Routes::new(InterceptedService::new(blobs, nodes_only))
+            .add_service(InterceptedService::new(containers, nodes_only)),
     }
 }
 
 /// Rejects a caller without a certificate before the request body is read into memory.
-fn nodes_alone(request: tonic::Request<()>) -> Result<tonic::Request<()>, Status> {
+fn nodes_only(request: tonic::Request<()>) -> Result<tonic::Request<()>, Status> {
     channel::caller(&request)?;
     Ok(request)
 }
@@ -122,7 +122,7 @@ impl Service<Request<Body>> for ContainersService {
 
     fn call(&mut self, request: Request<Body>) -> Self::Future {
         match self.0.parts().containers {
-            Some(mut door) => Box::pin(async move { door.call(request).await }),
+            Some(mut user_service) => Box::pin(async move { user_service.call(request).await }),
             None => refuse("this node is not part of a cluster, so it has no containers"),
         }
     }
@@ -144,7 +144,9 @@ impl Service<Request<Body>> for RelayService {
     fn call(&mut self, request: Request<Body>) -> Self::Future {
         let parts = self.0.parts();
         match (parts.relay, parts.containers) {
-            (Some(mut door), _) => Box::pin(async move { door.call(request).await }),
+            (Some(mut user_service), _) => {
+                Box::pin(async move { user_service.call(request).await })
+            }
             (None, Some(_)) => refuse(parts.without),
             (None, None) => refuse(
                 "this node is not part of a cluster; create one with: skep swarm init, or join one with: skep \

@@ -164,7 +164,7 @@ impl std::fmt::Display for RpcError {
 impl std::error::Error for RpcError {}
 
 /// Converts the status of a failed call into an error.
-pub fn said(status: &Status) -> anyhow::Error {
+pub fn rpc_error(status: &Status) -> anyhow::Error {
     anyhow::Error::new(RpcError {
         code: status.code(),
         text: text_of(status),
@@ -205,7 +205,7 @@ where
     F: FnMut() -> Fut,
     Fut: Future<Output = Result<Response<T>, Status>>,
 {
-    retry(call).await.map_err(|status| said(&status))
+    retry(call).await.map_err(|status| rpc_error(&status))
 }
 
 /// Checks that all managers support `feature`. An older manager would ignore unknown fields and apply the rest of the

@@ -14,12 +14,12 @@ use crate::client::{Client, with_retries};
 
 /// All nodes, each with whether it is a manager that the leader reaches.
 pub async fn nodes(client: &Client) -> anyhow::Result<Vec<(Node, bool)>> {
-    let answer = with_retries(|| {
+    let response = with_retries(|| {
         let mut control = client.control.clone();
         async move { control.list_nodes(v1::ListNodesRequest::default()).await }
     })
     .await?;
-    let nodes = answer
+    let nodes = response
         .nodes
         .into_iter()
         .filter_map(|it| Some((it.node?, it.reachable)));
@@ -30,8 +30,9 @@ pub async fn nodes(client: &Client) -> anyhow::Result<Vec<(Node, bool)>> {
 
 /// All services.
 pub async fn services(client: &Client) -> anyhow::Result<Vec<Service>> {
-    let answer = with_retries(|| service_pages(client, v1::ListServicesRequest::default())).await?;
-    let services = answer
+    let response =
+        with_retries(|| service_pages(client, v1::ListServicesRequest::default())).await?;
+    let services = response
         .services
         .into_iter()
         .filter_map(|entry| entry.service);
@@ -57,8 +58,8 @@ pub async fn service_pages(
 
 /// All tasks, with those that have ended.
 pub async fn tasks(client: &Client) -> anyhow::Result<Vec<Task>> {
-    let answer = with_retries(|| task_pages(client, v1::ListTasksRequest::default())).await?;
-    let tasks = answer.tasks.into_iter().filter_map(|entry| entry.task);
+    let response = with_retries(|| task_pages(client, v1::ListTasksRequest::default())).await?;
+    let tasks = response.tasks.into_iter().filter_map(|entry| entry.task);
     tasks.map(|it| Ok(Task::try_from(it)?)).collect()
 }
 

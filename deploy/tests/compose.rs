@@ -6,10 +6,10 @@
     reason = "a test ends where an expectation is broken"
 )]
 
-#[path = "compose/desk.rs"]
-mod desk;
 #[path = "compose/examples.rs"]
 mod examples;
+#[path = "compose/fixture.rs"]
+mod fixture;
 #[path = "compose/imports.rs"]
 mod imports;
 #[path = "compose/interpolation.rs"]

@@ -16,7 +16,7 @@ use skep_proto::time::WallTime;
 
 /// The leader's clock is so far ahead of the watcher's.
 const AHEAD: u64 = 5_000;
-const FUSE: u64 = 500;
+const START_DELAY: u64 = 500;
 
 fn accepted(at: u64) -> DrillAck {
     DrillAck {
@@ -25,11 +25,11 @@ fn accepted(at: u64) -> DrillAck {
     }
 }
 
-fn undone(at: u64, failed_after: u64, lasted: u64, error: &str) -> DrillAck {
+fn undone(at: u64, failed_after: u64, elapsed: u64, error: &str) -> DrillAck {
     DrillAck {
         undone: Some(UndoReport {
             failed_after: Duration::from_millis(failed_after),
-            undone_after: Duration::from_millis(failed_after + lasted),
+            undone_after: Duration::from_millis(failed_after + elapsed),
             error: error.to_owned(),
         }),
         ..accepted(at)
@@ -75,19 +75,19 @@ fn report(kind: DrillKind, budget: Budget, watch: &Watch, requests: &Requests) -
     Report::new(headline, kind, budget, watch, requests)
 }
 
-fn nothing_asked() -> Requests {
+fn no_requests() -> Requests {
     Requests::new([])
 }
 
 /// A node that fails at 10,500, is seen down at 13,500, and whose task runs elsewhere at 14,000.
 fn node_lost(kind: DrillKind) -> Watch {
-    let mut watch = Watch::new(kind, FUSE, "n1");
+    let mut watch = Watch::new(kind, START_DELAY, "n1");
     watch.see(well(9_000));
     let later = |at, change: fn(&mut DrillSnapshot)| {
-        let mut picture = well(at);
-        picture.obeyed = Some(accepted(10_000));
-        change(&mut picture);
-        picture
+        let mut snapshot = well(at);
+        snapshot.obeyed = Some(accepted(10_000));
+        change(&mut snapshot);
+        snapshot
     };
     watch.see(later(10_010, |_| {}));
     assert_eq!(watch.stage(), Stage::Accepted);
@@ -109,7 +109,7 @@ fn node_lost(kind: DrillKind) -> Watch {
 
 fn back(watch: &mut Watch, at: u64) {
     watch.see(DrillSnapshot {
-        obeyed: Some(undone(10_000, FUSE, 15_000, "")),
+        obeyed: Some(undone(10_000, START_DELAY, 15_000, "")),
         ..well(at)
     });
 }
@@ -129,22 +129,22 @@ fn a_lost_node_is_measured_from_its_failure_on() {
     assert_eq!(measured.lasted_ms, Some(15_000));
     assert_eq!(measured.returned_ms, Some(16_500));
     assert_eq!(watch.services()[0].lowest, 2);
-    let told: Vec<_> = watch.moments().into_iter().map(|it| it.at_ms).collect();
-    assert!(told.is_sorted() && told[0] == -500, "{told:?}");
+    let timeline: Vec<_> = watch.moments().into_iter().map(|it| it.at_ms).collect();
+    assert!(timeline.is_sorted() && timeline[0] == -500, "{timeline:?}");
 }
 
 #[test]
-fn the_node_says_exactly_when_it_failed() {
+fn the_node_reports_the_exact_failure_time() {
     let mut watch = node_lost(DrillKind::Node);
     watch.see(DrillSnapshot {
-        obeyed: Some(undone(10_000, FUSE + 70, 15_000, "")),
+        obeyed: Some(undone(10_000, START_DELAY + 70, 15_000, "")),
         ..well(27_000)
     });
     assert_eq!(watch.failed_at(), Some(10_570));
 }
 
 #[test]
-fn another_leaders_clock_is_read_anew() {
+fn another_leaders_clock_is_read_again() {
     let mut watch = node_lost(DrillKind::Leader);
     // There is no new leader yet, so recovery is incomplete.
     assert_eq!(watch.stage(), Stage::Detected);
@@ -168,7 +168,7 @@ fn another_leaders_clock_is_read_anew() {
 
 #[test]
 fn a_leader_that_was_seen_by_another_way_counts_from_then() {
-    let mut watch = Watch::new(DrillKind::Leader, FUSE, "n1");
+    let mut watch = Watch::new(DrillKind::Leader, START_DELAY, "n1");
     watch.led_by("n1", 100);
     watch.led_by("n2", 700);
     watch.led_by("n3", 900);
@@ -181,9 +181,9 @@ fn a_leader_that_was_seen_by_another_way_counts_from_then() {
 
 #[test]
 fn a_task_is_seen_when_it_has_ended_and_a_daemon_when_it_is_away_or_back() {
-    let mut task = Watch::new(DrillKind::Task, FUSE, "n1");
+    let mut task = Watch::new(DrillKind::Task, START_DELAY, "n1");
     let mut ended = well(1_600);
-    ended.obeyed = Some(undone(1_000, FUSE, 0, ""));
+    ended.obeyed = Some(undone(1_000, START_DELAY, 0, ""));
     ended.task_ended = true;
     ended.services = vec![web(2)];
     task.see(ended.clone());
@@ -195,7 +195,7 @@ fn a_task_is_seen_when_it_has_ended_and_a_daemon_when_it_is_away_or_back() {
     assert_eq!(task.measured().recovered_ms, Some(1_000));
 
     // Its session had reopened before the next snapshot was taken.
-    let mut daemon = Watch::new(DrillKind::RestartDaemon, FUSE, "n1");
+    let mut daemon = Watch::new(DrillKind::RestartDaemon, START_DELAY, "n1");
     let mut again = well(1_000);
     again.obeyed = Some(accepted(900));
     daemon.see(again.clone());
@@ -207,14 +207,14 @@ fn a_task_is_seen_when_it_has_ended_and_a_daemon_when_it_is_away_or_back() {
 }
 
 #[test]
-fn a_full_disk_that_harms_nobody_needs_no_recovery_and_one_that_does_is_measured() {
-    let mut harmless = Watch::new(DrillKind::Disk, FUSE, "n1");
+fn a_full_disk_needs_recovery_only_if_it_causes_harm() {
+    let mut harmless = Watch::new(DrillKind::Disk, START_DELAY, "n1");
     let mut now = well(1_000);
     now.obeyed = Some(accepted(1_000));
     harmless.see(now.clone());
     assert_eq!(harmless.stage(), Stage::Accepted);
     let mut harmful = harmless.clone();
-    now.obeyed = Some(undone(1_000, FUSE, 15_000, ""));
+    now.obeyed = Some(undone(1_000, START_DELAY, 15_000, ""));
     (now.arrived, now.made) = (16_600, 16_600 + AHEAD);
     harmless.see(now.clone());
     assert_eq!(harmless.stage(), Stage::Back);
@@ -233,11 +233,11 @@ fn a_full_disk_that_harms_nobody_needs_no_recovery_and_one_that_does_is_measured
 }
 
 #[test]
-fn what_its_node_cannot_make_is_told_apart_from_what_it_could_not_finish() {
-    let seen = |lasted: u64, error: &str| {
-        let mut watch = Watch::new(DrillKind::Disk, FUSE, "n1");
+fn a_fault_that_could_not_start_differs_from_one_that_could_not_finish() {
+    let seen = |elapsed: u64, error: &str| {
+        let mut watch = Watch::new(DrillKind::Disk, START_DELAY, "n1");
         let mut now = well(1_000);
-        now.obeyed = Some(undone(900, FUSE, lasted, error));
+        now.obeyed = Some(undone(900, START_DELAY, elapsed, error));
         watch.see(now);
         watch.never()
     };
@@ -274,7 +274,7 @@ fn a_verdict_names_each_reason() {
         "{why}"
     );
     // A budget for requests without any is not kept by accident.
-    let (verdict, why) = judge(budget(9_000, Some(0)), &nothing_asked());
+    let (verdict, why) = judge(budget(9_000, Some(0)), &no_requests());
     assert!(
         verdict == Verdict::Failed && why.contains("no requests"),
         "{why}"
@@ -282,22 +282,17 @@ fn a_verdict_names_each_reason() {
 }
 
 #[test]
-fn what_never_came_is_why_it_failed() {
+fn a_missing_milestone_is_the_failure_reason() {
     let why = |watch: &Watch| {
-        let report = report(
-            DrillKind::Node,
-            budget(9_000, None),
-            watch,
-            &nothing_asked(),
-        );
+        let report = report(DrillKind::Node, budget(9_000, None), watch, &no_requests());
         assert_eq!(report.verdict, Verdict::Failed);
         report.reasons.join("; ")
     };
-    let mut watch = Watch::new(DrillKind::Node, FUSE, "n1");
+    let mut watch = Watch::new(DrillKind::Node, START_DELAY, "n1");
     watch.see(well(0));
     assert!(why(&watch).contains("never accepted"));
     let refused = |at, error| DrillSnapshot {
-        obeyed: Some(undone(0, FUSE, 0, error)),
+        obeyed: Some(undone(0, START_DELAY, 0, error)),
         ..well(at)
     };
     watch.see(refused(700, "no nftables"));
@@ -307,7 +302,7 @@ fn what_never_came_is_why_it_failed() {
 }
 
 #[test]
-fn a_report_is_told_as_text_as_a_page_and_as_json_that_reads_back() {
+fn a_report_renders_as_text_html_and_json() {
     let mut watch = node_lost(DrillKind::Node);
     back(&mut watch, 27_000);
     let mut requests = Requests::new(["web at <b>".to_owned()]);

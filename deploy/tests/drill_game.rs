@@ -45,7 +45,7 @@ fn step(number: usize, end: StepEnd, report: Option<Report>) -> StepReport {
 }
 
 #[test]
-fn it_passes_when_all_of_its_steps_do_and_each_is_told() {
+fn a_game_day_passes_when_all_steps_pass_and_reports_each() {
     let passed = step(
         1,
         StepEnd::Passed,

@@ -57,7 +57,7 @@ fn a_little_more_or_less_is_as_usual() {
 }
 
 #[test]
-fn each_is_compared_with_those_before_it_alone() {
+fn each_drill_is_compared_only_with_earlier_ones() {
     let held = [100, 5_000, 5_000, 5_000, 100].map(|took| past("task", took));
     let medians: Vec<_> = trends(&held).iter().map(|it| it.median_ms).collect();
     assert_eq!(

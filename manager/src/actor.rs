@@ -42,8 +42,8 @@ pub(crate) fn of_token(name: &str, from: &str) -> String {
 
 /// Returns the author to record: the current actor, or the client's claim only if there is none.
 pub(crate) fn author(claimed: String) -> String {
-    let asked = current_actor();
-    if asked.is_empty() { claimed } else { asked }
+    let actor = current_actor();
+    if actor.is_empty() { claimed } else { actor }
 }
 
 #[cfg(test)]
@@ -53,7 +53,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn who_asked_is_known_within_the_call_alone() {
+    async fn the_actor_is_scoped_to_the_call() {
         let mut headers = HeaderMap::new();
         headers.insert(HEADER, HeaderValue::from_static("anna@host"));
         assert_eq!(
@@ -71,7 +71,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn nobody_is_hidden_behind_what_a_client_says() {
+    async fn a_client_cannot_hide_its_identity() {
         let claimed = || author("root@node-1".to_owned());
         let mut headers = HeaderMap::new();
         headers.insert(HEADER, HeaderValue::from_static("anna@host"));

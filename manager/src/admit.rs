@@ -39,16 +39,16 @@ pub enum AllowedCallers {
 #[derive(Clone)]
 pub struct Admit<S> {
     inner: S,
-    ring: RaftStore,
+    store: RaftStore,
     admitted: AllowedCallers,
 }
 
 impl<S> Admit<S> {
     /// Wraps `inner`, allowing only the `admitted` callers.
-    pub fn new(inner: S, ring: RaftStore, admitted: AllowedCallers) -> Self {
+    pub fn new(inner: S, store: RaftStore, admitted: AllowedCallers) -> Self {
         Self {
             inner,
-            ring,
+            store,
             admitted,
         }
     }
@@ -60,15 +60,15 @@ impl<S> Admit<S> {
                 "this call needs a certificate issued by the cluster",
             ));
         };
-        let state = self.ring.stale();
-        let said = state.node(peer.node).map(|node| node.spec.role);
-        let member = |raft| self.ring.is_member(raft);
+        let state = self.store.stale();
+        let role_in_state = state.node(peer.node).map(|node| node.spec.role);
+        let member = |raft| self.store.is_member(raft);
         let may = match self.admitted {
             AllowedCallers::Members => accepts_raft_peer(&state, &peer, stamp, member),
-            AllowedCallers::Managers => said == Some(Role::Manager),
-            AllowedCallers::Nodes => said.is_some(),
+            AllowedCallers::Managers => role_in_state == Some(Role::Manager),
+            AllowedCallers::Nodes => role_in_state.is_some(),
         };
-        match said {
+        match role_in_state {
             _ if may => Ok(()),
             None => Err(Status::permission_denied(format!(
                 "node {} is not a member of the cluster; to join again, run on that machine: skep swarm leave \
@@ -108,9 +108,9 @@ fn accepts_raft_peer(
 
 /// Returns the incarnation of the cluster that a node was removed from. The node stops its containers in response, so
 /// this is confirmed by a quorum read rather than taken from local state alone.
-async fn removed_from(ring: &RaftStore, node: Option<NodeId>) -> Option<u64> {
-    let node = node.filter(|node| ring.stale().was_removed(*node))?;
-    let state = ring.read().await.ok()?;
+async fn removed_from(store: &RaftStore, node: Option<NodeId>) -> Option<u64> {
+    let node = node.filter(|node| store.stale().was_removed(*node))?;
+    let state = store.read().await.ok()?;
     let cluster = state.cluster().filter(|_| state.was_removed(node))?;
     Some(cluster.incarnation)
 }
@@ -139,9 +139,9 @@ where
         let connection = request.extensions().get::<Connection>();
         let peer = connection.and_then(|it| it.peer);
         let node = peer.filter(|_| self.admitted == AllowedCallers::Nodes);
-        let (node, ring) = (node.map(|peer| peer.node), self.ring.clone());
+        let (node, store) = (node.map(|peer| peer.node), self.store.clone());
         Box::pin(async move {
-            if let Some(incarnation) = removed_from(&ring, node).await {
+            if let Some(incarnation) = removed_from(&store, node).await {
                 let metadata = refusal.metadata_mut();
                 metadata.insert(channel::REMOVED, incarnation.into());
             }

@@ -88,7 +88,7 @@ fn stamped(incarnation: u64, index: u64) -> Option<Stamp> {
     })
 }
 
-fn heard(state: &State, role: Role, stamp: Option<Stamp>, group: &[RaftId]) -> bool {
+fn is_admitted(state: &State, role: Role, stamp: Option<Stamp>, group: &[RaftId]) -> bool {
     let peer = Peer {
         node: NODE,
         role,
@@ -106,54 +106,73 @@ const NONE: [Option<(Role, Option<RaftId>)>; 3] = [
 ];
 
 #[test]
-fn who_was_demoted_or_removed_is_refused_by_who_knows() {
-    for said in NONE {
-        let state = state(said);
+fn a_demoted_or_removed_node_is_refused_by_up_to_date_managers() {
+    for role_in_state in NONE {
+        let state = state(role_in_state);
         for stamp in [
             stamped(INCARNATION, APPLIED - 1),
             stamped(INCARNATION, APPLIED),
             // Of before the cluster was restored or forced.
             stamped(INCARNATION - 1, APPLIED + 1_000),
         ] {
-            assert!(!heard(&state, Role::Manager, stamp, &[]), "{said:?}");
+            assert!(
+                !is_admitted(&state, Role::Manager, stamp, &[]),
+                "{role_in_state:?}"
+            );
         }
     }
 }
 
 #[test]
-fn a_manager_that_is_behind_hears_one_it_does_not_know_yet() {
-    for said in NONE {
-        let state = state(said);
+fn a_lagging_manager_admits_a_manager_it_does_not_know_yet() {
+    for role_in_state in NONE {
+        let state = state(role_in_state);
         for stamp in [
             stamped(INCARNATION, APPLIED + 1),
             stamped(INCARNATION + 1, 0),
         ] {
-            assert!(heard(&state, Role::Manager, stamp, &[]), "{said:?}");
-            assert!(!heard(&state, Role::Worker, stamp, &[]), "{said:?}");
+            assert!(
+                is_admitted(&state, Role::Manager, stamp, &[]),
+                "{role_in_state:?}"
+            );
+            assert!(
+                !is_admitted(&state, Role::Worker, stamp, &[]),
+                "{role_in_state:?}"
+            );
         }
     }
     // One that knows nothing hears the founder, whose certificate is older than the log.
-    assert!(heard(&State::default(), Role::Manager, stamped(1, 0), &[]));
+    assert!(is_admitted(
+        &State::default(),
+        Role::Manager,
+        stamped(1, 0),
+        &[]
+    ));
 }
 
 #[test]
-fn who_is_on_its_way_out_is_heard_until_the_group_goes_on_without_it() {
+fn a_departing_manager_is_admitted_until_it_leaves_the_group() {
     let old = stamped(INCARNATION, 1);
     let leaving = state(Some((Role::Worker, Some(NUMBER))));
-    assert!(heard(&leaving, Role::Manager, old, &[]));
-    for said in NONE {
-        let state = state(said);
-        assert!(heard(&state, Role::Manager, old, &[RaftId(1), NUMBER]));
-        assert!(!heard(&state, Role::Manager, old, &[RaftId(1)]));
+    assert!(is_admitted(&leaving, Role::Manager, old, &[]));
+    for role_in_state in NONE {
+        let state = state(role_in_state);
+        assert!(is_admitted(
+            &state,
+            Role::Manager,
+            old,
+            &[RaftId(1), NUMBER]
+        ));
+        assert!(!is_admitted(&state, Role::Manager, old, &[RaftId(1)]));
     }
 }
 
 #[test]
-fn a_certificate_without_a_stamp_counts_where_nobody_says_otherwise() {
-    assert!(heard(&state(None), Role::Manager, None, &[]));
-    assert!(!heard(&state(None), Role::Worker, None, &[]));
+fn an_unstamped_certificate_is_accepted_unless_contradicted() {
+    assert!(is_admitted(&state(None), Role::Manager, None, &[]));
+    assert!(!is_admitted(&state(None), Role::Worker, None, &[]));
     let worker = state(Some((Role::Worker, None)));
-    assert!(!heard(&worker, Role::Manager, None, &[]));
+    assert!(!is_admitted(&worker, Role::Manager, None, &[]));
     let manager = state(Some((Role::Manager, Some(NUMBER))));
-    assert!(heard(&manager, Role::Manager, None, &[]));
+    assert!(is_admitted(&manager, Role::Manager, None, &[]));
 }

@@ -99,3 +99,27 @@ pub mod in_state {
         local_endpoint as endpoint_at_home,
     };
 }
+
+impl crate::Manager {
+    #[doc(hidden)]
+    pub fn node_door(&self, routes: tonic::service::Routes) -> tonic::service::Routes {
+        self.node_routes(routes)
+    }
+
+    #[doc(hidden)]
+    pub fn standing(&self) -> tokio::sync::watch::Receiver<crate::leader::LeaderState> {
+        self.leader_state()
+    }
+
+    #[doc(hidden)]
+    pub fn user_door(&self) -> crate::UserService {
+        self.user_service()
+    }
+}
+
+impl<S: crate::raft::Replicated> crate::raft::Consensus<S> {
+    #[doc(hidden)]
+    pub fn has_room(&self, bytes: usize) -> Result<(), crate::raft::NoSpace> {
+        self.has_space(bytes)
+    }
+}

@@ -113,14 +113,14 @@ pub enum StartError {
 
 /// A running manager. Dropping it without [`Manager::stop`] leaves its tasks running until the process exits.
 pub struct Manager {
-    ring: RaftStore,
+    store: RaftStore,
     consensus: Consensus<State>,
     control: Control,
     dispatch: Dispatch,
     ca: CaService,
     relay: Relay,
     peers: Peers,
-    standing: watch::Receiver<LeaderState>,
+    leader_state: watch::Receiver<LeaderState>,
     stop: CancellationToken,
     parts: JoinSet<()>,
     node: NodeId,
@@ -159,41 +159,47 @@ impl Manager {
         let connector = connector(config.identity.clone(), config.home);
         let transport = Arc::new(GrpcTransport::new(connector));
         let consensus = Consensus::<State>::open(settings, transport).await?;
-        let ring = RaftStore::new(consensus.clone());
+        let store = RaftStore::new(consensus.clone());
         let (stop, live, mut parts) = (
             CancellationToken::new(),
             LiveState::default(),
             JoinSet::new(),
         );
-        let standing = follow_leadership(&consensus, &mut parts);
-        let ((report, gatherer), news) = (reports::channel(), Notifier::default());
+        let leader_state = follow_leadership(&consensus, &mut parts);
+        let ((report, gatherer), changed) = (reports::channel(), Notifier::default());
         parts.spawn(leader::run(
-            ring.clone(),
+            store.clone(),
             consensus.clone(),
             live.clone(),
-            (gatherer, news.clone()),
-            standing.clone(),
+            (gatherer, changed.clone()),
+            leader_state.clone(),
             stop.clone(),
         ));
-        parts.spawn(keep_locked(ring.clone(), config.vault.clone()));
-        let relay = Relay::new(ring.clone(), config.identity.clone());
+        parts.spawn(keep_locked(store.clone(), config.vault.clone()));
+        let relay = Relay::new(store.clone(), config.identity.clone());
         let (node, peers) = (config.node, Peers::new(config.identity));
         let resolver = config.resolver;
         Ok(Self {
             control: Control::new(
-                ring.clone(),
+                store.clone(),
                 consensus.clone(),
                 live.clone(),
                 node,
                 resolver,
             ),
-            dispatch: Dispatch::new(ring.clone(), live.clone(), report, standing.clone(), news),
-            ca: CaService::new(ring.clone()),
+            dispatch: Dispatch::new(
+                store.clone(),
+                live.clone(),
+                report,
+                leader_state.clone(),
+                changed,
+            ),
+            ca: CaService::new(store.clone()),
             relay,
             peers,
-            ring,
+            store,
             consensus,
-            standing,
+            leader_state,
             stop,
             parts,
             node,
@@ -206,30 +212,30 @@ impl Manager {
     ///
     /// # Errors
     /// Fails if the manager already belongs to a cluster, or the first entry cannot be written.
-    pub async fn found(&self, founding: Bootstrap) -> Result<(), StartError> {
+    pub async fn found(&self, bootstrap: Bootstrap) -> Result<(), StartError> {
         self.consensus
-            .initialize(&founding.address.to_string())
+            .initialize(&bootstrap.address.to_string())
             .await?;
         self.until_leading().await?;
         let raft = RaftId(self.consensus.id());
         let manager = Some(ManagerStatus {
             raft,
-            address: founding.address,
+            address: bootstrap.address,
         });
         let mut changes = vec![
-            Change::PutCluster(Arc::new(founding.cluster)),
+            Change::PutCluster(Arc::new(bootstrap.cluster)),
             Change::PutNode(Arc::new(Node {
                 manager,
-                ..founding.node
+                ..bootstrap.node
             })),
         ];
         changes.extend(
-            founding
+            bootstrap
                 .images
                 .into_iter()
                 .map(|image| Change::PutImage(Arc::new(image))),
         );
-        self.ring
+        self.store
             .propose(Entry {
                 atomic: true,
                 changes,
@@ -244,8 +250,8 @@ impl Manager {
     /// # Errors
     /// Fails after ten seconds.
     pub async fn until_leading(&self) -> Result<(), StartError> {
-        let mut standing = self.standing.clone();
-        let leads = standing.wait_for(|it| matches!(it, LeaderState::Leading { .. }));
+        let mut leader_state = self.leader_state.clone();
+        let leads = leader_state.wait_for(|it| matches!(it, LeaderState::Leading { .. }));
         match tokio::time::timeout(FIRST_ELECTION_TIMEOUT, leads).await {
             Ok(Ok(_)) => Ok(()),
             _ => Err(StartError::NotElected),
@@ -261,38 +267,44 @@ impl Manager {
     }
 
     /// Adds the services that other nodes call over mutual TLS.
-    pub fn node_door(&self, routes: Routes) -> Routes {
-        let admit = |admitted| (self.ring.clone(), admitted);
-        let (ring, members) = admit(AllowedCallers::Members);
+    pub fn node_routes(&self, routes: Routes) -> Routes {
+        let admit = |admitted| (self.store.clone(), admitted);
+        let (store, members) = admit(AllowedCallers::Members);
         let raft = RaftService::new(self.consensus.inbound()).into_server();
-        let routes = routes.add_service(Admit::new(raft, ring, members));
+        let routes = routes.add_service(Admit::new(raft, store, members));
         let routes =
-            routes.add_service(self.outside::<ControlServer<Control>, _>(self.user_door()));
-        let routes = routes.add_service(self.outside::<DrillsServer<Control>, _>(self.user_door()));
-        let routes = routes.add_service(self.outside::<TokensServer<Control>, _>(self.user_door()));
-        let routes = routes.add_service(self.outside::<StreamsServer<Relay>, _>(self.streams()));
-        let (ring, nodes) = admit(AllowedCallers::Nodes);
+            routes.add_service(self.with_auth::<ControlServer<Control>, _>(self.user_service()));
+        let routes =
+            routes.add_service(self.with_auth::<DrillsServer<Control>, _>(self.user_service()));
+        let routes =
+            routes.add_service(self.with_auth::<TokensServer<Control>, _>(self.user_service()));
+        let routes = routes.add_service(self.with_auth::<StreamsServer<Relay>, _>(self.streams()));
+        let (store, nodes) = admit(AllowedCallers::Nodes);
         let dispatch = DispatchServer::new(self.dispatch.clone());
-        let routes = routes.add_service(Admit::new(dispatch, ring, nodes));
+        let routes = routes.add_service(Admit::new(dispatch, store, nodes));
         let ca = CaServer::new(self.ca.clone()).max_decoding_message_size(MAX_JOIN_REQUEST_BYTES);
-        let ca = Forward::new(ca, self.standing.clone(), self.peers.clone());
+        let ca = Forward::new(ca, self.leader_state.clone(), self.peers.clone());
         routes.add_service(JoinLimiter::new(ca))
     }
 
     /// Wraps the service `N` so that it admits managers and users with a token.
-    fn outside<N, S: Clone>(&self, service: S) -> RemoteAuth<N, Admit<S>, S> {
-        let nodes = Admit::new(service.clone(), self.ring.clone(), AllowedCallers::Managers);
-        RemoteAuth::new(self.ring.clone(), nodes, service)
+    fn with_auth<N, S: Clone>(&self, service: S) -> RemoteAuth<N, Admit<S>, S> {
+        let nodes = Admit::new(
+            service.clone(),
+            self.store.clone(),
+            AllowedCallers::Managers,
+        );
+        RemoteAuth::new(self.store.clone(), nodes, service)
     }
 
     /// Restricts a service of this node's worker to the nodes of the cluster.
     pub fn for_nodes<S>(&self, service: S) -> Admit<S> {
-        Admit::new(service, self.ring.clone(), AllowedCallers::Nodes)
+        Admit::new(service, self.store.clone(), AllowedCallers::Nodes)
     }
 
     /// Restricts a service of this node's worker to the managers of the cluster.
     pub fn for_managers<S>(&self, service: S) -> Admit<S> {
-        Admit::new(service, self.ring.clone(), AllowedCallers::Managers)
+        Admit::new(service, self.store.clone(), AllowedCallers::Managers)
     }
 
     /// Returns the service for logs and terminals of all nodes, for users on this node's socket.
@@ -301,21 +313,21 @@ impl Manager {
     }
 
     /// Returns the services for users on this node's socket.
-    pub fn user_door(&self) -> UserService {
+    pub fn user_service(&self) -> UserService {
         let services = Routes::new(ControlServer::new(self.control.clone()))
             .add_service(TokensServer::new(self.control.clone()))
             .add_service(DrillsServer::new(self.control.clone()));
-        Forward::new(services, self.standing.clone(), self.peers.clone())
+        Forward::new(services, self.leader_state.clone(), self.peers.clone())
     }
 
     /// Subscribes to this manager's view of the current leader.
-    pub fn standing(&self) -> watch::Receiver<LeaderState> {
-        self.standing.clone()
+    pub fn leader_state(&self) -> watch::Receiver<LeaderState> {
+        self.leader_state.clone()
     }
 
     /// Returns the locally applied state, which may be stale.
     pub fn state(&self) -> State {
-        self.ring.stale()
+        self.store.stale()
     }
 
     /// Becomes `Some` with the reason after a fatal error. The daemon must then exit.
@@ -344,13 +356,13 @@ impl Manager {
         self.vault.clone()
     }
 
-    /// Issues new credentials for this node to replace the expired ones in `held`. The manager signs them itself,
+    /// Issues new credentials for this node to replace the expired ones in `credentials`. The manager signs them itself,
     /// because no other may be left to do so.
     ///
     /// # Errors
     /// Fails if the local state does not list this node as a manager.
-    pub fn sign_itself(&self, held: &Credentials) -> Result<Credentials, SelfRenewalError> {
-        renew_own_certificate(&self.state(), self.raft(), held, SystemTime::now())
+    pub fn sign_itself(&self, credentials: &Credentials) -> Result<Credentials, SelfRenewalError> {
+        renew_own_certificate(&self.state(), self.raft(), credentials, SystemTime::now())
     }
 
     /// Returns its Raft id.
@@ -360,11 +372,11 @@ impl Manager {
 
     /// Returns the leader's node, if known.
     pub fn leader(&self) -> Option<NodeId> {
-        match *self.standing.borrow() {
+        match *self.leader_state.borrow() {
             LeaderState::Leading { .. } => Some(self.node),
             LeaderState::Unknown => None,
             LeaderState::Following { leader } => {
-                let state = self.ring.stale();
+                let state = self.store.stale();
                 let leads = |node: &&Arc<Node>| {
                     node.spec.role == Role::Manager
                         && node.manager.as_ref().is_some_and(|it| it.address == leader)
@@ -377,7 +389,7 @@ impl Manager {
     /// Transfers leadership if this manager is the leader, and returns whether another took over. Calls are then
     /// forwarded to the new leader.
     pub async fn hand_over(&self) -> bool {
-        let leads = matches!(*self.standing.borrow(), LeaderState::Leading { .. });
+        let leads = matches!(*self.leader_state.borrow(), LeaderState::Leading { .. });
         if !leads {
             return false;
         }
@@ -398,8 +410,8 @@ impl Manager {
 }
 
 /// Applies the cluster's autolock setting to this manager's keys whenever it changes.
-async fn keep_locked(ring: RaftStore, vault: Vault) {
-    let mut watch = ring.watch();
+async fn keep_locked(store: RaftStore, vault: Vault) {
+    let mut watch = store.watch();
     let mut followed = 0;
     loop {
         let cluster = watch.borrow_and_update().state.cluster().cloned();
@@ -454,21 +466,21 @@ fn follow_leadership(
     parts: &mut JoinSet<()>,
 ) -> watch::Receiver<LeaderState> {
     let mut leadership = consensus.leader();
-    let (sender, receiver) = watch::channel(standing(&leadership.borrow_and_update()));
+    let (sender, receiver) = watch::channel(leader_state_of(&leadership.borrow_and_update()));
     parts.spawn(async move {
         while leadership.changed().await.is_ok() {
-            let now = standing(&leadership.borrow_and_update());
-            sender.send_if_modified(|standing| {
-                let news = *standing != now;
-                *standing = now;
-                news
+            let now = leader_state_of(&leadership.borrow_and_update());
+            sender.send_if_modified(|leader_state| {
+                let changed = *leader_state != now;
+                *leader_state = now;
+                changed
             });
         }
     });
     receiver
 }
 
-fn standing(leadership: &Leadership) -> LeaderState {
+fn leader_state_of(leadership: &Leadership) -> LeaderState {
     match &leadership.leader {
         _ if leadership.own => LeaderState::Leading {
             term: leadership.term,

@@ -96,19 +96,19 @@ impl RaftStore {
         applied
     }
 
-    /// Proposes a user's command as an atomic entry. A retry of the same `request` gets `answer` again.
+    /// Proposes a user's command as an atomic entry. A retry of the same `request` gets `response` again.
     ///
     /// # Errors
     /// Fails if the commit cannot be confirmed.
     pub async fn command(
         &self,
         request: RequestId,
-        answer: Answer,
+        response: Answer,
         changes: Vec<Change>,
     ) -> Result<Outcome, ProposeError> {
         self.propose(Entry {
             request: Some(request),
-            answer,
+            answer: response,
             atomic: true,
             by: actor::current_actor(),
             changes,

@@ -28,20 +28,20 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Plans until `end` is cancelled. The first pass is a full one, as a new leader requires. `cuts` is true from a
 /// truncated pass until the remainder is committed.
 pub async fn run(
-    ring: RaftStore,
+    store: RaftStore,
     live: LiveState,
     cuts: watch::Sender<bool>,
     end: CancellationToken,
 ) {
     let mut ids = Ids::new(rand::random());
-    let (mut changes, mut news) = (ring.watch(), live.watch());
+    let (mut changes, mut wakeups) = (store.watch(), live.watch());
     let (mut scope, mut looked) = (Scope::Full, 0);
     while !end.is_cancelled() {
         changes.mark_unchanged();
-        news.mark_unchanged();
+        wakeups.mark_unchanged();
         let instant = Instant::now();
         live.ran(instant);
-        let (state, now) = (ring.stale(), ring.now());
+        let (state, now) = (store.stale(), store.now());
         forget_removed(&state, &live);
         let seen = live.seen(instant, looked);
         let pass = plan_within(scope, &state, &seen, (now, wall_time()), &mut ids);
@@ -56,7 +56,7 @@ pub async fn run(
             log_late_nodes(&state, &pass);
             // Holding the state would keep alive everything that the entry replaces.
             drop(state);
-            if commit(&ring, pass.into_entry(now, wall_time())).await && whole {
+            if commit(&store, pass.into_entry(now, wall_time())).await && whole {
                 scope = Scope::Marked;
             }
             cuts.send_replace(cut);
@@ -77,7 +77,7 @@ pub async fn run(
             .unwrap_or(MAX_SLEEP);
         tokio::select! {
             changed = changes.changed() => if changed.is_err() { return },
-            changed = news.changed() => if changed.is_err() { return },
+            changed = wakeups.changed() => if changed.is_err() { return },
             () = tokio::time::sleep(pause.clamp(MIN_SLEEP, MAX_SLEEP)) => {}
             () = end.cancelled() => return,
         }
@@ -96,9 +96,9 @@ fn log_late_nodes(state: &State, pass: &Plan) {
 }
 
 /// Proposes a plan. Returns `false` if it was not committed; the next pass then plans from the current state.
-async fn commit(ring: &RaftStore, entry: Entry) -> bool {
+async fn commit(store: &RaftStore, entry: Entry) -> bool {
     let changes = entry.changes.clone();
-    match ring.propose(entry).await {
+    match store.propose(entry).await {
         Ok(outcome) => {
             for dropped in outcome.dropped {
                 tracing::debug!(reason = %dropped.reason, "dropped a planned change that no longer applies");
@@ -108,7 +108,7 @@ async fn commit(ring: &RaftStore, entry: Entry) -> bool {
         Err(error) => {
             match error {
                 ProposeError::TooLarge(_) => {
-                    let propose = |entry| async { ring.propose(entry).await.map(drop) };
+                    let propose = |entry| async { store.propose(entry).await.map(drop) };
                     commit_in_parts(&changes, propose).await;
                 }
                 ProposeError::Encode(_) => tracing::warn!(%error, "cannot commit a plan"),

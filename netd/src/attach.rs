@@ -169,8 +169,8 @@ impl<K: Kernel> Netd<K> {
         settings.map_err(|source| NetError::Prepare { task, source })?;
         // Write the record first, so that a partial attachment is found after a crash.
         record::store(&self.config.records, task, &record)?;
-        for (plug, (_, network)) in record.plugs.iter().zip(&networks) {
-            let plugged = self.plug(task, plug, network, &current).await;
+        for (endpoint, (_, network)) in record.plugs.iter().zip(&networks) {
+            let plugged = self.add_endpoint(task, endpoint, network, &current).await;
             let network = || network.name.clone();
             plugged.map_err(|source| NetError::Attach {
                 task,
@@ -180,7 +180,9 @@ impl<K: Kernel> Netd<K> {
         }
         let ingress = record.ingress().is_some();
         if !ingress && (record.outside || !ports.is_empty()) {
-            let address = self.way_out(&mut inner, task, record.plugs.len()).await?;
+            let address = self
+                .add_egress(&mut inner, task, record.plugs.len())
+                .await?;
             record.way_out = Some(address);
             record::store(&self.config.records, task, &record)?;
         }
@@ -215,34 +217,34 @@ impl<K: Kernel> Netd<K> {
             .map(|it| (it.protocol == Protocol::Udp, it.published))
             .collect();
         let mut failures = failures.into_iter();
-        let own = failures.find(|(door, _)| own.contains(&(door.udp, door.port)));
+        let own = failures.find(|(node_port, _)| own.contains(&(node_port.udp, node_port.port)));
         own.map_or(Ok(()), |(_, error)| Err(error))
     }
 
     /// Creates one interface on an overlay network.
-    async fn plug(
+    async fn add_endpoint(
         &self,
         task: TaskId,
-        plug: &EndpointRecord,
+        endpoint: &EndpointRecord,
         network: &NetworkView,
         current: &CurrentView,
     ) -> Result<(), KernelError> {
         let text = task.to_string();
         let own = plan::own_node(&current.view, current.me);
-        let gateway = own.filter(|_| plug.ingress).map(|own| Gateway {
+        let gateway = own.filter(|_| endpoint.ingress).map(|own| Gateway {
             address: network.gateway,
             mac: Some(Mac::of_gateway(own.number)),
         });
         let ns = task_ns(&text);
         let (outside, inside) = plan::endpoint_steps(&NetworkEndpoint {
-            device: plug.device.clone(),
+            device: endpoint.device.clone(),
             port: names::port_of_task(&text),
             ns: ns.clone(),
-            address: plug.address,
+            address: endpoint.address,
             mtu: u32::from(network.mtu),
             gateway,
         });
-        if plug.ingress {
+        if endpoint.ingress {
             let off = |device: &str| Step::Sysctl {
                 key: format!("ipv4/conf/{device}/rp_filter"),
                 value: "0",
@@ -268,10 +270,10 @@ impl<K: Kernel> Netd<K> {
             .collect();
         let wait = async {
             self.kernel.run(&task_ns(&text), inside).await?;
-            for plug in &record.plugs {
+            for endpoint in &record.plugs {
                 let port = vec![up(names::port_of_task(&text))];
                 self.kernel
-                    .run(&network_ns(&plug.network.to_string()), port)
+                    .run(&network_ns(&endpoint.network.to_string()), port)
                     .await?;
             }
             if record.way_out.is_some() {
@@ -285,14 +287,14 @@ impl<K: Kernel> Netd<K> {
     }
 
     /// Creates the egress interface, which connects the container to the node's bridge.
-    async fn way_out(
+    async fn add_egress(
         &self,
         inner: &mut Inner,
         task: TaskId,
         place: usize,
     ) -> Result<Ipv4Addr, NetError> {
         let failed = |source| NetError::WayOut { task, source };
-        let pool = match inner.way_out {
+        let pool = match inner.egress_pool {
             Some(pool) => pool,
             None => {
                 let seen = self.kernel.look(&Ns::Host).await.map_err(failed)?;
@@ -300,8 +302,8 @@ impl<K: Kernel> Netd<K> {
                 let pool = pool.ok_or(NetError::NoRange)?;
                 let steps = plan::egress_bridge_steps(pool, &seen);
                 self.kernel.run(&Ns::Host, steps).await.map_err(failed)?;
-                inner.way_out = Some(pool);
-                inner.way_out_mtu = plan::egress_mtu(&seen);
+                inner.egress_pool = Some(pool);
+                inner.egress_mtu = plan::egress_mtu(&seen);
                 pool
             }
         };
@@ -312,7 +314,7 @@ impl<K: Kernel> Netd<K> {
         let net = Ipv4Net::new(address, pool.prefix_len()).unwrap_or(pool);
         let device = names::interface(place);
         let port = names::egress_port_of_task(&text);
-        let mtu = inner.way_out_mtu;
+        let mtu = inner.egress_mtu;
         let (outside, inside) = plan::egress_steps(&port, &device, &ns, net, Some(gateway), mtu);
         self.kernel.run(&Ns::Host, outside).await.map_err(failed)?;
         self.kernel.run(&ns, inside).await.map_err(failed)?;
@@ -321,7 +323,7 @@ impl<K: Kernel> Netd<K> {
 
     /// Adds static FDB and neighbour entries for a container's egress address, even if an older daemon attached it. If
     /// they were learned, another container could spoof the address and receive this one's traffic.
-    pub(crate) async fn hold_way_out(
+    pub(crate) async fn pin_egress(
         &self,
         task: TaskId,
         record: &Record,
@@ -357,7 +359,7 @@ fn networks_of<'a>(
 }
 
 fn record_of(networks: &[(&AssignedAttachment, &NetworkView)], ports: &[HostPort]) -> Record {
-    let plugs = networks
+    let endpoints = networks
         .iter()
         .enumerate()
         .map(|(place, (attachment, network))| {
@@ -380,7 +382,7 @@ fn record_of(networks: &[(&AssignedAttachment, &NetworkView)], ports: &[HostPort
         published: port.published,
         target: port.target,
     });
-    Record::new(plugs.collect(), outside, ports.collect())
+    Record::new(endpoints.collect(), outside, ports.collect())
 }
 
 /// Returns the next free address after the last allocated one, so that a freed address is not reused at once.
@@ -390,12 +392,12 @@ fn free_address(pool: Ipv4Net, gateway: Ipv4Addr, inner: &mut Inner) -> Option<I
         .values()
         .filter_map(|attached| attached.record.way_out)
         .collect();
-    let last = inner.last_way_out.unwrap_or(gateway);
+    let last = inner.last_egress.unwrap_or(gateway);
     let behind = pool.hosts().filter(|address| *address > last);
     let before = pool.hosts().filter(|address| *address <= last);
     let found = behind
         .chain(before)
         .find(|address| *address != gateway && !used.contains(address));
-    inner.last_way_out = found.or(inner.last_way_out);
+    inner.last_egress = found.or(inner.last_egress);
     found
 }

@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_connected_by_a_virtual_address_that_goes_stays_so_while_the_task_is_there() {
+    fn connections_to_a_removed_vip_last_as_long_as_the_task() {
         let before = backing(Some(9), &[2, 3]);
         assert!(backing(None, &[2, 3]).gone_since(&before).is_empty());
         let gone = backing(None, &[3]).gone_since(&before);

@@ -94,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_large_range_gives_way_to_small_services() {
+    fn a_large_range_yields_to_small_services() {
         for (limit, expected) in [
             (1024, [Refused, Both, Both]),
             (20_000, [Ipv4, Both, Both]),

@@ -58,12 +58,12 @@ impl<K: Kernel> Netd<K> {
         }
         let port = names::port_of_task(&text);
         let pinned = self.kernel.namespaces().await?;
-        for plug in &record.plugs {
-            let ns = network_ns(&plug.network.to_string());
+        for endpoint in &record.plugs {
+            let ns = network_ns(&endpoint.network.to_string());
             if !matches!(&ns, Ns::Named(file) if pinned.contains(file)) {
                 continue;
             }
-            let entry = Forwarding::to_container(&port, plug.address.addr());
+            let entry = Forwarding::to_container(&port, endpoint.address.addr());
             self.run_while_there(&ns, vec![Step::DropForwarding(entry)])
                 .await?;
         }

@@ -118,6 +118,6 @@ pub trait Kernel: Send + Sync + 'static {
         &self,
         ns: &Ns,
         to: SocketAddr,
-        patience: Duration,
+        timeout: Duration,
     ) -> impl Future<Output = Result<Option<TcpStream>, KernelError>> + Send;
 }

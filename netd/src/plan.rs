@@ -233,31 +233,34 @@ pub struct Gateway {
 
 /// Returns the steps for the network's namespace, and those to run afterwards in the container's.
 #[must_use]
-pub fn endpoint_steps(plug: &NetworkEndpoint) -> (Vec<Step>, Vec<Step>) {
-    let mac = Mac::of_address(plug.address.addr());
+pub fn endpoint_steps(endpoint: &NetworkEndpoint) -> (Vec<Step>, Vec<Step>) {
+    let mac = Mac::of_address(endpoint.address.addr());
     let port = Port::Computed {
         bridge: BRIDGE.to_owned(),
     };
     let outside = vec![
         Step::DeleteLink {
-            name: plug.port.clone(),
+            name: endpoint.port.clone(),
         },
         Step::AddVeth {
-            name: plug.port.clone(),
+            name: endpoint.port.clone(),
             port,
-            mtu: plug.mtu,
+            mtu: endpoint.mtu,
             mac: None,
             peer: Peer {
-                ns: plug.ns.clone(),
-                name: plug.device.clone(),
+                ns: endpoint.ns.clone(),
+                name: endpoint.device.clone(),
                 mac,
             },
         },
-        Step::PutForwarding(Forwarding::to_container(&plug.port, plug.address.addr())),
+        Step::PutForwarding(Forwarding::to_container(
+            &endpoint.port,
+            endpoint.address.addr(),
+        )),
     ];
     (
         outside,
-        inside_steps(&plug.device, plug.address, plug.gateway),
+        inside_steps(&endpoint.device, endpoint.address, endpoint.gateway),
     )
 }
 

@@ -49,7 +49,7 @@ fn view() -> View {
 }
 
 /// Returns the snapshot after applying a plan's steps, as far as it reflects them.
-fn after(steps: Vec<Step>, mut picture: NamespaceSnapshot) -> NamespaceSnapshot {
+fn after(steps: Vec<Step>, mut snapshot: NamespaceSnapshot) -> NamespaceSnapshot {
     let link = |kind, mtu, bridge| LinkState {
         kind,
         up: true,
@@ -60,7 +60,7 @@ fn after(steps: Vec<Step>, mut picture: NamespaceSnapshot) -> NamespaceSnapshot 
     for step in steps {
         match step {
             Step::AddBridge { name, mtu, .. } => {
-                picture
+                snapshot
                     .links
                     .insert(name, link(LinkKind::Bridge, mtu, None));
             }
@@ -70,28 +70,31 @@ fn after(steps: Vec<Step>, mut picture: NamespaceSnapshot) -> NamespaceSnapshot 
                 tunnel,
                 mtu,
             } => {
-                picture
+                snapshot
                     .links
                     .insert(name, link(LinkKind::Vxlan(tunnel), mtu, Some(bridge)));
             }
-            Step::SetMtu { name, mtu } => picture.links.get_mut(&name).unwrap().mtu = mtu,
+            Step::SetMtu { name, mtu } => snapshot.links.get_mut(&name).unwrap().mtu = mtu,
             Step::DeleteLink { name } => {
-                picture.links.remove(&name);
-                picture.forwarding.retain(|entry| entry.dev != name);
-                picture.neighbours.retain(|entry| entry.dev != name);
+                snapshot.links.remove(&name);
+                snapshot.forwarding.retain(|entry| entry.dev != name);
+                snapshot.neighbours.retain(|entry| entry.dev != name);
             }
-            Step::PutForwarding(entry) => drop(picture.forwarding.insert(entry)),
-            Step::DropForwarding(entry) => drop(picture.forwarding.remove(&entry)),
-            Step::PutNeighbour(entry) => drop(picture.neighbours.insert(entry)),
-            Step::DropNeighbour(entry) => drop(picture.neighbours.remove(&entry)),
+            Step::PutForwarding(entry) => drop(snapshot.forwarding.insert(entry)),
+            Step::DropForwarding(entry) => drop(snapshot.forwarding.remove(&entry)),
+            Step::PutNeighbour(entry) => drop(snapshot.neighbours.insert(entry)),
+            Step::DropNeighbour(entry) => drop(snapshot.neighbours.remove(&entry)),
             _ => {}
         }
     }
-    picture
+    snapshot
 }
 
-fn plan(view: &View, picture: &NamespaceSnapshot) -> Vec<Step> {
-    network_steps(&network_goal(view, &view.networks[0], ME).unwrap(), picture)
+fn plan(view: &View, snapshot: &NamespaceSnapshot) -> Vec<Step> {
+    network_steps(
+        &network_goal(view, &view.networks[0], ME).unwrap(),
+        snapshot,
+    )
 }
 
 #[test]
@@ -129,7 +132,7 @@ fn an_address_that_moved_is_dropped_before_it_is_put() {
 }
 
 #[test]
-fn a_tunnel_of_another_number_or_half_made_is_made_anew() {
+fn a_tunnel_of_another_number_or_half_made_is_made_again() {
     let view = view();
     let done = after(
         plan(&view, &NamespaceSnapshot::default()),
@@ -180,7 +183,7 @@ fn a_node_that_the_view_does_not_know_has_no_goal() {
 }
 
 #[test]
-fn the_way_out_avoids_the_nodes_routes() {
+fn the_egress_subnet_avoids_node_routes() {
     let pools: Vec<Ipv4Net> = ["10.213.0.0/16", "10.214.0.0/16"]
         .iter()
         .map(|pool| pool.parse().unwrap())

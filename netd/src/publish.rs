@@ -103,42 +103,42 @@ pub(crate) struct PortFailures {
 
 /// How many sockets each port gets. The ports of a service, or of a task, are granted or refused together.
 fn grants(
-    wanted: &BTreeMap<NodePort, PortBackend>,
+    desired: &BTreeMap<NodePort, PortBackend>,
     open: &BTreeMap<NodePort, BoundPort>,
     closed: &mut PortFailures,
 ) -> BTreeMap<NodePort, Grant> {
     let mut groups: BTreeMap<_, Vec<NodePort>> = BTreeMap::new();
-    for (door, behind) in wanted {
+    for (node_port, behind) in desired {
         let owner = match behind {
             PortBackend::Service(service, _) => (Some(*service), None),
             PortBackend::Task(address) => (None, Some(address.ip())),
         };
-        groups.entry(owner).or_default().push(*door);
+        groups.entry(owner).or_default().push(*node_port);
     }
     let limit = descriptors::limit();
     let allowed = descriptors::for_ports(limit);
-    let group = |doors: &Vec<NodePort>| Group {
-        ports: doors.len(),
-        open: doors.iter().any(|door| open.contains_key(door)),
+    let group = |ports: &Vec<NodePort>| Group {
+        ports: ports.len(),
+        open: ports.iter().any(|node_port| open.contains_key(node_port)),
     };
     let sizes: Vec<Group> = groups.values().map(group).collect();
     let mut grants = BTreeMap::new();
-    for (doors, grant) in groups
+    for (ports, grant) in groups
         .into_values()
         .zip(descriptors::share(&sizes, allowed))
     {
         if grant != Grant::Refused {
-            grants.extend(doors.into_iter().map(|door| (door, grant)));
-        } else if let Some(first) = doors.first() {
+            grants.extend(ports.into_iter().map(|node_port| (node_port, grant)));
+        } else if let Some(first) = ports.first() {
             let error = NetError::PortLimit {
                 port: first.port,
                 protocol: first.protocol(),
-                count: doors.len(),
+                count: ports.len(),
                 allowed,
                 limit,
             };
             closed.failures.push((*first, error));
-            closed.refused.extend(doors);
+            closed.refused.extend(ports);
         }
     }
     grants
@@ -160,35 +160,40 @@ impl<K: Kernel> PublishedPorts<K> {
         }
     }
 
-    /// Opens and closes ports to match `wanted`, and returns those that could not be opened.
-    pub(crate) async fn open(&self, wanted: &BTreeMap<NodePort, PortBackend>) -> PortFailures {
+    /// Opens and closes ports to match `desired`, and returns those that could not be opened.
+    pub(crate) async fn open(&self, desired: &BTreeMap<NodePort, PortBackend>) -> PortFailures {
         let mut not_open = PortFailures::default();
         let mut open = self.open.lock().await;
-        let grants = grants(wanted, &open, &mut not_open);
+        let grants = grants(desired, &open, &mut not_open);
         let all = std::mem::take(&mut *open).into_iter();
-        let (kept, closed): (BTreeMap<_, _>, BTreeMap<_, _>) = all.partition(|(door, held)| {
-            wanted.get(door) == Some(&held.behind) && grants.get(door) == Some(&held.grant)
-        });
+        let (kept, closed): (BTreeMap<_, _>, BTreeMap<_, _>) =
+            all.partition(|(node_port, held)| {
+                desired.get(node_port) == Some(&held.behind)
+                    && grants.get(node_port) == Some(&held.grant)
+            });
         *open = kept;
         for held in closed.into_values() {
             // Wait for the close: a port whose backend changed is bound again immediately.
             held.close().await;
         }
-        for (door, behind) in wanted {
-            let Some(grant) = grants.get(door).filter(|_| !open.contains_key(door)) else {
+        for (node_port, behind) in desired {
+            let Some(grant) = grants
+                .get(node_port)
+                .filter(|_| !open.contains_key(node_port))
+            else {
                 continue;
             };
-            match self.bind(*door, *behind, *grant).await {
+            match self.bind(*node_port, *behind, *grant).await {
                 Ok(held) => {
-                    open.insert(*door, held);
+                    open.insert(*node_port, held);
                 }
                 Err(source) => {
                     let error = NetError::PortTaken {
-                        port: door.port,
-                        protocol: door.protocol(),
+                        port: node_port.port,
+                        protocol: node_port.protocol(),
                         source,
                     };
-                    not_open.failures.push((*door, error));
+                    not_open.failures.push((*node_port, error));
                 }
             }
         }
@@ -206,18 +211,18 @@ impl<K: Kernel> PublishedPorts<K> {
     fn tune(&self, open: &mut BTreeMap<NodePort, BoundPort>) {
         let current = self.view.borrow().clone().unwrap_or_default();
         let answering = backends::answering(&current.view);
-        for (door, held) in open {
+        for (node_port, held) in open {
             let answered = match held.behind {
                 PortBackend::Task(_) => true,
                 PortBackend::Service(service, _) => match answering.get(&service) {
                     // Established TCP connections do not need the listener, but all UDP datagrams arrive on its one
                     // socket.
-                    Some(EndpointState::Draining) => door.udp,
+                    Some(EndpointState::Draining) => node_port.udp,
                     answers => answers.is_some(),
                 },
             };
             if let Err(error) = held.hear(if answered { LOOPBACK } else { NO_DEVICE }) {
-                let port = door.port;
+                let port = node_port.port;
                 tracing::warn!(port, %error, "cannot update a published port after its backends changed");
             }
         }
@@ -231,16 +236,16 @@ impl<K: Kernel> PublishedPorts<K> {
         own: IpAddr,
     ) -> BTreeSet<NodePort> {
         let mut found = BTreeSet::new();
-        for (door, _) in taken {
-            let at = SocketAddr::new(own, door.port);
-            let bound = if door.udp {
+        for (node_port, _) in taken {
+            let at = SocketAddr::new(own, node_port.port);
+            let bound = if node_port.udp {
                 self.kernel.udp(&Ns::Host, at).await.map(drop)
             } else {
                 self.kernel.tcp(&Ns::Host, at).await.map(drop)
             };
             let held = bound.is_err_and(|it| it.source.raw_os_error() == Some(libc::EADDRINUSE));
-            if held && door.port < EPHEMERAL_START {
-                found.insert(*door);
+            if held && node_port.port < EPHEMERAL_START {
+                found.insert(*node_port);
             }
         }
         found
@@ -249,7 +254,7 @@ impl<K: Kernel> PublishedPorts<K> {
     /// Binds a port, with sockets that receive nothing yet.
     async fn bind(
         &self,
-        door: NodePort,
+        node_port: NodePort,
         behind: PortBackend,
         grant: Grant,
     ) -> Result<BoundPort, KernelError> {
@@ -260,14 +265,14 @@ impl<K: Kernel> PublishedPorts<K> {
             sockets: Vec::new(),
             relays: JoinSet::new(),
         };
-        self.listen(&mut held, door, Ipv4Addr::UNSPECIFIED.into())
+        self.listen(&mut held, node_port, Ipv4Addr::UNSPECIFIED.into())
             .await?;
         if grant != Grant::Both {
             return Ok(held);
         }
         // A node without IPv6 has no ::1 to serve, but another program bound there is still a conflict.
         match self
-            .listen(&mut held, door, Ipv6Addr::LOCALHOST.into())
+            .listen(&mut held, node_port, Ipv6Addr::LOCALHOST.into())
             .await
         {
             Err(error) if error.source.raw_os_error() == Some(libc::EADDRINUSE) => {
@@ -282,10 +287,10 @@ impl<K: Kernel> PublishedPorts<K> {
     async fn listen(
         &self,
         held: &mut BoundPort,
-        door: NodePort,
+        node_port: NodePort,
         address: IpAddr,
     ) -> Result<(), KernelError> {
-        let at = SocketAddr::new(address, door.port);
+        let at = SocketAddr::new(address, node_port.port);
         let failed = |error| KernelError::new(format!("serve {at}"), error);
         let deafen =
             |socket: SockRef<'_>| socket.bind_device_by_index_v4(NO_DEVICE).map_err(failed);
@@ -296,7 +301,7 @@ impl<K: Kernel> PublishedPorts<K> {
             kernel: Arc::clone(&self.kernel),
             choose: Arc::new(choose),
         };
-        if door.udp {
+        if node_port.udp {
             let Some(socket) = self.kernel.udp(&Ns::Host, at).await? else {
                 return Ok(());
             };
@@ -344,12 +349,12 @@ pub(crate) fn wanted(
             continue;
         };
         for port in &attached.record.ports {
-            let door = NodePort {
+            let node_port = NodePort {
                 udp: port.udp,
                 port: port.published,
             };
             wanted.insert(
-                door,
+                node_port,
                 PortBackend::Task(SocketAddr::from((address, port.target))),
             );
         }
@@ -394,6 +399,9 @@ pub(crate) fn add_local(backing: &mut Backends, tasks: &BTreeMap<TaskId, Attache
 
 /// Returns the address at which the node reaches a task.
 fn address_of(attached: &AttachedTask) -> Option<Ipv4Addr> {
-    let ingress = attached.record.ingress().map(|plug| plug.address.addr());
+    let ingress = attached
+        .record
+        .ingress()
+        .map(|endpoint| endpoint.address.addr());
     attached.record.way_out.or(ingress)
 }

@@ -100,10 +100,10 @@ pub(crate) struct Inner {
     pub(crate) tasks: BTreeMap<TaskId, AttachedTask>,
     /// The goal that was last programmed for each network.
     networks: BTreeMap<NetworkId, NetworkGoal>,
-    pub(crate) way_out: Option<Ipv4Net>,
-    pub(crate) way_out_mtu: u32,
+    pub(crate) egress_pool: Option<Ipv4Net>,
+    pub(crate) egress_mtu: u32,
     /// The last allocated egress address.
-    pub(crate) last_way_out: Option<Ipv4Addr>,
+    pub(crate) last_egress: Option<Ipv4Addr>,
     /// The last fully programmed revision of each network.
     revisions: BTreeMap<NetworkId, u64>,
     /// The node's ingress gateway, once it is programmed.
@@ -139,10 +139,10 @@ impl<K: Kernel> Netd<K> {
             .look(&Ns::Host)
             .await
             .map_err(|source| NetError::Adopt { source })?;
-        let way_out = plan::current_egress_pool(&seen);
+        let egress = plan::current_egress_pool(&seen);
         let mut inner = Inner {
-            way_out,
-            way_out_mtu: plan::egress_mtu(&seen),
+            egress_pool: egress,
+            egress_mtu: plan::egress_mtu(&seen),
             ..Inner::default()
         };
         for (task, record) in record::load_all(&config.records)? {
@@ -391,11 +391,11 @@ impl<K: Kernel> Netd<K> {
                 return;
             }
         };
-        let plugs = inner
+        let endpoints = inner
             .tasks
             .values()
             .flat_map(|attached| &attached.record.plugs);
-        let used: BTreeSet<NetworkId> = plugs.map(|plug| plug.network).collect();
+        let used: BTreeSet<NetworkId> = endpoints.map(|endpoint| endpoint.network).collect();
         let known = |id: &NetworkId| view.networks.iter().any(|network| network.id == *id);
         let ids = pinned
             .iter()

@@ -64,10 +64,14 @@ const VERSION: u32 = 1;
 const SUFFIX: &str = "json";
 
 impl Record {
-    pub(crate) fn new(plugs: Vec<EndpointRecord>, outside: bool, ports: Vec<PortRecord>) -> Self {
+    pub(crate) fn new(
+        endpoints: Vec<EndpointRecord>,
+        outside: bool,
+        ports: Vec<PortRecord>,
+    ) -> Self {
         Self {
             version: VERSION,
-            plugs,
+            plugs: endpoints,
             way_out: None,
             outside,
             ports,
@@ -79,14 +83,14 @@ impl Record {
     pub(crate) fn scope(&self) -> Vec<NetworkId> {
         self.plugs
             .iter()
-            .filter(|plug| !plug.ingress)
-            .map(|plug| plug.network)
+            .filter(|endpoint| !endpoint.ingress)
+            .map(|endpoint| endpoint.network)
             .collect()
     }
 
     /// Its interface on the ingress network.
     pub(crate) fn ingress(&self) -> Option<&EndpointRecord> {
-        self.plugs.iter().find(|plug| plug.ingress)
+        self.plugs.iter().find(|endpoint| endpoint.ingress)
     }
 }
 

@@ -58,17 +58,17 @@ fn check_descriptors() -> io::Result<()> {
 
 /// Serves a TCP port until it is dropped.
 pub(crate) async fn relay_tcp<K: Kernel>(listener: Arc<TcpListener>, relay: Relay<K>) {
-    let places = Arc::new(Semaphore::new(connection_limit()));
-    let mut under_way = JoinSet::new();
+    let permits = Arc::new(Semaphore::new(connection_limit()));
+    let mut in_flight = JoinSet::new();
     loop {
-        while under_way.try_join_next().is_some() {}
-        let Ok(place) = Arc::clone(&places).acquire_owned().await else {
+        while in_flight.try_join_next().is_some() {}
+        let Ok(place) = Arc::clone(&permits).acquire_owned().await else {
             return;
         };
         match listener.accept().await {
             Ok((stream, _)) => {
                 let relay = relay.clone();
-                under_way.spawn(async move {
+                in_flight.spawn(async move {
                     // Either side may disconnect at any time.
                     drop(relay.carry(stream).await);
                     drop(place);
@@ -76,7 +76,7 @@ pub(crate) async fn relay_tcp<K: Kernel>(listener: Arc<TcpListener>, relay: Rela
             }
             Err(error) => {
                 tracing::debug!(%error, "cannot accept a connection on a published port");
-                drop(under_way.join_next().await);
+                drop(in_flight.join_next().await);
                 tokio::task::yield_now().await;
             }
         }
@@ -104,7 +104,7 @@ fn evict_least_recent(sessions: &mut HashMap<SocketAddr, Session>) {
 /// Serves a UDP port until it is dropped.
 pub(crate) async fn relay_udp<K: Kernel>(socket: Arc<UdpSocket>, relay: Relay<K>) {
     let mut sessions: HashMap<SocketAddr, Session> = HashMap::new();
-    let mut under_way: JoinSet<SocketAddr> = JoinSet::new();
+    let mut in_flight: JoinSet<SocketAddr> = JoinSet::new();
     loop {
         if socket.readable().await.is_err() {
             return;
@@ -115,7 +115,7 @@ pub(crate) async fn relay_udp<K: Kernel>(socket: Arc<UdpSocket>, relay: Relay<K>
         let Ok((length, client)) = socket.try_recv_buf_from(&mut buffer) else {
             continue;
         };
-        while let Some(ended) = under_way.try_join_next() {
+        while let Some(ended) = in_flight.try_join_next() {
             if let Ok(client) = ended {
                 sessions.remove(&client);
             }
@@ -129,7 +129,7 @@ pub(crate) async fn relay_udp<K: Kernel>(socket: Arc<UdpSocket>, relay: Relay<K>
             };
             let session = Arc::new(session);
             let (near, far) = (Arc::clone(&socket), Arc::clone(&session));
-            let answers = under_way.spawn(async move {
+            let answers = in_flight.spawn(async move {
                 relay_replies(&far, &near, client).await;
                 client
             });

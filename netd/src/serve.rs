@@ -53,7 +53,7 @@ impl<K: Kernel> Netd<K> {
                 .record
                 .plugs
                 .iter()
-                .map(|plug| plug.network)
+                .map(|endpoint| endpoint.network)
                 .collect(),
             error,
         ))
@@ -93,18 +93,21 @@ impl<K: Kernel> Netd<K> {
             return Ok(());
         }
         if had.is_none() {
-            self.hold_way_out(task, &attached.record).await?;
+            self.pin_egress(task, &attached.record).await?;
         }
         let rules = ContainerRules {
             resolver: attached.resolver.as_ref().map(|resolver| resolver.ports),
-            ingress: attached.record.ingress().map(|plug| plug.device.as_str()),
+            ingress: attached
+                .record
+                .ingress()
+                .map(|endpoint| endpoint.device.as_str()),
         };
         let whole = || rules::container(rules, &next.balanced);
         // Skip the conntrack scan for a new container, which would cost milliseconds.
         let served = std::mem::replace(&mut attached.served, true);
-        let plugs = attached.record.plugs.iter();
-        let plugs = plugs.filter(|plug| served && !plug.ingress);
-        let ranges: Vec<Ipv4Net> = plugs.map(|plug| plug.address.trunc()).collect();
+        let endpoints = attached.record.plugs.iter();
+        let endpoints = endpoints.filter(|endpoint| served && !endpoint.ingress);
+        let ranges: Vec<Ipv4Net> = endpoints.map(|endpoint| endpoint.address.trunc()).collect();
         let programmed = self
             .program_table(&ns, had.as_ref(), &next, BalanceKey::Vip, whole, &ranges)
             .await?;
@@ -173,9 +176,9 @@ impl<K: Kernel> Netd<K> {
                 .find(|network| network.id == *id)
                 .map(|network| network.subnet)
         });
-        let leaves = inner.way_out.is_some() || ingress.is_some();
+        let leaves = inner.egress_pool.is_some() || ingress.is_some();
         let rules = NodeRules {
-            way_out: inner.way_out,
+            way_out: inner.egress_pool,
             ingress,
             tunnels: if leaves { view.data_path_port } else { 0 },
         };

@@ -17,7 +17,7 @@ use std::time::Duration;
 use nix::sched::{CloneFlags, setns};
 use skep_netd::names::Ns;
 use skep_netd::{Kernel, Partition};
-use world::{PATIENCE, World};
+use world::{TIMEOUT, World};
 
 /// What does not pass is waited for so long.
 const IN_VAIN: Duration = Duration::from_millis(300);
@@ -36,40 +36,40 @@ fn connects(to: (Ipv4Addr, u16), wait: Duration) -> bool {
 }
 
 #[test]
-fn a_cut_stops_what_nodes_say_to_each_other_and_ends_with_its_holder() {
+fn a_partition_blocks_node_traffic_and_ends_with_its_holder() {
     world::run(async |place| {
         let world = World::of(0, place).await;
         let (a, b) = (world.machine("a", 1).await, world.machine("b", 2).await);
         let path = |name: &str| world.router.path_of(&Ns::Named(name.to_owned()));
         let (in_a, in_b) = (path("a"), path("b"));
-        let (doors, overlay) = inside(in_b, move || {
-            let doors = [2377, 8080].map(|port| TcpListener::bind((b, port)).unwrap());
-            (doors, UdpSocket::bind((b, 4789)).unwrap())
+        let (ports, overlay) = inside(in_b, move || {
+            let ports = [2377, 8080].map(|port| TcpListener::bind((b, port)).unwrap());
+            (ports, UdpSocket::bind((b, 4789)).unwrap())
         });
-        overlay.set_read_timeout(Some(PATIENCE)).unwrap();
+        overlay.set_read_timeout(Some(TIMEOUT)).unwrap();
         inside(in_a, move || {
             let own = TcpListener::bind((a, 2377)).unwrap();
             let sender = UdpSocket::bind((a, 40_000)).unwrap();
-            assert!(connects((b, 2377), PATIENCE));
+            assert!(connects((b, 2377), TIMEOUT));
             let cut = Partition::open(&[2377], &[4789]).unwrap();
             assert!(!connects((b, 2377), IN_VAIN));
             assert!(
-                connects((b, 8080), PATIENCE),
+                connects((b, 8080), TIMEOUT),
                 "other ports are no matter of ours"
             );
-            assert!(connects((a, 2377), PATIENCE), "a node still reaches itself");
+            assert!(connects((a, 2377), TIMEOUT), "a node still reaches itself");
             // A sender is told of it at once or not at all; only what is sent later arrives.
             drop(sender.send_to(b"lost", (b, 4789)));
             let second = Partition::open(&[2377], &[]);
             assert!(second.is_err(), "{second:?}");
             drop(cut);
-            assert!(connects((b, 2377), PATIENCE));
+            assert!(connects((b, 2377), TIMEOUT));
             sender.send_to(b"later", (b, 4789)).unwrap();
             drop(own);
         });
         let mut heard = [0; 16];
         let length = overlay.recv(&mut heard).unwrap();
         assert_eq!(&heard[..length], b"later");
-        drop(doors);
+        drop(ports);
     });
 }

@@ -29,17 +29,17 @@ fn every_node_accepts_and_the_task_sees_the_client() {
             let to = port_of(&world, node);
             let mut who = BTreeSet::new();
             for _ in 0..30 {
-                let answer = ask_from(&world.router, &client_ns(), to).await.unwrap();
-                let (task, seen) = answer.split_once(' ').unwrap();
+                let response = request_from(&world.router, &client_ns(), to).await.unwrap();
+                let (task, seen) = response.split_once(' ').unwrap();
                 assert_eq!(seen, client_address().to_string(), "through node {node}");
                 who.insert(task.to_owned());
-                let answer = udp_from(&world.router, &client_ns(), to, b"?")
+                let response = udp_from(&world.router, &client_ns(), to, b"?")
                     .await
                     .unwrap();
-                let answer = String::from_utf8(answer).unwrap();
+                let response = String::from_utf8(response).unwrap();
                 assert!(
-                    answer.ends_with(&format!(" {}", client_address())),
-                    "{answer}"
+                    response.ends_with(&format!(" {}", client_address())),
+                    "{response}"
                 );
             }
             assert_eq!(who.len(), 2, "through node {node}");
@@ -51,7 +51,7 @@ fn every_node_accepts_and_the_task_sees_the_client() {
 }
 
 #[test]
-fn equal_connections_through_two_nodes_are_told_apart() {
+fn equal_connections_through_two_nodes_are_distinguished() {
     run(|place| async {
         let world = published(place, &[(1, 0)]).await;
         // From one port of the client to two nodes: the task sees the same addresses and ports twice.
@@ -62,8 +62,8 @@ fn equal_connections_through_two_nodes_are_told_apart() {
             for node in [1, 2, 0] {
                 socket.send_to(b"?", port_of(&world, node)).await.unwrap();
                 let mut buffer = [0; 64];
-                let answer = tokio::time::timeout(PATIENCE, socket.recv_from(&mut buffer)).await;
-                let (length, from) = answer.expect("no answer").unwrap();
+                let response = tokio::time::timeout(TIMEOUT, socket.recv_from(&mut buffer)).await;
+                let (length, from) = response.expect("no answer").unwrap();
                 assert_eq!(from, port_of(&world, node));
                 assert_eq!(
                     &buffer[..length],
@@ -83,30 +83,30 @@ fn equal_connections_through_two_nodes_are_told_apart() {
 }
 
 #[test]
-fn the_node_itself_asks_by_its_address_and_by_loopback() {
+fn the_node_connects_by_its_address_and_by_loopback() {
     run(|place| async {
         let world = published(place, &[(1, 0), (2, 1)]).await;
         for node in [0, 2] {
             let loopback = SocketAddr::from(([127, 0, 0, 1], 8080));
             for to in [port_of(&world, node), loopback] {
                 let kernel = &world.nodes[node].kernel;
-                ask_from(kernel, &Ns::Host, to).await.unwrap();
-                let answer = udp_from(kernel, &Ns::Host, to, b"?").await;
-                answer.unwrap_or_else(|error| panic!("UDP to {to}: {error}"));
+                request_from(kernel, &Ns::Host, to).await.unwrap();
+                let response = udp_from(kernel, &Ns::Host, to, b"?").await;
+                response.unwrap_or_else(|error| panic!("UDP to {to}: {error}"));
             }
         }
     });
 }
 
 #[test]
-fn a_node_that_asks_by_loopback_from_many_ports_is_answered_each_time() {
+fn loopback_requests_from_many_ports_are_all_answered() {
     run(|place| async {
         let world = published(place, &[(1, 0)]).await;
         let loopback = SocketAddr::from(([127, 0, 0, 1], 8080));
         // As for names.
         for number in 0..300 {
-            let answer = udp_from(&world.nodes[0].kernel, &Ns::Host, loopback, b"?").await;
-            answer.unwrap_or_else(|error| panic!("question {number}: {error}"));
+            let response = udp_from(&world.nodes[0].kernel, &Ns::Host, loopback, b"?").await;
+            response.unwrap_or_else(|error| panic!("question {number}: {error}"));
         }
     });
 }
@@ -117,8 +117,8 @@ fn tasks_on_ingress_reach_the_world_but_not_each_other() {
         let world = published(place, &[(1, 0), (2, 1), (3, 0)]).await;
         let client = client_ns();
         serve_in(&world.router, &client, 9000, "client").await;
-        let answer = world.ask(1, client_address(), 9000).await.unwrap();
-        assert_eq!(answer, format!("client {}", world.nodes[0].address));
+        let response = world.ask(1, client_address(), 9000).await.unwrap();
+        assert_eq!(response, format!("client {}", world.nodes[0].address));
         let network = &world.view.networks[0];
         let address = |task| {
             network
@@ -132,15 +132,15 @@ fn tasks_on_ingress_reach_the_world_but_not_each_other() {
             let refused = world.ask(1, address(other), 80).await;
             let frames = refused
                 .as_ref()
-                .is_ok_and(|answer| answer.contains(&address(1).to_string()));
+                .is_ok_and(|response| response.contains(&address(1).to_string()));
             assert!(!frames, "task 1 reached task {other} directly");
         }
         // By a published port it does, as everybody.
         for node in [0, 1, 2] {
             let mut who = BTreeSet::new();
             for _ in 0..40 {
-                let answer = world.ask(1, world.nodes[node].address, 8080).await.unwrap();
-                who.extend(answer.split(' ').next().map(str::to_owned));
+                let response = world.ask(1, world.nodes[node].address, 8080).await.unwrap();
+                who.extend(response.split(' ').next().map(str::to_owned));
             }
             assert_eq!(who.len(), 3, "through node {node}, itself among them");
         }
@@ -178,8 +178,8 @@ fn a_client_whose_address_another_network_of_the_task_has_too_is_answered() {
         world.serve(1, 80).await;
         for node in [0, 1] {
             let to = port_of(&world, node);
-            let answer = ask_from(&world.router, &client_ns(), to).await.unwrap();
-            assert_eq!(answer, format!("1 {}", client_address()));
+            let response = request_from(&world.router, &client_ns(), to).await.unwrap();
+            assert_eq!(response, format!("1 {}", client_address()));
         }
         // A transparent proxy in the container wants that one for itself.
         let routes = world.routes_of(1).await;
@@ -202,15 +202,15 @@ fn a_draining_task_is_sent_no_new_client() {
         world.set_state(2, EndpointState::Draining);
         world.apply().await;
         for _ in 0..20 {
-            let answer = ask_from(&world.router, &client_ns(), to).await.unwrap();
-            assert!(answer.starts_with("1 "), "{answer}");
+            let response = request_from(&world.router, &client_ns(), to).await.unwrap();
+            assert!(response.starts_with("1 "), "{response}");
         }
         assert!(tokio::task::block_in_place(|| echoes(&mut kept)));
     });
 }
 
 #[test]
-fn who_goes_on_sending_datagrams_while_no_task_is_live_is_answered_later() {
+fn a_udp_client_is_answered_once_a_task_is_live() {
     run(|place| async {
         let mut world = published(place, &[(1, 0)]).await;
         // As in an update of its only task: one has ended, and the next has not begun.
@@ -223,13 +223,13 @@ fn who_goes_on_sending_datagrams_while_no_task_is_live_is_answered_later() {
         socket.send_to(b"?", to).await.unwrap();
         world.set_state(1, EndpointState::Live);
         world.apply().await;
-        let answer = first_answer(&socket, to).await;
-        assert!(answer.starts_with("1 "), "{answer}");
+        let response = first_answer(&socket, to).await;
+        assert!(response.starts_with("1 "), "{response}");
     });
 }
 
 #[test]
-fn a_client_that_finds_no_choice_for_a_moment_comes_again() {
+fn a_client_retries_when_there_is_briefly_no_backend() {
     run(|place| async {
         let world = published(place, &[(1, 0)]).await;
         let node = &world.nodes[1].kernel;
@@ -254,13 +254,13 @@ fn a_client_that_finds_no_choice_for_a_moment_comes_again() {
         change(drop).await.unwrap();
         let to = port_of(&world, 1);
         let ns = client_ns();
-        let asked = ask_from(&world.router, &ns, to);
-        tokio::pin!(asked);
+        let response = request_from(&world.router, &ns, to);
+        tokio::pin!(response);
         // The first packet gets no response, in particular none from the socket that holds the port.
-        let early = tokio::time::timeout(Duration::from_millis(300), &mut asked).await;
+        let early = tokio::time::timeout(Duration::from_millis(300), &mut response).await;
         assert!(early.is_err(), "{early:?}");
         change(put).await.unwrap();
-        assert!(asked.await.unwrap().starts_with("1 "));
+        assert!(response.await.unwrap().starts_with("1 "));
     });
 }
 
@@ -306,21 +306,21 @@ fn a_port_that_another_program_has_is_named_and_left_to_it() {
             [NetError::PortTaken { port: 8081, .. }]
         ));
         let to = SocketAddr::from((node.address, 8081));
-        let asked = open_from(&world.router, &client_ns(), to).await.unwrap();
+        let result = open_from(&world.router, &client_ns(), to).await.unwrap();
         until("its client comes to it", async || other.accept().is_ok()).await;
-        drop((asked, other));
+        drop((result, other));
         let acks = node.netd.apply(node.id, view.into()).await;
         assert!(acks.failures.is_empty(), "{:?}", acks.failures);
-        let answer = ask_from(&world.router, &client_ns(), to).await.unwrap();
-        assert!(answer.starts_with("1 "), "{answer}");
+        let response = request_from(&world.router, &client_ns(), to).await.unwrap();
+        assert!(response.starts_with("1 "), "{response}");
     });
 }
 
 #[test]
 fn a_proxy_on_the_node_keeps_many_connections_by_loopback() {
     let files = Resource::RLIMIT_NOFILE;
-    let (_, most) = getrlimit(files).unwrap();
-    setrlimit(files, most, most).unwrap();
+    let (_, max) = getrlimit(files).unwrap();
+    setrlimit(files, max, max).unwrap();
     run(|place| async {
         let world = published(place, &[(1, 0)]).await;
         let loopback = SocketAddr::from(([127, 0, 0, 1], 8080));
@@ -351,18 +351,20 @@ fn a_port_published_on_one_node_is_open_there_alone() {
         world.attach(1, &[port]).await;
         world.serve(1, 80).await;
         let to = SocketAddr::from((world.nodes[0].address, 8082));
-        let answer = ask_from(&world.router, &client_ns(), to).await.unwrap();
-        assert_eq!(answer, format!("1 {}", client_address()));
+        let response = request_from(&world.router, &client_ns(), to).await.unwrap();
+        assert_eq!(response, format!("1 {}", client_address()));
         let loopback = SocketAddr::from(([127, 0, 0, 1], 8082));
-        ask_from(&world.nodes[0].kernel, &Ns::Host, loopback)
+        request_from(&world.nodes[0].kernel, &Ns::Host, loopback)
             .await
             .unwrap();
         let elsewhere = SocketAddr::from((world.nodes[1].address, 8082));
-        ask_from(&world.router, &client_ns(), elsewhere)
+        request_from(&world.router, &client_ns(), elsewhere)
             .await
             .unwrap_err();
         world.nodes[0].netd.detach(task_id(1)).await.unwrap();
-        ask_from(&world.router, &client_ns(), to).await.unwrap_err();
+        request_from(&world.router, &client_ns(), to)
+            .await
+            .unwrap_err();
     });
 }
 
@@ -384,19 +386,19 @@ fn no_container_takes_what_is_sent_to_another() {
         world.attach(1, &[port]).await;
         world.serve(1, 80).await;
         world.attach(2, &[]).await;
-        let address = world.way_out_of(1).await;
+        let address = world.egress_of(1).await;
         // By a MAC of its own, and by the one that belongs to the address.
         for mac in [Mac([2, 0, 0, 0, 0, 1]), Mac::of_address(address.addr())] {
             world.pretend(2, address, mac).await;
             let to = SocketAddr::from((world.nodes[0].address, port.published));
-            let answer = ask_from(&world.router, &client_ns(), to).await.unwrap();
-            assert_eq!(answer, format!("1 {}", client_address()), "{mac}");
+            let response = request_from(&world.router, &client_ns(), to).await.unwrap();
+            assert_eq!(response, format!("1 {}", client_address()), "{mac}");
         }
     });
 }
 
 #[test]
-fn a_restarted_daemon_goes_on_accepting() {
+fn a_restarted_daemon_continues_accepting() {
     run(|place| async {
         let mut world = published(place, &[(1, 0), (2, 1)]).await;
         let to = port_of(&world, 0);
@@ -407,17 +409,19 @@ fn a_restarted_daemon_goes_on_accepting() {
         world.take_up(0).await;
         assert!(tokio::task::block_in_place(|| echoes(&mut kept)));
         for _ in 0..10 {
-            let answer = ask_from(&world.router, &client_ns(), to).await.unwrap();
-            assert!(answer.ends_with(&client_address().to_string()));
+            let response = request_from(&world.router, &client_ns(), to).await.unwrap();
+            assert!(response.ends_with(&client_address().to_string()));
         }
         world.view.ports.clear();
         world.apply().await;
-        ask_from(&world.router, &client_ns(), to).await.unwrap_err();
+        request_from(&world.router, &client_ns(), to)
+            .await
+            .unwrap_err();
     });
 }
 
 #[test]
-fn a_restarted_daemon_leads_no_datagram_to_a_task_that_went_meanwhile() {
+fn a_restarted_daemon_routes_no_datagram_to_a_removed_task() {
     run(|place| async {
         let mut world = published(place, &[(1, 0), (2, 1)]).await;
         let to = port_of(&world, 2);
@@ -425,7 +429,7 @@ fn a_restarted_daemon_leads_no_datagram_to_a_task_that_went_meanwhile() {
         world.lose(2).await;
         world.restart(2).await;
         world.take_up(2).await;
-        let answer = first_answer(&socket, to).await;
-        assert!(answer.starts_with("1 "), "{answer}");
+        let response = first_answer(&socket, to).await;
+        assert!(response.starts_with("1 "), "{response}");
     });
 }

@@ -60,7 +60,7 @@ fn tasks_reach_each_other_across_nodes() {
 }
 
 #[test]
-fn a_virtual_address_is_balanced_and_leads_to_oneself_too() {
+fn a_vip_is_balanced_and_supports_hairpin() {
     run(|place| async {
         let world = web_on_two_nodes(place).await;
         let spread = world.spread(9, VIP, 60).await;
@@ -70,8 +70,8 @@ fn a_virtual_address_is_balanced_and_leads_to_oneself_too() {
         assert_eq!(own.len(), 2, "{own:?}");
         let ns = task_ns(&task_id(9).to_string());
         let to = SocketAddr::from((VIP, 80));
-        let answer = udp_from(world.kernel_of(9), &ns, to, b"?").await.unwrap();
-        assert!(answer.ends_with(b" 10.77.1.109"));
+        let response = udp_from(world.kernel_of(9), &ns, to, b"?").await.unwrap();
+        assert!(response.ends_with(b" 10.77.1.109"));
     });
 }
 
@@ -107,7 +107,7 @@ fn a_draining_task_keeps_its_connections_and_gets_no_new_one() {
 }
 
 #[test]
-fn of_a_gone_tasks_connections_the_closed_are_left_to_their_time() {
+fn closed_connections_of_a_removed_task_expire_on_their_own() {
     run(|place| async {
         let world = web_on_two_nodes(place).await;
         let ns = task_ns(&task_id(9).to_string());
@@ -167,7 +167,7 @@ fn choice(of_targets: usize) -> (Edit, Edit) {
 }
 
 #[test]
-fn a_client_that_finds_no_choice_for_a_moment_comes_again() {
+fn a_client_retries_when_there_is_briefly_no_backend() {
     run(|place| async {
         let world = web_on_two_nodes(place).await;
         let (kernel, ns) = (world.kernel_of(9), task_ns(&task_id(9).to_string()));
@@ -176,21 +176,21 @@ fn a_client_that_finds_no_choice_for_a_moment_comes_again() {
         change(drop).await.unwrap();
         let to = SocketAddr::from((VIP, 80));
         // Long enough for several packets, whatever else the machine does.
-        let asked = kernel.connect(&ns, to, 3 * PATIENCE);
-        tokio::pin!(asked);
-        let early = tokio::time::timeout(Duration::from_millis(300), &mut asked).await;
+        let result = kernel.connect(&ns, to, 3 * TIMEOUT);
+        tokio::pin!(result);
+        let early = tokio::time::timeout(Duration::from_millis(300), &mut result).await;
         assert!(early.is_err(), "{early:?}");
         change(put).await.unwrap();
-        let mut stream = asked.await.unwrap().unwrap();
+        let mut stream = result.await.unwrap().unwrap();
         stream.set_nonblocking(false).unwrap();
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
-        let answer = tokio::task::block_in_place(|| line(&mut stream)).unwrap();
-        assert!(answer.ends_with(" 10.77.1.109"), "{answer}");
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+        let response = tokio::task::block_in_place(|| line(&mut stream)).unwrap();
+        assert!(response.ends_with(" 10.77.1.109"), "{response}");
     });
 }
 
 #[test]
-fn who_sends_datagrams_that_find_no_choice_is_told_nothing_and_is_answered_later() {
+fn datagrams_without_a_backend_are_dropped_silently_and_answered_later() {
     run(|place| async {
         let mut world = web_on_two_nodes(place).await;
         let ns = task_ns(&task_id(9).to_string());
@@ -236,7 +236,7 @@ fn a_task_that_comes_later_is_found() {
 }
 
 #[test]
-fn a_table_that_someone_removed_is_written_anew() {
+fn a_table_that_someone_removed_is_written_again() {
     run(|place| async {
         let mut world = web_on_two_nodes(place).await;
         let table = Table {
@@ -256,7 +256,7 @@ fn a_table_that_someone_removed_is_written_anew() {
     });
 }
 
-fn question(name: &str, kind: RecordType) -> Vec<u8> {
+fn dns_query(name: &str, kind: RecordType) -> Vec<u8> {
     let mut message = Message::query();
     message.add_query(Query::query(Name::from_ascii(name).unwrap(), kind));
     message.to_vec().unwrap()
@@ -265,7 +265,7 @@ fn question(name: &str, kind: RecordType) -> Vec<u8> {
 async fn resolve(world: &World, name: &str, kind: RecordType) -> Message {
     let ns = task_ns(&task_id(9).to_string());
     let to = SocketAddr::from(([127, 0, 0, 11], 53));
-    let bytes = udp_from(world.kernel_of(9), &ns, to, &question(name, kind))
+    let bytes = udp_from(world.kernel_of(9), &ns, to, &dns_query(name, kind))
         .await
         .unwrap();
     Message::from_vec(&bytes).unwrap()
@@ -296,9 +296,9 @@ fn names_are_answered_inside_the_container() {
         let ns = task_ns(&task_id(9).to_string());
         let to = SocketAddr::from(([127, 0, 0, 11], 53));
         let mut stream = open_from(world.kernel_of(9), &ns, to).await.unwrap();
-        let answer = tokio::task::block_in_place(|| {
+        let response = tokio::task::block_in_place(|| {
             use std::io::{Read, Write};
-            let bytes = question("web.", RecordType::A);
+            let bytes = dns_query("web.", RecordType::A);
             stream
                 .write_all(&u16::try_from(bytes.len()).unwrap().to_be_bytes())
                 .unwrap();
@@ -309,12 +309,12 @@ fn names_are_answered_inside_the_container() {
             stream.read_exact(&mut bytes).unwrap();
             Message::from_vec(&bytes).unwrap()
         });
-        assert_eq!(answer.answers.len(), 1);
+        assert_eq!(response.answers.len(), 1);
     });
 }
 
 #[test]
-fn other_names_are_asked_of_the_nodes_resolvers() {
+fn other_names_are_forwarded_to_the_node_resolvers() {
     run(|place| async {
         let world = web_on_two_nodes(place).await;
         // The router is the node's second and third resolver; the first does not answer at all.
@@ -330,14 +330,14 @@ fn other_names_are_asked_of_the_nodes_resolvers() {
                 let mut buffer = [0; 512];
                 let (length, from) = socket.recv_from(&mut buffer).await.unwrap();
                 let asked = Message::from_vec(&buffer[..length]).unwrap();
-                let mut answer = asked.into_response();
-                answer.metadata.response_code = code;
-                let answer = answer.to_vec().unwrap();
-                socket.send_to(&answer, from).await.unwrap();
+                let mut response = asked.into_response();
+                response.metadata.response_code = code;
+                let response = response.to_vec().unwrap();
+                socket.send_to(&response, from).await.unwrap();
             });
         }
-        let answer = resolve(&world, "example.org.", RecordType::A).await;
-        assert_eq!(answer.metadata.response_code, ResponseCode::NXDomain);
+        let response = resolve(&world, "example.org.", RecordType::A).await;
+        assert_eq!(response.metadata.response_code, ResponseCode::NXDomain);
     });
 }
 
@@ -347,11 +347,11 @@ fn a_container_reaches_the_world_as_its_node() {
         let world = web_on_two_nodes(place).await;
         let hub = Ns::Named("hub".into());
         serve_in(&world.router, &hub, 8080, "hub").await;
-        let answer = world
+        let response = world
             .ask(9, Ipv4Addr::new(203, 0, 113, 5), 8080)
             .await
             .unwrap();
-        assert_eq!(answer, format!("hub {}", world.nodes[0].address));
+        assert_eq!(response, format!("hub {}", world.nodes[0].address));
     });
 }
 
@@ -388,7 +388,7 @@ fn a_container_sends_nothing_into_the_tunnels_of_other_networks() {
 }
 
 #[test]
-fn a_restarted_daemon_takes_up_what_is_there() {
+fn a_restarted_daemon_adopts_existing_state() {
     run(|place| async {
         let mut world = web_on_two_nodes(place).await;
         let ns = task_ns(&task_id(9).to_string());

@@ -34,7 +34,7 @@ async fn claim(world: &World, address: Ipv4Addr) {
 }
 
 #[test]
-fn no_task_is_taken_for_another_of_its_network() {
+fn a_task_cannot_spoof_another_on_its_network() {
     run(|place| async {
         let mut world = World::of(2, place).await;
         world.add_network(NET, 1, false);
@@ -56,15 +56,15 @@ fn no_task_is_taken_for_another_of_its_network() {
             // It must ask for the other's MAC first, and says who asks.
             socket.unwrap().send_to(b"?", (address(9), 9)).unwrap();
             for _ in 0..3 {
-                let answer = world.ask(9, address(taken), 80).await.unwrap();
-                assert_eq!(answer, format!("{taken} 10.77.1.109"));
+                let response = world.ask(9, address(taken), 80).await.unwrap();
+                assert_eq!(response, format!("{taken} 10.77.1.109"));
             }
         }
     });
 }
 
 #[test]
-fn no_task_is_taken_for_another_behind_a_published_port() {
+fn a_task_cannot_spoof_another_behind_a_published_port() {
     run(|place| async {
         let mut world = World::of(1, place).await;
         world.machine("client", 9).await;
@@ -87,10 +87,10 @@ fn no_task_is_taken_for_another_behind_a_published_port() {
             Ns::Named("client".to_owned()),
             SocketAddr::from((world.nodes[0].address, 8080)),
         );
-        ask_from(&world.router, &client, to).await.unwrap_err();
+        request_from(&world.router, &client, to).await.unwrap_err();
         world.attach(1, &[]).await;
         world.serve(1, 80).await;
-        let answer = ask_from(&world.router, &client, to).await.unwrap();
-        assert!(answer.starts_with("1 "), "{answer}");
+        let response = request_from(&world.router, &client, to).await.unwrap();
+        assert!(response.starts_with("1 "), "{response}");
     });
 }

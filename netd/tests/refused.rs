@@ -32,7 +32,7 @@ async fn refusals(world: &World) -> Vec<(IpAddr, [Option<ErrorKind>; 2])> {
     let mut found = Vec::new();
     for (kernel, ns, address) in ways {
         let to = SocketAddr::new(address, 8080);
-        let tcp = ask_from(kernel, ns, to).await.err();
+        let tcp = request_from(kernel, ns, to).await.err();
         let udp = udp_from(kernel, ns, to, b"?").await.err();
         found.push((address, [tcp, udp].map(|error| Some(error?.kind()))));
     }
@@ -67,7 +67,7 @@ fn a_port_without_a_live_task_is_refused_and_stays_taken() {
 }
 
 #[test]
-fn who_is_connected_to_the_only_task_stays_so_while_it_drains() {
+fn connections_to_the_only_task_survive_its_drain() {
     run(|place| async {
         let mut world = published(place, &[(1, 0)]).await;
         let kernel = Arc::clone(&world.nodes[1].kernel);
@@ -85,10 +85,10 @@ fn who_is_connected_to_the_only_task_stays_so_while_it_drains() {
             assert!(tokio::task::block_in_place(|| kept.iter_mut().all(echoes)));
             socket.send_to(b"?", loopback).await.unwrap();
             let mut buffer = [0; 64];
-            let answer = tokio::time::timeout(PATIENCE, socket.recv_from(&mut buffer)).await;
-            answer.expect("no answer").unwrap();
+            let response = tokio::time::timeout(TIMEOUT, socket.recv_from(&mut buffer)).await;
+            response.expect("no answer").unwrap();
         }
-        let asked = open_from(&kernel, &Ns::Host, loopback).await;
-        assert_eq!(asked.unwrap_err().kind(), ErrorKind::ConnectionRefused);
+        let result = open_from(&kernel, &Ns::Host, loopback).await;
+        assert_eq!(result.unwrap_err().kind(), ErrorKind::ConnectionRefused);
     });
 }

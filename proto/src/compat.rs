@@ -85,3 +85,17 @@ pub mod in_validate {
         is_namespaced_sysctl as is_own_sysctl,
     };
 }
+
+impl crate::file::FileKind {
+    #[doc(hidden)]
+    pub const fn most(self) -> usize {
+        self.max_bytes()
+    }
+}
+
+impl crate::node::Node {
+    #[doc(hidden)]
+    pub fn door(&self) -> Option<std::net::SocketAddr> {
+        self.listen_addr()
+    }
+}

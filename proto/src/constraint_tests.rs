@@ -27,7 +27,7 @@ fn what_is_written_reads_back() {
 }
 
 #[test]
-fn an_error_names_the_place() {
+fn an_error_names_the_position() {
     for (text, at) in [
         ("node.role", 9),
         ("node.role=manager", 9),
@@ -48,7 +48,7 @@ fn an_error_names_the_place() {
 }
 
 #[test]
-fn a_star_stands_for_any_run() {
+fn a_wildcard_matches_any_substring() {
     for (pattern, text, equal) in [
         ("a*", "abc", true),
         ("*c", "abc", true),

@@ -141,8 +141,8 @@ impl Drill {
 
     /// Returns whether its node has reported that the failure is over.
     pub fn undone(&self) -> bool {
-        let obeyed = self.obeyed.as_ref();
-        obeyed.is_some_and(|obeyed| obeyed.undone.is_some())
+        let ack = self.obeyed.as_ref();
+        ack.is_some_and(|ack| ack.undone.is_some())
     }
 }
 

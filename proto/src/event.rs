@@ -148,7 +148,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn words_read_back_and_others_are_refused_with_those_there_are() {
+    fn keywords_round_trip_and_errors_list_the_valid_ones() {
         for kind in EventKind::ALL {
             assert_eq!(kind.to_string().parse(), Ok(*kind));
         }

@@ -299,10 +299,10 @@ impl TemplateContext {
             })
         };
         let text = template.run_with(&self.0, &ask)?;
-        let most = FileKind::Config.most();
-        if text.len() > most {
+        let max = FileKind::Config.max_bytes();
+        if text.len() > max {
             let message = format!(
-                "the output is {} bytes; the limit for a file is {most}",
+                "the output is {} bytes; the limit for a file is {max}",
                 text.len()
             );
             return Err(error_at_start(message));

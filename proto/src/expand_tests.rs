@@ -81,7 +81,7 @@ fn host_name_and_mounts_are_filled_and_nothing_else() {
 }
 
 #[test]
-fn a_wrong_template_is_told_with_its_place_and_the_nearest_name() {
+fn template_errors_give_the_position_and_the_nearest_name() {
     for (template, words) in [
         (
             "{{.Task.Slto}}",
@@ -147,7 +147,7 @@ fn files_ask_for_variables_secrets_and_configs() {
 }
 
 #[test]
-fn what_was_written_before_there_were_templates_stays_as_it_is() {
+fn text_from_before_templates_stays_unchanged() {
     let container = |env: &str| {
         let mut container = ContainerSpec::new("x");
         container.env = vec![env.to_owned()];
@@ -164,7 +164,7 @@ fn what_was_written_before_there_were_templates_stays_as_it_is() {
 }
 
 #[test]
-fn what_is_in_a_secret_is_told_nobody() {
+fn errors_do_not_reveal_secret_content() {
     for template in [
         "{{index \"a\" (secret \"key\")}}",
         "{{secret (secret \"key\")}}",
@@ -176,7 +176,7 @@ fn what_is_in_a_secret_is_told_nobody() {
 }
 
 #[test]
-fn a_template_that_grows_without_end_is_ended() {
+fn unbounded_template_output_is_stopped() {
     let text = "x".repeat(100_000);
     let copies = format!("{{{{range split (printf \"%4096d\" 1) \"\"}}}}{text}{{{{end}}}}");
     assert!(file(&copies).unwrap_err().contains("does too much"));

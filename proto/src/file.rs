@@ -37,7 +37,7 @@ impl FileKind {
     pub const ALL: [Self; 2] = [Self::Secret, Self::Config];
 
     /// Returns the maximum content size in bytes.
-    pub const fn most(self) -> usize {
+    pub const fn max_bytes(self) -> usize {
         match self {
             Self::Secret => MAX_SECRET_BYTES,
             Self::Config => MAX_CONFIG_BYTES,

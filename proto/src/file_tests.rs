@@ -25,7 +25,7 @@ fn file(rotations: &[Rotation]) -> File {
 }
 
 #[test]
-fn a_use_follows_what_was_made_in_place_and_stops_at_what_rolls_out() {
+fn a_reference_follows_in_place_revisions_but_not_rolling_ones() {
     let file = file(&[PLACE, PLACE, Rotation::Rolling, HUP]);
     let all = |_| true;
     assert_eq!(file.resolve(None, all), 4);

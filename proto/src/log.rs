@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_offered_is_refused_by_name() {
+    fn unsupported_options_are_refused_by_name() {
         check("journald", &[], Err("journald"));
         check("local", &[("compress", "true")], Err("compress"));
         check("local", &[("max-size", "tiny")], Err("max-size=10m"));

@@ -263,9 +263,9 @@ fn canary(service: &Service, update: &Update) -> Outcome {
 /// The later revision that asks for something else. Scaling does not supersede the update that it happens in.
 fn superseded_by(request: Request, service: &Service) -> Option<u64> {
     let wanted = request.revision.filter(|it| *it < service.revision)?;
-    let asked = service.kept(wanted).map(|it| &*it.spec);
-    let other_count = asked.is_none_or(|asked| asked.mode != service.spec.mode);
-    let other_tasks = asked.is_none_or(|asked| !asked.same_tasks(&service.spec));
+    let requested = service.kept(wanted).map(|it| &*it.spec);
+    let other_count = requested.is_none_or(|requested| requested.mode != service.spec.mode);
+    let other_tasks = requested.is_none_or(|requested| !requested.same_tasks(&service.spec));
     let leads_to = service.update.as_ref().map_or(0, |update| update.to);
     match request.kind {
         RequestKind::Scale => other_count.then_some(service.revision),

@@ -13,10 +13,10 @@ pub fn similar_names<'a>(wanted: &str, names: impl Iterator<Item = &'a str>) -> 
     if letters > MAX_NAME_CHARS {
         return Vec::new();
     }
-    let most = (letters / 3).max(2);
+    let max = (letters / 3).max(2);
     let mut found: Vec<(usize, &str)> = names
         .map(|name| (distance(wanted, name), name))
-        .filter(|(far, _)| *far <= most)
+        .filter(|(far, _)| *far <= max)
         .collect();
     found.sort_unstable();
     found
@@ -48,7 +48,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_with_few_letters_changed_are_told_nearest_first() {
+    fn suggestions_are_sorted_by_edit_distance() {
         let names = ["db-password", "db-passwd", "cert", "db_password2"];
         assert_eq!(
             similar_names("db_password", names.into_iter()),

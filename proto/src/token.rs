@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_is_over_from_its_last_moment_on() {
+    fn a_token_expires_at_its_expiry_time() {
         let at = WallTime::from_unix_millis;
         let token = |expires| Token {
             id: TokenId::new(1),

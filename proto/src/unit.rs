@@ -14,7 +14,7 @@ const SIGNALS: [&str; 31] = [
 /// # Errors
 /// Fails if `text` is not a duration.
 pub fn duration(text: &str) -> Result<Duration, String> {
-    let wrong = || format!("\"{text}\" is not a duration such as 500ms, 10s or 1m30s");
+    let invalid = || format!("\"{text}\" is not a duration such as 500ms, 10s or 1m30s");
     if text == "0" {
         return Ok(Duration::ZERO);
     }
@@ -22,7 +22,7 @@ pub fn duration(text: &str) -> Result<Duration, String> {
     while !rest.is_empty() {
         let end = rest
             .find(|c: char| !c.is_ascii_digit() && c != '.')
-            .ok_or_else(wrong)?;
+            .ok_or_else(invalid)?;
         let (number, tail) = rest.split_at(end);
         let unit = tail
             .find(|c: char| c.is_ascii_digit())
@@ -35,15 +35,15 @@ pub fn duration(text: &str) -> Result<Duration, String> {
             "ms" => 1e-3,
             "us" | "µs" => 1e-6,
             "ns" => 1e-9,
-            _ => return Err(wrong()),
+            _ => return Err(invalid()),
         };
-        total += number.parse::<f64>().map_err(|_| wrong())? * seconds;
+        total += number.parse::<f64>().map_err(|_| invalid())? * seconds;
         rest = next;
     }
     if text.is_empty() {
-        return Err(wrong());
+        return Err(invalid());
     }
-    Duration::try_from_secs_f64(total).map_err(|_| wrong())
+    Duration::try_from_secs_f64(total).map_err(|_| invalid())
 }
 
 /// Formats a duration in the syntax of [`duration`]: `1m30s`.
@@ -68,7 +68,7 @@ pub fn duration_text(duration: Duration) -> String {
 /// # Errors
 /// Fails if `text` is not a size.
 pub fn bytes(text: &str) -> Result<u64, String> {
-    let wrong = || format!("\"{text}\" is not a size such as 512k, 64m or 1g");
+    let invalid = || format!("\"{text}\" is not a size such as 512k, 64m or 1g");
     let lower = text.to_ascii_lowercase();
     let end = lower
         .find(|c: char| !c.is_ascii_digit() && c != '.')
@@ -80,9 +80,9 @@ pub fn bytes(text: &str) -> Result<u64, String> {
         "m" | "mb" | "mib" => 20,
         "g" | "gb" | "gib" => 30,
         "t" | "tb" | "tib" => 40,
-        _ => return Err(wrong()),
+        _ => return Err(invalid()),
     };
-    scaled(number, 1 << shift).ok_or_else(wrong)
+    scaled(number, 1 << shift).ok_or_else(invalid)
 }
 
 /// Formats a size in the syntax of [`bytes()`], in the largest unit that divides it: `64m`.
@@ -160,12 +160,12 @@ fn scaled(text: &str, factor: u64) -> Option<u64> {
 /// # Errors
 /// Says what is not understood.
 pub fn signal(text: &str) -> Result<i32, String> {
-    let wrong = || format!("\"{text}\" is not a signal such as SIGTERM, INT or 15");
+    let invalid = || format!("\"{text}\" is not a signal such as SIGTERM, INT or 15");
     if let Ok(number) = text.parse::<i32>() {
         return if (1..=64).contains(&number) {
             Ok(number)
         } else {
-            Err(wrong())
+            Err(invalid())
         };
     }
     let upper = text.to_ascii_uppercase();
@@ -178,7 +178,7 @@ pub fn signal(text: &str) -> Result<i32, String> {
     };
     let at = SIGNALS.iter().position(|known| *known == name);
     let standard = at.and_then(|at| i32::try_from(at + 1).ok());
-    standard.or_else(|| real_time(name)).ok_or_else(wrong)
+    standard.or_else(|| real_time(name)).ok_or_else(invalid)
 }
 
 /// A real-time signal, numbered as glibc and Docker do.
@@ -201,7 +201,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_written_of_a_duration_reads_back() {
+    fn durations_round_trip() {
         for (millis, text) in [
             (0, "0s"),
             (90_000, "1m30s"),
@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_of_an_amount_reads_back() {
+    fn amounts_round_trip() {
         for (amount, text) in [(0, "0"), (1023, "1023"), (64 << 20, "64m"), (1536, "1536")] {
             assert_eq!(bytes_text(amount), text);
             assert_eq!(bytes(text), Ok(amount));

@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_key_says_why() {
+    fn an_invalid_key_is_refused_with_the_reason() {
         let good = UnlockKey::new([0xff; 32]).to_string();
         let longer = format!("{good}0");
         // More than 256 bits.

@@ -162,7 +162,7 @@ fn references(spec: &TaskSpec, old: Option<&TaskSpec>) -> Result<(), Invalid> {
 }
 
 fn mode(spec: &ServiceSpec) -> Result<(), Invalid> {
-    let most = |field, number: u32| {
+    let max = |field, number: u32| {
         let reason = format!("{number} exceeds the limit of {MAX_REPLICAS} per service");
         invalid(field, reason)
     };
@@ -170,7 +170,7 @@ fn mode(spec: &ServiceSpec) -> Result<(), Invalid> {
         Mode::Replicated { replicas: wanted } | Mode::ReplicatedJob { total: wanted, .. }
             if wanted > MAX_REPLICAS =>
         {
-            return Err(most("--replicas", wanted));
+            return Err(max("--replicas", wanted));
         }
         Mode::ReplicatedJob {
             max_concurrent: 0, ..
@@ -396,8 +396,8 @@ pub fn network_options(options: &BTreeMap<String, String>) -> Result<Option<u16>
         match option.as_str() {
             MTU_OPTION | "mtu" => {
                 let number = value.parse::<u16>();
-                let wrong = |_| format!("{option}: \"{value}\" is not a number of bytes");
-                mtu = Some(number.map_err(wrong)?);
+                let invalid = |_| format!("{option}: \"{value}\" is not a number of bytes");
+                mtu = Some(number.map_err(invalid)?);
             }
             "com.docker.network.driver.overlay.vxlanid_list" => {}
             "encrypted" if matches!(value.as_str(), "false" | "0") => {}

@@ -80,8 +80,8 @@ pub async fn network(user: &mut User, name: &str) -> anyhow::Result<NetworkId> {
         request: request(),
         spec: Some(v1::NetworkSpec::from(&builders::network_spec(name))),
     };
-    let answer = user.create_network(message).await?.into_inner();
-    Ok(wire::id(&answer.id, "id")?)
+    let response = user.create_network(message).await?.into_inner();
+    Ok(wire::id(&response.id, "id")?)
 }
 
 /// The command that makes a service of the built-in image, on an overlay or on none.
@@ -145,7 +145,7 @@ pub async fn persist<T>(mut call: impl AsyncFnMut() -> Result<T, Status>) -> any
     let begin = Instant::now();
     loop {
         match call().await {
-            Ok(answer) => return Ok(answer),
+            Ok(response) => return Ok(response),
             Err(status) if status.code() == Code::Unavailable && begin.elapsed() < TIMEOUT => {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }

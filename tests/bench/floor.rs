@@ -226,8 +226,8 @@ impl Work {
         handle.link().add(pair.build()).execute().await?;
         nix::unistd::write(&go, b"go")?;
         // The program's exec closes its end; a child that fails says so first.
-        let mut said = [0; 1];
-        if read(&began, &mut said)? != 0 {
+        let mut buffer = [0; 1];
+        if read(&began, &mut buffer)? != 0 {
             bail!("the child could not begin its program");
         }
         Ok(pid)

@@ -32,20 +32,20 @@ pub fn measure() -> anyhow::Result<Line> {
 fn alone() -> anyhow::Result<Line> {
     // Not on a file system in memory, where /tmp may be.
     let beside = std::env::current_exe()?;
-    let place = tempfile::tempdir_in(beside.parent().context("a program lies in a directory")?)?;
-    let store = Store::open(&place.path().join("store"))?;
+    let dir = tempfile::tempdir_in(beside.parent().context("a program lies in a directory")?)?;
+    let store = Store::open(&dir.path().join("store"))?;
     let image = store.built_in()?.digest;
     let (mut times, mut floor) = (Vec::new(), Vec::new());
     for number in 1..=STARTS {
         let task = TaskId::new(u128::from(number));
         let begin = Instant::now();
-        let held = store.image(&image).context("the image is here")?;
-        let root = store.prepare_rootfs(task, &held.digest)?;
+        let stored = store.image(&image).context("the image is here")?;
+        let root = store.prepare_rootfs(task, &stored.digest)?;
         overlay(&root.lower, &root.upper, &root.work, &root.at)?;
         times.push(begin.elapsed());
         umount2(&root.at, MntFlags::empty())?;
         store.release(task)?;
-        floor.push(by_hand(&place.path().join("hand"), &root.lower)?);
+        floor.push(by_hand(&dir.path().join("hand"), &root.lower)?);
     }
     let (times, floor) = (Times::new(times), Times::new(floor));
     let ratio = times.median().as_secs_f64() / floor.median().as_secs_f64();
@@ -70,11 +70,11 @@ fn overlay(lower: &[std::path::PathBuf], upper: &Path, work: &Path, at: &Path) -
     mount(kind, at, kind, MsFlags::empty(), Some(options.as_str()))
 }
 
-fn by_hand(place: &Path, lower: &[std::path::PathBuf]) -> anyhow::Result<Duration> {
+fn by_hand(path: &Path, lower: &[std::path::PathBuf]) -> anyhow::Result<Duration> {
     let begin = Instant::now();
-    fs::create_dir(place)?;
-    fs::write(place.join("image"), [b'0'; 71])?;
-    let parts = ["upper", "work", "root"].map(|name| place.join(name));
+    fs::create_dir(path)?;
+    fs::write(path.join("image"), [b'0'; 71])?;
+    let parts = ["upper", "work", "root"].map(|name| path.join(name));
     for part in &parts {
         fs::create_dir(part)?;
     }
@@ -82,6 +82,6 @@ fn by_hand(place: &Path, lower: &[std::path::PathBuf]) -> anyhow::Result<Duratio
     overlay(lower, upper, work, at)?;
     let took = begin.elapsed();
     umount2(at, MntFlags::empty())?;
-    fs::remove_dir_all(place)?;
+    fs::remove_dir_all(path)?;
     Ok(took)
 }

@@ -117,10 +117,10 @@ async fn through(runtime: &Runtime, root: &Path, id: &str) -> anyhow::Result<Dur
     let container = runtime.create(&plan.bundle()).await?;
     let begin = Instant::now();
     container.start().await?;
-    let ended = container.wait().await;
+    let exit = container.wait().await;
     let took = begin.elapsed();
     container.delete().await?;
-    anyhow::ensure!(ended.code == 0, "cat: {ended:?}");
+    anyhow::ensure!(exit.code == 0, "cat: {exit:?}");
     Ok(took)
 }
 

@@ -143,9 +143,9 @@ pub struct NodeInfo {
 
 /// All nodes.
 pub async fn nodes(user: &mut User) -> anyhow::Result<Vec<NodeInfo>> {
-    let answer = persist(async || user.list_nodes(v1::ListNodesRequest::default()).await).await?;
+    let response = persist(async || user.list_nodes(v1::ListNodesRequest::default()).await).await?;
     let mut seen = Vec::new();
-    for entry in answer.into_inner().nodes {
+    for entry in response.into_inner().nodes {
         let node = Node::try_from(entry.node.context("a node")?)?;
         let reached = node.manager.is_none() || entry.reachable;
         seen.push(NodeInfo {
@@ -176,9 +176,9 @@ async fn places(user: &mut User) -> anyhow::Result<BTreeMap<String, u32>> {
         only_live: true,
         ..v1::ListTasksRequest::default()
     };
-    let answer = persist(async || user.list_tasks(message.clone()).await).await?;
+    let response = persist(async || user.list_tasks(message.clone()).await).await?;
     let mut places = BTreeMap::new();
-    for entry in answer.into_inner().tasks {
+    for entry in response.into_inner().tasks {
         let task = Task::try_from(entry.task.context("a task")?)?;
         if task.status.state == TaskState::Running && task.desired == TaskState::Running {
             *places.entry(entry.node_name).or_default() += 1;

@@ -89,28 +89,28 @@ fn run(words: &[String]) -> anyhow::Result<()> {
         .enable_all()
         .build()?;
     let named = |figure: &str| words.iter().any(|word| word == figure);
-    let asked = |figure: &str| named(figure) || (words.is_empty() && figure != LONG);
+    let selected = |figure: &str| named(figure) || (words.is_empty() && figure != LONG);
     let began = Instant::now();
     let mut lines: Vec<Line> = Vec::new();
     let whole = runtime.block_on(async {
-        if asked("plan") {
+        if selected("plan") {
             lines.extend(plan::measure().context("plan")?);
         }
-        if asked("proposals") {
+        if selected("proposals") {
             lines.extend(proposals::measure().await.context("proposals")?);
         }
-        if asked("logs") {
+        if selected("logs") {
             lines.extend(logs::measure().await.context("logs")?);
         }
-        if asked("images") {
+        if selected("images") {
             lines.push(images::measure().context("images")?);
         }
         let of_one = ["start", "rate", "memory", "stack", "update", "rm"];
-        if of_one.into_iter().any(asked) {
-            lines.extend(one_node(&asked).await?);
+        if of_one.into_iter().any(selected) {
+            lines.extend(one_node(&selected).await?);
         }
-        several_nodes(&asked, &mut lines).await?;
-        if asked("pull") {
+        several_nodes(&selected, &mut lines).await?;
+        if selected("pull") {
             lines.extend(pull::measure().context("pull")?);
         }
         anyhow::Ok(())
@@ -121,54 +121,57 @@ fn run(words: &[String]) -> anyhow::Result<()> {
 }
 
 /// Figures of a cluster of one.
-async fn one_node(asked: &impl Fn(&str) -> bool) -> anyhow::Result<Vec<Line>> {
+async fn one_node(selected: &impl Fn(&str) -> bool) -> anyhow::Result<Vec<Line>> {
     let cluster = cluster::up(1, 0)?;
     let mut lines = Vec::new();
-    if asked("memory") {
+    if selected("memory") {
         // Nothing tells that a daemon has come to rest.
         std::thread::park_timeout(IDLE);
         lines.push(start::memory(&cluster).context("memory")?);
     }
-    if asked("start") {
+    if selected("start") {
         lines.extend(start::one(&cluster).await.context("one replica")?);
     }
-    if asked("rate") {
+    if selected("rate") {
         lines.extend(start::many(&cluster).await.context("many replicas")?);
     }
-    if asked("update") || asked("rm") {
+    if selected("update") || selected("rm") {
         lines.extend(
-            service::measure(&cluster, asked)
+            service::measure(&cluster, selected)
                 .await
                 .context("update and rm")?,
         );
     }
-    if asked("stack") {
+    if selected("stack") {
         lines.extend(stack::measure(&cluster).await.context("stack")?);
     }
     Ok(lines)
 }
 
 /// Figures of clusters of several, each on one of its own.
-async fn several_nodes(asked: &impl Fn(&str) -> bool, lines: &mut Vec<Line>) -> anyhow::Result<()> {
-    if asked("leader") {
+async fn several_nodes(
+    selected: &impl Fn(&str) -> bool,
+    lines: &mut Vec<Line>,
+) -> anyhow::Result<()> {
+    if selected("leader") {
         lines.extend(loss::leader().await.context("leader killed")?);
     }
-    if asked("worker") {
+    if selected("worker") {
         lines.extend(loss::worker().await.context("worker killed")?);
     }
-    if asked("changes") {
+    if selected("changes") {
         lines.extend(changes::measure().await.context("changes")?);
     }
-    if asked("handover") {
+    if selected("handover") {
         lines.push(changes::hand_over().await.context("hand-over")?);
     }
-    if asked("scale") {
+    if selected("scale") {
         lines.extend(scale::measure().await.context("scale")?);
     }
-    if asked("watchers") {
+    if selected("watchers") {
         lines.extend(watchers::measure().await.context("watchers")?);
     }
-    if asked(LONG) {
+    if selected(LONG) {
         lines.push(pauses::measure().await.context("pauses")?);
     }
     Ok(())

@@ -17,7 +17,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// A look at the daemon of node-1 again and again.
 pub struct Peak {
     stop: Arc<AtomicBool>,
-    most: Arc<AtomicU64>,
+    max: Arc<AtomicU64>,
     thread: JoinHandle<()>,
 }
 
@@ -26,25 +26,25 @@ impl Peak {
     pub fn of_daemon(cluster: &Cluster) -> anyhow::Result<Self> {
         let pid = daemon(cluster, "node-1")?;
         let (proc, pid) = (in_node(cluster, "node-1", "proc")?, pid.to_string());
-        let (stop, most) = (
+        let (stop, max) = (
             Arc::new(AtomicBool::new(false)),
             Arc::new(AtomicU64::new(0)),
         );
-        let (ended, peak) = (Arc::clone(&stop), Arc::clone(&most));
+        let (ended, peak) = (Arc::clone(&stop), Arc::clone(&max));
         let thread = std::thread::spawn(move || {
             while !ended.load(Ordering::Relaxed) {
                 peak.fetch_max(held(&proc, &pid), Ordering::Relaxed);
                 std::thread::park_timeout(POLL_INTERVAL);
             }
         });
-        Ok(Self { stop, most, thread })
+        Ok(Self { stop, max, thread })
     }
 
     /// The most that was seen, in KiB.
     pub fn ended(self) -> u64 {
         self.stop.store(true, Ordering::Relaxed);
         drop(self.thread.join());
-        self.most.load(Ordering::Relaxed)
+        self.max.load(Ordering::Relaxed)
     }
 }
 

@@ -105,22 +105,22 @@ impl Pauses {
         let pid = daemon(cluster, &node.name)?.to_string();
         let seconds = PAUSE.as_secs().to_string();
         let begin = Instant::now();
-        let ended = cluster.run(&node.name, &["sh", "-c", PAUSE_SCRIPT, &pid, &seconds]);
-        ensure!(ended.code == 0, "stop {}: {}", node.name, ended.err);
+        let output = cluster.run(&node.name, &["sh", "-c", PAUSE_SCRIPT, &pid, &seconds]);
+        ensure!(output.code == 0, "stop {}: {}", node.name, output.err);
         self.longest = self.longest.max(begin.elapsed());
         self.count += 1;
         self.of_leader += u32::from(node.leader);
         Ok(())
     }
 
-    fn line(&self, told: &[String], others: usize, minutes: u64) -> Line {
-        let down = told.iter().filter(|turn| turn.contains(" node down "));
+    fn line(&self, lines: &[String], others: usize, minutes: u64) -> Line {
+        let down = lines.iter().filter(|turn| turn.contains(" node down "));
         let down = down.count();
-        let wrong = u32::try_from(told.len() + others).unwrap_or(u32::MAX);
+        let wrong = u32::try_from(lines.len() + others).unwrap_or(u32::MAX);
         let measured = format!(
             "{down} false alarms, {} new tasks, {others} of {REPLICAS} containers not the same; {} pauses in {minutes} \
              minutes, {} of them of the leader, none longer than {}",
-            told.len() - down,
+            lines.len() - down,
             self.count,
             self.of_leader,
             shown(self.longest)
@@ -143,9 +143,9 @@ impl Pauses {
 fn turns(cluster: &Cluster) -> anyhow::Result<Vec<String>> {
     let words = "events --since rev:0 --until 0s --filter event=down --filter event=new";
     let words: Vec<&str> = words.split(' ').collect();
-    let told = cluster.attempt(NODE, &words);
-    ensure!(told.code == 0, "skep events: {}", told.err);
-    Ok(told.out.lines().map(str::to_owned).collect())
+    let output = cluster.attempt(NODE, &words);
+    ensure!(output.code == 0, "skep events: {}", output.err);
+    Ok(output.out.lines().map(str::to_owned).collect())
 }
 
 /// All containers whose process is there.
@@ -154,9 +154,9 @@ async fn containers(cluster: &Cluster, user: &mut User) -> anyhow::Result<Contai
         only_live: true,
         ..v1::ListTasksRequest::default()
     };
-    let answer = persist(async || user.list_tasks(message.clone()).await).await?;
+    let response = persist(async || user.list_tasks(message.clone()).await).await?;
     let mut found = Containers::new();
-    for entry in answer.into_inner().tasks {
+    for entry in response.into_inner().tasks {
         let task = Task::try_from(entry.task.context("a task")?)?;
         let Some(pid) = task.status.pid else { continue };
         if let Ok(began) = stat(cluster, &entry.node_name, pid, START_TIME_FIELD) {

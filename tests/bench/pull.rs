@@ -67,8 +67,8 @@ impl Layers {
 
     /// One tool after another, and one layer after another, on the disk of the lab's nodes.
     fn by_hand(&self, below: &Path) -> anyhow::Result<Duration> {
-        let place = tempfile::tempdir_in(below)?;
-        let (from, to) = (self.directory.path(), place.path());
+        let dir = tempfile::tempdir_in(below)?;
+        let (from, to) = (self.directory.path(), dir.path());
         let begin = Instant::now();
         for number in 0..LAYERS {
             let script = format!(
@@ -104,8 +104,8 @@ fn run(program: &str, args: &[&str]) -> anyhow::Result<()> {
         .stdin(Stdio::null())
         .output();
     let output = output.with_context(|| format!("start {program}"))?;
-    let said = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.success(), "{program} {args:?}: {said}");
+    let text = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.success(), "{program} {args:?}: {text}");
     Ok(())
 }
 
@@ -150,13 +150,13 @@ fn pulls(cluster: &Cluster, layers: &Layers) -> anyhow::Result<(Vec<Line>, Durat
         .ok();
     let (mut ours, mut theirs, mut hand) = (Vec::new(), Vec::new(), Vec::new());
     let mut copied = Vec::new();
-    let mut most = 0;
+    let mut max = 0;
     for _ in 0..TIMES {
         let peak = Peak::of_daemon(cluster)?;
         let begin = Instant::now();
         cluster.skep("node-1", &["image", "pull", "-q", NAME]);
         ours.push(begin.elapsed());
-        most = most.max(peak.ended());
+        max = max.max(peak.ended());
         cluster.skep("node-1", &["image", "rm", NAME]);
         if let Some(docker) = &docker {
             theirs.push(pulled(docker, cluster)?);
@@ -195,18 +195,18 @@ fn pulls(cluster: &Cluster, layers: &Layers) -> anyhow::Result<(Vec<Line>, Durat
     let copied = Times::new(copied);
     let words = format!("{} skopeo, which unpacks nothing", copied.shown());
     lines.push(line(words, &copied, ""));
-    lines.push(memory(most));
+    lines.push(memory(max));
     Ok((lines, ours.median()))
 }
 
-fn memory(most: u64) -> Line {
+fn memory(max: u64) -> Line {
     Line {
         what:
             "memory meanwhile, daemon and its unpacking children, the program counted once, at most"
                 .into(),
-        measured: format!("{:.1} MiB", most as f64 / 1024.0),
+        measured: format!("{:.1} MiB", max as f64 / 1024.0),
         floor: "64 MiB".into(),
-        ratio: most as f64 / 1024.0 / 64.0,
+        ratio: max as f64 / 1024.0 / 64.0,
         goal: "≤ 64 MiB",
     }
 }

@@ -26,13 +26,13 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 /// Both, on a cluster of one, beside the same number of containers begun and ended by hand.
 pub async fn measure(
     cluster: &Cluster,
-    asked: &impl Fn(&str) -> bool,
+    selected: &impl Fn(&str) -> bool,
 ) -> anyhow::Result<Vec<Line>> {
     let mut user = user(cluster, NODE).await?;
     let floor = floor::many(cluster, &hello(cluster, &mut user).await?)?;
     let by_hand = |count: u32, rate: f64| Duration::from_secs_f64(f64::from(count) / rate);
     let mut lines = Vec::new();
-    if asked("update") {
+    if selected("update") {
         let taken = updates(&mut user).await?;
         eprintln!("update of {UPDATED} at once: {}", taken.shown());
         // The old ones end as well.
@@ -45,7 +45,7 @@ pub async fn measure(
             goal: "≤ 0.5 s",
         });
     }
-    if asked("rm") {
+    if selected("rm") {
         let taken = removals(&mut user).await?;
         eprintln!("service rm of {REMOVED}: {}", taken.shown());
         let floor = by_hand(REMOVED, floor.ended);

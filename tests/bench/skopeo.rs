@@ -25,9 +25,9 @@ pub fn copy(cluster: &Cluster, node: &str, name: &str) -> anyhow::Result<Duratio
     let before = environment.iter().map(String::as_str);
     let argv: Vec<&str> = ["env"].into_iter().chain(before).chain(args).collect();
     let begin = Instant::now();
-    let ended = cluster.run(node, &argv);
+    let output = cluster.run(node, &argv);
     let taken = begin.elapsed();
-    ensure!(ended.code == 0, "skopeo copy: {}", ended.err);
+    ensure!(output.code == 0, "skopeo copy: {}", output.err);
     let removed = cluster.run(node, &["rm", "-rf", STORE]);
     ensure!(removed.code == 0, "rm: {}", removed.err);
     Ok(taken)

@@ -135,10 +135,10 @@ async fn settled(user: &mut User) -> anyhow::Result<Vec<u64>> {
 }
 
 async fn versions(user: &mut User) -> anyhow::Result<Vec<u64>> {
-    let answer = user
+    let response = user
         .list_services(v1::ListServicesRequest::default())
         .await?;
-    let versions = answer.into_inner().services.into_iter().map(|entry| {
+    let versions = response.into_inner().services.into_iter().map(|entry| {
         let service = Service::try_from(entry.service.context("a service")?)?;
         anyhow::Ok(service.version)
     });

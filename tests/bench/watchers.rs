@@ -68,10 +68,10 @@ async fn watchers(cluster: &Cluster, leader: &str) -> anyhow::Result<JoinSet<()>
             rollout: None,
             reference: SERVICE.into(),
         };
-        let mut pictures = user.watch_service(message).await?.into_inner();
-        pictures.message().await?.context("no picture")?;
+        let mut snapshots = user.watch_service(message).await?.into_inner();
+        snapshots.message().await?.context("no picture")?;
         watchers.spawn(async move {
-            while let Ok(Some(_)) = pictures.message().await {}
+            while let Ok(Some(_)) = snapshots.message().await {}
             drop(user);
         });
     }

@@ -48,19 +48,19 @@ pub fn measure(cluster: &Cluster, image: Digest, layers: &[Digest]) -> anyhow::R
 
 /// Tells the kernel how fast node-1 sends.
 fn shape(cluster: &Cluster, how: &str) -> anyhow::Result<()> {
-    let ended = cluster.run("node-1", &["sh", "-c", &format!("tc qdisc {how}")]);
-    ensure!(ended.code == 0, "tc, of Debian's iproute2: {}", ended.err);
+    let output = cluster.run("node-1", &["sh", "-c", &format!("tc qdisc {how}")]);
+    ensure!(output.code == 0, "tc, of Debian's iproute2: {}", output.err);
     Ok(())
 }
 
 fn over(cluster: &Cluster, link: &str, image: Digest, layers: &[Digest]) -> anyhow::Result<Line> {
-    let door = SocketAddr::from((cluster.lab.address("node-1")?, PORT));
+    let addr = SocketAddr::from((cluster.lab.address("node-1")?, PORT));
     let home = in_node(cluster, "node-2", "run/lab/store/data")?;
     let credentials = IdentityStore::new(Path::new(&home)).load()?;
     let identity = Identity::new(&credentials.context("node-2 has no identity")?)?;
     let (mut ours, mut floor, mut bytes) = (Vec::new(), Vec::new(), 0);
     for _ in 0..TIMES {
-        let (_told, leader) = watch::channel(Some(door));
+        let (_told, leader) = watch::channel(Some(addr));
         let peers = Peers::new(dial::by_identity(identity.clone()), leader);
         // Threads that a thread begins are in its network.
         let taken = cluster.lab.in_network("node-2", || {

@@ -22,16 +22,16 @@ fn unlock(cluster: &Cluster, on: &str, key: &str) -> CommandOutput {
     cluster.run(on, &["sh", "-c", &script, name.to_str().unwrap()])
 }
 
-fn says_locked(cluster: &Cluster, on: &str) -> bool {
-    let asked = cluster.attempt(on, &["node", "ls"]);
-    asked.code != 0 && asked.err.contains("skep swarm unlock")
+fn is_locked(cluster: &Cluster, on: &str) -> bool {
+    let output = cluster.attempt(on, &["node", "ls"]);
+    output.code != 0 && output.err.contains("skep swarm unlock")
 }
 
 /// Kills the daemon alone and starts it again: it is locked then.
 fn restart(cluster: &Cluster, node: &str) {
     cluster.lab.kill_daemon(node).unwrap();
     cluster.start(node);
-    cluster.until("it says that it is locked", || says_locked(cluster, node));
+    cluster.until("it says that it is locked", || is_locked(cluster, node));
 }
 
 /// The first word after the version in the key file says whether it is sealed.
@@ -87,9 +87,9 @@ fn a_locked_manager_waits_for_its_key_and_catches_up() {
         "{}",
         none.err
     );
-    let said = cluster.skep("node-1", &["swarm", "update", "--autolock"]);
+    let output = cluster.skep("node-1", &["swarm", "update", "--autolock"]);
     let key = key(&cluster, "node-2");
-    assert!(said.contains(&key), "{said}");
+    assert!(output.contains(&key), "{output}");
     for node in ["node-1", "node-2", "node-3"] {
         cluster.until("its keys are sealed", || {
             is_sealed(&cluster, node) && identity_is_sealed(&cluster, node)
@@ -139,7 +139,7 @@ fn a_locked_manager_waits_for_its_key_and_catches_up() {
     let malformed = unlock(&cluster, "node-3", "SKEPKEY-1-abc");
     assert!(malformed.err.contains("damaged"), "{}", malformed.err);
     assert_eq!(cluster.run("node-3", &["cat", KEY_FILE]).out, file);
-    assert!(says_locked(&cluster, "node-3"));
+    assert!(is_locked(&cluster, "node-3"));
 
     let unlocked = unlock(&cluster, "node-3", &key);
     assert_eq!(unlocked.code, 0, "{}", unlocked.err);
@@ -160,11 +160,11 @@ fn what_needs_the_cluster_is_refused(cluster: &Cluster) {
         &["service", "logs", "web"],
         &["swarm", "leave"],
     ] {
-        let ended = cluster.attempt("node-3", refused);
+        let output = cluster.attempt("node-3", refused);
         assert!(
-            ended.code != 0 && ended.err.contains("swarm unlock"),
+            output.code != 0 && output.err.contains("swarm unlock"),
             "{refused:?}: {}",
-            ended.err
+            output.err
         );
     }
 }
@@ -204,7 +204,7 @@ fn a_locked_manager_whose_log_is_gone_starts_and_can_leave() {
         assert_eq!(cluster.run("node-3", &["sh", "-c", &script]).code, 0);
         cluster.start("node-3");
         cluster.until("it says that it is locked", || {
-            says_locked(&cluster, "node-3")
+            is_locked(&cluster, "node-3")
         });
     };
     lose("rm -f id snapshot *.seg");
@@ -231,9 +231,9 @@ fn a_locked_manager_whose_log_is_gone_starts_and_can_leave() {
 #[test]
 fn keys_change_on_all_managers_and_one_that_was_off_needs_the_old_one() {
     let cluster = Cluster::bare(SKEP, 3);
-    let said = cluster.skep("node-1", &["swarm", "init", "--autolock"]);
+    let output = cluster.skep("node-1", &["swarm", "init", "--autolock"]);
     let first = key(&cluster, "node-1");
-    assert!(said.contains(&first), "{said}");
+    assert!(output.contains(&first), "{output}");
     assert!(is_sealed(&cluster, "node-1"));
     cluster.join("node-2", "manager");
     // It is locked from the start.
@@ -266,7 +266,7 @@ fn keys_change_on_all_managers_and_one_that_was_off_needs_the_old_one() {
 
     cluster.start("node-3");
     cluster.until("it says that it is locked", || {
-        says_locked(&cluster, "node-3")
+        is_locked(&cluster, "node-3")
     });
     assert!(unlock(&cluster, "node-3", &second).code != 0);
     assert_eq!(unlock(&cluster, "node-3", &first).code, 0);
@@ -294,7 +294,7 @@ fn keys_change_on_all_managers_and_one_that_was_off_needs_the_old_one() {
 }
 
 #[test]
-fn a_locked_cluster_goes_on_alone_and_from_a_backup_with_its_key() {
+fn a_locked_cluster_recovers_by_force_and_from_a_backup_with_its_key() {
     let cluster = Cluster::bare(SKEP, 2);
     cluster.skep("node-1", &["swarm", "init", "--autolock"]);
     let key = key(&cluster, "node-1");

@@ -5,7 +5,7 @@ use skep_harness::cluster::Cluster;
 use crate::SKEP;
 
 #[test]
-fn what_cannot_be_is_refused_with_a_sentence() {
+fn invalid_input_is_refused_with_a_message() {
     let cluster = Cluster::up(SKEP, 1, 0);
     cluster.skep(
         "node-1",
@@ -60,14 +60,14 @@ fn what_cannot_be_is_refused_with_a_sentence() {
         ),
     ];
     for (args, expected) in cases {
-        let ended = cluster.attempt("node-1", &args);
-        assert_ne!(ended.code, 0, "{args:?}");
-        assert!(ended.err.contains(expected), "{args:?}: {}", ended.err);
+        let output = cluster.attempt("node-1", &args);
+        assert_ne!(output.code, 0, "{args:?}");
+        assert!(output.err.contains(expected), "{args:?}: {}", output.err);
     }
     // Not 2, which says that something would change.
     let typed = ["service", "update", "--plan", "--imgae", "x", "web"];
-    let ended = cluster.attempt("node-1", &typed);
-    assert_eq!(ended.code, 125, "{ended:?}");
+    let output = cluster.attempt("node-1", &typed);
+    assert_eq!(output.code, 125, "{output:?}");
     assert_eq!(cluster.list("node-1", &["service", "ls"]).len(), 1);
     assert_eq!(cluster.running("node-1", "web").len(), 1);
 }
@@ -86,13 +86,13 @@ fn wrong_tokens_are_refused() {
     let other_root: String = head.chars().rev().take_while(|c| *c != '-').collect();
     let foreign = format!("SKEP-1-{}-{secret}", "1".repeat(other_root.len()));
     for bad in ["nonsense", wrong_secret.as_str(), foreign.as_str()] {
-        let ended = cluster.attempt("node-2", &["swarm", "join", "--token", bad, &address]);
-        assert_ne!(ended.code, 0, "{bad}");
-        assert!(ended.err.contains("token"), "{bad}: {}", ended.err);
+        let output = cluster.attempt("node-2", &["swarm", "join", "--token", bad, &address]);
+        assert_ne!(output.code, 0, "{bad}");
+        assert!(output.err.contains("token"), "{bad}: {}", output.err);
     }
     cluster.skep("node-1", &["swarm", "join-token", "--rotate", "worker"]);
-    let ended = cluster.attempt("node-2", &["swarm", "join", "--token", &token, &address]);
-    assert_ne!(ended.code, 0, "the old token is worth nothing");
+    let output = cluster.attempt("node-2", &["swarm", "join", "--token", &token, &address]);
+    assert_ne!(output.code, 0, "the old token is worth nothing");
     cluster.join("node-2", "worker");
     assert_eq!(cluster.list("node-1", &["node", "ls"]).len(), 2);
     let root = cluster.skep("node-1", &["swarm", "ca"]);
@@ -102,15 +102,15 @@ fn wrong_tokens_are_refused() {
 }
 
 #[test]
-fn outside_a_cluster_the_way_into_one_is_told() {
+fn outside_a_cluster_errors_explain_how_to_join() {
     let cluster = Cluster::bare(SKEP, 1);
-    let ended = cluster.attempt("node-1", &["service", "ls"]);
-    assert_ne!(ended.code, 0);
-    assert!(ended.err.contains("swarm init"), "{}", ended.err);
+    let output = cluster.attempt("node-1", &["service", "ls"]);
+    assert_ne!(output.code, 0);
+    assert!(output.err.contains("swarm init"), "{}", output.err);
 }
 
 #[test]
-fn a_manager_that_goes_on_alone_keeps_its_port() {
+fn force_new_cluster_keeps_the_port() {
     let cluster = Cluster::up(SKEP, 1, 0);
     let address = cluster.lab.address("node-1").unwrap();
     let at = |port: u16| {

@@ -43,7 +43,7 @@ fn says(cluster: &Cluster, state: &str, words: &str) {
 }
 
 #[test]
-fn a_version_that_does_not_work_takes_nobodys_place_and_says_why() {
+fn a_broken_version_replaces_no_task_and_reports_why() {
     let plain = "--insecure-registry=outside:5000";
     let cluster = Cluster::up_with(SKEP, 1, 1, &[plain]);
     let mut registry = Registry::new(5000, Kind::Plain);

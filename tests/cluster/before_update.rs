@@ -25,9 +25,9 @@ fn update(cluster: &Cluster, version: &str, command: &str) -> CommandOutput {
     cluster.attempt("node-1", &[&args[..], &job].concat())
 }
 
-fn end(ended: &CommandOutput) -> Value {
-    let last = ended.out.lines().last().unwrap_or_default();
-    serde_json::from_str(last).unwrap_or_else(|_| panic!("{} {}", ended.out, ended.err))
+fn end(output: &CommandOutput) -> Value {
+    let last = output.out.lines().last().unwrap_or_default();
+    serde_json::from_str(last).unwrap_or_else(|_| panic!("{} {}", output.out, output.err))
 }
 
 fn tasks(cluster: &Cluster, on: &str) -> Vec<String> {
@@ -38,7 +38,7 @@ fn tasks(cluster: &Cluster, on: &str) -> Vec<String> {
 }
 
 #[test]
-fn an_update_goes_on_when_its_job_has_ended_well_and_never_else() {
+fn an_update_continues_only_after_its_job_succeeds() {
     let cluster = Cluster::up(SKEP, 1, 1);
     web(&cluster);
     let first = tasks(&cluster, "node-1");
@@ -50,8 +50,8 @@ fn an_update_goes_on_when_its_job_has_ended_well_and_never_else() {
         "{}",
         done.out
     );
-    let said = cluster.skep("node-1", &["service", "logs", "--raw", "web.before"]);
-    assert!(!said.trim().is_empty(), "it asked the service");
+    let output = cluster.skep("node-1", &["service", "logs", "--raw", "web.before"]);
+    assert!(!output.trim().is_empty(), "it asked the service");
     let second = tasks(&cluster, "node-1");
     assert!(second.iter().all(|task| !first.contains(task)));
 
@@ -128,16 +128,16 @@ fn a_leader_that_dies_while_the_job_runs_leaves_it_to_the_next() {
 }
 
 #[test]
-fn a_deploy_token_runs_jobs_where_it_says_so_and_in_its_images_alone() {
+fn a_deploy_token_runs_jobs_only_if_allowed_and_only_in_its_images() {
     let cluster = Cluster::up(SKEP, 1, 1);
     for name in ["r.example/web:1", "r.example/web:2", "r.example/other:1"] {
-        let ended = given(
+        let output = given(
             &cluster,
             "node-1",
             &["image", "import", "-", name],
             &shell_root(name),
         );
-        assert_eq!(ended.code, 0, "{}", ended.err);
+        assert_eq!(output.code, 0, "{}", output.err);
     }
     let create = ["service", "create", "--name", "web", "--update-monitor"];
     let image = ["1s", "r.example/web:1", PROGRAM, "100000"];
@@ -163,8 +163,8 @@ fn a_deploy_token_runs_jobs_where_it_says_so_and_in_its_images_alone() {
         "not \"r.example/other:1\"",
     );
     wide.ends(&update("r.example/web:2"), 0, "");
-    let said = cluster.skep("node-1", &["service", "logs", "--raw", "web.before"]);
-    assert!(said.contains("bin"), "{said}");
+    let out = cluster.skep("node-1", &["service", "logs", "--raw", "web.before"]);
+    assert!(out.contains("bin"), "{out}");
 }
 
 /// Migrations read a password as their service does.
@@ -226,8 +226,8 @@ volumes:
 fn a_stack_waits_for_a_job_that_fails_as_long_as_it_is_tried_again() {
     let cluster = Cluster::up(SKEP, 1, 0);
     let import = ["image", "import", "-", "sh:1"];
-    let ended = given(&cluster, "node-1", &import, &shell_root("sh"));
-    assert_eq!(ended.code, 0, "{}", ended.err);
+    let output = given(&cluster, "node-1", &import, &shell_root("sh"));
+    assert_eq!(output.code, 0, "{}", output.err);
     let made = Folder::new(MIGRATED).stack(&cluster, &["deploy", "--detach"]);
     assert_eq!(made.code, 0, "{made:?}\n{}", cluster.logs());
 }

@@ -17,10 +17,10 @@ fn suggested_fix(cluster: &Cluster, check: &str) -> Option<String> {
     let args = words("check --data-root /run/lab/store/checked --format {{.Check}}={{.Mend}}");
     let found = cluster.attempt("node-1", &args);
     let mut lines = found.out.lines().filter_map(|line| line.split_once('='));
-    let (_, mend) = lines
+    let (_, fix) = lines
         .find(|(name, _)| *name == check)
         .unwrap_or_else(|| panic!("{found:?}"));
-    mend.contains("skep").then(|| mend.to_owned())
+    fix.contains("skep").then(|| fix.to_owned())
 }
 
 fn answers(cluster: &Cluster, node: &str, port: u16) -> bool {
@@ -62,8 +62,11 @@ fn a_node_beside_docker_takes_other_ports_and_touches_none_of_its_rules() {
         "node-1",
         &words("swarm init --control-port 2378 --data-path-port 4790"),
     );
-    let said = format!("{}{}", made.out, made.err);
-    assert!(made.code == 0 && said.contains("chain FORWARD"), "{made:?}");
+    let message = format!("{}{}", made.out, made.err);
+    assert!(
+        made.code == 0 && message.contains("chain FORWARD"),
+        "{made:?}"
+    );
     let token = cluster.skep("node-1", &words("swarm join-token -q worker"));
     cluster.skep(
         "node-2",
@@ -84,8 +87,8 @@ fn a_node_beside_docker_takes_other_ports_and_touches_none_of_its_rules() {
     shell(&suggested_fix(&cluster, "forwarding").unwrap());
     assert_eq!(suggested_fix(&cluster, "forwarding"), None);
     cluster.until("its own port is open", || answers(&cluster, "node-1", 8080));
-    let mended = rules();
+    let repaired = rules();
     cluster.skep("node-1", &words("swarm leave --force"));
-    assert_eq!(rules(), mended);
+    assert_eq!(rules(), repaired);
     assert!(shell("docker node ls").contains("Leader"));
 }

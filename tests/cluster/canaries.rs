@@ -32,9 +32,9 @@ fn canary(cluster: &Cluster, on: &str, number: &str, version: &str) -> CommandOu
     cluster.attempt(on, &[&args[..], &["--env-add", &version]].concat())
 }
 
-fn end(ended: &CommandOutput) -> Value {
-    let last = ended.out.lines().last().unwrap_or_default();
-    serde_json::from_str(last).unwrap_or_else(|_| panic!("{} {}", ended.out, ended.err))
+fn end(output: &CommandOutput) -> Value {
+    let last = output.out.lines().last().unwrap_or_default();
+    serde_json::from_str(last).unwrap_or_else(|_| panic!("{} {}", output.out, output.err))
 }
 
 /// How many tasks run, and how many of them came first.
@@ -50,9 +50,9 @@ fn a_canary_holds_and_is_promoted_or_goes_back() {
     web(&cluster);
     let held = canary(&cluster, "node-1", "1", "2");
     assert_eq!(held.code, 0, "{}", held.err);
-    let said = end(&held);
-    assert_eq!(said["end"], "canary");
-    let message = said["message"].as_str().unwrap();
+    let output = end(&held);
+    assert_eq!(output["end"], "canary");
+    let message = output["message"].as_str().unwrap();
     assert!(message.contains("skep rollout promote web"), "{message}");
     assert!(held.out.contains(r#""state":"canary""#), "{}", held.out);
     assert_eq!(run(&cluster, "node-1"), (3, 1));

@@ -52,9 +52,9 @@ fn drill(cluster: &Cluster, mut on: impl FnMut() -> String, args: &[&str]) -> (i
     let mut last = None;
     cluster.until(&format!("{args:?} is begun"), || {
         let ended = cluster.attempt(&on(), &args);
-        let begun = ended.code != REFUSED;
+        let started = ended.code != REFUSED;
         last = Some(ended);
-        begun
+        started
     });
     let ended = last.unwrap();
     let read = serde_json::from_str(&ended.out);
@@ -112,13 +112,13 @@ fn whole(cluster: &Cluster, on: &str, replicas: usize) {
 
 fn refused(cluster: &Cluster, on: &str, args: &[&str], why: &[&str]) {
     for command in [vec!["drill"], vec!["drill", "plan"]] {
-        let ended: CommandOutput = cluster.attempt(on, &[&command[..], args].concat());
-        assert_eq!(ended.code, REFUSED, "{command:?} {args:?}: {ended:?}");
-        let said = format!("{}{}", ended.out, ended.err);
+        let output: CommandOutput = cluster.attempt(on, &[&command[..], args].concat());
+        assert_eq!(output.code, REFUSED, "{command:?} {args:?}: {output:?}");
+        let message = format!("{}{}", output.out, output.err);
         for why in why {
             assert!(
-                said.contains(why),
-                "{command:?} {args:?}: no \"{why}\" in {said}"
+                message.contains(why),
+                "{command:?} {args:?}: no \"{why}\" in {message}"
             );
         }
     }
@@ -152,7 +152,7 @@ fn pids(cluster: &Cluster, on: &str, services: &[&str], tasks: usize) -> Vec<i64
 }
 
 #[test]
-fn a_task_and_a_daemon_are_measured_as_others_see_them() {
+fn task_and_daemon_drills_match_an_external_observer() {
     let cluster = Cluster::up(SKEP, 3, 1);
     web(&cluster, "4");
     let on = asked_on(&cluster, "");
@@ -181,7 +181,7 @@ fn a_task_and_a_daemon_are_measured_as_others_see_them() {
 }
 
 #[test]
-fn nodes_that_are_cut_off_are_measured_as_others_see_them() {
+fn partition_drills_match_an_external_observer() {
     let cluster = Cluster::up(SKEP, 3, 1);
     web(&cluster, "4");
     for (kind, target) in [("link", "node-4"), ("node", "node-3")] {
@@ -240,13 +240,13 @@ fn kept(cluster: &Cluster) {
 }
 
 /// Begins a drill of a node in a shell that can be killed, and waits until its failure is there.
-fn begun(cluster: &Cluster, on: &str, node: &str, lasts: &str) -> std::process::Child {
-    let drill = format!("node {node} --for {lasts}");
-    begun_as(cluster, on, &drill, || closed(cluster, node))
+fn start_drill(cluster: &Cluster, on: &str, node: &str, duration: &str) -> std::process::Child {
+    let drill = format!("node {node} --for {duration}");
+    start_drill_as(cluster, on, &drill, || closed(cluster, node))
 }
 
 /// The same for any kind of drill: `drill` holds the arguments of `skep drill`.
-fn begun_as(
+fn start_drill_as(
     cluster: &Cluster,
     on: &str,
     drill: &str,
@@ -288,7 +288,7 @@ fn killed(cluster: &Cluster, on: &str, mut driver: std::process::Child) {
 fn a_drill_ends_by_itself_when_its_driver_or_the_daemon_dies() {
     let cluster = Cluster::up(SKEP, 1, 2);
     web(&cluster, "3");
-    let driver = begun(&cluster, "node-1", "node-3", "15s");
+    let driver = start_drill(&cluster, "node-1", "node-3", "15s");
     killed(&cluster, "node-1", driver);
     let back = || open(&cluster, "node-3");
     cluster.until("the node lets everything pass again", back);
@@ -305,7 +305,7 @@ fn a_drill_ends_by_itself_when_its_driver_or_the_daemon_dies() {
     cluster.skep("node-1", &["drill", "stop"]);
 
     // The daemon dies in the middle: the cut goes with it, and it is not taken up again.
-    let driver = begun(&cluster, "node-1", "node-3", "300s");
+    let driver = start_drill(&cluster, "node-1", "node-3", "300s");
     cluster.lab.kill_daemon("node-3").unwrap();
     cluster.start("node-3");
     cluster.until("the node lets everything pass again", back);
@@ -344,7 +344,7 @@ fn services_on_one_node(cluster: &Cluster) {
 }
 
 #[test]
-fn what_must_not_fail_is_refused_before_anything_happens() {
+fn unsafe_drills_are_refused_up_front() {
     let cluster = Cluster::up(SKEP, 1, 2);
     services_on_one_node(&cluster);
     let before = pids(&cluster, "node-1", &PLACED, 5);

@@ -25,7 +25,7 @@ fn create(cluster: &Cluster, on: &str, name: &str) {
 }
 
 #[test]
-fn every_manager_tells_the_same_with_who_asked() {
+fn every_manager_reports_the_same_events_with_the_actor() {
     let cluster = Cluster::up(SKEP, 3, 0);
     create(&cluster, "node-2", "web");
     cluster.until("it runs", || cluster.running("node-1", "web").len() == 1);
@@ -86,7 +86,7 @@ fn every_manager_tells_the_same_with_who_asked() {
 }
 
 #[test]
-fn who_follows_loses_and_doubles_nothing_when_the_leader_dies() {
+fn event_stream_survives_leader_loss() {
     let cluster = Cluster::up(SKEP, 3, 0);
     let begin = newest(&cluster, "node-1");
     let led = cluster.leader("node-1").expect("a leader");
@@ -132,7 +132,7 @@ fn who_follows_loses_and_doubles_nothing_when_the_leader_dies() {
 }
 
 #[test]
-fn a_command_that_follows_goes_on_where_it_was_when_its_daemon_is_back() {
+fn event_stream_resumes_after_a_daemon_restart() {
     let cluster = Cluster::up(SKEP, 3, 0);
     let follow =
         "skep-tested events --since rev:0 -f type=secret --format '{{.Actor.Attributes.name}}'";

@@ -34,20 +34,20 @@ fn deploy(cluster: &Cluster, name: &str, settings: &[&str]) {
         file.to_str().unwrap(),
         name,
     ];
-    let ended = cluster.run("node-1", &[&["env"], settings, &[program], &words].concat());
-    if ended.code == 0 {
+    let output = cluster.run("node-1", &[&["env"], settings, &[program], &words].concat());
+    if output.code == 0 {
         return;
     }
-    let mut said = cluster
+    let mut out = cluster
         .attempt("node-1", &["stack", "ps", "--no-trunc", name])
         .out;
     for service in cluster.list("node-1", &["stack", "services", name]) {
         let service = service["name"].as_str().unwrap();
         let logs = cluster.attempt("node-1", &["service", "logs", "--tail", "20", service]);
-        said.push_str(&logs.out);
-        said.push_str(&logs.err);
+        out.push_str(&logs.out);
+        out.push_str(&logs.err);
     }
-    panic!("{ended:?}\n{said}\n{}", cluster.logs());
+    panic!("{output:?}\n{out}\n{}", cluster.logs());
 }
 
 /// What every node answers from outside on a port.
@@ -55,8 +55,8 @@ fn until_all_answer(cluster: &Cluster, port: u16, text: &str) {
     for number in 1..=3 {
         let address = SocketAddr::from((cluster.lab.address(&node(number)).unwrap(), port));
         cluster.until("a node answers", || {
-            let asked = cluster.lab.in_network("outside", || client::get(address));
-            asked.unwrap().is_ok_and(|page| page.contains(text))
+            let responses = cluster.lab.in_network("outside", || client::get(address));
+            responses.unwrap().is_ok_and(|page| page.contains(text))
         });
     }
 }
@@ -106,7 +106,7 @@ fn monitoring_finds_the_exporter_of_every_node_by_its_name() {
 }
 
 #[test]
-fn proxy_leads_to_both_versions_from_every_node() {
+fn proxy_routes_to_both_versions_from_every_node() {
     let cluster = with_images(&examples::proxy());
     deploy(&cluster, "proxy", &[]);
     assert_eq!(cluster.running("node-1", "proxy_proxy").len(), 3);

@@ -12,13 +12,13 @@ use crate::images::given;
 /// A cluster with a service "box" of so many tasks that can run a shell.
 pub fn boxes(managers: usize, workers: usize) -> Cluster {
     let cluster = Cluster::up(SKEP, managers, workers);
-    let ended = given(
+    let output = given(
         &cluster,
         "node-1",
         &["image", "import", "-", "box:1"],
         &shell_root("box"),
     );
-    assert_eq!(ended.code, 0, "{}", ended.err);
+    assert_eq!(output.code, 0, "{}", output.err);
     let replicas = (managers + workers).to_string();
     let create = [
         "service",
@@ -120,18 +120,18 @@ fn writes_before_it_reads(cluster: &Cluster, task: &str) {
     let script = "x=0123456789abcdef; x=$x$x$x$x$x$x$x$x; x=$x$x$x$x$x$x$x$x; i=0; \
         while [ $i -lt 16384 ]; do echo $x; i=$((i+1)); done; cat > /dev/null; echo end";
     let args = ["task", "exec", "-i", task, "sh", "-c", script];
-    let ended = given(cluster, "node-2", &args, &vec![b'x'; 16 << 20]);
+    let output = given(cluster, "node-2", &args, &vec![b'x'; 16 << 20]);
     let expected = 16_384 * 1_025 + "end\n".len();
     assert_eq!(
-        (ended.code, ended.out.len()),
+        (output.code, output.out.len()),
         (0, expected),
         "{}",
-        ended.err
+        output.err
     );
 }
 
 #[test]
-fn a_task_on_a_node_that_dies_ends_the_program_with_a_sentence() {
+fn exec_ends_with_an_error_when_the_node_dies() {
     let cluster = boxes(1, 1);
     let all = tasks(&cluster);
     let (task, _) = all.iter().find(|(_, node)| node == "node-2").unwrap();
@@ -161,8 +161,8 @@ fn a_task_on_a_node_that_dies_ends_the_program_with_a_sentence() {
     cluster.lab.kill("node-2").unwrap();
     let ended = child.wait_with_output().unwrap();
     assert!(!ended.status.success());
-    let said = String::from_utf8_lossy(&ended.stderr).into_owned();
-    assert!(said.contains("connection"), "{said}");
+    let output = String::from_utf8_lossy(&ended.stderr).into_owned();
+    assert!(output.contains("connection"), "{output}");
     cluster.until("the node is down", || cluster.ready() == 1);
     let later = exec(&cluster, "node-1", &[], task, &["sh"]);
     assert!(
@@ -173,7 +173,7 @@ fn a_task_on_a_node_that_dies_ends_the_program_with_a_sentence() {
 }
 
 #[test]
-fn a_node_shows_and_steers_its_own_containers() {
+fn a_node_lists_and_controls_its_own_containers() {
     let cluster = boxes(1, 0);
     let (task, _) = tasks(&cluster).pop().unwrap();
     let list = cluster.list("node-1", &["container", "ls"]);

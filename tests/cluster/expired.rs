@@ -37,13 +37,13 @@ fn sign_at(cluster: &Cluster, node: &str, authority: &Authority, signed: SystemT
     let file = scratch.path().join("identity");
     let file = file.to_str().unwrap();
     assert_eq!(cluster.run(node, &["cp", IDENTITY, file]).code, 0);
-    let home = IdentityStore::new(scratch.path());
-    let mut held = home.load().unwrap().unwrap();
+    let store = IdentityStore::new(scratch.path());
+    let mut held = store.load().unwrap().unwrap();
     let peer = Peer::of_certificate(&held.chain[0]).unwrap();
     let request = csr::request_with(&held.key).unwrap();
     let chain = ca::sign(authority, &request.csr, (&peer, None), 90 * DAY, signed);
     held.chain = vec![chain.unwrap()];
-    home.store(&held).unwrap();
+    store.store(&held).unwrap();
     assert_eq!(cluster.run(node, &["cp", file, IDENTITY]).code, 0);
 }
 

@@ -80,8 +80,8 @@ fn filled() -> Cluster {
         (&["secret", "create", "-l", "a=b", "key", "-"], b"sesame"),
         (&["config", "create", "-l", "a=b", "motd", "-"], b"hello"),
     ] {
-        let ended = given(&cluster, "node-1", args, bytes);
-        assert_eq!(ended.code, 0, "{args:?}: {ended:?}");
+        let output = given(&cluster, "node-1", args, bytes);
+        assert_eq!(output.code, 0, "{args:?}: {output:?}");
     }
     skep("network create front");
     // There is no login for its registry, so the request is anonymous, as with Docker.

@@ -17,21 +17,21 @@ const LARGE: usize = 100 << 10;
 const MAX_SERVICES: usize = 400;
 
 fn shell(cluster: &Cluster, command: &str) {
-    let ended = cluster.run("node-1", &["sh", "-c", command]);
-    assert_eq!(ended.code, 0, "{command}: {}", ended.err);
+    let output = cluster.run("node-1", &["sh", "-c", command]);
+    assert_eq!(output.code, 0, "{command}: {}", output.err);
 }
 
 /// Makes a service of no replicas whose spec is large.
 fn create(cluster: &Cluster, name: &str) -> Result<(), String> {
     let large = format!("FILL={}", "x".repeat(LARGE));
     let args = ["service", "create", "-d", "--replicas", "0", "--name", name];
-    let ended = cluster.attempt(
+    let output = cluster.attempt(
         "node-1",
         &[&args[..], &["--env", &large, "skep/hello"]].concat(),
     );
-    match ended.code {
+    match output.code {
         0 => Ok(()),
-        _ => Err(ended.err),
+        _ => Err(output.err),
     }
 }
 
@@ -41,7 +41,7 @@ fn services(cluster: &Cluster) -> usize {
 }
 
 #[test]
-fn a_full_disk_refuses_in_words_keeps_what_was_and_goes_on_once_there_is_room() {
+fn a_full_disk_refuses_writes_keeps_data_and_recovers() {
     let cluster = Cluster::up(SKEP, 1, 0);
     apart(&cluster, "node-1", "160m");
     cluster.until("it is back", || cluster.ready() == 1);
@@ -114,15 +114,15 @@ fn skep(cluster: &Cluster, args: &str) -> CommandOutput {
 }
 
 /// A command fails and says all this.
-fn refused(ended: &CommandOutput, words: &[&str]) {
-    assert_ne!(ended.code, 0, "{ended:?}");
+fn refused(output: &CommandOutput, words: &[&str]) {
+    assert_ne!(output.code, 0, "{output:?}");
     for words in words {
-        assert!(ended.err.contains(words), "{words}: {}", ended.err);
+        assert!(output.err.contains(words), "{words}: {}", output.err);
     }
 }
 
 #[test]
-fn what_brings_content_to_a_full_disk_is_refused_in_words_and_leaves_nothing() {
+fn uploads_to_a_full_disk_are_refused_and_leave_nothing() {
     let cluster = Cluster::up(SKEP, 1, 1);
     // An image whose files take 24 MB, for a store that has 20.
     let layer = tar(&[("srv/noise".to_owned(), vec![7; 24 << 20])]);
@@ -176,12 +176,12 @@ fn filled(cluster: &Cluster) {
     cluster.skep("node-1", &create.split_whitespace().collect::<Vec<_>>());
     cluster.until("the task says what there is no room for", || {
         let tasks = cluster.try_list("node-1", &["service", "ps", "filled"]);
-        let said = |task: &serde_json::Value| {
+        let status_text = |task: &serde_json::Value| {
             let text = task.to_string();
             let words = ["the image's /srv", "volume small", "volume-nocopy"];
             task["state"] == "rejected" && words.iter().all(|words| text.contains(words))
         };
-        tasks.is_some_and(|tasks| tasks.iter().any(said))
+        tasks.is_some_and(|tasks| tasks.iter().any(status_text))
     });
     cluster.skep("node-1", &["service", "rm", "filled"]);
     cluster.until("the volume can go", || {

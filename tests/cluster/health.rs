@@ -25,7 +25,7 @@ fn tasks(cluster: &Cluster, service: &str) -> Vec<Value> {
     listed.unwrap_or_default()
 }
 
-fn said(task: &Value) -> String {
+fn status_text(task: &Value) -> String {
     format!("{} {}", task["message"], task["error"])
 }
 
@@ -55,13 +55,13 @@ fn shell_image(cluster: &Cluster) {
         .status();
     assert!(made.unwrap().success());
     let archive = std::fs::read(directory.path().join("root.tar")).unwrap();
-    let ended = given(
+    let output = given(
         cluster,
         "node-1",
         &["image", "import", "-", "shell:1"],
         &archive,
     );
-    assert_eq!(ended.code, 0, "{ended:?}");
+    assert_eq!(output.code, 0, "{output:?}");
 }
 
 #[test]
@@ -99,8 +99,9 @@ fn a_task_is_starting_until_its_check_succeeds_and_only_then_has_its_name() {
     ];
     cluster.skep("node-1", &client);
     cluster.until("it starts and says what its check said", || {
-        let starting =
-            |task: &Value| task["state"] == "starting" && said(task).contains("No such file");
+        let starting = |task: &Value| {
+            task["state"] == "starting" && status_text(task).contains("No such file")
+        };
         tasks(&cluster, "app").iter().any(starting)
     });
     let table = cluster.skep("node-1", &["service", "ps", "app"]);
@@ -139,7 +140,7 @@ fn a_task_is_starting_until_its_check_succeeds_and_only_then_has_its_name() {
 }
 
 #[test]
-fn what_is_not_well_any_more_is_replaced_and_says_why() {
+fn an_unhealthy_task_is_replaced_with_the_reason() {
     let cluster = Cluster::up(SKEP, 1, 0);
     shell_image(&cluster);
     let create = [
@@ -170,7 +171,7 @@ fn what_is_not_well_any_more_is_replaced_and_says_why() {
         .find(|task| task["id"] == first["id"]);
     let failed = failed.unwrap();
     assert_eq!(failed["state"], "failed", "{failed}");
-    let why = said(&failed);
+    let why = status_text(&failed);
     assert!(
         why.contains("unhealthy") && why.contains("it hurts"),
         "{why}"
@@ -191,8 +192,9 @@ fn a_check_that_hangs_has_failed() {
     let run = ["--health-cmd", "sleep 1000", "shell:1", "sleep", "100000"];
     cluster.skep("node-1", &[&create[..], &CHECK, &run].concat());
     cluster.until("a task has failed for it", || {
-        let failed =
-            |task: &Value| task["state"] == "failed" && said(task).contains("took longer than");
+        let failed = |task: &Value| {
+            task["state"] == "failed" && status_text(task).contains("took longer than")
+        };
         tasks(&cluster, "app").iter().any(failed)
     });
 }

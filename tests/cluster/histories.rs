@@ -84,12 +84,12 @@ fn asked_of(cluster: &Cluster, on: &str, service: usize, op: Op) -> Option<Outco
 }
 
 /// Only what is certain is taken for an answer.
-fn outcome(op: Op, ended: &CommandOutput) -> Outcome {
-    match (op, ended.code) {
-        (Op::Read, 0) => Outcome::Value(ended.out.trim().parse().unwrap()),
+fn outcome(op: Op, output: &CommandOutput) -> Outcome {
+    match (op, output.code) {
+        (Op::Read, 0) => Outcome::Value(output.out.trim().parse().unwrap()),
         (_, 0) => Outcome::Done,
-        (Op::Create(_), _) if ended.err.contains("exists already") => Outcome::Exists,
-        (_, _) if ended.err.contains("there is no service") => Outcome::Absent,
+        (Op::Create(_), _) if output.err.contains("exists already") => Outcome::Exists,
+        (_, _) if output.err.contains("there is no service") => Outcome::Absent,
         _ => Outcome::Unknown,
     }
 }
@@ -121,7 +121,7 @@ const FAULTS: [Fault; 4] = [
 ];
 
 #[test]
-fn one_order_explains_what_users_of_all_managers_see_while_leaders_fail() {
+fn histories_are_linearizable_while_leaders_fail() {
     let cluster = Cluster::up(SKEP, 3, 0);
     let history = History {
         begin: Instant::now(),

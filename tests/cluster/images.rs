@@ -26,8 +26,8 @@ pub(crate) fn given(cluster: &Cluster, on: &str, args: &[&str], bytes: &[u8]) ->
 }
 
 fn import(cluster: &Cluster, on: &str, name: &str) {
-    let ended = given(cluster, on, &["image", "import", "-", name], &root(name));
-    assert_eq!(ended.code, 0, "{}{}", ended.err, cluster.logs());
+    let output = given(cluster, on, &["image", "import", "-", name], &root(name));
+    assert_eq!(output.code, 0, "{}{}", output.err, cluster.logs());
 }
 
 fn create(cluster: &Cluster, name: &str, replicas: &str, image: &str) {
@@ -87,10 +87,10 @@ fn an_image_whose_only_holder_is_down_is_waited_for() {
     create(&cluster, "app", "1", "app:1");
     cluster.until("the task says who holds it", || {
         let tasks = cluster.list("node-1", &["service", "ps", "app"]);
-        let said = |task: &Value| format!("{} {}", task["message"], task["error"]);
+        let status_text = |task: &Value| format!("{} {}", task["message"], task["error"]);
         tasks
             .iter()
-            .any(|task| said(task).contains("is held only by node-2, which is down"))
+            .any(|task| status_text(task).contains("is held only by node-2, which is down"))
     });
     let table = cluster.skep("node-1", &["service", "ps", "app"]);
     assert!(
@@ -138,17 +138,17 @@ fn archives_of_both_kinds_are_loaded_and_a_wrong_one_leaves_nothing() {
 }
 
 #[test]
-fn a_name_means_what_it_meant_and_what_is_nowhere_is_refused() {
+fn image_names_are_stable_and_unknown_images_are_refused() {
     let cluster = Cluster::up(SKEP, 1, 1);
     import(&cluster, "node-1", "app:1");
     let args = ["image", "import", "-", "app:1"];
-    let ended = given(&cluster, "node-2", &args, &root("another"));
-    assert_ne!(ended.code, 0);
-    assert!(ended.err.contains("use another name"), "{}", ended.err);
-    let ended = cluster.attempt(
+    let output = given(&cluster, "node-2", &args, &root("another"));
+    assert_ne!(output.code, 0);
+    assert!(output.err.contains("use another name"), "{}", output.err);
+    let output = cluster.attempt(
         "node-1",
         &["service", "create", "-d", "--name", "none", "nowhere:1"],
     );
-    assert_ne!(ended.code, 0);
-    assert!(ended.err.contains("nowhere:1"), "{}", ended.err);
+    assert_ne!(output.code, 0);
+    assert!(output.err.contains("nowhere:1"), "{}", output.err);
 }

@@ -9,8 +9,8 @@ use crate::SKEP;
 const DATA_ROOT: &str = "/run/lab/store/data";
 
 fn run(cluster: &Cluster, on: &str, argv: &[&str]) {
-    let ended = cluster.run(on, argv);
-    assert_eq!(ended.code, 0, "{argv:?} on {on}: {}", ended.err);
+    let output = cluster.run(on, argv);
+    assert_eq!(output.code, 0, "{argv:?} on {on}: {}", output.err);
 }
 
 fn logs(cluster: &Cluster, on: &str) -> String {
@@ -46,7 +46,7 @@ fn takes_changes(cluster: &Cluster, name: &str) {
 }
 
 #[test]
-fn a_manager_whose_log_was_wiped_takes_no_part_until_it_is_made_one_anew() {
+fn a_manager_with_a_wiped_log_stays_out_until_promoted_again() {
     let cluster = Cluster::up(SKEP, 3, 0);
     let before = global(&cluster, 3);
     cluster.lab.kill_daemon("node-3").unwrap();
@@ -76,8 +76,8 @@ fn a_manager_whose_log_was_wiped_takes_no_part_until_it_is_made_one_anew() {
 
 /// How often node-5 said that it is a copy.
 fn stops(cluster: &Cluster) -> usize {
-    let said = logs(cluster, "node-5");
-    said.matches("this machine stops taking part").count()
+    let output = logs(cluster, "node-5");
+    output.matches("this machine stops taking part").count()
 }
 
 /// Gives another machine all that `origin` has on its disk, as a copied virtual machine has. Both daemons are off then.
@@ -94,7 +94,7 @@ fn clone(cluster: &Cluster, origin: &str, other: &str) {
 }
 
 #[test]
-fn a_machine_that_is_a_copy_of_a_node_is_refused_and_harms_nobody() {
+fn a_cloned_node_is_refused_without_harm() {
     let cluster = Cluster::bare(SKEP, 5);
     cluster.skep("node-1", &["swarm", "init"]);
     for (node, role) in [

@@ -74,7 +74,7 @@ fn changed(cluster: &Cluster, tag: &str) -> CommandOutput {
 }
 
 #[test]
-fn a_login_that_rots_is_replaced_without_a_new_task() {
+fn an_expired_login_is_replaced_without_a_new_task() {
     let (cluster, registry) = private(2);
     let user = User {
         cluster: &cluster,
@@ -156,7 +156,7 @@ fn planned(user: &User<'_>) {
 }
 
 #[test]
-fn whoever_has_a_login_that_is_refused_is_asked_for_another() {
+fn a_refused_login_prompts_for_another() {
     let (cluster, registry) = private(0);
     let home = registry.path("");
     let user = User {
@@ -176,9 +176,9 @@ fn whoever_has_a_login_that_is_refused_is_asked_for_another() {
         skep()
     );
     let mut terminal = Terminal::run(&cluster, "node-1", (&login, ""));
-    for (question, answer) in [("Username: ", "me\n"), ("Password: ", "swordfish\n")] {
+    for (question, response) in [("Username: ", "me\n"), ("Password: ", "swordfish\n")] {
         terminal.until(question);
-        terminal.types(answer);
+        terminal.types(response);
     }
     assert!(terminal.ends(0).contains("Login Succeeded"));
 }
@@ -221,8 +221,8 @@ fn a_program_that_keeps_logins_serves_pulls_and_services() {
         refused.err.contains("skep login outside:5443"),
         "{refused:?}"
     );
-    let said = user.skep(&["login", "-u", "me", "-p", "sesame", REGISTRY]);
-    assert!(said.contains("docker-credential-lab"), "{said}");
+    let output = user.skep(&["login", "-u", "me", "-p", "sesame", REGISTRY]);
+    assert!(output.contains("docker-credential-lab"), "{output}");
     let kept = std::fs::read_to_string(&file).unwrap();
     assert!(
         !kept.contains("auths"),

@@ -13,8 +13,8 @@ use crate::images::given;
 fn cluster(managers: usize, workers: usize) -> Cluster {
     let cluster = Cluster::up(SKEP, managers, workers);
     let import = ["image", "import", "-", "box:1"];
-    let ended = given(&cluster, "node-1", &import, &shell_root("box"));
-    assert_eq!(ended.code, 0, "{}", ended.err);
+    let output = given(&cluster, "node-1", &import, &shell_root("box"));
+    assert_eq!(output.code, 0, "{}", output.err);
     cluster
 }
 
@@ -202,12 +202,12 @@ fn a_follower_of_a_task_ends_with_it_though_nothing_else_happens() {
         skep-tested container exec TASK sh -c ': > /go'; \
         until skep-tested task inspect --format '{{.Status.State}}' TASK | grep -q complete; do sleep 0.1; done; \
         wc -l; }";
-    let ended = cluster.run("node-1", &["sh", "-c", &follow.replace("TASK", &task)]);
-    assert_eq!(ended.out, "begun\n12000\n", "{}", ended.err);
+    let output = cluster.run("node-1", &["sh", "-c", &follow.replace("TASK", &task)]);
+    assert_eq!(output.out, "begun\n12000\n", "{}", output.err);
 }
 
 #[test]
-fn a_follower_is_told_of_a_node_that_dies_and_goes_on_with_the_others() {
+fn a_log_follower_reports_a_dead_node_and_continues_with_the_others() {
     let cluster = cluster(1, 2);
     let script = "i=0; while :; do echo line $i; i=$((i+1)); sleep 0.05; done";
     let on = ["--replicas", "2", "--constraint", "node.role==worker"];
@@ -242,7 +242,7 @@ fn a_follower_is_told_of_a_node_that_dies_and_goes_on_with_the_others() {
 }
 
 #[test]
-fn a_follower_goes_on_with_a_task_that_outlived_its_nodes_silence() {
+fn a_follower_continues_with_a_task_that_outlived_its_nodes_silence() {
     let cluster = cluster(1, 1);
     let script = "i=0; while :; do echo line $i; i=$((i+1)); sleep 0.05; done";
     create(&cluster, &["--mode", "global"], script);
@@ -271,7 +271,7 @@ fn a_follower_goes_on_with_a_task_that_outlived_its_nodes_silence() {
 }
 
 #[test]
-fn log_drivers_keep_what_they_are_told_to() {
+fn log_drivers_honor_their_retention_options() {
     let cluster = cluster(1, 0);
     create(
         &cluster,
@@ -288,11 +288,11 @@ fn log_drivers_keep_what_they_are_told_to() {
     assert_ne!(cluster.run("node-1", &["test", "-e", &log]).code, 0);
     let refuse = |options: &[&str], words: &str| {
         let create = ["service", "create", "-d", "--name", "no"];
-        let ended = cluster.attempt("node-1", &[&create, options, &["box:1", "sh"]].concat());
+        let output = cluster.attempt("node-1", &[&create, options, &["box:1", "sh"]].concat());
         assert!(
-            ended.code != 0 && ended.err.contains(words),
+            output.code != 0 && output.err.contains(words),
             "{}",
-            ended.err
+            output.err
         );
     };
     refuse(&["--log-driver", "journald"], "json-file, local or none");
@@ -301,7 +301,7 @@ fn log_drivers_keep_what_they_are_told_to() {
 }
 
 #[test]
-fn each_driver_keeps_the_newest_lines_in_as_many_files_as_it_is_told() {
+fn each_driver_keeps_the_newest_lines_in_the_configured_files() {
     let cluster = cluster(1, 0);
     let script = "i=0; while [ $i -lt 20000 ]; do echo line $i; i=$((i+1)); done; sleep 100000";
     for driver in ["--log-driver=json-file", "--log-driver=local"] {

@@ -76,9 +76,9 @@ fn a_node_that_is_removed_while_it_is_cut_off_ends_its_containers_when_it_is_bac
     let volumes = cluster.skep("node-3", &["volume", "ls"]);
     assert!(volumes.contains("rows"), "{volumes}");
 
-    let asked = cluster.attempt("node-3", &["node", "ls"]);
-    assert!(asked.err.contains("was removed"), "{}", asked.err);
-    assert!(asked.err.contains("skep swarm join"), "{}", asked.err);
+    let output = cluster.attempt("node-3", &["node", "ls"]);
+    assert!(output.err.contains("was removed"), "{}", output.err);
+    assert!(output.err.contains("skep swarm join"), "{}", output.err);
     let about = cluster.skep("node-3", &["system", "info"]);
     assert!(about.contains("Swarm: error\n Error: this node was removed"));
     cluster.skep("node-3", &["swarm", "leave", "--force"]);
@@ -87,12 +87,12 @@ fn a_node_that_is_removed_while_it_is_cut_off_ends_its_containers_when_it_is_bac
 }
 
 #[test]
-fn a_worker_hears_of_managers_that_came_after_it() {
+fn a_worker_learns_of_managers_that_joined_later() {
     let cluster = Cluster::up(SKEP, 1, 3);
-    for newcomer in ["node-3", "node-4"] {
-        cluster.skep(newcomer, &["swarm", "leave"]);
-        cluster.skep("node-1", &["node", "rm", "--force", newcomer]);
-        cluster.join(newcomer, "manager");
+    for joiner in ["node-3", "node-4"] {
+        cluster.skep(joiner, &["swarm", "leave"]);
+        cluster.skep("node-1", &["node", "rm", "--force", joiner]);
+        cluster.join(joiner, "manager");
     }
     cluster.until("three managers", || {
         let nodes = cluster.try_list("node-1", &["node", "ls"]);
@@ -134,7 +134,7 @@ fn a_manager_that_the_leader_does_not_reach_has_joined_and_remembers_it() {
 }
 
 #[test]
-fn nodes_begin_without_tasks_where_asked_to() {
+fn nodes_can_join_with_availability_drain() {
     let cluster = Cluster::bare(SKEP, 2);
     let small = ["swarm", "init", "--default-addr-pool-mask-length", "30"];
     let refused = cluster.attempt("node-1", &small);
@@ -199,7 +199,7 @@ fn managers_leave_down_to_the_last_which_is_refused() {
 }
 
 #[test]
-fn a_manager_goes_on_alone_though_its_user_hangs_up() {
+fn force_new_cluster_completes_after_the_client_disconnects() {
     let cluster = Cluster::up(SKEP, 1, 0);
     cluster.skep("node-1", &["network", "create", "kept"]);
     let skep = std::path::Path::new(SKEP).file_name();

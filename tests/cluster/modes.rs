@@ -43,12 +43,12 @@ fn a_global_service_has_one_task_on_each_node_that_meets_its_constraints() {
     });
     let refused = cluster.attempt("node-1", &["service", "scale", "all=2"]);
     assert_ne!(refused.code, 0);
-    let said = format!("{refused:?}");
-    assert!(said.contains("it is global"), "{said}");
+    let message = format!("{refused:?}");
+    assert!(message.contains("it is global"), "{message}");
 }
 
 #[test]
-fn a_task_that_waits_says_what_would_place_it_and_that_does() {
+fn a_pending_task_suggests_a_fix_that_works() {
     let cluster = Cluster::up(SKEP, 1, 1);
     let ssd = ["-d", "--constraint", "node.labels.disk==ssd"];
     create(&cluster, "fast", &ssd);
@@ -74,7 +74,7 @@ fn a_task_that_waits_says_what_would_place_it_and_that_does() {
 }
 
 #[test]
-fn a_drain_waits_for_replacements_and_is_refused_where_there_is_no_place() {
+fn a_drain_waits_for_replacements_and_is_refused_without_capacity() {
     let cluster = Cluster::up(SKEP, 1, 2);
     create(&cluster, "web", &["--replicas", "3"]);
     cluster.skep(
@@ -89,8 +89,8 @@ fn a_drain_waits_for_replacements_and_is_refused_where_there_is_no_place() {
     create(&cluster, "one", &["--constraint", "node.hostname==node-3"]);
     let refused = cluster.attempt("node-1", &["node", "drain", "node-3"]);
     assert_ne!(refused.code, 0);
-    let said = format!("{refused:?}");
-    assert!(said.contains("one.1"), "{said}");
+    let message = format!("{refused:?}");
+    assert!(message.contains("one.1"), "{message}");
     assert!(
         places(&cluster, "one") == ["node-3"],
         "the drain has not begun"
@@ -173,7 +173,7 @@ fn jobs_run_to_their_end_on_nodes_that_come_later_too() {
 }
 
 #[test]
-fn a_patient_service_waits_for_a_node_that_others_have_given_up() {
+fn a_service_with_a_long_lost_after_waits_for_a_down_node() {
     let cluster = Cluster::up(SKEP, 1, 2);
     let workers = ["--replicas", "2", "--constraint", "node.role==worker"];
     create(&cluster, "hasty", &workers);
@@ -197,7 +197,7 @@ fn a_patient_service_waits_for_a_node_that_others_have_given_up() {
 }
 
 #[test]
-fn a_drain_that_takes_too_long_goes_on_and_says_so_by_its_code() {
+fn a_drain_timeout_sets_the_exit_code_and_the_drain_continues() {
     let cluster = crate::secrets::cluster(1, 1);
     let options = [
         "--constraint",
@@ -254,10 +254,10 @@ fn a_drain_ends_a_task_only_when_its_replacement_is_healthy() {
         });
         assert_eq!(places(&cluster, "web"), ["node-2"]);
         cluster.typed("node-1", "node update --availability active node-2");
-        let ended = waits.join().unwrap();
+        let result = waits.join().unwrap();
         assert!(
-            ended.code == 1 && ended.err.contains("was cancelled"),
-            "{ended:?}"
+            result.code == 1 && result.err.contains("was cancelled"),
+            "{result:?}"
         );
     });
     cluster.shell("node-1", "touch /run/well");
@@ -266,7 +266,7 @@ fn a_drain_ends_a_task_only_when_its_replacement_is_healthy() {
 }
 
 #[test]
-fn a_drain_is_not_done_while_what_had_to_stop_first_runs_nowhere() {
+fn a_drain_waits_for_stop_first_replacements_to_run() {
     let cluster = crate::secrets::cluster(1, 1);
     well_on_node_2(
         &cluster,
@@ -297,7 +297,7 @@ fn a_drain_is_not_done_while_what_had_to_stop_first_runs_nowhere() {
 }
 
 #[test]
-fn a_drain_does_not_wait_for_a_word_from_a_dead_node() {
+fn a_drain_does_not_wait_for_a_dead_node() {
     let cluster = Cluster::up(SKEP, 1, 1);
     create(&cluster, "web", &["--replicas", "2"]);
     cluster.lab.kill("node-2").unwrap();
@@ -306,7 +306,7 @@ fn a_drain_does_not_wait_for_a_word_from_a_dead_node() {
 }
 
 #[test]
-fn a_global_update_that_a_node_has_no_room_for_pauses_says_so_and_goes_on_when_resumed() {
+fn a_global_update_pauses_without_capacity_and_can_be_resumed() {
     let cluster = Cluster::up_with(SKEP, 1, 1, &["--node-generic-resource=gpu=1"]);
     create(&cluster, "hog", &["--generic-resource=gpu=1"]);
     create(

@@ -98,7 +98,7 @@ fn a_task_that_ends_is_started_again_after_its_delay_and_its_service_has_not_con
 }
 
 #[test]
-fn a_task_over_its_memory_is_killed_and_says_so() {
+fn a_task_over_its_memory_limit_is_killed_and_reported() {
     let cluster = Cluster::up(SKEP, 1, 0);
     let args = [
         "service",
@@ -142,8 +142,8 @@ fn more_replicas_than_fit_are_pending_with_the_reason() {
     cluster.until("the reason is shown", || {
         let tasks = cluster.list("node-1", &["service", "ps", "huge"]);
         tasks.iter().any(|task| {
-            let said = format!("{}{}", task["message"], task["error"]);
-            task["state"] == "pending" && said.contains("memory")
+            let message = format!("{}{}", task["message"], task["error"]);
+            task["state"] == "pending" && message.contains("memory")
         })
     });
 }

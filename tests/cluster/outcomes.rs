@@ -22,8 +22,11 @@ const FAILING_JOB: &str = "services:
 ";
 
 #[track_caller]
-fn expect(ended: &CommandOutput, code: i32, says: &str) {
-    assert!(ended.code == code && ended.err.contains(says), "{ended:?}");
+fn expect(output: &CommandOutput, code: i32, expected: &str) {
+    assert!(
+        output.code == code && output.err.contains(expected),
+        "{output:?}"
+    );
 }
 
 fn failures_are_reported_again_and_to_nobody_else(cluster: &Cluster) {

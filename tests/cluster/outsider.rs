@@ -74,9 +74,9 @@ impl<'a> RemoteClient<'a> {
     }
 
     /// The command must end with this code and say this on the standard error output.
-    pub fn ends(&self, line: &str, code: i32, says: &str) {
+    pub fn ends(&self, line: &str, code: i32, expected: &str) {
         let ended = self.skep(line);
         assert_eq!(ended.code, code, "{line}: {}{}", ended.out, ended.err);
-        assert!(ended.err.contains(says), "{line}: {}", ended.err);
+        assert!(ended.err.contains(expected), "{line}: {}", ended.err);
     }
 }

@@ -57,8 +57,9 @@ fn ask_often(cluster: &Cluster, client: &Value, name: &str) -> BTreeSet<String> 
     let answers = inside(cluster, client, || {
         let address = client::resolve(name).map_err(|error| format!("{name}: {error:#}"))?;
         let at = SocketAddr::from((address, 80));
-        let asked = (0..30).map(|_| client::get(at).map_err(|error| format!("{at}: {error:#}")));
-        asked.collect::<Result<Vec<_>, String>>()
+        let responses =
+            (0..30).map(|_| client::get(at).map_err(|error| format!("{at}: {error:#}")));
+        responses.collect::<Result<Vec<_>, String>>()
     });
     let answers = answers.unwrap_or_else(|error| panic!("{error}\n{}", cluster.logs()));
     answers.iter().map(|body| hostname(body)).collect()
@@ -83,7 +84,7 @@ fn three_containers_on_three_nodes_answer_to_one_name() {
 }
 
 #[test]
-fn a_name_goes_on_answering_when_a_node_dies() {
+fn a_name_continues_answering_when_a_node_dies() {
     let cluster = Cluster::up(SKEP, 3, 0);
     let client = web_and_client(&cluster);
     let home = client["node"].as_str().unwrap().to_owned();
@@ -100,14 +101,14 @@ fn a_name_goes_on_answering_when_a_node_dies() {
     cluster.until(
         "the name leads to the three that live, and to none that died",
         || {
-            let asked = inside(&cluster, &client, || {
+            let output = inside(&cluster, &client, || {
                 let address = client::resolve("web")?;
                 let at = SocketAddr::from((address, 80));
                 (0..30)
                     .map(|_| client::get(at))
                     .collect::<anyhow::Result<Vec<_>>>()
             });
-            asked.is_ok_and(|bodies| {
+            output.is_ok_and(|bodies| {
                 bodies
                     .iter()
                     .map(|body| hostname(body))
@@ -136,18 +137,18 @@ fn a_network_in_use_is_not_removed_and_an_unused_one_is() {
         "skep/hello",
     ];
     cluster.skep("node-1", &service);
-    let ended = cluster.attempt("node-1", &["network", "rm", "front"]);
+    let output = cluster.attempt("node-1", &["network", "rm", "front"]);
     assert!(
-        ended.code != 0 && ended.err.contains("web"),
+        output.code != 0 && output.err.contains("web"),
         "{}",
-        ended.err
+        output.err
     );
     let overlapping = ["network", "create", "--subnet", "10.77.0.128/25", "other"];
-    let ended = cluster.attempt("node-1", &overlapping);
+    let output = cluster.attempt("node-1", &overlapping);
     assert!(
-        ended.code != 0 && ended.err.contains("front"),
+        output.code != 0 && output.err.contains("front"),
         "{}",
-        ended.err
+        output.err
     );
     let task = &cluster.running("node-1", "web")[0];
     let address: Ipv4Addr = task["addresses"][0].as_str().unwrap().parse().unwrap();
@@ -163,7 +164,7 @@ fn a_network_in_use_is_not_removed_and_an_unused_one_is() {
 }
 
 #[test]
-fn a_network_has_the_largest_packet_that_was_asked_for() {
+fn a_network_has_the_requested_mtu() {
     let cluster = Cluster::up(SKEP, 1, 0);
     let create = |options: &[&str]| {
         let create = ["network", "create", "-d", "overlay"];

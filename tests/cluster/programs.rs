@@ -78,8 +78,8 @@ pub(crate) fn addresses(cluster: &Cluster) -> Vec<SocketAddr> {
 /// What every node answers from outside, if all say the same.
 fn page(cluster: &Cluster) -> Option<String> {
     let pages = cluster.lab.in_network("outside", || {
-        let asked = addresses(cluster).into_iter().map(client::get);
-        asked.collect::<anyhow::Result<Vec<String>>>()
+        let responses = addresses(cluster).into_iter().map(client::get);
+        responses.collect::<anyhow::Result<Vec<String>>>()
     });
     let pages = pages.unwrap().ok()?;
     let first = pages.first()?.clone();
@@ -146,7 +146,7 @@ fn a_rolling_update_under_load_loses_no_request() {
 }
 
 #[test]
-fn who_is_connected_when_a_task_drains_is_answered_before_it_stops() {
+fn open_connections_are_served_before_a_draining_task_stops() {
     let log = "--log-level=info,skep_worker=debug";
     let cluster = Cluster::up_with(SKEP, 1, 1, &[log]);
     load_image(&cluster, &programs::nginx(1)[0]);
@@ -165,8 +165,8 @@ fn who_is_connected_when_a_task_drains_is_answered_before_it_stops() {
     let pid = runs(&cluster, "web")["pid"].clone();
     let signal = |signal: &str| {
         let kill = format!("kill -{signal} $(cat /proc/{pid}/task/{pid}/children)");
-        let ended = cluster.run("node-2", &["sh", "-c", &kill]);
-        assert_eq!(ended.code, 0, "{}", ended.err);
+        let output = cluster.run("node-2", &["sh", "-c", &kill]);
+        assert_eq!(output.code, 0, "{}", output.err);
     };
     signal("STOP");
     let connected = || TcpStream::connect(address);
@@ -179,9 +179,9 @@ fn who_is_connected_when_a_task_drains_is_answered_before_it_stops() {
         String::from_utf8_lossy(&log).contains("connections are to be accepted")
     });
     signal("CONT");
-    let mut answer = String::new();
-    client.read_to_string(&mut answer).unwrap();
-    assert!(answer.ends_with("page 1\n"), "{answer}");
+    let mut response = String::new();
+    client.read_to_string(&mut response).unwrap();
+    assert!(response.ends_with("page 1\n"), "{response}");
     cluster.until("it stops then", || {
         let tasks = cluster.try_list("node-1", &["service", "ps", "web"]);
         tasks.is_some_and(|tasks| tasks.iter().all(|task| task["state"] != "running"))

@@ -64,7 +64,7 @@ fn a_port_follows_its_tasks_when_a_node_dies() {
 }
 
 #[test]
-fn a_port_that_another_program_holds_is_told_with_its_node() {
+fn a_port_conflict_is_reported_with_its_node() {
     let cluster = Cluster::up(SKEP, 1, 0);
     let held = cluster
         .lab
@@ -81,13 +81,13 @@ fn a_port_that_another_program_holds_is_told_with_its_node() {
         "8080:80",
         "skep/hello",
     ];
-    let ended = cluster.attempt("node-1", &args);
+    let output = cluster.attempt("node-1", &args);
     assert!(
-        ended.code != 0 && ended.err.contains("8080/tcp is taken"),
+        output.code != 0 && output.err.contains("8080/tcp is taken"),
         "{}",
-        ended.err
+        output.err
     );
-    assert!(ended.err.contains("node-1"), "{}", ended.err);
+    assert!(output.err.contains("node-1"), "{}", output.err);
     drop(held);
     cluster.until("the port opens once it is free", || {
         ask_from(&cluster, "outside", "node-1", 8080).is_ok()
@@ -107,11 +107,11 @@ fn a_port_that_is_taken_is_refused() {
         "8080:80",
         "skep/hello",
     ];
-    let ended = cluster.attempt("node-1", &again);
+    let output = cluster.attempt("node-1", &again);
     assert!(
-        ended.code != 0 && ended.err.contains("8080") && ended.err.contains("web"),
+        output.code != 0 && output.err.contains("8080") && output.err.contains("web"),
         "{}",
-        ended.err
+        output.err
     );
     assert_eq!(cluster.list("node-1", &["service", "ls"]).len(), 1);
 }

@@ -163,11 +163,11 @@ fn a_private_image_runs_with_the_login_that_its_service_brought() {
         "--replicas",
         "3",
     ];
-    let ended = cluster.attempt("node-1", &[&create_it[..], &[name]].concat());
+    let output = cluster.attempt("node-1", &[&create_it[..], &[name]].concat());
     assert!(
-        ended.err.contains("skep login outside:5443"),
+        output.err.contains("skep login outside:5443"),
         "{}",
-        ended.err
+        output.err
     );
 
     let home = format!("HOME={}", registry.path("").display());

@@ -35,9 +35,9 @@ fn noise(length: usize) -> Vec<u8> {
 }
 
 fn shell(cluster: &Cluster, node: &str, command: &str) -> String {
-    let ended = cluster.run(node, &["sh", "-c", command]);
-    assert_eq!(ended.code, 0, "{command}: {}", ended.err);
-    ended.out
+    let output = cluster.run(node, &["sh", "-c", command]);
+    assert_eq!(output.code, 0, "{command}: {}", output.err);
+    output.out
 }
 
 /// One replica on the only worker.
@@ -74,7 +74,7 @@ impl Drop for CloseOnDrop<'_> {
 }
 
 #[test]
-fn a_pull_goes_on_where_its_registry_went_away() {
+fn a_pull_continues_where_its_registry_went_away() {
     let plain = "--insecure-registry=outside:5000";
     let cluster = Cluster::up_with(SKEP, 1, 1, &[plain]);
     let mut registry = Registry::new(5001, Kind::Plain);
@@ -103,7 +103,7 @@ fn a_pull_goes_on_where_its_registry_went_away() {
 }
 
 #[test]
-fn a_full_disk_takes_no_image_leaves_nothing_and_has_it_once_there_is_room() {
+fn a_pull_on_a_full_disk_leaves_nothing_and_succeeds_later() {
     let plain = "--insecure-registry=outside:5000";
     let cluster = Cluster::up_with(SKEP, 1, 1, &[plain]);
     let mut registry = Registry::new(5000, Kind::Plain);
@@ -170,7 +170,7 @@ fn a_full_disk_takes_no_image_leaves_nothing_and_has_it_once_there_is_room() {
 }
 
 #[test]
-fn an_authority_of_ones_own_is_believed_for_its_registry_alone() {
+fn a_custom_ca_is_trusted_only_for_its_registry() {
     let mut trusted = Registry::new(5443, Kind::Mutual);
     let mut stranger = Registry::new(5444, Kind::Tls);
     let config = format!("--config={}", trusted.config().display());

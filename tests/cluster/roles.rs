@@ -54,8 +54,8 @@ fn global_service(cluster: &Cluster) {
 /// Whether the daemon of a node says that it is a worker.
 fn is_worker(cluster: &Cluster, on: &str) -> bool {
     cluster.listens(on) && {
-        let asked = cluster.attempt(on, &["node", "ls"]);
-        asked.code != 0 && asked.err.contains("this node is a worker")
+        let output = cluster.attempt(on, &["node", "ls"]);
+        output.code != 0 && output.err.contains("this node is a worker")
     }
 }
 
@@ -72,14 +72,14 @@ fn promoted_workers_take_over_and_containers_never_notice() {
         cluster.running("node-1", "web").len() == 3
     });
     let before = processes(&cluster, "node-1", &[2, 3]);
-    let said = cluster.skep("node-1", &["node", "promote", "node-2", "node-3"]);
+    let output = cluster.skep("node-1", &["node", "promote", "node-2", "node-3"]);
     assert_eq!(
-        said,
+        output,
         "Node node-2 promoted to a manager in the swarm.\nNode node-3 promoted to a manager in the swarm.\n"
     );
     until_managers(&cluster, "node-3", &[1, 2, 3]);
-    let said = cluster.skep("node-1", &["node", "promote", "node-2"]);
-    assert!(said.ends_with(" is already a manager.\n"), "{said}");
+    let output = cluster.skep("node-1", &["node", "promote", "node-2"]);
+    assert!(output.ends_with(" is already a manager.\n"), "{output}");
 
     cluster.lab.kill("node-1").unwrap();
     cluster.until("one of the promoted leads", || {
@@ -91,14 +91,14 @@ fn promoted_workers_take_over_and_containers_never_notice() {
     cluster.start("node-1");
     until_managers(&cluster, "node-2", &[1, 2, 3]);
 
-    let said = cluster.skep("node-2", &["node", "demote", "node-1"]);
-    assert_eq!(said, "Manager node-1 demoted in the swarm.\n");
+    let output = cluster.skep("node-2", &["node", "demote", "node-1"]);
+    assert_eq!(output, "Manager node-1 demoted in the swarm.\n");
     until_managers(&cluster, "node-2", &[2, 3]);
     cluster.until("node-1 knows that it is a worker", || {
         is_worker(&cluster, "node-1")
     });
-    let said = cluster.skep("node-2", &["node", "demote", "node-1"]);
-    assert!(said.ends_with(" is already a worker.\n"), "{said}");
+    let output = cluster.skep("node-2", &["node", "demote", "node-1"]);
+    assert!(output.ends_with(" is already a worker.\n"), "{output}");
 
     let first = cluster.leader("node-2").expect("a leader");
     let other = if first == "node-2" {
@@ -106,8 +106,8 @@ fn promoted_workers_take_over_and_containers_never_notice() {
     } else {
         "node-2"
     };
-    let said = cluster.skep(&first, &["node", "demote", &first]);
-    assert_eq!(said, format!("Manager {first} demoted in the swarm.\n"));
+    let output = cluster.skep(&first, &["node", "demote", &first]);
+    assert_eq!(output, format!("Manager {first} demoted in the swarm.\n"));
     cluster.until("the other leads alone", || {
         cluster.leader(other).as_deref() == Some(other)
     });
@@ -130,9 +130,9 @@ fn managers_come_and_go_in_any_order_from_one_to_five() {
     });
     let before = processes(&cluster, "node-1", &[1, 2, 3, 4, 5]);
     let all = [1, 2, 3, 4, 5];
-    for newcomer in 2..=5 {
-        cluster.skep("node-1", &["node", "promote", &node(newcomer)]);
-        until_managers(&cluster, "node-1", &all[..newcomer]);
+    for joiner in 2..=5 {
+        cluster.skep("node-1", &["node", "promote", &node(joiner)]);
+        until_managers(&cluster, "node-1", &all[..joiner]);
     }
     // The leader each time, told by itself, then by another.
     let mut left: BTreeSet<usize> = all.into();
@@ -154,10 +154,10 @@ fn managers_come_and_go_in_any_order_from_one_to_five() {
     }
     let last = node(*left.first().expect("a manager"));
     // Who was one is one again, with nothing of what it had.
-    for newcomer in all.into_iter().filter(|it| !left.contains(it)) {
+    for joiner in all.into_iter().filter(|it| !left.contains(it)) {
         cluster.skep(
             &last,
-            &["node", "update", "--role", "manager", &node(newcomer)],
+            &["node", "update", "--role", "manager", &node(joiner)],
         );
     }
     until_managers(&cluster, &last, &all);
@@ -285,7 +285,7 @@ fn a_leader_that_dies_in_the_middle_leaves_it_to_the_next() {
 fn leaders_that_are_gone_for_good_are_replaced_one_after_another() {
     let cluster = Cluster::up(SKEP, 3, 2);
     let mut there = vec![1, 2, 3];
-    for newcomer in [4, 5] {
+    for joiner in [4, 5] {
         until_managers(&cluster, &node(there[0]), &there);
         let led = cluster.leader(&node(there[0])).expect("a leader");
         cluster.lab.kill(&led).unwrap();
@@ -295,18 +295,18 @@ fn leaders_that_are_gone_for_good_are_replaced_one_after_another() {
         cluster.skep(&on, &["node", "demote", &led]);
         cluster.until("the next one is taken", || {
             cluster
-                .attempt(&on, &["node", "promote", &node(newcomer)])
+                .attempt(&on, &["node", "promote", &node(joiner)])
                 .code
                 == 0
         });
-        there.push(newcomer);
+        there.push(joiner);
     }
     until_managers(&cluster, "node-5", &there);
     write(&cluster, "node-5", "at-the-end");
 }
 
 #[test]
-fn roles_change_in_an_order_that_is_drawn() {
+fn roles_change_in_random_order() {
     let cluster = Cluster::up(SKEP, 1, 4);
     let mut there = vec![1];
     for step in 0..16 {

@@ -45,8 +45,8 @@ fn a_rollout_whose_command_was_killed_is_seen_to_its_end_by_the_next() {
     for more in [&[][..], &["--plan"]] {
         let again = update(&cluster, "node-1", &[&change[..], more].concat());
         assert_eq!(again.code, 0, "{again:?}");
-        let said = format!("{}{}", again.out, again.err);
-        assert!(said.contains("nothing to do"), "{again:?}");
+        let message = format!("{}{}", again.out, again.err);
+        assert!(message.contains("nothing to do"), "{again:?}");
     }
     let status = |revision| {
         cluster.attempt(
@@ -64,7 +64,7 @@ fn a_rollout_whose_command_was_killed_is_seen_to_its_end_by_the_next() {
 }
 
 #[test]
-fn a_rollout_that_was_paused_goes_on_when_somebody_says_so() {
+fn a_paused_rollout_can_be_resumed() {
     let cluster = Cluster::up(SKEP, 1, 0);
     create(&cluster, &["--update-delay", "30s"]);
     assert_eq!(
@@ -91,7 +91,7 @@ fn a_rollout_that_was_paused_goes_on_when_somebody_says_so() {
 }
 
 #[test]
-fn where_most_managers_are_gone_a_rollout_says_so_and_changes_nothing() {
+fn a_rollout_without_quorum_fails_and_changes_nothing() {
     let cluster = Cluster::up(SKEP, 3, 0);
     create(&cluster, &[]);
     let last = cluster.leader("node-1").unwrap();

@@ -72,9 +72,12 @@ fn good_bad_and_competing_rollouts_under_load_end_with_their_codes_and_lose_no_r
         // Whatever fails here, the load ends with it.
         let stop = Stop(&load);
         still("page 1\n");
-        let by_script = |image: &str, code, says: &str| {
+        let by_script = |image: &str, code, expected: &str| {
             let ended = script(&cluster, &job, image);
-            assert!(ended.code == code && ended.out.contains(says), "{ended:?}");
+            assert!(
+                ended.code == code && ended.out.contains(expected),
+                "{ended:?}"
+            );
         };
         by_script("r.example/web:2", 0, "web runs r.example/web:2");
         still("page 2\n");
@@ -82,23 +85,23 @@ fn good_bad_and_competing_rollouts_under_load_end_with_their_codes_and_lose_no_r
         by_script("r.example/other:1", 15, "refused, nothing was changed");
         by_script("r.example/web:exits", 10, "rolled back");
         still("page 2\n");
-        for (tag, code, says) in [
+        for (tag, code, expected) in [
             ("sick", 10, "rolled back"),
             ("wrong", 10, "rolled back"),
             ("none", 15, "r.example/web:none"),
         ] {
-            job.ends(&update(tag), code, says);
+            job.ends(&update(tag), code, expected);
             still("page 2\n");
         }
         let now = (counted("page 1\n"), counted("page 3\n"));
         assert_eq!(now, (first, third), "only the old version answered");
 
         // Two at once: the second takes over, and the first is told by whom.
-        let begun = scope.spawn(|| job.skep(&update("1")));
+        let started = scope.spawn(|| job.skep(&update("1")));
         cluster.until("the first is under way", || counted("page 1\n") > first);
         let ended = script(&cluster, &other, "r.example/web:3");
         assert_eq!(ended.code, 0, "{ended:?}");
-        let ended = begun.join().unwrap();
+        let ended = started.join().unwrap();
         assert_eq!(ended.code, 14, "{}{}", ended.out, ended.err);
         assert!(ended.err.contains("superseded"), "{}", ended.err);
         still("page 3\n");

@@ -44,9 +44,9 @@ impl Drop for StopOnDrop<'_> {
     }
 }
 
-fn refuses_another(cluster: &Cluster, on: &str, says: &str) -> bool {
-    let asked = cluster.attempt(on, &["swarm", "ca", "--rotate", "-d"]);
-    asked.code == 1 && asked.err.contains(says)
+fn refuses_another(cluster: &Cluster, on: &str, expected: &str) -> bool {
+    let output = cluster.attempt(on, &["swarm", "ca", "--rotate", "-d"]);
+    output.code == 1 && output.err.contains(expected)
 }
 
 /// A rotation whose leader's daemon dies in the middle, and the daemon of a worker before it begins.
@@ -92,10 +92,10 @@ fn a_root_is_rotated_under_load_with_a_dead_leader_and_a_node_that_was_off() {
         let asked = ["swarm", "ca", "--rotate", "--cert-expiry", "720h"];
         let mut last = None;
         cluster.until("another rotation begins, and ends", || {
-            let ended = cluster.attempt(&on, &asked);
-            let begun = ended.code == 0;
-            last = begun.then_some(ended);
-            begun
+            let output = cluster.attempt(&on, &asked);
+            let started = output.code == 0;
+            last = started.then_some(output);
+            started
         });
         let last = last.expect("a rotation");
         assert_eq!(last.out, root(&cluster, "node-3"));

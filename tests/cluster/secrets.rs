@@ -18,8 +18,8 @@ const LISTENS: &str = "trap 'echo heard $(cat /run/secrets/key)' HUP; echo ready
 pub(crate) fn cluster(managers: usize, workers: usize) -> Cluster {
     let cluster = Cluster::up(SKEP, managers, workers);
     let import = ["image", "import", "-", "box:1"];
-    let ended = given(&cluster, "node-1", &import, &shell_root("box"));
-    assert_eq!(ended.code, 0, "{}", ended.err);
+    let output = given(&cluster, "node-1", &import, &shell_root("box"));
+    assert_eq!(output.code, 0, "{}", output.err);
     cluster
 }
 
@@ -143,7 +143,7 @@ fn a_task_sees_its_files_as_asked_and_only_its_node_holds_them() {
 }
 
 #[test]
-fn a_rotation_replaces_the_file_and_the_process_hears_of_it() {
+fn a_rotation_replaces_the_file_and_signals_the_process() {
     let cluster = cluster(1, 1);
     create(&cluster, "secret", "key", "first");
     run(&cluster, "app", &["--secret", "key"], LISTENS);
@@ -235,13 +235,13 @@ fn a_killed_daemon_leaves_containers_their_secret_and_a_new_task_gets_it_again()
 }
 
 #[test]
-fn what_cannot_be_is_refused_with_names_and_numbers() {
+fn invalid_requests_are_refused_with_names_and_numbers() {
     let cluster = cluster(1, 0);
     create(&cluster, "secret", "db-password", "x");
-    let refused = |ended: CommandOutput, words: &[&str]| {
-        assert_ne!(ended.code, 0, "{ended:?}");
+    let refused = |output: CommandOutput, words: &[&str]| {
+        assert_ne!(output.code, 0, "{output:?}");
         for word in words {
-            assert!(ended.err.contains(word), "{word}: {ended:?}");
+            assert!(output.err.contains(word), "{word}: {output:?}");
         }
     };
     let big = "x".repeat(512_001);
@@ -302,9 +302,9 @@ fn what_cannot_be_is_refused_with_names_and_numbers() {
         &[&["config", "inspect", "small"], &data[..]].concat(),
     );
     assert_eq!(data.trim(), "d2VsY29tZQ==");
-    let told = cluster.skep("node-1", &["events", "--since", "10m", "--until", "0s"]);
+    let out = cluster.skep("node-1", &["events", "--since", "10m", "--until", "0s"]);
     for event in ["secret create", "config create", "secret remove"] {
-        assert!(told.contains(event), "{event}: {told}");
+        assert!(out.contains(event), "{event}: {out}");
     }
 }
 
@@ -393,9 +393,9 @@ fn a_rotation_resumes_no_update_and_names_whom_it_does_not_reach() {
         "{refused:?}"
     );
     cluster.typed("node-1", "service rollback -d web");
-    let said = filed(&cluster, &["secret", "rotate", "key"], "three").err;
+    let output = filed(&cluster, &["secret", "rotate", "key"], "three").err;
     assert!(
-        said.contains("keep older content: web") && !said.contains("replaced"),
-        "{said}"
+        output.contains("keep older content: web") && !output.contains("replaced"),
+        "{output}"
     );
 }

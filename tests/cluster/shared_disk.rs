@@ -69,8 +69,8 @@ fn deploy(cluster: &Cluster, devices: &Devices, out: &Path) {
 /// Drains PostgreSQL back and forth between the two workers, and then lets its node leave. The cluster has the image.
 pub(crate) fn survives_drains_and_a_leave(cluster: &Cluster) {
     // Machines of a lab have a /tmp of their own, and see this.
-    let place = tempfile::tempdir_in(packages::cache()).unwrap();
-    let (disk, out) = (place.path().join("disk"), place.path().join("out"));
+    let dir = tempfile::tempdir_in(packages::cache()).unwrap();
+    let (disk, out) = (dir.path().join("disk"), dir.path().join("out"));
     fs::create_dir(&out).unwrap();
     fs::set_permissions(&out, fs::Permissions::from_mode(0o777)).unwrap();
     let make = "truncate -s 256M $0; mkfs.ext4 -q $0; losetup -f --show $0; losetup -f --show $0";

@@ -73,7 +73,7 @@ fn a_node_that_was_silent_is_replaced_and_comes_back_and_no_request_is_lost() {
 }
 
 #[test]
-fn where_all_daemons_stand_still_for_long_no_request_is_lost() {
+fn no_request_is_lost_when_all_daemons_stall() {
     unnoticed(|cluster, more| {
         for number in 1..=3 {
             cluster.signal(&node(number), "STOP");

@@ -31,8 +31,8 @@ configs:
 
 fn tag(cluster: &Cluster, mark: &str) {
     let import = ["image", "import", "-", "box:1"];
-    let ended = given(cluster, "node-1", &import, &shell_root(mark));
-    assert_eq!(ended.code, 0, "{ended:?}");
+    let output = given(cluster, "node-1", &import, &shell_root(mark));
+    assert_eq!(output.code, 0, "{output:?}");
 }
 
 fn set(folder: &Folder, settings: &str) {
@@ -53,7 +53,7 @@ fn revision(cluster: &Cluster) -> u64 {
 }
 
 /// Waits for a task of `db` that is not well yet. Gives the file that it lacks.
-fn unwell(cluster: &Cluster) -> String {
+fn unhealthy(cluster: &Cluster) -> String {
     let mut pid = None;
     cluster.until("a task of db is starting", || {
         let tasks = cluster.try_list("node-1", &["service", "ps", "shop_db"]);
@@ -77,7 +77,7 @@ fn follows(cluster: &Cluster, folder: &Folder, why: &str) {
         (12, before),
         "{why}: {late:?}"
     );
-    cluster.run("node-1", &["touch", &unwell(cluster)]);
+    cluster.run("node-1", &["touch", &unhealthy(cluster)]);
     let ended = folder.stack(cluster, &["deploy", "--wait"]);
     assert_eq!(
         (ended.code, revision(cluster)),
@@ -87,7 +87,7 @@ fn follows(cluster: &Cluster, folder: &Folder, why: &str) {
 }
 
 #[test]
-fn nothing_is_made_or_updated_before_what_it_depends_on_is_well() {
+fn services_wait_for_healthy_dependencies() {
     let (cluster, folder) = shop();
     follows(&cluster, &folder, "both are new");
     let longer = SHOP.replace("'100000'", "'200000'");
@@ -118,7 +118,7 @@ fn a_terminal_shows_a_bar_for_each_service_and_for_each_task_that_is_waited_for(
         for text in [sum, "1/1: [", "] starting"] {
             terminal.until(text);
         }
-        cluster.run("node-1", &["touch", &unwell(&cluster)]);
+        cluster.run("node-1", &["touch", &unhealthy(&cluster)]);
         terminal.ends(0);
     };
     shown(

@@ -72,7 +72,7 @@ fn versions(cluster: &Cluster) -> Vec<(Value, Value)> {
         "node-1",
         &["service", "inspect", "shop_db", "shop_old", "shop_web"],
     );
-    let version = |sheet: &Value| (sheet["version"].clone(), sheet["revision"].clone());
+    let version = |detail: &Value| (detail["version"].clone(), detail["revision"].clone());
     services.iter().map(version).collect()
 }
 
@@ -158,7 +158,7 @@ fn a_stack_is_made_changed_and_removed() {
 }
 
 #[test]
-fn what_others_use_of_a_stack_stays_and_the_rest_of_it_goes() {
+fn stack_removal_keeps_objects_that_others_use() {
     let cluster = Cluster::up(SKEP, 1, 0);
     let folder = Folder::new(
         "services: {web: {image: skep/hello, configs: [page]}}\nconfigs: {page: {content: hello}}\n",
@@ -180,7 +180,7 @@ fn what_others_use_of_a_stack_stays_and_the_rest_of_it_goes() {
 }
 
 #[test]
-fn what_cannot_be_deployed_is_refused_before_anything_happens() {
+fn an_undeployable_stack_is_refused_up_front() {
     let cluster = Cluster::up(SKEP, 1, 0);
     let folder = Folder::new(SHOP);
     cluster.skep(
@@ -243,7 +243,7 @@ fn what_cannot_be_deployed_is_refused_before_anything_happens() {
 }
 
 #[test]
-fn a_service_without_a_place_and_one_that_takes_too_long_end_with_their_codes() {
+fn unschedulable_and_slow_services_have_their_exit_codes() {
     let cluster = Cluster::up(SKEP, 1, 0);
     let folder = Folder::new(
         "services:\n  a:\n    image: skep/hello\n    deploy: {placement: {constraints: [node.labels.none==such]}}\n",
@@ -292,7 +292,7 @@ fn versions_of(command: &str, action: &str) -> String {
 }
 
 #[test]
-fn a_version_that_fails_is_rolled_back_or_paused_and_the_code_tells() {
+fn a_failed_version_is_rolled_back_or_paused_with_its_exit_code() {
     let cluster = Cluster::up(SKEP, 1, 0);
     let folder = Folder::new(&versions_of("[serve]", "rollback"));
     let made = folder.stack(&cluster, &["deploy"]);
@@ -388,7 +388,7 @@ fn a_deploy_whose_command_was_killed_is_seen_to_its_end_by_the_next() {
 }
 
 #[test]
-fn a_deploy_goes_on_under_a_new_leader_and_ends_when_nobody_answers() {
+fn a_deploy_survives_leader_loss_and_ends_when_no_manager_responds() {
     let cluster = Cluster::up(SKEP, 3, 0);
     let slow = |greeting: &str| slowly(greeting, "delay: 3s");
     let folder = Folder::new(&slow("hello"));
@@ -409,7 +409,7 @@ fn a_deploy_goes_on_under_a_new_leader_and_ends_when_nobody_answers() {
         leader().is_some_and(|name| name != "node-1")
     });
     let leader = leader().unwrap();
-    let begun = |revision: u64| {
+    let started = |revision: u64| {
         cluster.until("the update has begun", || {
             let web = cluster.try_list("node-1", &["service", "inspect", "shop_web"]);
             web.is_some_and(|web| web[0]["revision"] == revision)
@@ -417,23 +417,23 @@ fn a_deploy_goes_on_under_a_new_leader_and_ends_when_nobody_answers() {
     };
     std::thread::scope(|scope| {
         let watching = scope.spawn(|| folder.stack(&cluster, &["deploy"]));
-        begun(2);
+        started(2);
         cluster.lab.kill_daemon(&leader).unwrap();
-        let ended = watching.join().unwrap();
-        assert_eq!(ended.code, 0, "{ended:?}\n{}", cluster.logs());
+        let result = watching.join().unwrap();
+        assert_eq!(result.code, 0, "{result:?}\n{}", cluster.logs());
     });
     folder.write(&slow("a third time"));
     std::thread::scope(|scope| {
         let watching = scope.spawn(|| folder.stack(&cluster, &["deploy"]));
-        begun(3);
+        started(3);
         cluster.lab.kill_daemon("node-1").unwrap();
-        let ended = watching.join().unwrap();
-        assert_eq!(ended.code, 16, "{ended:?}\n{}", cluster.logs());
+        let result = watching.join().unwrap();
+        assert_eq!(result.code, 16, "{result:?}\n{}", cluster.logs());
     });
 }
 
 #[test]
-fn a_deploy_whose_service_somebody_else_changes_says_so_in_objects_too() {
+fn a_deploy_reports_a_concurrent_change_in_json_too() {
     let cluster = Cluster::up(SKEP, 1, 0);
     let slow = |greeting: &str| slowly(greeting, "delay: 60s");
     let folder = Folder::new(&slow("hello"));
@@ -459,23 +459,23 @@ fn a_deploy_whose_service_somebody_else_changes_says_so_in_objects_too() {
         });
         let other = ["service", "update", "-d", "--env-add", "GREETING=other"];
         cluster.skep("node-1", &[&other[..], &["shop_web"]].concat());
-        let ended = watching.join().unwrap();
-        assert_eq!(ended.code, 14, "{ended:?}\n{}", cluster.logs());
-        let last = ended.out.lines().last().unwrap();
+        let result = watching.join().unwrap();
+        assert_eq!(result.code, 14, "{result:?}\n{}", cluster.logs());
+        let last = result.out.lines().last().unwrap();
         let last: Value = serde_json::from_str(last).unwrap();
         assert_eq!(
             (&last["end"], &last["code"]),
             (&"superseded".into(), &14.into())
         );
-        let said = last["message"].as_str().unwrap();
+        let message = last["message"].as_str().unwrap();
         assert!(
-            said.contains("shop_web") && said.contains("revision 3"),
-            "{said}"
+            message.contains("shop_web") && message.contains("revision 3"),
+            "{message}"
         );
     });
 
-    let begun = folder.stack(&cluster, &["deploy", "--detach", "--output", "json"]);
-    assert_eq!(begun.code, 0, "{begun:?}");
-    let last: Value = serde_json::from_str(begun.out.lines().last().unwrap()).unwrap();
-    assert_eq!(last["end"], "begun", "nobody waited: {begun:?}");
+    let started = folder.stack(&cluster, &["deploy", "--detach", "--output", "json"]);
+    assert_eq!(started.code, 0, "{started:?}");
+    let last: Value = serde_json::from_str(started.out.lines().last().unwrap()).unwrap();
+    assert_eq!(last["end"], "begun", "nobody waited: {started:?}");
 }

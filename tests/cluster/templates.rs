@@ -30,7 +30,7 @@ fn templates_are_filled_for_each_task_and_wrong_ones_refused() {
         "--config=site",
     ];
     run(&cluster, "web", &options, "sleep 100000");
-    let said = inside_each(
+    let output = inside_each(
         &cluster,
         "web",
         2,
@@ -39,7 +39,7 @@ fn templates_are_filled_for_each_task_and_wrong_ones_refused() {
     for slot in [1, 2] {
         let expected =
             format!("slot-{slot} web-{slot}\n{slot} of front: sesame slot-{slot}\nweb on node-1");
-        assert!(said.contains(&expected), "{said:?}");
+        assert!(output.contains(&expected), "{output:?}");
     }
     let volumes = cluster.skep("node-1", &["volume", "ls", "-q"]);
     assert_eq!(
@@ -50,8 +50,8 @@ fn templates_are_filled_for_each_task_and_wrong_ones_refused() {
     let ended = filed(&cluster, &["secret", "rotate", "key"], "another");
     assert_eq!(ended.code, 0, "{}", ended.err);
     cluster.until("templates hold the new secret", || {
-        let said = inside_each(&cluster, "web", 2, "cat /site");
-        said.iter().all(|text| text.contains("front: another"))
+        let output = inside_each(&cluster, "web", 2, "cat /site");
+        output.iter().all(|text| text.contains("front: another"))
     });
     let rotate = ["config", "rotate", "--rolling", "site"];
     let ended = filed(&cluster, &rotate, "{{secret \"lost\"}}");
@@ -106,8 +106,8 @@ configs:
         assert_eq!(planned.code, 2, "{planned:?}");
         let made = folder.stack(&cluster, &["deploy"]);
         assert_eq!(made.code, 0, "{made:?}\n{}", cluster.logs());
-        let said = inside_each(&cluster, "shop_web", 1, "cat /site");
-        assert_eq!(said, [holds]);
+        let output = inside_each(&cluster, "shop_web", 1, "cat /site");
+        assert_eq!(output, [holds]);
     }
     let history = || cluster.skep("node-1", &["rollout", "history", "-q", "shop_web"]);
     assert_eq!(history(), "1\n2\n", "one update for both");
@@ -123,8 +123,8 @@ configs:
     assert_eq!(folder.stack(&cluster, &["deploy"]).code, 0);
     folder.write(&checked("bad"));
     assert_eq!(folder.stack(&cluster, &["deploy"]).code, 10);
-    let said = inside_each(&cluster, "shop_web", 1, "cat /site");
-    assert_eq!(said, ["good second"]);
+    let output = inside_each(&cluster, "shop_web", 1, "cat /site");
+    assert_eq!(output, ["good second"]);
     let planned = folder.stack(&cluster, &["deploy", "--plan"]);
     assert_eq!(planned.code, 2, "it is not as its files say: {planned:?}");
 }

@@ -125,7 +125,7 @@ pub fn skep() -> &'static str {
 const SH: &str = r#"sh -c "$SCRIPT""#;
 
 #[test]
-fn a_terminal_follows_the_users_size_and_is_given_back_on_every_way_out() {
+fn a_terminal_follows_resizes_and_is_restored_on_every_exit() {
     let cluster = boxes(1, 1);
     let all = tasks(&cluster);
     let (task, _) = all.iter().find(|(_, on)| on == "node-2").unwrap();
@@ -163,19 +163,19 @@ fn a_terminal_follows_the_users_size_and_is_given_back_on_every_way_out() {
 
     open(("no-such-program", "")).ends(127);
 
-    let begun = || {
+    let started = || {
         let mut one = open(("sh", ""));
         one.types("echo al''one\n");
         one.until("alone\r\n");
         one
     };
-    let mut one = begun();
+    let mut one = started();
     one.types("\u{10}\u{11}");
     assert!(one.ends(0).contains("keeps running"));
-    let mut one = begun();
+    let mut one = started();
     one.signal("HUP");
     one.ends(129);
-    let one = begun();
+    let one = started();
     cluster.lab.kill("node-2").unwrap();
     assert!(one.ends(1).contains("connection"));
 }

@@ -149,7 +149,7 @@ fn all_killed_and_started_in_any_order_come_back() {
 }
 
 #[test]
-fn a_short_cut_changes_nothing() {
+fn a_brief_partition_changes_nothing() {
     let cluster = Cluster::alone(SKEP, 1, 2);
     three_replicas(&cluster);
     let ids = |tasks: Vec<Value>| -> BTreeSet<String> {
@@ -173,7 +173,7 @@ fn a_short_cut_changes_nothing() {
 }
 
 #[test]
-fn a_node_that_was_cut_for_longer_gives_up_what_was_replaced() {
+fn a_node_stops_replaced_tasks_after_a_long_partition() {
     let cluster = Cluster::up(SKEP, 1, 2);
     three_replicas(&cluster);
     cluster.lab.cut("node-3").unwrap();
@@ -190,7 +190,7 @@ fn a_node_that_was_cut_for_longer_gives_up_what_was_replaced() {
 }
 
 #[test]
-fn when_all_workers_fall_silent_their_tasks_move_node_by_node_and_say_why() {
+fn after_mass_node_loss_tasks_move_node_by_node_with_a_reason() {
     let cluster = Cluster::up(SKEP, 3, 3);
     cluster.typed(
         "node-1",

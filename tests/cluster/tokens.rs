@@ -16,8 +16,8 @@ use crate::stacks::Folder;
 const QUICK: [&str; 4] = ["--update-monitor", "1s", "--rollback-monitor", "1s"];
 
 fn import(cluster: &Cluster, name: &str, root: &[u8]) {
-    let ended = given(cluster, "node-1", &["image", "import", "-", name], root);
-    assert_eq!(ended.code, 0, "{}", ended.err);
+    let output = given(cluster, "node-1", &["image", "import", "-", name], root);
+    assert_eq!(output.code, 0, "{}", output.err);
 }
 
 fn create(cluster: &Cluster, name: &str, replicas: &str, more: &[&str]) {
@@ -134,8 +134,8 @@ fn a_job_with_a_deploy_token_rolls_out_its_service_and_can_do_nothing_else() {
     let events = cluster.skep("node-1", &events);
     assert!(events.contains("service update"), "{events}");
 
-    for (line, says) in REFUSED {
-        job.ends(line, 15, says);
+    for (line, expected) in REFUSED {
+        job.ends(line, 15, expected);
     }
     job.ends("system df", 1, "own daemon");
     assert_eq!(history().len(), before.len(), "nothing was changed");
@@ -243,9 +243,9 @@ fn a_job_with_a_deploy_token_rolls_out_the_services_of_a_stack_within_its_bounds
     let before = cluster
         .list("node-1", &["rollout", "history", "shop_web"])
         .len();
-    for (compose, says) in beyond() {
+    for (compose, expected) in beyond() {
         folder.write(&compose);
-        job.ends(&line, 15, says);
+        job.ends(&line, 15, expected);
     }
     job.ends(
         &format!("stack deploy --prune -c {file} shop"),
@@ -262,7 +262,7 @@ fn a_job_with_a_deploy_token_rolls_out_the_services_of_a_stack_within_its_bounds
 }
 
 #[test]
-fn readers_see_and_admins_do() {
+fn readers_can_read_and_admins_can_write() {
     let cluster = Cluster::up(SKEP, 1, 0);
     let create = ["service", "create", "--name", "web", "--update-monitor=0s"];
     cluster.skep("node-1", &[&create[..], &["skep/hello"]].concat());
@@ -290,7 +290,7 @@ fn readers_see_and_admins_do() {
 }
 
 #[test]
-fn a_token_that_is_over_or_revoked_or_of_another_cluster_is_told_so() {
+fn expired_revoked_and_foreign_tokens_are_reported() {
     let cluster = Cluster::up(SKEP, 1, 0);
     let brief = RemoteClient::new(&cluster, &[1], &["--expires", "1s", "brief"]);
     cluster.until("the token is over", || brief.skep("node ls").code == 15);
@@ -308,9 +308,9 @@ fn a_token_that_is_over_or_revoked_or_of_another_cluster_is_told_so() {
         following.try_wait().unwrap().is_some()
     });
     let ended = following.wait_with_output().unwrap();
-    let said = String::from_utf8_lossy(&ended.stderr).into_owned();
-    assert_eq!(ended.status.code(), Some(15), "{said}");
-    assert!(said.contains("revoked"), "{said}");
+    let output = String::from_utf8_lossy(&ended.stderr).into_owned();
+    assert_eq!(ended.status.code(), Some(15), "{output}");
+    assert!(output.contains("revoked"), "{output}");
     reader.ends("node ls", 15, "the token was revoked");
 
     let parts: Vec<&str> = reader.token.split('-').collect();
@@ -331,7 +331,7 @@ fn a_token_that_is_over_or_revoked_or_of_another_cluster_is_told_so() {
 }
 
 #[test]
-fn a_context_leads_to_the_cluster_and_is_kept_for_its_user_alone() {
+fn a_context_connects_to_the_cluster_and_is_private_to_its_user() {
     let cluster = Cluster::up(SKEP, 1, 0);
     let job = RemoteClient::new(&cluster, &[1], &["--role", "admin", "boss"]);
     let file = job.home.path().join("token");
@@ -370,7 +370,7 @@ fn a_context_leads_to_the_cluster_and_is_kept_for_its_user_alone() {
 }
 
 #[test]
-fn a_watch_goes_on_with_the_next_manager_and_tells_the_same_end() {
+fn a_watch_fails_over_to_the_next_manager_with_the_same_result() {
     let cluster = Cluster::up(SKEP, 3, 0);
     for name in ["r.example/web:1", "r.example/web:2"] {
         import(&cluster, name, &root(name));
@@ -396,8 +396,8 @@ fn a_watch_goes_on_with_the_next_manager_and_tells_the_same_end() {
             cluster.running("node-1", "web").iter().any(replaced)
         });
         cluster.lab.kill("node-3").unwrap();
-        let ended = watching.join().unwrap();
-        assert_eq!(ended.code, 0, "{}", ended.err);
+        let result = watching.join().unwrap();
+        assert_eq!(result.code, 0, "{}", result.err);
     });
     job.ends("rollout status web", 0, "");
     for number in [1, 2] {

@@ -78,9 +78,9 @@ fn the_tour_with_a_registry_works_as_it_is_typed() {
                 .to_owned();
         }
         let script = format!("cd {0} && HOME={0} {1}", home.display(), here(line, &task));
-        let ended = cluster.run("node-1", &["sh", "-c", &script]);
-        assert_eq!(ended.code, 0, "{line}: {}{}", ended.out, ended.err);
-        said.push(ended.out);
+        let output = cluster.run("node-1", &["sh", "-c", &script]);
+        assert_eq!(output.code, 0, "{line}: {}{}", output.out, output.err);
+        said.push(output.out);
     }
     assert_eq!(said.len(), 7, "a tour of another length");
     let [.., logs, inside] = &said[..] else {
@@ -94,7 +94,7 @@ fn the_tour_with_a_registry_works_as_it_is_typed() {
 #[test]
 fn the_first_tour_works_as_it_is_typed() {
     let cluster = Cluster::up(SKEP, 3, 0);
-    let mut said = String::new();
+    let mut output = String::new();
     for line in lines("skep lab up").iter().flat_map(|it| it.split("; ")) {
         match line.splitn(6, ' ').collect::<Vec<_>>()[2..] {
             ["up" | "down"] => {}
@@ -103,12 +103,12 @@ fn the_first_tour_works_as_it_is_typed() {
             // Its image has no shell: the other tour shows that.
             ["exec", _, "--", command] if command.contains("TASK") => {}
             ["exec", node, "--", command] => {
-                said += &cluster.shell(node, &here(command, "").replace("/var/tmp", "/tmp"))
+                output += &cluster.shell(node, &here(command, "").replace("/var/tmp", "/tmp"))
             }
             _ => panic!("{line}"),
         }
     }
-    assert!(said.contains("--label-add disk=ssd"), "{said}");
+    assert!(output.contains("--label-add disk=ssd"), "{output}");
     cluster.until("all of it runs on the last one", || {
         let tasks = cluster.running("node-3", "web");
         tasks.iter().filter(|it| it["node"] == "node-3").count() == 3

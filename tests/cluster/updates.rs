@@ -41,12 +41,12 @@ fn running_with(cluster: &Cluster, on: &str, version: &str) -> usize {
 fn three_replicas_are_replaced_one_by_one_and_two_run_all_the_time() {
     let cluster = Cluster::up(SKEP, 1, 2);
     create(&cluster, "3", &[]);
-    let begun = update(
+    let started = update(
         &cluster,
         "node-1",
         &["-d", "--env-add", "V=2", "--reason", "v2"],
     );
-    assert_eq!(begun.code, 0, "{}", begun.err);
+    assert_eq!(started.code, 0, "{}", started.err);
     let mut least = 3;
     cluster.until("the update is completed", || {
         least = least.min(cluster.running("node-1", "web").len());
@@ -65,7 +65,7 @@ fn three_replicas_are_replaced_one_by_one_and_two_run_all_the_time() {
 }
 
 #[test]
-fn a_version_that_exits_at_once_pauses_or_goes_back_and_the_code_tells() {
+fn a_crashing_version_pauses_or_rolls_back_with_its_exit_code() {
     let cluster = Cluster::up(SKEP, 1, 1);
     create(&cluster, "3", &[]);
     let bad = ["--args", "exit 3", "--update-order", "start-first"];
@@ -94,8 +94,8 @@ fn a_version_that_exits_at_once_pauses_or_goes_back_and_the_code_tells() {
     assert_eq!(rows.last().unwrap()["state"], "rollback_completed");
     assert_eq!(cluster.running("node-1", "web").len(), 3);
     let on = ["-d", "--update-failure-action", "continue"];
-    let begun = update(&cluster, "node-1", &[&missing[..2], &on].concat());
-    assert_eq!(begun.code, 0, "{}", begun.err);
+    let started = update(&cluster, "node-1", &[&missing[..2], &on].concat());
+    assert_eq!(started.code, 0, "{}", started.err);
     cluster.until("it goes through all the same", || {
         let rows = cluster.try_list("node-1", &["rollout", "history", "web"]);
         rows.is_some_and(|rows| rows.last().unwrap()["state"] == "completed")
@@ -109,7 +109,7 @@ fn a_version_that_exits_at_once_pauses_or_goes_back_and_the_code_tells() {
 }
 
 #[test]
-fn an_update_goes_on_under_a_new_leader_and_the_watch_with_it() {
+fn an_update_and_its_watch_survive_leader_loss() {
     let cluster = Cluster::up(SKEP, 3, 0);
     create(&cluster, "4", &["--update-delay", "1s"]);
     let nodes = cluster.list("node-1", &["node", "ls"]);
@@ -126,14 +126,14 @@ fn an_update_goes_on_under_a_new_leader_and_the_watch_with_it() {
             running_with(&cluster, other, "V=2") >= 1
         });
         cluster.lab.kill_daemon(&leader).unwrap();
-        let ended = watching.join().unwrap();
-        assert_eq!(ended.code, 0, "{}", ended.err);
+        let result = watching.join().unwrap();
+        assert_eq!(result.code, 0, "{}", result.err);
     });
     assert_eq!(running_with(&cluster, other, "V=2"), 4);
 }
 
 #[test]
-fn a_rollback_takes_up_what_was_before() {
+fn a_rollback_restores_the_previous_spec() {
     let cluster = Cluster::up(SKEP, 1, 1);
     create(&cluster, "2", &["--env", "V=1"]);
     assert_eq!(update(&cluster, "node-1", &["--env-add", "V=2"]).code, 0);
@@ -200,8 +200,8 @@ fn every_other_end_has_its_code() {
             update(&cluster, "node-1", &["-d", "--env-add", "V=3"]).code,
             0
         );
-        let ended = watching.join().unwrap();
-        assert_eq!(ended.code, 14, "{}", ended.err);
+        let result = watching.join().unwrap();
+        assert_eq!(result.code, 14, "{}", result.err);
     });
     let paused = cluster.attempt("node-1", &["rollout", "pause", "web", "--reason", "lunch"]);
     assert_eq!(paused.code, 0, "{}", paused.err);
@@ -221,7 +221,7 @@ fn every_other_end_has_its_code() {
 }
 
 #[test]
-fn twenty_replicas_at_once_run_anew_without_waiting_for_each_other() {
+fn twenty_replicas_at_once_run_again_without_waiting_for_each_other() {
     let cluster = Cluster::up(SKEP, 1, 1);
     create(&cluster, "20", &["--update-parallelism", "0"]);
     let ended = update(
@@ -234,7 +234,7 @@ fn twenty_replicas_at_once_run_anew_without_waiting_for_each_other() {
 }
 
 #[test]
-fn start_first_ends_where_ports_and_bounds_leave_no_second_place() {
+fn start_first_completes_despite_host_ports_and_per_node_limits() {
     let cluster = Cluster::up(SKEP, 1, 1);
     for place in [
         ["--publish", "mode=host,target=80,published=8099"],
@@ -253,7 +253,7 @@ fn start_first_ends_where_ports_and_bounds_leave_no_second_place() {
 }
 
 #[test]
-fn an_update_goes_on_when_the_task_that_it_waits_for_dies_with_its_node() {
+fn an_update_continues_when_the_task_that_it_waits_for_dies_with_its_node() {
     let cluster = Cluster::up(SKEP, 1, 1);
     create(&cluster, "2", &[]);
     // It is told to stop its task, and never says that it did.

@@ -24,7 +24,7 @@ fn tasks(cluster: &Cluster, service: &str) -> Vec<Value> {
     listed.unwrap_or_default()
 }
 
-fn said(task: &Value) -> String {
+fn status_text(task: &Value) -> String {
     format!("{} {}", task["message"], task["error"])
 }
 
@@ -37,16 +37,16 @@ fn volume_path(cluster: &Cluster, node: &str, volume: &str) -> String {
 }
 
 #[test]
-fn what_a_task_left_in_a_named_volume_is_there_for_the_next_and_the_volume_is_kept() {
+fn a_named_volume_keeps_its_data_for_the_next_task() {
     let cluster = Cluster::up(SKEP, 1, 0);
     let mount = "type=volume,source=rows,target=/rows";
     create(&cluster, "keeper", &["--mount", mount], &[]);
     let task = runs(&cluster, "keeper");
     assert!(
-        said(&task).contains("volume rows is new on this node"),
+        status_text(&task).contains("volume rows is new on this node"),
         "{task}"
     );
-    told_of_a_new_volume(&cluster);
+    new_volume_is_reported(&cluster);
     let path = volume_path(&cluster, "node-1", "rows");
     let wrote = cluster.run("node-1", &["sh", "-c", &format!("echo kept > {path}/file")]);
     assert_eq!(wrote.code, 0, "{wrote:?}");
@@ -64,7 +64,7 @@ fn what_a_task_left_in_a_named_volume_is_there_for_the_next_and_the_volume_is_ke
         &[],
     );
     let task = runs(&cluster, "reader");
-    assert!(!said(&task).contains("new on this node"), "{task}");
+    assert!(!status_text(&task).contains("new on this node"), "{task}");
     let table = cluster.skep("node-1", &["service", "ps", "reader"]);
     assert!(!table.contains("rows"), "{table}");
     let pid = task["pid"].as_u64().unwrap_or_default();
@@ -86,7 +86,7 @@ fn what_a_task_left_in_a_named_volume_is_there_for_the_next_and_the_volume_is_ke
 }
 
 /// What people see says it: the plain table, and events of the task and of the volume.
-fn told_of_a_new_volume(cluster: &Cluster) {
+fn new_volume_is_reported(cluster: &Cluster) {
     let new = "volume rows is new on this node, and empty";
     let table = cluster.skep("node-1", &["service", "ps", "keeper"]);
     assert!(table.contains(new), "{table}");
@@ -124,13 +124,14 @@ fn a_mount_source_that_is_missing_rejects_the_task_with_path_and_node() {
     create(&cluster, "app", &["--mount", mount], &[]);
     cluster.until("a task was rejected for it", || {
         tasks(&cluster, "app").iter().any(|task| {
-            task["state"] == "rejected" && said(task).contains("/no/such/place on node node-1")
+            task["state"] == "rejected"
+                && status_text(task).contains("/no/such/place on node node-1")
         })
     });
 }
 
 #[test]
-fn a_sticky_volume_is_waited_for_and_its_task_says_so() {
+fn a_task_reports_that_it_waits_for_a_sticky_volume() {
     let cluster = Cluster::up(SKEP, 1, 2);
     let options = [
         "--mount",
@@ -145,8 +146,9 @@ fn a_sticky_volume_is_waited_for_and_its_task_says_so() {
     cluster.run(&home, &["sh", "-c", &format!("echo kept > {path}/file")]);
     cluster.lab.kill(&home).unwrap();
     cluster.until("its task waits and says for what", || {
-        let waits =
-            |task: &Value| task["state"] == "pending" && said(task).contains("sticky volume rows");
+        let waits = |task: &Value| {
+            task["state"] == "pending" && status_text(task).contains("sticky volume rows")
+        };
         tasks(&cluster, "keeper").iter().any(waits)
     });
     cluster.start(&home);
@@ -167,9 +169,9 @@ fn a_sticky_volume_is_waited_for_and_its_task_says_so() {
 fn commands_of_volumes_refuse_with_a_reason() {
     let cluster = Cluster::bare(SKEP, 1);
     let refused = |args: &[&str], words: &str| {
-        let ended = cluster.attempt("node-1", args);
-        assert_eq!(ended.code, 1, "{args:?}: {ended:?}");
-        assert!(ended.err.contains(words), "{args:?}: {ended:?}");
+        let output = cluster.attempt("node-1", args);
+        assert_eq!(output.code, 1, "{args:?}: {output:?}");
+        assert!(output.err.contains(words), "{args:?}: {output:?}");
     };
     refused(&["volume", "rm", "none"], "there is no volume none");
     refused(&["volume", "create", "-d", "ceph", "rows"], "local");
@@ -207,7 +209,7 @@ fn commands_of_volumes_refuse_with_a_reason() {
 }
 
 #[test]
-fn what_is_read_only_takes_no_write_and_a_tmpfs_no_more_than_its_size() {
+fn read_only_mounts_and_tmpfs_sizes_are_enforced() {
     let cluster = Cluster::up(SKEP, 1, 0);
     let options = [
         "--read-only",

@@ -14,7 +14,7 @@ use crate::images::given;
 /// What a node's metrics are, asked for from node-1's network.
 fn scrape(cluster: &Cluster, node: &str) -> String {
     let address = (cluster.lab.address(node).unwrap(), 9323);
-    let asked = cluster
+    let responses = cluster
         .lab
         .in_network("node-1", || -> std::io::Result<String> {
             let mut stream = TcpStream::connect(address)?;
@@ -25,7 +25,7 @@ fn scrape(cluster: &Cluster, node: &str) -> String {
             stream.read_to_string(&mut text)?;
             Ok(text)
         });
-    asked.unwrap().unwrap()
+    responses.unwrap().unwrap()
 }
 
 /// The value of one line, by all that stands in front of it.
@@ -96,8 +96,8 @@ fn used(cluster: &Cluster, kind: &str) -> Value {
 /// Begins a service "box" of one task, which has written into itself and into the volume "kept" when this returns.
 fn begin_writer(cluster: &Cluster) {
     let import = ["image", "import", "-", "box:1"];
-    let ended = given(cluster, "node-1", &import, &shell_root("box"));
-    assert_eq!(ended.code, 0, "{}", ended.err);
+    let output = given(cluster, "node-1", &import, &shell_root("box"));
+    assert_eq!(output.code, 0, "{}", output.err);
     let create = [
         "service",
         "create",
@@ -121,7 +121,7 @@ fn begin_writer(cluster: &Cluster) {
 }
 
 #[test]
-fn a_node_says_what_it_stores_and_gives_back_what_nothing_uses() {
+fn a_node_reports_disk_usage_and_prunes_unused_data() {
     let cluster = Cluster::up(SKEP, 1, 0);
     begin_writer(&cluster);
     let info: Value =
@@ -139,14 +139,14 @@ fn a_node_says_what_it_stores_and_gives_back_what_nothing_uses() {
 
     let measured = |globs: &str| -> u64 {
         let line = format!("cd {root} && du -scxB1 {globs} | tail -n 1");
-        let ended = cluster.run("node-1", &["sh", "-c", &line]);
-        let number = ended.out.split_whitespace().next().unwrap();
+        let output = cluster.run("node-1", &["sh", "-c", &line]);
+        let number = output.out.split_whitespace().next().unwrap();
         number.parse().unwrap()
     };
     let close = |row: &Value, globs: &str| {
-        let (said, there) = (row["size"].as_u64().unwrap(), measured(globs));
+        let (reported, there) = (row["size"].as_u64().unwrap(), measured(globs));
         assert!(
-            there > 1 << 20 && said.abs_diff(there) * 100 < there,
+            there > 1 << 20 && reported.abs_diff(there) * 100 < there,
             "{row}: {there}"
         );
     };

@@ -36,9 +36,9 @@ impl Docker {
     ///
     /// # Errors
     /// It does not listen; with the end of what it said.
-    pub fn start(cluster: &Cluster, node: &'static str, further: &[&str]) -> anyhow::Result<Self> {
+    pub fn start(cluster: &Cluster, node: &'static str, extra: &[&str]) -> anyhow::Result<Self> {
         let alone = ["--bridge=none", "--iptables=false", "--ip6tables=false"];
-        Self::start_in(environment(), cluster, node, &[&alone, further].concat())
+        Self::start_in(environment(), cluster, node, &[&alone, extra].concat())
     }
 
     /// The same with its bridge and its rules, as it comes.
@@ -59,7 +59,7 @@ impl Docker {
         mut environment: Vec<String>,
         cluster: &Cluster,
         node: &'static str,
-        further: &[&str],
+        extra: &[&str],
     ) -> anyhow::Result<Self> {
         environment.push(format!("DOCKER_HOST={SOCKET}"));
         let root = format!("--data-root={STORE}");
@@ -73,7 +73,7 @@ impl Docker {
         ];
         let before = environment.iter().map(String::as_str);
         let argv = ["env"].into_iter().chain(before).chain(args);
-        let argv: Vec<&str> = argv.chain(further.iter().copied()).collect();
+        let argv: Vec<&str> = argv.chain(extra.iter().copied()).collect();
         let log = tempfile::tempfile()?;
         let mut command = cluster.lab.command(node, &argv)?;
         command
@@ -102,10 +102,10 @@ impl Docker {
             }
             std::thread::park_timeout(POLL_INTERVAL);
         }
-        let mut said = String::new();
+        let mut output = String::new();
         log.rewind()?;
-        log.read_to_string(&mut said)?;
-        let last: Vec<&str> = said.lines().rev().take(5).collect();
+        log.read_to_string(&mut output)?;
+        let last: Vec<&str> = output.lines().rev().take(5).collect();
         bail!("dockerd does not listen: {}", last.join(" | "))
     }
 
@@ -127,9 +127,9 @@ impl Docker {
 
     fn run(&self, cluster: &Cluster, words: &[&str]) -> anyhow::Result<String> {
         let environment: Vec<&str> = self.environment.iter().map(String::as_str).collect();
-        let ended = cluster.run(self.node, &[&["env"], &environment[..], words].concat());
-        ensure!(ended.code == 0, "{words:?}: {}", ended.err);
-        Ok(ended.out)
+        let output = cluster.run(self.node, &[&["env"], &environment[..], words].concat());
+        ensure!(output.code == 0, "{words:?}: {}", output.err);
+        Ok(output.out)
     }
 }
 

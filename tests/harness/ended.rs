@@ -50,14 +50,14 @@ pub fn ended(command: &mut Command) -> Result<CommandOutput, CommandOutput> {
         let err = err.join().expect("a reader does not panic");
         (code, out, err)
     });
-    let ended = CommandOutput {
+    let output = CommandOutput {
         code: code.unwrap_or(-1),
         out,
         err,
     };
     match code {
-        Some(_) => Ok(ended),
-        None => Err(ended),
+        Some(_) => Ok(output),
+        None => Err(output),
     }
 }
 

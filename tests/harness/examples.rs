@@ -70,15 +70,15 @@ fn run_as(layout: &Layout, tag: &str, words: &[&str], options: &[&str]) {
     layout.config(tag, &all);
 }
 
-fn open(place: &Path) {
-    fs::create_dir_all(place).expect("a directory");
-    fs::set_permissions(place, fs::Permissions::from_mode(0o1777)).expect("a mode");
+fn open(path: &Path) {
+    fs::create_dir_all(path).expect("a directory");
+    fs::set_permissions(path, fs::Permissions::from_mode(0o1777)).expect("a mode");
 }
 
-fn owned(place: &Path, by: u32) {
-    fs::create_dir_all(place).expect("a directory");
-    chown(place, Some(by), Some(by)).expect("an owner");
-    fs::set_permissions(place, fs::Permissions::from_mode(0o700)).expect("a mode");
+fn owned(path: &Path, by: u32) {
+    fs::create_dir_all(path).expect("a directory");
+    chown(path, Some(by), Some(by)).expect("an owner");
+    fs::set_permissions(path, fs::Permissions::from_mode(0o700)).expect("a mode");
 }
 
 fn shell() -> Layout {

@@ -21,11 +21,11 @@ use skep_proto::unlock::Autolock;
 use skep_proto::wire::v1::control_client::ControlClient;
 use skep_proto::wire::{WireId, v1};
 
-mod obedient;
+mod fake_worker;
 
 #[doc(hidden)]
 pub use crate::compat::in_in_process::*;
-pub use obedient::FakeWorker;
+pub use fake_worker::FakeWorker;
 
 /// Nothing is waited for longer than this.
 const DEADLINE: Duration = Duration::from_secs(20);
@@ -104,7 +104,7 @@ impl SingleManager {
         let listener = listener.expect("a port");
         let address = listener.local_addr().expect("an address");
         let manager = start(&directory, (node, raft), &identity, &resolver).await;
-        let founding = Bootstrap {
+        let bootstrap = Bootstrap {
             cluster: Cluster {
                 id: cluster,
                 version: 0,
@@ -126,7 +126,7 @@ impl SingleManager {
                 named_by: None,
             }],
         };
-        manager.found(founding).await.expect("the cluster begins");
+        manager.found(bootstrap).await.expect("the cluster begins");
         let alone = Self {
             manager,
             address,
@@ -142,7 +142,7 @@ impl SingleManager {
 
     fn serve(&self, listener: tokio::net::TcpListener) {
         let incoming = channel::accept(listener, &self.identity).expect("a door");
-        let routes = self.manager.node_door(tonic::service::Routes::default());
+        let routes = self.manager.node_routes(tonic::service::Routes::default());
         tokio::spawn(
             channel::server()
                 .add_routes(routes)
@@ -179,7 +179,7 @@ impl SingleManager {
 
     /// Returns a client of the user API.
     pub fn user(&self) -> User {
-        ControlClient::new(self.manager.user_door())
+        ControlClient::new(self.manager.user_service())
     }
 
     /// The worker of the manager's own node.
@@ -196,13 +196,13 @@ impl SingleManager {
     /// # Panics
     /// Panics if the join is rejected.
     pub async fn worker(&self, hostname: &str) -> FakeWorker {
-        let asked = v1::JoinTokensRequest {
+        let req = v1::JoinTokensRequest {
             request: request(),
             rotate: Vec::new(),
         };
         let tokens = self
             .user()
-            .join_tokens(asked)
+            .join_tokens(req)
             .await
             .expect("tokens")
             .into_inner();

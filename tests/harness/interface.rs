@@ -35,7 +35,10 @@ const OTHERS: &str =
 /// Every command, alias, flag and enumerated value of this build.
 pub fn commands() -> BTreeSet<String> {
     let mut lines = BTreeSet::new();
-    let mut open = vec![("skep".to_owned(), skep_cli::commands::grammar::Cli::command())];
+    let mut open = vec![(
+        "skep".to_owned(),
+        skep_cli::commands::grammar::Cli::command(),
+    )];
     while let Some((path, command)) = open.pop() {
         lines.insert(format!("command {path}"));
         lines.extend(

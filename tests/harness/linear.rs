@@ -62,11 +62,11 @@ pub struct Violation {
 impl fmt::Display for Violation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let show = |f: &mut fmt::Formatter<'_>, call: &Call| {
-            let (asked, answered) = (call.asked, call.answered);
+            let (invoked, answered) = (call.asked, call.answered);
             let (client, op, outcome) = (call.client, call.op, call.outcome);
             writeln!(
                 f,
-                "  {asked:>10.3?} to {answered:>10.3?} client {client}: {op:?} -> {outcome:?}"
+                "  {invoked:>10.3?} to {answered:>10.3?} client {client}: {op:?} -> {outcome:?}"
             )
         };
         writeln!(f, "the last calls that an order explains:")?;
@@ -199,13 +199,13 @@ mod tests {
 
     fn history(calls: &[(u64, u64, Op, Outcome)]) -> Vec<Call> {
         let call =
-            |(client, &(asked, answered, op, outcome)): (usize, &(u64, u64, Op, Outcome))| {
+            |(client, &(invoked, answered, op, outcome)): (usize, &(u64, u64, Op, Outcome))| {
                 let at = Duration::from_millis;
                 Call {
                     client,
                     op,
                     outcome,
-                    asked: at(asked),
+                    asked: at(invoked),
                     answered: at(answered),
                 }
             };
@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn one_after_the_other_is_as_the_object_says() {
+    fn sequential_calls_follow_the_model() {
         let mut calls = vec![
             (0, 1, Read, Absent),
             (2, 3, Create(1), Done),
@@ -332,12 +332,12 @@ mod tests {
     }
 
     #[test]
-    fn a_violation_names_what_does_not_fit() {
+    fn a_violation_names_the_conflicting_call() {
         let calls = [(0, 1, Create(1), Done), (2, 3, Read, Value(2))];
-        let said = check(&history(&calls)).unwrap_err().to_string();
-        assert!(said.contains("Create(1) -> Done"), "{said}");
-        assert!(said.contains("it is Some(1)"), "{said}");
-        assert!(said.contains("Read -> Value(2)"), "{said}");
+        let message = check(&history(&calls)).unwrap_err().to_string();
+        assert!(message.contains("Create(1) -> Done"), "{message}");
+        assert!(message.contains("it is Some(1)"), "{message}");
+        assert!(message.contains("Read -> Value(2)"), "{message}");
     }
 
     /// Many side by side, all writing, some unanswered: the search remembers where it has been.

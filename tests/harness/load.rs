@@ -27,7 +27,7 @@ pub struct Load {
     stop: AtomicBool,
     seen: Mutex<LoadResults>,
     /// From the first request to the word to stop.
-    lasted: OnceLock<Duration>,
+    elapsed: OnceLock<Duration>,
     begun: OnceLock<Instant>,
 }
 
@@ -58,7 +58,7 @@ impl Load {
             next: AtomicU64::new(0),
             stop: AtomicBool::new(false),
             seen: Mutex::default(),
-            lasted: OnceLock::new(),
+            elapsed: OnceLock::new(),
             begun: OnceLock::new(),
         }
     }
@@ -75,8 +75,8 @@ impl Load {
 
     /// No further request is begun.
     pub fn stop(&self) {
-        if let Some(begun) = self.begun.get() {
-            self.lasted.get_or_init(|| begun.elapsed());
+        if let Some(started) = self.begun.get() {
+            self.elapsed.get_or_init(|| started.elapsed());
         }
         self.stop.store(true, Ordering::Relaxed);
     }
@@ -86,13 +86,13 @@ impl Load {
     /// # Panics
     /// When it was less, with both numbers; and when it has not been stopped.
     pub fn was_real(&self) {
-        let lasted = self.lasted.get().expect("a load that was stopped");
+        let elapsed = self.elapsed.get().expect("a load that was stopped");
         let seen = self.seen();
         let ended = seen.answers.values().sum::<u64>() + seen.lost.len() as u64;
-        let asked = lasted.as_secs_f64() * f64::from(self.rate);
+        let asked = elapsed.as_secs_f64() * f64::from(self.rate);
         assert!(
             ended as f64 >= asked * MIN_SENT_RATIO,
-            "{ended} requests in {lasted:?} are no load of {} a second",
+            "{ended} requests in {elapsed:?} are no load of {} a second",
             self.rate
         );
     }
@@ -150,14 +150,14 @@ fn ask(at: SocketAddr) -> std::io::Result<String> {
     stream
         .write_all(b"GET / HTTP/1.0\r\nHost: test\r\n\r\n")
         .map_err(named("send"))?;
-    let mut answer = String::new();
-    if let Err(error) = stream.read_to_string(&mut answer) {
+    let mut response = String::new();
+    if let Err(error) = stream.read_to_string(&mut response) {
         let from = stream.local_addr()?;
-        let words = format!("read by {from} after {answer:?}: {error}");
+        let words = format!("read by {from} after {response:?}: {error}");
         return Err(std::io::Error::new(error.kind(), words));
     }
-    let parts = answer.split_once("\r\n\r\n");
-    let (head, body) = parts.ok_or_else(|| std::io::Error::other(format!("cut: {answer:?}")))?;
+    let parts = response.split_once("\r\n\r\n");
+    let (head, body) = parts.ok_or_else(|| std::io::Error::other(format!("cut: {response:?}")))?;
     let length = head.lines().find_map(|line| {
         let (name, value) = line.split_once(": ")?;
         name.eq_ignore_ascii_case("Content-Length").then_some(value)
@@ -165,7 +165,7 @@ fn ask(at: SocketAddr) -> std::io::Result<String> {
     let whole = length.and_then(|length| length.parse().ok()) == Some(body.len());
     if head.split(' ').nth(1) != Some("200") || !whole {
         return Err(std::io::Error::other(format!(
-            "not a whole page: {answer:?}"
+            "not a whole page: {response:?}"
         )));
     }
     Ok(body.to_owned())
@@ -178,7 +178,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_load_that_was_none_is_told_from_one() {
+    fn an_empty_load_is_detected() {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
         let at = listener.local_addr().unwrap();
         let load = Load::new(vec![at], 20);

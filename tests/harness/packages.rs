@@ -35,7 +35,7 @@ pub fn tree(packages: &[&str]) -> PathBuf {
     let cache = cache();
     let lock = fs::File::create(cache.join("lock")).expect("a lock file");
     // Tests of other programs want the same.
-    let _alone = Flock::lock(lock, FlockArg::LockExclusive).expect("the packages' lock");
+    let _guard = Flock::lock(lock, FlockArg::LockExclusive).expect("the packages' lock");
     let tree = cache.join(format!("tree-{}", packages.join("+")));
     if tree.exists() {
         return tree;
@@ -172,7 +172,7 @@ fn run(command: &mut Command) -> String {
         Ok(output) => output,
         Err(error) => panic!("{command:?}: {error}; {HELP}"),
     };
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{command:?}: {said}; {HELP}");
+    let text = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{command:?}: {text}; {HELP}");
     String::from_utf8_lossy(&output.stdout).into_owned()
 }

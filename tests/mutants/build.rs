@@ -46,8 +46,8 @@ pub struct Built {
     pub programs: Vec<Program>,
 }
 
-/// Builds what is in `root`, below `place`.
-pub fn all(root: &Path, place: &Path) -> anyhow::Result<Built> {
+/// Builds what is in `root`, below `path`.
+pub fn all(root: &Path, path: &Path) -> anyhow::Result<Built> {
     let list = "mutants --workspace --list --json --config tests/mutants/mutants.toml";
     let listed = output(
         Command::new("cargo")
@@ -57,9 +57,9 @@ pub fn all(root: &Path, place: &Path) -> anyhow::Result<Built> {
     .context("cannot list mutants; install it with: cargo install cargo-mutants")?;
     let mut mutants: Vec<Mutant> = serde_json::from_str(&listed)?;
     schema::number(&mut mutants);
-    let (files, copy) = (files(root)?, place.join("source"));
+    let (files, copy) = (files(root)?, path.join("source"));
     // While only tests change, the product is not built again.
-    let kept = place.join(format!("unviable-{:x}.json", product(&files, &listed)));
+    let kept = path.join(format!("unviable-{:x}.json", product(&files, &listed)));
     let mut unviable: BTreeSet<usize> =
         serde_json::from_slice(&fs::read(&kept).unwrap_or_default()).unwrap_or_default();
     for _ in 0..ROUNDS {
@@ -67,15 +67,15 @@ pub fn all(root: &Path, place: &Path) -> anyhow::Result<Built> {
             mutant.unviable = unviable.contains(&mutant.number);
         }
         let schemas = write(&files, &mutants, &copy)?;
-        let said = compile(&copy, "build --keep-going --test simulation")?;
-        let errors = said.iter().map(|it| &it["message"]);
+        let messages = compile(&copy, "build --keep-going --test simulation")?;
+        let errors = messages.iter().map(|it| &it["message"]);
         let errors: Vec<&Value> = errors.filter(|it| it["level"] == "error").collect();
         let Some(first) = errors.first() else {
-            let said = compile(
+            let messages = compile(
                 &copy,
                 "test --no-run --lib --test simulation --test scenarios",
             )?;
-            let programs = programs(&said, &copy)?;
+            let programs = programs(&messages, &copy)?;
             return Ok(Built { mutants, programs });
         };
         let refused: BTreeSet<usize> = errors
@@ -152,8 +152,8 @@ fn compile(copy: &Path, what: &str) -> anyhow::Result<Vec<Value>> {
         .current_dir(copy)
         .stderr(Stdio::inherit())
         .output()?;
-    let said = serde_json::Deserializer::from_slice(&ended.stdout).into_iter();
-    Ok(said.collect::<Result<_, _>>()?)
+    let messages = serde_json::Deserializer::from_slice(&ended.stdout).into_iter();
+    Ok(messages.collect::<Result<_, _>>()?)
 }
 
 /// The mutant in which an error is.
@@ -170,9 +170,9 @@ fn blamed(error: &Value, schemas: &BTreeMap<&str, Schema>) -> Option<usize> {
     })
 }
 
-fn programs(said: &[Value], copy: &Path) -> anyhow::Result<Vec<Program>> {
+fn programs(messages: &[Value], copy: &Path) -> anyhow::Result<Vec<Program>> {
     let found = PROGRAMS.iter().map(|(name, directory, filters)| {
-        let mut own = said.iter().filter(|it| it["target"]["name"] == *name);
+        let mut own = messages.iter().filter(|it| it["target"]["name"] == *name);
         let path = own.find_map(|it| it["executable"].as_str());
         Ok(Program {
             path: path

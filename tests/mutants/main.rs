@@ -55,8 +55,12 @@ fn main() -> anyhow::Result<ExitCode> {
         Duration::from_millis(longest),
         seeds,
     )?;
-    let asked = |name: &str| only.is_empty() || only.iter().any(|text| name.contains(text));
-    let mutants: Vec<_> = built.mutants.iter().filter(|it| asked(&it.name)).collect();
+    let selected = |name: &str| only.is_empty() || only.iter().any(|text| name.contains(text));
+    let mutants: Vec<_> = built
+        .mutants
+        .iter()
+        .filter(|it| selected(&it.name))
+        .collect();
     let verdicts = trial::on_all_cores(&mutants, |mutant| {
         let verdict = trials.judge(mutant)?;
         println!("{verdict:?}\t{}", mutant.name);

@@ -58,7 +58,7 @@ impl<'a> Trials<'a> {
     /// Runs each test once. All have to pass; those that take longer than `longest` are left out.
     pub fn new(
         programs: &'a [Program],
-        place: &Path,
+        path: &Path,
         longest: Duration,
         seeds: u64,
     ) -> anyhow::Result<Self> {
@@ -102,7 +102,7 @@ impl<'a> Trials<'a> {
             tests.len(),
             names.len()
         );
-        let kept_at = place.join("catchers.json");
+        let kept_at = path.join("catchers.json");
         let kept = fs::read(&kept_at).unwrap_or_default();
         Ok(Self {
             tests,

@@ -103,7 +103,7 @@ fn seen(id: u128, state: TaskState, exit_code: Option<i32>) -> Change {
 }
 
 #[test]
-fn one_entry_tells_in_the_order_of_its_changes() {
+fn events_of_one_entry_follow_the_order_of_its_changes() {
     let mut told = EventRecorder::default();
     let said = told.apply("anna@n1", vec![put_node(up_node(1)), web()]);
     assert_eq!(said, ["node join node-1", "service create web"]);
@@ -126,7 +126,7 @@ fn one_entry_tells_in_the_order_of_its_changes() {
 }
 
 #[test]
-fn a_nodes_changes_are_told_with_old_and_new() {
+fn node_events_have_old_and_new_values() {
     let mut told = EventRecorder::default();
     told.apply("", vec![put_node(up_node(1))]);
     let mut node = told.node(1);
@@ -173,7 +173,7 @@ fn a_nodes_changes_are_told_with_old_and_new() {
 }
 
 #[test]
-fn each_turn_of_an_update_is_told_and_its_steps_are_not() {
+fn update_state_changes_emit_events_and_steps_do_not() {
     let mut told = EventRecorder::default();
     told.apply("", vec![web()]);
     let service = told.state.services().next().expect("a service").id;
@@ -193,7 +193,7 @@ fn each_turn_of_an_update_is_told_and_its_steps_are_not() {
     };
     let mut step = |update: Update| {
         let version = told.state.service(service).expect("it is there").version;
-        let said = told.apply(
+        let events = told.apply(
             "",
             vec![Change::Progressed {
                 service,
@@ -204,8 +204,8 @@ fn each_turn_of_an_update_is_told_and_its_steps_are_not() {
         let attributes = told.last().attributes;
         let of = |name: &str| attributes[name].to_owned();
         let turned = (of("updatestate.old"), of("updatestate.new"), of("reason"));
-        assert!(said.iter().all(|one| one == "service update web"));
-        (said.len(), turned.0, turned.1, turned.2)
+        assert!(events.iter().all(|one| one == "service update web"));
+        (events.len(), turned.0, turned.1, turned.2)
     };
     let told = |old: &str, new: &str, reason: &str| (1, old.into(), new.into(), reason.into());
     use UpdateState::{Paused, RollbackCompleted, RollbackStarted, Updating};
@@ -226,7 +226,7 @@ fn each_turn_of_an_update_is_told_and_its_steps_are_not() {
 }
 
 #[test]
-fn the_rungs_that_people_ask_about_are_told_of_a_task() {
+fn notable_task_states_emit_events() {
     let mut told = EventRecorder::default();
     told.apply("", vec![put_node(up_node(1)), web()]);
     let placed = vec![Change::PutTask(Arc::new(task(7, Some(1))))];
@@ -264,7 +264,7 @@ fn the_rungs_that_people_ask_about_are_told_of_a_task() {
 }
 
 #[test]
-fn what_was_refused_and_what_is_planned_tells_nothing() {
+fn refused_and_planned_changes_emit_nothing() {
     let mut told = EventRecorder::default();
     told.apply("", vec![put_node(up_node(1))]);
     let entry = Entry {
@@ -284,7 +284,7 @@ fn what_was_refused_and_what_is_planned_tells_nothing() {
 }
 
 #[test]
-fn the_ring_is_bounded_by_number_and_says_what_is_gone() {
+fn the_event_buffer_is_bounded_by_count_and_reports_gaps() {
     let mut told = EventRecorder::default();
     told.apply("", vec![put_node(up_node(1))]);
     for turn in 0..EVENTS_KEPT + 9 {
@@ -307,7 +307,7 @@ fn the_ring_is_bounded_by_number_and_says_what_is_gone() {
 }
 
 #[test]
-fn long_labels_let_the_ring_hold_fewer() {
+fn long_labels_reduce_the_number_of_buffered_events() {
     let mut told = EventRecorder::default();
     for turn in 0..40 {
         let mut node = up_node(turn + 1);
@@ -353,12 +353,12 @@ fn at(revision: u64) -> v1::Moment {
 }
 
 /// The first `count` events of an answer.
-async fn first(user: &mut User, asked: v1::EventsRequest, count: usize) -> Vec<Event> {
-    let mut stream = user.events(asked).await.expect("events").into_inner();
+async fn first(user: &mut User, request: v1::EventsRequest, count: usize) -> Vec<Event> {
+    let mut stream = user.events(request).await.expect("events").into_inner();
     let mut events = Vec::new();
     while events.len() < count {
-        let answer = stream.message().await.expect("an answer").expect("no end");
-        if let Some(v1::events_answer::Answer::Batch(batch)) = answer.answer {
+        let response = stream.message().await.expect("an answer").expect("no end");
+        if let Some(v1::events_answer::Answer::Batch(batch)) = response.answer {
             events.extend(
                 batch
                     .events
@@ -371,10 +371,10 @@ async fn first(user: &mut User, asked: v1::EventsRequest, count: usize) -> Vec<E
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_command_is_told_with_who_asked_and_what_the_cluster_did() {
-    let alone = SingleManager::found().await;
-    let _worker = alone.worker("one").await;
-    let mut user = alone.user();
+async fn command_events_name_the_actor_and_the_effects() {
+    let manager = SingleManager::found().await;
+    let _worker = manager.worker("one").await;
+    let mut user = manager.user();
     let mut asked = Request::new(creation(&service("web", 1)));
     let by = "anna@laptop".parse().expect("a header");
     asked.metadata_mut().insert(skep_manager::actor::HEADER, by);
@@ -437,7 +437,7 @@ async fn events_up_to_a_revision_end_there() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_is_cut_off_before_anything_happened_misses_nothing() {
+async fn a_client_disconnected_before_any_event_misses_nothing() {
     let alone = SingleManager::found().await;
     let mut user = alone.user();
     let mut asked = since(0, &[("type", "service")]);
@@ -460,7 +460,7 @@ async fn who_is_cut_off_before_anything_happened_misses_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_cannot_be_told_is_refused() {
+async fn invalid_event_requests_are_refused() {
     let alone = SingleManager::found().await;
     let mut user = alone.user();
     for (asked, code, words) in [

@@ -51,22 +51,22 @@ fn image(digest: Digest) -> Option<v1::Image> {
 
 /// A cluster with such a registry, one of whose workers has named an image.
 async fn cluster(registry: Result<Digest, Unresolved>) -> (SingleManager, FakeWorker) {
-    let alone = SingleManager::found_with(KNOWN, Arc::new(FixedResolver(registry))).await;
-    let worker = alone.worker("one").await;
-    let channel = channel::connect(alone.address, Some(Role::Manager), &worker.identity).await;
+    let manager = SingleManager::found_with(KNOWN, Arc::new(FixedResolver(registry))).await;
+    let worker = manager.worker("one").await;
+    let channel = channel::connect(manager.address, Some(Role::Manager), &worker.identity).await;
     let message = v1::NameImageRequest {
         request: request(),
         image: image(FROM_WORKER),
     };
     let mut dispatch = DispatchClient::new(channel.expect("a connection"));
     dispatch.name_image(message).await.expect("a new name");
-    (alone, worker)
+    (manager, worker)
 }
 
 /// What a new service runs.
-async fn runs(alone: &SingleManager) -> Result<Option<Digest>, Status> {
+async fn runs(manager: &SingleManager) -> Result<Option<Digest>, Status> {
     let spec = ServiceSpec::new("db", TaskSpec::new(ContainerSpec::new(NAME)));
-    let mut user = alone.user();
+    let mut user = manager.user();
     user.create_service(creation(&spec)).await?;
     let get = v1::GetRequest {
         reference: "db".into(),
@@ -78,22 +78,22 @@ async fn runs(alone: &SingleManager) -> Result<Option<Digest>, Status> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_registry_counts_before_what_a_worker_named() {
-    let (alone, _worker) = cluster(Ok(FROM_REGISTRY)).await;
-    assert_eq!(runs(&alone).await.unwrap(), Some(FROM_REGISTRY));
+async fn a_registry_takes_precedence_over_a_worker_tag() {
+    let (manager, _worker) = cluster(Ok(FROM_REGISTRY)).await;
+    assert_eq!(runs(&manager).await.unwrap(), Some(FROM_REGISTRY));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_a_worker_named_can_be_had_where_no_registry_has_it() {
-    let (alone, _worker) = cluster(Err(Unresolved::Nowhere("nobody answers".into()))).await;
-    assert_eq!(runs(&alone).await.unwrap(), Some(FROM_WORKER));
+async fn a_worker_tag_is_used_when_no_registry_has_the_image() {
+    let (manager, _worker) = cluster(Err(Unresolved::Nowhere("nobody answers".into()))).await;
+    assert_eq!(runs(&manager).await.unwrap(), Some(FROM_WORKER));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_was_brought_to_a_manager_counts_before_all_others() {
+async fn an_image_loaded_on_a_manager_takes_precedence() {
     let withheld = Unresolved::Withheld("it wants a login".into());
-    let (alone, _worker) = cluster(Err(withheld)).await;
-    let refused = runs(&alone).await.unwrap_err();
+    let (manager, _worker) = cluster(Err(withheld)).await;
+    let refused = runs(&manager).await.unwrap_err();
     assert_eq!(refused.code(), Code::FailedPrecondition);
     assert!(
         refused.message().contains("from a worker alone"),
@@ -103,6 +103,6 @@ async fn what_was_brought_to_a_manager_counts_before_all_others() {
         request: request(),
         image: image(FROM_MANAGER),
     };
-    alone.user().put_image(message).await.unwrap();
-    assert_eq!(runs(&alone).await.unwrap(), Some(FROM_MANAGER));
+    manager.user().put_image(message).await.unwrap();
+    assert_eq!(runs(&manager).await.unwrap(), Some(FROM_MANAGER));
 }

@@ -10,7 +10,7 @@ use skep_proto::wire::v1::tokens_client::TokensClient;
 use skep_proto::wire::{WireId, v1};
 use tonic::{Code, Status};
 
-async fn secret(alone: &SingleManager) -> Result<(), Status> {
+async fn secret(manager: &SingleManager) -> Result<(), Status> {
     let spec = FileSpec {
         name: "key".into(),
         labels: Default::default(),
@@ -22,32 +22,32 @@ async fn secret(alone: &SingleManager) -> Result<(), Status> {
         spec: Some(v1::FileSpec::from(&spec)),
         content: b"open sesame".to_vec(),
     };
-    alone.user().create_file(message).await.map(drop)
+    manager.user().create_file(message).await.map(drop)
 }
 
-async fn autolock(alone: &SingleManager) -> Result<(), Status> {
+async fn autolock(manager: &SingleManager) -> Result<(), Status> {
     let message = v1::UpdateClusterRequest {
         request: request(),
         autolock: Some(true),
         ..Default::default()
     };
-    alone.user().update_cluster(message).await.map(drop)
+    manager.user().update_cluster(message).await.map(drop)
 }
 
 /// A join with the token of managers or workers, by a release that says no level.
-async fn old_joins(alone: &SingleManager, as_manager: bool) -> Result<(), Status> {
-    let asked = v1::JoinTokensRequest {
+async fn old_joins(manager: &SingleManager, as_manager: bool) -> Result<(), Status> {
+    let req = v1::JoinTokensRequest {
         request: request(),
         rotate: Vec::new(),
     };
-    let tokens = alone.user().join_tokens(asked).await?.into_inner();
+    let tokens = manager.user().join_tokens(req).await?.into_inner();
     let token = if as_manager {
         tokens.manager
     } else {
         tokens.worker
     };
     let token: JoinToken = token.parse().expect("a token");
-    let channel = channel::connect_pinned(alone.address, &token).await;
+    let channel = channel::connect_pinned(manager.address, &token).await;
     let message = v1::JoinRequest {
         secret: token.secret.to_vec(),
         csr: csr::request().expect("a request").csr,
@@ -61,27 +61,29 @@ async fn old_joins(alone: &SingleManager, as_manager: bool) -> Result<(), Status
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_managers_do_not_know_is_refused_until_they_do() {
-    let alone = SingleManager::found_at(FIRST).await;
-    let refused = secret(&alone).await.expect_err("no secret yet");
+async fn new_features_are_refused_until_all_managers_support_them() {
+    let manager = SingleManager::found_at(FIRST).await;
+    let refused = secret(&manager).await.expect_err("no secret yet");
     assert_eq!(refused.code(), Code::FailedPrecondition);
     let why = refused.message();
     assert!(
         why.contains("manager (not heard of yet) run a release"),
         "{why}"
     );
-    let refused = autolock(&alone).await.expect_err("no locked managers yet");
+    let refused = autolock(&manager)
+        .await
+        .expect_err("no locked managers yet");
     assert_eq!(refused.code(), Code::FailedPrecondition);
     // Its own worker tells which release it is.
-    let _worker = alone.at_home().await;
+    let _worker = manager.at_home().await;
     let level = || {
-        let cluster = alone.manager.state().cluster().cloned();
+        let cluster = manager.manager.state().cluster().cloned();
         cluster.is_some_and(|it| it.feature_level == KNOWN)
     };
     until("the level is raised", async || level()).await;
-    secret(&alone).await.expect("a secret");
-    autolock(&alone).await.expect("locked managers");
-    let refused = old_joins(&alone, true)
+    secret(&manager).await.expect("a secret");
+    autolock(&manager).await.expect("locked managers");
+    let refused = old_joins(&manager, true)
         .await
         .expect_err("no manager of before");
     assert_eq!(refused.code(), Code::FailedPrecondition);
@@ -90,10 +92,12 @@ async fn what_managers_do_not_know_is_refused_until_they_do() {
         why.contains("supports at most 1: it can be a worker"),
         "{why}"
     );
-    old_joins(&alone, false).await.expect("a worker of before");
+    old_joins(&manager, false)
+        .await
+        .expect("a worker of before");
 }
 
-async fn deploy_token(alone: &SingleManager, name: &str, jobs: bool) -> Result<(), Status> {
+async fn deploy_token(manager: &SingleManager, name: &str, jobs: bool) -> Result<(), Status> {
     let bounds = v1::DeployRole {
         services: vec!["web".into()],
         images: vec!["registry.example.com/web".into()],
@@ -110,15 +114,15 @@ async fn deploy_token(alone: &SingleManager, name: &str, jobs: bool) -> Result<(
         }),
         lasts_ms: None,
     };
-    let mut tokens = TokensClient::new(alone.manager.user_door());
+    let mut tokens = TokensClient::new(manager.manager.user_service());
     tokens.create_token(message).await.map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_token_has_no_right_that_some_managers_would_not_keep() {
-    let alone = SingleManager::found_at(Feature::JobsBefore.level() - 1).await;
-    deploy_token(&alone, "ci", false).await.expect("a token");
-    let refused = deploy_token(&alone, "jobs", true).await;
+    let manager = SingleManager::found_at(Feature::JobsBefore.level() - 1).await;
+    deploy_token(&manager, "ci", false).await.expect("a token");
+    let refused = deploy_token(&manager, "jobs", true).await;
     let refused = refused.expect_err("not all know jobs before updates");
     assert_eq!(refused.code(), Code::FailedPrecondition);
 }

@@ -150,42 +150,42 @@ async fn update(user: &mut User, spec: &ServiceSpec) -> Result<(), Status> {
 }
 
 /// Read from the state, since a large service takes long to send.
-async fn converged(alone: &SingleManager, spec: &ServiceSpec) {
+async fn converged(manager: &SingleManager, spec: &ServiceSpec) {
     until(&spec.name, async || {
-        let state = alone.manager.state();
+        let state = manager.manager.state();
         let service = state.service_named(&spec.name).expect("the service");
-        let standing = skep_manager::plan::service_summary(&state, service);
-        standing.converged && Some(standing.running) == spec.mode.replicas()
+        let summary = skep_manager::plan::service_summary(&state, service);
+        summary.converged && Some(summary.running) == spec.mode.replicas()
     })
     .await;
 }
 
 async fn life_cycle(
-    alone: &SingleManager,
+    manager: &SingleManager,
     mut spec: ServiceSpec,
     updates: u64,
     other: &mut ServiceSpec,
 ) {
-    let mut user = alone.user();
+    let mut user = manager.user();
     spec.update.parallelism = 0;
     spec.update.monitor = Duration::ZERO;
     spec.rollback = spec.update.clone();
     user.create_service(creation(&spec)).await.expect("created");
-    converged(alone, &spec).await;
+    converged(manager, &spec).await;
     for _ in 0..updates {
         spec.task.force += 1;
         update(&mut user, &spec).await.expect("updated");
     }
     other.task.force += 1;
     update(&mut user, other).await.expect("updated");
-    converged(alone, other).await;
+    converged(manager, other).await;
     let back = v1::RollbackServiceRequest {
         request: request(),
         reference: spec.name.clone(),
         ..Default::default()
     };
     user.rollback_service(back).await.expect("rolled back");
-    converged(alone, &spec).await;
+    converged(manager, &spec).await;
     let list = v1::ListTasksRequest {
         services: vec![spec.name.clone()],
         page_size: 100,
@@ -199,16 +199,16 @@ async fn life_cycle(
     };
     user.remove_service(removal).await.expect("removed");
     until("it is gone", async || {
-        alone.manager.state().services().count() == 1
+        manager.manager.state().services().count() == 1
     })
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_spec_near_a_limit_is_refused_or_keeps_working() {
-    let alone = SingleManager::found().await;
-    let _worker = alone.worker("one").await;
-    let (mut user, mut networks) = (alone.user(), Vec::new());
+    let manager = SingleManager::found().await;
+    let _worker = manager.worker("one").await;
+    let (mut user, mut networks) = (manager.user(), Vec::new());
     for name in numbered(limits::NETWORKS.max + 1) {
         let message = v1::CreateNetworkRequest {
             request: request(),
@@ -231,7 +231,7 @@ async fn a_spec_near_a_limit_is_refused_or_keeps_working() {
         let over = user.create_service(creation(&of(limit.max + 1))).await;
         assert_refused(&over.expect_err(limit.what), field, limit);
         let under = of(limit.max - random.random_range(1..4));
-        life_cycle(&alone, under, 1, &mut other).await;
+        life_cycle(&manager, under, 1, &mut other).await;
         let at = of(limit.max);
         let many_ports = at.ports.len() > limits::DYNAMIC_PORTS.max;
         let updates = if many_ports {
@@ -239,14 +239,14 @@ async fn a_spec_near_a_limit_is_refused_or_keeps_working() {
         } else {
             UPDATES
         };
-        life_cycle(&alone, at, updates, &mut other).await;
+        life_cycle(&manager, at, updates, &mut other).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn free_text_is_limited_and_not_repeated() {
-    let alone = SingleManager::found().await;
-    let (mut user, long) = (alone.user(), text(1 << 20));
+    let manager = SingleManager::found().await;
+    let (mut user, long) = (manager.user(), text(1 << 20));
     let web = || creation(&service("web", 0));
     let why = v1::CreateServiceRequest {
         why: long.clone(),
@@ -291,13 +291,13 @@ async fn free_text_is_limited_and_not_repeated() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn pages_hold_every_task_once_and_each_spec_once() {
-    let alone = SingleManager::found().await;
-    let mut user = alone.user();
+    let manager = SingleManager::found().await;
+    let mut user = manager.user();
     user.create_service(creation(&service("web", 25)))
         .await
         .unwrap();
     until("25 exist", async || {
-        alone.manager.state().tasks().count() == 25
+        manager.manager.state().tasks().count() == 25
     })
     .await;
     assert_eq!(counts(&mut user, "web").await, (0, 25));
@@ -323,8 +323,8 @@ async fn pages_hold_every_task_once_and_each_spec_once() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn pages_of_large_services_fit_the_default_message_limit() {
-    let alone = SingleManager::found().await;
-    let mut user = alone.user();
+    let manager = SingleManager::found().await;
+    let mut user = manager.user();
     for name in numbered(12) {
         let mut spec = service(&name, 0);
         spec.task.container.env = vec![text(120_000); 3];

@@ -49,9 +49,9 @@ async fn counts(user: &mut User, name: &str) -> (u32, u32) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_service_is_placed_on_workers_and_reported_running() {
-    let alone = SingleManager::found().await;
-    let workers = [alone.worker("one").await, alone.worker("two").await];
-    let mut user = alone.user();
+    let manager = SingleManager::found().await;
+    let workers = [manager.worker("one").await, manager.worker("two").await];
+    let mut user = manager.user();
     until("both are up", async || {
         let nodes = user.list_nodes(v1::ListNodesRequest::default()).await;
         let nodes = nodes.expect("nodes").into_inner().nodes;
@@ -80,8 +80,8 @@ async fn a_service_is_placed_on_workers_and_reported_running() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_repeated_request_gets_the_first_answer() {
-    let alone = SingleManager::found().await;
-    let mut user = alone.user();
+    let manager = SingleManager::found().await;
+    let mut user = manager.user();
     let message = creation(&service("web", 1));
     let first = user
         .create_service(message.clone())
@@ -98,35 +98,35 @@ async fn a_repeated_request_gets_the_first_answer() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn no_service_gets_the_port_at_which_managers_are() {
-    let alone = SingleManager::found().await;
-    let own = Some(alone.address.port());
+async fn no_service_gets_the_manager_port() {
+    let manager = SingleManager::found().await;
+    let own = Some(manager.address.port());
     let taking = ServiceSpec {
         ports: vec![skep_harness::builders::publish(own, PublishMode::Ingress)],
         ..service("web", 1)
     };
-    let refused = alone.user().create_service(creation(&taking)).await;
+    let refused = manager.user().create_service(creation(&taking)).await;
     let refused = refused.unwrap_err();
     assert_eq!(refused.code(), Code::InvalidArgument);
     assert!(refused.message().contains("--publish"), "{refused}");
 }
 
-async fn network(alone: &SingleManager, name: &str) -> Result<(), Status> {
+async fn network(manager: &SingleManager, name: &str) -> Result<(), Status> {
     let spec = skep_harness::builders::network_spec(name);
     let message = v1::CreateNetworkRequest {
         request: request(),
         spec: Some(v1::NetworkSpec::from(&spec)),
     };
-    alone.user().create_network(message).await.map(drop)
+    manager.user().create_network(message).await.map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn networks_that_are_made_at_the_same_time_do_not_get_in_each_others_way() {
-    let alone = SingleManager::found().await;
+async fn concurrently_created_networks_do_not_conflict() {
+    let manager = SingleManager::found().await;
     let (front, back, data) = tokio::join!(
-        network(&alone, "front"),
-        network(&alone, "back"),
-        network(&alone, "data"),
+        network(&manager, "front"),
+        network(&manager, "back"),
+        network(&manager, "data"),
     );
     for made in [front, back, data] {
         made.expect("a network");
@@ -134,26 +134,26 @@ async fn networks_that_are_made_at_the_same_time_do_not_get_in_each_others_way()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn whoever_wants_host_networking_is_told_that_there_is_none() {
-    let alone = SingleManager::found().await;
-    let made = network(&alone, "host").await.unwrap_err();
+async fn host_networking_is_refused_as_unsupported() {
+    let manager = SingleManager::found().await;
+    let made = network(&manager, "host").await.unwrap_err();
     let message = v1::GetNetworkRequest {
         reference: "host".into(),
         ..Default::default()
     };
-    let found = alone.user().get_network(message).await.unwrap_err();
+    let found = manager.user().get_network(message).await.unwrap_err();
     assert_eq!(found.code(), Code::NotFound);
     for refused in [made, found] {
-        let said = refused.message();
-        assert!(said.contains("host networking is not offered"), "{said}");
+        let text = refused.message();
+        assert!(text.contains("host networking is not offered"), "{text}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_silent_worker_loses_its_tasks() {
-    let alone = SingleManager::found().await;
-    let (one, two) = (alone.worker("one").await, alone.worker("two").await);
-    let mut user = alone.user();
+    let manager = SingleManager::found().await;
+    let (one, two) = (manager.worker("one").await, manager.worker("two").await);
+    let mut user = manager.user();
     user.create_service(creation(&service("web", 2)))
         .await
         .unwrap();
@@ -177,7 +177,7 @@ async fn a_silent_worker_loses_its_tasks() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_was_acknowledged_is_there_after_a_restart() {
+async fn acknowledged_changes_survive_a_restart() {
     let alone = SingleManager::found().await;
     let mut user = alone.user();
     for number in 0..20 {
@@ -197,9 +197,9 @@ async fn what_was_acknowledged_is_there_after_a_restart() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_removed_service_is_gone_with_its_tasks() {
-    let alone = SingleManager::found().await;
-    let _worker = alone.worker("one").await;
-    let mut user = alone.user();
+    let manager = SingleManager::found().await;
+    let _worker = manager.worker("one").await;
+    let mut user = manager.user();
     user.create_service(creation(&service("web", 3)))
         .await
         .unwrap();
@@ -225,9 +225,9 @@ async fn a_removed_service_is_gone_with_its_tasks() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_is_removed_while_it_is_up_ends_its_tasks() {
-    let alone = SingleManager::found().await;
-    let worker = alone.worker("one").await;
-    let mut user = alone.user();
+    let manager = SingleManager::found().await;
+    let worker = manager.worker("one").await;
+    let mut user = manager.user();
     user.create_service(creation(&service("web", 2)))
         .await
         .unwrap();

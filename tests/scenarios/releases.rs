@@ -87,7 +87,7 @@ fn holds_all(state: &State) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_manager_goes_on_with_what_each_release_has_stored() {
+async fn a_manager_opens_the_data_of_each_release() {
     channel::install_provider();
     for release in releases() {
         let root = unpacked(&release, "manager");
@@ -110,7 +110,7 @@ async fn a_manager_goes_on_with_what_each_release_has_stored() {
             resolver: Arc::new(NoRegistry),
         });
         let manager = manager.await.expect("it starts");
-        let mut user = ControlClient::new(manager.user_door());
+        let mut user = ControlClient::new(manager.user_service());
         until("it leads and takes a change", async || {
             let spec = v1::NetworkSpec::from(&skep_harness::builders::network_spec("later"));
             let message = v1::CreateNetworkRequest {

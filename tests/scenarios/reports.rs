@@ -16,7 +16,7 @@ const SOON: Duration = Duration::from_secs(10);
 
 type Sender = mpsc::Sender<v1::WorkerMessage>;
 
-async fn say(sender: &Sender, message: Said) {
+async fn send_message(sender: &Sender, message: Said) {
     let message = v1::WorkerMessage {
         message: Some(message),
     };
@@ -25,7 +25,7 @@ async fn say(sender: &Sender, message: Said) {
 
 /// A session of a node that joined before.
 async fn session(
-    alone: &SingleManager,
+    manager: &SingleManager,
     identity: &Identity,
 ) -> (Sender, tonic::Streaming<v1::ManagerMessage>) {
     let (sender, receiver) = mpsc::channel(64);
@@ -39,18 +39,18 @@ async fn session(
         description: Some(v1::NodeDescription::from(&description)),
         ..Default::default()
     };
-    say(&sender, Said::Hello(hello)).await;
-    let channel = channel::connect(alone.address, Some(Role::Manager), identity);
+    send_message(&sender, Said::Hello(hello)).await;
+    let channel = channel::connect(manager.address, Some(Role::Manager), identity);
     let mut leader = DispatchClient::new(channel.await.expect("a connection"));
-    let told = leader.session(ReceiverStream::new(receiver)).await;
-    (sender, told.expect("a session").into_inner())
+    let inbound = leader.session(ReceiverStream::new(receiver)).await;
+    (sender, inbound.expect("a session").into_inner())
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_worker_whose_report_is_not_committed_begins_anew_and_does_not_wait_for_ever() {
-    let alone = SingleManager::found().await;
-    let identity = alone.worker("one").await.identity.clone();
-    let (sender, mut told) = session(&alone, &identity).await;
+async fn a_worker_reconnects_when_its_report_is_not_committed() {
+    let manager = SingleManager::found().await;
+    let identity = manager.worker("one").await.identity.clone();
+    let (sender, mut inbound) = session(&manager, &identity).await;
     let volumes = v1::VolumeNames {
         // With the node's description, more than an entry may hold.
         names: vec!["v".repeat(1000); 500],
@@ -63,13 +63,13 @@ async fn a_worker_whose_report_is_not_committed_begins_anew_and_does_not_wait_fo
         number: 1,
         report: Some(report),
     };
-    say(&sender, Said::Report(report)).await;
+    send_message(&sender, Said::Report(report)).await;
     let ended = async {
-        let mut beat = tokio::time::interval(HEARTBEAT);
+        let mut ticker = tokio::time::interval(HEARTBEAT);
         loop {
             tokio::select! {
-                message = told.message() => if !matches!(message, Ok(Some(_))) { return },
-                _ = beat.tick() => drop(sender.try_send(v1::WorkerMessage {
+                message = inbound.message() => if !matches!(message, Ok(Some(_))) { return },
+                _ = ticker.tick() => drop(sender.try_send(v1::WorkerMessage {
                     message: Some(Said::Beat(v1::Beat {})),
                 })),
             }
@@ -80,17 +80,17 @@ async fn a_worker_whose_report_is_not_committed_begins_anew_and_does_not_wait_fo
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_volume_list_past_the_limit_does_not_hold_up_reports() {
-    let alone = SingleManager::found().await;
-    let identity = alone.worker("one").await.identity.clone();
-    let (sender, mut responses) = session(&alone, &identity).await;
+async fn a_volume_list_past_the_limit_does_not_block_reports() {
+    let manager = SingleManager::found().await;
+    let identity = manager.worker("one").await.identity.clone();
+    let (sender, mut responses) = session(&manager, &identity).await;
     let names = vec!["v".repeat(1000); 1500];
     let report = Some(v1::Report {
         volumes: Some(v1::VolumeNames { names }),
         ..Default::default()
     });
     let report = v1::NumberedReport { number: 1, report };
-    say(&sender, Said::Report(report)).await;
+    send_message(&sender, Said::Report(report)).await;
     loop {
         let next = responses.message().await.expect("a session");
         let next = next.expect("the session stays open").message;

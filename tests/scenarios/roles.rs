@@ -38,30 +38,30 @@ async fn assign(user: &mut User, name: &str, role: Role) -> Result<(), Status> {
 
 /// What the authority answers a node that asks for its next certificate.
 async fn renewed(
-    alone: &SingleManager,
+    manager: &SingleManager,
     worker: &FakeWorker,
-    door: Option<&str>,
+    addr: Option<&str>,
 ) -> v1::RenewAnswer {
-    let channel = channel::connect(alone.address, Some(Role::Manager), &worker.identity);
+    let channel = channel::connect(manager.address, Some(Role::Manager), &worker.identity);
     let message = v1::RenewRequest {
         csr: csr::request().expect("a request").csr,
-        door: door.map(|door| {
-            let door: std::net::SocketAddr = door.parse().expect("an address");
-            v1::Address::from(door)
+        door: addr.map(|addr| {
+            let addr: std::net::SocketAddr = addr.parse().expect("an address");
+            v1::Address::from(addr)
         }),
     };
     let mut client = CaClient::new(channel.await.expect("a connection"));
     client.renew(message).await.expect("an answer").into_inner()
 }
 
-fn told(worker: &FakeWorker) -> Option<NodeMembership> {
+fn membership_of(worker: &FakeWorker) -> Option<NodeMembership> {
     *worker.place.lock().expect("not poisoned")
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_last_manager_is_not_demoted_and_no_manager_is_removed() {
-    let alone = SingleManager::found().await;
-    let mut user = alone.user();
+    let manager = SingleManager::found().await;
+    let mut user = manager.user();
     let before = node(&mut user, "manager").await;
     let refused = assign(&mut user, "manager", Role::Worker)
         .await
@@ -82,29 +82,29 @@ async fn the_last_manager_is_not_demoted_and_no_manager_is_removed() {
 }
 
 /// What a node is told that asks for a session and is refused: whether it was removed.
-async fn refused_as_removed(alone: &SingleManager, identity: &Identity) -> bool {
-    let channel = channel::connect(alone.address, Some(Role::Manager), identity).await;
+async fn refused_as_removed(manager: &SingleManager, identity: &Identity) -> bool {
+    let channel = channel::connect(manager.address, Some(Role::Manager), identity).await;
     let mut client = DispatchClient::new(channel.expect("a connection"));
-    let asked = client.session(tokio_stream::empty()).await;
-    let refused = asked.expect_err("it is not of the cluster");
+    let response = client.session(tokio_stream::empty()).await;
+    let refused = response.expect_err("it is not of the cluster");
     assert_eq!(refused.code(), Code::PermissionDenied);
     refused.metadata().get(channel::REMOVED).is_some()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_removed_node_is_told_so_and_an_unknown_one_is_not() {
-    let alone = SingleManager::found().await;
-    let worker = alone.worker("one").await;
+async fn a_removed_node_is_notified_and_an_unknown_one_is_not() {
+    let manager = SingleManager::found().await;
+    let worker = manager.worker("one").await;
     let removal = v1::RemoveNodeRequest {
         request: request(),
         reference: "one".into(),
         force: true,
     };
-    alone.user().remove_node(removal).await.expect("it goes");
-    assert!(refused_as_removed(&alone, &worker.identity).await);
+    manager.user().remove_node(removal).await.expect("it goes");
+    assert!(refused_as_removed(&manager, &worker.identity).await);
 
     // As one that joined after the backup that the cluster was restored from.
-    let state = alone.manager.state();
+    let state = manager.manager.state();
     let authority = &state.cluster().expect("a cluster").authority;
     let peer = Peer {
         node: NodeId::new(7),
@@ -117,31 +117,31 @@ async fn a_removed_node_is_told_so_and_an_unknown_one_is_not() {
         key: request.key,
         root: authority.certificate.clone(),
     });
-    assert!(!refused_as_removed(&alone, &unknown.expect("an identity")).await);
+    assert!(!refused_as_removed(&manager, &unknown.expect("an identity")).await);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_promoted_node_gets_one_number_and_none_once_it_is_demoted() {
-    let alone = SingleManager::found().await;
-    let worker = alone.worker("one").await;
-    let mut user = alone.user();
+    let manager = SingleManager::found().await;
+    let worker = manager.worker("one").await;
+    let mut user = manager.user();
     let place = |role, raft| Some(NodeMembership { role, raft });
     until("it knows what it is", async || {
-        told(&worker) == place(Role::Worker, None)
+        membership_of(&worker) == place(Role::Worker, None)
     })
     .await;
-    let answer = renewed(&alone, &worker, Some("127.0.0.1:1")).await;
-    assert_eq!((answer.role(), answer.raft), (v1::Role::Worker, None));
+    let response = renewed(&manager, &worker, Some("127.0.0.1:1")).await;
+    assert_eq!((response.role(), response.raft), (v1::Role::Worker, None));
 
     assign(&mut user, "one", Role::Manager).await.unwrap();
     until("it is told", async || {
-        told(&worker) == place(Role::Manager, None)
+        membership_of(&worker) == place(Role::Manager, None)
     })
     .await;
-    let answer = renewed(&alone, &worker, None).await;
-    assert_eq!(answer.raft, None, "nobody could reach it");
-    let first = renewed(&alone, &worker, Some("127.0.0.1:1")).await;
-    let again = renewed(&alone, &worker, Some("127.0.0.1:1")).await;
+    let response = renewed(&manager, &worker, None).await;
+    assert_eq!(response.raft, None, "nobody could reach it");
+    let first = renewed(&manager, &worker, Some("127.0.0.1:1")).await;
+    let again = renewed(&manager, &worker, Some("127.0.0.1:1")).await;
     assert!(first.raft.is_some());
     assert_eq!(first.raft, again.raft, "it may ask again");
     assert_eq!(first.role(), v1::Role::Manager);
@@ -155,27 +155,27 @@ async fn a_promoted_node_gets_one_number_and_none_once_it_is_demoted() {
 
     assign(&mut user, "one", Role::Worker).await.unwrap();
     until("its number is gone", async || {
-        told(&worker) == place(Role::Worker, None)
+        membership_of(&worker) == place(Role::Worker, None)
     })
     .await;
-    let answer = renewed(&alone, &worker, Some("127.0.0.1:1")).await;
-    assert_eq!((answer.role(), answer.raft), (v1::Role::Worker, None));
+    let response = renewed(&manager, &worker, Some("127.0.0.1:1")).await;
+    assert_eq!((response.role(), response.raft), (v1::Role::Worker, None));
     assign(&mut user, "one", Role::Manager).await.unwrap();
-    let second = renewed(&alone, &worker, Some("127.0.0.1:1")).await;
+    let second = renewed(&manager, &worker, Some("127.0.0.1:1")).await;
     assert!(second.raft.is_some());
     assert_ne!(second.raft, first.raft, "a number is never used again");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_leader_says_who_is_of_the_cluster_and_who_was() {
-    let alone = SingleManager::found().await;
-    let (asking, leaving) = (alone.worker("one").await, alone.worker("two").await);
-    let channel = channel::connect(alone.address, Some(Role::Manager), &asking.identity);
+async fn the_leader_reports_current_and_former_members() {
+    let manager = SingleManager::found().await;
+    let (asking, leaving) = (manager.worker("one").await, manager.worker("two").await);
+    let channel = channel::connect(manager.address, Some(Role::Manager), &asking.identity);
     let mut leader = DispatchClient::new(channel.await.expect("a connection"));
     let mut belongs = async |node: NodeId| {
         let node = node.to_bytes();
-        let answer = leader.belongs(v1::BelongsRequest { node }).await;
-        answer.expect("an answer").into_inner().belongs
+        let response = leader.belongs(v1::BelongsRequest { node }).await;
+        response.expect("an answer").into_inner().belongs
     };
     assert!(belongs(leaving.node).await);
     let removal = v1::RemoveNodeRequest {
@@ -183,18 +183,18 @@ async fn the_leader_says_who_is_of_the_cluster_and_who_was() {
         reference: leaving.node.to_string(),
         force: true,
     };
-    alone.user().remove_node(removal).await.expect("it goes");
+    manager.user().remove_node(removal).await.expect("it goes");
     assert!(!belongs(leaving.node).await);
     assert!(belongs(asking.node).await);
 }
 
 /// A worker that joined when its machine had the address 192.0.2.9.
-async fn from_elsewhere(alone: &SingleManager) -> Identity {
-    let asked = v1::JoinTokensRequest {
+async fn from_elsewhere(manager: &SingleManager) -> Identity {
+    let req = v1::JoinTokensRequest {
         request: request(),
         rotate: Vec::new(),
     };
-    let tokens = alone.user().join_tokens(asked).await.expect("tokens");
+    let tokens = manager.user().join_tokens(req).await.expect("tokens");
     let token: JoinToken = tokens.into_inner().worker.parse().expect("a token");
     let key = csr::request().expect("a request");
     let message = v1::JoinRequest {
@@ -206,22 +206,22 @@ async fn from_elsewhere(alone: &SingleManager) -> Identity {
         request: request(),
         ..Default::default()
     };
-    let channel = channel::connect_pinned(alone.address, &token).await;
+    let channel = channel::connect_pinned(manager.address, &token).await;
     let mut ca = CaClient::new(channel.expect("a connection"));
-    let answer = ca.join(message).await.expect("a place").into_inner();
+    let response = ca.join(message).await.expect("a place").into_inner();
     let credentials = Credentials {
-        chain: answer.chain,
+        chain: response.chain,
         key: key.key,
-        root: answer.root,
+        root: response.root,
     };
     Identity::new(&credentials).expect("an identity")
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_worker_whose_machine_got_another_address_is_reached_there() {
-    let alone = SingleManager::found().await;
-    let identity = from_elsewhere(&alone).await;
-    let channel = channel::connect(alone.address, Some(Role::Manager), &identity);
+    let single = SingleManager::found().await;
+    let identity = from_elsewhere(&single).await;
+    let channel = channel::connect(single.address, Some(Role::Manager), &identity);
     let mut leader = DispatchClient::new(channel.await.expect("a connection"));
     for (moved, address) in [(false, "192.0.2.9"), (true, "127.0.0.1")] {
         let description = NodeDescription {
@@ -239,33 +239,33 @@ async fn a_worker_whose_machine_got_another_address_is_reached_there() {
         };
         let session = leader.session(tokio_stream::iter([first])).await;
         session.expect("a session");
-        let known = node(&mut alone.user(), "one").await.address;
+        let known = node(&mut single.user(), "one").await.address;
         assert_eq!(known.to_string(), address);
     }
     // As a manager too, though it remembers the address that it joined with.
-    let mut user = alone.user();
+    let mut user = single.user();
     let named = (node(&mut user, "one").await.id, "one");
-    let beat = Duration::from_millis(100);
-    let worker = FakeWorker::start(alone.address, identity, named, beat).await;
+    let heartbeat = Duration::from_millis(100);
+    let worker = FakeWorker::start(single.address, identity, named, heartbeat).await;
     until("it is promoted", async || {
         assign(&mut user, "one", Role::Manager).await.is_ok()
     })
     .await;
-    renewed(&alone, &worker, Some("192.0.2.9:2377")).await;
+    renewed(&single, &worker, Some("192.0.2.9:2377")).await;
     let manager = node(&mut user, "one").await.manager.expect("a number");
     assert_eq!(manager.address.to_string(), "127.0.0.1:2377");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_wants_to_join_makes_no_manager_hold_much() {
-    let alone = SingleManager::found().await;
-    let asked = v1::JoinTokensRequest {
+async fn join_requests_use_bounded_manager_memory() {
+    let manager = SingleManager::found().await;
+    let req = v1::JoinTokensRequest {
         request: request(),
         rotate: Vec::new(),
     };
-    let tokens = alone.user().join_tokens(asked).await.expect("tokens");
+    let tokens = manager.user().join_tokens(req).await.expect("tokens");
     let token: JoinToken = tokens.into_inner().worker.parse().expect("a token");
-    let channel = channel::connect_pinned(alone.address, &token).await;
+    let channel = channel::connect_pinned(manager.address, &token).await;
     let mut ca = CaClient::new(channel.expect("a connection"));
     for (length, code) in [
         (1 << 10, Code::PermissionDenied),

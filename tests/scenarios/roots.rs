@@ -12,39 +12,39 @@ use skep_proto::wire::v1::ca_client::CaClient;
 use skep_worker::identity::rejoin;
 use tonic::{Code, Status};
 
-async fn root(alone: &SingleManager, rotate: bool) -> Result<v1::SwarmRootAnswer, Status> {
+async fn root(manager: &SingleManager, rotate: bool) -> Result<v1::SwarmRootAnswer, Status> {
     let message = v1::SwarmRootRequest {
         request: request(),
         rotate,
         certificate_expiry_ms: None,
     };
-    alone
+    manager
         .user()
         .swarm_root(message)
         .await
         .map(tonic::Response::into_inner)
 }
 
-async fn tokens(alone: &SingleManager) -> v1::JoinTokensAnswer {
+async fn tokens(manager: &SingleManager) -> v1::JoinTokensAnswer {
     let message = v1::JoinTokensRequest {
         request: request(),
         rotate: Vec::new(),
     };
-    let tokens = alone.user().join_tokens(message).await.expect("tokens");
+    let tokens = manager.user().join_tokens(message).await.expect("tokens");
     tokens.into_inner()
 }
 
-async fn token(alone: &SingleManager) -> JoinToken {
-    tokens(alone).await.worker.parse().expect("a token")
+async fn token(manager: &SingleManager) -> JoinToken {
+    tokens(manager).await.worker.parse().expect("a token")
 }
 
-async fn of_managers(alone: &SingleManager) -> JoinToken {
-    tokens(alone).await.manager.parse().expect("a token")
+async fn of_managers(manager: &SingleManager) -> JoinToken {
+    tokens(manager).await.manager.parse().expect("a token")
 }
 
 /// A join by a release that says no level.
-async fn join(alone: &SingleManager, token: &JoinToken) -> Result<(), Status> {
-    let channel = channel::connect_pinned(alone.address, token).await;
+async fn join(manager: &SingleManager, token: &JoinToken) -> Result<(), Status> {
+    let channel = channel::connect_pinned(manager.address, token).await;
     let message = v1::JoinRequest {
         secret: token.secret.to_vec(),
         csr: csr::request().expect("a request").csr,
@@ -57,91 +57,94 @@ async fn join(alone: &SingleManager, token: &JoinToken) -> Result<(), Status> {
     ca.join(message).await.map(drop)
 }
 
-async fn progress(alone: &SingleManager) -> (u32, u32, u32) {
-    let state = root(alone, false).await.expect("a state");
+async fn progress(manager: &SingleManager) -> (u32, u32, u32) {
+    let state = root(manager, false).await.expect("a state");
     (state.nodes, state.issued, state.trusting)
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_rotation_waits_for_who_is_off_and_ends_when_it_is_back() {
-    let alone = SingleManager::found().await;
-    let home = alone.at_home().await;
-    let (one, two) = (alone.worker("one").await, alone.worker("two").await);
+async fn a_rotation_waits_for_an_offline_node() {
+    let manager = SingleManager::found().await;
+    let home = manager.at_home().await;
+    let (one, two) = (manager.worker("one").await, manager.worker("two").await);
     until("all said what they have", async || {
-        progress(&alone).await == (3, 3, 3)
+        progress(&manager).await == (3, 3, 3)
     })
     .await;
     let (node, identity) = (two.node, two.identity.clone());
     drop(two);
-    let old = token(&alone).await;
+    let old = token(&manager).await;
 
-    let begun = root(&alone, true).await.expect("it begins");
-    let next = begun.next.expect("a root to come");
-    assert_ne!(begun.root, next);
+    let started = root(&manager, true).await.expect("it begins");
+    let next = started.next.expect("a root to come");
+    assert_ne!(started.root, next);
     until("who is there has new certificates", async || {
-        progress(&alone).await == (3, 2, 0)
+        progress(&manager).await == (3, 2, 0)
     })
     .await;
     until("the other one is down", async || {
-        let state = root(&alone, false).await.expect("a state");
+        let state = root(&manager, false).await.expect("a state");
         state.waiting.iter().any(|name| name == "two (down)")
     })
     .await;
-    let again = root(&alone, true).await.expect_err("one at a time");
+    let again = root(&manager, true).await.expect_err("one at a time");
     assert_eq!(again.code(), Code::FailedPrecondition);
     assert!(again.message().contains("two (down)"), "{again}");
-    assert_eq!(token(&alone).await, old, "tokens stay until it is over");
-    let three = alone.worker("three").await;
-    assert_eq!(root(&alone, false).await.unwrap().root, begun.root);
+    assert_eq!(token(&manager).await, old, "tokens stay until it is over");
+    let three = manager.worker("three").await;
+    assert_eq!(root(&manager, false).await.unwrap().root, started.root);
 
     // It comes back with what the present root signed, and trusts no other.
-    let two = FakeWorker::start(alone.address, identity, (node, "two"), HEARTBEAT).await;
+    let two = FakeWorker::start(manager.address, identity, (node, "two"), HEARTBEAT).await;
     until("each trusts the new root alone", async || {
-        progress(&alone).await == (4, 4, 4)
+        progress(&manager).await == (4, 4, 4)
     })
     .await;
-    let state = root(&alone, false).await.expect("a state");
+    let state = root(&manager, false).await.expect("a state");
     assert!(state.settled && state.next.is_none() && state.root == next);
     for node in [&home, &one, &two, &three] {
         let roots = node.identity.roots();
         let digest = root_digest(&next);
         assert_eq!((roots.issuer, roots.trusted), (digest, digest));
     }
-    let said = join(&alone, &old).await.expect_err("an old token");
-    assert_eq!(said.code(), Code::PermissionDenied);
-    assert!(said.message().contains("not valid any more"), "{said}");
-    let _four = alone.worker("four").await;
+    let message = join(&manager, &old).await.expect_err("an old token");
+    assert_eq!(message.code(), Code::PermissionDenied);
+    assert!(
+        message.message().contains("not valid any more"),
+        "{message}"
+    );
+    let _four = manager.worker("four").await;
     until("it is settled with the newcomer", async || {
-        progress(&alone).await == (5, 5, 5)
+        progress(&manager).await == (5, 5, 5)
     })
     .await;
-    root(&alone, true).await.expect("another one begins");
+    root(&manager, true).await.expect("another one begins");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_rotation_is_refused_while_a_node_was_not_heard_of() {
-    let alone = SingleManager::found().await;
-    let _home = alone.at_home().await;
+async fn a_rotation_is_refused_while_a_node_has_not_reported() {
+    let manager = SingleManager::found().await;
+    let _home = manager.at_home().await;
     // A join whose answer was lost: it is of the cluster, and says no level.
-    let token = token(&alone).await;
-    join(&alone, &token).await.expect("a place");
-    let said = root(&alone, true).await.expect_err("it might not follow");
-    assert_eq!(said.code(), Code::FailedPrecondition);
-    assert!(said.message().contains("late"), "{said}");
-    assert!(root(&alone, false).await.unwrap().next.is_none());
+    let token = token(&manager).await;
+    join(&manager, &token).await.expect("a place");
+    let message = root(&manager, true).await.expect_err("it might not follow");
+    assert_eq!(message.code(), Code::FailedPrecondition);
+    assert!(message.message().contains("late"), "{message}");
+    assert!(root(&manager, false).await.unwrap().next.is_none());
 }
 
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// What `held` has, as if it had been signed so long ago that it has run out.
-fn run_out(alone: &SingleManager, held: &Identity) -> Credentials {
-    signed(alone, held, 90 * DAY)
+fn run_out(manager: &SingleManager, held: &Identity) -> Credentials {
+    signed(manager, held, 90 * DAY)
 }
 
 /// A certificate for a day, signed so long ago, for who `held` is.
-fn signed(alone: &SingleManager, held: &Identity, ago: Duration) -> Credentials {
+fn signed(manager: &SingleManager, held: &Identity, ago: Duration) -> Credentials {
     let request = csr::request().expect("a request");
-    let state = alone.manager.state();
+    let state = manager.manager.state();
     let authority = &state.cluster().expect("a cluster").authority;
     let signed = SystemTime::now() - ago;
     let chain = ca::sign(authority, &request.csr, (&held.peer(), None), DAY, signed);
@@ -154,44 +157,48 @@ fn signed(alone: &SingleManager, held: &Identity, ago: Duration) -> Credentials 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_was_off_longer_than_its_certificate_comes_back_as_itself() {
-    let alone = SingleManager::found().await;
-    let _home = alone.at_home().await;
-    let one = alone.worker("one").await;
-    let held = run_out(&alone, &one.identity);
+    let manager = SingleManager::found().await;
+    let _home = manager.at_home().await;
+    let one = manager.worker("one").await;
+    let held = run_out(&manager, &one.identity);
     let away = Identity::new(&held).expect("an identity");
-    let met = channel::connect(alone.address, None, &away).await;
-    let said = met.expect_err("its certificate has run out").to_string();
-    assert!(said.contains("compare the clocks"), "{said}");
-    let token = token(&alone).await;
+    let met = channel::connect(manager.address, None, &away).await;
+    let message = met.expect_err("its certificate has run out").to_string();
+    assert!(message.contains("compare the clocks"), "{message}");
+    let token = token(&manager).await;
 
     // Rejected while the node is up: otherwise a token holder could use any key that the node ever had.
     until("it is up", async || {
-        state_of(&alone, one.node) == NodeState::Up
+        state_of(&manager, one.node) == NodeState::Up
     })
     .await;
-    refuses(&alone, &token, &held, "is up").await;
-    let former = signed(&alone, &one.identity, Duration::ZERO);
-    refuses(&alone, &token, &former, "has not expired").await;
+    refuses(&manager, &token, &held, "is up").await;
+    let former = signed(&manager, &one.identity, Duration::ZERO);
+    refuses(&manager, &token, &former, "has not expired").await;
     let (node, identity) = (one.node, one.identity.clone());
     drop(one);
     until("it is down", async || {
-        state_of(&alone, node) == NodeState::Down
+        state_of(&manager, node) == NodeState::Down
     })
     .await;
     refuses(
-        &alone,
+        &manager,
         &token,
-        &signed(&alone, &identity, Duration::ZERO),
+        &signed(&manager, &identity, Duration::ZERO),
         "has not expired",
     )
     .await;
 
-    let back = rejoin(alone.address, &token, &held).await;
+    let back = rejoin(manager.address, &token, &held).await;
     let back = back.expect("a certificate");
     assert_eq!((back.node, back.role), (node, Role::Worker));
-    assert_eq!(alone.manager.state().nodes().count(), 2, "no node is made");
+    assert_eq!(
+        manager.manager.state().nodes().count(),
+        2,
+        "no node is made"
+    );
     away.replace(&back.credentials).expect("it fits");
-    let met = channel::connect(alone.address, Some(Role::Manager), &away).await;
+    let met = channel::connect(manager.address, Some(Role::Manager), &away).await;
     met.expect("a connection");
 
     // A node's certificate is visible to every peer, so it must be useless without its key.
@@ -199,51 +206,56 @@ async fn a_node_that_was_off_longer_than_its_certificate_comes_back_as_itself() 
         key: csr::request().expect("a request").key,
         ..held.clone()
     };
-    for (who, token, says) in [
+    for (who, token, expected) in [
         (&stolen, token, "does not prove"),
         (
             &held,
-            of_managers(&alone).await,
+            of_managers(&manager).await,
             "is a worker of the cluster",
         ),
     ] {
-        refuses(&alone, &token, who, says).await;
+        refuses(&manager, &token, who, expected).await;
     }
     let removal = v1::RemoveNodeRequest {
         request: request(),
         reference: node.to_string(),
         force: true,
     };
-    alone.user().remove_node(removal).await.expect("it goes");
-    refuses(&alone, &token, &held, "was removed").await;
+    manager.user().remove_node(removal).await.expect("it goes");
+    refuses(&manager, &token, &held, "was removed").await;
 }
 
-fn state_of(alone: &SingleManager, node: NodeId) -> NodeState {
-    let state = alone.manager.state();
+fn state_of(manager: &SingleManager, node: NodeId) -> NodeState {
+    let state = manager.manager.state();
     state.node(node).expect("a node").status.state
 }
 
-async fn refuses(alone: &SingleManager, token: &JoinToken, held: &Credentials, says: &str) {
-    let refused = rejoin(alone.address, token, held).await;
-    let refused = refused.expect_err(says).to_string();
-    assert!(refused.contains(says), "{refused}");
+async fn refuses(
+    manager: &SingleManager,
+    token: &JoinToken,
+    credentials: &Credentials,
+    expected: &str,
+) {
+    let refused = rejoin(manager.address, token, credentials).await;
+    let refused = refused.expect_err(expected).to_string();
+    assert!(refused.contains(expected), "{refused}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_manager_whose_certificate_ran_out_signs_the_next_one_itself() {
-    let alone = SingleManager::found().await;
-    let worker = alone.worker("one").await;
-    let held = run_out(&alone, &alone.identity);
-    let next = alone.manager.sign_itself(&held).expect("credentials");
+    let manager = SingleManager::found().await;
+    let worker = manager.worker("one").await;
+    let held = run_out(&manager, &manager.identity);
+    let next = manager.manager.sign_itself(&held).expect("credentials");
     let next = Identity::new(&next).expect("they fit");
-    assert_eq!(next.peer(), alone.identity.peer());
+    assert_eq!(next.peer(), manager.identity.peer());
     assert!(next.ends() > SystemTime::now() + 89 * DAY);
-    let met = channel::connect(alone.address, Some(Role::Manager), &next).await;
+    let met = channel::connect(manager.address, Some(Role::Manager), &next).await;
     met.expect("a connection");
     // It signs only for itself, and only if its state lists that node as this manager.
-    let other = run_out(&alone, &worker.identity);
-    assert!(alone.manager.sign_itself(&other).is_err());
+    let other = run_out(&manager, &worker.identity);
+    assert!(manager.manager.sign_itself(&other).is_err());
     let stranger = SingleManager::found().await;
     let strange = run_out(&stranger, &stranger.identity);
-    assert!(alone.manager.sign_itself(&strange).is_err());
+    assert!(manager.manager.sign_itself(&strange).is_err());
 }

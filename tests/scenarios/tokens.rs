@@ -15,7 +15,7 @@ use tonic_prost::ProstCodec;
 
 type Codec = ProstCodec<v1::CreateNetworkRequest, v1::CreateNetworkAnswer>;
 
-async fn administrator(alone: &SingleManager) -> AccessToken {
+async fn administrator(manager: &SingleManager) -> AccessToken {
     let (id, secret) = (TokenId::new(rand::random()), rand::random::<[u8; 32]>());
     let message = v1::CreateTokenRequest {
         request: request(),
@@ -27,7 +27,7 @@ async fn administrator(alone: &SingleManager) -> AccessToken {
         }),
         lasts_ms: None,
     };
-    let mut tokens = TokensClient::new(alone.manager.user_door());
+    let mut tokens = TokensClient::new(manager.manager.user_service());
     let made = tokens.create_token(message).await.expect("a token");
     let root_digest = made.into_inner().root_digest;
     AccessToken {
@@ -76,11 +76,11 @@ async fn begun(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_call_that_was_begun_in_time_changes_nothing_once_its_token_is_gone() {
-    let alone = SingleManager::found().await;
+async fn an_open_call_changes_nothing_once_its_token_is_revoked() {
+    let manager = SingleManager::found().await;
     for revoked in [false, true] {
-        let token = administrator(&alone).await;
-        let managers = Managers::new([alone.address.to_string()]);
+        let token = administrator(&manager).await;
+        let managers = Managers::new([manager.address.to_string()]);
         let channel = connect_remote(managers, token.root_digest).await;
         let channel = channel.expect("a connection");
         let (go_on, waiting) = oneshot::channel();
@@ -91,7 +91,7 @@ async fn a_call_that_was_begun_in_time_changes_nothing_once_its_token_is_gone() 
             let nodes = shown(v1::ListNodesRequest::default(), &token);
             control.list_nodes(nodes).await.expect("an answer");
         }
-        let mut tokens = TokensClient::new(alone.manager.user_door());
+        let mut tokens = TokensClient::new(manager.manager.user_service());
         if revoked {
             let removal = v1::RemoveTokenRequest {
                 request: request(),
@@ -101,7 +101,7 @@ async fn a_call_that_was_begun_in_time_changes_nothing_once_its_token_is_gone() 
         }
         go_on.send(()).expect("somebody waits");
         let ended = late.await.expect("no panic");
-        let mut user = alone.user();
+        let mut user = manager.user();
         let networks = user.list_networks(v1::ListNetworksRequest::default()).await;
         let networks = networks.expect("networks").into_inner().networks;
         let late = networks

@@ -34,8 +34,8 @@ fn change(old: &Service, change: impl FnOnce(&mut ServiceSpec)) -> v1::UpdateSer
     }
 }
 
-async fn web(alone: &SingleManager, replicas: u32) -> User {
-    let mut user = alone.user();
+async fn web(manager: &SingleManager, replicas: u32) -> User {
+    let mut user = manager.user();
     let spec = ServiceSpec {
         update: UpdateConfig {
             parallelism: 0,
@@ -59,13 +59,13 @@ async fn state(user: &mut User) -> Option<UpdateState> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn twenty_replicas_are_replaced_and_it_is_known_by_whom() {
-    let alone = SingleManager::found().await;
-    let _workers = [alone.worker("one").await, alone.worker("two").await];
-    let mut user = web(&alone, 20).await;
+    let manager = SingleManager::found().await;
+    let _workers = [manager.worker("one").await, manager.worker("two").await];
+    let mut user = web(&manager, 20).await;
     let old = read(&mut user).await;
     let message = change(&old, |spec| spec.task.force += 1);
-    let answer = user.update_service(message).await.unwrap().into_inner();
-    assert_eq!((answer.revision, answer.unchanged), (2, false));
+    let response = user.update_service(message).await.unwrap().into_inner();
+    assert_eq!((response.revision, response.unchanged), (2, false));
     until("it is completed", async || {
         state(&mut user).await == Some(UpdateState::Completed)
     })
@@ -75,15 +75,15 @@ async fn twenty_replicas_are_replaced_and_it_is_known_by_whom() {
     let last = now.history.last().unwrap();
     assert_eq!((&*last.by, &*last.why), ("ann@desk", "a test"));
     let again = change(&now, |_| {});
-    let answer = user.update_service(again).await.unwrap().into_inner();
-    assert_eq!((answer.revision, answer.unchanged), (2, true));
+    let response = user.update_service(again).await.unwrap().into_inner();
+    assert_eq!((response.revision, response.unchanged), (2, true));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_was_made_from_an_older_revision_is_refused() {
-    let alone = SingleManager::found().await;
-    let _worker = alone.worker("one").await;
-    let mut user = web(&alone, 1).await;
+async fn an_update_from_a_stale_revision_is_refused() {
+    let manager = SingleManager::found().await;
+    let _worker = manager.worker("one").await;
+    let mut user = web(&manager, 1).await;
     let old = read(&mut user).await;
     let first = change(&old, |spec| spec.labels.extend([("a".into(), "1".into())]));
     user.update_service(first).await.unwrap();
@@ -98,9 +98,9 @@ async fn what_was_made_from_an_older_revision_is_refused() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_update_is_paused_resumed_and_taken_back() {
-    let alone = SingleManager::found().await;
-    let _worker = alone.worker("one").await;
-    let mut user = web(&alone, 2).await;
+    let manager = SingleManager::found().await;
+    let _worker = manager.worker("one").await;
+    let mut user = web(&manager, 2).await;
     let turn = |action: v1::RolloutAction| v1::ChangeRolloutRequest {
         request: request(),
         reference: "web".into(),
@@ -143,9 +143,9 @@ async fn an_update_is_paused_resumed_and_taken_back() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_canary_holds_until_it_is_promoted_or_aborted() {
-    let alone = SingleManager::found().await;
-    let _worker = alone.worker("one").await;
-    let mut user = web(&alone, 3).await;
+    let manager = SingleManager::found().await;
+    let _worker = manager.worker("one").await;
+    let mut user = web(&manager, 3).await;
     let canary = |old: &Service, first| v1::UpdateServiceRequest {
         canary: Some(first),
         ..change(old, |spec| spec.task.force += 1)
@@ -196,9 +196,9 @@ async fn a_canary_holds_until_it_is_promoted_or_aborted() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_mistyped_job_before_an_update_is_replaced_by_the_next_one() {
-    let alone = SingleManager::found().await;
-    let _worker = alone.worker("one").await;
-    let mut user = web(&alone, 1).await;
+    let manager = SingleManager::found().await;
+    let _worker = manager.worker("one").await;
+    let mut user = web(&manager, 1).await;
     let after = |old: &Service, command: &str| v1::UpdateServiceRequest {
         before: Some(v1::JobBefore {
             image: "skep/hello".into(),
@@ -208,8 +208,8 @@ async fn a_mistyped_job_before_an_update_is_replaced_by_the_next_one() {
     };
     for (command, unchanged) in [("migrat", false), ("migrate", false), ("migrate", true)] {
         let old = read(&mut user).await;
-        let answer = user.update_service(after(&old, command)).await.unwrap();
-        assert_eq!(answer.into_inner().unchanged, unchanged, "{command}");
+        let response = user.update_service(after(&old, command)).await.unwrap();
+        assert_eq!(response.into_inner().unchanged, unchanged, "{command}");
         let get = v1::GetRequest {
             reference: "web.before".into(),
             read: None,
@@ -249,9 +249,9 @@ async fn secret(user: &mut User) -> FileUse<SecretId> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_secret_that_is_rotated_promotes_no_canary() {
-    let alone = SingleManager::found().await;
-    let _worker = alone.worker("one").await;
-    let mut user = web(&alone, 3).await;
+    let manager = SingleManager::found().await;
+    let _worker = manager.worker("one").await;
+    let mut user = web(&manager, 3).await;
     let used = secret(&mut user).await;
     let old = read(&mut user).await;
     let canary = v1::UpdateServiceRequest {
@@ -282,9 +282,9 @@ async fn a_secret_that_is_rotated_promotes_no_canary() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_service_of_a_stack_follows_every_rolling_rotation_of_a_secret_made_elsewhere() {
-    let alone = SingleManager::found().await;
-    let _worker = alone.worker("one").await;
-    let mut user = web(&alone, 1).await;
+    let manager = SingleManager::found().await;
+    let _worker = manager.worker("one").await;
+    let mut user = web(&manager, 1).await;
     let used = secret(&mut user).await;
     let old = read(&mut user).await;
     let in_a_stack = change(&old, |spec| {

@@ -40,7 +40,7 @@ struct Arguments {
 
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
-    let life: RunWorld = match arguments.files {
+    let run_world: RunWorld = match arguments.files {
         true => |seed| live_with_files(seed, None),
         false => |seed| live(seed, None),
     };
@@ -53,8 +53,8 @@ fn main() -> ExitCode {
         .minutes
         .map(|it| Duration::from_secs(it.saturating_mul(60)));
     let files = if arguments.files { " --files" } else { "" };
-    let lived = many(
-        life,
+    let results = many(
+        run_world,
         || {
             let late = time.is_some_and(|time| began.elapsed() >= time);
             let seed = next.fetch_add(1, Ordering::Relaxed);
@@ -69,15 +69,15 @@ fn main() -> ExitCode {
             );
         },
     );
-    tell(&lived);
-    match lived.failed.is_empty() {
+    print_results(&results);
+    match results.failed.is_empty() {
         true => ExitCode::SUCCESS,
         false => ExitCode::FAILURE,
     }
 }
 
-fn tell(lived: &RunResults) {
-    let (faults, checked) = (&lived.summary.faults, lived.summary.checked);
+fn print_results(results: &RunResults) {
+    let (faults, checked) = (&results.summary.faults, results.summary.checked);
     for fault in Fault::ALL {
         println!("{:>10}  {fault:?}", faults.of(fault));
     }
@@ -86,13 +86,13 @@ fn tell(lived: &RunResults) {
     println!(
         "{} distinct seeds, {kinds} of {} kinds of faults, {checked} transitions checked in {hours:.3} core-hours: \
          {:.0} seeds and {:.0} transitions in each",
-        lived.worlds,
+        results.worlds,
         Fault::ALL.len(),
-        lived.worlds as f64 / hours,
+        results.worlds as f64 / hours,
         checked as f64 / hours
     );
-    if !lived.failed.is_empty() {
-        println!("{} failed: {:?}", lived.failed.len(), lived.failed);
+    if !results.failed.is_empty() {
+        println!("{} failed: {:?}", results.failed.len(), results.failed);
     }
 }
 

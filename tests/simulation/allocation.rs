@@ -64,7 +64,7 @@ fn a_chosen_port_is_free_and_stays_with_its_target() {
 }
 
 #[test]
-fn numbers_of_nodes_go_on_behind_the_last_one() {
+fn numbers_of_nodes_continue_behind_the_last_one() {
     let mut bench = running(3, 0, plain);
     bench.refuses(
         Change::PutNode(edited(&bench.node(1), |it| it.number = 2)),
@@ -80,7 +80,7 @@ fn numbers_of_nodes_go_on_behind_the_last_one() {
 }
 
 #[test]
-fn an_address_that_was_given_back_rests() {
+fn a_released_address_is_not_reused_at_once() {
     let mut bench = running(1, 0, attached);
     assert_eq!(
         bench.state.network(NET).unwrap().last_given,
@@ -89,9 +89,9 @@ fn an_address_that_was_given_back_rests() {
     let mut given = Vec::new();
     for replicas in [1, 0, 1] {
         bench.scale(replicas);
-        bench.obey_all();
+        bench.converge();
         bench.acknowledge();
-        bench.obey_all();
+        bench.converge();
         given.extend(
             bench
                 .tasks(|_| true)
@@ -112,15 +112,15 @@ fn a_task_without_an_address_says_on_which_network() {
     bench.settle();
     assert_eq!(bench.state.addresses(NET).count(), 5);
     let waits = bench.tasks(|it| it.node.is_none()).remove(0);
-    let said = why(&bench.state, &waits, ClusterTime::ZERO).reason;
+    let explanation = why(&bench.state, &waits, ClusterTime::ZERO).reason;
     assert_eq!(
-        said,
+        explanation,
         "it has no address yet: no free address on network \"front\""
     );
 }
 
 #[test]
-fn a_range_that_was_given_back_rests_and_one_that_is_held_is_refused() {
+fn a_released_range_is_not_reused_at_once_and_a_used_one_is_refused() {
     let mut bench = two();
     for expected in ["10.0.0.0/24", "10.0.1.0/24", "10.0.2.0/24"] {
         bench.network();

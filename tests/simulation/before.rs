@@ -33,7 +33,7 @@ impl Bench {
         let new = waits_for(new, &job).unwrap();
         self.put(Change::PutService(job.into()));
         self.put(Change::PutService(new.into()));
-        self.obey_all();
+        self.converge();
     }
 
     fn job(&self) -> Arc<Task> {
@@ -52,7 +52,7 @@ impl Bench {
         };
         let task = self.job().id;
         self.put(Change::Observed { task, status });
-        self.obey_all();
+        self.converge();
     }
 
     fn remove_job(&mut self) {
@@ -62,14 +62,14 @@ impl Bench {
             ..job.as_ref().clone()
         };
         self.put(Change::PutService(gone.into()));
-        self.obey_all();
+        self.converge();
     }
 
     /// Time passes until an update is at its end.
     fn rest(&mut self) {
         for _ in 0..5 {
             self.now += 10_000;
-            self.obey_all();
+            self.converge();
         }
     }
 
@@ -97,7 +97,7 @@ impl Bench {
     fn take_both(&mut self, job: Service, service: Service) {
         self.put(Change::PutService(job.into()));
         self.put(Change::PutService(service.into()));
-        self.obey_all();
+        self.converge();
     }
 }
 
@@ -109,12 +109,12 @@ fn failing(action: FailureAction) -> UpdateConfig {
 }
 
 #[test]
-fn no_task_is_replaced_before_the_job_has_ended_well() {
+fn no_task_is_replaced_before_the_job_succeeds() {
     let mut bench = Bench::serving(3, 3, config());
     let before = bench.all();
     bench.after_a_job();
     bench.now = 100_000;
-    bench.obey_all();
+    bench.converge();
     assert_eq!(bench.all(), before, "nothing is touched while the job runs");
     assert_eq!(bench.update().state, UpdateState::Updating);
     assert!(
@@ -124,12 +124,12 @@ fn no_task_is_replaced_before_the_job_has_ended_well() {
     );
     // What comes anew meanwhile is as before.
     bench.change(|spec| spec.mode = Mode::Replicated { replicas: 4 });
-    bench.obey_all();
+    bench.converge();
     assert_eq!((bench.running(1), bench.running(2)), (4, 0));
     bench.job_ends(TaskState::Complete, 0);
     for _ in 0..5 {
         bench.now += 10_000;
-        bench.obey_all();
+        bench.converge();
     }
     assert_eq!((bench.running(1), bench.running(2)), (0, 4));
     assert_eq!(bench.update().state, UpdateState::Completed);
@@ -148,7 +148,7 @@ fn a_job_that_fails_leaves_everything_as_it_is_and_can_be_run_again() {
             assert!(message.contains(part), "{part}: {message}");
         }
         bench.now = 1_000_000;
-        bench.obey_all();
+        bench.converge();
         assert_eq!(bench.all(), before);
 
         assert!(stuck(&bench.state, &bench.service()), "it waits in vain");
@@ -164,13 +164,13 @@ fn a_job_that_fails_leaves_everything_as_it_is_and_can_be_run_again() {
 }
 
 #[test]
-fn a_job_that_fails_takes_the_update_back_where_that_was_asked_for() {
+fn a_failed_job_rolls_the_update_back_if_configured() {
     let mut bench = Bench::serving(3, 3, failing(FailureAction::Rollback));
     let before = bench.all();
     bench.after_a_job();
     bench.job_ends(TaskState::Failed, 3);
     bench.now = 10_000;
-    bench.obey_all();
+    bench.converge();
     let update = bench.update();
     assert_eq!(update.state, UpdateState::RollbackCompleted);
     let why = bench.service().kept(update.to).unwrap().why.clone();
@@ -179,16 +179,16 @@ fn a_job_that_fails_takes_the_update_back_where_that_was_asked_for() {
 }
 
 #[test]
-fn what_is_asked_for_while_the_job_runs_waits_too_and_after_its_failure_does_not() {
+fn a_change_during_the_job_waits_and_one_after_its_failure_does_not() {
     let mut bench = Bench::serving(3, 3, config());
     bench.after_a_job();
     bench.new_version();
-    bench.obey_all();
+    bench.converge();
     assert_eq!(bench.running(1), 3, "it builds on what the job is for");
     bench.job_ends(TaskState::Failed, 1);
     assert_eq!(bench.update().state, UpdateState::Paused);
     bench.new_version();
-    bench.obey_all();
+    bench.converge();
     assert!(bench.running(1) < 3, "it was asked for without a job");
 }
 

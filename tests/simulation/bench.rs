@@ -317,7 +317,7 @@ pub(crate) fn running(nodes: u8, replicas: u32, how: impl FnOnce(&mut ServiceSpe
     bench.put(Change::PutService(
         builders::service(WEB.bits(), spec).into(),
     ));
-    bench.obey_all();
+    bench.converge();
     bench
 }
 

@@ -42,9 +42,9 @@ impl Bench {
 
     /// All that is going on is done and watched.
     fn watched(&mut self) {
-        self.obey_all();
+        self.converge();
         self.now += 10_000;
-        self.obey_all();
+        self.converge();
     }
 
     fn new_slots(&self) -> Vec<Slot> {
@@ -62,10 +62,10 @@ impl Bench {
 }
 
 #[test]
-fn the_first_slots_are_replaced_and_watched_and_the_rest_waits_for_the_word() {
+fn canary_slots_are_replaced_and_the_rest_waits_for_promotion() {
     let mut bench = Bench::serving(3, 5, config());
     bench.take(bench.canary(2).unwrap());
-    bench.obey_all();
+    bench.converge();
     assert_eq!(bench.new_slots(), [Slot::Replica(1), Slot::Replica(2)]);
     let refused = promoted(&bench.service(), String::new()).unwrap_err();
     assert!(
@@ -84,7 +84,7 @@ fn the_first_slots_are_replaced_and_watched_and_the_rest_waits_for_the_word() {
         "{message}"
     );
     bench.now = 10_000_000;
-    bench.obey_all();
+    bench.converge();
     assert_eq!((bench.running(1), bench.running(2)), (3, 2));
     bench.take(promoted(&bench.service(), "promoted".into()).unwrap());
     bench.watched();
@@ -96,10 +96,10 @@ fn the_first_slots_are_replaced_and_watched_and_the_rest_waits_for_the_word() {
 }
 
 #[test]
-fn what_was_aborted_is_as_before_but_for_what_was_scaled_meanwhile() {
+fn an_abort_restores_the_spec_but_keeps_scaling() {
     let mut bench = Bench::held(3, 5, 2, config());
     bench.change(|spec| spec.mode = Mode::Replicated { replicas: 7 });
-    bench.obey_all();
+    bench.converge();
     assert_eq!(
         (bench.running(1), bench.running(2)),
         (5, 2),
@@ -123,16 +123,16 @@ fn what_was_aborted_is_as_before_but_for_what_was_scaled_meanwhile() {
 fn a_canary_that_lost_a_slot_takes_another_and_holds_again() {
     let mut bench = Bench::held(3, 4, 2, config());
     bench.change(|spec| spec.mode = Mode::Replicated { replicas: 1 });
-    bench.obey_all();
+    bench.converge();
     assert_eq!(bench.update().state, UpdateState::Canary);
     bench.change(|spec| spec.mode = Mode::Replicated { replicas: 4 });
-    bench.obey_all();
+    bench.converge();
     assert_eq!((bench.running(1), bench.running(2)), (2, 2));
     assert_eq!(bench.update().state, UpdateState::Updating, "it is watched");
     bench.watched();
     assert_eq!(bench.update().state, UpdateState::Canary);
     bench.change(|spec| spec.mode = Mode::Replicated { replicas: 0 });
-    bench.obey_all();
+    bench.converge();
     bench.change(|spec| spec.mode = Mode::Replicated { replicas: 3 });
     bench.watched();
     assert_eq!((bench.running(1), bench.running(2)), (1, 2));
@@ -153,7 +153,7 @@ fn a_node_that_is_lost_takes_no_version_with_it() {
 }
 
 #[test]
-fn one_canary_that_fails_acts_whatever_may_fail_of_all() {
+fn one_failed_canary_triggers_the_action_whatever_the_ratio() {
     let update = UpdateConfig {
         max_failure_millionths: 400_000,
         failure_action: FailureAction::Rollback,
@@ -161,7 +161,7 @@ fn one_canary_that_fails_acts_whatever_may_fail_of_all() {
     };
     let mut bench = Bench::serving(3, 5, update.clone());
     bench.take(bench.canary(1).unwrap());
-    bench.obey();
+    bench.step_workers();
     bench.settle();
     bench.fail_new();
     assert_eq!(bench.update().state, UpdateState::RollbackStarted);
@@ -181,7 +181,7 @@ fn one_canary_that_fails_acts_whatever_may_fail_of_all() {
         "it was watched for long enough"
     );
     bench.now += 60_000;
-    bench.obey_all();
+    bench.converge();
     bench.fail_new();
     assert_eq!(
         bench.update().state,
@@ -195,7 +195,7 @@ fn one_canary_that_fails_acts_whatever_may_fail_of_all() {
 }
 
 #[test]
-fn another_update_or_a_rollback_goes_from_what_was_whole() {
+fn another_update_or_rollback_starts_from_the_last_complete_version() {
     let mut bench = Bench::held(3, 4, 1, config());
     bench.new_version();
     let update = bench.update();
@@ -236,7 +236,7 @@ fn a_global_service_has_its_canary_on_so_many_nodes() {
     let mut spec = builders::service_spec("web", 1, builders::task_spec());
     (spec.mode, spec.update) = (Mode::Global, config());
     let mut bench = Bench::with((1..=4).map(builders::up_node).collect(), spec);
-    bench.obey_all();
+    bench.converge();
     assert!(matches!(
         bench.canary(4),
         Err(CanaryError::All { there: 4, .. })
@@ -283,7 +283,7 @@ fn a_global_service_has_its_canary_on_so_many_nodes() {
 }
 
 #[test]
-fn what_leaves_nothing_to_hold_for_is_refused() {
+fn a_canary_that_covers_all_slots_is_refused() {
     let bench = Bench::serving(2, 3, config());
     assert_eq!(bench.canary(0), Err(CanaryError::None));
     assert!(matches!(
@@ -320,9 +320,9 @@ fn a_slot_that_was_scaled_away_and_comes_again_is_not_among_the_first_for_that()
     bench.watched();
     assert!(bench.new_slots().contains(&Slot::Replica(4)));
     bench.change(replicas(3));
-    bench.obey_all();
+    bench.converge();
     bench.change(replicas(4));
-    bench.obey_all();
+    bench.converge();
     assert!(!bench.new_slots().contains(&Slot::Replica(4)));
 }
 
@@ -352,9 +352,9 @@ fn new_slots_get_the_last_version_that_was_whole_though_no_task_of_it_is_left() 
     bench.new_version();
     bench.watched();
     bench.new_version();
-    bench.obey_all();
+    bench.converge();
     bench.take(bench.canary(1).unwrap());
     bench.scale(3);
-    bench.obey_all();
+    bench.converge();
     assert_eq!([2, 3, 4].map(|it| bench.running(it)), [1, 1, 1]);
 }

@@ -24,7 +24,7 @@ fn using() -> Bench {
         it.templates = [(2, it.spec.task.clone().into())].into();
     });
     bench.scale(1);
-    bench.obey_all();
+    bench.converge();
     bench
 }
 
@@ -70,7 +70,7 @@ fn an_old_content_stays_while_an_update_may_go_back_to_it() {
     let have = |bench: &Bench| [1, 2].map(|revision| bench.state.tasks_with(FILE, revision));
     assert_eq!(have(&bench), [1, 0]);
     bench.change(|it| it.task.container.secrets[0].revision = Some(2));
-    bench.obey_all();
+    bench.converge();
     assert_eq!(have(&bench), [0, 1]);
     assert!(bench.state.content(FILE, 1).is_some());
     bench.now = 60_000;
@@ -84,7 +84,7 @@ fn an_old_content_stays_while_an_update_may_go_back_to_it() {
 }
 
 #[test]
-fn a_task_is_told_its_surroundings_where_a_file_is_a_template() {
+fn a_task_gets_template_inputs_if_a_file_is_a_template() {
     let mut bench = using();
     let told = |bench: &Bench| {
         assign(&bench.state, NodeId::new(1), 1).tasks[&bench.only().id]
@@ -104,10 +104,10 @@ fn an_automatic_rollback_warns_of_revoked_content() {
             it.update.failure_action = FailureAction::Rollback;
             it.task.container.secrets[0].revision = Some(1);
         });
-        bench.obey_all();
+        bench.converge();
         bench.at(60_000);
         bench.change(|it| it.task.force += 1);
-        bench.obey_all();
+        bench.converge();
         if revokes {
             bench.put(put(&bench, Some(8), |file| {
                 let mut next = file.revisions[0].clone();

@@ -44,7 +44,7 @@ fn world(managers: u8, workers: u8) -> Bench {
     bench
 }
 
-fn wish(kind: DrillKind, target: Option<Target>) -> DrillOptions {
+fn drill_options(kind: DrillKind, target: Option<Target>) -> DrillOptions {
     DrillOptions {
         kind,
         target,
@@ -68,11 +68,11 @@ fn of_node(number: u128) -> Option<Target> {
 fn look(bench: &Bench, kind: DrillKind, target: Option<Target>) -> DrillImpact {
     let now = ClusterTime::from_millis(bench.now);
     let managers: Vec<u128> = bench.state.managers().map(|it| it.id.bits()).collect();
-    let wish = DrillOptions {
+    let options = DrillOptions {
         voters: voters(managers.len(), &managers),
-        ..wish(kind, target)
+        ..drill_options(kind, target)
     };
-    assess_drill(&bench.state, &bench.seen, now, &wish).unwrap()
+    assess_drill(&bench.state, &bench.seen, now, &options).unwrap()
 }
 
 fn refused(bench: &Bench, kind: DrillKind, target: Option<Target>, why: &str) {
@@ -98,7 +98,7 @@ fn label(bench: &mut Bench, name: &str, value: &str) {
 }
 
 #[test]
-fn what_is_touched_is_told_and_nothing_speaks_against_it() {
+fn a_plan_lists_the_impact_and_has_no_objections() {
     let bench = world(3, 2);
     for kind in [
         DrillKind::Node,
@@ -118,10 +118,10 @@ fn what_is_touched_is_told_and_nothing_speaks_against_it() {
         found.task.is_some() && found.target.starts_with("web."),
         "{found:?}"
     );
-    let wish = wish(DrillKind::Node, of_node(4));
+    let options = drill_options(DrillKind::Node, of_node(4));
     let told = steps(
         &bench.state,
-        &wish,
+        &options,
         &look(&bench, DrillKind::Node, of_node(4)),
     );
     let told = told.join("\n");
@@ -132,7 +132,7 @@ fn what_is_touched_is_told_and_nothing_speaks_against_it() {
     assert_eq!(cluster_ports(&bench.state).tcp, [2377]);
     let disk = DrillOptions {
         kind: DrillKind::Disk,
-        ..wish
+        ..options
     };
     let told = steps(
         &bench.state,
@@ -174,12 +174,12 @@ fn a_majority_of_managers_has_to_be_left() {
     let mut bench = world(3, 1);
     let other = Some(NodeId::new(4));
     let ask = |bench: &Bench, number, reachable: &[u128]| {
-        let wish = DrillOptions {
+        let options = DrillOptions {
             voters: voters(3, reachable),
             asked_on: other,
-            ..wish(DrillKind::Link, of_node(number))
+            ..drill_options(DrillKind::Link, of_node(number))
         };
-        let found = assess_drill(&bench.state, &bench.seen, ClusterTime::ZERO, &wish);
+        let found = assess_drill(&bench.state, &bench.seen, ClusterTime::ZERO, &options);
         found.unwrap().refusals
     };
     assert_eq!(ask(&bench, 2, &[1, 2, 3]), [""; 0]);
@@ -221,11 +221,11 @@ fn the_leader_is_taken_and_not_from_its_own_socket() {
         None,
         "you are connected through node-1 itself",
     );
-    let wish = DrillOptions {
+    let options = DrillOptions {
         asked_on: Some(NodeId::new(2)),
-        ..wish(DrillKind::Leader, None)
+        ..drill_options(DrillKind::Leader, None)
     };
-    let found = assess_drill(&bench.state, &bench.seen, ClusterTime::ZERO, &wish).unwrap();
+    let found = assess_drill(&bench.state, &bench.seen, ClusterTime::ZERO, &options).unwrap();
     assert_eq!((found.node, found.refusals.len()), (LEADER, 0));
 }
 
@@ -262,7 +262,7 @@ fn a_service_keeps_its_minimum_and_its_labels_count() {
 }
 
 #[test]
-fn what_would_not_come_back_is_refused() {
+fn a_drill_without_recovery_is_refused() {
     let mut bench = world(1, 2);
     spec(&mut bench, |spec| {
         spec.task.restart.condition = RestartCondition::None;
@@ -286,7 +286,7 @@ fn what_would_not_come_back_is_refused() {
 }
 
 #[test]
-fn a_service_that_is_not_whole_is_waited_for() {
+fn a_degraded_service_is_waited_for() {
     let mut bench = world(1, 2);
     let task = bench.wanted()[0].clone();
     bench.see(&task, TaskState::Failed);
@@ -301,7 +301,7 @@ fn a_service_that_is_not_whole_is_waited_for() {
 }
 
 #[test]
-fn there_has_to_be_room_for_what_is_replaced() {
+fn replacements_need_capacity() {
     let mut bench = Bench::new((1..=2).map(builders::up_node).collect());
     let mut task = builders::task_spec();
     task.reservations.memory = 600 * MIB;
@@ -365,7 +365,7 @@ fn one_drill_at_a_time_until_its_lease_is_over() {
 }
 
 #[test]
-fn who_has_not_got_the_new_names_is_named() {
+fn a_node_without_the_new_dns_records_is_named() {
     let mut bench = Bench::new((1..=3).map(builders::up_node).collect());
     bench.network();
     let mut task = builders::task_spec();
@@ -391,7 +391,7 @@ fn who_has_not_got_the_new_names_is_named() {
 }
 
 #[test]
-fn only_what_runs_and_was_asked_for_is_taken() {
+fn only_running_requested_tasks_are_targeted() {
     let mut bench = world(1, 2);
     bench.other(1, crate::bench::plain);
     let starts = bench.state.tasks_of(OTHER).next().unwrap().id;
@@ -400,14 +400,14 @@ fn only_what_runs_and_was_asked_for_is_taken() {
         found.refusals[0].contains("only a task that runs"),
         "{found:?}"
     );
-    let of_other = wish(DrillKind::Task, Some(Target::Service(OTHER)));
+    let of_other = drill_options(DrillKind::Task, Some(Target::Service(OTHER)));
     assert_eq!(
         assess_drill(&bench.state, &bench.seen, ClusterTime::ZERO, &of_other),
         None
     );
     let link = look(&bench, DrillKind::Link, of_node(2));
     assert!(
-        !steps(&bench.state, &wish(DrillKind::Link, None), &link)
+        !steps(&bench.state, &drill_options(DrillKind::Link, None), &link)
             .concat()
             .contains("killed")
     );
@@ -418,7 +418,7 @@ fn the_leader_comes_last_and_half_of_the_managers_are_too_few() {
     let bench = world(3, 0);
     let from_outside = DrillOptions {
         asked_on: None,
-        ..wish(DrillKind::Link, None)
+        ..drill_options(DrillKind::Link, None)
     };
     let found = assess_drill(&bench.state, &bench.seen, ClusterTime::ZERO, &from_outside);
     assert_eq!(found.unwrap().target, "node-2");

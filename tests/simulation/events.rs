@@ -42,7 +42,7 @@ fn silent(bench: &Bench) {
 }
 
 #[test]
-fn of_the_cluster_it_is_told_what_is_another_and_never_what_it_is() {
+fn cluster_events_name_changed_settings_but_not_values() {
     let changed = |how: fn(&mut Cluster), what| {
         let mut bench = two();
         bench.edit_cluster(how);
@@ -154,7 +154,7 @@ fn a_token_is_made_once_and_removed() {
 }
 
 #[test]
-fn a_service_tells_replicas_and_image_and_its_removal_once() {
+fn service_events_report_replicas_image_and_removal_once() {
     let mut bench = running(1, 0, plain);
     bench.scale(2);
     check(&bench, "service update", ("replicas.new", "2"));
@@ -173,7 +173,7 @@ fn a_service_tells_replicas_and_image_and_its_removal_once() {
 }
 
 #[test]
-fn a_task_tells_its_end_or_that_it_never_had_a_node() {
+fn task_events_report_the_exit_or_that_it_was_never_placed() {
     let delete = |bench: &Bench| Change::DeleteTask {
         task: bench.only().id,
         version: bench.only().version,
@@ -194,7 +194,7 @@ fn a_task_tells_its_end_or_that_it_never_had_a_node() {
 }
 
 #[test]
-fn a_node_tells_its_seat_among_the_managers() {
+fn node_events_report_manager_status() {
     let mut bench = two();
     bench.edit_node(1, |it| {
         it.manager = Some(ManagerStatus {

@@ -14,20 +14,20 @@ use crate::bench::Bench;
 use crate::updates::config;
 
 #[test]
-fn an_update_that_is_to_go_on_over_failures_does_and_says_how_many_there_were() {
+fn failure_action_continue_finishes_and_counts_failures() {
     let update = UpdateConfig {
         failure_action: FailureAction::Continue,
         ..config()
     };
     let mut bench = Bench::serving(3, 3, update);
     bench.new_version();
-    bench.obey();
+    bench.step_workers();
     bench.settle();
     bench.fail_new();
     assert_eq!(bench.update().state, UpdateState::Updating);
-    bench.obey_all();
+    bench.converge();
     bench.now = 20_000;
-    bench.obey_all();
+    bench.converge();
     let update = bench.update();
     assert_eq!(update.state, UpdateState::Completed);
     assert_eq!(update.message, "update completed; 1 new task failed");
@@ -35,27 +35,27 @@ fn an_update_that_is_to_go_on_over_failures_does_and_says_how_many_there_were() 
 }
 
 #[test]
-fn a_ratio_of_failures_may_be_borne() {
+fn a_ratio_of_failures_is_tolerated() {
     let update = UpdateConfig {
         max_failure_millionths: 500_000,
         ..config()
     };
     let mut bench = Bench::serving(2, 2, update);
     bench.new_version();
-    bench.obey();
+    bench.step_workers();
     bench.settle();
     bench.fail_new();
     assert_eq!(bench.update().state, UpdateState::Updating);
     assert_eq!(bench.update().failed.len(), 1);
-    bench.obey_all();
+    bench.converge();
     bench.now = 20_000;
-    bench.obey_all();
+    bench.converge();
     assert_eq!(bench.update().state, UpdateState::Completed);
     assert_eq!(bench.running(2), 2);
 }
 
 #[test]
-fn a_failed_update_that_cannot_go_back_pauses_and_says_why() {
+fn a_failed_update_that_cannot_go_back_pauses_and_reports_why() {
     let published = |port| vec![builders::publish(Some(port), PublishMode::Ingress)];
     let spec = ServiceSpec {
         ports: published(8080),
@@ -66,7 +66,7 @@ fn a_failed_update_that_cannot_go_back_pauses_and_says_why() {
         ..builders::service_spec("web", 2, builders::task_spec())
     };
     let mut bench = Bench::with(vec![builders::up_node(1), builders::up_node(2)], spec);
-    bench.obey_all();
+    bench.converge();
     bench.change(|spec| {
         spec.ports = published(8081);
         spec.task.force += 1;
@@ -77,7 +77,7 @@ fn a_failed_update_that_cannot_go_back_pauses_and_says_why() {
     };
     let other = builders::service(300, other);
     bench.put(Change::PutService(Arc::new(other)));
-    bench.obey();
+    bench.step_workers();
     bench.settle();
     bench.fail_new();
     let update = bench.update();
@@ -101,9 +101,9 @@ fn large(revisions: &str, bytes: usize) -> Bench {
     // An older manager keeps the cluster from writing patches.
     bench.edit_cluster(|cluster| cluster.feature_level = Feature::ServicePatches.level() - 1);
     for letter in revisions.chars() {
-        bench.obey_all();
+        bench.converge();
         bench.now += 10_000;
-        bench.obey_all();
+        bench.converge();
         let long = letter.to_string().repeat(bytes);
         bench.change(|spec| spec.task.container.env = vec![long]);
     }
@@ -112,19 +112,19 @@ fn large(revisions: &str, bytes: usize) -> Bench {
         ..Entry::default()
     };
     assert!(encode_entry(&entry).len() <= MAX_ENTRY_BYTES);
-    bench.obey();
+    bench.step_workers();
     bench.settle();
     bench.fail_new();
     bench
 }
 
 #[test]
-fn the_way_back_has_room_in_an_entry_though_older_revisions_go_for_it() {
+fn a_rollback_fits_in_an_entry_by_dropping_older_revisions() {
     let mut bench = large("abcd", 110_000);
     assert_eq!(bench.update().state, UpdateState::RollbackStarted);
-    bench.obey_all();
+    bench.converge();
     bench.now += 10_000;
-    bench.obey_all();
+    bench.converge();
     assert_eq!(bench.update().state, UpdateState::RollbackCompleted);
     let service = bench.service();
     assert!(service.spec.task.container.env[0].starts_with('c'));
@@ -133,7 +133,7 @@ fn the_way_back_has_room_in_an_entry_though_older_revisions_go_for_it() {
 }
 
 #[test]
-fn a_way_back_that_has_no_room_in_an_entry_is_a_pause() {
+fn a_rollback_that_does_not_fit_in_an_entry_pauses() {
     let bench = large("ab", 205_000);
     let update = bench.update();
     assert_eq!(update.state, UpdateState::Paused);

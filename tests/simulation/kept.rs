@@ -39,7 +39,7 @@ fn breaks(seed: u64, kept: &RegressionSeed) -> bool {
 }
 
 #[test]
-fn seeds_that_found_something_hold_and_would_find_it_again() {
+fn regression_seeds_pass_and_still_detect_their_bugs() {
     for kept in &REGRESSION_SEEDS {
         let (seed, story) = (kept.seed, kept.story);
         let broken = live(seed, None).err().unwrap_or_default();

@@ -149,10 +149,13 @@ fn a_task_with_a_secret_is_kept_off_a_release_that_knows_none() {
     assert_eq!(task.node, None);
     let reason = "no suitable node (release lacks secrets and configs on 1 node)";
     assert_eq!(task.status.error, reason);
-    let told = why(&bench.state, &task, ClusterTime::ZERO);
+    let explanation = why(&bench.state, &task, ClusterTime::ZERO);
     let by = "its release 0.0.9 does not support secrets and configs";
-    assert_eq!(told.nodes[0].by, [by]);
-    assert_eq!(told.changes, ["install this release of skep on node-1"]);
+    assert_eq!(explanation.nodes[0].by, [by]);
+    assert_eq!(
+        explanation.changes,
+        ["install this release of skep on node-1"]
+    );
     bench.edit_node(1, |node| node.description.level = KNOWN);
     bench.settle();
     assert_eq!(bench.places(), [1]);
@@ -191,9 +194,9 @@ fn a_task_without_secrets_goes_to_any_release() {
 }
 
 #[test]
-fn a_drill_is_refused_on_a_release_that_would_not_obey_it() {
+fn a_drill_is_refused_on_a_release_that_does_not_support_it() {
     let bench = Bench::new(vec![manager(builders::up_node(1)), of_old(2)]);
-    let wish = DrillOptions {
+    let options = DrillOptions {
         kind: DrillKind::Node,
         target: Some(Target::Node(NodeId::new(2))),
         fill: Fill::default(),
@@ -205,7 +208,7 @@ fn a_drill_is_refused_on_a_release_that_would_not_obey_it() {
             reachable: [NodeId::new(1)].into(),
         },
     };
-    let found = assess_drill(&bench.state, &bench.seen, ClusterTime::ZERO, &wish).unwrap();
+    let found = assess_drill(&bench.state, &bench.seen, ClusterTime::ZERO, &options).unwrap();
     let refusals = found.refusals.join("; ");
     assert!(
         refusals.contains("node-2 runs release 0.0.9, which does not support drills"),

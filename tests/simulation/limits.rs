@@ -101,9 +101,9 @@ fn revisions_and_ended_tasks_keep_a_bounded_size_of_specs() {
     for letter in 'a'..='h' {
         let large = letter.to_string().repeat(SPEC.max - 100);
         bench.change(|spec| spec.task.container.env = vec![large]);
-        bench.obey_all();
+        bench.converge();
         bench.now += 10_000;
-        bench.obey_all();
+        bench.converge();
     }
     let service = bench.service();
     let sizes = service.templates.values().map(|spec| task_size(spec));

@@ -33,7 +33,7 @@ fn back(how: impl FnOnce(&mut ServiceSpec)) -> (Bench, Arc<Task>) {
 }
 
 /// Three managers and so many workers, each with a task; all workers fall silent at 10 s.
-fn storm(workers: u8) -> Bench {
+fn mass_loss(workers: u8) -> Bench {
     let mut bench = running(workers + 3, u32::from(workers) + 3, plain);
     for number in 1..=3 {
         bench.edit_node(number, |it| it.spec.role = Role::Manager);
@@ -45,12 +45,12 @@ fn storm(workers: u8) -> Bench {
 
 #[test]
 fn managers_do_not_hide_that_all_workers_fell_silent() {
-    assert_eq!(storm(3).places()[4..], [5, 6]);
+    assert_eq!(mass_loss(3).places()[4..], [5, 6]);
 }
 
 #[test]
-fn nobody_has_its_turn_while_nodes_come_back_from_a_storm() {
-    let mut bench = storm(4);
+fn no_task_moves_while_nodes_return_after_mass_node_loss() {
+    let mut bench = mass_loss(4);
     bench.session(4, SessionState::Open);
     bench.session(5, SessionState::Open);
     assert_eq!(
@@ -63,7 +63,7 @@ fn nobody_has_its_turn_while_nodes_come_back_from_a_storm() {
 }
 
 #[test]
-fn the_first_of_a_storm_does_not_wait_for_its_turn() {
+fn the_first_node_of_a_mass_node_loss_is_not_delayed() {
     let mut bench = running(3, 3, |it| it.lost_after = Some(Duration::from_secs(60)));
     bench.session(1, SessionState::Silent);
     bench.session(2, SessionState::Silent);
@@ -75,7 +75,7 @@ fn the_first_of_a_storm_does_not_wait_for_its_turn() {
 }
 
 #[test]
-fn half_of_the_workers_are_no_storm() {
+fn half_of_the_workers_are_no_mass_node_loss() {
     let mut bench = running(4, 4, plain);
     // Of this one the leader has heard nothing yet.
     bench.seen.nodes.remove(&NodeId::new(1));
@@ -135,7 +135,7 @@ fn an_address_stays_taken_until_its_node_reports_or_is_given_up() {
 }
 
 #[test]
-fn what_came_back_serves_until_a_replacement_runs_or_waits_for_it() {
+fn a_returned_task_serves_until_its_replacement_runs() {
     let (mut bench, old) = back(plain);
     bench.complains(&bench.only(), TaskState::Preparing, "no image yet", None);
     bench.settle();
@@ -149,7 +149,7 @@ fn what_came_back_serves_until_a_replacement_runs_or_waits_for_it() {
 }
 
 #[test]
-fn what_came_back_drains_from_when_its_replacement_runs() {
+fn a_returned_task_drains_once_its_replacement_runs() {
     let (mut bench, old) = back(attached);
     let shown = |bench: &Bench| {
         let all = view(&bench.state, NodeId::new(1))
@@ -174,7 +174,7 @@ fn what_came_back_drains_from_when_its_replacement_runs() {
 }
 
 #[test]
-fn a_backend_waits_ten_seconds_and_names_who_did_not_let_go() {
+fn a_backend_waits_ten_seconds_and_names_lagging_nodes() {
     let mut bench = running(2, 1, published(PublishMode::Ingress));
     let old = bench.only();
     bench.new_version();

@@ -61,7 +61,7 @@ fn chosen(name: &str, default: u64) -> u64 {
 fn invariants_hold_in_every_world() {
     let (first, count) = (chosen("SKEP_SEED", 1), chosen("SKEP_SEEDS", SEEDS));
     let (next, end) = (AtomicU64::new(first), first + count);
-    let lived = many(
+    let results = many(
         |seed| live(seed, None),
         || Some(next.fetch_add(1, Ordering::Relaxed)).filter(|seed| *seed < end),
         |seed, broken| {
@@ -70,14 +70,14 @@ fn invariants_hold_in_every_world() {
             }
         },
     );
-    if let Some(seed) = lived.failed.first() {
+    if let Some(seed) = results.failed.first() {
         panic!(
             "{} of {count} seeds fail; replay the first with:\n  SKEP_SEED={seed} SKEP_SEEDS=1 cargo test -p skep-tests \
              --test simulation invariants_hold -- --nocapture",
-            lived.failed.len()
+            results.failed.len()
         );
     }
-    let sum = lived.summary;
+    let sum = results.summary;
     println!("{count} worlds: {sum:?}");
     if count < 100 {
         return;
@@ -102,10 +102,10 @@ fn invariants_hold_in_every_world() {
 fn secrets_and_configs_are_where_they_are_needed_and_nowhere_else() {
     let mut sum = Summary::default();
     for seed in 1..=SEEDS_WITH_FILES {
-        let lived = live_with_files(seed, None).unwrap_or_else(|broken| {
+        let results = live_with_files(seed, None).unwrap_or_else(|broken| {
             panic!("seed {seed} with files: {broken:?}");
         });
-        sum.rotations += lived.rotations;
+        sum.rotations += results.rotations;
     }
     println!(
         "{SEEDS_WITH_FILES} worlds with files: {} rotations",

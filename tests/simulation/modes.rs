@@ -142,7 +142,7 @@ fn a_global_service_is_as_asked_for_though_a_paused_node_keeps_what_it_had() {
 }
 
 #[test]
-fn a_global_task_without_room_says_so_and_waits_for_its_own_node() {
+fn a_global_task_without_capacity_waits_for_its_own_node() {
     let mut bench = two();
     bench.edit_node(1, |node| node.description.resources.memory = 1);
     let mut task = builders::task_spec();
@@ -178,7 +178,7 @@ fn a_node_that_is_removed_takes_its_global_task_with_it() {
 }
 
 #[test]
-fn a_job_runs_so_many_at_a_time_until_so_many_ended_well() {
+fn a_job_limits_concurrency_and_stops_after_enough_successes() {
     let mut bench = two();
     let mode = Mode::ReplicatedJob {
         total: 5,
@@ -224,7 +224,7 @@ fn a_job_tries_again_what_failed_and_gives_up_when_the_policy_does() {
 }
 
 #[test]
-fn a_job_whose_spec_is_forced_begins_anew() {
+fn a_job_whose_spec_is_forced_begins_again() {
     for mode in [
         Mode::ReplicatedJob {
             total: 3,
@@ -281,7 +281,7 @@ fn a_task_of_a_job_that_is_lost_with_its_node_runs_elsewhere() {
 }
 
 #[test]
-fn attempts_wait_longer_after_failures_in_a_row_and_begin_anew_after_a_steady_run() {
+fn attempts_wait_longer_after_failures_in_a_row_and_begin_again_after_a_steady_run() {
     let mut bench = two();
     let mut task = builders::task_spec();
     task.restart.delay = Duration::from_secs(1);
@@ -291,23 +291,23 @@ fn attempts_wait_longer_after_failures_in_a_row_and_begin_anew_after_a_steady_ru
     let mut waited = Vec::new();
     for _ in 0..6 {
         bench.run();
-        let begun = bench.now;
+        let started = bench.now;
         end(&mut bench, TaskState::Failed);
         bench.now = bench.wanted()[0].start_at.unwrap().millis();
-        waited.push((bench.now - begun) / 1000);
+        waited.push((bench.now - started) / 1000);
         bench.settle();
     }
     assert_eq!(waited, [1, 1, 1, 2, 4, 8]);
     bench.run();
     bench.now += 60_000;
-    let begun = bench.now;
+    let started = bench.now;
     end(&mut bench, TaskState::Failed);
     let next = bench.wanted()[0].start_at.unwrap().millis();
-    assert_eq!(next - begun, 1000, "it had run for a minute");
+    assert_eq!(next - started, 1000, "it had run for a minute");
 }
 
 #[test]
-fn every_node_is_told_the_host_names_that_a_service_gives_its_tasks() {
+fn every_node_gets_the_host_names_of_service_tasks() {
     let mut bench = two();
     bench.network();
     let mut task = TaskSpec {
@@ -320,13 +320,13 @@ fn every_node_is_told_the_host_names_that_a_service_gives_its_tasks() {
     bench.run();
     let view = view(&bench.state, NodeId::new(1));
     let endpoints = view.networks[0].endpoints.iter();
-    let mut told: Vec<String> = endpoints.filter_map(|it| it.hostname.clone()).collect();
-    told.sort();
-    assert_eq!(told, ["web-1", "web-2"]);
+    let mut hostnames: Vec<String> = endpoints.filter_map(|it| it.hostname.clone()).collect();
+    hostnames.sort();
+    assert_eq!(hostnames, ["web-1", "web-2"]);
 }
 
 #[test]
-fn a_name_leads_to_a_virtual_address_or_by_dnsrr_to_the_tasks() {
+fn a_name_resolves_to_a_vip_or_by_dnsrr_to_the_tasks() {
     let mut bench = two();
     bench.network();
     let task = TaskSpec {

@@ -132,7 +132,7 @@ fn a_surge_is_seen_in_a_service_that_changed_at_the_same_time() {
 }
 
 #[test]
-fn a_surge_that_is_called_off_leaves_one_task_in_a_slot() {
+fn a_surge_that_is_cancelled_leaves_one_task_in_a_slot() {
     let mut bench = two();
     bench.create(1, builders::task_spec());
     bench.settle();
@@ -146,7 +146,7 @@ fn a_surge_that_is_called_off_leaves_one_task_in_a_slot() {
 }
 
 #[test]
-fn a_surge_ends_at_once_what_does_not_run_and_what_belongs_to_the_node() {
+fn a_surge_stops_non_running_and_node_bound_tasks_at_once() {
     let mut bench = two();
     bench.create_as(Mode::Global, builders::task_spec());
     bench.settle();
@@ -175,7 +175,7 @@ fn a_node_that_surges_and_is_lost_is_lost() {
 }
 
 #[test]
-fn what_a_drain_would_leave_without_a_place_is_known_before() {
+fn tasks_that_a_drain_would_strand_are_known_in_advance() {
     let mut bench = two();
     let mut task = builders::task_spec();
     task.reservations.memory = 400 * MIB;
@@ -198,7 +198,7 @@ fn what_a_drain_would_leave_without_a_place_is_known_before() {
 }
 
 #[test]
-fn a_patient_service_keeps_its_tasks_on_a_silent_node_for_longer() {
+fn lost_after_keeps_tasks_on_a_silent_node_for_longer() {
     let mut bench = two();
     bench.create(2, builders::task_spec());
     bench.edit(|service| {
@@ -335,7 +335,7 @@ fn with_volume() -> TaskSpec {
 }
 
 #[test]
-fn what_came_back_serves_until_its_replacement_runs_and_one_without_volumes_may_start_beside_it() {
+fn a_returned_task_serves_until_replaced_and_may_overlap_without_volumes() {
     let mut bench = two();
     let mut task = with_volume();
     task.container.mounts.clear();
@@ -431,7 +431,7 @@ fn a_place_that_one_task_cannot_have_yet_is_still_there_for_the_others() {
 }
 
 #[test]
-fn nodes_that_fall_silent_one_after_the_other_are_no_storm() {
+fn nodes_that_fall_silent_one_by_one_are_no_mass_node_loss() {
     let mut bench = many(5);
     bench.create(5, builders::task_spec());
     bench.settle();

@@ -25,7 +25,7 @@ fn facts(bench: &Bench) -> Vec<String> {
 }
 
 #[test]
-fn what_was_looked_at_is_left_to_a_full_pass() {
+fn already_planned_objects_are_left_to_a_full_pass() {
     let mut bench = running(2, 1, plain);
     bench.set(1, Availability::Drain);
     bench.seen.looked = bench.state.applied();
@@ -50,7 +50,7 @@ fn what_was_looked_at_is_left_to_a_full_pass() {
 }
 
 #[test]
-fn what_runs_as_it_should_is_in_no_index_that_every_pass_reads() {
+fn steady_tasks_are_in_no_per_pass_index() {
     let mut bench = running(1, 2, attached);
     let state = &bench.state;
     assert!(state.filled(WEB).eq([1, 2].map(Slot::Replica)));
@@ -71,7 +71,7 @@ fn an_update_is_written_in_facts_that_fit_beside_a_report() {
     bench.revise(|it| it.task.force += 1);
     assert_eq!(facts(&bench), ["Progressed", "Replaced", "PutTask"]);
     first.change(|it| (it.task.force, it.update.order) = (1, UpdateOrder::StartFirst));
-    first.obey();
+    first.step_workers();
     assert_eq!(facts(&first), ["Progressed", "Replaced"]);
 }
 

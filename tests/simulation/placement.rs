@@ -50,7 +50,7 @@ fn with_gpus(number: u8, gpus: u64) -> Node {
 }
 
 #[test]
-fn a_preference_spreads_over_what_nodes_say_and_not_over_nodes() {
+fn a_preference_spreads_over_label_values_and_not_over_nodes() {
     let mut bench = in_zones(&[("a", ""), ("a", ""), ("a", ""), ("b", "")]);
     let task = TaskSpec {
         spread: vec![label("zone")],
@@ -75,7 +75,7 @@ fn preferences_nest() {
 }
 
 #[test]
-fn a_preference_counts_what_runs_already_and_goes_on_where_a_part_is_full() {
+fn a_preference_counts_what_runs_already_and_continues_where_a_part_is_full() {
     let mut bench = in_zones(&[("a", ""), ("b", "")]);
     let task = TaskSpec {
         spread: vec![label("zone")],
@@ -102,10 +102,10 @@ fn tasks_that_start_first_are_spread_as_if_the_old_ones_had_gone() {
     let mut bench = Bench::serving(3, 3, update);
     bench.new_version();
     for _ in 0..3 {
-        bench.obey_all();
+        bench.converge();
         bench.now += 10_000;
     }
-    bench.obey_all();
+    bench.converge();
     assert_eq!(bench.running(2), 3);
     for number in 1..=3 {
         assert_eq!(bench.state.spread_of(WEB, NodeId::new(number)), 1);
@@ -274,7 +274,7 @@ fn a_pending_task_is_placed_in_the_plan_after_whatever_frees_its_place() {
 }
 
 #[test]
-fn a_task_says_why_every_node_refuses_it_and_what_would_place_it() {
+fn a_task_reports_why_every_node_refuses_it_and_what_would_place_it() {
     let mut bench = in_zones(&[("a", ""), ("b", ""), ("b", "")]);
     bench.set(1, Availability::Pause);
     bench.edit_node(3, |node| node.description.resources.memory = 64 * MIB);
@@ -284,9 +284,9 @@ fn a_task_says_why_every_node_refuses_it_and_what_would_place_it() {
     };
     bench.create(1, task);
     bench.settle();
-    let told = why(&bench.state, &bench.wanted()[0], ClusterTime::ZERO);
-    assert_eq!(told.reason, "no node takes it: 3 nodes refused");
-    let by: Vec<Vec<&str>> = told
+    let explanation = why(&bench.state, &bench.wanted()[0], ClusterTime::ZERO);
+    assert_eq!(explanation.reason, "no node takes it: 3 nodes refused");
+    let by: Vec<Vec<&str>> = explanation
         .nodes
         .iter()
         .map(|it| it.by.iter().map(String::as_str).collect())
@@ -303,7 +303,7 @@ fn a_task_says_why_every_node_refuses_it_and_what_would_place_it() {
         ]
     );
     let change = "activate node-1: skep node update --availability active node-1";
-    assert_eq!(told.changes, [change]);
+    assert_eq!(explanation.changes, [change]);
 }
 
 #[test]
@@ -351,8 +351,8 @@ fn the_smallest_change_is_named_for_each_filter_and_works() {
         bench = two();
         bench.create(1, spec);
         bench.settle();
-        let told = why(&bench.state, &bench.wanted()[0], ClusterTime::ZERO);
-        assert_eq!(told.changes, [change]);
+        let explanation = why(&bench.state, &bench.wanted()[0], ClusterTime::ZERO);
+        assert_eq!(explanation.changes, [change]);
     }
     bench.create_port_clash();
 }
@@ -369,10 +369,13 @@ impl Bench {
             self.settle();
         }
         let mut tasks = self.state.tasks_of(ServiceId::new(101));
-        let told = why(&self.state, tasks.next().unwrap(), ClusterTime::ZERO);
-        assert_eq!(told.nodes[0].by, ["port 8080 in use by service \"web\""]);
+        let explanation = why(&self.state, tasks.next().unwrap(), ClusterTime::ZERO);
+        assert_eq!(
+            explanation.nodes[0].by,
+            ["port 8080 in use by service \"web\""]
+        );
         let change = "stop the task that uses port 8080 on node-1 (service \"web\"), or publish another port";
-        assert_eq!(told.changes, [change]);
+        assert_eq!(explanation.changes, [change]);
     }
 }
 

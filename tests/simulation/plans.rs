@@ -93,24 +93,24 @@ fn tasks_of_a_silent_node_are_replaced_at_once_and_given_up_on_its_return() {
     let lost = bench.tasks(|task| task.node == Some(NodeId::new(1)));
     bench.seen.nodes.get_mut(&NodeId::new(1)).unwrap().session = SessionState::Silent;
     bench.settle();
-    let wanted = bench.wanted();
-    assert_eq!(wanted.len(), 2);
+    let desired = bench.wanted();
+    assert_eq!(desired.len(), 2);
     assert!(
-        wanted
+        desired
             .iter()
             .all(|task| task.node == Some(NodeId::new(2)) && task.start_at.is_none())
     );
     bench.seen.nodes.get_mut(&NodeId::new(1)).unwrap().session = SessionState::Open;
     bench.settle();
-    let told = assign(&bench.state, NodeId::new(1), 1).tasks[&lost[0].id].clone();
+    let assignment = assign(&bench.state, NodeId::new(1), 1).tasks[&lost[0].id].clone();
     assert_eq!(
-        (told.desired, told.drained),
+        (assignment.desired, assignment.drained),
         (TaskState::Shutdown, false),
         "not yet replaced"
     );
     bench.run();
-    let told = assign(&bench.state, NodeId::new(1), 1).tasks[&lost[0].id].clone();
-    assert!(told.drained, "the replacement runs");
+    let assignment = assign(&bench.state, NodeId::new(1), 1).tasks[&lost[0].id].clone();
+    assert!(assignment.drained, "the replacement runs");
 }
 
 #[test]
@@ -190,9 +190,9 @@ fn a_policy_ends_the_attempts() {
         bench.create(1, task);
         bench.settle();
         for _ in 0..5 {
-            let wanted = bench.wanted().remove(0);
-            if !wanted.status.state.ended() {
-                bench.see(&wanted, ended);
+            let desired = bench.wanted().remove(0);
+            if !desired.status.state.ended() {
+                bench.see(&desired, ended);
             }
             bench.settle();
         }
@@ -295,8 +295,8 @@ fn failed_tasks_are_kept_up_to_the_history() {
     bench.create(1, task);
     bench.settle();
     for _ in 0..8 {
-        let wanted = bench.wanted().remove(0);
-        bench.see(&wanted, TaskState::Failed);
+        let desired = bench.wanted().remove(0);
+        bench.see(&desired, TaskState::Failed);
         let last = bench.settle();
         // After some of them there is a delay.
         bench.now = last.wake_at.map_or(bench.now, ClusterTime::millis);
@@ -313,8 +313,8 @@ fn a_node_where_the_service_failed_five_times_is_taken_last() {
     bench.create(1, task);
     bench.settle();
     for _ in 0..5 {
-        let wanted = bench.wanted().remove(0);
-        bench.see(&wanted, TaskState::Failed);
+        let desired = bench.wanted().remove(0);
+        bench.see(&desired, TaskState::Failed);
         bench.settle();
     }
     let node = builders::up_node(2);
@@ -428,7 +428,7 @@ fn published_ports_take_no_node_its_way_to_the_others() {
 }
 
 #[test]
-fn published_ports_leave_room_for_other_networks_in_a_small_pool() {
+fn published_ports_leave_space_for_other_networks_in_a_small_pool() {
     let mut bench = Bench::new(vec![builders::up_node(1)]);
     let mut cluster = Cluster::clone(bench.state.cluster().unwrap());
     cluster.spec.pool = "10.9.0.0/20".parse().unwrap();

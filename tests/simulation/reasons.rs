@@ -11,7 +11,7 @@ use skep_proto::time::ClusterTime;
 
 use crate::bench::{Bench, OTHER, only_on, plain, published, running};
 
-fn told(bench: &Bench, task: &Task) -> Explanation {
+fn explain(bench: &Bench, task: &Task) -> Explanation {
     why(
         &bench.state,
         &bench.task(task),
@@ -21,9 +21,9 @@ fn told(bench: &Bench, task: &Task) -> Explanation {
 
 /// Of the task that waits: what the first node says, and how the advice ends.
 #[track_caller]
-fn check(bench: &Bench, said: &str, advice: &str) {
-    let found = told(bench, &bench.tasks(|it| it.node.is_none())[0]);
-    assert_eq!(found.nodes[0].by.join("; "), said);
+fn check(bench: &Bench, expected: &str, advice: &str) {
+    let found = explain(bench, &bench.tasks(|it| it.node.is_none())[0]);
+    assert_eq!(found.nodes[0].by.join("; "), expected);
     assert!(found.changes.join("; ").ends_with(advice), "{found:?}");
 }
 
@@ -56,7 +56,7 @@ fn a_constraint_is_met_by_a_label_or_dropped() {
 }
 
 #[test]
-fn what_is_short_is_told_with_what_is_left() {
+fn a_shortage_is_reported_with_the_remaining_amount() {
     let cpu = |nano| running(1, 2, |it| it.task.reservations.nano_cpus = nano);
     assert_eq!(cpu(2_000_000_000).places(), [1, 1]);
     check(
@@ -73,7 +73,7 @@ fn what_is_short_is_told_with_what_is_left() {
 }
 
 #[test]
-fn a_port_is_told_with_who_holds_it_and_taken_in_the_pass_that_frees_it() {
+fn a_port_conflict_names_the_holder_and_ends_when_it_is_freed() {
     let mut bench = running(1, 0, published(PublishMode::Host));
     bench.other(1, published(PublishMode::Host));
     bench.scale(1);
@@ -88,7 +88,7 @@ fn a_port_is_told_with_who_holds_it_and_taken_in_the_pass_that_frees_it() {
     let holds = bench.state.tasks_of(OTHER).next().unwrap().clone();
     bench.see(&holds, TaskState::Shutdown);
     assert!(
-        told(&bench, &bench.only())
+        explain(&bench, &bench.only())
             .reason
             .ends_with("about to be placed")
     );
@@ -127,7 +127,7 @@ fn a_sticky_volume_is_waited_for_where_it_is() {
 }
 
 #[test]
-fn a_label_is_less_to_ask_than_more_tasks_on_a_node() {
+fn a_label_is_suggested_before_more_tasks_per_node() {
     let mut bench = running(2, 2, |it| {
         only_on("node.labels.a==b")(it);
         it.task.max_per_node = Some(1);
@@ -138,7 +138,7 @@ fn a_label_is_less_to_ask_than_more_tasks_on_a_node() {
 }
 
 #[test]
-fn a_node_that_takes_nothing_says_all_that_is_in_the_way() {
+fn an_ineligible_node_lists_all_reasons() {
     let mut bench = Bench::new(vec![builders::node(1)]);
     bench.session(1, SessionState::Away);
     bench.create(1, builders::task_spec());
@@ -151,11 +151,11 @@ fn a_node_that_takes_nothing_says_all_that_is_in_the_way() {
 }
 
 #[test]
-fn a_global_task_asks_its_own_node_alone() {
+fn a_global_task_considers_only_its_own_node() {
     let bench = running(2, 0, |it| {
         (it.mode, it.task.reservations.memory) = (Mode::Global, u64::MAX)
     });
-    assert_eq!(told(&bench, &bench.wanted()[0]).nodes.len(), 1);
+    assert_eq!(explain(&bench, &bench.wanted()[0]).nodes.len(), 1);
 }
 
 #[test]
@@ -189,12 +189,12 @@ fn a_task_that_has_ended_says_what_comes_next() {
         });
         let task = bench.only();
         bench.see(&task, state);
-        assert!(told(&bench, &task).reason.ends_with(next), "{next}");
+        assert!(explain(&bench, &task).reason.ends_with(next), "{next}");
         bench.put(Change::SetDesired {
             task: task.id,
             desired: TaskState::Shutdown,
         });
-        assert!(told(&bench, &task).reason.ends_with("none is wanted"));
+        assert!(explain(&bench, &task).reason.ends_with("none is wanted"));
     }
 }
 
@@ -205,14 +205,14 @@ fn a_task_with_a_node_says_what_it_waits_for() {
     let next = bench.only();
     bench.see(&next, TaskState::Ready);
     assert!(
-        told(&bench, &next)
+        explain(&bench, &next)
             .reason
             .ends_with("when the previous task has stopped")
     );
     bench.session(1, SessionState::Left);
     bench.settle();
     assert_eq!(
-        told(&bench, &next).reason,
+        explain(&bench, &next).reason,
         "its node node-1 is down: it left"
     );
 }
@@ -226,7 +226,7 @@ fn a_task_that_is_to_end_waits_for_no_node() {
         desired: TaskState::Remove,
     });
     assert!(
-        told(&bench, &task)
+        explain(&bench, &task)
             .reason
             .starts_with("it is being stopped")
     );

@@ -37,7 +37,7 @@ fn roots(issuer: [u8; 3], trusted: [u8; 3]) -> Option<Roots> {
 }
 
 /// A rotation that has just begun, with these nodes.
-fn begun(nodes: Vec<Node>) -> Bench {
+fn start_rotation(nodes: Vec<Node>) -> Bench {
     let mut bench = Bench::new(nodes);
     let cluster = Cluster::clone(bench.state.cluster().unwrap());
     bench.put(Change::PutCluster(Arc::new(Cluster {
@@ -52,7 +52,7 @@ fn begun(nodes: Vec<Node>) -> Bench {
     bench
 }
 
-fn says(bench: &mut Bench, number: u8, roots: Option<Roots>) {
+fn report_roots(bench: &mut Bench, number: u8, roots: Option<Roots>) {
     let id = NodeId::new(u128::from(number));
     let mut node = Node::clone(bench.state.node(id).unwrap());
     node.description.roots = roots;
@@ -76,7 +76,7 @@ fn a_rotation_is_over_when_the_last_node_has_what_the_next_root_signed() {
         },
         ..builders::up_node(3)
     };
-    let mut bench = begun(vec![builders::up_node(1), builders::up_node(2), down]);
+    let mut bench = start_rotation(vec![builders::up_node(1), builders::up_node(2), down]);
     bench.seen.nodes.clear();
     bench.settle();
     for (number, has) in [
@@ -85,7 +85,7 @@ fn a_rotation_is_over_when_the_last_node_has_what_the_next_root_signed() {
         (3, roots(NEXT, OLD)),
         (2, None),
     ] {
-        says(&mut bench, number, has);
+        report_roots(&mut bench, number, has);
         assert!(!is_over(&bench), "{number} {has:?}");
     }
     let before = bench.state.cluster().unwrap().clone();
@@ -93,7 +93,7 @@ fn a_rotation_is_over_when_the_last_node_has_what_the_next_root_signed() {
     assert_eq!(before.issuer(), &authority(NEXT));
     assert_eq!(before.bridge(), [CROSS, NEXT]);
 
-    says(&mut bench, 2, roots(NEXT, OLD));
+    report_roots(&mut bench, 2, roots(NEXT, OLD));
     let after = bench.state.cluster().unwrap();
     assert_eq!(after.authority, authority(NEXT));
     assert_eq!(after.tokens, tokens());
@@ -105,9 +105,9 @@ fn a_rotation_is_over_when_the_last_node_has_what_the_next_root_signed() {
 fn a_rotation_waits_for_a_node_that_is_down_until_it_is_removed() {
     let mut lost = builders::up_node(2);
     lost.status.state = NodeState::Down;
-    let mut bench = begun(vec![builders::up_node(1), lost]);
+    let mut bench = start_rotation(vec![builders::up_node(1), lost]);
     bench.seen.nodes.remove(&NodeId::new(2));
-    says(&mut bench, 1, roots(NEXT, OLD));
+    report_roots(&mut bench, 1, roots(NEXT, OLD));
     assert!(!is_over(&bench));
     let node = NodeId::new(2);
     let version = bench.state.node(node).unwrap().version;

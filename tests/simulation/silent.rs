@@ -64,7 +64,7 @@ fn clients_of_a_silent_node_stay_connected_until_its_task_is_replaced() {
 }
 
 #[test]
-fn a_node_goes_on_leading_clients_to_its_own_tasks_while_it_is_not_up() {
+fn a_node_keeps_routing_to_its_own_tasks_while_it_is_not_up() {
     let mut bench = running(Mode::Replicated { replicas: 2 });
     let own = task_of(&bench, 2);
     // All are silent: replacement is paced, and it is the other node's turn first.
@@ -93,7 +93,7 @@ fn a_change_of_a_silent_nodes_task_gives_its_network_a_revision_to_acknowledge()
 }
 
 #[test]
-fn what_belongs_to_a_silent_node_is_gone_from_all_others() {
+fn backends_of_a_silent_node_are_removed_from_all_others() {
     let mut bench = running(Mode::Global);
     let own = task_of(&bench, 1);
     bench.session(1, SessionState::Silent);

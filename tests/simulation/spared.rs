@@ -44,7 +44,7 @@ fn a_constraint_replaces_only_the_tasks_whose_node_does_not_meet_it() {
         bench.label(1, "disk", "ssd");
         let [first, second] = ids(&bench).try_into().unwrap();
         bench.change(only_on("node.labels.disk==ssd"));
-        bench.obey_all();
+        bench.converge();
         bench.at(10_000);
         assert!(ids(&bench).contains(&first) && !ids(&bench).contains(&second));
         assert_eq!(bench.update().state, UpdateState::Completed);
@@ -92,7 +92,7 @@ fn crowded(how: impl FnOnce(&mut ServiceSpec)) -> Bench {
     let mut bench = running(1, 2, how);
     bench.join(builders::up_node(2));
     bench.scale(4);
-    bench.obey_all();
+    bench.converge();
     assert_eq!(bench.places(), [1, 1, 2, 2]);
     bench.scale(2);
     bench.settle();
@@ -110,13 +110,13 @@ fn a_scale_down_moves_a_task_start_first_to_stay_spread() {
     let mut bench = crowded(plain);
     assert_eq!((bench.running(1), bench.places()), (2, vec![1, 1, 2]));
     let mut failing = bench.clone();
-    bench.obey_all();
+    bench.converge();
     assert_eq!(
         (bench.places(), slots(&bench)),
         (vec![1, 2], vec!["1".into(), "2".into()])
     );
     failing.reports(&replacement(&failing), TaskState::Failed, Some(1));
-    failing.obey_all();
+    failing.converge();
     assert_eq!(failing.places(), [1, 1], "the move is called off");
     for mut bench in [bench, failing] {
         bench.at(10_000);
@@ -125,10 +125,10 @@ fn a_scale_down_moves_a_task_start_first_to_stay_spread() {
 }
 
 #[test]
-fn a_move_waits_for_the_room_that_surplus_tasks_give_up() {
+fn a_move_waits_for_the_capacity_that_surplus_tasks_free() {
     let mut bench = crowded(|it| it.task.reservations.memory = 400 * builders::MIB);
     assert_eq!(replacement(&bench).node, None);
-    bench.obey_all();
+    bench.converge();
     assert_eq!(bench.places(), [1, 2]);
 }
 
@@ -154,7 +154,7 @@ fn a_scale_down_keeps_a_running_task_over_a_pending_one() {
     let mut bench = running(2, 2, |it| it.task.max_per_node = Some(1));
     let kept = bench.wanted()[1].clone();
     bench.set(bench.wanted()[0].node.unwrap().bits(), Availability::Drain);
-    bench.obey_all();
+    bench.converge();
     bench.scale(1);
     bench.settle();
     let only = bench.only();
@@ -186,14 +186,14 @@ fn a_started_task_without_restarts_is_never_started_again() {
         fault(&mut bench);
         bench.settle();
         bench.now = 60_000;
-        bench.obey_all();
+        bench.converge();
         assert!(
             bench.state.tasks_of(WEB).all(|it| it.id == first),
             "{mode:?}"
         );
         assert_eq!(result(&bench), OutcomeState::Failed);
         bench.new_version();
-        bench.obey_all();
+        bench.converge();
         assert_eq!(
             (bench.running(1), bench.running(2)),
             (0, 1),
@@ -258,7 +258,7 @@ fn a_scale_down_renumbers_a_task_unless_a_template_may_print_its_slot() {
         });
         let second = bench.wanted()[1].id;
         bench.set(bench.wanted()[0].node.unwrap().bits(), Availability::Drain);
-        bench.obey_all();
+        bench.converge();
         bench.scale(1);
         bench.settle();
         assert_eq!(bench.only().id == second, kept, "{text}");
@@ -297,7 +297,7 @@ fn a_scale_down_in_a_paused_update_keeps_the_old_task_that_works() {
     let mut bench = running(1, 2, |it| it.update.delay = Duration::from_secs(5));
     let healthy = bench.wanted()[1].id;
     bench.new_version();
-    bench.obey_all();
+    bench.converge();
     bench.reports(&bench.wanted()[0], TaskState::Failed, Some(1));
     bench.settle();
     assert_eq!(bench.update().state, UpdateState::Paused);
@@ -318,7 +318,7 @@ fn a_version_that_was_scaled_to_zero_and_never_ran_is_no_rollback_target() {
             it.mode = Mode::Replicated { replicas };
             it.task.force += 1;
         });
-        bench.obey_all();
+        bench.converge();
         bench.at(bench.now + 60_000);
     }
     assert_eq!(bench.service().rollback_target().unwrap().spec.task, first);

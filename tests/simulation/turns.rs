@@ -26,7 +26,7 @@ fn first(spec: &mut ServiceSpec) {
 }
 
 /// Two replicas, of which the first is being replaced; its new task is to start now.
-fn begun(how: impl FnOnce(&mut ServiceSpec)) -> (Bench, Arc<Task>) {
+fn start_update(how: impl FnOnce(&mut ServiceSpec)) -> (Bench, Arc<Task>) {
     let mut bench = running(2, 2, how);
     bench.new_version();
     for old in bench.tasks(|it| it.desired == TaskState::Shutdown) {
@@ -84,7 +84,7 @@ fn slots_in_which_nothing_is_lost_do_not_wait_for_their_turn() {
     bench.settle();
     assert_eq!(at_once(&bench), 2, "it is tried again");
     bench.now = 5000;
-    bench.obey_all();
+    bench.converge();
     assert_eq!(at_once(&bench), 1, "it runs again");
 }
 
@@ -98,7 +98,7 @@ fn a_place_that_is_given_up_goes_to_the_same_slot() {
     bench.remove_node(1);
     bench.settle();
     bench.new_version();
-    bench.obey_all();
+    bench.converge();
     assert_eq!((bench.running(1), bench.running(2)), (0, 2));
 }
 
@@ -118,7 +118,7 @@ fn a_task_that_starts_first_goes_where_the_old_one_leaves_and_takes_its_time() {
 }
 
 #[test]
-fn what_has_not_come_to_run_ends_before_the_next_one_starts() {
+fn a_task_that_never_ran_stops_before_the_next_one_starts() {
     let mut bench = running(1, 0, first);
     bench.scale(1);
     bench.settle();
@@ -127,18 +127,18 @@ fn what_has_not_come_to_run_ends_before_the_next_one_starts() {
 }
 
 #[test]
-fn an_update_goes_on_when_the_task_that_it_waits_for_goes_with_its_node() {
+fn an_update_continues_when_the_task_that_it_waits_for_goes_with_its_node() {
     let mut bench = running(3, 3, plain);
     let home = bench.wanted()[0].node.unwrap();
     bench.new_version();
     bench.remove_node(home.bits());
-    bench.obey_all();
+    bench.converge();
     assert_eq!(bench.running(2), 3);
 }
 
 #[test]
 fn a_slot_that_is_scaled_away_is_not_waited_for() {
-    let (mut bench, _) = begun(|it| it.update.parallelism = 0);
+    let (mut bench, _) = start_update(|it| it.update.parallelism = 0);
     bench.scale(1);
     bench.settle();
     assert_eq!(replacing(&bench), ["1"]);
@@ -151,14 +151,14 @@ fn an_update_waits_where_no_node_takes_tasks_and_for_its_last_delay() {
     bench.new_version();
     assert_eq!(bench.update().state, UpdateState::Updating);
     bench.set(1, Availability::Active);
-    bench.obey_all();
+    bench.converge();
     bench.at(3_599_999);
     assert_eq!(bench.update().state, UpdateState::Updating);
 }
 
 #[test]
 fn a_task_fails_an_update_by_its_own_end() {
-    for (state, error, code, said) in [
+    for (state, error, code, expected) in [
         (TaskState::Rejected, "no image", None, "rejected: no image"),
         (TaskState::Complete, "", Some(0), "ended with exit code 0"),
         (
@@ -180,11 +180,11 @@ fn a_task_fails_an_update_by_its_own_end() {
             "update in progress",
         ),
     ] {
-        let (mut bench, new) = begun(plain);
+        let (mut bench, new) = start_update(plain);
         bench.complains(&new, state, error, code);
         bench.settle();
         assert!(
-            bench.update().message.ends_with(said),
+            bench.update().message.ends_with(expected),
             "{}",
             bench.update().message
         );
@@ -200,12 +200,12 @@ fn a_task_that_runs_has_no_deadline_and_is_watched_for_the_monitor_time_or_the_d
         (HOUR, 3_599_999, true),
         (HOUR, 3_600_000, false),
     ] {
-        let (mut bench, _) = begun(|it| {
+        let (mut bench, _) = start_update(|it| {
             (it.update.delay, it.update.progress_deadline) = (delay, Some(Duration::from_secs(1)))
         });
         let first = bench.wanted().remove(0);
         bench.run();
-        bench.obey_all();
+        bench.converge();
         bench.now = now;
         bench.reports(&first, TaskState::Failed, Some(3));
         bench.settle();
@@ -215,8 +215,9 @@ fn a_task_that_runs_has_no_deadline_and_is_watched_for_the_monitor_time_or_the_d
 
 #[test]
 fn the_delay_after_a_failure_counts_from_it() {
-    let (mut bench, _) =
-        begun(|it| (it.update.delay, it.update.failure_action) = (HOUR, FailureAction::Continue));
+    let (mut bench, _) = start_update(|it| {
+        (it.update.delay, it.update.failure_action) = (HOUR, FailureAction::Continue)
+    });
     bench.now = 3000;
     bench.fail_new();
     for (now, slot) in [(3_602_999, "1"), (3_603_000, "2")] {
@@ -226,7 +227,7 @@ fn the_delay_after_a_failure_counts_from_it() {
 }
 
 #[test]
-fn beside_an_old_task_a_failed_one_is_not_tried_again_until_the_update_goes_on() {
+fn beside_an_old_task_a_failed_one_is_not_tried_again_until_the_update_continues() {
     let mut bench = running(1, 1, first);
     bench.new_version();
     bench.fail_new();
@@ -234,13 +235,13 @@ fn beside_an_old_task_a_failed_one_is_not_tried_again_until_the_update_goes_on()
     assert!(!service_summary(&bench.state, &bench.service()).converged);
     assert_eq!(ended(&bench), []);
     resume(&mut bench);
-    bench.obey_all();
+    bench.converge();
     assert_eq!(bench.only().template, 2);
 }
 
 #[test]
 fn a_resumed_update_has_its_whole_deadline_again_and_still_stops_first() {
-    let (mut failed, new) = begun(|it| it.update.progress_deadline = Some(HOUR));
+    let (mut failed, new) = start_update(|it| it.update.progress_deadline = Some(HOUR));
     failed.see(&new, TaskState::Starting);
     let mut by_hand = failed.clone();
     by_hand.take(paused(&by_hand.service(), String::new()).unwrap());
@@ -258,16 +259,16 @@ fn a_resumed_update_has_its_whole_deadline_again_and_still_stops_first() {
 
 #[test]
 fn a_resumed_update_tries_again_what_no_policy_would() {
-    let (mut bench, _) = begun(|it| it.task.restart.condition = RestartCondition::None);
+    let (mut bench, _) = start_update(|it| it.task.restart.condition = RestartCondition::None);
     bench.fail_new();
     resume(&mut bench);
-    bench.obey_all();
+    bench.converge();
     assert_eq!(bench.running(2), 2);
 }
 
 #[test]
 fn a_drain_in_an_update_holds_nothing_back() {
-    let (mut bench, new) = begun(|it| it.update.delay = HOUR);
+    let (mut bench, new) = start_update(|it| it.update.delay = HOUR);
     bench.run();
     bench.join(builders::up_node(3));
     bench.set(bench.wanted()[1].node.unwrap().bits(), Availability::Drain);
@@ -282,8 +283,8 @@ fn a_drain_in_an_update_holds_nothing_back() {
 }
 
 #[test]
-fn a_way_back_has_settings_of_its_own_which_can_be_changed_on_it() {
-    let (mut bench, _) = begun(|it| it.rollback.parallelism = 7);
+fn a_rollback_has_its_own_settings_which_can_be_changed() {
+    let (mut bench, _) = start_update(|it| it.rollback.parallelism = 7);
     let parallelism = |bench: &Bench| bench.update().config.parallelism;
     let mut faster = bench.clone();
     faster.change(|it| it.update.parallelism = 2);
@@ -307,7 +308,7 @@ fn a_failed_update_takes_back_its_own_replicas_at_once_and_only_once() {
             (FailureAction::Rollback, FailureAction::Rollback);
     });
     bench.change(|it| (it.task.force, it.mode) = (1, Mode::Replicated { replicas: 2 }));
-    bench.obey_all();
+    bench.converge();
     bench.now = 1000;
     bench.reports(&bench.wanted()[0], TaskState::Failed, Some(1));
     assert!(
@@ -317,7 +318,7 @@ fn a_failed_update_takes_back_its_own_replicas_at_once_and_only_once() {
             .iter()
             .any(|it| matches!(it, Change::PutTask(task) if task.template == 1))
     );
-    bench.obey_all();
+    bench.converge();
     assert_eq!(
         (bench.only().template, bench.service().updated.unix_millis()),
         (1, 1000)
@@ -336,13 +337,13 @@ fn the_revision_before_is_one_that_differs() {
 }
 
 #[test]
-fn a_drain_that_is_called_off_in_a_pause_leaves_one_task_of_the_old_version() {
+fn a_drain_that_is_cancelled_in_a_pause_leaves_one_task_of_the_old_version() {
     let mut bench = running(2, 1, plain);
     bench.revise(|it| it.task.force += 1);
     bench.take(paused(&bench.service(), String::new()).unwrap());
     bench.set(1, Availability::Surge);
     bench.settle();
-    bench.obey();
+    bench.step_workers();
     bench.set(1, Availability::Active);
     bench.settle();
     assert_eq!(bench.only().template, 1);
@@ -360,7 +361,7 @@ fn a_job_with_a_new_spec_has_done_nothing_yet() {
 }
 
 #[test]
-fn a_job_before_runs_its_own_command_and_answers_to_nothing() {
+fn a_pre_update_job_runs_its_own_command_and_has_no_endpoints() {
     let mut spec = builders::service_spec("web", 3, builders::task_spec());
     (spec.lost_after, spec.task.max_per_node) = (Some(HOUR), Some(1));
     let own = &mut spec.task.container;

@@ -29,9 +29,9 @@ fn nothing_is_marked(bench: &Bench) {
 }
 
 fn only(bench: &Bench) -> Arc<Task> {
-    let mut wanted = bench.wanted();
-    assert_eq!(wanted.len(), 1);
-    wanted.remove(0)
+    let mut desired = bench.wanted();
+    assert_eq!(desired.len(), 1);
+    desired.remove(0)
 }
 
 fn with_port(name: &str, id: ServiceId, task: TaskSpec) -> Change {
@@ -174,7 +174,7 @@ fn an_update_was_watched_for_long_enough() {
 }
 
 #[test]
-fn somebody_else_leaves_a_host_port_and_room() {
+fn another_service_frees_a_host_port_and_capacity() {
     let mut bench = Bench::new(vec![builders::up_node(1)]);
     let mut large = builders::task_spec();
     large.reservations.memory = 700 * MIB;
@@ -196,7 +196,7 @@ fn somebody_else_leaves_a_host_port_and_room() {
 }
 
 #[test]
-fn somebody_else_gives_back_a_virtual_address() {
+fn another_service_releases_a_vip() {
     let mut bench = two();
     bench.small_network();
     let attached = TaskSpec {

@@ -24,7 +24,7 @@ impl Bench {
             ..builders::service_spec("web", replicas, builders::task_spec())
         };
         let mut bench = Self::with((1..=nodes).map(builders::up_node).collect(), spec);
-        bench.obey_all();
+        bench.converge();
         assert_eq!(bench.running(1), replicas as usize);
         bench
     }
@@ -86,7 +86,7 @@ impl Bench {
     }
 
     /// Workers do at once what they are told now; no plan is made.
-    pub(super) fn obey(&mut self) -> bool {
+    pub(super) fn step_workers(&mut self) -> bool {
         let behind = self.tasks(|task| {
             let reached = match task.desired {
                 TaskState::Ready | TaskState::Running => task.desired,
@@ -102,10 +102,10 @@ impl Bench {
     }
 
     /// Workers and plans go on until nothing moves at this time.
-    pub(super) fn obey_all(&mut self) {
+    pub(super) fn converge(&mut self) {
         for _ in 0..200 {
             self.settle();
-            if !self.obey() {
+            if !self.step_workers() {
                 return;
             }
         }
@@ -146,7 +146,7 @@ fn replicas_are_replaced_one_by_one_and_watched() {
     let mut least = 3;
     loop {
         least = least.min(bench.running(1) + bench.running(2));
-        if !bench.obey() {
+        if !bench.step_workers() {
             break;
         }
         bench.settle();
@@ -209,14 +209,14 @@ fn the_next_batch_waits_for_the_delay() {
     };
     let mut bench = Bench::serving(2, 4, update);
     bench.new_version();
-    bench.obey_all();
+    bench.converge();
     assert_eq!((bench.running(1), bench.running(2)), (2, 2));
     assert_eq!(
         bench.settle().wake_at,
         Some(ClusterTime::from_millis(5000)).max(Some(ClusterTime::from_millis(10_000)))
     );
     bench.now = 10_000;
-    bench.obey_all();
+    bench.converge();
     assert_eq!(bench.running(2), 4);
 }
 
@@ -230,7 +230,7 @@ fn start_first_stops_the_old_one_once_the_new_one_runs() {
     bench.reports(&new[0], TaskState::Running, None);
     bench.settle();
     assert_eq!((bench.running(1), bench.running(2)), (1, 1));
-    bench.obey_all();
+    bench.converge();
     assert_eq!((bench.running(1), bench.running(2)), (0, 2));
 }
 
@@ -242,17 +242,17 @@ fn start_first_with_a_host_port_takes_the_place_of_the_old_one() {
         ..builders::service_spec("web", 2, builders::task_spec())
     };
     let mut bench = Bench::with(vec![builders::up_node(1), builders::up_node(2)], spec);
-    bench.obey_all();
+    bench.converge();
     bench.new_version();
-    bench.obey_all();
+    bench.converge();
     assert_eq!((bench.running(1), bench.running(2)), (0, 2));
 }
 
 #[test]
-fn what_fits_nowhere_leaves_a_start_first_service_as_it_was() {
+fn an_unschedulable_start_first_update_leaves_the_service_as_it_was() {
     let mut bench = Bench::serving(2, 2, start_first());
     bench.change(|spec| spec.task.constraints = vec!["node.hostname==mars".parse().unwrap()]);
-    bench.obey_all();
+    bench.converge();
     assert_eq!(bench.running(1), 2);
     assert_eq!(bench.update().state, UpdateState::Updating);
 }
@@ -273,7 +273,7 @@ fn a_new_task_that_ends_pauses_the_update_and_the_others_stay() {
     assert_eq!(bench.running(1), 2);
     let resumed = resumed(&bench.service(), "resumed".into()).unwrap();
     bench.put(Change::PutService(Arc::new(resumed)));
-    bench.obey_all();
+    bench.converge();
     assert_eq!(bench.running(2), 3);
 }
 
@@ -288,7 +288,7 @@ fn a_failed_update_goes_back_and_keeps_what_was_scaled_meanwhile() {
     bench.new_version();
     bench.change(|spec| spec.mode = Mode::Replicated { replicas: 4 });
     assert_eq!(bench.update().state, UpdateState::Updating);
-    bench.obey();
+    bench.step_workers();
     bench.settle();
     bench.fail_new();
     let (service, update) = (bench.service(), bench.update());
@@ -296,9 +296,9 @@ fn a_failed_update_goes_back_and_keeps_what_was_scaled_meanwhile() {
     assert_eq!(service.template, 1, "what is still there is taken up again");
     assert_eq!(service.spec.mode.replicas(), Some(4));
     assert_eq!((update.from, update.to), (2, 4));
-    bench.obey_all();
+    bench.converge();
     bench.now = 20_000;
-    bench.obey_all();
+    bench.converge();
     assert_eq!(bench.update().state, UpdateState::RollbackCompleted);
     assert_eq!(bench.running(1), 4);
     for task in stays {
@@ -310,20 +310,20 @@ fn a_failed_update_goes_back_and_keeps_what_was_scaled_meanwhile() {
 }
 
 #[test]
-fn a_rollback_that_fails_waits_for_somebody() {
+fn a_failed_rollback_waits_for_the_operator() {
     let mut bench = Bench::serving(2, 2, config());
     bench.new_version();
-    bench.obey_all();
+    bench.converge();
     bench.now = 10_000;
     bench.settle();
     bench.change(|spec| spec.task.force += 1);
-    bench.obey_all();
+    bench.converge();
     bench.now = 20_000;
     bench.settle();
     let back = rolled_back(&bench.state, &bench.service(), Some(1), Author::default()).unwrap();
     bench.put(Change::PutService(Arc::new(back)));
     bench.settle();
-    bench.obey();
+    bench.step_workers();
     bench.settle();
     bench.fail_new();
     assert_eq!(bench.update().state, UpdateState::RollbackPaused);
@@ -361,16 +361,16 @@ fn a_task_lost_with_its_node_is_no_failure_and_keeps_its_version() {
     let again =
         bench.tasks(|task| task.slot == untouched[0].slot && task.desired == TaskState::Running);
     assert_eq!(again[0].template, 1, "it is not its turn");
-    bench.obey_all();
+    bench.converge();
     bench.now = 20_000;
-    bench.obey_all();
+    bench.converge();
     assert_eq!(bench.update().state, UpdateState::Completed);
     assert!(bench.update().failed.is_empty());
     assert_eq!(bench.running(2), 3);
 }
 
 #[test]
-fn a_change_in_the_middle_goes_on_from_where_it_is() {
+fn a_change_in_the_middle_continues_from_where_it_is() {
     let mut bench = Bench::serving(3, 3, config());
     bench.new_version();
     bench.new_version();
@@ -382,13 +382,13 @@ fn a_change_in_the_middle_goes_on_from_where_it_is() {
     );
     assert_eq!(update.replacing.len(), 1);
     assert_eq!(bench.running(1), 2, "no second slot is given up");
-    bench.obey_all();
+    bench.converge();
     assert_eq!(bench.running(3), 3);
 }
 
 /// What the service ran before is asked for again while it is replaced, and fails as well.
 #[test]
-fn a_way_back_that_leads_nowhere_else_is_a_pause() {
+fn a_rollback_to_the_same_spec_is_a_pause() {
     let mut bench = Bench::serving(
         3,
         3,
@@ -398,9 +398,9 @@ fn a_way_back_that_leads_nowhere_else_is_a_pause() {
         },
     );
     bench.new_version();
-    bench.obey_all();
+    bench.converge();
     bench.change(|spec| spec.task.force -= 1);
-    bench.obey_all();
+    bench.converge();
     let revision = bench.service().revision;
     bench.fail_new();
     let update = bench.update();
@@ -414,9 +414,9 @@ fn a_paused_update_replaces_nothing_more() {
     bench.new_version();
     let stopped = paused(&bench.service(), "paused".into()).unwrap();
     bench.put(Change::PutService(Arc::new(stopped)));
-    bench.obey_all();
+    bench.converge();
     bench.now = 60_000;
-    bench.obey_all();
+    bench.converge();
     assert_eq!((bench.running(1), bench.running(2)), (2, 1));
     assert_eq!(bench.update().state, UpdateState::Paused);
 }
@@ -426,7 +426,7 @@ fn only_so_many_revisions_are_kept_and_any_of_them_can_be_had_again() {
     let mut bench = Bench::serving(2, 1, config());
     for _ in 0..30 {
         bench.new_version();
-        bench.obey_all();
+        bench.converge();
         bench.now += 10_000;
         bench.settle();
     }

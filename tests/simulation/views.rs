@@ -36,7 +36,7 @@ fn check(bench: &Bench, step: Step<'_>, expected: &str) {
     assert_eq!(found.join(" "), expected);
 }
 
-fn seat(node: &mut Node) {
+fn make_manager(node: &mut Node) {
     node.manager = Some(ManagerStatus {
         raft: RaftId(1),
         address: (node.address, 2377).into(),
@@ -50,7 +50,7 @@ fn a_node_concerns_others_as_a_manager_or_by_its_tasks() {
     check(&bench, &|it| it.label(1, "a", "b"), "1");
     check(&bench, &|it| it.edit_node(2, renamed), "2");
     check(&bench, &|it| it.edit_node(1, renamed), "1 2");
-    check(&bench, &|it| it.edit_node(2, seat), "1 2");
+    check(&bench, &|it| it.edit_node(2, make_manager), "1 2");
     check(
         &bench,
         &|it| it.edit_node(1, |node| node.status.state = NodeState::Down),
@@ -60,13 +60,18 @@ fn a_node_concerns_others_as_a_manager_or_by_its_tasks() {
     check(&bench, &|it| it.join(builders::up_node(3)), "ingress");
     check(
         &bench,
-        &|it| it.put(Change::PutNode(edited(&builders::up_node(3).into(), seat))),
+        &|it| {
+            it.put(Change::PutNode(edited(
+                &builders::up_node(3).into(),
+                make_manager,
+            )))
+        },
         "1 2 ingress",
     );
 }
 
 #[test]
-fn a_service_concerns_the_nodes_of_its_tasks_by_what_they_are_told() {
+fn a_service_affects_the_nodes_of_its_tasks_through_their_assignments() {
     let bench = running(2, 1, attached);
     check(&bench, &|it| it.scale(2), "");
     check(&bench, &|it| it.revise(|spec| spec.task.force += 1), "1");
@@ -114,7 +119,7 @@ fn a_task_concerns_its_network_when_it_shows_otherwise() {
 }
 
 #[test]
-fn what_was_lost_leaves_its_network_when_the_next_one_runs_on_another() {
+fn a_lost_task_leaves_its_network_when_its_replacement_runs_on_another() {
     let mut bench = running(2, 1, attached);
     bench.session(1, SessionState::Silent);
     bench.change(|it| it.task.networks.clear());
@@ -155,10 +160,10 @@ fn ingress_is_on_all_nodes_from_the_first_port_to_the_last_address() {
         (2, WEB)
     );
     bench.scale(1);
-    bench.obey_all();
+    bench.converge();
     let task = bench.only().id;
     bench.remove(WEB);
-    bench.obey_all();
+    bench.converge();
     assert!(bench.state.uses_ingress());
     check(&bench, &|it| it.put(Change::Released { task }), "1 2");
 }
@@ -212,6 +217,9 @@ fn a_task_of_an_earlier_spec_is_filled_with_the_labels_of_then() {
     };
     let mut bench = running(1, 1, |it| version("1", it));
     bench.revise(|it| version("2", it));
-    let told = assign(&bench.state, FIRST, 1).tasks[&bench.only().id].clone();
-    assert_eq!(told.surroundings.as_ref().unwrap().labels["version"], "1");
+    let assignment = assign(&bench.state, FIRST, 1).tasks[&bench.only().id].clone();
+    assert_eq!(
+        assignment.surroundings.as_ref().unwrap().labels["version"],
+        "1"
+    );
 }

@@ -32,9 +32,9 @@ fn writer(name: Option<&str>) -> (Bench, Arc<Task>, u128) {
 
 /// The only task that is to run, now or later.
 fn next(bench: &Bench) -> Arc<Task> {
-    let mut wanted = bench.wanted();
-    assert_eq!(wanted.len(), 1, "{wanted:?}");
-    wanted.remove(0)
+    let mut desired = bench.wanted();
+    assert_eq!(desired.len(), 1, "{desired:?}");
+    desired.remove(0)
 }
 
 #[test]
@@ -66,7 +66,7 @@ fn a_drained_task_whose_node_dies_is_not_waited_for() {
 }
 
 #[test]
-fn a_slot_that_is_scaled_away_and_back_waits_for_who_still_writes() {
+fn a_slot_scaled_down_and_up_waits_for_its_old_writer() {
     let (mut bench, old, _) = writer(Some("rows"));
     bench.scale(0);
     bench.settle();
@@ -79,7 +79,7 @@ fn a_slot_that_is_scaled_away_and_back_waits_for_who_still_writes() {
 }
 
 #[test]
-fn a_volume_that_goes_with_its_task_holds_up_nobody() {
+fn an_anonymous_volume_delays_no_replacement() {
     let (mut bench, _, home) = writer(None);
     bench.set(home, Availability::Drain);
     bench.settle();

@@ -150,8 +150,8 @@ fn opens_with_its_purpose(path: &str, text: &str) -> Vec<String> {
         .find(|line| !line.starts_with("#![") && !line.trim().is_empty());
     let says = first.is_some_and(|line| line.starts_with("//!"));
     let silent = is_rust(path) && !is_test(path) && !says && !text.starts_with("#![");
-    let told = "it does not open with what it does (//!)";
-    silent.then(|| told.to_owned()).into_iter().collect()
+    let message = "it does not open with what it does (//!)";
+    silent.then(|| message.to_owned()).into_iter().collect()
 }
 
 fn is_pure(path: &str, text: &str) -> bool {
@@ -266,15 +266,15 @@ fn crates_depend_one_way(path: &str, text: &str) -> Vec<String> {
         _ => &[],
     };
     let mut wrong = Vec::new();
-    for room in barred {
-        let (krate, package) = (format!("skep_{room}"), format!("skep-{room}"));
+    for member in barred {
+        let (krate, package) = (format!("skep_{member}"), format!("skep-{member}"));
         let known = if is_rust(path) {
             numbered(text).any(|(_, line)| words(&line).any(|word| word == krate))
         } else {
             text.lines().any(|line| line.starts_with(&package))
         };
         if known {
-            wrong.push(format!("it knows {room}"));
+            wrong.push(format!("it knows {member}"));
         }
     }
     if is_rust(path) && !path.starts_with("manager/src/raft") {
@@ -314,9 +314,9 @@ fn containers_do_not_depend_on_the_agent(path: &str, text: &str) -> Vec<String> 
 
 fn crates_take_the_lints(path: &str, text: &str) -> Vec<String> {
     let takes = text.contains("[lints]\nworkspace = true");
-    let told = "it does not take the workspace's lints";
+    let message = "it does not take the workspace's lints";
     (!is_rust(path) && !takes)
-        .then(|| told.to_owned())
+        .then(|| message.to_owned())
         .into_iter()
         .collect()
 }

@@ -7,7 +7,7 @@ fn wrong(path: &str, text: &str) -> Vec<String> {
 }
 
 #[test]
-fn what_follows_the_rules_passes() {
+fn conforming_samples_pass() {
     let pure = "//! Decides. Pure.\n\n/// Not a HashMap.\nfn go() { let text = \"tokio\"; }\n";
     for (path, text) in [
         ("manager/src/plan/go.rs", pure),
@@ -119,10 +119,10 @@ const WRONG: &[(&str, &str, &str)] = &[
 ];
 
 #[test]
-fn what_breaks_a_rule_is_named() {
-    for (path, text, says) in WRONG {
+fn rule_violations_are_named() {
+    for (path, text, expected) in WRONG {
         let found = wrong(path, text);
-        let named = found.iter().any(|what| what.contains(says));
+        let named = found.iter().any(|what| what.contains(expected));
         assert!(named, "{path} {text:?}: {found:?}");
     }
 }

@@ -105,6 +105,6 @@ fn run(command: &mut Command, package: &str) {
     let ended = command
         .output()
         .unwrap_or_else(|error| panic!("{command:?}: {error}: apt-get install {package}"));
-    let said = String::from_utf8_lossy(&ended.stderr);
-    assert!(ended.status.success(), "{command:?}: {said}");
+    let output = String::from_utf8_lossy(&ended.stderr);
+    assert!(ended.status.success(), "{command:?}: {output}");
 }

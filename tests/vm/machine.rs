@@ -75,7 +75,7 @@ impl Machine {
 
     /// Switches it on and waits until it has started.
     pub fn power_on(&self) {
-        let said = fs::File::create(self.path("console")).expect("a console");
+        let console = fs::File::create(self.path("console")).expect("a console");
         let mut qemu = Command::new("qemu-system-x86_64");
         qemu.args(["-accel", "tcg", "-cpu", "max", "-m", MEMORY, "-nodefaults"])
             .args([
@@ -128,8 +128,8 @@ impl Machine {
             ));
         let child = qemu
             .stdin(Stdio::null())
-            .stdout(said.try_clone().expect("a console"))
-            .stderr(said)
+            .stdout(console.try_clone().expect("a console"))
+            .stderr(console)
             .spawn()
             .expect("qemu-system-x86_64 starts; it is in Debian's package qemu-system-x86");
         *self.power() = Some(child);
@@ -171,24 +171,24 @@ impl Machine {
 
     /// Runs a command as root; it must succeed. Gives what it printed.
     pub fn run(&self, command: &str) -> String {
-        let mut said = String::new();
+        let mut output = String::new();
         let code = self.ask(command, |line| {
-            said.push_str(line);
-            said.push('\n');
+            output.push_str(line);
+            output.push('\n');
         });
-        assert_eq!(code, Some(0), "{command}: {said}{}", self.journal());
-        said
+        assert_eq!(code, Some(0), "{command}: {output}{}", self.journal());
+        output
     }
 
     /// Waits until a command succeeds.
     pub fn until(&self, what: &str, command: &str) {
         let begin = Instant::now();
-        let mut said = String::new();
-        while self.ask(command, |line| said = line.to_owned()) != Some(0) {
+        let mut output = String::new();
+        while self.ask(command, |line| output = line.to_owned()) != Some(0) {
             let waited = begin.elapsed();
             assert!(
                 waited < DEADLINE,
-                "not in time: {what}: {said}{}",
+                "not in time: {what}: {output}{}",
                 self.journal()
             );
             thread::park_timeout(POLL_INTERVAL);
@@ -196,13 +196,13 @@ impl Machine {
     }
 
     /// Has a user make one config after another until the power goes. Gives the names of those that were acknowledged.
-    pub fn acknowledged(&self, most: usize) -> Vec<String> {
+    pub fn acknowledged(&self, max: usize) -> Vec<String> {
         let prefix = format!("written-{}", self.number);
         let write =
             format!("skep config create {prefix}-$i /etc/hostname >/dev/null && echo {prefix}-$i");
         let mut names = Vec::new();
         self.ask(
-            &format!("for i in $(seq {most}); do {write}; done"),
+            &format!("for i in $(seq {max}); do {write}; done"),
             |line| {
                 names.extend(line.starts_with(&prefix).then(|| line.to_owned()));
                 self.writes.store(names.len(), Ordering::Relaxed);
@@ -218,15 +218,15 @@ impl Machine {
 
     /// What it and its daemon said last, for a test that fails.
     fn journal(&self) -> String {
-        let mut said = format!("\n== node-{}\n", self.number);
+        let mut message = format!("\n== node-{}\n", self.number);
         self.ask("journalctl -u skep -n 60 --no-pager -o cat", |line| {
-            said.push_str(line);
-            said.push('\n');
+            message.push_str(line);
+            message.push('\n');
         });
         let console = fs::read(self.path("console")).unwrap_or_default();
         let end = console.len().saturating_sub(2_000);
-        said.push_str(&String::from_utf8_lossy(&console[end..]));
-        said
+        message.push_str(&String::from_utf8_lossy(&console[end..]));
+        message
     }
 
     /// Has the shell of the machine run a command, and tells of each line that it prints. Gives its exit code, or none when the

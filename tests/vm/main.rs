@@ -72,10 +72,10 @@ fn three_machines_survive_reboots_and_power_cuts() {
 fn prepare(machine: &Machine) {
     machine.power_on();
     machine.run("tar -xf /dev/vdb -C /root");
-    let said = machine.run("dpkg -i /root/skep.deb");
+    let output = machine.run("dpkg -i /root/skep.deb");
     assert!(
-        said.contains("Make a cluster with: skep swarm init"),
-        "{said}"
+        output.contains("Make a cluster with: skep swarm init"),
+        "{output}"
     );
     // Emulated processors stand still for long.
     machine.run("sed -i 's/^#election-timeout.*/election-timeout = \"2s\"/' /etc/skep/skep.toml");

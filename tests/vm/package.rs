@@ -14,8 +14,8 @@ pub fn build() -> PathBuf {
         .output()
         .expect("the script runs");
     assert!(built.status.success(), "the package is not built");
-    let said = String::from_utf8_lossy(&built.stdout);
-    let package = said.lines().last().expect("the package's path");
+    let output = String::from_utf8_lossy(&built.stdout);
+    let package = output.lines().last().expect("the package's path");
     let archive = packages::cache().join("skep.tar");
     let ended = Command::new("tar")
         .args(["--transform=s,.*,skep.deb,", "-P", "-cf"])

@@ -56,13 +56,13 @@ const PROFILE: &[(&str, &str)] = &[
 ];
 
 fn main() -> Result<(), Box<dyn Error>> {
-    let room = PathBuf::from(env::var("CARGO_MANIFEST_DIR")?);
+    let dir = PathBuf::from(env::var("CARGO_MANIFEST_DIR")?);
     let target_dir = PathBuf::from(env::var("OUT_DIR")?).join("static");
     let target = env::var("TARGET")?;
     for watched in WATCHED {
-        println!("cargo::rerun-if-changed={}", room.join(watched).display());
+        println!("cargo::rerun-if-changed={}", dir.join(watched).display());
     }
-    let status = cargo(&room, &target_dir, &target)?.status()?;
+    let status = cargo(&dir, &target_dir, &target)?.status()?;
     if !status.success() {
         return Err(format!("cannot build the static programs for {target}: {status}").into());
     }
@@ -76,7 +76,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-fn cargo(room: &Path, target_dir: &Path, target: &str) -> Result<Command, Box<dyn Error>> {
+fn cargo(dir: &Path, target_dir: &Path, target: &str) -> Result<Command, Box<dyn Error>> {
     let mut command = Command::new(env::var("CARGO")?);
     let own = |name: &str| name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_FEATURE_");
     let cfg = |name: &str| name.starts_with("CARGO_CFG_") || name.starts_with("CARGO_MANIFEST_");
@@ -95,7 +95,7 @@ fn cargo(room: &Path, target_dir: &Path, target: &str) -> Result<Command, Box<dy
                 .flat_map(|(program, _)| ["--package", program]),
         )
         .args(["--manifest-path"])
-        .arg(room.join("../shim/Cargo.toml"))
+        .arg(dir.join("../shim/Cargo.toml"))
         .args(["--target", target, "--target-dir"])
         .arg(target_dir)
         .env("RUSTFLAGS", "-C target-feature=+crt-static")

@@ -294,8 +294,8 @@ impl<E: Exec, K: Kernel> Agent<E, K> {
         .await
     }
 
-    /// Removes every task and network. Returns `false` if a task remains after the timeout `patience`.
-    pub(crate) async fn give_up(&self, patience: Duration) -> bool {
+    /// Removes every task and network. Returns `false` if a task remains after `timeout`.
+    pub(crate) async fn give_up(&self, timeout: Duration) -> bool {
         let held = self.held().await.unwrap_or_default();
         if let Err(error) = self.end_all(held.incarnation).await {
             // A full disk must not leave containers running on a node that is in no cluster.
@@ -307,12 +307,12 @@ impl<E: Exec, K: Kernel> Agent<E, K> {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
         };
-        let ended = tokio::time::timeout(patience, gone).await.is_ok();
+        let result = tokio::time::timeout(timeout, gone).await.is_ok();
         // netd was sent the empty view above but may not have applied it yet, since without tasks there was no wait.
         for failure in &self.tools.netd.withdraw().await.failures {
             tracing::warn!(error = with_causes(failure), "cannot remove a network");
         }
-        ended
+        result
     }
 
     /// Returns this node's container executor.

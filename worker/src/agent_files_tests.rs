@@ -44,7 +44,7 @@ fn given(revision: u64, signal: Option<(u64, i32)>) -> AssignedTask {
 }
 
 impl Node {
-    async fn told(&self, revision: u64, text: &str) {
+    async fn send_content(&self, revision: u64, text: &str) {
         let content = Content::new(text.as_bytes().to_vec());
         self.agent()
             .take_content(SECRET.into(), revision, content)
@@ -70,18 +70,18 @@ impl Node {
 #[tokio::test]
 async fn a_task_that_is_only_to_be_ready_waits() {
     let node = Node::new().await;
-    node.obey(1, vec![task(TaskState::Ready)]).await;
+    node.assign(1, vec![task(TaskState::Ready)]).await;
     node.reported(TASK, TaskState::Ready).await;
     assert_eq!(node.exec.acts(), ["fetch", "create"]);
-    node.obey(2, vec![task(TaskState::Running)]).await;
+    node.assign(2, vec![task(TaskState::Running)]).await;
     node.reported(TASK, TaskState::Running).await;
 }
 
 #[tokio::test]
 async fn a_task_is_given_its_secret_before_it_starts() {
     let node = Node::new().await;
-    node.told(1, "sesame").await;
-    node.obey(1, vec![given(1, None)]).await;
+    node.send_content(1, "sesame").await;
+    node.assign(1, vec![given(1, None)]).await;
     node.reported(TASK, TaskState::Running).await;
     assert_eq!(
         node.exec.acts(),
@@ -90,9 +90,9 @@ async fn a_task_is_given_its_secret_before_it_starts() {
 }
 
 #[tokio::test]
-async fn a_task_waits_for_its_secret_and_says_so() {
+async fn a_task_waits_for_its_secret_and_reports_it() {
     let node = Node::new().await;
-    node.obey(1, vec![given(1, None)]).await;
+    node.assign(1, vec![given(1, None)]).await;
     let wait = async {
         loop {
             let status = node.reported(TASK, TaskState::Preparing).await;
@@ -105,16 +105,16 @@ async fn a_task_waits_for_its_secret_and_says_so() {
         .await
         .unwrap();
     assert_eq!(node.exec.acts(), ["fetch", "create"]);
-    node.told(1, "sesame").await;
-    node.obey(2, vec![given(1, None)]).await;
+    node.send_content(1, "sesame").await;
+    node.assign(2, vec![given(1, None)]).await;
     node.reported(TASK, TaskState::Running).await;
 }
 
 #[tokio::test]
 async fn a_task_that_cannot_be_given_its_secret_leaves_no_process() {
     let node = Node::new().await;
-    node.told(1, UNFIT).await;
-    node.obey(1, vec![given(1, None)]).await;
+    node.send_content(1, UNFIT).await;
+    node.assign(1, vec![given(1, None)]).await;
     let status = node.reported(TASK, TaskState::Rejected).await;
     assert_eq!(status.error, "it cannot be shown");
     assert_eq!(node.exec.acts()[3..], ["kill"]);
@@ -123,16 +123,16 @@ async fn a_task_that_cannot_be_given_its_secret_leaves_no_process() {
 #[tokio::test]
 async fn a_rotated_secret_is_replaced_and_then_comes_its_signal() {
     let node = Node::new().await;
-    node.told(1, "one").await;
-    node.obey(1, vec![given(1, None)]).await;
+    node.send_content(1, "one").await;
+    node.assign(1, vec![given(1, None)]).await;
     node.reported(TASK, TaskState::Running).await;
-    node.told(2, "two").await;
-    node.obey(2, vec![given(2, None)]).await;
+    node.send_content(2, "two").await;
+    node.assign(2, vec![given(2, None)]).await;
     node.did("give /run/secrets/key two").await;
     assert_eq!(node.held().await, 1, "the old one has gone from memory");
     assert!(!node.exec.acts().contains(&"signal".to_owned()));
-    node.told(4, "four").await;
-    node.obey(3, vec![given(4, Some((3, 1)))]).await;
+    node.send_content(4, "four").await;
+    node.assign(3, vec![given(4, Some((3, 1)))]).await;
     node.did("signal").await;
     let acts = node.exec.acts();
     let at = |act: &str| acts.iter().position(|it| it == act).unwrap();
@@ -142,11 +142,11 @@ async fn a_rotated_secret_is_replaced_and_then_comes_its_signal() {
 #[tokio::test]
 async fn the_end_of_a_program_is_seen_though_a_rotated_secret_cannot_be_shown() {
     let node = Node::new().await;
-    node.told(1, "one").await;
-    node.obey(1, vec![given(1, None)]).await;
+    node.send_content(1, "one").await;
+    node.assign(1, vec![given(1, None)]).await;
     node.reported(TASK, TaskState::Running).await;
-    node.told(2, UNFIT).await;
-    node.obey(2, vec![given(2, None)]).await;
+    node.send_content(2, UNFIT).await;
+    node.assign(2, vec![given(2, None)]).await;
     node.did("give /run/secrets/key unfit").await;
     node.exec.exit(TASK, 3);
     let status = node.reported(TASK, TaskState::Failed).await;
@@ -156,8 +156,8 @@ async fn the_end_of_a_program_is_seen_though_a_rotated_secret_cannot_be_shown() 
 #[tokio::test]
 async fn a_later_daemon_knows_what_is_shown_and_the_disk_holds_no_content() {
     let mut node = Node::new().await;
-    node.told(1, "open-sesame").await;
-    node.obey(1, vec![given(1, Some((1, 1)))]).await;
+    node.send_content(1, "open-sesame").await;
+    node.assign(1, vec![given(1, Some((1, 1)))]).await;
     node.reported(TASK, TaskState::Running).await;
     let kept = async {
         while node
@@ -176,10 +176,10 @@ async fn a_later_daemon_knows_what_is_shown_and_the_disk_holds_no_content() {
         .unwrap();
     node.restart().await;
     assert_eq!(node.held().await, 0);
-    node.told(1, "open-sesame").await;
-    node.obey(2, vec![given(1, Some((1, 1)))]).await;
-    node.told(2, "two").await;
-    node.obey(3, vec![given(2, Some((2, 1)))]).await;
+    node.send_content(1, "open-sesame").await;
+    node.assign(2, vec![given(1, Some((1, 1)))]).await;
+    node.send_content(2, "two").await;
+    node.assign(3, vec![given(2, Some((2, 1)))]).await;
     node.did("signal").await;
     let acts = node.exec.acts();
     let count = |act: &str| acts.iter().filter(|it| *it == act).count();
@@ -190,15 +190,15 @@ async fn a_later_daemon_knows_what_is_shown_and_the_disk_holds_no_content() {
 }
 
 #[tokio::test]
-async fn what_no_task_needs_is_not_held() {
+async fn unneeded_content_is_dropped() {
     let node = Node::new().await;
-    node.told(1, "one").await;
-    node.obey(1, vec![given(1, None)]).await;
+    node.send_content(1, "one").await;
+    node.assign(1, vec![given(1, None)]).await;
     assert_eq!(node.held().await, 1);
     let ending = AssignedTask {
         desired: TaskState::Shutdown,
         ..given(1, None)
     };
-    node.obey(2, vec![ending]).await;
+    node.assign(2, vec![ending]).await;
     assert_eq!(node.held().await, 0);
 }

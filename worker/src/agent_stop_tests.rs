@@ -8,7 +8,7 @@ use skep_proto::view::{EndpointState, EndpointView, NetworkView, NodeView, PortV
 use super::*;
 
 #[tokio::test]
-async fn one_that_does_not_listen_is_killed_after_its_grace() {
+async fn a_task_that_ignores_the_stop_signal_is_killed_after_its_grace() {
     let node = Node::new().await;
     let deaf = |desired| {
         let mut task = changed(|container| {
@@ -18,20 +18,20 @@ async fn one_that_does_not_listen_is_killed_after_its_grace() {
         task.desired = desired;
         task
     };
-    node.obey(1, vec![deaf(TaskState::Running)]).await;
+    node.assign(1, vec![deaf(TaskState::Running)]).await;
     node.reported(TASK, TaskState::Running).await;
-    node.obey(2, vec![deaf(TaskState::Shutdown)]).await;
+    node.assign(2, vec![deaf(TaskState::Shutdown)]).await;
     let status = node.reported(TASK, TaskState::Shutdown).await;
     assert_eq!(status.exit_code, Some(137));
     assert_eq!(node.exec.acts()[3..], ["signal", "kill"]);
 }
 
 #[tokio::test]
-async fn what_waits_for_its_start_ends_with_a_task_that_is_cancelled() {
+async fn an_unstarted_container_ends_with_its_cancelled_task() {
     let node = Node::new().await;
-    node.obey(1, vec![task(TaskState::Ready)]).await;
+    node.assign(1, vec![task(TaskState::Ready)]).await;
     node.reported(TASK, TaskState::Ready).await;
-    node.obey(2, vec![task(TaskState::Shutdown)]).await;
+    node.assign(2, vec![task(TaskState::Shutdown)]).await;
     let status = node.reported(TASK, TaskState::Shutdown).await;
     assert_eq!(status.exit_code, None);
     assert_eq!(node.exec.acts(), ["fetch", "create", "kill"]);
@@ -40,17 +40,17 @@ async fn what_waits_for_its_start_ends_with_a_task_that_is_cancelled() {
 #[tokio::test]
 async fn a_task_that_was_being_cancelled_when_the_daemon_died_has_not_failed() {
     let mut node = Node::new().await;
-    node.obey(1, vec![task(TaskState::Ready)]).await;
+    node.assign(1, vec![task(TaskState::Ready)]).await;
     node.reported(TASK, TaskState::Ready).await;
     node.exec.silent.store(true, Ordering::SeqCst);
-    node.obey(2, vec![task(TaskState::Shutdown)]).await;
+    node.assign(2, vec![task(TaskState::Shutdown)]).await;
     node.did("kill").await;
     node.restart().await;
     node.reported(TASK, TaskState::Shutdown).await;
 }
 
 #[tokio::test]
-async fn a_paused_container_does_not_count_as_unwell() {
+async fn a_paused_container_does_not_count_as_unhealthy() {
     let node = Node::new().await;
     node.exec.paused.store(true, Ordering::SeqCst);
     let checked = changed(|container| {
@@ -61,7 +61,7 @@ async fn a_paused_container_does_not_count_as_unwell() {
             ..HealthCheck::default()
         });
     });
-    node.obey(1, vec![checked]).await;
+    node.assign(1, vec![checked]).await;
     let tested = async {
         while node.exec.acts().iter().filter(|act| *act == "run").count() < 3 {
             tokio::task::yield_now().await;
@@ -75,11 +75,11 @@ async fn a_paused_container_does_not_count_as_unwell() {
 }
 
 #[tokio::test]
-async fn a_cluster_that_was_restored_is_told_again_what_has_ended() {
+async fn finished_tasks_are_reported_again_to_a_restored_cluster() {
     let node = Node::new().await;
-    node.obey(1, vec![task(TaskState::Running)]).await;
+    node.assign(1, vec![task(TaskState::Running)]).await;
     node.reported(TASK, TaskState::Running).await;
-    node.obey(2, vec![task(TaskState::Shutdown)]).await;
+    node.assign(2, vec![task(TaskState::Shutdown)]).await;
     node.reported(TASK, TaskState::Shutdown).await;
     // The backup was made while it ran.
     let mut restored = assignment(1, vec![task(TaskState::Running)]);
@@ -112,13 +112,13 @@ async fn volumes_are_mounted_from_start_to_stop_and_a_busy_one_is_reported() {
         task
     };
     let node = Node::new().await;
-    node.obey(1, vec![with_volume(TaskState::Ready)]).await;
+    node.assign(1, vec![with_volume(TaskState::Ready)]).await;
     node.reported(TASK, TaskState::Ready).await;
     assert_eq!(node.exec.acts(), ["fetch"]);
-    node.obey(2, vec![with_volume(TaskState::Running)]).await;
+    node.assign(2, vec![with_volume(TaskState::Running)]).await;
     node.reported(TASK, TaskState::Running).await;
     node.exec.busy.store(true, Ordering::SeqCst);
-    node.obey(3, vec![with_volume(TaskState::Shutdown)]).await;
+    node.assign(3, vec![with_volume(TaskState::Shutdown)]).await;
     while node.reported(TASK, TaskState::Running).await.error != "volume rows is busy" {}
     node.exec.busy.store(false, Ordering::SeqCst);
     let status = node.reported(TASK, TaskState::Shutdown).await;
@@ -134,7 +134,7 @@ async fn a_panic_fails_its_task_and_no_other() {
     ] {
         let node = Node::new().await;
         *node.exec.panics.lock().unwrap() = Some(act);
-        node.obey(1, vec![task(TaskState::Running)]).await;
+        node.assign(1, vec![task(TaskState::Running)]).await;
         let status = node.reported(TASK, state).await;
         assert_eq!(status.error, format!("internal error: planted in {act}"));
         let left = node.exec.containers.lock().unwrap().get(&TASK).cloned();
@@ -143,7 +143,7 @@ async fn a_panic_fails_its_task_and_no_other() {
             id: TaskId::new(8),
             ..task(TaskState::Running)
         };
-        node.obey(2, vec![other]).await;
+        node.assign(2, vec![other]).await;
         node.reported(TaskId::new(8), TaskState::Running).await;
     }
 }

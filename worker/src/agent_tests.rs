@@ -78,7 +78,7 @@ impl Node {
         self.agent.as_ref().unwrap()
     }
 
-    async fn obey(&self, index: u64, tasks: Vec<AssignedTask>) {
+    async fn assign(&self, index: u64, tasks: Vec<AssignedTask>) {
         self.agent()
             .take_whole(assignment(index, tasks))
             .await
@@ -158,16 +158,16 @@ fn changed(edit: impl FnOnce(&mut ContainerSpec)) -> AssignedTask {
 }
 
 #[tokio::test]
-async fn a_task_climbs_to_running_and_goes_when_it_is_removed() {
+async fn a_task_advances_to_running_and_is_removed() {
     let node = Node::new().await;
-    node.obey(1, vec![task(TaskState::Running)]).await;
+    node.assign(1, vec![task(TaskState::Running)]).await;
     let status = node.reported(TASK, TaskState::Running).await;
     assert_eq!(status.pid, Some(42));
-    node.obey(2, vec![task(TaskState::Shutdown)]).await;
+    node.assign(2, vec![task(TaskState::Shutdown)]).await;
     let status = node.reported(TASK, TaskState::Shutdown).await;
     assert_eq!(status.exit_code, Some(143));
-    node.obey(3, vec![task(TaskState::Remove)]).await;
-    node.obey(4, vec![]).await;
+    node.assign(3, vec![task(TaskState::Remove)]).await;
+    node.assign(4, vec![]).await;
     node.forgotten(TASK).await;
     assert_eq!(
         node.exec.acts(),
@@ -187,7 +187,7 @@ async fn a_task_climbs_to_running_and_goes_when_it_is_removed() {
 async fn an_end_is_reported_with_its_code() {
     for (code, state) in [(0, TaskState::Complete), (3, TaskState::Failed)] {
         let node = Node::new().await;
-        node.obey(1, vec![task(TaskState::Running)]).await;
+        node.assign(1, vec![task(TaskState::Running)]).await;
         node.reported(TASK, TaskState::Running).await;
         node.exec.exit(TASK, code);
         let status = node.reported(TASK, state).await;
@@ -199,7 +199,7 @@ async fn an_end_is_reported_with_its_code() {
 async fn a_missing_image_rejects_with_its_reason() {
     let node = Node::new().await;
     let missing = changed(|container| container.image.name = "missing:latest".to_owned());
-    node.obey(1, vec![missing]).await;
+    node.assign(1, vec![missing]).await;
     let status = node.reported(TASK, TaskState::Rejected).await;
     assert_eq!(status.error, "nobody has it");
 }
@@ -208,16 +208,16 @@ async fn a_missing_image_rejects_with_its_reason() {
 async fn a_fetch_is_given_up_when_the_task_is_to_end() {
     let node = Node::new().await;
     node.exec.no_image.store(true, Ordering::SeqCst);
-    node.obey(1, vec![task(TaskState::Running)]).await;
+    node.assign(1, vec![task(TaskState::Running)]).await;
     node.reported(TASK, TaskState::Preparing).await;
-    node.obey(2, vec![task(TaskState::Shutdown)]).await;
+    node.assign(2, vec![task(TaskState::Shutdown)]).await;
     node.reported(TASK, TaskState::Shutdown).await;
 }
 
 #[tokio::test]
 async fn an_older_assignment_is_refused() {
     let node = Node::new().await;
-    node.obey(5, vec![task(TaskState::Running)]).await;
+    node.assign(5, vec![task(TaskState::Running)]).await;
     let refused = node.agent().take_whole(assignment(4, vec![])).await;
     assert!(
         matches!(refused, Err(AssignmentError::Older { .. })),
@@ -228,7 +228,7 @@ async fn an_older_assignment_is_refused() {
 }
 
 #[tokio::test]
-async fn a_difference_leads_from_one_assignment_to_the_next() {
+async fn a_diff_turns_one_assignment_into_the_next() {
     let node = Node::new().await;
     let generation = |index| assignment(index, vec![]).generation;
     let difference = |base, index| Difference {
@@ -242,7 +242,7 @@ async fn a_difference_leads_from_one_assignment_to_the_next() {
         matches!(refused, Err(AssignmentError::NoBase)),
         "{refused:?}"
     );
-    node.obey(1, vec![]).await;
+    node.assign(1, vec![]).await;
     let refused = node.agent().take_difference(difference(7, 8)).await;
     assert!(
         matches!(refused, Err(AssignmentError::Difference(_))),
@@ -256,9 +256,9 @@ async fn a_difference_leads_from_one_assignment_to_the_next() {
 }
 
 #[tokio::test]
-async fn a_restart_goes_on_with_what_runs() {
+async fn a_restart_adopts_running_containers() {
     let mut node = Node::new().await;
-    node.obey(1, vec![task(TaskState::Running)]).await;
+    node.assign(1, vec![task(TaskState::Running)]).await;
     node.reported(TASK, TaskState::Running).await;
     node.restart().await;
     node.reported(TASK, TaskState::Running).await;
@@ -269,7 +269,7 @@ async fn a_restart_goes_on_with_what_runs() {
 #[tokio::test]
 async fn an_end_that_nobody_saw_is_reported_after_the_restart() {
     let mut node = Node::new().await;
-    node.obey(1, vec![task(TaskState::Running)]).await;
+    node.assign(1, vec![task(TaskState::Running)]).await;
     node.reported(TASK, TaskState::Running).await;
     node.agent.take().unwrap().stop().await;
     node.exec.exit(TASK, 9);
@@ -285,7 +285,7 @@ async fn an_end_that_nobody_saw_is_reported_after_the_restart() {
 async fn a_task_that_was_rejected_is_not_tried_again_after_a_restart() {
     let mut node = Node::new().await;
     let missing = changed(|container| container.image.name = "missing:latest".to_owned());
-    node.obey(1, vec![missing]).await;
+    node.assign(1, vec![missing]).await;
     node.reported(TASK, TaskState::Rejected).await;
     node.restart().await;
     node.reported(TASK, TaskState::Rejected).await;
@@ -293,16 +293,16 @@ async fn a_task_that_was_rejected_is_not_tried_again_after_a_restart() {
 }
 
 #[tokio::test]
-async fn one_that_was_told_to_end_has_shut_down_even_when_the_daemon_died_meanwhile() {
+async fn a_stopping_task_is_shut_down_even_if_the_daemon_died_meanwhile() {
     let mut node = Node::new().await;
     let deaf = |desired| {
         let mut task = changed(|container| container.stop_signal = Some(1));
         task.desired = desired;
         task
     };
-    node.obey(1, vec![deaf(TaskState::Running)]).await;
+    node.assign(1, vec![deaf(TaskState::Running)]).await;
     node.reported(TASK, TaskState::Running).await;
-    node.obey(2, vec![deaf(TaskState::Shutdown)]).await;
+    node.assign(2, vec![deaf(TaskState::Shutdown)]).await;
     let told = async {
         while !node.exec.acts().contains(&"signal".to_owned()) {
             tokio::task::yield_now().await;
@@ -328,17 +328,17 @@ async fn without_an_assignment_nothing_is_stopped() {
     node.restart().await;
     assert!(node.agent().state.lock().await.drivers.is_empty());
     assert!(node.exec.acts().is_empty());
-    node.obey(1, vec![task(TaskState::Running)]).await;
+    node.assign(1, vec![task(TaskState::Running)]).await;
     node.reported(TASK, TaskState::Running).await;
     assert!(node.exec.acts().is_empty());
 }
 
 #[tokio::test]
-async fn what_no_assignment_names_is_taken_away() {
+async fn unassigned_containers_are_removed() {
     let mut node = Node::new().await;
     node.exec.set(TASK, FakeStage::Running);
     node.restart().await;
-    node.obey(1, vec![]).await;
+    node.assign(1, vec![]).await;
     node.forgotten(TASK).await;
     assert_eq!(node.exec.acts(), ["signal", "remove"]);
 }

@@ -210,21 +210,21 @@ impl Peers {
     /// Returns the nodes that have an image, and the error to report if none of them serves it.
     async fn holders(&self, image: Digest) -> (Vec<SocketAddr>, io::Error) {
         let leader = *self.leader.borrow();
-        let said = match leader {
+        let holders = match leader {
             Some(leader) => Holders::ask(&self.dial, leader, image).await,
             None => None,
         };
-        let Some(said) = said else {
+        let Some(holders) = holders else {
             let reason = "no leader says who holds it, and no other node is known";
             return (self.addresses(), io::Error::other(reason));
         };
         // `NotFound` if no node has or had it, so that the caller can try another source.
-        let kind = match said.is_nobody() {
+        let kind = match holders.is_empty() {
             true => io::ErrorKind::NotFound,
             false => io::ErrorKind::HostUnreachable,
         };
-        let reason = io::Error::new(kind, said.reason());
-        (said.doors, reason)
+        let reason = io::Error::new(kind, holders.reason());
+        (holders.addrs, reason)
     }
 
     async fn ask(&self, image: Digest, digest: Digest, offset: u64) -> io::Result<BlobStream> {
@@ -253,9 +253,9 @@ impl Peers {
             holders.rotate_left(first);
         }
         for address in holders {
-            let asked =
+            let result =
                 tokio::time::timeout(RESPONSE_TIMEOUT, self.ask_one(address, digest, offset));
-            last = match asked.await {
+            last = match result.await {
                 Ok(Ok(stream)) => return Ok(stream),
                 Ok(Err(error)) => io::Error::new(error.kind(), format!("{address}: {error}")),
                 Err(_) => io::Error::new(
@@ -278,19 +278,19 @@ impl Peers {
             None => Client::new((self.dial)(address, None).await?),
         };
         let digest = digest.0.to_vec();
-        let answer = client.fetch(v1::FetchRequest { digest, offset }).await;
-        let answer = answer.map_err(status_error)?;
+        let response = client.fetch(v1::FetchRequest { digest, offset }).await;
+        let response = response.map_err(status_error)?;
         let back = (self.kept.clone(), address, client);
-        Ok(chunks(answer.into_inner(), back))
+        Ok(chunks(response.into_inner(), back))
     }
 }
 
 /// Streams the bytes of a blob. After a complete transfer, the connection returns to the cache.
 fn chunks(
-    answer: tonic::Streaming<v1::BlobChunk>,
+    response: tonic::Streaming<v1::BlobChunk>,
     back: (PeerCache, SocketAddr, Client),
 ) -> BlobStream {
-    let bytes = stream::unfold(Some((answer, back)), |open| async move {
+    let bytes = stream::unfold(Some((response, back)), |open| async move {
         let (mut chunks, back) = open?;
         match tokio::time::timeout(CHUNK_TIMEOUT, chunks.message()).await {
             Ok(Ok(Some(chunk))) => Some((Ok(chunk.bytes), Some((chunks, back)))),
@@ -318,10 +318,10 @@ impl Source for Peers {
     fn blob(
         &self,
         image: Digest,
-        wanted: ContentRef,
+        content: ContentRef,
         offset: u64,
     ) -> BoxFuture<'_, io::Result<BlobStream>> {
-        self.ask(image, wanted.digest(), offset).boxed()
+        self.ask(image, content.digest(), offset).boxed()
     }
 }
 

@@ -112,10 +112,10 @@ async fn leader(holders: Vec<v1::Holder>) -> SocketAddr {
     address
 }
 
-fn holder(door: Option<SocketAddr>, state: v1::HolderState) -> v1::Holder {
+fn holder(addr: Option<SocketAddr>, state: v1::HolderState) -> v1::Holder {
     v1::Holder {
         name: "node-3".into(),
-        door: door.map(v1::Address::from),
+        door: addr.map(v1::Address::from),
         state: state.into(),
     }
 }
@@ -126,8 +126,8 @@ async fn the_node_that_the_leader_names_gives_it() {
     let from = Store::open(one.path()).unwrap();
     let taker = Store::open(two.path()).unwrap();
     let image = from.make_built_in(&[7; 1000]).unwrap().digest;
-    let door = serve(from).await;
-    let peers = led_by(vec![holder(Some(door), v1::HolderState::Up)]).await;
+    let addr = serve(from).await;
+    let peers = led_by(vec![holder(Some(addr), v1::HolderState::Up)]).await;
     let held = taker.fetch(&peers, image).await.unwrap();
     assert_eq!(held.layers.len(), 1);
 }
@@ -138,8 +138,8 @@ async fn one_connection_gives_one_part_after_the_other() {
     let from = Store::open(one.path()).unwrap();
     let taker = Store::open(two.path()).unwrap();
     let image = from.make_built_in(&[7; 1000]).unwrap().digest;
-    let door = serve(from).await;
-    let mut peers = led_by(vec![holder(Some(door), v1::HolderState::Up)]).await;
+    let addr = serve(from).await;
+    let mut peers = led_by(vec![holder(Some(addr), v1::HolderState::Up)]).await;
     let dialled: Arc<Mutex<Vec<SocketAddr>>> = Arc::default();
     let (count, dial) = (dialled.clone(), plain_dial());
     peers.dial = Arc::new(move |address, role| {
@@ -165,7 +165,7 @@ async fn the_only_holder_that_is_down_is_named() {
 }
 
 #[tokio::test]
-async fn who_has_no_certificate_gets_nothing() {
+async fn a_caller_without_a_certificate_gets_nothing() {
     use v1::blobs_server::Blobs;
     let directory = tempfile::tempdir().unwrap();
     let server = BlobServer::new(Store::open(directory.path()).unwrap(), unasked());
@@ -225,14 +225,14 @@ async fn slow_readers_leave_the_daemon_its_threads() {
     std::fs::File::create(path)
         .and_then(|blob| blob.set_len(8 << 20))
         .unwrap();
-    let door = serve(store).await;
+    let addr = serve(store).await;
     let mut unread = Vec::new();
     for _ in 0..12 {
-        let mut client = Client::new(plain_dial()(door, None).await.unwrap());
+        let mut client = Client::new(plain_dial()(addr, None).await.unwrap());
         for _ in 0..50 {
             let digest = digest.0.to_vec();
-            let asked = client.fetch(v1::FetchRequest { digest, offset: 0 });
-            unread.push(asked.await.unwrap());
+            let response = client.fetch(v1::FetchRequest { digest, offset: 0 });
+            unread.push(response.await.unwrap());
         }
     }
     let work = tokio::task::spawn_blocking(|| ());
@@ -241,13 +241,13 @@ async fn slow_readers_leave_the_daemon_its_threads() {
 }
 
 #[tokio::test]
-async fn nobody_who_has_it_is_an_error_that_names_them() {
+async fn an_image_without_a_reachable_holder_is_an_error_that_names_them() {
     let directory = tempfile::tempdir().unwrap();
     let store = Store::open(directory.path()).unwrap();
     let peers = peers();
     let image = Digest([3; 32]);
-    let asked = peers.blob(image, ContentRef::Manifest(image), 0).await;
-    let refused = asked.err().unwrap().to_string();
+    let response = peers.blob(image, ContentRef::Manifest(image), 0).await;
+    let refused = response.err().unwrap().to_string();
     assert!(refused.contains("no other node is known"), "{refused}");
     let address = serve(store.clone()).await;
     peers.set(vec![address]);

@@ -59,3 +59,10 @@ pub mod in_volumes {
         AcquiredVolume as Given, VolumeOrigin as Made, VolumeRequest as Asked,
     };
 }
+
+impl crate::Worker {
+    #[doc(hidden)]
+    pub fn told(&self) -> tokio::sync::watch::Receiver<crate::ClusterInfo> {
+        self.cluster_info()
+    }
+}

@@ -34,32 +34,32 @@ pub(crate) fn order(
 /// the first connection and cancels the others.
 ///
 /// # Errors
-/// Returns the last error if none responds within `patience`.
+/// Returns the last error if none responds within `timeout`.
 pub(crate) async fn first(
     dial: &Dial,
     managers: impl IntoIterator<Item = SocketAddr>,
-    patience: Duration,
+    timeout: Duration,
 ) -> io::Result<(SocketAddr, Channel)> {
     let mut left: VecDeque<SocketAddr> = managers.into_iter().collect();
     let mut dialled = FuturesUnordered::new();
-    let mut said = io::Error::other("no manager is known");
+    let mut last_error = io::Error::other("no manager is known");
     loop {
         if let Some(manager) = left.pop_front() {
-            let asked = tokio::time::timeout(patience, dial(manager, Some(Role::Manager)));
+            let result = tokio::time::timeout(timeout, dial(manager, Some(Role::Manager)));
             dialled.push(async move {
-                let answer = asked.await.unwrap_or_else(|_| {
-                    let late = format!("{manager} does not answer within {patience:?}");
+                let response = result.await.unwrap_or_else(|_| {
+                    let late = format!("{manager} does not answer within {timeout:?}");
                     Err(io::Error::new(io::ErrorKind::TimedOut, late))
                 });
-                answer.map(|channel| (manager, channel))
+                response.map(|channel| (manager, channel))
             });
         } else if dialled.is_empty() {
-            return Err(said);
+            return Err(last_error);
         }
         tokio::select! {
-            Some(answer) = dialled.next() => match answer {
+            Some(response) = dialled.next() => match response {
                 Ok(reached) => return Ok(reached),
-                Err(error) => said = error,
+                Err(error) => last_error = error,
             },
             () = tokio::time::sleep(HEAD_START), if !left.is_empty() => {}
         }
@@ -67,14 +67,14 @@ pub(crate) async fn first(
 }
 
 /// Returns the loopback address of this node's own manager, if any, when the machine no longer has the advertised
-/// address `door`. A node whose address changed, or that has no network, can then keep running on its own.
-pub(crate) fn loopback_fallback(door: SocketAddr) -> Option<SocketAddr> {
-    let here = match door.ip() {
+/// address `addr`. A node whose address changed, or that has no network, can then keep running on its own.
+pub(crate) fn loopback_fallback(addr: SocketAddr) -> Option<SocketAddr> {
+    let here = match addr.ip() {
         IpAddr::V4(_) => IpAddr::from(Ipv4Addr::LOCALHOST),
         IpAddr::V6(_) => IpAddr::from(Ipv6Addr::LOCALHOST),
     };
-    let moved = !has_address(door.ip());
-    moved.then(|| SocketAddr::new(here, door.port()))
+    let moved = !has_address(addr.ip());
+    moved.then(|| SocketAddr::new(here, addr.port()))
 }
 
 #[cfg(test)]
@@ -92,9 +92,9 @@ mod tests {
         let seen = Arc::clone(&dialled);
         let dial: Dial = Arc::new(move |manager, _| {
             seen.lock().unwrap().push(manager.port());
-            let answer = answers[usize::from(manager.port())];
+            let response = answers[usize::from(manager.port())];
             async move {
-                match answer {
+                match response {
                     "there" => Ok(Endpoint::from_static("http://node").connect_lazy()),
                     "silent" => std::future::pending().await,
                     other => Err(io::Error::other(other)),
@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_first_that_answers_counts_and_no_other_is_asked() {
+    async fn the_first_response_wins_and_no_other_address_is_tried() {
         let (first, dialled) = reached(["there", "there", "there"]).await;
         assert_eq!((first.unwrap(), dialled), (0, vec![0]));
         let (first, dialled) = reached(["gone", "there", "there"]).await;
@@ -122,13 +122,13 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn one_that_is_silent_holds_nobody_up() {
+    async fn a_silent_address_does_not_delay_the_others() {
         let (first, dialled) = reached(["silent", "silent", "there"]).await;
         assert_eq!((first.unwrap(), dialled), (2, vec![0, 1, 2]));
     }
 
     #[tokio::test]
-    async fn where_none_answers_the_last_says_why() {
+    async fn if_none_responds_the_last_error_is_returned() {
         let (first, dialled) = reached(["gone", "silent", "gone too"]).await;
         assert!(first.unwrap_err().to_string().contains("does not answer"));
         assert_eq!(dialled, vec![0, 1, 2]);

@@ -43,7 +43,7 @@ async fn the_assignment_and_the_managers_are_there_again() {
 }
 
 #[tokio::test]
-async fn how_tasks_ended_is_there_again_until_it_is_forgotten() {
+async fn task_exits_persist_until_they_are_removed() {
     let directory = tempfile::tempdir().unwrap();
     let db = Db::open(directory.path()).unwrap();
     let now = Moment::default();
@@ -99,7 +99,7 @@ async fn a_record_of_a_later_release_is_not_guessed_at() {
 }
 
 #[tokio::test]
-async fn what_a_full_disk_refused_is_kept_once_there_is_room() {
+async fn a_write_refused_by_a_full_disk_is_saved_later() {
     let directory = tempfile::tempdir().unwrap();
     let none = None::<&str>;
     let (kind, size) = (Some("tmpfs"), Some("size=8m"));

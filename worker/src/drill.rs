@@ -70,7 +70,7 @@ pub(crate) struct Drills<E, K> {
     db: Db,
     means: FaultInjectors,
     running: Mutex<Running>,
-    news: watch::Sender<Option<DrillStatus>>,
+    updates: watch::Sender<Option<DrillStatus>>,
 }
 
 #[derive(Default)]
@@ -111,7 +111,7 @@ impl<E: Exec, K: Kernel> Drills<E, K> {
             });
             db.keep_drill(record).await?;
         }
-        let said = kept.map(|record| news(&record));
+        let said = kept.map(|record| drill_status(&record));
         let (agent, db) = (Arc::clone(agent), db.clone());
         Ok(Arc::new(Self::new(agent, db, means, said)))
     }
@@ -120,9 +120,9 @@ impl<E: Exec, K: Kernel> Drills<E, K> {
         agent: Arc<Agent<E, K>>,
         db: Db,
         means: FaultInjectors,
-        said: Option<DrillStatus>,
+        reported: Option<DrillStatus>,
     ) -> Self {
-        let last = said.as_ref().map(|news| news.id);
+        let last = reported.as_ref().map(|status| status.id);
         Self {
             agent,
             db,
@@ -131,13 +131,13 @@ impl<E: Exec, K: Kernel> Drills<E, K> {
                 last,
                 present: None,
             }),
-            news: watch::Sender::new(said),
+            updates: watch::Sender::new(reported),
         }
     }
 
     /// Subscribes to the drill status.
-    pub(crate) fn news(&self) -> watch::Receiver<Option<DrillStatus>> {
-        self.news.subscribe()
+    pub(crate) fn subscribe(&self) -> watch::Receiver<Option<DrillStatus>> {
+        self.updates.subscribe()
     }
 
     /// Applies the managers' order: starts a drill, at most once, or stops the current one on `None`.
@@ -164,13 +164,13 @@ impl<E: Exec, K: Kernel> Drills<E, K> {
         if let Err(error) = self.db.keep_drill(&record).await {
             // A drill that cannot be saved does not start.
             let undone = undone(Duration::ZERO, Duration::ZERO, with_causes(&error));
-            self.say(&fault, Some(undone));
+            self.publish(&fault, Some(undone));
             return;
         }
         tracing::warn!(drill.id = %fault.id, what = ?fault.what, "a drill begins");
-        self.say(&fault, None);
+        self.publish(&fault, None);
         let stop = CancellationToken::new();
-        let obeying = tokio::spawn(Arc::clone(self).obey(fault, record, stop.clone()));
+        let obeying = tokio::spawn(Arc::clone(self).execute(fault, record, stop.clone()));
         running.present = Some((stop, obeying));
     }
 
@@ -182,7 +182,7 @@ impl<E: Exec, K: Kernel> Drills<E, K> {
         }
         end(&mut running).await;
         running.last = Some(id);
-        self.news.send_replace(Some(DrillStatus {
+        self.updates.send_replace(Some(DrillStatus {
             id,
             undone: Some(undone(Duration::ZERO, Duration::ZERO, error)),
             was_cut: false,
@@ -194,7 +194,7 @@ impl<E: Exec, K: Kernel> Drills<E, K> {
         end(&mut *self.running.lock().await).await;
     }
 
-    async fn obey(self: Arc<Self>, fault: Fault, record: DrillRecord, stop: CancellationToken) {
+    async fn execute(self: Arc<Self>, fault: Fault, record: DrillRecord, stop: CancellationToken) {
         let accepted = Instant::now();
         let burnt = tokio::select! {
             () = tokio::time::sleep(fault.fuse) => true,
@@ -225,7 +225,7 @@ impl<E: Exec, K: Kernel> Drills<E, K> {
                 "cannot save the end of a drill"
             );
         }
-        self.say(&fault, Some(undone));
+        self.publish(&fault, Some(undone));
     }
 
     /// Injects the fault until it is over. Returns how long it took to take effect.
@@ -289,9 +289,9 @@ impl<E: Exec, K: Kernel> Drills<E, K> {
         }
     }
 
-    fn say(&self, fault: &Fault, undone: Option<UndoReport>) {
+    fn publish(&self, fault: &Fault, undone: Option<UndoReport>) {
         let cuts = matches!(fault.what, FaultTarget::Link(_) | FaultTarget::Node(_));
-        self.news.send_replace(Some(DrillStatus {
+        self.updates.send_replace(Some(DrillStatus {
             id: fault.id,
             was_cut: cuts && undone.is_some(),
             undone,
@@ -355,7 +355,7 @@ fn undone(failed_after: Duration, undone_after: Duration, error: String) -> Undo
     }
 }
 
-fn news(record: &DrillRecord) -> DrillStatus {
+fn drill_status(record: &DrillRecord) -> DrillStatus {
     let of_record = |it: &UndoneRecord| {
         undone(
             Duration::from_millis(it.failed_after_ms),

@@ -70,18 +70,18 @@ pub(crate) fn idle(node: &Node) -> FakeDrills {
     Arc::new(Drills::new(agent, db, means, None))
 }
 
-fn fault(id: u128, what: FaultTarget, lasts: Duration) -> Fault {
+fn fault(id: u128, what: FaultTarget, duration: Duration) -> Fault {
     Fault {
         id: DrillId::new(id),
         fuse: SHORT,
-        lasts,
+        lasts: duration,
         what,
     }
 }
 
-async fn said(drills: &FakeDrills, is: impl Fn(&DrillStatus) -> bool) -> DrillStatus {
-    let mut news = drills.news();
-    let found = news.wait_for(|news| news.as_ref().is_some_and(&is));
+async fn wait_for_status(drills: &FakeDrills, is: impl Fn(&DrillStatus) -> bool) -> DrillStatus {
+    let mut status = drills.subscribe();
+    let found = status.wait_for(|status| status.as_ref().is_some_and(&is));
     let found = tokio::time::timeout(SOON, found).await.unwrap().unwrap();
     found.clone().unwrap()
 }
@@ -114,13 +114,13 @@ async fn dies(drills: FakeDrills) {
 }
 
 #[tokio::test]
-async fn a_task_is_killed_once_however_often_it_is_said() {
+async fn a_repeated_fault_kills_a_task_once() {
     let (node, machine) = (with_a_task().await, Machine::default());
     let drills = machine.drills(&node).await;
     let order = fault(1, FaultTarget::Task(TASK), Duration::ZERO);
     drills.take(Some(order.clone())).await;
-    assert_eq!(said(&drills, |_| true).await.id, DrillId::new(1));
-    let over = said(&drills, |news| news.undone.is_some()).await;
+    assert_eq!(wait_for_status(&drills, |_| true).await.id, DrillId::new(1));
+    let over = wait_for_status(&drills, |status| status.undone.is_some()).await;
     let undone = over.undone.unwrap();
     assert!(
         undone.error.is_empty() && undone.failed_after >= SHORT,
@@ -143,12 +143,12 @@ async fn a_task_is_killed_once_however_often_it_is_said() {
 }
 
 #[tokio::test]
-async fn a_cut_ends_by_itself_and_when_it_is_called_off() {
+async fn a_cut_ends_by_itself_and_when_it_is_cancelled() {
     let (node, machine) = (with_a_task().await, Machine::default());
     let drills = machine.drills(&node).await;
     let link = || FaultTarget::Link(PartitionPorts::default());
     drills.take(Some(fault(1, link(), SHORT))).await;
-    let over = said(&drills, |news| news.undone.is_some()).await;
+    let over = wait_for_status(&drills, |status| status.undone.is_some()).await;
     let undone = over.undone.unwrap();
     assert!(
         undone.undone_after >= undone.failed_after + SHORT,
@@ -158,8 +158,8 @@ async fn a_cut_ends_by_itself_and_when_it_is_called_off() {
     drills.take(Some(fault(2, link(), LONG))).await;
     until("it is cut off", || machine.cuts() == 1).await;
     drills.take(None).await;
-    let over = said(&drills, |news| {
-        news.id == DrillId::new(2) && news.undone.is_some()
+    let over = wait_for_status(&drills, |status| {
+        status.id == DrillId::new(2) && status.undone.is_some()
     });
     assert!(over.await.undone.unwrap().error.is_empty());
     assert_eq!(machine.cuts(), 0);
@@ -195,12 +195,12 @@ async fn a_node_that_is_down_is_cut_off_and_its_containers_are_killed() {
 }
 
 #[tokio::test]
-async fn what_cannot_be_cut_is_said_and_kills_nothing() {
+async fn a_failed_partition_is_reported_and_kills_nothing() {
     let node = with_a_task().await;
     let drills = idle(&node);
     let down = FaultTarget::Node(PartitionPorts::default());
     drills.take(Some(fault(1, down, LONG))).await;
-    let over = said(&drills, |news| news.undone.is_some()).await;
+    let over = wait_for_status(&drills, |status| status.undone.is_some()).await;
     assert_eq!(over.undone.unwrap().error, "it is a test");
     let found = node.agent.as_ref().unwrap().exec().recover().await.unwrap();
     assert!(matches!(
@@ -225,7 +225,7 @@ async fn a_daemon_starts_again_once() {
     assert!(kept.restarts && kept.undone.is_none());
     dies(drills).await;
     let drills = machine.drills(&node).await;
-    let over = said(&drills, |news| news.undone.is_some()).await;
+    let over = wait_for_status(&drills, |status| status.undone.is_some()).await;
     assert_eq!(over.undone.unwrap().error, "");
     drills.take(Some(order)).await;
     assert!(drills.running.lock().await.present.is_none());
@@ -242,7 +242,7 @@ async fn a_cut_goes_with_the_daemon_and_does_not_come_back() {
     dies(drills).await;
     assert_eq!(machine.cuts(), 0);
     let drills = machine.drills(&node).await;
-    let over = said(&drills, |news| news.undone.is_some()).await;
+    let over = wait_for_status(&drills, |status| status.undone.is_some()).await;
     assert!(over.undone.unwrap().error.contains("ended in the middle"));
     drills.take(Some(order)).await;
     assert!(drills.running.lock().await.present.is_none());
@@ -258,12 +258,12 @@ async fn one_that_is_not_understood_is_refused_and_ends_the_one_before() {
     let refuse = || drills.refuse(DrillId::new(2), "of another kind".into());
     refuse().await;
     assert_eq!(machine.cuts(), 0);
-    let over = said(&drills, |news| news.id == DrillId::new(2)).await;
+    let over = wait_for_status(&drills, |status| status.id == DrillId::new(2)).await;
     let undone = over.undone.unwrap();
     assert_eq!(undone.error, "of another kind");
     assert_eq!(undone.failed_after, undone.undone_after);
     // The refusal is reported once, and the same drill is not run if it is resent in another form.
-    let before = drills.news();
+    let before = drills.subscribe();
     refuse().await;
     drills.take(Some(fault(2, link, LONG))).await;
     assert!(!before.has_changed().unwrap() && machine.cuts() == 0);
@@ -286,7 +286,7 @@ async fn a_disk_is_full_until_it_is_over_and_a_daemon_that_dies_takes_that_along
     drills
         .take(Some(fault(1, FaultTarget::Disk(fill), SHORT)))
         .await;
-    let over = said(&drills, |news| news.undone.is_some()).await;
+    let over = wait_for_status(&drills, |status| status.undone.is_some()).await;
     let undone = over.undone.unwrap();
     assert_eq!(undone.error, "");
     assert!(!over.was_cut && undone.undone_after >= undone.failed_after + SHORT);
@@ -298,8 +298,8 @@ async fn a_disk_is_full_until_it_is_over_and_a_daemon_that_dies_takes_that_along
     let drills = system.drills(&node).await;
     let own = FaultTarget::Disk(Fill::default());
     drills.take(Some(fault(2, own, LONG))).await;
-    let over = said(&drills, |news| {
-        news.id == DrillId::new(2) && news.undone.is_some()
+    let over = wait_for_status(&drills, |status| {
+        status.id == DrillId::new(2) && status.undone.is_some()
     });
     let undone = over.await.undone.unwrap();
     assert!(undone.error.contains("--allow-shared"), "{undone:?}");

@@ -55,7 +55,7 @@ impl HealthLog {
     }
 
     /// Records a container's health status and the check that produced it.
-    pub(crate) fn tell(
+    pub(crate) fn record(
         &self,
         task: TaskId,
         condition: Condition,
@@ -91,7 +91,7 @@ mod tests {
     fn the_last_tests_are_kept_until_the_task_is_forgotten() {
         let (healths, task) = (HealthLog::default(), TaskId::new(7));
         assert_eq!(healths.of(task), None);
-        healths.tell(task, Condition::Starting, 0, None);
+        healths.record(task, Condition::Starting, 0, None);
         for number in 0..7 {
             let at = WallTime::from_unix_millis(number);
             let test = CheckRun {
@@ -100,7 +100,7 @@ mod tests {
                 code: Some(1),
                 output: number.to_string(),
             };
-            healths.tell(task, Condition::Healthy, 2, Some(test));
+            healths.record(task, Condition::Healthy, 2, Some(test));
         }
         let checkup = healths.of(task).unwrap();
         let kept: Vec<&str> = checkup.tests.iter().map(|it| &*it.output).collect();

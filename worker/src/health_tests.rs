@@ -22,7 +22,7 @@ fn failed(health: &mut Health, seconds: u64) -> Option<String> {
 }
 
 #[test]
-fn what_a_service_leaves_out_is_the_images_then_the_default() {
+fn omitted_settings_come_from_the_image_then_the_default() {
     let image = HealthCheck {
         test: Some(HealthTest::Command(vec!["/check".into()])),
         retries: Some(7),
@@ -51,7 +51,7 @@ fn what_a_service_leaves_out_is_the_images_then_the_default() {
 }
 
 #[test]
-fn it_is_well_with_the_first_success_and_stays_so_until_failures_are_many_in_a_row() {
+fn healthy_from_the_first_success_until_enough_consecutive_failures() {
     let mut health = Health::begin(check(), at(0), PriorHealth::Nothing);
     assert!(!health.is_well());
     assert_eq!(health.record(Outcome::Well, at(2)), None);
@@ -101,7 +101,7 @@ fn the_start_period_ends_with_the_first_success() {
 }
 
 #[test]
-fn one_that_was_well_before_a_restart_is_not_starting_again() {
+fn a_healthy_task_is_not_starting_again_after_a_restart() {
     let health = Health::begin(check(), at(100), PriorHealth::Well);
     assert!(health.is_well());
     assert_eq!(health.next(), at(110));

@@ -16,7 +16,7 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(3);
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Holders {
     /// Addresses of the holders that are up.
-    pub(crate) doors: Vec<SocketAddr>,
+    pub(crate) addrs: Vec<SocketAddr>,
     /// Names of the holders that are down.
     down: Vec<String>,
     /// Names of nodes that are down and may hold it.
@@ -26,24 +26,24 @@ pub(crate) struct Holders {
 impl Holders {
     /// Queries the leader. Returns `None` if it does not respond or the response is invalid.
     pub(crate) async fn ask(dial: &Dial, leader: SocketAddr, image: Digest) -> Option<Self> {
-        let asked = async {
+        let call = async {
             let channel = dial(leader, Some(Role::Manager)).await.ok()?;
             let mut client = v1::dispatch_client::DispatchClient::new(channel);
             let image = image.0.to_vec();
-            let answer = client.holders(v1::HoldersRequest { image }).await;
-            Some(answer.ok()?.into_inner())
+            let response = client.holders(v1::HoldersRequest { image }).await;
+            Some(response.ok()?.into_inner())
         };
-        let answer = tokio::time::timeout(QUERY_TIMEOUT, asked).await.ok()??;
-        Self::read(answer)
+        let response = tokio::time::timeout(QUERY_TIMEOUT, call).await.ok()??;
+        Self::read(response)
     }
 
-    fn read(answer: v1::HoldersAnswer) -> Option<Self> {
+    fn read(response: v1::HoldersAnswer) -> Option<Self> {
         let mut holders = Self::default();
-        for holder in answer.holders {
+        for holder in response.holders {
             match holder.state() {
                 v1::HolderState::Up => {
-                    let door = holder.door.map(SocketAddr::try_from).transpose().ok()?;
-                    holders.doors.extend(door);
+                    let addr = holder.door.map(SocketAddr::try_from).transpose().ok()?;
+                    holders.addrs.extend(addr);
                 }
                 v1::HolderState::Down => holders.down.push(holder.name),
                 v1::HolderState::Unheard => holders.unheard.push(holder.name),
@@ -54,8 +54,8 @@ impl Holders {
     }
 
     /// Returns whether no node holds the image or might hold it.
-    pub(crate) fn is_nobody(&self) -> bool {
-        self.doors.is_empty() && self.down.is_empty() && self.unheard.is_empty()
+    pub(crate) fn is_empty(&self) -> bool {
+        self.addrs.is_empty() && self.down.is_empty() && self.unheard.is_empty()
     }
 
     /// Returns a message that explains why no node can serve the image.

@@ -16,11 +16,11 @@ fn check(holders: &[(&str, v1::HolderState)], expected: &str) {
     let holders = holders.collect();
     let read = Holders::read(v1::HoldersAnswer { holders }).unwrap();
     assert!(read.reason().contains(expected), "{}", read.reason());
-    assert_eq!(read.doors, []);
+    assert_eq!(read.addrs, []);
 }
 
 #[test]
-fn who_would_have_it_is_named() {
+fn unavailable_holders_are_named() {
     use v1::HolderState::{Down, Unheard};
     check(&[], "no node of the cluster holds it");
     let down = "it is held only by node-3, which is down";
@@ -34,7 +34,7 @@ fn who_would_have_it_is_named() {
 }
 
 #[test]
-fn doors_are_of_those_that_are_up() {
+fn only_ready_nodes_have_addresses() {
     let holders = vec![
         holder("node-3", v1::HolderState::Up),
         v1::Holder {
@@ -43,5 +43,5 @@ fn doors_are_of_those_that_are_up() {
         },
     ];
     let read = Holders::read(v1::HoldersAnswer { holders }).unwrap();
-    assert_eq!(read.doors, [SocketAddr::from(([192, 168, 0, 3], 2377))]);
+    assert_eq!(read.addrs, [SocketAddr::from(([192, 168, 0, 3], 2377))]);
 }

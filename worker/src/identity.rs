@@ -102,7 +102,7 @@ pub async fn join(
     ask(manager, token, (message, request.key)).await
 }
 
-/// Gets a new certificate for a node whose certificate in `held` has expired. The token authorizes the request, and the
+/// Gets a new certificate for a node whose certificate in `credentials` has expired. The token authorizes the request, and the
 /// node's key proves its identity. Saves nothing.
 ///
 /// # Errors
@@ -110,14 +110,14 @@ pub async fn join(
 pub async fn rejoin(
     manager: SocketAddr,
     token: &JoinToken,
-    held: &Credentials,
+    credentials: &Credentials,
 ) -> Result<Joined, IdentityFault> {
-    let request = csr::request_with(&held.key)?;
+    let request = csr::request_with(&credentials.key)?;
     let message = v1::JoinRequest {
         secret: token.secret.to_vec(),
         csr: request.csr,
         level: level::KNOWN,
-        former: held.chain.first().cloned().unwrap_or_default(),
+        former: credentials.chain.first().cloned().unwrap_or_default(),
         ..Default::default()
     };
     // A release without rejoin support treats this as a new node's join, and rejects it because the request has no id.
@@ -131,27 +131,27 @@ async fn ask(
 ) -> Result<Joined, IdentityFault> {
     let channel = channel::connect_pinned(manager, token).await?;
     let mut client = v1::ca_client::CaClient::new(channel);
-    let asked = client.join(message);
-    let answer = tokio::time::timeout(REQUEST_TIMEOUT, asked).await;
-    let answer = answer
+    let result = client.join(message);
+    let response = tokio::time::timeout(REQUEST_TIMEOUT, result).await;
+    let response = response
         .map_err(|_| IdentityFault::Silent(manager))??
         .into_inner();
     let credentials = Credentials {
-        chain: answer.chain,
+        chain: response.chain,
         key,
-        root: answer.root,
+        root: response.root,
     };
     // Validate the credentials before they are saved.
     Identity::new(&credentials)?;
     Ok(Joined {
         credentials,
-        node: wire::id(&answer.node, "node")?,
-        cluster: wire::id(&answer.cluster, "cluster")?,
-        role: wire::enumeration::<v1::Role, _>(answer.role, "role")?,
-        managers: wire::list(answer.managers, "managers")?,
-        raft: answer.raft.map(RaftId),
-        lock: wire::optional(answer.lock, "lock")?.unwrap_or_default(),
-        availability: wire::enumeration::<v1::Availability, _>(answer.availability, "").ok(),
+        node: wire::id(&response.node, "node")?,
+        cluster: wire::id(&response.cluster, "cluster")?,
+        role: wire::enumeration::<v1::Role, _>(response.role, "role")?,
+        managers: wire::list(response.managers, "managers")?,
+        raft: response.raft.map(RaftId),
+        lock: wire::optional(response.lock, "lock")?.unwrap_or_default(),
+        availability: wire::enumeration::<v1::Availability, _>(response.availability, "").ok(),
     })
 }
 
@@ -174,7 +174,7 @@ pub struct Renewed {
 }
 
 /// Requests a new certificate from each manager in turn, saves it and starts using it. A node that passes its address
-/// as `door` becomes a manager if it has been promoted.
+/// as `addr` becomes a manager if it has been promoted.
 ///
 /// # Errors
 /// Returns the last manager's error.
@@ -182,14 +182,14 @@ pub async fn renew(
     identity: &Identity,
     dial: &Dial,
     managers: &[SocketAddr],
-    door: Option<SocketAddr>,
-    home: &IdentityStore,
+    addr: Option<SocketAddr>,
+    store: &IdentityStore,
 ) -> Result<Renewed, IdentityFault> {
     // One renewal at a time: an older response must not overwrite a newer one.
-    let _alone = home.renewing().await;
+    let _guard = store.renewing().await;
     let mut last = IdentityFault::Alone;
     for manager in managers {
-        match renew_by(identity, dial, *manager, door, home).await {
+        match renew_by(identity, dial, *manager, addr, store).await {
             Ok(renewed) => return Ok(renewed),
             Err(error) => last = error,
         }
@@ -201,31 +201,31 @@ async fn renew_by(
     identity: &Identity,
     dial: &Dial,
     manager: SocketAddr,
-    door: Option<SocketAddr>,
-    home: &IdentityStore,
+    addr: Option<SocketAddr>,
+    store: &IdentityStore,
 ) -> Result<Renewed, IdentityFault> {
     let request = csr::request()?;
-    let asked = async {
+    let call = async {
         let channel = dial(manager, Some(Role::Manager)).await;
         let channel = channel.map_err(|error| tonic::Status::unavailable(error.to_string()))?;
         let mut client = v1::ca_client::CaClient::new(channel);
-        let (csr, door) = (request.csr, door.map(v1::Address::from));
-        client.renew(v1::RenewRequest { csr, door }).await
+        let (csr, addr) = (request.csr, addr.map(v1::Address::from));
+        client.renew(v1::RenewRequest { csr, door: addr }).await
     };
-    let answer = tokio::time::timeout(REQUEST_TIMEOUT, asked).await;
-    let answer = answer
+    let response = tokio::time::timeout(REQUEST_TIMEOUT, call).await;
+    let response = response
         .map_err(|_| IdentityFault::Silent(manager))??
         .into_inner();
     let credentials = Credentials {
-        chain: answer.chain,
+        chain: response.chain,
         key: request.key,
-        root: answer.root,
+        root: response.root,
     };
     let renewed = Renewed {
-        raft: answer.raft.map(RaftId),
-        managers: wire::list(answer.managers, "managers")?,
-        incarnation: answer.incarnation,
-        lock: wire::optional(answer.lock, "lock")?.unwrap_or_default(),
+        raft: response.raft.map(RaftId),
+        managers: wire::list(response.managers, "managers")?,
+        incarnation: response.incarnation,
+        lock: wire::optional(response.lock, "lock")?.unwrap_or_default(),
     };
     let (next, now) = (Identity::new(&credentials)?, SystemTime::now());
     // One of the two clocks is wrong. Using the new certificate before that is fixed would cut this node off from all
@@ -233,7 +233,7 @@ async fn renew_by(
     if identity.holds_on(now) && !next.holds_on(now) {
         return Err(IdentityFault::Clock(manager));
     }
-    home.store(&credentials)?;
+    store.store(&credentials)?;
     identity.replace(&credentials)?;
     Ok(renewed)
 }
@@ -242,10 +242,10 @@ async fn renew_by(
 async fn renew_locally(
     identity: &Identity,
     itself: &LocalSigner,
-    home: &IdentityStore,
+    store: &IdentityStore,
 ) -> Result<bool, IdentityFault> {
-    let _alone = home.renewing().await;
-    let Some(held) = home.load()? else {
+    let _guard = store.renewing().await;
+    let Some(held) = store.load()? else {
         return Ok(false);
     };
     let Some(next) = itself(held).await else {
@@ -254,25 +254,25 @@ async fn renew_locally(
     // If saving fails, the next start signs another one.
     identity.replace(&next)?;
     tracing::warn!("this manager's certificate was not valid; it signed a new one itself");
-    home.store(&next)?;
+    store.store(&next)?;
     Ok(true)
 }
 
 /// Renews the certificate forever: at a random point in its lifetime, chosen once per certificate, and when the cluster
-/// rotates its root. `told` provides the roots and the managers' addresses. An expired certificate is renewed locally
+/// rotates its root. `info` provides the roots and the managers' addresses. An expired certificate is renewed locally
 /// if `itself` can sign one.
 pub async fn keep_renewed(
     identity: Identity,
     (dial, itself): (Dial, LocalSigner),
-    mut told: watch::Receiver<ClusterInfo>,
-    home: IdentityStore,
+    mut info: watch::Receiver<ClusterInfo>,
+    store: IdentityStore,
 ) {
     let mut random: u32 = rand::random();
     // A freshly issued certificate is valid by the managers' clocks, whatever this machine's says.
     let mut given = None;
     loop {
         if !identity.holds(SystemTime::now()) {
-            match renew_locally(&identity, &itself, &home).await {
+            match renew_locally(&identity, &itself, &store).await {
                 Ok(true) => continue,
                 Ok(false) => {}
                 Err(error) => {
@@ -282,7 +282,7 @@ pub async fn keep_renewed(
         }
         let ClusterInfo {
             managers, roots, ..
-        } = told.borrow_and_update().clone();
+        } = info.borrow_and_update().clone();
         let now = SystemTime::now();
         let left = identity.renew_at(random).duration_since(now);
         let left = left
@@ -293,10 +293,10 @@ pub async fn keep_renewed(
         if !pause.is_zero() {
             tokio::select! {
                 () = tokio::time::sleep(pause) => if !turned { continue },
-                Ok(()) = told.changed() => continue,
+                Ok(()) = info.changed() => continue,
             }
         }
-        match renew(&identity, &dial, &managers, None, &home).await {
+        match renew(&identity, &dial, &managers, None, &store).await {
             Ok(_) if identity.renew_at(random) > SystemTime::now() => {
                 (random, given) = (rand::random(), Some(identity.ends()));
                 tracing::info!("certificate renewed");

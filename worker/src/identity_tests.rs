@@ -124,16 +124,16 @@ async fn serve(authority: &Arc<Authority>) -> SocketAddr {
     let address = listener.local_addr().unwrap();
     let credentials = authority.credentials(NodeId::new(1), Role::Manager);
     let incoming = channel::accept(listener, &Identity::new(&credentials).unwrap()).unwrap();
-    let door = v1::ca_server::CaServer::new(FakeCaService(Arc::clone(authority)));
+    let ca_server = v1::ca_server::CaServer::new(FakeCaService(Arc::clone(authority)));
     tokio::spawn(
         channel::server()
-            .add_service(door)
+            .add_service(ca_server)
             .serve_with_incoming(incoming),
     );
     address
 }
 
-fn newcomer() -> JoinOptions {
+fn join_options() -> JoinOptions {
     JoinOptions {
         hostname: "new".to_owned(),
         address: None,
@@ -145,25 +145,25 @@ fn newcomer() -> JoinOptions {
 }
 
 #[test]
-fn credentials_are_kept_for_root_alone() {
+fn credentials_are_readable_only_by_root() {
     use std::os::unix::fs::PermissionsExt;
     let directory = tempfile::tempdir().unwrap();
-    let home = IdentityStore::new(directory.path());
-    assert!(home.load().unwrap().is_none());
+    let store = IdentityStore::new(directory.path());
+    assert!(store.load().unwrap().is_none());
     let credentials = Authority::new().credentials(NodeId::new(2), Role::Worker);
-    home.store(&credentials).unwrap();
-    assert!(home.load().unwrap() == Some(credentials));
+    store.store(&credentials).unwrap();
+    assert!(store.load().unwrap() == Some(credentials));
     let file = directory.path().join("identity");
     assert_eq!(
         fs::metadata(&file).unwrap().permissions().mode() & 0o777,
         0o600
     );
     fs::write(&file, [9]).unwrap();
-    let refused = home.load().unwrap_err().to_string();
+    let refused = store.load().unwrap_err().to_string();
     assert!(refused.contains("version 9"), "{refused}");
-    home.forget().unwrap();
-    home.forget().unwrap();
-    assert!(home.load().unwrap().is_none());
+    store.forget().unwrap();
+    store.forget().unwrap();
+    assert!(store.load().unwrap().is_none());
 }
 
 /// Turns bits over: enough to see what went through it.
@@ -182,19 +182,19 @@ impl KeySeal for FakeSeal {
 #[test]
 fn a_sealed_key_is_read_back_with_its_seal_alone() {
     let directory = tempfile::tempdir().unwrap();
-    let home = IdentityStore::new(directory.path());
+    let store = IdentityStore::new(directory.path());
     let credentials = Authority::new().credentials(NodeId::new(2), Role::Manager);
-    home.store(&credentials).unwrap();
+    store.store(&credentials).unwrap();
     let shows_key = || {
         let file = fs::read(directory.path().join("identity")).unwrap();
         let key = &credentials.key;
         file.windows(key.len()).any(|at| at == key)
     };
     assert!(shows_key());
-    home.reseal(Some(Arc::new(FakeSeal))).unwrap();
+    store.reseal(Some(Arc::new(FakeSeal))).unwrap();
     assert!(!shows_key(), "the key lies there as it is");
-    assert!(home.load().unwrap() == Some(credentials.clone()));
-    home.store(&credentials).unwrap();
+    assert!(store.load().unwrap() == Some(credentials.clone()));
+    store.store(&credentials).unwrap();
     assert!(!shows_key(), "a new key was not sealed");
     let other = IdentityStore::new(directory.path());
     let refused = other.load().unwrap_err().to_string();
@@ -210,7 +210,7 @@ async fn a_node_joins_and_renews() {
     let authority = Arc::new(Authority::new());
     let address = serve(&authority).await;
     let token = JoinToken::new(&authority.root, SECRET);
-    let joined = join(address, &token, &newcomer()).await.unwrap();
+    let joined = join(address, &token, &join_options()).await.unwrap();
     assert_eq!((joined.node, joined.role), (NodeId::new(77), Role::Worker));
     let identity = Identity::new(&joined.credentials).unwrap();
     assert_eq!(identity.peer().cluster, CLUSTER);
@@ -218,10 +218,10 @@ async fn a_node_joins_and_renews() {
     let dial = by_identity(identity.clone());
     let nobody = SocketAddr::from(([127, 0, 0, 1], 1));
     let managers = [nobody, address];
-    let home = IdentityStore::new(directory.path());
-    let renewed = renew(&identity, &dial, &managers, None, &home);
+    let store = IdentityStore::new(directory.path());
+    let renewed = renew(&identity, &dial, &managers, None, &store);
     assert_eq!(renewed.await.unwrap().raft, None);
-    let kept = home.load().unwrap().unwrap();
+    let kept = store.load().unwrap().unwrap();
     assert!(
         kept.key != joined.credentials.key,
         "each certificate has a key of its own"
@@ -236,33 +236,33 @@ async fn a_certificate_that_does_not_hold_yet_replaces_none_that_does() {
     let credentials = authority.credentials(NodeId::new(2), Role::Worker);
     let identity = Identity::new(&credentials).unwrap();
     let directory = tempfile::tempdir().unwrap();
-    let home = IdentityStore::new(directory.path());
-    home.store(&credentials).unwrap();
+    let store = IdentityStore::new(directory.path());
+    store.store(&credentials).unwrap();
     let dial = by_identity(identity.clone());
     authority.ahead.store(true, Ordering::SeqCst);
-    let refused = renew(&identity, &dial, &[address], None, &home).await;
+    let refused = renew(&identity, &dial, &[address], None, &store).await;
     let refused = refused.unwrap_err().to_string();
     assert!(refused.contains("compare the clocks"), "{refused}");
-    assert!(home.load().unwrap() == Some(credentials.clone()));
+    assert!(store.load().unwrap() == Some(credentials.clone()));
     assert!(identity.holds_on(SystemTime::now()));
     authority.ahead.store(false, Ordering::SeqCst);
-    let renewed = renew(&identity, &dial, &[address], None, &home).await;
+    let renewed = renew(&identity, &dial, &[address], None, &store).await;
     renewed.unwrap();
-    assert!(home.load().unwrap() != Some(credentials));
+    assert!(store.load().unwrap() != Some(credentials));
 }
 
 #[tokio::test]
-async fn a_wrong_or_foreign_token_is_refused_in_words() {
+async fn a_wrong_or_foreign_token_is_refused_with_a_message() {
     let authority = Arc::new(Authority::new());
     let address = serve(&authority).await;
     let wrong = JoinToken::new(&authority.root, [1; 16]);
-    let refused = join(address, &wrong, &newcomer())
+    let refused = join(address, &wrong, &join_options())
         .await
         .unwrap_err()
         .to_string();
     assert!(refused.contains("not this cluster's"), "{refused}");
     let foreign = JoinToken::new(&Authority::new().root, SECRET);
-    let refused = join(address, &foreign, &newcomer()).await;
+    let refused = join(address, &foreign, &join_options()).await;
     assert!(
         matches!(refused, Err(IdentityFault::Connect(_))),
         "{refused:?}"

@@ -38,7 +38,7 @@ struct CachedMembership {
 pub struct Members {
     dial: Dial,
     leader: watch::Receiver<Option<SocketAddr>>,
-    said: Arc<Mutex<BTreeMap<NodeId, CachedMembership>>>,
+    cache: Arc<Mutex<BTreeMap<NodeId, CachedMembership>>>,
 }
 
 impl fmt::Debug for Members {
@@ -53,7 +53,7 @@ impl Members {
         Self {
             dial,
             leader,
-            said: Arc::default(),
+            cache: Arc::default(),
         }
     }
 
@@ -91,17 +91,17 @@ impl Members {
     /// Returns `None` if the leader does not respond or its release lacks this RPC.
     async fn ask(&self, node: NodeId) -> Option<bool> {
         let leader = *self.leader.borrow();
-        let asked = async {
+        let call = async {
             let channel = (self.dial)(leader?, Some(Role::Manager)).await.ok()?;
             let mut client = v1::dispatch_client::DispatchClient::new(channel);
             let node = node.to_bytes();
-            let answer = client.belongs(v1::BelongsRequest { node }).await;
-            Some(answer.ok()?.into_inner().belongs)
+            let response = client.belongs(v1::BelongsRequest { node }).await;
+            Some(response.ok()?.into_inner().belongs)
         };
-        tokio::time::timeout(QUERY_TIMEOUT, asked).await.ok()?
+        tokio::time::timeout(QUERY_TIMEOUT, call).await.ok()?
     }
 
     fn lock(&self) -> std::sync::MutexGuard<'_, BTreeMap<NodeId, CachedMembership>> {
-        self.said.lock().unwrap_or_else(PoisonError::into_inner)
+        self.cache.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

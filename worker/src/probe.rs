@@ -118,34 +118,36 @@ impl From<std::io::Error> for ProbeError {
     }
 }
 
-async fn ask(place: &ProbeEndpoint) -> Result<(), ProbeError> {
-    let mut stream = TcpStream::connect(place.address).await?;
-    let ProbeKind::Http(path) = &place.how else {
+async fn ask(endpoint: &ProbeEndpoint) -> Result<(), ProbeError> {
+    let mut stream = TcpStream::connect(endpoint.address).await?;
+    let ProbeKind::Http(path) = &endpoint.how else {
         return Ok(());
     };
     let request = format!(
         "GET {path} HTTP/1.1\r\nHost: {}\r\nUser-Agent: skep-drill\r\nAccept: */*\r\nConnection: close\r\n\r\n",
-        place.host
+        endpoint.host
     );
     stream.write_all(request.as_bytes()).await?;
-    let mut answer = Vec::new();
+    let mut response = Vec::new();
     let mut part = [0; 8 << 10];
-    while answer.len() < MAX_RESPONSE {
+    while response.len() < MAX_RESPONSE {
         let length = stream.read(&mut part).await?;
-        if length == 0 || whole(&answer) {
+        if length == 0 || whole(&response) {
             break;
         }
-        answer.extend_from_slice(part.get(..length).unwrap_or_default());
-        if whole(&answer) {
+        response.extend_from_slice(part.get(..length).unwrap_or_default());
+        if whole(&response) {
             break;
         }
     }
-    check_response(&answer)
+    check_response(&response)
 }
 
 /// Returns a response's header section and the offset of its body.
-fn head(answer: &[u8]) -> Option<(String, usize)> {
-    let searched = answer.get(..answer.len().min(MAX_HEAD)).unwrap_or_default();
+fn head(response: &[u8]) -> Option<(String, usize)> {
+    let searched = response
+        .get(..response.len().min(MAX_HEAD))
+        .unwrap_or_default();
     let end = searched.windows(4).position(|it| it == b"\r\n\r\n")?;
     let text = String::from_utf8_lossy(searched.get(..end).unwrap_or_default());
     Some((text.into_owned(), end + 4))
@@ -158,16 +160,16 @@ fn length(head: &str) -> Option<usize> {
 }
 
 /// Returns whether a response with a `Content-Length` is complete.
-fn whole(answer: &[u8]) -> bool {
-    let Some((head, body)) = head(answer) else {
+fn whole(response: &[u8]) -> bool {
+    let Some((head, body)) = head(response) else {
         return false;
     };
-    length(&head).is_some_and(|length| answer.len().saturating_sub(body) >= length)
+    length(&head).is_some_and(|length| response.len().saturating_sub(body) >= length)
 }
 
-fn check_response(answer: &[u8]) -> Result<(), ProbeError> {
-    let Some((head, body)) = head(answer) else {
-        return Err(ProbeError::Said(match answer.is_empty() {
+fn check_response(response: &[u8]) -> Result<(), ProbeError> {
+    let Some((head, body)) = head(response) else {
+        return Err(ProbeError::Said(match response.is_empty() {
             true => "the connection was closed without an answer".to_owned(),
             false => "the response is not HTTP, or was cut short".to_owned(),
         }));
@@ -181,7 +183,7 @@ fn check_response(answer: &[u8]) -> Result<(), ProbeError> {
         }
         Some(_) => match length(&head) {
             Some(length)
-                if length <= MAX_RESPONSE && answer.len().saturating_sub(body) < length =>
+                if length <= MAX_RESPONSE && response.len().saturating_sub(body) < length =>
             {
                 Err(ProbeError::Said("the response was cut short".to_owned()))
             }
@@ -195,7 +197,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_answer_counts_when_it_is_whole_and_no_failure_of_the_server() {
+    fn a_complete_response_counts_unless_it_is_a_server_error() {
         let judge = |text: &str| check_response(text.as_bytes()).map_err(|lost| lost.to_string());
         assert_eq!(
             judge("HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nhi"),
@@ -218,7 +220,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_silent_is_lost_unless_a_connection_is_enough() {
+    async fn a_silent_endpoint_fails_unless_a_connection_is_enough() {
         let silent = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let first = async |how, millis| {
             let place = ProbeEndpoint {

@@ -22,7 +22,7 @@ const MAX_TASKS: usize = 1000;
 #[derive(Debug, Default)]
 pub struct Outbox {
     inner: Mutex<Inner>,
-    news: Notify,
+    changed: Notify,
 }
 
 #[derive(Debug, Default)]
@@ -30,37 +30,37 @@ struct Inner {
     tasks: Tracked<TaskId, TaskStatus>,
     networks: Tracked<NetworkId, u64>,
     images: Vec<Digest>,
-    images_told: Option<Vec<Digest>>,
+    images_sent: Option<Vec<Digest>>,
     /// `None` until the volumes have been listed.
     volumes: Option<Vec<String>>,
-    volumes_told: Option<Vec<String>>,
+    volumes_sent: Option<Vec<String>>,
     taken_ports: Vec<(Protocol, u16)>,
-    taken_told: Vec<(Protocol, u16)>,
-    under_way: Option<Report>,
+    taken_sent: Vec<(Protocol, u16)>,
+    in_flight: Option<Report>,
 }
 
 /// The current values, and those that managers have committed.
 #[derive(Debug)]
 struct Tracked<K, V> {
     now: BTreeMap<K, V>,
-    told: BTreeMap<K, V>,
+    sent: BTreeMap<K, V>,
 }
 
 impl<K, V> Default for Tracked<K, V> {
     fn default() -> Self {
         Self {
             now: BTreeMap::new(),
-            told: BTreeMap::new(),
+            sent: BTreeMap::new(),
         }
     }
 }
 
 impl<K: Ord + Copy, V: PartialEq + Clone> Tracked<K, V> {
-    fn news(&self, bound: usize) -> Vec<(K, V)> {
+    fn unsent(&self, bound: usize) -> Vec<(K, V)> {
         let untold = self
             .now
             .iter()
-            .filter(|(key, value)| self.told.get(key) != Some(value));
+            .filter(|(key, value)| self.sent.get(key) != Some(value));
         untold
             .take(bound)
             .map(|(key, value)| (*key, value.clone()))
@@ -70,7 +70,7 @@ impl<K: Ord + Copy, V: PartialEq + Clone> Tracked<K, V> {
     fn committed(&mut self, report: Vec<(K, V)>) {
         for (key, value) in report {
             if self.now.contains_key(&key) {
-                self.told.insert(key, value);
+                self.sent.insert(key, value);
             }
         }
     }
@@ -84,14 +84,14 @@ impl Outbox {
     /// Sets the status of a task.
     pub fn task(&self, task: TaskId, status: TaskStatus) {
         self.inner().tasks.now.insert(task, status.shortened());
-        self.news.notify_one();
+        self.changed.notify_one();
     }
 
     /// Forgets a task that managers no longer track.
     pub fn forget(&self, task: TaskId) {
         let mut inner = self.inner();
         inner.tasks.now.remove(&task);
-        inner.tasks.told.remove(&task);
+        inner.tasks.sent.remove(&task);
     }
 
     /// Sets the revisions of all programmed networks.
@@ -100,105 +100,105 @@ impl Outbox {
         let mut inner = self.inner();
         inner
             .networks
-            .told
+            .sent
             .retain(|network, _| now.contains_key(network));
         inner.networks.now = now;
         drop(inner);
-        self.news.notify_one();
+        self.changed.notify_one();
     }
 
     /// Sets the manifest digests of the complete images.
     pub fn images(&self, images: Vec<Digest>) {
         self.inner().images = images;
-        self.news.notify_one();
+        self.changed.notify_one();
     }
 
     /// Sets the names of this node's volumes.
     pub fn volumes(&self, volumes: Vec<String>) {
         self.inner().volumes = Some(volumes);
-        self.news.notify_one();
+        self.changed.notify_one();
     }
 
     /// Sets the published ports that another program on this node is using.
     pub fn taken_ports(&self, ports: Vec<(Protocol, u16)>) {
         self.inner().taken_ports = ports;
-        self.news.notify_one();
+        self.changed.notify_one();
     }
 
     /// Starts a new session whose `Hello` lists these images. The report in flight may not have been committed, and
     /// state that lived only in the leader's memory must be sent again.
     pub fn begin(&self, images: Vec<Digest>) {
         let mut inner = self.inner();
-        inner.under_way = None;
-        inner.networks.told.clear();
+        inner.in_flight = None;
+        inner.networks.sent.clear();
         inner.images = images.clone();
-        inner.images_told = Some(images);
-        inner.taken_told.clear();
+        inner.images_sent = Some(images);
+        inner.taken_sent.clear();
         drop(inner);
-        self.news.notify_one();
+        self.changed.notify_one();
     }
 
     /// Resends everything after the cluster was restored to an earlier state, such as a backup. Later commits are lost
     /// there, so a finished task would otherwise count as running forever.
     pub fn tell_anew(&self) {
         let mut inner = self.inner();
-        inner.tasks.told.clear();
-        inner.volumes_told = None;
+        inner.tasks.sent.clear();
+        inner.volumes_sent = None;
         drop(inner);
-        self.news.notify_one();
+        self.changed.notify_one();
     }
 
     /// Returns the next report, unless one is in flight or nothing has changed.
     pub fn next(&self) -> Option<Report> {
         let mut inner = self.inner();
-        if inner.under_way.is_some() {
+        if inner.in_flight.is_some() {
             return None;
         }
         let images =
-            (inner.images_told.as_ref() != Some(&inner.images)).then(|| inner.images.clone());
+            (inner.images_sent.as_ref() != Some(&inner.images)).then(|| inner.images.clone());
         let taken_ports =
-            (inner.taken_told != inner.taken_ports).then(|| inner.taken_ports.clone());
+            (inner.taken_sent != inner.taken_ports).then(|| inner.taken_ports.clone());
         // Managers store volumes durably, so committed ones are not resent in each session.
         let volumes = inner.volumes.clone();
-        let volumes = volumes.filter(|now| inner.volumes_told.as_ref() != Some(now));
+        let volumes = volumes.filter(|now| inner.volumes_sent.as_ref() != Some(now));
         let report = Report {
             volumes,
             taken_ports,
-            tasks: inner.tasks.news(MAX_TASKS),
-            networks: inner.networks.news(usize::MAX),
+            tasks: inner.tasks.unsent(MAX_TASKS),
+            networks: inner.networks.unsent(usize::MAX),
             images,
         };
         if report == Report::default() {
             return None;
         }
-        inner.under_way = Some(report.clone());
+        inner.in_flight = Some(report.clone());
         Some(report)
     }
 
     /// Marks the report in flight as committed.
     pub fn committed(&self) {
         let mut inner = self.inner();
-        if let Some(report) = inner.under_way.take() {
+        if let Some(report) = inner.in_flight.take() {
             inner.tasks.committed(report.tasks);
             inner.networks.committed(report.networks);
             if report.images.is_some() {
-                inner.images_told = report.images;
+                inner.images_sent = report.images;
             }
             if report.volumes.is_some() {
-                inner.volumes_told = report.volumes;
+                inner.volumes_sent = report.volumes;
             }
             if let Some(ports) = report.taken_ports {
-                inner.taken_told = ports;
+                inner.taken_sent = ports;
             }
         }
         drop(inner);
         // There may be more updates than fit in one report.
-        self.news.notify_one();
+        self.changed.notify_one();
     }
 
     /// Waits until there may be updates. Cancel-safe.
     pub async fn wait(&self) {
-        self.news.notified().await;
+        self.changed.notified().await;
     }
 }
 

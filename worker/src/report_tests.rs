@@ -28,7 +28,7 @@ fn only_the_last_status_goes_out_and_only_once() {
 }
 
 #[test]
-fn what_was_not_committed_is_said_again_in_the_next_session() {
+fn uncommitted_status_is_resent_in_the_next_session() {
     let outbox = Outbox::default();
     outbox.begin(Vec::new());
     outbox.task(task(1), status(TaskState::Running));
@@ -38,7 +38,7 @@ fn what_was_not_committed_is_said_again_in_the_next_session() {
 }
 
 #[test]
-fn what_changes_while_a_report_is_under_way_comes_next() {
+fn changes_during_a_report_go_into_the_next_one() {
     let outbox = Outbox::default();
     outbox.begin(Vec::new());
     outbox.task(task(1), status(TaskState::Starting));
@@ -50,7 +50,7 @@ fn what_changes_while_a_report_is_under_way_comes_next() {
 }
 
 #[test]
-fn networks_are_said_again_to_each_session_and_images_by_hello() {
+fn networks_are_resent_in_each_session_and_images_in_hello() {
     let outbox = Outbox::default();
     outbox.begin(Vec::new());
     outbox.networks([(NetworkId::new(1), 7)]);
@@ -72,7 +72,7 @@ fn a_forgotten_task_is_not_remembered() {
     outbox.next().unwrap();
     outbox.forget(task(1));
     outbox.committed();
-    assert!(outbox.inner().tasks.told.is_empty());
+    assert!(outbox.inner().tasks.sent.is_empty());
     assert_eq!(outbox.next(), None);
 }
 

@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn where_names_are_asked_is_no_range_for_networks() {
+    fn resolver_addresses_are_excluded_from_network_ranges() {
         let resolvers = "# a comment\nnameserver 127.0.0.53\nsearch 10.9.9.9\n\
                          nameserver 10.0.0.53\nnameserver fd00::1\nnameserver 10.0.0.53\n";
         let expected: Ipv4Net = "10.0.0.53/32".parse().unwrap();

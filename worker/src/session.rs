@@ -84,7 +84,7 @@ impl SessionError {
     }
 
     /// Returns whether another machine is using this node's identity.
-    fn is_rival(&self) -> bool {
+    fn is_duplicate(&self) -> bool {
         matches!(self, Self::Status(status) if status.code() == Code::AlreadyExists)
     }
 }
@@ -123,7 +123,7 @@ pub(crate) struct Session<E, K> {
     /// Publishes the manager of the current session.
     pub(crate) connected: watch::Sender<Option<SocketAddr>>,
     /// Publishes the latest information from a manager about the cluster and this node.
-    pub(crate) told: watch::Sender<ClusterInfo>,
+    pub(crate) info: watch::Sender<ClusterInfo>,
 }
 
 type Sender = mpsc::Sender<v1::WorkerMessage>;
@@ -136,24 +136,24 @@ fn send(sender: &Sender, message: v1::worker_message::Message) -> Result<(), Ses
 }
 
 /// Sends the status of the last drill. Repeated in each session, since it may not have been received.
-fn send_drill_status(sender: &Sender, news: Option<DrillStatus>) -> Result<(), SessionError> {
-    let Some(news) = news else {
+fn send_drill_status(sender: &Sender, status: Option<DrillStatus>) -> Result<(), SessionError> {
+    let Some(status) = status else {
         return Ok(());
     };
-    let said = v1::DrillSaid {
-        id: news.id.bits().to_be_bytes().to_vec(),
-        undone: news.undone.as_ref().map(Into::into),
+    let message = v1::DrillSaid {
+        id: status.id.bits().to_be_bytes().to_vec(),
+        undone: status.undone.as_ref().map(Into::into),
     };
-    send(sender, v1::worker_message::Message::Drill(said))
+    send(sender, v1::worker_message::Message::Drill(message))
 }
 
-/// Sends the roots that this node's identity chains to, if they differ from `said`. Returns the current roots.
+/// Sends the roots that this node's identity chains to, if they differ from `reported`. Returns the current roots.
 fn send_roots(
     sender: &Sender,
     roots: Option<Roots>,
-    said: Option<Roots>,
+    reported: Option<Roots>,
 ) -> Result<Option<Roots>, SessionError> {
-    if let Some(roots) = roots.filter(|roots| said != Some(*roots)) {
+    if let Some(roots) = roots.filter(|roots| reported != Some(*roots)) {
         send(sender, v1::worker_message::Message::Roots(roots.into()))?;
     }
     Ok(roots)
@@ -161,7 +161,7 @@ fn send_roots(
 
 /// Runs `work` while sending heartbeats: applying a message writes to disk, which can be slow.
 async fn with_heartbeats<T>(
-    beat: &mut Interval,
+    ticker: &mut Interval,
     sender: &Sender,
     work: impl Future<Output = T>,
 ) -> Result<T, SessionError> {
@@ -169,13 +169,13 @@ async fn with_heartbeats<T>(
     loop {
         tokio::select! {
             done = &mut work => return Ok(done),
-            _ = beat.tick() => send(sender, v1::worker_message::Message::Beat(v1::Beat {}))?,
+            _ = ticker.tick() => send(sender, v1::worker_message::Message::Beat(v1::Beat {}))?,
         }
     }
 }
 
 /// Waits until the daemon is told to stop.
-async fn told(stopping: &mut watch::Receiver<bool>) {
+async fn wait_for_stop(stopping: &mut watch::Receiver<bool>) {
     // The sender is only dropped when the daemon exits anyway.
     let _ = stopping.wait_for(|stopping| *stopping).await;
 }
@@ -188,9 +188,9 @@ impl<E: Exec, K: Kernel> Session<E, K> {
         let mut named = None;
         self.peers.set(self.managers.clone());
         while !*self.stopping.borrow() {
-            if self.told.borrow().rival {
+            if self.info.borrow().rival {
                 // Stay alive until shutdown, so that watchers of `told` keep running.
-                return told(&mut self.stopping).await;
+                return wait_for_stop(&mut self.stopping).await;
             }
             if self.pointed.has_changed().is_ok_and(|changed| changed) {
                 named = *self.pointed.borrow_and_update();
@@ -216,7 +216,7 @@ impl<E: Exec, K: Kernel> Session<E, K> {
             let mut stopping = self.stopping.clone();
             tokio::select! {
                 () = tokio::time::sleep(pause.mul_f64(jitter)) => {}
-                () = told(&mut stopping) => {}
+                () = wait_for_stop(&mut stopping) => {}
             }
             pause = pause.saturating_mul(2).min(MAX_BACKOFF);
         }
@@ -241,10 +241,10 @@ impl<E: Exec, K: Kernel> Session<E, K> {
         let (welcome, sender, mut stream) = match opened {
             Ok(opened) => opened,
             Err(error) => {
-                if error.is_rival() {
+                if error.is_duplicate() {
                     tracing::error!(manager = %manager, "{error}");
-                    self.told
-                        .send_if_modified(|told| !std::mem::replace(&mut told.rival, true));
+                    self.info
+                        .send_if_modified(|info| !std::mem::replace(&mut info.rival, true));
                     return SessionOutcome::Rival;
                 }
                 tracing::debug!(manager = %manager, error = %error, "no session");
@@ -255,8 +255,8 @@ impl<E: Exec, K: Kernel> Session<E, K> {
         };
         tracing::info!(manager = %manager, session = welcome.session, "session opened");
         self.connected.send_replace(Some(manager));
-        self.told
-            .send_if_modified(|told| std::mem::take(&mut told.removed));
+        self.info
+            .send_if_modified(|info| std::mem::take(&mut info.removed));
         let heartbeat = Duration::from_millis(welcome.heartbeat_ms);
         let heartbeat = heartbeat.clamp(HEARTBEAT_RANGE.0, HEARTBEAT_RANGE.1);
         let ended = match self.learn(welcome.managers).await {
@@ -296,8 +296,8 @@ impl<E: Exec, K: Kernel> Session<E, K> {
         };
         send(&sender, v1::worker_message::Message::Hello(hello))?;
         let greeted = async {
-            let answer = client.session(ReceiverStream::new(receiver)).await?;
-            let mut stream = answer.into_inner();
+            let response = client.session(ReceiverStream::new(receiver)).await?;
+            let mut stream = response.into_inner();
             match stream.message().await?.and_then(|first| first.message) {
                 Some(v1::manager_message::Message::Welcome(welcome)) => Ok((welcome, stream)),
                 _ => Err(SessionError::NoWelcome),
@@ -317,33 +317,33 @@ impl<E: Exec, K: Kernel> Session<E, K> {
         sender: &Sender,
         stream: &mut Streaming<v1::ManagerMessage>,
     ) -> Result<(), SessionError> {
-        let mut beat = tokio::time::interval(heartbeat);
-        beat.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut ticker = tokio::time::interval(heartbeat);
+        ticker.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let mut stopping = self.stopping.clone();
         let outbox = Arc::clone(&self.outbox);
         let mut number = 0;
-        let mut drills = self.drills.news();
+        let mut drills = self.drills.subscribe();
         let first = drills.borrow_and_update().clone();
         send_drill_status(sender, first)?;
         let mut said = None;
         loop {
             tokio::select! {
                 _ = drills.changed() => {
-                    let news = drills.borrow_and_update().clone();
+                    let status = drills.borrow_and_update().clone();
                     // Reconnect: data sent during the partition waits for a TCP retransmission, which may be seconds
                     // away.
-                    if news.as_ref().is_some_and(|news| news.was_cut) {
+                    if status.as_ref().is_some_and(|status| status.was_cut) {
                         return Err(SessionError::Drilled);
                     }
-                    send_drill_status(sender, news)?;
+                    send_drill_status(sender, status)?;
                 }
                 message = stream.message() => {
                     let message = message?.ok_or(SessionError::Closed)?;
-                    let obeyed = self.obey(message, number, sender);
-                    with_heartbeats(&mut beat, sender, obeyed).await??;
+                    let applied = self.apply(message, number, sender);
+                    with_heartbeats(&mut ticker, sender, applied).await??;
                 }
                 () = outbox.wait() => {}
-                _ = beat.tick() => {
+                _ = ticker.tick() => {
                     send(sender, v1::worker_message::Message::Beat(v1::Beat {}))?;
                     said = send_roots(sender, (self.worn)(), said)?;
                     // Managers learn the name when a session opens.
@@ -351,7 +351,7 @@ impl<E: Exec, K: Kernel> Session<E, K> {
                         return Err(SessionError::Renamed);
                     }
                 }
-                () = told(&mut stopping) => {
+                () = wait_for_stop(&mut stopping) => {
                     let stopping = v1::worker_message::Message::Stopping(v1::Stopping {});
                     send(sender, stopping)?;
                     // Let queued messages go out before the stream is dropped.
@@ -384,7 +384,7 @@ impl<E: Exec, K: Kernel> Session<E, K> {
         Ok(())
     }
 
-    async fn obey(
+    async fn apply(
         &mut self,
         message: v1::ManagerMessage,
         number: u64,
@@ -452,13 +452,13 @@ impl<E: Exec, K: Kernel> Session<E, K> {
             Some(Message::Managers(managers)) => self.learn(Some(managers)).await?,
             Some(Message::Place(place)) => {
                 let place = NodeMembership::try_from(place)?;
-                self.told
-                    .send_if_modified(|told| told.place.replace(place) != Some(place));
+                self.info
+                    .send_if_modified(|info| info.place.replace(place) != Some(place));
             }
             Some(Message::Roots(roots)) => {
                 let roots = Roots::try_from(roots)?;
-                self.told
-                    .send_if_modified(|told| told.roots.replace(roots) != Some(roots));
+                self.info
+                    .send_if_modified(|info| info.roots.replace(roots) != Some(roots));
             }
             _ => {}
         }

@@ -27,14 +27,14 @@ pub(crate) struct Manager {
 }
 
 pub(crate) struct FakeSession {
-    says: mpsc::Sender<Result<v1::ManagerMessage, Status>>,
-    hears: Streaming<v1::WorkerMessage>,
+    outbound: mpsc::Sender<Result<v1::ManagerMessage, Status>>,
+    inbound: Streaming<v1::WorkerMessage>,
     /// Reports that came while something else was waited for: a worker sends no other until they are committed.
     early: VecDeque<v1::NumberedReport>,
 }
 
 struct Service {
-    seats: Mutex<mpsc::Sender<FakeSession>>,
+    sessions: Mutex<mpsc::Sender<FakeSession>>,
     /// It takes no session, and says this.
     refusal: Option<Status>,
 }
@@ -52,12 +52,12 @@ impl v1::dispatch_server::Dispatch for Service {
         }
         let (says, receiver) = mpsc::channel(100);
         let hears = request.into_inner();
-        self.seats
+        self.sessions
             .lock()
             .unwrap()
             .try_send(FakeSession {
-                says,
-                hears,
+                outbound: says,
+                inbound: hears,
                 early: VecDeque::new(),
             })
             .unwrap();
@@ -104,7 +104,7 @@ impl Manager {
         let address = listener.local_addr().unwrap();
         let (sender, sessions) = mpsc::channel(100);
         let service = v1::dispatch_server::DispatchServer::new(Service {
-            seats: Mutex::new(sender),
+            sessions: Mutex::new(sender),
             refusal,
         });
         let server = Server::builder().add_service(service);
@@ -115,11 +115,11 @@ impl Manager {
     /// The next session, greeted.
     pub(crate) async fn greet(&mut self, managers: &[SocketAddr]) -> (FakeSession, v1::Hello) {
         let session = tokio::time::timeout(SOON, self.sessions.recv());
-        let mut seat = session.await.unwrap().unwrap();
-        let Hears::Hello(hello) = seat.hear().await else {
+        let mut conn = session.await.unwrap().unwrap();
+        let Hears::Hello(hello) = conn.hear().await else {
             panic!("the first message was no hello");
         };
-        seat.say(Says::Welcome(v1::Welcome {
+        conn.send(Says::Welcome(v1::Welcome {
             session: 1,
             heartbeat_ms: 50,
             down_after_ms: 1000,
@@ -130,21 +130,21 @@ impl Manager {
             }),
         }))
         .await;
-        (seat, hello)
+        (conn, hello)
     }
 }
 
 impl FakeSession {
-    async fn say(&self, message: Says) {
+    async fn send(&self, message: Says) {
         let message = Some(message);
-        self.says
+        self.outbound
             .send(Ok(v1::ManagerMessage { message }))
             .await
             .unwrap();
     }
 
     async fn hear(&mut self) -> Hears {
-        let message = tokio::time::timeout(SOON, self.hears.message())
+        let message = tokio::time::timeout(SOON, self.inbound.message())
             .await
             .unwrap();
         message.unwrap().unwrap().message.unwrap()
@@ -167,19 +167,19 @@ impl FakeSession {
             sequence,
             assignment: Some(assignment.into()),
         };
-        self.say(Says::Whole(whole)).await;
+        self.send(Says::Whole(whole)).await;
         let acknowledged = async {
             loop {
                 match self.hear().await {
-                    Hears::Acknowledgement(answer) => return answer,
+                    Hears::Acknowledgement(response) => return response,
                     Hears::Report(report) => self.early.push_back(report),
                     _ => {}
                 }
             }
         };
-        let answer = tokio::time::timeout(SOON, acknowledged).await.unwrap();
-        assert_eq!(answer.sequence, sequence);
-        answer.refused
+        let response = tokio::time::timeout(SOON, acknowledged).await.unwrap();
+        assert_eq!(response.sequence, sequence);
+        response.refused
     }
 
     /// The next report that says so of the task.
@@ -207,7 +207,7 @@ impl FakeSession {
     }
 
     pub(crate) async fn commit(&mut self, number: u64) {
-        self.say(Says::ReportCommitted(v1::ReportCommitted { number }))
+        self.send(Says::ReportCommitted(v1::ReportCommitted { number }))
             .await;
     }
 }
@@ -236,13 +236,13 @@ fn listen(
     listen_behind("127.0.0.1:2377".parse().unwrap(), node, managers)
 }
 
-/// The same, for a node that advertised `door` when it joined.
+/// The same, for a node that advertised `addr` when it joined.
 fn listen_behind(
-    door: SocketAddr,
+    addr: SocketAddr,
     node: &Node,
     managers: &[SocketAddr],
 ) -> (watch::Sender<bool>, watch::Receiver<ClusterInfo>) {
-    let (told, heard) = watch::channel(ClusterInfo::default());
+    let (info, updates) = watch::channel(ClusterInfo::default());
     let dial = plain_dial();
     let (stop, stopping) = watch::channel(false);
     let session = Session::<FakeExec, FakeKernel> {
@@ -256,68 +256,70 @@ fn listen_behind(
         worn: Arc::new(|| None),
         labels: BTreeMap::new(),
         generic: BTreeMap::new(),
-        door,
+        door: addr,
         managers: managers.to_vec(),
         stopping,
         connected: watch::channel(None).0,
-        told,
+        info,
         pointed: watch::channel(None).1,
     };
     tokio::spawn(session.run());
-    (stop, heard)
+    (stop, updates)
 }
 
 #[tokio::test]
-async fn an_assignment_is_acknowledged_obeyed_and_reported() {
+async fn an_assignment_is_acknowledged_applied_and_reported() {
     let (node, mut manager) = (Node::new().await, Manager::new().await);
     let _stop = start(&node, &[manager.address]);
-    let (mut seat, hello) = manager.greet(&[]).await;
+    let (mut session, hello) = manager.greet(&[]).await;
     assert!(hello.held.is_none() && hello.description.is_some());
     assert_eq!(hello.images.unwrap().digests.len(), 1);
-    let refused = seat
+    let refused = session
         .whole(1, &assignment(5, vec![task(TaskState::Running)]))
         .await;
     assert_eq!(refused, "");
-    seat.reported(TaskState::Running).await;
+    session.reported(TaskState::Running).await;
     let kept = node.db.as_ref().unwrap().assignment().unwrap().unwrap();
     assert_eq!(kept.generation.index, 5);
 }
 
 #[tokio::test]
-async fn an_older_assignment_is_refused_in_words() {
+async fn a_stale_assignment_is_refused_with_a_message() {
     let (node, mut manager) = (Node::new().await, Manager::new().await);
     let _stop = start(&node, &[manager.address]);
-    let (mut seat, _) = manager.greet(&[]).await;
-    assert_eq!(seat.whole(1, &assignment(5, vec![])).await, "");
-    let refused = seat.whole(2, &assignment(4, vec![])).await;
+    let (mut session, _) = manager.greet(&[]).await;
+    assert_eq!(session.whole(1, &assignment(5, vec![])).await, "");
+    let refused = session.whole(2, &assignment(4, vec![])).await;
     assert!(refused.contains("stale assignment"), "{refused}");
 }
 
 #[tokio::test]
-async fn a_report_is_said_again_until_it_is_committed() {
+async fn a_report_is_resent_until_it_is_committed() {
     let (node, mut manager) = (Node::new().await, Manager::new().await);
     let _stop = start(&node, &[manager.address]);
-    let (mut seat, _) = manager.greet(&[]).await;
-    seat.whole(1, &assignment(5, vec![task(TaskState::Running)]))
+    let (mut session, _) = manager.greet(&[]).await;
+    session
+        .whole(1, &assignment(5, vec![task(TaskState::Running)]))
         .await;
-    seat.reported(TaskState::Running).await;
-    drop(seat);
-    let (mut seat, hello) = manager.greet(&[]).await;
+    session.reported(TaskState::Running).await;
+    drop(session);
+    let (mut session, hello) = manager.greet(&[]).await;
     assert_eq!(hello.held.unwrap().index, 5);
-    let number = seat.reported(TaskState::Running).await;
-    seat.commit(number).await;
+    let number = session.reported(TaskState::Running).await;
+    session.commit(number).await;
     node.exec.exit(TASK, 4);
-    let number = seat.reported(TaskState::Failed).await;
-    seat.commit(number).await;
+    let number = session.reported(TaskState::Failed).await;
+    session.commit(number).await;
 }
 
 #[tokio::test]
-async fn beats_come_without_anything_to_say() {
+async fn heartbeats_are_sent_when_idle() {
     let (node, mut manager) = (Node::new().await, Manager::new().await);
     let _stop = start(&node, &[manager.address]);
-    let (mut seat, _) = manager.greet(&[]).await;
+    let (mut session, _) = manager.greet(&[]).await;
     for _ in 0..3 {
-        seat.hear_until(|message| matches!(message, Hears::Beat(_)).then_some(()))
+        session
+            .hear_until(|message| matches!(message, Hears::Beat(_)).then_some(()))
             .await;
     }
 }
@@ -332,10 +334,10 @@ async fn the_next_manager_is_tried_and_remembered() {
         .unwrap();
     let (mut one, mut two) = (Manager::new().await, Manager::new().await);
     let _stop = start(&node, &[nobody, one.address]);
-    let (seat, _) = one.greet(&[nobody, two.address]).await;
+    let (session, _) = one.greet(&[nobody, two.address]).await;
     let db = node.db.clone().unwrap();
-    drop((seat, one));
-    let (_seat, _) = two.greet(&[two.address]).await;
+    drop((session, one));
+    let (_session, _) = two.greet(&[two.address]).await;
     let remembered = async {
         while db.managers().unwrap() != [two.address] {
             tokio::task::yield_now().await;
@@ -345,17 +347,18 @@ async fn the_next_manager_is_tried_and_remembered() {
 }
 
 #[tokio::test]
-async fn a_leader_that_was_never_heard_of_is_found() {
+async fn a_previously_unknown_leader_is_found() {
     let (node, mut leader) = (Node::new().await, Manager::new().await);
     let follower = Manager::refusing(channel::LEADER, leader.address).await;
     let _stop = start(&node, &[follower.address]);
-    let (seat, _) = leader.greet(&[follower.address]).await;
-    seat.say(Says::Managers(v1::Managers {
-        feature_level: 0,
-        addresses: vec![leader.address.into(), follower.address.into()],
-        ..Default::default()
-    }))
-    .await;
+    let (session, _) = leader.greet(&[follower.address]).await;
+    session
+        .send(Says::Managers(v1::Managers {
+            feature_level: 0,
+            addresses: vec![leader.address.into(), follower.address.into()],
+            ..Default::default()
+        }))
+        .await;
     let db = node.db.clone().unwrap();
     let remembered = async {
         while db.managers().unwrap() != [leader.address, follower.address] {
@@ -374,24 +377,25 @@ async fn a_manager_whose_machine_lost_its_address_is_found_by_its_own_node() {
 }
 
 #[tokio::test]
-async fn a_node_is_told_who_decides_and_what_it_is() {
+async fn a_node_learns_the_managers_and_its_own_membership() {
     let (node, mut manager) = (Node::new().await, Manager::new().await);
-    let (_stop, mut heard) = listen(&node, &[manager.address]);
-    let (seat, _) = manager.greet(&[manager.address]).await;
+    let (_stop, mut updates) = listen(&node, &[manager.address]);
+    let (session, _) = manager.greet(&[manager.address]).await;
     let (one, two) = (NodeId::new(1), NodeId::new(2));
-    assert!(heard.borrow().manages(two), "nobody has said who does");
+    assert!(updates.borrow().manages(two), "nobody has said who does");
     let place = NodeMembership {
         role: Role::Manager,
         raft: None,
     };
-    seat.say(Says::Managers(v1::Managers {
-        feature_level: 0,
-        addresses: vec![manager.address.into()],
-        nodes: vec![wire::WireId::to_bytes(one)],
-    }))
-    .await;
-    seat.say(Says::Place(place.into())).await;
-    let told = heard.wait_for(|told| told.place.is_some());
+    session
+        .send(Says::Managers(v1::Managers {
+            feature_level: 0,
+            addresses: vec![manager.address.into()],
+            nodes: vec![wire::WireId::to_bytes(one)],
+        }))
+        .await;
+    session.send(Says::Place(place.into())).await;
+    let told = updates.wait_for(|told| told.place.is_some());
     let told = tokio::time::timeout(SOON, told).await.unwrap().unwrap();
     assert_eq!((told.place, &told.nodes[..]), (Some(place), &[one][..]));
     assert!(told.manages(one) && !told.manages(two));
@@ -417,8 +421,8 @@ async fn a_node_that_was_removed_ends_its_tasks_until_a_cluster_has_it_again() {
     let node = busy().await;
     let manager = Manager::refusing(channel::REMOVED, 1).await;
     let mut restored = Manager::new().await;
-    let (_stop, mut heard) = listen(&node, &[manager.address, restored.address]);
-    let removed = heard.wait_for(|told| told.removed);
+    let (_stop, mut updates) = listen(&node, &[manager.address, restored.address]);
+    let removed = updates.wait_for(|info| info.removed);
     tokio::time::timeout(SOON, removed).await.unwrap().unwrap();
     assert_eq!(tasks(&node), 0);
     let agent = node.agent.as_ref().unwrap();
@@ -428,8 +432,8 @@ async fn a_node_that_was_removed_ends_its_tasks_until_a_cluster_has_it_again() {
         }
     };
     tokio::time::timeout(SOON, ended).await.unwrap();
-    let (_seat, _) = restored.greet(&[]).await;
-    let taken = heard.wait_for(|told| !told.removed);
+    let (_session, _) = restored.greet(&[]).await;
+    let taken = updates.wait_for(|info| !info.removed);
     tokio::time::timeout(SOON, taken).await.unwrap().unwrap();
 }
 
@@ -439,34 +443,35 @@ async fn a_node_that_is_only_refused_ends_nothing() {
     for (key, value) in [("skep-unknown", 1), (channel::REMOVED, 0)] {
         let node = busy().await;
         let (refusing, mut other) = (Manager::refusing(key, value).await, Manager::new().await);
-        let (_stop, heard) = listen(&node, &[refusing.address, other.address]);
+        let (_stop, updates) = listen(&node, &[refusing.address, other.address]);
         // It is asked after the first has refused.
-        let (_seat, hello) = other.greet(&[]).await;
+        let (_session, hello) = other.greet(&[]).await;
         assert_eq!(hello.held.unwrap().index, 5);
-        assert_eq!((tasks(&node), heard.borrow().removed), (1, false));
+        assert_eq!((tasks(&node), updates.borrow().removed), (1, false));
     }
 }
 
 #[tokio::test]
-async fn a_daemon_that_stops_says_so() {
+async fn a_stopping_daemon_notifies_the_manager() {
     let (node, mut manager) = (Node::new().await, Manager::new().await);
     let stop = start(&node, &[manager.address]);
-    let (mut seat, _) = manager.greet(&[]).await;
+    let (mut session, _) = manager.greet(&[]).await;
     stop.send_replace(true);
-    seat.hear_until(|message| matches!(message, Hears::Stopping(_)).then_some(()))
+    session
+        .hear_until(|message| matches!(message, Hears::Stopping(_)).then_some(()))
         .await;
 }
 
 #[tokio::test]
-async fn beats_go_on_while_the_disk_takes_its_time() {
+async fn heartbeats_continue_while_the_disk_is_slow() {
     let (sender, mut receiver) = mpsc::channel(8);
-    let mut beat = tokio::time::interval(Duration::from_millis(5));
+    let mut ticker = tokio::time::interval(Duration::from_millis(5));
     let stored = async {
         for _ in 0..3 {
             receiver.recv().await.unwrap();
         }
         "stored"
     };
-    let done = with_heartbeats(&mut beat, &sender, stored).await;
+    let done = with_heartbeats(&mut ticker, &sender, stored).await;
     assert_eq!(done.unwrap(), "stored");
 }

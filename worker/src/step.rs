@@ -154,8 +154,8 @@ fn stop(task: &AssignedTask, local: &Local, now: Moment) -> Action {
 /// Returns whether the task may have unaccepted connections. It stops listening on its stop signal, and the kernel then
 /// resets those that are still queued.
 fn unsettled(task: &AssignedTask, local: &Local) -> bool {
-    let begun = local.settled || local.stopped.is_some() || local.unwell.is_some();
-    !begun && !task.attachments.is_empty()
+    let started = local.settled || local.stopped.is_some() || local.unwell.is_some();
+    !started && !task.attachments.is_empty()
 }
 
 fn kill_after(grace_ends: Moment, local: &Local, now: Moment) -> Action {

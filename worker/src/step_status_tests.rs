@@ -6,7 +6,7 @@ use skep_proto::spec::FileUse;
 use super::*;
 
 /// State, message and error.
-fn said(task: &AssignedTask, local: &Local) -> String {
+fn status_text(task: &AssignedTask, local: &Local) -> String {
     let status = step(Some(task), local, Moment::default()).status.unwrap();
     format!("{}|{}|{}", status.state, status.message, status.error)
 }
@@ -16,7 +16,7 @@ fn a_task_that_runs_says_what_is_going_on() {
     let (run, now) = (task(TaskState::Running, false), Moment::default());
     let mut health = Health::begin(check_every(1), now, PriorHealth::Nothing);
     assert_eq!(
-        said(&run, &tested(health.clone())),
+        status_text(&run, &tested(health.clone())),
         "starting|waiting for its health check|"
     );
     health.record(Outcome::Well, now);
@@ -24,12 +24,12 @@ fn a_task_that_runs_says_what_is_going_on() {
         note: "its volume is new".into(),
         ..tested(health)
     };
-    assert_eq!(said(&run, &local), "running|its volume is new|");
+    assert_eq!(status_text(&run, &local), "running|its volume is new|");
     assert_eq!(step(Some(&run), &local, now).status.unwrap().pid, Some(9));
     local.stopped = Some(now);
-    assert_eq!(said(&run, &local), "running|stopping|");
+    assert_eq!(status_text(&run, &local), "running|stopping|");
     local.unwell = Some("unhealthy".into());
-    assert_eq!(said(&run, &local), "running|stopping|unhealthy");
+    assert_eq!(status_text(&run, &local), "running|stopping|unhealthy");
     local.killed = true;
     assert_eq!(
         step(None, &local, now).action,
@@ -39,7 +39,7 @@ fn a_task_that_runs_says_what_is_going_on() {
 }
 
 #[test]
-fn an_end_has_a_reason_where_nobody_asked_for_it() {
+fn an_unrequested_exit_has_a_reason() {
     for (cause, stopped, expected) in [
         (Cause::Exited(0), None, "complete||"),
         (Cause::Exited(3), None, "failed||exited with code 3"),
@@ -54,7 +54,10 @@ fn an_end_has_a_reason_where_nobody_asked_for_it() {
             stopped,
             ..local(ended(cause))
         };
-        assert_eq!(said(&task(TaskState::Running, false), &local), expected);
+        assert_eq!(
+            status_text(&task(TaskState::Running, false), &local),
+            expected
+        );
     }
 }
 
@@ -72,7 +75,7 @@ fn a_secret_that_is_waited_for_is_named_and_signals_once() {
     }];
     let mut made = local(Stage::Created);
     assert_eq!(
-        said(&run, &made),
+        status_text(&run, &made),
         "preparing|waiting for its secrets and configs|waiting for a manager to send secret \"key\""
     );
     made.files.insert(KEY, 2);

@@ -69,7 +69,7 @@ fn check(task: &AssignedTask, local: &Local, action: Action, state: TaskState) {
 }
 
 #[test]
-fn a_task_climbs_one_rung_at_a_time_and_no_further_than_desired() {
+fn a_task_advances_one_state_at_a_time_and_no_further_than_desired() {
     let run = task(TaskState::Running, false);
     check(
         &run,
@@ -111,7 +111,7 @@ fn a_task_climbs_one_rung_at_a_time_and_no_further_than_desired() {
 }
 
 #[test]
-fn a_task_on_a_network_accepts_who_is_connected_before_it_is_stopped() {
+fn a_task_accepts_queued_connections_before_it_is_stopped() {
     let mut drained = task(TaskState::Shutdown, true);
     drained.attachments.push(attachment());
     let mut running = local(Stage::Running { pid: 5 });
@@ -162,7 +162,7 @@ fn a_task_is_stopped_only_when_drained_then_killed_after_its_grace() {
 }
 
 #[test]
-fn how_a_task_ended_is_told_apart() {
+fn task_exits_are_distinguished() {
     let run = task(TaskState::Running, false);
     for (cause, state) in [
         (Cause::Exited(0), TaskState::Complete),
@@ -201,7 +201,7 @@ fn a_task_that_never_began_is_cancelled() {
 }
 
 #[test]
-fn what_nobody_asks_for_is_ended_removed_and_forgotten() {
+fn an_unassigned_task_is_stopped_and_removed() {
     let now = Moment::default();
     for (stage, action) in [
         (Stage::Running { pid: 5 }, Action::SignalStop(None)),
@@ -221,7 +221,7 @@ fn a_status_stays_equal_while_nothing_changes() {
 }
 
 #[test]
-fn an_image_that_is_lacking_is_waited_for_and_the_reason_is_told() {
+fn a_task_waits_for_a_missing_image_and_reports_why() {
     let now = Moment(Duration::from_secs(100));
     let run = task(TaskState::Running, false);
     let reason = "it is held only by node-3, which is down";
@@ -335,13 +335,13 @@ fn a_task_with_a_check_is_starting_until_its_first_success() {
 }
 
 #[test]
-fn what_is_not_well_is_stopped_and_has_failed_whatever_its_code() {
+fn an_unhealthy_task_is_stopped_and_fails_whatever_its_code() {
     let run = task(TaskState::Running, false);
     let now = Moment(Duration::from_secs(100));
     let mut health = Health::begin(check_every(10), now, PriorHealth::Well);
-    let unwell = health.record(Outcome::Failed("no".into()), now);
+    let unhealthy = health.record(Outcome::Failed("no".into()), now);
     let mut sick = Local {
-        unwell,
+        unwell: unhealthy,
         ..tested(health)
     };
     check(&run, &sick, Action::SignalStop(Some(3)), TaskState::Running);
@@ -416,7 +416,7 @@ fn files_are_given_before_the_start_and_only_when_all_are_here() {
 }
 
 #[test]
-fn what_runs_goes_on_while_a_new_content_is_not_here() {
+fn a_running_task_continues_while_new_content_is_missing() {
     let run = filed(TaskState::Running, &[(KEY, 2, None)]);
     let mut runs = local(Stage::Running { pid: 1 });
     runs.files = [(KEY, 1)].into();
@@ -431,7 +431,7 @@ fn what_runs_goes_on_while_a_new_content_is_not_here() {
 }
 
 #[test]
-fn what_runs_is_looked_after_while_a_new_content_cannot_be_shown() {
+fn a_running_task_is_supervised_while_new_content_cannot_be_written() {
     let run = filed(TaskState::Running, &[(KEY, 2, None)]);
     let now = Moment(Duration::from_secs(100));
     let again = now.after(Duration::from_secs(1));

@@ -137,7 +137,7 @@ impl<E: Exec, K: Kernel> Driver<E, K> {
                 let check = self.tools.exec.check(&order.task).await;
                 self.local.health =
                     check.map_or(HealthState::Never, |check| HealthState::By(begin(check)));
-                self.tell_health(None);
+                self.report_health(None);
             }
             (Action::Test, _) => self.test().await,
             (Action::Settle, _) => self.settle().await,

@@ -131,7 +131,7 @@ pub struct Worker {
     db: Db,
     stopping: watch::Sender<bool>,
     connected: watch::Receiver<Option<SocketAddr>>,
-    told: watch::Receiver<ClusterInfo>,
+    info: watch::Receiver<ClusterInfo>,
     pointing: watch::Sender<Option<SocketAddr>>,
     session: JoinHandle<()>,
     data_root: PathBuf,
@@ -177,13 +177,13 @@ impl Worker {
         let managers = known_managers(&db, &config.managers)?;
         let (stopping, stop) = watch::channel(false);
         let (pointing, pointed) = watch::channel(None);
-        let (told, heard) = watch::channel(ClusterInfo {
+        let (info, updates) = watch::channel(ClusterInfo {
             managers: managers.clone(),
             rival: config.aside,
             ..ClusterInfo::default()
         });
         let dial = Arc::clone(&config.dial);
-        let streams = StreamServer::new(exec.shared(), heard.clone(), sources);
+        let streams = StreamServer::new(exec.shared(), updates.clone(), sources);
         let session = Session {
             agent: Arc::clone(&agent),
             drills: Arc::clone(&drills),
@@ -200,7 +200,7 @@ impl Worker {
             pointed,
             stopping: stop,
             connected,
-            told,
+            info,
         };
         Ok(Self {
             agent,
@@ -210,7 +210,7 @@ impl Worker {
             db,
             stopping,
             connected: seen,
-            told: heard,
+            info: updates,
             pointing,
             session: spawn_session(session, config.volumes),
             data_root: config.data_root,
@@ -301,8 +301,8 @@ impl Worker {
     }
 
     /// Watches the managers' addresses and this node's membership, as last reported.
-    pub fn told(&self) -> watch::Receiver<ClusterInfo> {
-        self.told.clone()
+    pub fn cluster_info(&self) -> watch::Receiver<ClusterInfo> {
+        self.info.clone()
     }
 
     /// Leaves the cluster: every task is stopped with its signal and grace period, and what was remembered of the cluster goes.

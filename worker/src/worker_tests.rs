@@ -51,7 +51,7 @@ fn hello(desired: TaskState) -> AssignedTask {
 }
 
 #[test]
-fn a_worker_runs_what_it_is_assigned_and_a_new_daemon_goes_on() {
+fn a_worker_runs_what_it_is_assigned_and_a_new_daemon_continues() {
     apart(async {
         let directory = tempfile::tempdir().unwrap();
         let cgroup = PathBuf::from(format!("skep-test-{}-worker", std::process::id()));
@@ -80,36 +80,39 @@ fn a_worker_runs_what_it_is_assigned_and_a_new_daemon_goes_on() {
         mount(Some("tmpfs"), &run, Some("tmpfs"), flags, None::<&str>).unwrap();
         let store = Worker::open_store(&config.data_root).unwrap();
         let worker = Worker::start(config.clone(), store.clone()).await.unwrap();
-        let (mut seat, _) = manager.greet(&[]).await;
+        let (mut session, _) = manager.greet(&[]).await;
         assert_eq!(
-            seat.whole(1, &assignment(1, vec![hello(TaskState::Running)]))
+            session
+                .whole(1, &assignment(1, vec![hello(TaskState::Running)]))
                 .await,
             ""
         );
-        let number = seat.reported(TaskState::Running).await;
-        seat.commit(number).await;
-        drop(seat);
+        let number = session.reported(TaskState::Running).await;
+        session.commit(number).await;
+        drop(session);
         worker.shutdown().await;
 
         let worker = Worker::start(config, store.clone()).await.unwrap();
-        let (mut seat, hello_again) = manager.greet(&[]).await;
+        let (mut session, hello_again) = manager.greet(&[]).await;
         assert_eq!(hello_again.held.unwrap().index, 1);
         assert_eq!(hello_again.images.unwrap().digests.len(), 1);
-        let number = seat.reported(TaskState::Running).await;
-        seat.commit(number).await;
+        let number = session.reported(TaskState::Running).await;
+        session.commit(number).await;
         assert_eq!(
-            seat.whole(2, &assignment(2, vec![hello(TaskState::Shutdown)]))
+            session
+                .whole(2, &assignment(2, vec![hello(TaskState::Shutdown)]))
                 .await,
             ""
         );
-        let number = seat.reported(TaskState::Shutdown).await;
-        seat.commit(number).await;
+        let number = session.reported(TaskState::Shutdown).await;
+        session.commit(number).await;
         assert_eq!(
-            seat.whole(3, &assignment(3, vec![hello(TaskState::Remove)]))
+            session
+                .whole(3, &assignment(3, vec![hello(TaskState::Remove)]))
                 .await,
             ""
         );
-        assert_eq!(seat.whole(4, &assignment(4, vec![])).await, "");
+        assert_eq!(session.whole(4, &assignment(4, vec![])).await, "");
         let gone = async {
             let rootfs = directory.path().join("data/images/rootfs");
             while std::fs::read_dir(&rootfs).unwrap().count() > 0 {

@@ -186,10 +186,10 @@ pub fn network(text: &str) -> Result<NetworkArg, String> {
 /// # Errors
 /// Fails if the syntax is invalid.
 pub fn scale(text: &str) -> Result<(String, u32), String> {
-    let wrong = || format!("\"{text}\" is not SERVICE=REPLICAS");
-    let (service, replicas) = text.split_once('=').ok_or_else(wrong)?;
+    let invalid = || format!("\"{text}\" is not SERVICE=REPLICAS");
+    let (service, replicas) = text.split_once('=').ok_or_else(invalid)?;
     if service.is_empty() {
-        return Err(wrong());
+        return Err(invalid());
     }
     replicas
         .parse()

@@ -114,7 +114,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_pruned_is_told_by_its_age() {
+    fn prune_filters_select_by_age() {
         assert_eq!(until("until=1970-01-01T00:01:17Z"), Ok(77_000));
         for text in ["label=a", "until=", "until=soon"] {
             assert!(until(text).is_err(), "{text}");

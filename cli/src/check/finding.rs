@@ -50,26 +50,26 @@ impl Finding {
     pub(super) fn degraded(
         check: impl Into<String>,
         found: impl Into<String>,
-        mend: impl Into<String>,
+        fix: impl Into<String>,
     ) -> Self {
         Self {
             check: check.into(),
             state: State::Degraded,
             found: found.into(),
-            mend: Some(mend.into()),
+            mend: Some(fix.into()),
         }
     }
 
     pub(super) fn missing(
         check: impl Into<String>,
         found: impl Into<String>,
-        mend: impl Into<String>,
+        fix: impl Into<String>,
     ) -> Self {
         Self {
             check: check.into(),
             state: State::Missing,
             found: found.into(),
-            mend: Some(mend.into()),
+            mend: Some(fix.into()),
         }
     }
 }

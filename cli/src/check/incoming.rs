@@ -65,7 +65,7 @@ fn closed_to(chain: &Chain, closed: &[Port], rules: &Rules) -> Finding {
         commands.join(" && ")
     };
     let has = |chain: &str| rules.names.contains(&(table.clone(), chain.to_owned()));
-    let (who, mend) = if table == FIREWALLD {
+    let (who, fix) = if table == FIREWALLD {
         let allow = |(kind, port): &Port| {
             format!(
                 "firewall-cmd --permanent --add-rich-rule='rule family=ipv4 source address=RANGE \
@@ -105,5 +105,5 @@ fn closed_to(chain: &Chain, closed: &[Port], rules: &Rules) -> Finding {
         "{who} drops by default and has no rule for {ports}: other nodes cannot reach this one, unless a rule \
          accepts their addresses{or_set}"
     );
-    Finding::degraded(CHECK, found, format!("{mend} {RANGE}"))
+    Finding::degraded(CHECK, found, format!("{fix} {RANGE}"))
 }

@@ -37,7 +37,7 @@ pub(super) fn install_seccomp_filter() -> io::Result<()> {
         filter: ALLOW.as_ptr().cast_mut(),
     };
     // SAFETY: the program and its one instruction outlive the call, and the kernel only reads them.
-    let answer = unsafe {
+    let response = unsafe {
         libc::syscall(
             libc::SYS_seccomp,
             libc::SECCOMP_SET_MODE_FILTER,
@@ -45,7 +45,7 @@ pub(super) fn install_seccomp_filter() -> io::Result<()> {
             &raw const program,
         )
     };
-    if answer == 0 {
+    if response == 0 {
         Ok(())
     } else {
         Err(io::Error::last_os_error())

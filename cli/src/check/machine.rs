@@ -191,32 +191,32 @@ pub(super) fn disk_space(data_root: &Path) -> Finding {
 }
 
 /// `free` is the available bytes and inodes.
-pub(super) fn disk_space_of(place: &Path, free: io::Result<(u64, u64)>) -> Finding {
-    let at = place.display();
-    let mend = format!(
+pub(super) fn disk_space_of(path: &Path, free: io::Result<(u64, u64)>) -> Finding {
+    let at = path.display();
+    let fix = format!(
         "free up space on {at}, or choose another --data-root; show the usage with: du -xh -d1 {at}"
     );
     let (bytes, files) = match free {
         Ok(free) => free,
-        Err(error) => return Finding::degraded("room", format!("{at}: {error}"), mend),
+        Err(error) => return Finding::degraded("room", format!("{at}: {error}"), fix),
     };
     let mebibytes = bytes >> 20;
     let found = format!("{mebibytes} MiB on {at}");
     // File systems without an inode limit report 0.
     let few = (1..10_000).contains(&files);
     if bytes < MIN_FREE_BYTES {
-        Finding::missing("room", format!("{found}: images cannot be pulled"), mend)
+        Finding::missing("room", format!("{found}: images cannot be pulled"), fix)
     } else if few {
         Finding::missing(
             "room",
             format!("{found}, but only {files} free inodes"),
-            mend,
+            fix,
         )
     } else if bytes < RECOMMENDED_FREE_BYTES {
         Finding::degraded(
             "room",
             format!("{found}: enough for only a few images"),
-            mend,
+            fix,
         )
     } else {
         Finding::ok("room", found)

@@ -91,8 +91,8 @@ fn firewall_findings(control: u16, data_path: u16) -> Vec<Finding> {
 
 fn fix_lines(findings: &[Finding]) -> Vec<String> {
     let misses = findings.iter().filter_map(|it| {
-        let mend = it.mend.as_deref()?;
-        Some(format!("{} is {}: {mend}", it.check, it.state.word()))
+        let fix = it.mend.as_deref()?;
+        Some(format!("{} is {}: {fix}", it.check, it.state.word()))
     });
     let mut lines: Vec<String> = misses.collect();
     if !lines.is_empty() {

@@ -89,13 +89,13 @@ pub(super) fn finding(subject: KernelFeature, tried: Result<(), KernelError>) ->
         Ok(()) => Finding::ok(name, "can be created"),
         Err(error) => {
             let denied = error.source.kind() == io::ErrorKind::PermissionDenied;
-            let mend = if denied {
+            let fix = if denied {
                 "run as root, outside of a container".to_owned()
             } else {
                 format!("modprobe {module}, or boot a kernel with {option}")
             };
             let why = format!("{:#}", anyhow::Error::from(error));
-            Finding::missing(name, format!("{why}; without it {without}"), mend)
+            Finding::missing(name, format!("{why}; without it {without}"), fix)
         }
     }
 }
@@ -181,7 +181,7 @@ fn of_bridges() -> (KernelFeature, Vec<Edit>) {
 /// The probes for VIPs and egress.
 fn of_services() -> Vec<(KernelFeature, Vec<Edit>)> {
     let no_service = "services have no VIP";
-    let no_way_out = "containers have no external access";
+    let no_egress = "containers have no external access";
     let forward = (Kind::Filter, Hook::Forward);
     let arriving = || (Kind::Nat, Hook::Prerouting);
     let leaving = (Kind::Nat, Hook::Postrouting);
@@ -216,7 +216,7 @@ fn of_services() -> Vec<(KernelFeature, Vec<Edit>)> {
                 "nftables masquerade",
                 "CONFIG_NFT_MASQ",
                 "nft_masq",
-                no_way_out,
+                no_egress,
             ),
             single_rule_table(IP, leaving, vec![Expr::Masquerade]),
         ),

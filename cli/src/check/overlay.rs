@@ -22,7 +22,7 @@ pub(super) fn finding(data_root: &Path, kind: &str) -> Finding {
     match attempt(place, kind) {
         Ok(()) => Finding::ok(check, format!("copy-on-write works on {}", place.display())),
         Err((act, error)) => {
-            let mend = match error.raw_os_error() {
+            let fix = match error.raw_os_error() {
                 Some(libc::ENODEV) => "modprobe overlay".to_owned(),
                 Some(libc::ENOSYS) => "boot Linux 5.2 or newer".to_owned(),
                 Some(libc::EPERM | libc::EACCES) => "run as root".to_owned(),
@@ -35,7 +35,7 @@ pub(super) fn finding(data_root: &Path, kind: &str) -> Finding {
                 "{act} on {}: {error}; images need overlayfs",
                 place.display()
             );
-            Finding::missing(check, found, mend)
+            Finding::missing(check, found, fix)
         }
     }
 }
@@ -49,9 +49,9 @@ pub(super) fn existing(path: &Path) -> &Path {
 
 type ProbeResult<T> = Result<T, (&'static str, io::Error)>;
 
-fn attempt(place: &Path, kind: &str) -> ProbeResult<()> {
-    sweep(place);
-    let made = ProbeDir(place.join(format!("{PREFIX}{}", std::process::id())));
+fn attempt(path: &Path, kind: &str) -> ProbeResult<()> {
+    sweep(path);
+    let made = ProbeDir(path.join(format!("{PREFIX}{}", std::process::id())));
     let of = |act| move |error: io::Error| (act, error);
     for name in ["lower", "upper", "work"] {
         fs::create_dir_all(made.0.join(name)).map_err(of("cannot create a directory"))?;
@@ -112,8 +112,8 @@ impl Drop for ProbeDir {
 }
 
 /// Removes the directories left by checks that were killed.
-fn sweep(place: &Path) {
-    let entries = fs::read_dir(place).into_iter().flatten().flatten();
+fn sweep(path: &Path) {
+    let entries = fs::read_dir(path).into_iter().flatten().flatten();
     for entry in entries {
         let name = entry.file_name();
         let pid = name.to_str().and_then(|name| name.strip_prefix(PREFIX));

@@ -46,7 +46,7 @@ pub(super) fn namespace(name: &str, option: &str, tried: io::Result<()>) -> Find
     match tried {
         Ok(()) => Finding::ok(check, "can be created"),
         Err(error) => {
-            let mend = match error.raw_os_error() {
+            let fix = match error.raw_os_error() {
                 Some(libc::EPERM) => "run as root, outside of a container".to_owned(),
                 Some(libc::ENOSPC) => {
                     let kind = match name {
@@ -61,7 +61,7 @@ pub(super) fn namespace(name: &str, option: &str, tried: io::Result<()>) -> Find
             Finding::missing(
                 check,
                 format!("{error}: containers cannot run without it"),
-                mend,
+                fix,
             )
         }
     }
@@ -79,8 +79,8 @@ pub fn user_namespace_main() -> ExitCode {
 pub(super) fn user_namespace(program: &OsStr) -> Finding {
     let check = "user namespace";
     let ended = Command::new(program).arg(USERNS_PROBE_ARG).status();
-    let answer = ended.map(|status| status.code());
-    match answer {
+    let response = ended.map(|status| status.code());
+    match response {
         Ok(Some(0)) => Finding::ok(check, "can be created"),
         Ok(Some(code)) => Finding::degraded(
             check,

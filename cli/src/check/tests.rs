@@ -23,7 +23,7 @@ fn states(findings: &[Finding]) -> Vec<(&str, State)> {
 }
 
 /// Asserts that exactly the findings that are not ok have a fix.
-fn all_can_be_mended(findings: &[Finding]) {
+fn all_have_a_fix(findings: &[Finding]) {
     for it in findings {
         assert_eq!(it.mend.is_some(), it.state != State::Ok, "{it:?}");
         assert!(!it.found.is_empty(), "{it:?}");
@@ -62,7 +62,7 @@ fn a_machine_that_runs_containers_passes_and_nothing_is_left() {
         Ok(found)
     });
     let found = found.unwrap();
-    all_can_be_mended(&found);
+    all_have_a_fix(&found);
     // The tests' own program knows nothing of the word it is called with.
     let bad: Vec<&Finding> = found
         .iter()
@@ -74,7 +74,7 @@ fn a_machine_that_runs_containers_passes_and_nothing_is_left() {
 }
 
 #[test]
-fn without_rights_every_probe_of_the_network_says_so() {
+fn network_probes_report_missing_privileges() {
     let flags = CloneFlags::CLONE_NEWNET | CloneFlags::CLONE_NEWNS;
     let refused = in_namespaces(flags, || {
         rustix::thread::set_capabilities(
@@ -106,7 +106,7 @@ fn without_rights_every_probe_of_the_network_says_so() {
 }
 
 #[test]
-fn a_device_that_is_there_already_is_a_miss_that_names_its_module() {
+fn an_existing_device_fails_the_check_and_names_its_module() {
     let subject = ("veth", "CONFIG_VETH", "veth", "containers have no network");
     let tried = in_namespaces(CloneFlags::CLONE_NEWNET | CloneFlags::CLONE_NEWNS, || {
         let directory = tempfile::tempdir()?;
@@ -129,7 +129,7 @@ fn a_device_that_is_there_already_is_a_miss_that_names_its_module() {
 }
 
 #[test]
-fn a_file_system_that_is_not_there_is_a_miss_and_nothing_is_left() {
+fn a_missing_file_system_fails_the_check_and_leaves_nothing() {
     let directory = tempfile::tempdir().unwrap();
     let found = overlay::finding(directory.path(), "skep-no-such-system");
     assert_eq!(found.state, State::Missing);
@@ -158,7 +158,7 @@ fn calls_that_a_kernel_does_not_have_are_named() {
         syscalls::user_namespace(OsStr::new("/bin/false")),
         syscalls::user_namespace(OsStr::new("/no/such/program")),
     ];
-    all_can_be_mended(&found);
+    all_have_a_fix(&found);
     let found: Vec<State> = found.iter().map(|it| it.state).collect();
     use State::{Degraded, Missing};
     assert_eq!(found, [Missing, Missing, Degraded, Degraded, Degraded]);
@@ -172,7 +172,7 @@ fn controllers_that_are_not_there_are_named() {
         unified_controllers: vec!["cpu".into(), "pids".into(), "cpuset".into()],
         legacy: [("memory".to_owned(), "/no/such/cgroup".into())].into(),
     });
-    all_can_be_mended(&found);
+    all_have_a_fix(&found);
     assert_eq!(
         states(&found),
         [
@@ -194,7 +194,7 @@ fn controllers_that_are_not_there_are_named() {
 }
 
 #[test]
-fn ports_that_are_taken_are_misses() {
+fn ports_in_use_fail_the_check() {
     let directory = tempfile::tempdir().unwrap();
     let any = Ipv4Addr::UNSPECIFIED;
     let tcp = TcpListener::bind((any, 0)).unwrap();
@@ -204,7 +204,7 @@ fn ports_that_are_taken_are_misses() {
         udp.local_addr().unwrap().port(),
     );
     let found = machine::ports(directory.path(), control, path);
-    all_can_be_mended(&found);
+    all_have_a_fix(&found);
     assert!(
         found.iter().all(|it| it.state == State::Missing),
         "{found:?}"
@@ -308,10 +308,10 @@ fn a_chain_that_drops_what_other_nodes_send_is_found_in_the_kernel() {
     let found = incoming(vec![drops(None)]);
     assert_eq!(found.state, State::Degraded);
     assert!(found.found.contains("2377/tcp and 4789/udp"), "{found:?}");
-    let mend = found.mend.unwrap();
+    let fix = found.mend.unwrap();
     assert!(
-        mend.starts_with("iptables -I INPUT -s RANGE -p tcp --dport 2377"),
-        "{mend}"
+        fix.starts_with("iptables -I INPUT -s RANGE -p tcp --dport 2377"),
+        "{fix}"
     );
 
     let more = |port| {
@@ -325,7 +325,7 @@ fn a_chain_that_drops_what_other_nodes_send_is_found_in_the_kernel() {
 }
 
 #[test]
-fn ufw_and_firewalld_are_told_in_their_own_words() {
+fn ufw_and_firewalld_get_their_own_fix_commands() {
     let rules = |family, table: &str, name: &str, drops| firewall::Rules {
         incoming: vec![firewall::Chain {
             family,
@@ -337,16 +337,16 @@ fn ufw_and_firewalld_are_told_in_their_own_words() {
         ..Default::default()
     };
     let judge = |rules, legacy| incoming::judge(&Ok(rules), legacy, 2377, 4789);
-    let mend = |rules| judge(rules, false).mend.unwrap();
-    let ufw = mend(rules("ip", "filter", "INPUT", true));
+    let fix = |rules| judge(rules, false).mend.unwrap();
+    let ufw = fix(rules("ip", "filter", "INPUT", true));
     let allow = "ufw allow from RANGE to any port 2377 proto tcp && \
                  ufw allow from RANGE to any port 4789 proto udp (RANGE: ";
     assert!(ufw.starts_with(allow), "{ufw}");
-    let firewalld = mend(rules("inet", "firewalld", "filter_INPUT", false));
+    let firewalld = fix(rules("inet", "firewalld", "filter_INPUT", false));
     let rule = "'rule family=ipv4 source address=RANGE port port=4789 protocol=udp accept' && \
                 firewall-cmd --reload";
     assert!(firewalld.contains(rule), "{firewalld}");
-    assert!(mend(rules("inet", "own", "input", true)).starts_with("nft insert rule inet own"));
+    assert!(fix(rules("inet", "own", "input", true)).starts_with("nft insert rule inet own"));
     let mut sets = rules("inet", "own", "input", true);
     sets.with_sets.push("own".into());
     assert!(judge(sets, false).found.contains("a set holds the ports"));
@@ -425,7 +425,7 @@ fn other_firewalls_are_known() {
 }
 
 #[test]
-fn what_a_machine_has_is_judged() {
+fn host_features_are_evaluated() {
     use State::{Degraded, Missing, Ok as Good};
     let gib = 1u64 << 30;
     let place = Path::new("/x");
@@ -468,12 +468,12 @@ fn what_a_machine_has_is_judged() {
     ];
     for (it, state) in found {
         assert_eq!(it.state, state, "{it:?}");
-        all_can_be_mended(&[it]);
+        all_have_a_fix(&[it]);
     }
 }
 
 #[test]
-fn only_what_is_missing_makes_it_fail() {
+fn only_missing_requirements_fail_the_check() {
     let good = Finding::ok("a", "b");
     let less = Finding::degraded("c", "d", "e");
     let bad = Finding::missing("f", "g", "h");

@@ -43,7 +43,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_firewall_in_the_way_is_told_of() {
+    fn a_blocking_firewall_causes_a_warning() {
         let chain = |name: &str| Chain {
             family: "ip",
             table: "filter".to_owned(),

@@ -7,7 +7,7 @@ use anyhow::Context;
 use skep_deploy::client::Client as ApiClient;
 pub use skep_deploy::client::{
     CallAuth, RpcError, is_not_found, is_unreachable, request, require_cluster_feature,
-    require_feature, said, text_of, with_retries,
+    require_feature, rpc_error, text_of, with_retries,
 };
 use skep_deploy::rollout::RolloutResult;
 use skep_proto::channel::NoManager;

@@ -13,7 +13,7 @@ use skep_proto::time::WallTime;
 use skep_proto::wire::v1;
 use skep_proto::wire::v1::container_act_request::What;
 
-use super::client::{Client, said};
+use super::client::{Client, rpc_error};
 use super::rows::{self, ago, port, stamp};
 use super::{docker, exec, logs};
 use crate::args::objects::InspectArgs;
@@ -169,24 +169,24 @@ const FIELDS: &[Column<Row>] = &[
 
 async fn ls(client: &Client, args: ContainerLsArgs) -> anyhow::Result<ExitCode> {
     let request = v1::ListContainersRequest {};
-    let answer = client.containers.clone().list(request).await;
-    let entries = answer.map_err(|status| said(&status))?.into_inner();
+    let response = client.containers.clone().list(request).await;
+    let entries = response.map_err(|status| rpc_error(&status))?.into_inner();
     let rows = entries.containers.into_iter().map(Row::read);
     let mut rows = rows.collect::<anyhow::Result<Vec<_>>>()?;
     rows.retain(|row| args.all || matches!(row.state, "running" | "paused"));
     if args.list.format.asks_for(".Size") {
         // This walks all files of all containers.
         let stored = client.local.clone().stored(v1::StoredRequest {}).await;
-        let bytes = stored.map_err(|status| said(&status))?.into_inner();
+        let bytes = stored.map_err(|status| rpc_error(&status))?.into_inner();
         for row in &mut rows {
             row.size = bytes.container_bytes.get(&row.id).copied();
         }
     }
-    let shown = ListLayout {
+    let layout = ListLayout {
         columns: COLUMNS,
         fields: FIELDS,
     };
-    output::list(&rows, shown, |row| &row.id, &args.list)?;
+    output::list(&rows, layout, |row| &row.id, &args.list)?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -207,32 +207,34 @@ struct ContainerDetails {
 }
 
 impl ContainerDetails {
-    fn read(answer: v1::InspectContainerAnswer) -> anyhow::Result<Self> {
-        let entry = answer.container.context("the response has no container")?;
+    fn read(response: v1::InspectContainerAnswer) -> anyhow::Result<Self> {
+        let entry = response
+            .container
+            .context("the response has no container")?;
         let networks = entry.networks.iter();
         let addresses = networks.map(|it| (it.name.clone(), it.address.clone()));
         let addresses = addresses.collect();
         let row = Row::read(entry)?;
         Ok(Self {
             row,
-            env: answer.env,
-            workdir: answer.workdir,
-            user: answer.user,
+            env: response.env,
+            workdir: response.workdir,
+            user: response.user,
             addresses,
         })
     }
 }
 
 async fn inspect(client: &Client, args: InspectArgs) -> anyhow::Result<ExitCode> {
-    let (form, mut found, mut sheets) = (args.form(), Vec::new(), Vec::new());
+    let (form, mut found, mut details) = (args.form(), Vec::new(), Vec::new());
     for reference in args.objects {
         let request = v1::InspectContainerRequest { reference };
-        let answer = client.containers.clone().inspect(request).await;
-        let answer = answer.map_err(|status| said(&status))?.into_inner();
-        sheets.push(docker::running(&answer)?);
-        found.push(ContainerDetails::read(answer)?);
+        let response = client.containers.clone().inspect(request).await;
+        let response = response.map_err(|status| rpc_error(&status))?.into_inner();
+        details.push(docker::running(&response)?);
+        found.push(ContainerDetails::read(response)?);
     }
-    output::inspected(&found, &sheets, form)?;
+    output::inspected(&found, &details, form)?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -241,15 +243,15 @@ async fn act(client: &Client, references: Vec<String>, what: What) -> anyhow::Re
         references,
         what: Some(what),
     };
-    let answer = client.containers.clone().act(request).await;
-    let answer = answer.map_err(|status| said(&status))?.into_inner();
-    for done in &answer.done {
+    let response = client.containers.clone().act(request).await;
+    let response = response.map_err(|status| rpc_error(&status))?.into_inner();
+    for done in &response.done {
         output::line(done)?;
     }
-    for failed in &answer.failed {
+    for failed in &response.failed {
         output::notice(&format!("Error: {failed}"));
     }
-    Ok(if answer.failed.is_empty() {
+    Ok(if response.failed.is_empty() {
         ExitCode::SUCCESS
     } else {
         ExitCode::FAILURE
@@ -257,14 +259,14 @@ async fn act(client: &Client, references: Vec<String>, what: What) -> anyhow::Re
 }
 
 async fn top(client: &Client, reference: String) -> anyhow::Result<ExitCode> {
-    let answer = client
+    let response = client
         .containers
         .clone()
         .top(v1::ContainerTopRequest { reference })
         .await;
-    let answer = answer.map_err(|status| said(&status))?.into_inner();
+    let response = response.map_err(|status| rpc_error(&status))?.into_inner();
     let mut lines = vec!["UID\tPID\tPPID\tC\tSTIME\tTTY\tTIME\tCMD".to_owned()];
-    for it in answer.processes {
+    for it in response.processes {
         let seconds = it.cpu_ms / 1000;
         let started = time(it.started_ms);
         let clock = started.split_once('T').map_or("", |(_, clock)| clock);

@@ -24,28 +24,28 @@ use skep_fs::input;
 ///
 /// # Errors
 /// Returns an error to show to the user.
-pub fn run(command: ContextCommand, said: &TargetOptions) -> anyhow::Result<ExitCode> {
+pub fn run(command: ContextCommand, options: &TargetOptions) -> anyhow::Result<ExitCode> {
     match command {
         ContextCommand::Create(args) => create(args)?,
-        ContextCommand::Ls(args) => ls(&args, said)?,
+        ContextCommand::Ls(args) => ls(&args, options)?,
         ContextCommand::Use(args) => {
             Store::open()?.turn_to(&args.name)?;
             output::line(&args.name)?;
-            overridden(said);
+            overridden(options);
         }
         ContextCommand::Show => {
-            let name = said.context()?;
+            let name = options.context()?;
             output::line(&name.unwrap_or_else(|| DEFAULT.to_owned()))?;
         }
-        ContextCommand::Inspect(args) => inspect(&args, said)?,
+        ContextCommand::Inspect(args) => inspect(&args, options)?,
         ContextCommand::Rm(args) => return rm(&args),
     }
     Ok(ExitCode::SUCCESS)
 }
 
 /// Warns if an environment variable overrides the current context.
-fn overridden(said: &TargetOptions) {
-    let variable = match (&said.host, &said.usual) {
+fn overridden(options: &TargetOptions) {
+    let variable = match (&options.host, &options.usual) {
         (Some(_), _) => "SKEP_HOST",
         (None, Some(_)) => "SKEP_CONTEXT",
         (None, None) => return,
@@ -107,10 +107,10 @@ const FIELDS: &[Column<ContextRow>] = &[
     ("DOCKER ENDPOINT", |row, _| row.host.clone()),
 ];
 
-fn ls(args: &ListArgs, said: &TargetOptions) -> anyhow::Result<()> {
+fn ls(args: &ListArgs, options: &TargetOptions) -> anyhow::Result<()> {
     let store = Store::open()?;
-    let current = said.context()?;
-    let (host, description) = default_endpoint(said);
+    let current = options.context()?;
+    let (host, description) = default_endpoint(options);
     let mut rows = vec![ContextRow {
         name: DEFAULT.to_owned(),
         description: description.to_owned(),
@@ -134,39 +134,39 @@ fn ls(args: &ListArgs, said: &TargetOptions) -> anyhow::Result<()> {
             error,
         });
     }
-    let shown = ListLayout {
+    let layout = ListLayout {
         columns: COLUMNS,
         fields: FIELDS,
     };
-    output::named(&rows, shown, |row| &row.name, args)?;
-    overridden(said);
+    output::named(&rows, layout, |row| &row.name, args)?;
+    overridden(options);
     Ok(())
 }
 
 /// Returns the host and description of the default context. As in Docker, `--host` or `SKEP_HOST` replaces the host.
-fn default_endpoint(said: &TargetOptions) -> (&str, &'static str) {
-    match &said.host {
-        Some(host) if said.context.is_none() => (host.as_str(), "Set by --host or SKEP_HOST"),
+fn default_endpoint(options: &TargetOptions) -> (&str, &'static str) {
+    match &options.host {
+        Some(host) if options.context.is_none() => (host.as_str(), "Set by --host or SKEP_HOST"),
         _ => (DEFAULT_HOST, "The daemon of this machine"),
     }
 }
 
-fn inspect(args: &InspectArgs, said: &TargetOptions) -> anyhow::Result<()> {
-    let (mut rows, mut sheets) = (Vec::new(), Vec::new());
+fn inspect(args: &InspectArgs, options: &TargetOptions) -> anyhow::Result<()> {
+    let (mut rows, mut documents) = (Vec::new(), Vec::new());
     let names = match args.names.is_empty() {
         false => args.names.clone(),
-        true => vec![said.context()?.unwrap_or_else(|| DEFAULT.to_owned())],
+        true => vec![options.context()?.unwrap_or_else(|| DEFAULT.to_owned())],
     };
     for name in names {
-        let sheet = if name == DEFAULT {
-            json!({ "Name": DEFAULT, "Endpoints": { "skep": { "Host": default_endpoint(said).0 } } })
+        let detail = if name == DEFAULT {
+            json!({ "Name": DEFAULT, "Endpoints": { "skep": { "Host": default_endpoint(options).0 } } })
         } else {
             details(&Store::open()?.read(&name)?)
         };
-        sheets.push(sheet.clone());
-        rows.push(sheet);
+        documents.push(detail.clone());
+        rows.push(detail);
     }
-    output::inspected(&rows, &sheets, args.format.clone())
+    output::inspected(&rows, &documents, args.format.clone())
 }
 
 /// Returns the details of a context for `inspect`, without the token's secret.
@@ -214,18 +214,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_default_context_is_called_what_it_leads_to() {
+    fn the_default_context_shows_its_endpoint() {
         let (outside, here) = ("tcp://m1", (DEFAULT_HOST, "The daemon of this machine"));
-        let mut said = TargetOptions::default();
-        assert_eq!(default_endpoint(&said), here);
-        said.host = Some(outside.to_owned());
+        let mut options = TargetOptions::default();
+        assert_eq!(default_endpoint(&options), here);
+        options.host = Some(outside.to_owned());
         assert_eq!(
-            default_endpoint(&said),
+            default_endpoint(&options),
             (outside, "Set by --host or SKEP_HOST")
         );
-        said.context = Some(DEFAULT.to_owned());
+        options.context = Some(DEFAULT.to_owned());
         assert_eq!(
-            default_endpoint(&said),
+            default_endpoint(&options),
             here,
             "--context counts before a host"
         );

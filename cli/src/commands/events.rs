@@ -14,7 +14,7 @@ use skep_proto::wire::v1;
 use skep_proto::wire::v1::events_answer::Answer;
 use skep_proto::wire::v1::moment::{Moment as WireMoment, Revision};
 
-use super::client::{Client, next_shown, repeats, said, with_retries};
+use super::client::{Client, next_shown, repeats, rpc_error, with_retries};
 use crate::output::{self, Format};
 use args::{EventBound, EventsArgs};
 
@@ -39,8 +39,8 @@ pub async fn run(client: &Client, args: EventsArgs) -> anyhow::Result<ExitCode> 
         .await?;
         loop {
             match next_shown(&mut stream).await {
-                Ok(Some(answer)) => {
-                    if let Some(looked) = show(answer, args.format.as_ref())? {
+                Ok(Some(response)) => {
+                    if let Some(looked) = show(response, args.format.as_ref())? {
                         request.since = Some(v1::Moment {
                             moment: Some(WireMoment::Revision(looked)),
                         });
@@ -49,7 +49,7 @@ pub async fn run(client: &Client, args: EventsArgs) -> anyhow::Result<ExitCode> 
                 Ok(None) => return Ok(ExitCode::SUCCESS),
                 // The manager is gone: resume with another one.
                 Err(status) if repeats(&status) => break,
-                Err(status) => return Err(said(&status)),
+                Err(status) => return Err(rpc_error(&status)),
             }
         }
     }
@@ -79,8 +79,8 @@ fn filters(texts: &[String]) -> anyhow::Result<Vec<v1::EventFilter>> {
 }
 
 /// Prints a response, and returns the position that it reached.
-fn show(answer: v1::EventsAnswer, format: Option<&Format>) -> anyhow::Result<Option<Revision>> {
-    match answer.answer.context("the response has no events")? {
+fn show(response: v1::EventsAnswer, format: Option<&Format>) -> anyhow::Result<Option<Revision>> {
+    match response.answer.context("the response has no events")? {
         Answer::Gone(revision) => {
             output::notice(&format!(
                 "Some older events are gone: managers keep the last 16384, for 24 hours; none up to revision \
@@ -113,15 +113,15 @@ fn shown(event: &Event, format: Option<&Format>) -> anyhow::Result<String> {
 
 /// Returns an event's attributes, plus its caller and revision.
 fn all_attributes(event: &Event) -> BTreeMap<String, String> {
-    let mut told = event.attributes.to_map();
+    let mut attributes = event.attributes.to_map();
     if !event.by.is_empty() {
-        told.insert("by".into(), event.by.clone());
+        attributes.insert("by".into(), event.by.clone());
     }
-    told.insert(
+    attributes.insert(
         "revision".into(),
         format!("{}.{}", event.revision, event.position),
     );
-    told
+    attributes
 }
 
 /// Formats an event as Docker does: `TIME TYPE ACTION ID (name=value, …)`.
@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_is_dockers_with_who_and_revision() {
+    fn event_lines_match_docker_plus_actor_and_revision() {
         let line = line(&event());
         assert!(line.contains(".123000000"), "{line}");
         assert!(

@@ -14,7 +14,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Response, Status, Streaming};
 
-use super::client::{Client, said};
+use super::client::{Client, rpc_error};
 #[doc(hidden)]
 pub use crate::compat::in_commands_exec::*;
 use crate::output;
@@ -52,7 +52,7 @@ pub async fn run(client: &Client, args: ExecArgs, place: ExecScope) -> anyhow::R
         ExecScope::Node => client.containers.clone().exec(input).await,
     };
     let begun = begun.map(Response::into_inner);
-    let mut outputs = begun.map_err(|status| said(&status))?;
+    let mut outputs = begun.map_err(|status| rpc_error(&status))?;
     match outputs.message().await {
         Ok(Some(v1::ExecOutput {
             what: Some(Out::Started(_)),
@@ -64,7 +64,7 @@ pub async fn run(client: &Client, args: ExecArgs, place: ExecScope) -> anyhow::R
             return Ok(code(failure.code));
         }
         Ok(_) => anyhow::bail!("the daemon's response is not understood"),
-        Err(status) => return Err(said(&status)),
+        Err(status) => return Err(rpc_error(&status)),
     }
     if detach {
         return Ok(ExitCode::SUCCESS);
@@ -243,7 +243,7 @@ fn shown(output: Result<Option<v1::ExecOutput>, Status>) -> anyhow::Result<Optio
             other => other,
         }
     };
-    let output = output.map_err(|status| said(&status))?;
+    let output = output.map_err(|status| rpc_error(&status))?;
     let output = output.context("the connection to the daemon ended before the command exited")?;
     match output.what {
         Some(Out::Output(bytes)) => write(Box::new(io::stdout().lock()), &bytes)?,
@@ -298,7 +298,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn what_cannot_be_sent_yet_is_left_until_it_can() {
+    async fn unsent_input_is_kept_until_it_can_be_sent() {
         let (sender, mut sent) = mpsc::channel(2);
         let (typing, typed) = mpsc::channel(1);
         typing.send(b"x".to_vec()).await.unwrap();
@@ -310,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_that_let_go_are_found_over_several_reads_and_others_pass() {
+    fn detach_keys_are_found_across_reads() {
         let mut keys = Matcher::new(vec![16, 17]);
         assert_eq!(keys.pass(b"ls\n"), (b"ls\n".to_vec(), false));
         assert_eq!(keys.pass(&[16]), (Vec::new(), false));

@@ -198,12 +198,12 @@ async fn create(client: &Client, kind: FileKind, args: CreateArgs) -> anyhow::Re
         spec: Some((&spec).into()),
         content,
     };
-    let answer = with_retries(|| {
+    let response = with_retries(|| {
         let (mut control, message) = (client.control.clone(), message.clone());
         async move { control.create_file(message).await }
     })
     .await?;
-    let id = answer.id.context("the response has no ID")?;
+    let id = response.id.context("the response has no ID")?;
     output::line(&FileId::try_from(id)?.to_string())?;
     Ok(ExitCode::SUCCESS)
 }
@@ -213,7 +213,7 @@ async fn create(client: &Client, kind: FileKind, args: CreateArgs) -> anyhow::Re
 /// # Errors
 /// Fails if the cluster cannot be queried.
 async fn all(client: &Client, kind: FileKind) -> anyhow::Result<Vec<(File, Vec<String>)>> {
-    let answer = with_retries(|| {
+    let response = with_retries(|| {
         let mut control = client.control.clone();
         let (kind, stale) = (wire(kind), false);
         async move {
@@ -227,7 +227,7 @@ async fn all(client: &Client, kind: FileKind) -> anyhow::Result<Vec<(File, Vec<S
         let file = File::try_from(entry.file.context("the response has no secret or config")?)?;
         anyhow::Ok((file, entry.services))
     };
-    let files = answer.files.into_iter().map(file);
+    let files = response.files.into_iter().map(file);
     let mut files = files.collect::<anyhow::Result<Vec<_>>>()?;
     files.sort_by(|(a, _), (b, _)| a.spec.name.cmp(&b.spec.name));
     Ok(files)
@@ -239,11 +239,11 @@ async fn ls(client: &Client, kind: FileKind, args: ListArgs) -> anyhow::Result<E
         .into_iter()
         .map(|(file, services)| FileRow::of(&file, services))
         .collect();
-    let shown = ListLayout {
+    let layout = ListLayout {
         columns: COLUMNS,
         fields: FIELDS,
     };
-    output::list(&rows, shown, |row| &row.id, &args)?;
+    output::list(&rows, layout, |row| &row.id, &args)?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -268,7 +268,7 @@ pub async fn find(
 }
 
 async fn inspect(client: &Client, kind: FileKind, args: InspectArgs) -> anyhow::Result<ExitCode> {
-    let (form, mut rows, mut sheets) = (args.form(), Vec::new(), Vec::new());
+    let (form, mut rows, mut details) = (args.form(), Vec::new(), Vec::new());
     for reference in &args.objects {
         let entry = find(client, kind, reference).await?;
         let file = entry
@@ -276,10 +276,10 @@ async fn inspect(client: &Client, kind: FileKind, args: InspectArgs) -> anyhow::
             .clone()
             .context("the response has no secret or config")?;
         let file = File::try_from(file)?;
-        sheets.push(docker_json(&file, &entry));
+        details.push(docker_json(&file, &entry));
         rows.push(FileDetails::of(&file, &entry));
     }
-    output::inspected(&rows, &sheets, form)?;
+    output::inspected(&rows, &details, form)?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -336,34 +336,34 @@ async fn rotate(client: &Client, kind: FileKind, args: RotateArgs) -> anyhow::Re
         only_try: false,
         changing: Vec::new(),
     };
-    let answer = with_retries(|| {
+    let response = with_retries(|| {
         let (mut control, message) = (client.control.clone(), message.clone());
         async move { control.rotate_file(message).await }
     })
     .await?;
     output::line(&args.name)?;
-    output::notice(&rotation_summary(&answer, rotation));
-    if rotation != Rotation::Rolling && !answer.behind.is_empty() {
+    output::notice(&rotation_summary(&response, rotation));
+    if rotation != Rotation::Rolling && !response.behind.is_empty() {
         output::notice(&format!(
             "Warning: these services rolled back a rolling rotation and keep older content: {}; repeat with --rolling",
-            answer.behind.join(", ")
+            response.behind.join(", ")
         ));
     }
     Ok(ExitCode::SUCCESS)
 }
 
-fn rotation_summary(answer: &v1::RotateFileAnswer, rotation: Rotation) -> String {
-    let reached = answer
+fn rotation_summary(response: &v1::RotateFileAnswer, rotation: Rotation) -> String {
+    let reached = response
         .services
         .iter()
-        .filter(|it| !answer.behind.contains(it));
+        .filter(|it| !response.behind.contains(it));
     let services = reached.cloned().collect::<Vec<_>>().join(", ");
-    let revision = answer.revision;
-    if answer.unchanged {
+    let revision = response.revision;
+    if response.unchanged {
         return format!("nothing changed: revision {revision} has this content");
     }
     match rotation {
-        _ if answer.services.is_empty() => format!("revision {revision}; no service uses it"),
+        _ if response.services.is_empty() => format!("revision {revision}; no service uses it"),
         _ if services.is_empty() => format!("revision {revision}"),
         Rotation::Rolling => format!("revision {revision}; being updated: {services}"),
         Rotation::InPlace { .. } => {

@@ -9,7 +9,7 @@ use skep_proto::limits::INPUT_LINE;
 use skep_proto::wire::v1;
 use tonic::{Code, Status};
 
-use crate::commands::client::{Client, said};
+use crate::commands::client::{Client, rpc_error};
 use crate::commands::image::args::{LoginArgs, LogoutArgs};
 use crate::login::{Logins, registry};
 use crate::output;
@@ -30,13 +30,13 @@ pub async fn log_in(client: &Client, args: LoginArgs) -> anyhow::Result<ExitCode
         Some(kept) => match authenticate(client, &registry, kept).await {
             // Prompt for new ones; otherwise every `skep login` would retry the rejected credentials.
             Err(status) if status.code() == Code::FailedPrecondition && is_at_terminal() => {
-                output::notice(&said(&status).to_string());
+                output::notice(&rpc_error(&status).to_string());
                 authenticate(client, &registry, read_credentials(&args)?).await
             }
             other => other,
         },
     };
-    let auth = taken.map_err(|status| said(&status))?;
+    let auth = taken.map_err(|status| rpc_error(&status))?;
     logins.put(&registry, &auth)?;
     output::line(&format!(
         "Login Succeeded: {registry}, credentials stored in {}",
@@ -55,9 +55,9 @@ async fn authenticate(
         registry: registry.to_owned(),
         auth: Some(v1::RegistryAuth::from(&auth)),
     };
-    let answer = client.images.clone().login(message).await?.into_inner();
-    if !answer.identity_token.is_empty() {
-        auth.identity_token = answer.identity_token;
+    let response = client.images.clone().login(message).await?.into_inner();
+    if !response.identity_token.is_empty() {
+        auth.identity_token = response.identity_token;
         auth.password.clear();
     }
     Ok(auth)

@@ -12,7 +12,7 @@ use skep_proto::wire::v1::logs_answer::What;
 use skep_proto::wire::{self, v1};
 use tonic::Response;
 
-use super::client::{Client, next_shown, said};
+use super::client::{Client, next_shown, rpc_error};
 #[doc(hidden)]
 pub use crate::compat::in_commands_logs::*;
 use crate::output;
@@ -43,14 +43,14 @@ pub async fn run(client: &Client, args: LogsArgs, of: LogTarget) -> anyhow::Resu
     let answers = client.streams.clone().logs(request).await;
     let mut answers = answers
         .map(Response::into_inner)
-        .map_err(|status| said(&status))?;
+        .map_err(|status| rpc_error(&status))?;
     let (mut sources, mut lines) = (BTreeMap::new(), Lines::default());
     let mut complete = true;
-    while let Some(answer) = next_shown(&mut answers)
+    while let Some(response) = next_shown(&mut answers)
         .await
-        .map_err(|status| said(&status))?
+        .map_err(|status| rpc_error(&status))?
     {
-        match answer.what {
+        match response.what {
             Some(What::Source(source)) => {
                 sources.insert(source.number, LinePrefix::new(&source, &args)?);
             }
@@ -93,15 +93,15 @@ pub async fn of_containers(client: &Client, args: LogsArgs) -> anyhow::Result<Ex
         let answers = client.containers.clone().logs(request).await;
         let mut answers = answers
             .map(Response::into_inner)
-            .map_err(|status| said(&status))?;
+            .map_err(|status| rpc_error(&status))?;
         let front = LinePrefix::default();
         let (mut outputs, mut failures) = (Lines::default(), Lines::default());
-        while let Some(answer) = next_shown(&mut answers)
+        while let Some(response) = next_shown(&mut answers)
             .await
-            .map_err(|status| said(&status))?
+            .map_err(|status| rpc_error(&status))?
         {
             let (mut out, mut errors) = (Vec::new(), Vec::new());
-            for record in &answer.records {
+            for record in &response.records {
                 match record.stream() {
                     v1::OutputStream::Stderr => failures.show(&mut errors, record, &front, &args),
                     _ => outputs.show(&mut out, record, &front, &args),
@@ -147,8 +147,8 @@ struct LinePrefix {
 impl LinePrefix {
     fn new(source: &v1::LogSource, args: &LogsArgs) -> anyhow::Result<Self> {
         let cut = |id: String| -> String {
-            let most = if args.no_trunc { id.len() } else { SHORT_ID };
-            id.chars().take(most).collect()
+            let max = if args.no_trunc { id.len() } else { SHORT_ID };
+            id.chars().take(max).collect()
         };
         let task = wire::id::<TaskId>(&source.task, "task")?.to_string();
         let service = wire::id::<ServiceId>(&source.service, "service")?.to_string();
@@ -260,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_bear_what_the_options_say() {
+    fn log_lines_are_formatted_as_the_options_request() {
         let (short, long) = ("0".repeat(12), "0".repeat(25));
         check(&[], &format!("web.1.{short}@node-1 | hello\n"));
         check(&["--no-trunc"], &format!("web.1.{long}@node-1 | hello\n"));

@@ -46,18 +46,18 @@ use watch::args::WaitArgs;
 ///
 /// # Errors
 /// Returns an error to show to the user, with the object, the cause and the next step.
-pub async fn run(command: Command, said: &TargetOptions) -> anyhow::Result<ExitCode> {
+pub async fn run(command: Command, options: &TargetOptions) -> anyhow::Result<ExitCode> {
     let command = match command {
         Command::Short(short) => short.meant(),
         command => command,
     };
     if let Command::Stack(command) = command {
-        return stack::run(said, *command).await;
+        return stack::run(options, *command).await;
     }
     if let Command::Import(command) = command {
         return import::run(command).await;
     }
-    let client = match Client::connect(said).await {
+    let client = match Client::connect(options).await {
         Ok(client) => client,
         Err(error) if uses_rollout_exit_codes(&command) => {
             let text = format!("{error:#}");

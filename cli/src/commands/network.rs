@@ -56,12 +56,12 @@ async fn create(client: &Client, args: CreateArgs) -> anyhow::Result<ExitCode> {
         request: request(),
         spec: Some(v1::NetworkSpec::from(&spec)),
     };
-    let answer = with_retries(|| {
+    let response = with_retries(|| {
         let (mut control, message) = (client.control.clone(), message.clone());
         async move { control.create_network(message).await }
     })
     .await?;
-    output::line(&wire::id::<NetworkId>(&answer.id, "id")?.to_string())?;
+    output::line(&wire::id::<NetworkId>(&response.id, "id")?.to_string())?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -80,7 +80,7 @@ const FIELDS: &[Column<NetworkRow>] = &[
 ];
 
 async fn all(client: &Client) -> anyhow::Result<Vec<NetworkRow>> {
-    let answer = with_retries(|| {
+    let response = with_retries(|| {
         let mut control = client.control.clone();
         async move {
             control
@@ -89,7 +89,7 @@ async fn all(client: &Client) -> anyhow::Result<Vec<NetworkRow>> {
         }
     })
     .await?;
-    let mut rows = answer
+    let mut rows = response
         .networks
         .into_iter()
         .map(NetworkRow::read)
@@ -100,22 +100,22 @@ async fn all(client: &Client) -> anyhow::Result<Vec<NetworkRow>> {
 
 async fn ls(client: &Client, args: ListArgs) -> anyhow::Result<ExitCode> {
     let rows = all(client).await?;
-    let shown = ListLayout {
+    let layout = ListLayout {
         columns: COLUMNS,
         fields: FIELDS,
     };
-    output::list(&rows, shown, |row| &row.id, &args)?;
+    output::list(&rows, layout, |row| &row.id, &args)?;
     Ok(ExitCode::SUCCESS)
 }
 
 async fn inspect(client: &Client, args: InspectArgs) -> anyhow::Result<ExitCode> {
-    let (form, mut rows, mut sheets) = (args.form(), Vec::new(), Vec::new());
+    let (form, mut rows, mut details) = (args.form(), Vec::new(), Vec::new());
     for reference in args.objects {
         let entry = get(client, reference).await?;
-        sheets.push(docker::network(&entry)?);
+        details.push(docker::network(&entry)?);
         rows.push(NetworkRow::read(entry)?);
     }
-    output::inspected(&rows, &sheets, form)?;
+    output::inspected(&rows, &details, form)?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -174,9 +174,9 @@ async fn remove(client: &Client, reference: &str) -> anyhow::Result<()> {
 }
 
 async fn prune(client: &Client, args: &PruneArgs) -> anyhow::Result<ExitCode> {
-    let question =
+    let prompt =
         "This removes all networks of the cluster that no service uses. Are you sure? [y/N] ";
-    if !args.force && !image::local::confirm(question)? {
+    if !args.force && !image::local::confirm(prompt)? {
         return Ok(ExitCode::SUCCESS);
     }
     let mut unused = all(client).await?;
@@ -196,9 +196,9 @@ async fn prune(client: &Client, args: &PruneArgs) -> anyhow::Result<ExitCode> {
 
 /// Returns whether a manager rejected the request because of the cluster's current state.
 fn is_refused(error: &anyhow::Error) -> bool {
-    let said = error.downcast_ref::<RpcError>().map(|said| said.code);
+    let cause = error.downcast_ref::<RpcError>().map(|cause| cause.code);
     matches!(
-        said,
+        cause,
         Some(Code::FailedPrecondition | Code::NotFound | Code::Aborted)
     )
 }

@@ -70,23 +70,23 @@ const FIELDS: &[Column<NodeRow>] = &[
 ];
 
 async fn ls(client: &Client, args: ListArgs) -> anyhow::Result<ExitCode> {
-    let answer = with_retries(|| {
+    let response = with_retries(|| {
         let mut control = client.control.clone();
         async move { control.list_nodes(v1::ListNodesRequest::default()).await }
     })
     .await?;
-    let mut rows = answer
+    let mut rows = response
         .nodes
         .into_iter()
         .map(NodeRow::read)
         .collect::<anyhow::Result<Vec<_>>>()?;
     find_own(client, &mut rows).await;
     rows.sort_by(|a, b| a.name.cmp(&b.name).then(a.id.cmp(&b.id)));
-    let shown = ListLayout {
+    let layout = ListLayout {
         columns: COLUMNS,
         fields: FIELDS,
     };
-    output::list(&rows, shown, |row| &row.id, &args)?;
+    output::list(&rows, layout, |row| &row.id, &args)?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -99,14 +99,14 @@ async fn find_own(client: &Client, rows: &mut [NodeRow]) {
 }
 
 async fn inspect(client: &Client, args: InspectArgs) -> anyhow::Result<ExitCode> {
-    let (mut rows, mut sheets) = (Vec::new(), Vec::new());
+    let (mut rows, mut details) = (Vec::new(), Vec::new());
     for text in &args.objects {
         let entry = get(client, text).await?;
-        sheets.push(docker::node(&entry)?);
+        details.push(docker::node(&entry)?);
         rows.push(NodeRow::read(entry)?);
     }
     find_own(client, &mut rows).await;
-    output::inspected(&rows, &sheets, args.form())?;
+    output::inspected(&rows, &details, args.form())?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -179,8 +179,8 @@ async fn change(
         .await;
         tries -= 1;
         let stale = |error: &anyhow::Error| {
-            let said = error.downcast_ref::<RpcError>();
-            said.is_some_and(|said| said.code == Code::Aborted)
+            let cause = error.downcast_ref::<RpcError>();
+            cause.is_some_and(|cause| cause.code == Code::Aborted)
         };
         match changed {
             Ok(_) => return Ok(node),

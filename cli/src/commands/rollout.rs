@@ -46,7 +46,7 @@ async fn pause(client: &Client, args: RolloutPauseArgs) -> anyhow::Result<ExitCo
     let (service, wait) = (args.service, WaitArgs::default());
     let action = v1::RolloutAction::Pause;
     match send_action(client, &service, action, args.reason).await {
-        Ok(answer) if answer.unchanged => {
+        Ok(response) if response.unchanged => {
             watch::report(&service, &RolloutResult::NothingToDo, wait)
         }
         Ok(_) => {
@@ -82,8 +82,8 @@ async fn decide(
             output::line(&service)?;
             Ok(ExitCode::SUCCESS)
         }
-        Ok(answer) => {
-            let request = Request::new(answer.revision, RequestKind::Change);
+        Ok(response) => {
+            let request = Request::new(response.revision, RequestKind::Change);
             watch::rollout(client, &service, request, wait).await
         }
         Err(error) => watch::report(&service, &result_of_error(&error), wait),

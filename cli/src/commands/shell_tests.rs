@@ -78,7 +78,7 @@ fn every_command_has_a_page() {
 }
 
 #[test]
-fn a_directory_that_cannot_be_is_named() {
+fn an_invalid_directory_is_named() {
     let error = pages(Path::new("/proc/skep-man")).unwrap_err();
     assert!(format!("{error:#}").contains("/proc/skep-man"));
 }

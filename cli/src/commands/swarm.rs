@@ -17,7 +17,7 @@ use skep_proto::ids::NodeId;
 use skep_proto::node::Availability;
 use skep_proto::wire::{self, v1};
 
-use super::client::{Client, request, said, with_retries};
+use super::client::{Client, request, rpc_error, with_retries};
 use super::objects::labels;
 use crate::check::warning;
 use crate::output;
@@ -82,26 +82,26 @@ async fn init(client: &Client, args: InitArgs) -> anyhow::Result<ExitCode> {
         force_new_cluster: args.force_new_cluster,
         autolock: args.autolock,
     };
-    let answer = client
+    let response = client
         .local
         .clone()
         .init(message)
         .await
-        .map_err(|status| said(&status))?;
-    let answer = answer.into_inner();
+        .map_err(|status| rpc_error(&status))?;
+    let response = response.into_inner();
     if args.force_new_cluster {
-        return backup::report_recovered(&answer);
+        return backup::report_recovered(&response);
     }
-    let node = wire::id::<NodeId>(&answer.node, "node")?;
-    let manager = SocketAddr::try_from(answer.advertise.unwrap_or_default())?;
+    let node = wire::id::<NodeId>(&response.node, "node")?;
+    let manager = SocketAddr::try_from(response.advertise.unwrap_or_default())?;
     output::line(&format!(
         "Swarm initialized: this node ({node}) is now a manager.\n\nTo add a worker to this swarm, run on another \
          machine:\n\n    skep swarm join --token {} {manager}\n\nTo add a manager, run 'skep swarm join-token \
          manager' and follow the instructions.",
-        answer.worker_token
+        response.worker_token
     ))?;
     if args.autolock {
-        unlock::print_key(&answer.unlock_key)?;
+        unlock::print_key(&response.unlock_key)?;
     }
     warn_of_firewall(Some((manager.port(), args.data_path_port)));
     Ok(ExitCode::SUCCESS)
@@ -145,13 +145,13 @@ async fn join(client: &Client, args: JoinArgs) -> anyhow::Result<ExitCode> {
         availability: available(args.availability),
         labels: labels(&args.label).context("--label")?,
     };
-    let answer = client
+    let response = client
         .local
         .clone()
         .join(message)
         .await
-        .map_err(|status| said(&status))?;
-    let role = match answer.into_inner().role() {
+        .map_err(|status| rpc_error(&status))?;
+    let role = match response.into_inner().role() {
         v1::Role::Manager => "manager",
         _ => "worker",
     };
@@ -175,14 +175,14 @@ async fn join_token(client: &Client, args: JoinTokenArgs) -> anyhow::Result<Exit
         request: request(),
         rotate,
     };
-    let answer = with_retries(|| {
+    let response = with_retries(|| {
         let (mut control, message) = (client.control.clone(), message.clone());
         async move { control.join_tokens(message).await }
     })
     .await?;
     let (name, token) = match args.role {
-        RoleArg::Worker => ("worker", answer.worker),
-        RoleArg::Manager => ("manager", answer.manager),
+        RoleArg::Worker => ("worker", response.worker),
+        RoleArg::Manager => ("manager", response.manager),
     };
     if args.quiet {
         output::line(&token)?;
@@ -193,7 +193,7 @@ async fn join_token(client: &Client, args: JoinTokenArgs) -> anyhow::Result<Exit
             "The {name} token was rotated; the old one no longer works.\n"
         ))?;
     }
-    let manager = answer.managers.into_iter().next().unwrap_or_default();
+    let manager = response.managers.into_iter().next().unwrap_or_default();
     let manager = SocketAddr::try_from(manager)?;
     output::line(&format!(
         "To add a {name} to this swarm, run on another machine:\n\n    \
@@ -222,8 +222,8 @@ async fn update(client: &Client, args: ClusterArgs) -> anyhow::Result<ExitCode> 
     })
     .await?;
     output::line("Swarm updated.")?;
-    if let Some(asked) = args.autolock {
-        unlock::report_autolock(client, asked, cluster.autolock).await?;
+    if let Some(requested) = args.autolock {
+        unlock::report_autolock(client, requested, cluster.autolock).await?;
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -235,7 +235,7 @@ async fn leave(client: &Client, args: LeaveArgs) -> anyhow::Result<ExitCode> {
         .clone()
         .leave(message)
         .await
-        .map_err(|status| said(&status))?;
+        .map_err(|status| rpc_error(&status))?;
     output::line("Node left the swarm.")?;
     Ok(ExitCode::SUCCESS)
 }

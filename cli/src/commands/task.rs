@@ -97,16 +97,16 @@ pub async fn list(
         let newest_first = std::cmp::Reverse(row.since.clone());
         (row.service.clone(), number, row.slot.clone(), newest_first)
     });
-    let shown = ListLayout {
+    let layout = ListLayout {
         columns: COLUMNS,
         fields: FIELDS,
     };
-    output::list(&rows, shown, |row| &row.id, args)?;
+    output::list(&rows, layout, |row| &row.id, args)?;
     Ok(ExitCode::SUCCESS)
 }
 
 async fn inspect(client: &Client, args: InspectArgs) -> anyhow::Result<ExitCode> {
-    let (form, mut rows, mut sheets) = (args.form(), Vec::new(), Vec::new());
+    let (form, mut rows, mut details) = (args.form(), Vec::new(), Vec::new());
     for reference in args.objects {
         let message = v1::GetRequest {
             reference,
@@ -117,9 +117,9 @@ async fn inspect(client: &Client, args: InspectArgs) -> anyhow::Result<ExitCode>
             async move { control.get_task(message).await }
         })
         .await?;
-        sheets.push(docker::task(&entry)?);
+        details.push(docker::task(&entry)?);
         rows.push(TaskRow::read(entry)?);
     }
-    output::inspected(&rows, &sheets, form)?;
+    output::inspected(&rows, &details, form)?;
     Ok(ExitCode::SUCCESS)
 }

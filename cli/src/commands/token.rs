@@ -81,13 +81,13 @@ async fn create(client: &Client, args: CreateArgs) -> anyhow::Result<ExitCode> {
             TokenLifetime::Always => None,
         },
     };
-    let answer = with_retries(|| {
+    let response = with_retries(|| {
         let (mut tokens, message) = (client.tokens.clone(), message.clone());
         async move { tokens.create_token(message).await }
     })
     .await?;
     let token = AccessToken {
-        root_digest: wire::digest(&answer.root_digest, "root_digest")?.0,
+        root_digest: wire::digest(&response.root_digest, "root_digest")?.0,
         id,
         secret,
     };
@@ -101,7 +101,7 @@ async fn create(client: &Client, args: CreateArgs) -> anyhow::Result<ExitCode> {
             path.display().to_string()
         }
     };
-    let until = answer.expires_ms.map(WallTime::from_unix_millis);
+    let until = response.expires_ms.map(WallTime::from_unix_millis);
     let until = until.map_or("until it is removed".into(), |at| {
         format!("until {}", time(at))
     });
@@ -109,7 +109,7 @@ async fn create(client: &Client, args: CreateArgs) -> anyhow::Result<ExitCode> {
         "Token \"{}\" is valid {until}. It is not shown again. To use it, run on the client machine:\n\n    skep \
          context create NAME --host tcp://{} --token {file}",
         spec.name,
-        answer.managers.join(",")
+        response.managers.join(",")
     ));
     Ok(ExitCode::SUCCESS)
 }
@@ -192,13 +192,13 @@ const COLUMNS: &[Column<TokenRow>] = &[
 ];
 
 async fn ls(client: &Client, args: ListArgs) -> anyhow::Result<ExitCode> {
-    let answer = with_retries(|| {
+    let response = with_retries(|| {
         let mut tokens = client.tokens.clone();
         async move { tokens.list_tokens(v1::ListTokensRequest {}).await }
     })
     .await?;
     let mut rows = Vec::new();
-    for token in answer.tokens {
+    for token in response.tokens {
         rows.push(TokenRow::of(&Token::try_from(token)?));
     }
     rows.sort_by(|a, b| a.name.cmp(&b.name));
@@ -207,7 +207,7 @@ async fn ls(client: &Client, args: ListArgs) -> anyhow::Result<ExitCode> {
 }
 
 async fn inspect(client: &Client, args: InspectArgs) -> anyhow::Result<ExitCode> {
-    let (form, mut rows, mut sheets) = (args.form(), Vec::new(), Vec::new());
+    let (form, mut rows, mut documents) = (args.form(), Vec::new(), Vec::new());
     for reference in &args.objects {
         let message = v1::GetTokenRequest {
             reference: reference.clone(),
@@ -219,10 +219,10 @@ async fn inspect(client: &Client, args: InspectArgs) -> anyhow::Result<ExitCode>
         .await?;
         let token = Token::try_from(token)?;
         let row = TokenRow::of(&token);
-        sheets.push(details(&token, &row));
+        documents.push(details(&token, &row));
         rows.push(row);
     }
-    output::inspected(&rows, &sheets, form)?;
+    output::inspected(&rows, &documents, form)?;
     Ok(ExitCode::SUCCESS)
 }
 

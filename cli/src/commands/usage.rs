@@ -8,7 +8,7 @@ use serde_json::json;
 use skep_proto::time::WallTime;
 use skep_proto::wire::{self, v1};
 
-use super::client::{Client, said};
+use super::client::{Client, rpc_error};
 use super::rows::{ago, time};
 use crate::args::objects::ListArgs;
 use crate::output::size::decimal;
@@ -103,8 +103,8 @@ async fn containers(
     stored: &v1::StoredAnswer,
 ) -> anyhow::Result<Vec<ContainerUsage>> {
     let request = v1::ListContainersRequest {};
-    let answer = client.containers.clone().list(request).await;
-    let entries = answer.map_err(|status| said(&status))?.into_inner();
+    let response = client.containers.clone().list(request).await;
+    let entries = response.map_err(|status| rpc_error(&status))?.into_inner();
     let usage = |entry: v1::ContainerEntry| ContainerUsage {
         size: stored.container_bytes.get(&entry.id).copied().unwrap_or(0),
         id: entry.id,
@@ -116,12 +116,15 @@ async fn containers(
 }
 
 async fn images(client: &Client, of: &[ContainerUsage]) -> anyhow::Result<Vec<ImageUsage>> {
-    let answer = client
+    let response = client
         .images
         .clone()
         .list(v1::ListNodeImagesRequest {})
         .await;
-    let images = answer.map_err(|status| said(&status))?.into_inner().images;
+    let images = response
+        .map_err(|status| rpc_error(&status))?
+        .into_inner()
+        .images;
     let usage = |image: v1::NodeImage| {
         let id = wire::digest(&image.digest, "digest")?.to_string();
         let is_it =
@@ -141,12 +144,15 @@ async fn images(client: &Client, of: &[ContainerUsage]) -> anyhow::Result<Vec<Im
 }
 
 async fn volumes(client: &Client, stored: &v1::StoredAnswer) -> anyhow::Result<Vec<VolumeUsage>> {
-    let answer = client
+    let response = client
         .volumes
         .clone()
         .list_volumes(v1::ListVolumesRequest {})
         .await;
-    let volumes = answer.map_err(|status| said(&status))?.into_inner().volumes;
+    let volumes = response
+        .map_err(|status| rpc_error(&status))?
+        .into_inner()
+        .volumes;
     let usage = |volume: v1::Volume| VolumeUsage {
         size: stored.volume_bytes.get(&volume.name).copied().unwrap_or(0),
         links: volume.users.len(),

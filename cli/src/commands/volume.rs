@@ -12,7 +12,7 @@ use skep_proto::time::WallTime;
 use skep_proto::validate;
 use skep_proto::wire::v1;
 
-use super::client::{Client, said};
+use super::client::{Client, rpc_error};
 use super::objects::{for_each, labels};
 use super::rows::time;
 use crate::args::objects::{InspectArgs, ListArgs};
@@ -69,7 +69,7 @@ impl VolumeRow {
     }
 
     /// Returns it in the format of Docker's API.
-    fn sheet(&self) -> Value {
+    fn details(&self) -> Value {
         json!({
             "CreatedAt": self.created,
             "Driver": self.driver,
@@ -100,16 +100,16 @@ async fn create(client: &Client, args: CreateArgs) -> anyhow::Result<ExitCode> {
     };
     let mut volumes = client.volumes.clone();
     let made = volumes.create_volume(message).await;
-    let made = made.map_err(|status| said(&status))?.into_inner();
+    let made = made.map_err(|status| rpc_error(&status))?.into_inner();
     output::line(&made.name)?;
     Ok(ExitCode::SUCCESS)
 }
 
 async fn all(client: &Client) -> anyhow::Result<Vec<VolumeRow>> {
     let mut volumes = client.volumes.clone();
-    let answer = volumes.list_volumes(v1::ListVolumesRequest {}).await;
-    let answer = answer.map_err(|status| said(&status))?.into_inner();
-    Ok(answer.volumes.into_iter().map(VolumeRow::of).collect())
+    let response = volumes.list_volumes(v1::ListVolumesRequest {}).await;
+    let response = response.map_err(|status| rpc_error(&status))?.into_inner();
+    Ok(response.volumes.into_iter().map(VolumeRow::of).collect())
 }
 
 async fn ls(client: &Client, args: ListArgs) -> anyhow::Result<ExitCode> {
@@ -119,15 +119,15 @@ async fn ls(client: &Client, args: ListArgs) -> anyhow::Result<ExitCode> {
 }
 
 async fn inspect(client: &Client, args: InspectArgs) -> anyhow::Result<ExitCode> {
-    let (form, mut rows, mut sheets) = (args.form(), Vec::new(), Vec::new());
+    let (form, mut rows, mut details) = (args.form(), Vec::new(), Vec::new());
     for name in args.objects {
         let mut volumes = client.volumes.clone();
         let found = volumes.get_volume(v1::GetVolumeRequest { name }).await;
-        let row = VolumeRow::of(found.map_err(|status| said(&status))?.into_inner());
-        sheets.push(row.sheet());
+        let row = VolumeRow::of(found.map_err(|status| rpc_error(&status))?.into_inner());
+        details.push(row.details());
         rows.push(row);
     }
-    output::inspected(&rows, &sheets, form)?;
+    output::inspected(&rows, &details, form)?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -142,7 +142,7 @@ async fn rm(client: &Client, args: RmArgs) -> anyhow::Result<ExitCode> {
     for_each(&args.volumes, |name| async move {
         match remove(client, name.clone()).await {
             Err(status) if force && status.code() == tonic::Code::NotFound => Ok(()),
-            Err(status) => Err(said(&status)),
+            Err(status) => Err(rpc_error(&status)),
             Ok(()) => Ok(output::line(&name)?),
         }
     })
@@ -214,9 +214,9 @@ fn confirm(every: bool) -> anyhow::Result<bool> {
         "This removes {which} volumes of this node that are unused, with their data. Are you sure? [y/N] "
     )?;
     prompt.flush()?;
-    let mut answer = String::new();
-    stdin.read_line(&mut answer)?;
-    Ok(matches!(answer.trim(), "y" | "Y" | "yes"))
+    let mut response = String::new();
+    stdin.read_line(&mut response)?;
+    Ok(matches!(response.trim(), "y" | "Y" | "yes"))
 }
 
 /// `label=NAME[=VALUE]` or `label!=NAME[=VALUE]`.
@@ -270,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn labels_are_told_apart() {
+    fn labels_are_distinguished() {
         let labels = [("team".to_owned(), "a".to_owned())].into();
         for (text, expected) in [
             ("label=team", true),

@@ -26,11 +26,11 @@ pub fn get(at: SocketAddr) -> anyhow::Result<String> {
         stream,
         "GET / HTTP/1.1\r\nHost: {at}\r\nConnection: close\r\n\r\n"
     )?;
-    let mut answer = String::new();
+    let mut response = String::new();
     stream
         .take(MAX_RESPONSE_BYTES)
-        .read_to_string(&mut answer)?;
-    let (head, body) = answer
+        .read_to_string(&mut response)?;
+    let (head, body) = response
         .split_once("\r\n\r\n")
         .context("the response is not HTTP")?;
     let status = head.lines().next().unwrap_or_default();
@@ -48,18 +48,18 @@ pub fn resolve(name: &str) -> anyhow::Result<Ipv4Addr> {
     let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))?;
     socket.set_read_timeout(Some(TIMEOUT))?;
     socket
-        .send_to(&question(name)?, RESOLVER)
+        .send_to(&dns_query(name)?, RESOLVER)
         .context("ask 127.0.0.11")?;
-    let mut answer = [0; 1500];
+    let mut response = [0; 1500];
     let (length, _) = socket
-        .recv_from(&mut answer)
+        .recv_from(&mut response)
         .context("no response from 127.0.0.11")?;
-    first_address(answer.get(..length).unwrap_or_default())
+    first_address(response.get(..length).unwrap_or_default())
         .with_context(|| format!("127.0.0.11 has no address for {name}"))
 }
 
 /// Builds a DNS query for type A, class IN (RFC 1035, 4.1).
-fn question(name: &str) -> anyhow::Result<Vec<u8>> {
+fn dns_query(name: &str) -> anyhow::Result<Vec<u8>> {
     let mut message = QUERY_ID.to_be_bytes().to_vec();
     // Recursion desired; one question, no other records.
     message.extend([1, 0, 0, 1, 0, 0, 0, 0, 0, 0]);
@@ -111,7 +111,7 @@ mod tests {
 
     #[test]
     fn the_first_address_of_an_answer_is_found() {
-        let mut message = question("web").unwrap();
+        let mut message = dns_query("web").unwrap();
         message[7] = 2;
         message.extend([0xc0, 12, 0, 5, 0, 1, 0, 0, 0, 9, 0, 2, 0xc0, 12]);
         message.extend([0xc0, 12, 0, 1, 0, 1, 0, 0, 0, 9, 0, 4, 10, 0, 1, 2]);
@@ -119,8 +119,8 @@ mod tests {
     }
 
     #[test]
-    fn a_cut_answer_gives_nothing() {
-        let mut message = question("web").unwrap();
+    fn a_truncated_response_gives_nothing() {
+        let mut message = dns_query("web").unwrap();
         message[7] = 1;
         message.extend([0xc0, 12, 0, 1, 0, 1, 0, 0, 0, 9, 0, 4, 10, 0]);
         assert_eq!(first_address(&message), None);

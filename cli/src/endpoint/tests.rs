@@ -52,7 +52,7 @@ fn addresses_have_a_port_each() {
 }
 
 #[test]
-fn what_is_typed_counts_before_the_environment_and_a_host_before_a_context() {
+fn flags_override_the_environment_and_a_host_overrides_a_context() {
     let said = |context: Option<&str>, host: Option<&str>, usual: Option<&str>| TargetOptions {
         context: context.map(str::to_owned),
         host: host.map(str::to_owned),
@@ -67,25 +67,27 @@ fn what_is_typed_counts_before_the_environment_and_a_host_before_a_context() {
 
 #[test]
 fn a_host_is_a_socket_or_needs_a_token() {
-    let said = |host: &str, token: Option<String>| TargetOptions {
+    let options = |host: &str, token: Option<String>| TargetOptions {
         host: Some(host.into()),
         token,
         ..TargetOptions::default()
     };
-    let socket = said("unix:///run/x.sock", None).reach();
+    let socket = options("unix:///run/x.sock", None).reach();
     assert!(matches!(socket, Ok(Target::Socket(path)) if path.as_os_str() == "/run/x.sock"));
-    let with = said("tcp://m1,m2", Some(token().to_string())).reach();
+    let with = options("tcp://m1,m2", Some(token().to_string())).reach();
     assert!(matches!(with, Ok(Target::Outside(_, read)) if read == token()));
-    let without = said("tcp://m1", None).reach().unwrap_err().to_string();
+    let without = options("tcp://m1", None).reach().unwrap_err().to_string();
     assert!(without.contains("SKEP_TOKEN"), "{without}");
-    let wrong = said("tcp://m1", Some("sesame".into())).reach().unwrap_err();
+    let wrong = options("tcp://m1", Some("sesame".into()))
+        .reach()
+        .unwrap_err();
     assert!(format!("{wrong:#}").contains("SKEP_TOKEN: this is not an access token"));
-    let other = said("http://m1", None).reach().unwrap_err().to_string();
+    let other = options("http://m1", None).reach().unwrap_err().to_string();
     assert!(other.contains("tcp://MANAGER"), "{other}");
 }
 
 #[test]
-fn a_context_is_kept_for_its_user_alone() {
+fn a_context_is_readable_only_by_its_user() {
     let directory = tempfile::tempdir().unwrap();
     let store = Store::at(&directory.path().join("skep"));
     assert_eq!(store.current().unwrap(), DEFAULT);

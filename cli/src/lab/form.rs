@@ -106,9 +106,9 @@ pub fn skep(lab: &Lab, node: &str, args: &[&str]) -> anyhow::Result<String> {
     if output.status.success() {
         return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
     }
-    let said = String::from_utf8_lossy(&output.stderr).trim().to_owned();
+    let text = String::from_utf8_lossy(&output.stderr).trim().to_owned();
     bail!(
-        "`skep {}` on {node}: {said}",
+        "`skep {}` on {node}: {text}",
         args.iter().take(2).copied().collect::<Vec<_>>().join(" ")
     )
 }

@@ -26,7 +26,7 @@ const MAX_ERROR_CHARS: usize = 500;
 /// A credential helper, identified by the name after `docker-credential-`.
 pub(super) struct CredentialHelper {
     name: String,
-    patience: Duration,
+    timeout: Duration,
 }
 
 #[derive(Deserialize)]
@@ -42,8 +42,8 @@ impl CredentialHelper {
         Self::at(format!("docker-credential-{name}"), TIMEOUT)
     }
 
-    pub(super) fn at(name: String, patience: Duration) -> Self {
-        Self { name, patience }
+    pub(super) fn at(name: String, timeout: Duration) -> Self {
+        Self { name, timeout }
     }
 
     /// Returns the name of the executable.
@@ -53,7 +53,7 @@ impl CredentialHelper {
 
     /// Returns the user name and secret for a server.
     pub(super) fn get(&self, server: &str) -> anyhow::Result<Option<(String, String)>> {
-        let Some(out) = self.ask("get", server)? else {
+        let Some(out) = self.call("get", server)? else {
             return Ok(None);
         };
         let found: StoredCredentials = serde_json::from_slice(&out).with_context(|| {
@@ -69,17 +69,17 @@ impl CredentialHelper {
     /// Stores a user name and secret for a server.
     pub(super) fn store(&self, server: &str, name: &str, secret: &str) -> anyhow::Result<()> {
         let message = json!({"ServerURL": server, "Username": name, "Secret": secret});
-        self.ask("store", &message.to_string()).map(|_| ())
+        self.call("store", &message.to_string()).map(|_| ())
     }
 
     /// Removes a server's credentials, and returns whether there were any.
     pub(super) fn erase(&self, server: &str) -> anyhow::Result<bool> {
-        Ok(self.ask("erase", server)?.is_some())
+        Ok(self.call("erase", server)?.is_some())
     }
 
     /// Lists the servers that have credentials, spelled as they were stored.
     pub(super) fn list(&self) -> anyhow::Result<Vec<String>> {
-        let out = self.ask("list", "")?.unwrap_or_default();
+        let out = self.call("list", "")?.unwrap_or_default();
         if out.trim_ascii().is_empty() {
             return Ok(Vec::new());
         }
@@ -94,7 +94,7 @@ impl CredentialHelper {
     }
 
     /// Runs the helper and returns its output, or `None` if it has no credentials.
-    fn ask(&self, verb: &str, input: &str) -> anyhow::Result<Option<Vec<u8>>> {
+    fn call(&self, verb: &str, input: &str) -> anyhow::Result<Option<Vec<u8>>> {
         let name = &self.name;
         let child = Command::new(name)
             .arg(verb)
@@ -146,16 +146,16 @@ impl CredentialHelper {
         let streams = (child.stdin.take(), child.stdout.take(), child.stderr.take());
         let input = input.to_owned();
         thread::spawn(move || sender.send(communicate(streams, &input)));
-        let late = || anyhow::anyhow!("it did not exit within {:?} and was killed", self.patience);
+        let late = || anyhow::anyhow!("it did not exit within {:?} and was killed", self.timeout);
         let said = said
-            .recv_timeout(self.patience)
+            .recv_timeout(self.timeout)
             .unwrap_or_else(|_| Err(late()));
         let ended = said.and_then(|said| {
             loop {
                 if let Some(status) = child.try_wait()? {
                     return Ok((status, said));
                 }
-                if begin.elapsed() > self.patience {
+                if begin.elapsed() > self.timeout {
                     return Err(late());
                 }
                 thread::park_timeout(POLL_INTERVAL);

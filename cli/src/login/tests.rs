@@ -20,7 +20,7 @@ fn auth(username: &str, password: &str, identity_token: &str) -> RegistryAuth {
 }
 
 #[test]
-fn a_variable_that_is_empty_says_nothing_of_where_logins_are() {
+fn an_empty_variable_does_not_set_the_login_directory() {
     let directory = |named: &str, home: &str| {
         let found = super::file::directory(Some(named.into()), Some(home.into()));
         found.map(|found| found.display().to_string())
@@ -31,7 +31,7 @@ fn a_variable_that_is_empty_says_nothing_of_where_logins_are() {
 }
 
 #[test]
-fn what_docker_wrote_is_read_and_what_else_it_wrote_stays() {
+fn docker_config_is_read_and_other_keys_are_preserved() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("config.json");
     let text = r#"{"psFormat":"x","auths":{
@@ -65,7 +65,7 @@ fn what_docker_wrote_is_read_and_what_else_it_wrote_stays() {
 }
 
 #[test]
-fn what_is_no_login_is_named() {
+fn an_invalid_login_is_named() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("config.json");
     std::fs::write(&path, r#"{"auths":{"reg.lan":{"auth":"%%"}}}"#).unwrap();
@@ -83,15 +83,15 @@ fn what_is_no_login_is_named() {
 }
 
 /// A program of this shell script.
-fn script(directory: &tempfile::TempDir, text: &str, patience: Duration) -> CredentialHelper {
+fn script(directory: &tempfile::TempDir, text: &str, timeout: Duration) -> CredentialHelper {
     let path = directory.path().join("docker-credential-test");
     std::fs::write(&path, format!("#!/bin/sh\n{text}\n")).unwrap();
     std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o755)).unwrap();
-    CredentialHelper::at(path.to_str().unwrap().to_owned(), patience)
+    CredentialHelper::at(path.to_str().unwrap().to_owned(), timeout)
 }
 
 #[test]
-fn a_program_is_told_and_asked_on_its_standard_streams() {
+fn credential_programs_use_standard_streams() {
     let directory = tempfile::tempdir().unwrap();
     let at = directory.path().display();
     let keeps = format!(
@@ -113,12 +113,12 @@ fn a_program_is_told_and_asked_on_its_standard_streams() {
 }
 
 #[test]
-fn what_a_program_says_is_shown_and_none_is_waited_for_without_end() {
+fn credential_program_errors_are_shown_and_calls_time_out() {
     let directory = tempfile::tempdir().unwrap();
-    let got = |text: &str, patience| script(&directory, text, patience).get("reg.lan");
+    let got = |text: &str, timeout| script(&directory, text, timeout).get("reg.lan");
     let nothing = "echo credentials not found in native keychain; exit 1";
     assert_eq!(got(nothing, LONG).unwrap(), None);
-    for (text, patience, expected) in [
+    for (text, timeout, expected) in [
         (
             "echo the keychain is locked; exit 1",
             LONG,
@@ -136,7 +136,7 @@ fn what_a_program_says_is_shown_and_none_is_waited_for_without_end() {
             "did not exit within 100ms",
         ),
     ] {
-        let error = format!("{:#}", got(text, patience).unwrap_err());
+        let error = format!("{:#}", got(text, timeout).unwrap_err());
         assert!(error.contains(expected), "{text}: {error}");
         assert!(error.contains("docker-credential-test"), "{error}");
     }

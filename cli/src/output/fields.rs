@@ -42,7 +42,7 @@ fn own<T: Serialize>(object: &T) -> serde_json::Result<Map<String, Value>> {
 /// Returns the fields of a list's `row`: its columns, plus the row's own keys that no column overrides.
 pub fn of<T: Serialize + 'static>(
     row: &T,
-    shown: &ListLayout<T>,
+    layout: &ListLayout<T>,
     width: Width,
 ) -> serde_json::Result<Value> {
     let mut fields = own(row)?;
@@ -55,15 +55,15 @@ pub fn of<T: Serialize + 'static>(
         fields.insert("Labels".into(), pairs.collect::<Vec<_>>().join(",").into());
         fields.insert(LABEL.into(), Value::Object(labels));
     }
-    for (heading, cell) in shown.all() {
+    for (heading, cell) in layout.all() {
         fields.insert(name(heading), cell(row, width).into());
     }
     Ok(Value::Object(fields))
 }
 
 /// Returns the fields that are known for an empty list.
-pub fn without_row<T: 'static>(shown: &ListLayout<T>) -> Value {
-    let fields = shown.all();
+pub fn without_row<T: 'static>(layout: &ListLayout<T>) -> Value {
+    let fields = layout.all();
     let fields = fields.map(|(heading, _)| (name(heading), Value::Null));
     Value::Object(fields.collect())
 }
@@ -88,12 +88,12 @@ pub fn with<T: Serialize>(docker: &Value, object: &T) -> serde_json::Result<Valu
 }
 
 /// Returns each field's heading, for a table's header row.
-pub fn headings<T: 'static>(fields: &Value, shown: &ListLayout<T>) -> Value {
+pub fn headings<T: 'static>(fields: &Value, layout: &ListLayout<T>) -> Value {
     let Value::Object(fields) = fields else {
         return Value::Null;
     };
     let headings = fields.keys().map(|field| {
-        let mut all = shown.all();
+        let mut all = layout.all();
         let column = all.find(|(heading, _)| name(heading) == *field);
         let heading = column.map_or_else(|| spaced(field), |(heading, _)| (*heading).to_owned());
         (field.clone(), Value::from(heading))

@@ -188,13 +188,15 @@ fn has_part(name: &str, part: &str) -> bool {
     }
 }
 
-/// Returns whether `image`, which includes its digest if known, matches the filter value `said`.
-fn is_image(image: &str, said: &str) -> bool {
+/// Returns whether `image`, which includes its digest if known, matches the filter value `value`.
+fn is_image(image: &str, value: &str) -> bool {
     let digest = image.split_once("@sha256:");
     let begins = |part: &str| digest.is_some_and(|(_, digest)| digest.starts_with(part));
-    match said.split_once("sha256:") {
+    match value.split_once("sha256:") {
         Some((_, part)) => !part.is_empty() && begins(part),
-        None => familiar(image) == familiar(said) || (said.len() >= SHORT_DIGEST && begins(said)),
+        None => {
+            familiar(image) == familiar(value) || (value.len() >= SHORT_DIGEST && begins(value))
+        }
     }
 }
 

@@ -67,18 +67,18 @@ impl Width {
 
     /// Returns a failure reason on one line. Its limit is higher than a message's, because the next step is at its end.
     pub fn reason(self, text: &str) -> String {
-        let most = match self {
+        let max = match self {
             Self::Terminal(columns) => usize::from(columns / 2).clamp(MIN_REASON, SHORT_REASON),
             Self::Short | Self::Whole => SHORT_REASON,
         };
-        self.cut(&text.replace('\n', " "), most, "…")
+        self.cut(&text.replace('\n', " "), max, "…")
     }
 
-    fn cut(self, text: &str, most: usize, mark: &str) -> String {
-        if self == Self::Whole || text.chars().count() <= most {
+    fn cut(self, text: &str, max: usize, mark: &str) -> String {
+        if self == Self::Whole || text.chars().count() <= max {
             return text.to_owned();
         }
-        let kept = most - mark.chars().count();
+        let kept = max - mark.chars().count();
         text.chars().take(kept).chain(mark.chars()).collect()
     }
 }

@@ -63,18 +63,18 @@ pub fn list<T: Serialize + 'static>(
 /// Renders a list in the requested format. Each returned string is printed with a newline.
 fn texts<T: Serialize + 'static>(
     rows: &[&T],
-    shown: &ListLayout<T>,
+    layout: &ListLayout<T>,
     format: &Format,
     width: Width,
 ) -> anyhow::Result<Vec<String>> {
-    let fields = rows.iter().map(|row| fields::of(*row, shown, width));
+    let fields = rows.iter().map(|row| fields::of(*row, layout, width));
     match format {
         Format::Json => fields.map(|row| Ok(row?.to_string())).collect(),
         Format::Array => Ok(vec![serde_json::to_string_pretty(rows)?]),
-        Format::Table => Ok(vec![table(rows.iter().copied(), shown.columns, width)]),
+        Format::Table => Ok(vec![table(rows.iter().copied(), layout.columns, width)]),
         Format::Template(template) => fields.map(|row| run(template, &row?)).collect(),
         Format::TableOf(template) => {
-            let lines = lines_of(rows, shown, template, width)?;
+            let lines = lines_of(rows, layout, template, width)?;
             Ok(vec![aligned::aligned(&lines)])
         }
     }
@@ -87,7 +87,7 @@ fn texts<T: Serialize + 'static>(
 /// Same as [`list`].
 pub fn named<T: Serialize + 'static>(
     rows: &[T],
-    shown: impl Into<ListLayout<T>>,
+    layout: impl Into<ListLayout<T>>,
     name: fn(&T) -> &str,
     args: &ListArgs,
 ) -> anyhow::Result<()> {
@@ -95,7 +95,7 @@ pub fn named<T: Serialize + 'static>(
         no_trunc: args.no_trunc || args.quiet,
         ..args.clone()
     };
-    list(rows, shown, name, &args)
+    list(rows, layout, name, &args)
 }
 
 fn run(template: &Template, fields: &Value) -> anyhow::Result<String> {
@@ -105,18 +105,18 @@ fn run(template: &Template, fields: &Value) -> anyhow::Result<String> {
 /// Renders the headings, then one line per row.
 fn lines_of<T: Serialize + 'static>(
     rows: &[&T],
-    shown: &ListLayout<T>,
+    layout: &ListLayout<T>,
     template: &Template,
     width: Width,
 ) -> anyhow::Result<Vec<String>> {
-    let fields = rows.iter().map(|row| fields::of(*row, shown, width));
+    let fields = rows.iter().map(|row| fields::of(*row, layout, width));
     let mut fields = fields.collect::<Result<Vec<_>, _>>()?;
     fields.iter_mut().for_each(escape_cells);
     let headings = match fields.first() {
-        Some(first) => run(template, &fields::headings(first, shown))?,
+        Some(first) => run(template, &fields::headings(first, layout))?,
         // Without a row, the rows' own keys are unknown.
         None => template
-            .run(&fields::headings(&fields::without_row(shown), shown))
+            .run(&fields::headings(&fields::without_row(layout), layout))
             .unwrap_or_default(),
     };
     let rows = fields.iter().map(|fields| run(template, fields));

@@ -70,7 +70,7 @@ impl Progress {
         &mut self,
         running: usize,
         wanted: usize,
-        standing: &[SlotProgress],
+        slot_tasks: &[SlotProgress],
         verifies: Option<Duration>,
     ) {
         let sum = format!("{running} out of {wanted} tasks");
@@ -81,7 +81,7 @@ impl Progress {
         match self {
             Self::Quiet => {}
             Self::Lines { last } => {
-                let waiting = standing.iter().find(|slot| slot.rung < STEPS);
+                let waiting = slot_tasks.iter().find(|slot| slot.rung < STEPS);
                 let reason = waiting
                     .map(|slot| format!(" ({}: {})", slot.slot, slot.message))
                     .unwrap_or_default();
@@ -97,7 +97,7 @@ impl Progress {
                 slots,
             } => {
                 overall.set_message(sum + &verifies);
-                show_slots(all, overall, slots, standing);
+                show_slots(all, overall, slots, slot_tasks);
             }
         }
     }

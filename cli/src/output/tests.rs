@@ -30,7 +30,7 @@ fn a_table_is_cut_and_has_no_lines() {
 }
 
 #[test]
-fn nothing_is_cut_when_the_whole_is_asked_for() {
+fn no_trunc_disables_truncation() {
     let text = table(&rows(), COLUMNS, Width::Whole);
     assert!(text.contains(&"x".repeat(70)) && text.contains("0123456789abcdef"));
     let image = "nginx:1.27@sha256:0123";
@@ -39,7 +39,7 @@ fn nothing_is_cut_when_the_whole_is_asked_for() {
 }
 
 #[test]
-fn a_reason_leaves_room_for_the_rest_of_its_row() {
+fn a_reason_is_truncated_to_fit_its_row() {
     let shown = |width: Width| width.reason(&"x".repeat(200)).chars().count();
     let widths = [80, 200, 500].map(Width::Terminal).map(shown);
     assert_eq!(widths, [40, 100, 160]);
@@ -113,7 +113,7 @@ fn filters_of_one_key_are_alternatives_and_all_keys_hold() {
 }
 
 #[test]
-fn a_name_is_found_by_a_part_where_docker_does_so_and_what_is_unused_by_that() {
+fn name_and_dangling_filters_match_docker() {
     let volume = |name: &str, dangling: bool| {
         let (scope, node) = ("local", "abcdef");
         serde_json::json!({"name": name, "scope": scope, "dangling": dangling, "node_id": node})
@@ -153,7 +153,7 @@ fn images_are_found_by_repository_and_tag_and_not_by_how_they_begin() {
 }
 
 #[test]
-fn a_filter_that_a_list_has_not_is_refused_with_those_it_has() {
+fn an_unknown_filter_is_refused_with_the_valid_ones() {
     for (text, words) in [
         (
             "driver=overlay",
@@ -240,7 +240,7 @@ fn a_table_of_a_template_has_headings_and_columns() {
 
 #[test]
 fn a_label_is_got_by_its_name_and_other_fields_stand_in_for_columns() {
-    let shown = ListLayout {
+    let layout = ListLayout {
         columns: NODES,
         fields: &[
             ("ID", |row, _| format!("<{}>", row.id)),
@@ -252,14 +252,14 @@ fn a_label_is_got_by_its_name_and_other_fields_stand_in_for_columns() {
         panic!("no table");
     };
     let nodes = nodes();
-    let lines = lines_of(&[&nodes[0]], &shown, &template, Width::Short).expect("lines");
+    let lines = lines_of(&[&nodes[0]], &layout, &template, Width::Short).expect("lines");
     assert_eq!(lines, ["ID\tCREATED AT\ttiernone", "<aaa>\tnow\tfront"]);
-    let table = table(&nodes[..1], shown.columns, Width::Short);
+    let table = table(&nodes[..1], layout.columns, Width::Short);
     assert!(table.ends_with("aaa   web-1"), "{table}");
 }
 
 #[test]
-fn json_is_docker_s_a_line_for_each_and_an_array_has_our_own_keys() {
+fn json_prints_docker_fields_per_line_and_skep_keys_in_an_array() {
     let nodes = nodes();
     let nodes: Vec<&Node> = nodes.iter().take(2).collect();
     let printed = |form: &str| {
@@ -298,16 +298,16 @@ fn a_format_is_read() {
 #[test]
 fn docker_fields_stand_beside_our_own() {
     #[derive(Serialize)]
-    struct Sheet {
+    struct Details {
         id: &'static str,
         limit_memory: u64,
     }
-    let sheet = Sheet {
+    let detail = Details {
         id: "x",
         limit_memory: 5,
     };
     let docker = serde_json::json!({"ID": "x", "Spec": {"Name": "web"}});
-    let fields = fields::with(&docker, &sheet).expect("fields");
+    let fields = fields::with(&docker, &detail).expect("fields");
     assert_eq!(
         fields,
         serde_json::json!({"ID": "x", "LimitMemory": 5, "Spec": {"Name": "web"}})

@@ -42,9 +42,9 @@ pub fn notice(text: &str) {
 ///
 /// # Errors
 /// Fails if the write fails.
-pub fn ask(question: &str) -> io::Result<()> {
+pub fn ask(prompt: &str) -> io::Result<()> {
     let mut err = io::stderr().lock();
-    err.write_all(escape::lines(question).as_bytes())?;
+    err.write_all(escape::lines(prompt).as_bytes())?;
     err.flush()
 }
 

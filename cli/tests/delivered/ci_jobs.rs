@@ -235,8 +235,8 @@ fn ends_as_skep_does(shell: &[&str], scripts: &[String], variables: &[(String, S
     for (code, word) in ends() {
         let out = run(last, code);
         assert_eq!(out.status.code(), Some(code.into()), "{out:?}");
-        let said = String::from_utf8_lossy(&out.stdout);
-        assert!(said.contains(word), "{code}: {said}");
+        let output = String::from_utf8_lossy(&out.stdout);
+        assert!(output.contains(word), "{code}: {output}");
         let calls = runner.calls();
         assert_eq!(calls.len(), 1);
         assert!(check(&calls[0]));
@@ -244,7 +244,7 @@ fn ends_as_skep_does(shell: &[&str], scripts: &[String], variables: &[(String, S
 }
 
 #[test]
-fn the_github_job_ends_as_skep_does() {
+fn the_github_job_exits_with_the_skep_exit_code() {
     let (_, job) = job("github-actions.yml");
     let temp = tempfile::tempdir().unwrap();
     let given = |name: &str| {
@@ -274,7 +274,7 @@ fn the_github_job_ends_as_skep_does() {
 }
 
 #[test]
-fn the_gitlab_job_ends_as_skep_does() {
+fn the_gitlab_job_exits_with_the_skep_exit_code() {
     let (_, file) = job("gitlab-ci.yml");
     let job = file.at("rollout");
     let mut variables = job.at("variables").variables();
@@ -314,7 +314,7 @@ fn an_older_gitlab_pipeline_does_not_deploy() {
 }
 
 #[test]
-fn the_script_ends_as_skep_does() {
+fn the_script_exits_with_the_skep_exit_code() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/ci/rollout.sh");
     let script = path.to_str().unwrap();
     let runner = Runner::new();

@@ -8,7 +8,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 /// Longer than any machine takes; a test that is right never waits for it.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A daemon that does not outlive its test.
 struct Daemon(Child);
@@ -20,7 +20,7 @@ impl Drop for Daemon {
     }
 }
 
-fn heard(socket: &UnixDatagram) -> String {
+fn receive(socket: &UnixDatagram) -> String {
     let mut message = [0; 200];
     let length = socket.recv(&mut message).unwrap();
     let text = String::from_utf8(message[..length].to_vec()).unwrap();
@@ -28,11 +28,11 @@ fn heard(socket: &UnixDatagram) -> String {
 }
 
 #[test]
-fn systemd_hears_of_the_daemon_from_its_start_to_its_end() {
+fn systemd_is_notified_from_start_to_stop() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("notify");
     let socket = UnixDatagram::bind(&path).unwrap();
-    socket.set_read_timeout(Some(PATIENCE)).unwrap();
+    socket.set_read_timeout(Some(TIMEOUT)).unwrap();
     let child = Command::new(env!("CARGO_BIN_EXE_skep"))
         .args(["daemon", "--config", "/dev/null", "--data-root"])
         .arg(directory.path().join("lasting"))
@@ -46,12 +46,12 @@ fn systemd_hears_of_the_daemon_from_its_start_to_its_end() {
         .spawn()
         .unwrap();
     let mut daemon = Daemon(child);
-    assert_eq!(heard(&socket), "READY=1");
-    assert_eq!(heard(&socket), "WATCHDOG=1");
-    assert_eq!(heard(&socket), "WATCHDOG=1");
+    assert_eq!(receive(&socket), "READY=1");
+    assert_eq!(receive(&socket), "WATCHDOG=1");
+    assert_eq!(receive(&socket), "WATCHDOG=1");
     let pid = Pid::from_raw(i32::try_from(daemon.0.id()).unwrap());
     kill(pid, Signal::SIGTERM).unwrap();
-    let last = std::iter::repeat_with(|| heard(&socket)).find(|message| message != "WATCHDOG=1");
+    let last = std::iter::repeat_with(|| receive(&socket)).find(|message| message != "WATCHDOG=1");
     assert_eq!(last.unwrap(), "STOPPING=1");
     assert!(daemon.0.wait().unwrap().success());
 }

@@ -100,7 +100,7 @@ fn assets() -> Vec<[String; 3]> {
 }
 
 #[test]
-fn all_that_the_package_holds_is_there() {
+fn all_packaged_files_exist() {
     let script = packed("build");
     for [source, to, mode] in assets() {
         let path = root().join("cli").join(&source);

@@ -23,12 +23,12 @@ impl Node {
         })
     }
 
-    async fn sign_itself(&self, held: &Credentials) -> Option<Credentials> {
+    async fn sign_itself(&self, credentials: &Credentials) -> Option<Credentials> {
         let phase = self.phase.lock().await;
         let Phase::Active(active) = &*phase else {
             return None;
         };
-        match active.manager.as_ref()?.sign_itself(held) {
+        match active.manager.as_ref()?.sign_itself(credentials) {
             Ok(signed) => Some(signed),
             Err(error) => {
                 tracing::warn!(%error, "this manager cannot sign its own new certificate");

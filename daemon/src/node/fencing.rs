@@ -26,7 +26,7 @@ const CLONE_MARKER: &str = "aside";
 impl Active {
     /// Records that this node's manager, if any, has created its Raft log, and whether the machine has had its
     /// advertise address.
-    pub(super) fn has_begun(&mut self, data_root: &Path) -> anyhow::Result<()> {
+    pub(super) fn mark_started(&mut self, data_root: &Path) -> anyhow::Result<()> {
         let known = &mut self.membership;
         let at_home = known.at_home || has_address(known.advertise.ip());
         if self.manager.is_none() || (known.begun && known.at_home == at_home) {
@@ -77,7 +77,7 @@ impl Node {
             return Ok(());
         };
         if let Some(manager) = active.manager.take() {
-            self.open_doors(active)?;
+            self.update_listeners(active)?;
             manager.stop().await;
         }
         if self.is_aside() {
@@ -95,7 +95,7 @@ impl Node {
     }
 
     /// Removes the clone marker, after the node has left the cluster.
-    pub(super) fn forget_rival(&self) -> anyhow::Result<()> {
+    pub(super) fn clear_clone_marker(&self) -> anyhow::Result<()> {
         let path = self.aside_file();
         match fs::remove_file(&path) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {

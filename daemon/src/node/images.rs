@@ -97,7 +97,7 @@ impl Node {
     }
 
     /// Removes a name from the cluster if it refers to `means`, and returns whether it did. Only a manager can do this.
-    pub(super) async fn forget_in_cluster(
+    pub(super) async fn untag_in_cluster(
         &self,
         name: &str,
         means: NameTarget,
@@ -109,8 +109,8 @@ impl Node {
         if !is_manager {
             return Ok(false);
         }
-        let door = self.user_door().await.map_err(anyhow::Error::msg)?;
-        let control = ControlClient::new(door);
+        let user_service = self.user_service().await.map_err(anyhow::Error::msg)?;
+        let control = ControlClient::new(user_service);
         let known = crate::call::on_leader(|| {
             let mut control = control.clone();
             async move { control.list_images(v1::ListImagesRequest::default()).await }
@@ -145,8 +145,8 @@ impl Node {
                 return publish_from_worker(&active.worker, images).await;
             }
         }
-        let door = self.user_door().await.map_err(anyhow::Error::msg)?;
-        let control = ControlClient::new(door);
+        let user_service = self.user_service().await.map_err(anyhow::Error::msg)?;
+        let control = ControlClient::new(user_service);
         for image in images {
             let message = v1::PutImageRequest {
                 request: RequestId::new(rand::random()).to_bytes(),

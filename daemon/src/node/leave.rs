@@ -22,16 +22,16 @@ const SESSION_TIMEOUT: Duration = Duration::from_secs(5);
 /// Returns whether this machine is known to be a clone of another node. Just after daemon start, waits for the leader's
 /// verdict.
 async fn is_copy(active: &Active) -> bool {
-    let (mut connected, mut told) = (active.worker.connected(), active.worker.told());
+    let (mut connected, mut info) = (active.worker.connected(), active.worker.cluster_info());
     let known = async {
         tokio::select! {
             _ = connected.wait_for(Option::is_some) => {}
-            _ = told.wait_for(|told| told.rival) => {}
+            _ = info.wait_for(|info| info.rival) => {}
         }
     };
     // Without a leader there is no verdict.
     let _ = tokio::time::timeout(SESSION_TIMEOUT, known).await;
-    active.worker.told().borrow().rival
+    active.worker.cluster_info().borrow().rival
 }
 
 /// Stops the worker. Containers keep running if only the daemon stops, and are stopped if the machine shuts down.
@@ -73,7 +73,10 @@ impl Node {
         }
         // After a crash from here on, the node restarts outside any cluster.
         Membership::forget(&self.config.data_root)?;
-        *self.door.write().unwrap_or_else(PoisonError::into_inner) = None;
+        *self
+            .user_service
+            .write()
+            .unwrap_or_else(PoisonError::into_inner) = None;
         self.streams.close();
         if let Phase::Active(active) = std::mem::replace(&mut *phase, Phase::Inactive) {
             active.stop.cancel();
@@ -95,12 +98,13 @@ impl Node {
                  node rm --force"
             );
         }
-        let door = self
-            .door
+        let user_service = self
+            .user_service
             .read()
             .unwrap_or_else(PoisonError::into_inner)
             .clone();
-        let control = ControlClient::new(door.context("the manager is not running on this node")?);
+        let control =
+            ControlClient::new(user_service.context("the manager is not running on this node")?);
         let message = v1::RemoveManagerRequest {
             request: RequestId::new(rand::random()).to_bytes(),
             reference: membership.node.to_string(),

@@ -79,7 +79,7 @@ impl Node {
         let root = &self.config.data_root;
         self.home.forget()?;
         Db::forget(root)?;
-        self.forget_rival()?;
+        self.clear_clone_marker()?;
         let manager = root.join(MANAGER);
         if Membership::is_discarded(root) {
             skep_manager::recovery::remove_staging(&manager)?;

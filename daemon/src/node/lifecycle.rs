@@ -46,7 +46,7 @@ impl Node {
             registries: Registries::new(config.registries.clone()),
             volumes,
             phase: Mutex::new(Phase::Inactive),
-            door: RwLock::new(None),
+            user_service: RwLock::new(None),
             streams: Streams::default(),
             fatal: watch::Sender::new(None),
             config,
@@ -88,11 +88,11 @@ impl Node {
     pub(super) async fn take_part(
         self: Arc<Self>,
         membership: Membership,
-        held: &Credentials,
+        credentials: &Credentials,
         vault: Option<Vault>,
         listener: TcpListener,
     ) -> anyhow::Result<Active> {
-        let identity = Identity::new(held)?;
+        let identity = Identity::new(credentials)?;
         let manager = match (membership.raft, vault) {
             (Some(raft), Some(vault)) => {
                 let number = (&membership, raft);
@@ -149,21 +149,21 @@ impl Node {
         let stop = CancellationToken::new();
         let dial = dial::by_identity(identity.clone());
         let mut active = Active {
-            door: NodeListener::new(listener)?,
+            listener: NodeListener::new(listener)?,
             membership,
             identity,
             manager,
             worker,
             stop,
         };
-        self.open_doors(&mut active)?;
+        self.update_listeners(&mut active)?;
         let renewed = identity::keep_renewed(
             active.identity.clone(),
             (dial, self.itself()),
-            active.worker.told(),
+            active.worker.cluster_info(),
             self.home.clone(),
         );
-        let placed = self.keep_place(active.worker.told());
+        let placed = self.keep_place(active.worker.cluster_info());
         tokio::spawn(active.stop.clone().run_until_cancelled_owned(renewed));
         tokio::spawn(active.stop.clone().run_until_cancelled_owned(placed));
         Ok(active)
@@ -173,7 +173,7 @@ impl Node {
         &self,
         membership: &Membership,
         managers: Vec<SocketAddr>,
-        (dial, worn): (Dial, CurrentRoots),
+        (dial, roots): (Dial, CurrentRoots),
     ) -> skep_worker::Config {
         skep_worker::Config {
             node: membership.node,
@@ -185,7 +185,7 @@ impl Node {
             managers,
             door: membership.advertise,
             dial,
-            worn,
+            worn: roots,
             registries: self.registries.clone(),
             volumes: self.volumes.clone(),
             again: Arc::new(reexec::reexec),
@@ -221,15 +221,15 @@ impl Node {
     ///
     /// # Errors
     /// Fails with a message for the user if no manager is running.
-    pub async fn user_door(&self) -> Result<UserService, String> {
-        let door = || {
-            self.door
+    pub async fn user_service(&self) -> Result<UserService, String> {
+        let user_service = || {
+            self.user_service
                 .read()
                 .unwrap_or_else(PoisonError::into_inner)
                 .clone()
         };
-        if let Some(door) = door() {
-            return Ok(door);
+        if let Some(user_service) = user_service() {
+            return Ok(user_service);
         }
         match &*self.phase.lock().await {
             Phase::Inactive => Err(self.orphaned().unwrap_or_else(|| {
@@ -237,8 +237,8 @@ impl Node {
                     .into()
             })),
             Phase::Locked(_) => Err(LOCKED.into()),
-            Phase::Active(active) => match door() {
-                Some(door) => Ok(door),
+            Phase::Active(active) => match user_service() {
+                Some(user_service) => Ok(user_service),
                 None => Err(machine::why_no_manager(active)),
             },
         }
@@ -332,8 +332,8 @@ impl Node {
         }
         self.must_be_inactive(&phase)?;
         self.prepare_for_cluster()?;
-        if let Some(asked) = advertise {
-            address::choose(Some(asked), listen.port())?;
+        if let Some(requested) = advertise {
+            address::choose(Some(requested), listen.port())?;
         }
         let listener = listener::listen(listen).await?;
         let availability = wanted.1;

@@ -114,7 +114,7 @@ impl Node {
             (Err(absent), None) => return Err(absent),
             (Err(absent), Some(name)) => {
                 // Otherwise every new service would resolve the name to an image that no node has.
-                if !self.forget_in_cluster(name, NameTarget::Nothing).await? {
+                if !self.untag_in_cluster(name, NameTarget::Nothing).await? {
                     return Err(absent);
                 }
                 return Ok(ImageRemoval {
@@ -144,7 +144,7 @@ impl Node {
             }
         }
         for name in &gone.untagged {
-            self.forget_in_cluster(name, NameTarget::This(held.digest))
+            self.untag_in_cluster(name, NameTarget::This(held.digest))
                 .await?;
         }
         self.images_changed().await;
@@ -270,7 +270,7 @@ mod tests {
     use super::is_older;
 
     #[test]
-    fn an_image_that_does_not_say_when_it_was_made_is_not_old() {
+    fn an_image_without_a_creation_time_is_not_old() {
         for (created, older) in [
             ("1970-01-01T00:00:01Z", true),
             ("1970-01-01T00:00:02Z", false),

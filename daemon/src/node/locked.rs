@@ -213,10 +213,10 @@ impl Node {
 
 /// Returns a dialer and a source of root certificates for an identity that is set later.
 pub(super) fn deferred_dial(identity: &Arc<OnceLock<Identity>>) -> (Dial, CurrentRoots) {
-    let (dials, worn) = (identity.clone(), identity.clone());
+    let (dials, roots) = (identity.clone(), identity.clone());
     let dial: Dial = Arc::new(move |address, role| match dials.get() {
         Some(identity) => dial::by_identity(identity.clone())(address, role),
         None => async { Err(io::Error::other(LOCKED)) }.boxed(),
     });
-    (dial, Arc::new(move || worn.get().map(Identity::roots)))
+    (dial, Arc::new(move || roots.get().map(Identity::roots)))
 }

@@ -41,7 +41,7 @@ impl Node {
         let membership = &active.membership;
         let leader = active.manager.as_ref().and_then(Manager::leader);
         let managers = known_managers(membership);
-        let (state, message) = match active.worker.told().borrow().removed {
+        let (state, message) = match active.worker.cluster_info().borrow().removed {
             true => (v1::LocalState::Error, REMOVED),
             false => (v1::LocalState::Active, ""),
         };
@@ -143,7 +143,7 @@ impl Node {
 
 /// Returns the error for a request that needs a manager, on a cluster node that runs none.
 pub(super) fn why_no_manager(active: &Active) -> String {
-    if active.worker.told().borrow().removed {
+    if active.worker.cluster_info().borrow().removed {
         return REMOVED.to_owned();
     }
     let managers = known_managers(&active.membership);
@@ -282,7 +282,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_there_is_counted_once_and_by_what_it_takes() {
+    fn files_are_counted_once_by_disk_usage() {
         let directory = tempfile::tempdir().expect("a directory");
         let root = directory.path().join("volume");
         let deep = root.join("a/b");

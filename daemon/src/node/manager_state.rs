@@ -93,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_to_be_kept_is_moved_aside_and_all_else_goes() {
+    fn retained_state_is_moved_aside_and_the_rest_removed() {
         let root = tempfile::tempdir().unwrap();
         let root = root.path();
         clear(&root.join("manager")).unwrap();

@@ -25,7 +25,7 @@ pub(super) async fn reconnect_to_cluster(
     active: &Active,
     managers: &[SocketAddr],
 ) -> anyhow::Result<Option<Joined>> {
-    let is_copy = active.worker.told().borrow().rival;
+    let is_copy = active.worker.cluster_info().borrow().rival;
     if is_copy || is_connected(active, KNOWN_MANAGER_TIMEOUT).await {
         return Ok(None);
     }

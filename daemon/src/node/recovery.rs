@@ -127,18 +127,21 @@ impl Node {
             Phase::Active(active) => active.membership.clone(),
         };
         let own = membership.listen.port();
-        if let Some(asked) = port.filter(|asked| *asked != own) {
+        if let Some(requested) = port.filter(|requested| *requested != own) {
             bail!(
-                "--advertise-addr: cannot use port {asked}: with --force-new-cluster a manager keeps its current \
+                "--advertise-addr: cannot use port {requested}: with --force-new-cluster a manager keeps its current \
                  port, {own}; omit the port"
             );
         }
-        if let Some(asked) = advertise {
-            let asked = SocketAddr::new(asked.ip(), own);
-            membership.advertise = address::choose(Some(asked), own)?;
-            membership.listen = address::listen_address_for(membership.listen, asked.ip());
+        if let Some(requested) = advertise {
+            let requested = SocketAddr::new(requested.ip(), own);
+            membership.advertise = address::choose(Some(requested), own)?;
+            membership.listen = address::listen_address_for(membership.listen, requested.ip());
         }
-        *self.door.write().unwrap_or_else(PoisonError::into_inner) = None;
+        *self
+            .user_service
+            .write()
+            .unwrap_or_else(PoisonError::into_inner) = None;
         self.streams.close();
         let mut vault = None;
         if let Phase::Active(active) = std::mem::replace(&mut *phase, Phase::Inactive) {

@@ -124,7 +124,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_is_refused_may_be_refused_what_is_there() {
+    fn a_denied_request_does_not_mean_the_image_is_missing() {
         let refused = RegistryError::Refused {
             registry: "it".to_owned(),
             what: "an image".to_owned(),

@@ -83,28 +83,28 @@ impl Node {
         let Phase::Active(active) = &mut *phase else {
             return Ok(());
         };
-        let told = active.worker.told().borrow().clone();
+        let info = active.worker.cluster_info().borrow().clone();
         // Without nodes, the list is only what the worker was started with.
-        if !told.nodes.is_empty() && told.managers != active.membership.managers {
+        if !info.nodes.is_empty() && info.managers != active.membership.managers {
             let root = &self.config.data_root;
             active
                 .membership
-                .change(root, |it| it.managers = told.managers)?;
+                .change(root, |it| it.managers = info.managers)?;
         }
-        if told.feature_level >= Feature::TaggedRecords.level() {
+        if info.feature_level >= Feature::TaggedRecords.level() {
             self.home.migrate()?;
         }
         Ok(())
     }
 
     async fn follow(self: &Arc<Self>, place: Option<NodeMembership>) -> anyhow::Result<()> {
-        let (identity, mut managers, door) = {
+        let (identity, mut managers, user_service) = {
             let mut phase = self.phase.lock().await;
             let Phase::Active(active) = &mut *phase else {
                 return Ok(());
             };
             // Not done before the node serves, because a full disk would then prevent it from serving.
-            active.has_begun(&self.config.data_root)?;
+            active.mark_started(&self.config.data_root)?;
             // A manager that has created a log but is not running stays out under its Raft id (see `fencing`).
             let there = active.membership.begun
                 || active.manager.is_some() == active.membership.raft.is_some();
@@ -114,7 +114,15 @@ impl Node {
             // Try the leader first: it has just reported the role.
             let leader = *active.worker.connected().borrow();
             let mut managers: Vec<_> = leader.into_iter().collect();
-            managers.extend(active.worker.told().borrow().managers.iter().copied());
+            managers.extend(
+                active
+                    .worker
+                    .cluster_info()
+                    .borrow()
+                    .managers
+                    .iter()
+                    .copied(),
+            );
             (
                 active.identity.clone(),
                 managers,
@@ -123,7 +131,7 @@ impl Node {
         };
         managers.dedup();
         let dial = dial::by_identity(identity.clone());
-        let renewed = identity::renew(&identity, &dial, &managers, Some(door), &self.home);
+        let renewed = identity::renew(&identity, &dial, &managers, Some(user_service), &self.home);
         let renewed = renewed.await.context("cannot get a new certificate")?;
         let mut phase = self.phase.lock().await;
         match &mut *phase {
@@ -151,13 +159,15 @@ impl Node {
     }
 
     /// Updates this node's listeners to serve its current worker and manager.
-    pub(super) fn open_doors(self: &Arc<Self>, active: &mut Active) -> anyhow::Result<()> {
+    pub(super) fn update_listeners(self: &Arc<Self>, active: &mut Active) -> anyhow::Result<()> {
         let manager = active.manager.as_ref();
         let routes = streams::node_routes(&active.worker, manager);
         self.streams
             .open(active.worker.streams(), manager.map(Manager::streams));
-        *self.door.write().unwrap_or_else(PoisonError::into_inner) =
-            manager.map(Manager::user_door);
+        *self
+            .user_service
+            .write()
+            .unwrap_or_else(PoisonError::into_inner) = manager.map(Manager::user_service);
         if let Some(manager) = manager {
             let watched = self
                 .clone()
@@ -166,7 +176,9 @@ impl Node {
             let sealed = self.clone().keep_sealed(manager.vault());
             tokio::spawn(active.stop.clone().run_until_cancelled_owned(sealed));
         }
-        active.door.serve(&active.identity, routes, &active.stop)
+        active
+            .listener
+            .serve(&active.identity, routes, &active.stop)
     }
 
     async fn begin_managing(
@@ -193,7 +205,7 @@ impl Node {
         self.reseal(Some(&vault))?;
         let number = (&active.membership, raft);
         active.manager = Some(self.manage(number, &active.identity, vault).await?);
-        if let Err(error) = self.open_doors(active) {
+        if let Err(error) = self.update_listeners(active) {
             // The next attempt starts it again.
             if let Some(manager) = active.manager.take() {
                 manager.stop().await;
@@ -201,7 +213,7 @@ impl Node {
             return Err(error);
         }
         tracing::info!(%raft, "this node is a manager now");
-        active.has_begun(&self.config.data_root)
+        active.mark_started(&self.config.data_root)
     }
 
     async fn stop_managing(
@@ -220,7 +232,7 @@ impl Node {
             it.managers.clone_from(&renewed.managers);
         })?;
         if let Some(manager) = active.manager.take() {
-            self.open_doors(active)?;
+            self.update_listeners(active)?;
             tokio::time::sleep(DRAIN_TIMEOUT).await;
             manager.stop().await;
         }
@@ -235,7 +247,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_asks_when_what_it_is_differs_from_what_it_is_told() {
+    fn a_node_requests_a_role_change_when_its_role_differs() {
         let (one, two) = (Some(RaftId(1)), Some(RaftId(2)));
         let cases = [
             (Role::Worker, None, None, true),

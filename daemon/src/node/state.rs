@@ -40,7 +40,7 @@ pub struct Node {
     pub(super) volumes: Volumes,
     pub(super) phase: Mutex<Phase>,
     /// The client API of this node's manager; readable while `phase` is locked.
-    pub(super) door: RwLock<Option<UserService>>,
+    pub(super) user_service: RwLock<Option<UserService>>,
     pub(super) streams: Streams,
     pub(super) fatal: watch::Sender<Option<String>>,
 }
@@ -86,7 +86,7 @@ pub(super) struct Active {
     pub(super) identity: Identity,
     pub(super) manager: Option<Manager>,
     pub(super) worker: Worker,
-    pub(super) door: NodeListener,
+    pub(super) listener: NodeListener,
     pub(super) stop: CancellationToken,
 }
 

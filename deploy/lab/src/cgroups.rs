@@ -46,7 +46,7 @@ impl Hierarchy {
 
     /// Returns the file that a process writes to join a cgroup: `tasks` on v1, where a write to `cgroup.procs` takes a
     /// slow system-wide lock.
-    fn door(&self) -> &'static str {
+    fn join_file(&self) -> &'static str {
         if self.kind == Version::V2 {
             "cgroup.procs"
         } else {
@@ -181,7 +181,7 @@ fn enable(group: &Path) -> io::Result<()> {
 /// Moves the calling process to a machine's root cgroups, the root of its cgroup namespace.
 pub(crate) fn enter_root(all: &[Hierarchy], lab: &str, machine: &str) -> io::Result<()> {
     all.iter()
-        .try_for_each(|h| fs::write(h.group(lab).join(machine).join(h.door()), "0"))
+        .try_for_each(|h| fs::write(h.group(lab).join(machine).join(h.join_file()), "0"))
 }
 
 /// On v2, moves the calling process from the machine's root cgroup to the leaf, and enables controllers for the root's
@@ -189,7 +189,7 @@ pub(crate) fn enter_root(all: &[Hierarchy], lab: &str, machine: &str) -> io::Res
 pub(crate) fn settle(all: &[Hierarchy], lab: &str, machine: &str) -> io::Result<()> {
     for h in all.iter().filter(|h| h.kind == Version::V2) {
         let group = h.group(lab).join(machine);
-        fs::write(group.join(LEAF).join(h.door()), "0")?;
+        fs::write(group.join(LEAF).join(h.join_file()), "0")?;
         enable(&group)?;
     }
     Ok(())
@@ -204,7 +204,7 @@ pub(crate) fn enter(all: &[Hierarchy], lab: &str, machine: &str) -> io::Result<(
         } else {
             group
         };
-        fs::write(group.join(h.door()), "0")?;
+        fs::write(group.join(h.join_file()), "0")?;
     }
     Ok(())
 }

@@ -33,10 +33,10 @@ pub(crate) struct InitResponse {
 }
 
 /// Sends a request to a machine's PID 1.
-pub(crate) fn ask(socket: &Path, question: &InitRequest) -> io::Result<InitResponse> {
+pub(crate) fn ask(socket: &Path, request: &InitRequest) -> io::Result<InitResponse> {
     let mut stream = UnixStream::connect(socket)?;
     set_timeouts(&stream)?;
-    send(&mut stream, question)?;
+    send(&mut stream, request)?;
     receive(&stream)
 }
 
@@ -45,8 +45,8 @@ pub(crate) fn set_timeouts(stream: &UnixStream) -> io::Result<()> {
     stream.set_write_timeout(Some(TIMEOUT))
 }
 
-pub(crate) fn send(stream: &mut UnixStream, said: &impl Serialize) -> io::Result<()> {
-    let mut line = serde_json::to_vec(said)?;
+pub(crate) fn send(stream: &mut UnixStream, message: &impl Serialize) -> io::Result<()> {
+    let mut line = serde_json::to_vec(message)?;
     line.push(b'\n');
     stream.write_all(&line)
 }

@@ -10,23 +10,23 @@ use super::cgroups;
 use super::error::LabError;
 use super::record::LabPaths;
 
-pub(crate) fn down(place: &LabPaths) -> Result<(), LabError> {
+pub(crate) fn down(paths: &LabPaths) -> Result<(), LabError> {
     if !nix::unistd::geteuid().is_root() {
         return Err(LabError::NotRoot);
     }
-    if !place.run.exists() && !place.store.exists() {
+    if !paths.run.exists() && !paths.store.exists() {
         return Err(LabError::NoLab {
-            name: place.name.clone(),
+            name: paths.name.clone(),
         });
     }
-    let _lock = place.lock()?;
-    clear(place)
+    let _lock = paths.lock()?;
+    clear(paths)
 }
 
 /// Like [`down`], for a caller that holds the lock.
-pub(crate) fn clear(place: &LabPaths) -> Result<(), LabError> {
+pub(crate) fn clear(paths: &LabPaths) -> Result<(), LabError> {
     // The recorded hierarchies, plus any mounted since.
-    let mut hierarchies = place
+    let mut hierarchies = paths
         .read()
         .map(|record| record.hierarchies)
         .unwrap_or_default();
@@ -35,12 +35,12 @@ pub(crate) fn clear(place: &LabPaths) -> Result<(), LabError> {
             hierarchies.push(found);
         }
     }
-    cgroups::clear(&hierarchies, &place.name, None)?;
-    remove(&place.store)?;
-    remove(&place.run)?;
+    cgroups::clear(&hierarchies, &paths.name, None)?;
+    remove(&paths.store)?;
+    remove(&paths.run)?;
     // This fails while other labs use the root directories.
-    let _ = fs::remove_dir(&place.store_root);
-    let _ = fs::remove_dir(&place.run_root);
+    let _ = fs::remove_dir(&paths.store_root);
+    let _ = fs::remove_dir(&paths.run_root);
     Ok(())
 }
 

@@ -27,7 +27,7 @@ pub(crate) fn code_of(status: ExitStatus) -> u8 {
 }
 
 pub(crate) fn enter(
-    place: &LabPaths,
+    paths: &LabPaths,
     record: &Record,
     name: &str,
     argv: &[OsString],
@@ -37,7 +37,7 @@ pub(crate) fn enter(
     };
     let target = record
         .machine(name)
-        .and_then(|m| lifecycle::alive(place, m))
+        .and_then(|m| lifecycle::alive(paths, m))
         .map_err(|e| e.to_string())?;
     let spaces = open_all(target.pid).map_err(|e| format!("open the namespaces of {name}: {e}"))?;
     cgroups::enter(&record.hierarchies, &record.name, name)

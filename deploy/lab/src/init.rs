@@ -26,24 +26,24 @@ struct Init {
 }
 
 /// Sets up the machine's mounts and host name, then serves requests until killed.
-pub(crate) fn serve(place: &LabPaths, record: &Record, name: &str) -> Result<ExitCode, String> {
+pub(crate) fn serve(paths: &LabPaths, record: &Record, name: &str) -> Result<ExitCode, String> {
     let machine = record.machine(name).map_err(|e| e.to_string())?;
-    let says = |act: &str| {
+    let io_error = |act: &str| {
         let act = act.to_string();
         move |e: io::Error| format!("{act}: {e}")
     };
-    let socket = place.run_of(name).join(control::SOCKET);
-    let listener = UnixListener::bind(&socket).map_err(says("listen on the control socket"))?;
+    let socket = paths.run_of(name).join(control::SOCKET);
+    let listener = UnixListener::bind(&socket).map_err(io_error("listen on the control socket"))?;
     listener
         .set_nonblocking(true)
-        .map_err(says("listen on the control socket"))?;
+        .map_err(io_error("listen on the control socket"))?;
     let watched = SigSet::all();
     watched
         .thread_block()
         .map_err(|e| format!("block signals: {e}"))?;
     let signals = SignalFd::with_flags(&watched, SfdFlags::SFD_CLOEXEC | SfdFlags::SFD_NONBLOCK)
         .map_err(|e| format!("watch signals: {e}"))?;
-    mounts::lay_out(place, record, machine)?;
+    mounts::lay_out(paths, record, machine)?;
     nix::unistd::sethostname(name).map_err(|e| format!("set the hostname: {e}"))?;
     let mut init = Init {
         argv: argv(record, machine),
@@ -120,18 +120,18 @@ impl Init {
     fn answer(&mut self, mut stream: UnixStream) -> io::Result<()> {
         stream.set_nonblocking(false)?;
         control::set_timeouts(&stream)?;
-        let question: InitRequest = control::receive(&stream)?;
-        let met = match question {
+        let request: InitRequest = control::receive(&stream)?;
+        let met = match request {
             InitRequest::Status => Ok(()),
             InitRequest::StartDaemon => self.start(),
             InitRequest::SignalDaemon(number) => self.signal(number),
         };
-        let answer = InitResponse {
+        let response = InitResponse {
             daemon: self.daemon.and_then(|pid| u32::try_from(pid.as_raw()).ok()),
             last_end: self.last_end.clone(),
             refused: met.err(),
         };
-        control::send(&mut stream, &answer)
+        control::send(&mut stream, &response)
     }
 
     fn start(&mut self) -> Result<(), String> {

@@ -120,9 +120,9 @@ impl Lab {
 
     /// Opens a lab in the given directories.
     pub fn open_in(roots: &Roots, name: &str) -> Result<Lab, LabError> {
-        let place = LabPaths::new(roots, name)?;
-        place.read()?;
-        Ok(Lab { place })
+        let paths = LabPaths::new(roots, name)?;
+        paths.read()?;
+        Ok(Lab { place: paths })
     }
 
     /// Lists the labs in the default directories, sorted by name.
@@ -134,9 +134,9 @@ impl Lab {
     pub fn ls_in(roots: &Roots) -> Result<Vec<LabStatus>, LabError> {
         let mut found = Vec::new();
         for name in record::names(roots)? {
-            let place = LabPaths::new(roots, &name)?;
-            let (nodes, whole) = match place.read() {
-                Ok(record) => (lifecycle::statuses(&place, &record), record.whole),
+            let paths = LabPaths::new(roots, &name)?;
+            let (nodes, whole) = match paths.read() {
+                Ok(record) => (lifecycle::statuses(&paths, &record), record.whole),
                 Err(_) => (Vec::new(), false),
             };
             found.push(LabStatus { name, nodes, whole });

@@ -18,8 +18,8 @@ pub(crate) const BOOT_TIMEOUT: Duration = Duration::from_secs(20);
 const EXIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Returns the machine's PID 1, if it is running.
-pub(crate) fn alive(place: &LabPaths, m: &Machine) -> Result<Proc, LabError> {
-    let path = place.run_of(&m.name).join(machine::PID);
+pub(crate) fn alive(paths: &LabPaths, m: &Machine) -> Result<Proc, LabError> {
+    let path = paths.run_of(&m.name).join(machine::PID);
     let found: Option<Proc> = fs::read(path)
         .ok()
         .and_then(|text| serde_json::from_slice(&text).ok());
@@ -28,28 +28,28 @@ pub(crate) fn alive(place: &LabPaths, m: &Machine) -> Result<Proc, LabError> {
     })
 }
 
-pub(crate) fn is_on(place: &LabPaths, m: &Machine) -> bool {
-    alive(place, m).is_ok()
+pub(crate) fn is_on(paths: &LabPaths, m: &Machine) -> bool {
+    alive(paths, m).is_ok()
 }
 
 pub(crate) fn ask(
-    place: &LabPaths,
+    paths: &LabPaths,
     m: &Machine,
-    question: &InitRequest,
+    request: &InitRequest,
 ) -> io::Result<InitResponse> {
-    control::ask(&place.run_of(&m.name).join(control::SOCKET), question)
+    control::ask(&paths.run_of(&m.name).join(control::SOCKET), request)
 }
 
-pub(crate) fn statuses(place: &LabPaths, record: &Record) -> Vec<NodeStatus> {
-    record.plugged().map(|m| status(place, m)).collect()
+pub(crate) fn statuses(paths: &LabPaths, record: &Record) -> Vec<NodeStatus> {
+    record.linked().map(|m| status(paths, m)).collect()
 }
 
-fn status(place: &LabPaths, m: &Machine) -> NodeStatus {
-    let on = is_on(place, m);
-    let daemon = match ask(place, m, &InitRequest::Status) {
-        Ok(answer) if on && matches!(m.kind, Kind::Node(_)) => match answer.daemon {
+fn status(paths: &LabPaths, m: &Machine) -> NodeStatus {
+    let on = is_on(paths, m);
+    let daemon = match ask(paths, m, &InitRequest::Status) {
+        Ok(response) if on && matches!(m.kind, Kind::Node(_)) => match response.daemon {
             Some(pid) => DaemonStatus::Running(pid),
-            None => DaemonStatus::Stopped(answer.last_end),
+            None => DaemonStatus::Stopped(response.last_end),
         },
         _ => DaemonStatus::Absent,
     };
@@ -76,22 +76,22 @@ fn node<'a>(record: &'a Record, name: &str) -> Result<&'a Machine, LabError> {
     }
 }
 
-pub(crate) fn kill(place: &LabPaths, name: &str) -> Result<(), LabError> {
-    let _lock = place.lock()?;
-    let record = place.read()?;
+pub(crate) fn kill(paths: &LabPaths, name: &str) -> Result<(), LabError> {
+    let _lock = paths.lock()?;
+    let record = paths.read()?;
     let m = node(&record, name)?;
-    let init = alive(place, m)?;
+    let init = alive(paths, m)?;
     // Disconnect first: peers must see silence, not connections closed by dying processes.
-    links::detach(alive(place, record.switch()?)?, name)?;
+    links::detach(alive(paths, record.switch()?)?, name)?;
     init.kill(EXIT_TIMEOUT)
         .map_err(LabError::io(format!("kill PID 1 of {name}")))?;
-    remove_leftovers(place, &record, m)
+    remove_leftovers(paths, &record, m)
 }
 
 /// Removes what a dead machine leaves besides its data: its cgroups and the files of its PID 1.
-fn remove_leftovers(place: &LabPaths, record: &Record, m: &Machine) -> Result<(), LabError> {
+fn remove_leftovers(paths: &LabPaths, record: &Record, m: &Machine) -> Result<(), LabError> {
     cgroups::clear(&record.hierarchies, &record.name, Some(&m.name))?;
-    let run = place.run_of(&m.name);
+    let run = paths.run_of(&m.name);
     match fs::remove_dir_all(&run) {
         Err(e) if e.kind() != io::ErrorKind::NotFound => {
             Err(LabError::io(format!("remove {}", run.display()))(e))
@@ -100,41 +100,46 @@ fn remove_leftovers(place: &LabPaths, record: &Record, m: &Machine) -> Result<()
     }
 }
 
-pub(crate) fn start(place: &LabPaths, name: &str) -> Result<(), LabError> {
-    let _lock = place.lock()?;
-    let mut record = place.read()?;
+pub(crate) fn start(paths: &LabPaths, name: &str) -> Result<(), LabError> {
+    let _lock = paths.lock()?;
+    let mut record = paths.read()?;
     let m = node(&record, name)?.clone();
-    if is_on(place, &m) {
-        let says = LabError::io(format!("query PID 1 of {name}"));
-        if ask(place, &m, &InitRequest::Status)
-            .map_err(says)?
+    if is_on(paths, &m) {
+        let io_error = LabError::io(format!("query PID 1 of {name}"));
+        if ask(paths, &m, &InitRequest::Status)
+            .map_err(io_error)?
             .daemon
             .is_some()
         {
             return Err(LabError::Running { node: name.into() });
         }
-        return up::start_daemon(place, &m);
+        return up::start_daemon(paths, &m);
     }
     // It may have died without `kill`, which would have removed its link.
-    links::detach(alive(place, record.switch()?)?, name)?;
-    remove_leftovers(place, &record, &m)?;
-    up::finish(place, up::begin(place, &record, &m)?, &m)?;
-    up::connect(place, &record, &m)?;
-    remember(place, &mut record, name, Cable::Plugged)?;
-    up::start_daemon(place, &m)
+    links::detach(alive(paths, record.switch()?)?, name)?;
+    remove_leftovers(paths, &record, &m)?;
+    up::finish(paths, up::begin(paths, &record, &m)?, &m)?;
+    up::connect(paths, &record, &m)?;
+    remember(paths, &mut record, name, Cable::Plugged)?;
+    up::start_daemon(paths, &m)
 }
 
-pub(crate) fn signal_daemon(place: &LabPaths, name: &str, signal: Signal) -> Result<(), LabError> {
-    let _lock = place.lock()?;
-    let record = place.read()?;
+pub(crate) fn signal_daemon(paths: &LabPaths, name: &str, signal: Signal) -> Result<(), LabError> {
+    let _lock = paths.lock()?;
+    let record = paths.read()?;
     let m = node(&record, name)?;
-    alive(place, m)?;
-    let says = || LabError::io(format!("query PID 1 of {name}"));
-    let asked = InitRequest::SignalDaemon(signal.as_raw());
-    if ask(place, m, &asked).map_err(says())?.refused.is_some() {
+    alive(paths, m)?;
+    let io_error = || LabError::io(format!("query PID 1 of {name}"));
+    let request = InitRequest::SignalDaemon(signal.as_raw());
+    if ask(paths, m, &request)
+        .map_err(io_error())?
+        .refused
+        .is_some()
+    {
         return Err(LabError::NoDaemon { node: name.into() });
     }
-    let ended = || ask(place, m, &InitRequest::Status).is_ok_and(|answer| answer.daemon.is_none());
+    let ended =
+        || ask(paths, m, &InitRequest::Status).is_ok_and(|response| response.daemon.is_none());
     if procs::wait_until(EXIT_TIMEOUT, ended) {
         return Ok(());
     }
@@ -144,24 +149,24 @@ pub(crate) fn signal_daemon(place: &LabPaths, name: &str, signal: Signal) -> Res
     })
 }
 
-pub(crate) fn set_cable(place: &LabPaths, name: &str, cable: Cable) -> Result<(), LabError> {
-    let _lock = place.lock()?;
-    let mut record = place.read()?;
+pub(crate) fn set_cable(paths: &LabPaths, name: &str, cable: Cable) -> Result<(), LabError> {
+    let _lock = paths.lock()?;
+    let mut record = paths.read()?;
     let m = record.machine(name)?;
     if m.kind == Kind::Switch {
         return Err(LabError::NotANode { node: name.into() });
     }
-    alive(place, m)?;
-    let switch = alive(place, record.switch()?)?;
+    alive(paths, m)?;
+    let switch = alive(paths, record.switch()?)?;
     match cable {
         Cable::Cut => links::cut(switch, name)?,
         Cable::Plugged => links::heal(switch, name)?,
     }
-    remember(place, &mut record, name, cable)
+    remember(paths, &mut record, name, cable)
 }
 
 fn remember(
-    place: &LabPaths,
+    paths: &LabPaths,
     record: &mut Record,
     name: &str,
     cable: Cable,
@@ -169,5 +174,5 @@ fn remember(
     for m in record.machines.iter_mut().filter(|m| m.name == name) {
         m.cable = cable;
     }
-    place.write(record)
+    paths.write(record)
 }

@@ -80,15 +80,16 @@ fn on_machine(
 ///
 /// It joins the machine's cgroups first, so that `down` can find this process. If `down` has already removed them, it
 /// fails there.
-fn make(place: &LabPaths, record: &Record, name: &str) -> EntryResult {
-    let says = |act: &str| {
+fn make(paths: &LabPaths, record: &Record, name: &str) -> EntryResult {
+    let io_error = |act: &str| {
         let act = act.to_string();
         move |e: std::io::Error| format!("{act}: {e}")
     };
     let all = &record.hierarchies;
-    cgroups::enter_root(all, &record.name, name).map_err(says("enter the machine's cgroups"))?;
+    cgroups::enter_root(all, &record.name, name)
+        .map_err(io_error("enter the machine's cgroups"))?;
     nix::unistd::setsid().map_err(|e| format!("detach from the terminal: {e}"))?;
-    let program = std::env::current_exe().map_err(says("find the lab's program"))?;
+    let program = std::env::current_exe().map_err(io_error("find the lab's program"))?;
     let spaces = CloneFlags::CLONE_NEWNET
         | CloneFlags::CLONE_NEWPID
         | CloneFlags::CLONE_NEWUTS
@@ -96,28 +97,29 @@ fn make(place: &LabPaths, record: &Record, name: &str) -> EntryResult {
         | CloneFlags::CLONE_NEWCGROUP;
     // PID 1 creates the mount namespace itself, because this process still has to read the host's `/proc`.
     unshare(spaces).map_err(|e| format!("create namespaces: {e}"))?;
-    cgroups::settle(all, &record.name, name).map_err(says("leave the machine's root cgroup"))?;
-    let run = place.run_of(name);
-    let messages = File::create(run.join(INIT_LOG)).map_err(says("open the log of PID 1"))?;
+    cgroups::settle(all, &record.name, name)
+        .map_err(io_error("leave the machine's root cgroup"))?;
+    let run = paths.run_of(name);
+    let messages = File::create(run.join(INIT_LOG)).map_err(io_error("open the log of PID 1"))?;
     let output = messages
         .try_clone()
-        .map_err(says("open the log of PID 1"))?;
+        .map_err(io_error("open the log of PID 1"))?;
     let child = Command::new(program)
         .args([SUBCOMMAND, "init"])
-        .arg(&place.run)
+        .arg(&paths.run)
         .arg(name)
         .current_dir("/")
         .stdin(Stdio::null())
         .stdout(output)
         .stderr(messages)
         .spawn()
-        .map_err(says("start PID 1"))?;
+        .map_err(io_error("start PID 1"))?;
     let pid = i32::try_from(child.id()).map_err(|e| format!("read the pid of PID 1: {e}"))?;
-    let pid = Proc::of(pid).map_err(says("read the status of PID 1"))?;
+    let pid = Proc::of(pid).map_err(io_error("read the status of PID 1"))?;
     let text = serde_json::to_vec(&pid).map_err(|e| format!("record PID 1: {e}"))?;
     let next = run.join("init.json.next");
-    fs::write(&next, text).map_err(says("record PID 1"))?;
-    fs::rename(&next, run.join(PID)).map_err(says("record PID 1"))?;
+    fs::write(&next, text).map_err(io_error("record PID 1"))?;
+    fs::rename(&next, run.join(PID)).map_err(io_error("record PID 1"))?;
     Ok(ExitCode::SUCCESS)
 }
 

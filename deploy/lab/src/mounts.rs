@@ -28,7 +28,7 @@ const CGROUPS: &str = "/sys/fs/cgroup";
 
 /// Creates the machine's mount namespace and its mounts. Order matters: the new `/run` and its bind mounts are prepared
 /// elsewhere first, because mounting `/run` and `/tmp` may hide their sources.
-pub(crate) fn lay_out(place: &LabPaths, record: &Record, machine: &Machine) -> Result<(), String> {
+pub(crate) fn lay_out(paths: &LabPaths, record: &Record, machine: &Machine) -> Result<(), String> {
     let step = |what: &str, done: io::Result<()>| done.map_err(|e| format!("{what}: {e}"));
     let own = nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNS);
     step("create a mount namespace", own.map_err(io::Error::from))?;
@@ -36,7 +36,7 @@ pub(crate) fn lay_out(place: &LabPaths, record: &Record, machine: &Machine) -> R
         "make mounts private",
         mount_flags("/", MsFlags::MS_REC | MsFlags::MS_PRIVATE),
     )?;
-    step("make /run", make_run(place, record, machine))?;
+    step("make /run", make_run(paths, record, machine))?;
     step("mount /tmp", tmpfs("/tmp", "mode=1777"))?;
     if Path::new("/dev/shm").is_dir() {
         step("mount /dev/shm", tmpfs("/dev/shm", "mode=1777"))?;
@@ -59,8 +59,8 @@ pub(crate) fn lay_out(place: &LabPaths, record: &Record, machine: &Machine) -> R
         .try_for_each(|h| step(&format!("mount {}", h.mount.display()), mount_cgroup(h)))
 }
 
-fn make_run(place: &LabPaths, record: &Record, machine: &Machine) -> io::Result<()> {
-    let run = place.run_of(&machine.name).join("run");
+fn make_run(paths: &LabPaths, record: &Record, machine: &Machine) -> io::Result<()> {
+    let run = paths.run_of(&machine.name).join("run");
     fs::create_dir_all(&run)?;
     tmpfs(&run, "mode=755")?;
     fs::create_dir(run.join("skep"))?;
@@ -72,7 +72,7 @@ fn make_run(place: &LabPaths, record: &Record, machine: &Machine) -> io::Result<
     if let Some(name) = record.daemon.file_name() {
         bind_file(&record.daemon, &run.join("lab/bin").join(name))?;
     }
-    let store = place.store_of(&machine.name);
+    let store = paths.store_of(&machine.name);
     if store.exists() {
         bind(&store, &run.join("lab/store"))?;
     }
@@ -90,7 +90,7 @@ fn hosts(record: &Record, machine: &Machine) -> String {
         "127.0.0.1 localhost\n::1 localhost\n127.0.1.1 {}\n",
         machine.name
     );
-    for other in record.plugged() {
+    for other in record.linked() {
         text.push_str(&format!("{} {}\n", other.address, other.name));
     }
     text

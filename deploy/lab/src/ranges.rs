@@ -58,7 +58,7 @@ mod tests {
     const HEAD: &str = "Iface Destination Gateway Flags RefCnt Use Metric Mask MTU Window IRTT\n";
 
     #[test]
-    fn a_routed_range_is_passed_over() {
+    fn a_routed_range_is_skipped() {
         let text = format!(
             "{HEAD}eth0 00000000 010200C0 0003 0 0 0 00000000 0 0 0\nbr0 00C8A8C0 00000000 0001 0 0 0 00FFFFFF 0 0 0\n"
         );

@@ -78,7 +78,7 @@ impl Record {
             lab: self.name.clone(),
             node: name.into(),
             known: self
-                .plugged()
+                .linked()
                 .map(|m| m.name.as_str())
                 .collect::<Vec<_>>()
                 .join(", "),
@@ -86,7 +86,7 @@ impl Record {
     }
 
     /// Returns every machine that has a link: all except the switch.
-    pub(crate) fn plugged(&self) -> impl Iterator<Item = &Machine> {
+    pub(crate) fn linked(&self) -> impl Iterator<Item = &Machine> {
         self.machines.iter().filter(|m| m.kind != Kind::Switch)
     }
 

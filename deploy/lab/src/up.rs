@@ -23,14 +23,14 @@ pub(crate) const OUTSIDE_OCTET: u8 = 254;
 pub(crate) fn up(options: &LabOptions) -> Result<LabPaths, LabError> {
     options.check()?;
     check_machine()?;
-    let place = LabPaths::new(&options.roots, &options.name)?;
-    let _lock = place.lock()?;
-    check_free(&place)?;
-    match build(&place, options) {
-        Ok(()) => Ok(place),
+    let paths = LabPaths::new(&options.roots, &options.name)?;
+    let _lock = paths.lock()?;
+    check_free(&paths)?;
+    match build(&paths, options) {
+        Ok(()) => Ok(paths),
         Err(e) => {
             // Report the first error; `down` finds anything that could not be cleaned up.
-            let _ = down::clear(&place);
+            let _ = down::clear(&paths);
             Err(e)
         }
     }
@@ -52,11 +52,11 @@ fn check_machine() -> Result<(), LabError> {
     Ok(())
 }
 
-fn check_free(place: &LabPaths) -> Result<(), LabError> {
-    let name = place.name.clone();
-    match place.read() {
+fn check_free(paths: &LabPaths) -> Result<(), LabError> {
+    let name = paths.name.clone();
+    match paths.read() {
         Ok(record)
-            if record.whole && record.machines.iter().any(|m| lifecycle::is_on(place, m)) =>
+            if record.whole && record.machines.iter().any(|m| lifecycle::is_on(paths, m)) =>
         {
             Err(LabError::AlreadyUp { name })
         }
@@ -71,41 +71,41 @@ fn check_free(place: &LabPaths) -> Result<(), LabError> {
                 what: what.into(),
             })
         }
-        Err(LabError::NoLab { .. }) if !place.store.exists() => Ok(()),
+        Err(LabError::NoLab { .. }) if !paths.store.exists() => Ok(()),
         Err(LabError::NoLab { .. }) => Err(LabError::HalfDead {
             name,
-            what: format!("{} still exists", place.store.display()),
+            what: format!("{} still exists", paths.store.display()),
         }),
         Err(e) => Err(e),
     }
 }
 
-fn build(place: &LabPaths, options: &LabOptions) -> Result<(), LabError> {
-    let mut record = plan(place, options)?;
+fn build(paths: &LabPaths, options: &LabOptions) -> Result<(), LabError> {
+    let mut record = plan(paths, options)?;
     let act = |path: &Path| LabError::io(format!("create {}", path.display()));
-    fs::create_dir_all(&place.run).map_err(act(&place.run))?;
-    place.write(&record)?;
-    fs::create_dir_all(&place.store).map_err(act(&place.store))?;
+    fs::create_dir_all(&paths.run).map_err(act(&paths.run))?;
+    paths.write(&record)?;
+    fs::create_dir_all(&paths.store).map_err(act(&paths.store))?;
     cgroups::make_lab(&record.hierarchies, &record.name)?;
-    let begun: Vec<Child> = record
+    let children: Vec<Child> = record
         .machines
         .iter()
-        .map(|m| begin(place, &record, m))
+        .map(|m| begin(paths, &record, m))
         .collect::<Result<_, _>>()?;
-    for (child, m) in begun.into_iter().zip(&record.machines) {
-        finish(place, child, m)?;
+    for (child, m) in children.into_iter().zip(&record.machines) {
+        finish(paths, child, m)?;
     }
-    let switch = lifecycle::alive(place, record.switch()?)?;
+    let switch = lifecycle::alive(paths, record.switch()?)?;
     links::create_switch(switch)?;
     record
-        .plugged()
-        .try_for_each(|m| connect(place, &record, m))?;
-    record.plugged().try_for_each(|m| start_daemon(place, m))?;
+        .linked()
+        .try_for_each(|m| connect(paths, &record, m))?;
+    record.linked().try_for_each(|m| start_daemon(paths, m))?;
     record.whole = true;
-    place.write(&record)
+    paths.write(&record)
 }
 
-fn plan(place: &LabPaths, options: &LabOptions) -> Result<Record, LabError> {
+fn plan(paths: &LabPaths, options: &LabOptions) -> Result<Record, LabError> {
     let routes = fs::read_to_string("/proc/net/route").map_err(LabError::io("read the routes"))?;
     let mut taken = Vec::new();
     for name in super::record::names(&options.roots)? {
@@ -135,7 +135,7 @@ fn plan(place: &LabPaths, options: &LabOptions) -> Result<Record, LabError> {
         program: find(&options.program)?,
         daemon: find(&options.daemon.program)?,
         daemon_args: options.daemon.args.clone(),
-        store: place.store.clone(),
+        store: paths.store.clone(),
         hierarchies: cgroups::mounted()?,
         machines,
         whole: false,
@@ -143,17 +143,17 @@ fn plan(place: &LabPaths, options: &LabOptions) -> Result<Record, LabError> {
 }
 
 /// Starts creating a machine without waiting, so that machines are created in parallel.
-pub(crate) fn begin(place: &LabPaths, record: &Record, m: &Machine) -> Result<Child, LabError> {
+pub(crate) fn begin(paths: &LabPaths, record: &Record, m: &Machine) -> Result<Child, LabError> {
     cgroups::make_machine(&record.hierarchies, &record.name, &m.name)?;
-    let run = place.run_of(&m.name);
+    let run = paths.run_of(&m.name);
     fs::create_dir_all(&run).map_err(LabError::io(format!("create {}", run.display())))?;
     if m.kind != Kind::Switch {
-        let data = place.store_of(&m.name).join(DATA_ROOT);
+        let data = paths.store_of(&m.name).join(DATA_ROOT);
         fs::create_dir_all(&data).map_err(LabError::io(format!("create {}", data.display())))?;
     }
     Command::new(&record.program)
         .args([machine::SUBCOMMAND, "make"])
-        .arg(&place.run)
+        .arg(&paths.run)
         .arg(&m.name)
         .stdin(Stdio::null())
         .stdout(Stdio::null())
@@ -163,9 +163,9 @@ pub(crate) fn begin(place: &LabPaths, record: &Record, m: &Machine) -> Result<Ch
 }
 
 /// Waits until a machine's PID 1 responds.
-pub(crate) fn finish(place: &LabPaths, child: Child, m: &Machine) -> Result<(), LabError> {
-    let says = LabError::io(format!("wait for {}", m.name));
-    let output = child.wait_with_output().map_err(says)?;
+pub(crate) fn finish(paths: &LabPaths, child: Child, m: &Machine) -> Result<(), LabError> {
+    let io_error = LabError::io(format!("wait for {}", m.name));
+    let output = child.wait_with_output().map_err(io_error)?;
     if !output.status.success() {
         let why = String::from_utf8_lossy(&output.stderr).trim().to_string();
         return Err(LabError::Machine {
@@ -173,18 +173,18 @@ pub(crate) fn finish(place: &LabPaths, child: Child, m: &Machine) -> Result<(), 
             why,
         });
     }
-    let answers = || lifecycle::ask(place, m, &InitRequest::Status).is_ok();
-    if super::procs::wait_until(BOOT_TIMEOUT, || answers() || !lifecycle::is_on(place, m))
+    let answers = || lifecycle::ask(paths, m, &InitRequest::Status).is_ok();
+    if super::procs::wait_until(BOOT_TIMEOUT, || answers() || !lifecycle::is_on(paths, m))
         && answers()
     {
         return Ok(());
     }
-    let said =
-        fs::read_to_string(place.run_of(&m.name).join(machine::INIT_LOG)).unwrap_or_default();
-    let why = if said.trim().is_empty() {
+    let text =
+        fs::read_to_string(paths.run_of(&m.name).join(machine::INIT_LOG)).unwrap_or_default();
+    let why = if text.trim().is_empty() {
         "its PID 1 does not answer"
     } else {
-        said.trim()
+        text.trim()
     };
     Err(LabError::Machine {
         node: m.name.clone(),
@@ -193,25 +193,25 @@ pub(crate) fn finish(place: &LabPaths, child: Child, m: &Machine) -> Result<(), 
 }
 
 /// Connects a machine to the switch.
-pub(crate) fn connect(place: &LabPaths, record: &Record, m: &Machine) -> Result<(), LabError> {
-    let switch = lifecycle::alive(place, record.switch()?)?;
+pub(crate) fn connect(paths: &LabPaths, record: &Record, m: &Machine) -> Result<(), LabError> {
+    let switch = lifecycle::alive(paths, record.switch()?)?;
     let gateway = ranges::address(record.third, OUTSIDE_OCTET);
-    let plug = LinkSpec {
+    let link = LinkSpec {
         name: &m.name,
         address: m.address,
         gateway,
     };
-    links::attach(switch, lifecycle::alive(place, m)?, &plug)
+    links::attach(switch, lifecycle::alive(paths, m)?, &link)
 }
 
 /// Tells a node's PID 1 to start the daemon; other machines have none.
-pub(crate) fn start_daemon(place: &LabPaths, m: &Machine) -> Result<(), LabError> {
+pub(crate) fn start_daemon(paths: &LabPaths, m: &Machine) -> Result<(), LabError> {
     if !matches!(m.kind, Kind::Node(_)) {
         return Ok(());
     }
-    let says = LabError::io(format!("query PID 1 of {}", m.name));
-    let answer = lifecycle::ask(place, m, &InitRequest::StartDaemon).map_err(says)?;
-    match answer.refused {
+    let io_error = LabError::io(format!("query PID 1 of {}", m.name));
+    let response = lifecycle::ask(paths, m, &InitRequest::StartDaemon).map_err(io_error)?;
+    match response.refused {
         Some(why) => Err(LabError::Machine {
             node: m.name.clone(),
             why,

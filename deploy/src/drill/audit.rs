@@ -55,7 +55,7 @@ impl Audit {
 
     /// Takes the next census.
     pub fn see(&mut self, now: Census, at: u64) {
-        let mut trouble = self.before.missing(&now);
+        let mut problem = self.before.missing(&now);
         let mut replacements = BTreeMap::new();
         for (id, before) in &self.before.services {
             let tasks = now.services.get(id).map(|it| &it.tasks);
@@ -71,17 +71,17 @@ impl Audit {
                 .as_ref()
                 .and_then(|(census, _)| census.services.get(id));
             let mut earlier = earlier.into_iter().flat_map(|it| it.tasks.keys());
-            if trouble.is_empty()
+            if problem.is_empty()
                 && earlier.any(|task| tasks.is_none_or(|it| !it.contains_key(task)))
             {
                 let name = &before.spec.name;
-                trouble.push(format!(
+                problem.push(format!(
                     "tasks of service {name} do not stay up; see: skep service ps {name}"
                 ));
             }
         }
-        if !trouble.is_empty() {
-            self.trouble = Some((at, trouble));
+        if !problem.is_empty() {
+            self.trouble = Some((at, problem));
         }
         self.replacements = replacements;
         self.first_at.get_or_insert(at);
@@ -145,8 +145,8 @@ impl Audit {
     }
 
     fn failures_since(&self, requests: &Requests, since: u64) -> Vec<String> {
-        let trouble = self.trouble.iter().filter(|(at, _)| *at > since);
-        let mut reasons = listed(trouble.flat_map(|(_, what)| what.iter().cloned()));
+        let problem = self.trouble.iter().filter(|(at, _)| *at > since);
+        let mut reasons = listed(problem.flat_map(|(_, what)| what.iter().cloned()));
         let losses = requests.last_losses().filter(|(_, at)| *at > since);
         reasons.extend(listed(
             losses.map(|(place, _)| format!("{place} still loses requests at the end")),

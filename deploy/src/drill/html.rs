@@ -121,16 +121,16 @@ fn services(out: &mut String, report: &Report) -> std::fmt::Result {
         "<h3>Requests</h3>\n<table>\n<tr><th>Endpoint</th><th>Lost</th><th>Sent</th><th>Longest \
          gap</th><th>Slowest</th><th>First error</th></tr>"
     )?;
-    for door in &report.requests.doors {
+    for target in &report.requests.doors {
         row(
             out,
             &[
-                &door.name,
-                &door.lost.to_string(),
-                &door.sent.to_string(),
-                &format!("{} ms", door.longest_gap_ms),
-                &format!("{} ms", door.slowest_ms),
-                door.first_error.as_deref().unwrap_or_default(),
+                &target.name,
+                &target.lost.to_string(),
+                &target.sent.to_string(),
+                &format!("{} ms", target.longest_gap_ms),
+                &format!("{} ms", target.slowest_ms),
+                target.first_error.as_deref().unwrap_or_default(),
             ],
         )?;
     }
@@ -153,8 +153,8 @@ fn line(out: &mut String, report: &Report) -> std::fmt::Result {
         out,
         "<svg viewBox=\"0 0 {WIDTH} {HEIGHT}\" role=\"img\" aria-label=\"time line\">"
     )?;
-    let most = spans.iter().map(|span| span.sent).max().unwrap_or(1).max(1);
-    let tall = |count: u32| i64::from(count).saturating_mul(HEIGHT - 30) / i64::from(most);
+    let max = spans.iter().map(|span| span.sent).max().unwrap_or(1).max(1);
+    let tall = |count: u32| i64::from(count).saturating_mul(HEIGHT - 30) / i64::from(max);
     let wide = (WIDTH.saturating_mul(250) / length).max(1);
     for span in spans.iter().take(MAX_BARS) {
         let answered = tall(span.sent.saturating_sub(span.lost));

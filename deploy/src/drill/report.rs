@@ -207,9 +207,9 @@ fn reasons(
             .push("not everything came back in time after the drill; see: skep node ls".to_owned());
     }
     reasons.extend_from_slice(watch.differences());
-    if let Some(most) = budget.max_lost.filter(|most| requests.lost > *most) {
+    if let Some(max) = budget.max_lost.filter(|max| requests.lost > *max) {
         reasons.push(format!(
-            "{} of {} requests were lost, and {most} are allowed",
+            "{} of {} requests were lost, and {max} are allowed",
             requests.lost, requests.sent
         ));
     }

@@ -85,66 +85,66 @@ pub struct Span {
 
 impl Requests {
     /// Creates empty statistics for endpoints with these names.
-    pub fn new(doors: impl IntoIterator<Item = String>) -> Self {
-        let doors = doors.into_iter().map(|name| EndpointReport {
+    pub fn new(targets: impl IntoIterator<Item = String>) -> Self {
+        let targets = targets.into_iter().map(|name| EndpointReport {
             name,
             ..EndpointReport::default()
         });
-        let doors: Vec<_> = doors.collect();
+        let targets: Vec<_> = targets.collect();
         Self {
-            since: vec![None; doors.len()],
-            latest: vec![EndpointProgress::default(); doors.len()],
-            doors,
+            since: vec![None; targets.len()],
+            latest: vec![EndpointProgress::default(); targets.len()],
+            doors: targets,
             spans: Vec::new(),
         }
     }
 
     /// Records a request. An endpoint's requests arrive roughly in the order in which they started.
-    pub fn take(&mut self, asked: &RequestSample) {
-        let (Some(door), Some(since)) = (
-            self.doors.get_mut(asked.door),
-            self.since.get_mut(asked.door),
+    pub fn take(&mut self, sample: &RequestSample) {
+        let (Some(target), Some(since)) = (
+            self.doors.get_mut(sample.door),
+            self.since.get_mut(sample.door),
         ) else {
             return;
         };
-        door.sent = door.sent.saturating_add(1);
-        match &asked.error {
+        target.sent = target.sent.saturating_add(1);
+        match &sample.error {
             Some(error) => {
-                door.lost = door.lost.saturating_add(1);
-                door.first_error.get_or_insert_with(|| error.clone());
-                let begun = since.get_or_insert(asked.at);
-                *begun = (*begun).min(asked.at);
-                let gap = asked.at.saturating_add(asked.took).saturating_sub(*begun);
-                door.longest_gap_ms = door.longest_gap_ms.max(gap);
+                target.lost = target.lost.saturating_add(1);
+                target.first_error.get_or_insert_with(|| error.clone());
+                let begun = since.get_or_insert(sample.at);
+                *begun = (*begun).min(sample.at);
+                let gap = sample.at.saturating_add(sample.took).saturating_sub(*begun);
+                target.longest_gap_ms = target.longest_gap_ms.max(gap);
             }
             None => {
-                door.slowest_ms = door.slowest_ms.max(asked.took);
-                if let Some(begun) = since.take_if(|begun| *begun <= asked.at) {
-                    let gap = asked.at.saturating_sub(begun);
-                    door.longest_gap_ms = door.longest_gap_ms.max(gap);
+                target.slowest_ms = target.slowest_ms.max(sample.took);
+                if let Some(begun) = since.take_if(|begun| *begun <= sample.at) {
+                    let gap = sample.at.saturating_sub(begun);
+                    target.longest_gap_ms = target.longest_gap_ms.max(gap);
                 }
             }
         }
         if let Some(latest) = self
             .latest
-            .get_mut(asked.door)
-            .filter(|_| asked.error.is_some())
+            .get_mut(sample.door)
+            .filter(|_| sample.error.is_some())
         {
-            latest.lost = latest.lost.max(Some(asked.at));
+            latest.lost = latest.lost.max(Some(sample.at));
         }
-        self.span(asked);
+        self.span(sample);
     }
 
     /// Records that every request sent to an endpoint before `time` has finished.
-    pub fn settle(&mut self, door: usize, time: u64) {
-        if let Some(latest) = self.latest.get_mut(door) {
+    pub fn settle(&mut self, target: usize, time: u64) {
+        if let Some(latest) = self.latest.get_mut(target) {
             latest.settled = latest.settled.max(time);
         }
     }
 
     /// Records that an endpoint gets no more requests.
-    pub fn stop(&mut self, door: usize) {
-        if let Some(latest) = self.latest.get_mut(door) {
+    pub fn stop(&mut self, target: usize) {
+        if let Some(latest) = self.latest.get_mut(target) {
             latest.stopped = true;
         }
     }
@@ -158,35 +158,35 @@ impl Requests {
     /// The places that have answered at some time, each with the time at which its last lost request was sent.
     pub(super) fn last_losses(&self) -> impl Iterator<Item = (&str, u64)> {
         let all = self.doors.iter().zip(&self.latest);
-        let answered = all.filter(|(door, latest)| door.lost < door.sent && !latest.stopped);
-        answered.filter_map(|(door, latest)| Some((door.name.as_str(), latest.lost?)))
+        let answered = all.filter(|(target, latest)| target.lost < target.sent && !latest.stopped);
+        answered.filter_map(|(target, latest)| Some((target.name.as_str(), latest.lost?)))
     }
 
     /// The places that never answered.
     pub(super) fn silent(&self) -> impl Iterator<Item = &str> {
         let all = self.doors.iter().zip(&self.latest);
-        let silent = all.filter(|(door, latest)| door.lost == door.sent && !latest.stopped);
-        silent.map(|(door, _)| door.name.as_str())
+        let silent = all.filter(|(target, latest)| target.lost == target.sent && !latest.stopped);
+        silent.map(|(target, _)| target.name.as_str())
     }
 
-    fn span(&mut self, asked: &RequestSample) {
-        let begin = asked.at / SPAN_MS * SPAN_MS;
-        let lost = u32::from(asked.error.is_some());
-        let room = self.spans.len() < MAX_SPANS;
+    fn span(&mut self, sample: &RequestSample) {
+        let begin = sample.at / SPAN_MS * SPAN_MS;
+        let lost = u32::from(sample.error.is_some());
+        let has_space = self.spans.len() < MAX_SPANS;
         let found = self.spans.iter_mut().rev().find(|span| span.0 == begin);
         match found {
             Some(span) => {
                 span.1 = span.1.saturating_add(1);
                 span.2 = span.2.saturating_add(lost);
             }
-            None if room => self.spans.push((begin, 1, lost)),
+            None if has_space => self.spans.push((begin, 1, lost)),
             None => {}
         }
     }
 
     /// Returns the number of lost requests.
     pub fn lost(&self) -> u64 {
-        self.doors.iter().map(|door| door.lost).sum()
+        self.doors.iter().map(|target| target.lost).sum()
     }
 
     /// Returns the summary, with times relative to `zero`.
@@ -202,7 +202,7 @@ impl Requests {
             .collect();
         spans.sort_by_key(|span| span.at_ms);
         RequestReport {
-            sent: self.doors.iter().map(|door| door.sent).sum(),
+            sent: self.doors.iter().map(|target| target.sent).sum(),
             lost: self.lost(),
             doors: self.doors.clone(),
             spans,
@@ -214,7 +214,7 @@ impl Requests {
 mod tests {
     use super::*;
 
-    fn asked(at: u64, error: Option<&str>) -> RequestSample {
+    fn sample(at: u64, error: Option<&str>) -> RequestSample {
         RequestSample {
             door: 0,
             at,
@@ -224,22 +224,22 @@ mod tests {
     }
 
     #[test]
-    fn a_gap_is_from_the_first_lost_one_to_the_next_answer() {
+    fn a_gap_spans_from_the_first_lost_request_to_the_next_response() {
         let mut requests = Requests::new(["web".to_owned()]);
         for request in [
-            asked(0, None),
-            asked(1000, Some("refused")),
-            asked(1500, Some("late")),
-            asked(2200, None),
-            asked(3000, Some("again")),
+            sample(0, None),
+            sample(1000, Some("refused")),
+            sample(1500, Some("late")),
+            sample(2200, None),
+            sample(3000, Some("again")),
         ] {
             requests.take(&request);
         }
         let report = requests.report(1000);
-        let door = &report.doors[0];
+        let target = &report.doors[0];
         assert_eq!((report.sent, report.lost), (5, 3));
-        assert_eq!(door.longest_gap_ms, 1200);
-        assert_eq!(door.first_error.as_deref(), Some("refused"));
+        assert_eq!(target.longest_gap_ms, 1200);
+        assert_eq!(target.first_error.as_deref(), Some("refused"));
         let lost: Vec<i64> = report
             .spans
             .iter()
@@ -251,14 +251,14 @@ mod tests {
     }
 
     #[test]
-    fn what_is_kept_is_bounded_and_strays_are_dropped() {
+    fn samples_are_bounded_and_strays_are_dropped() {
         let mut requests = Requests::new(["web".to_owned()]);
         for number in 0..10_000 {
-            requests.take(&asked(number * SPAN_MS, None));
+            requests.take(&sample(number * SPAN_MS, None));
         }
         requests.take(&RequestSample {
             door: 7,
-            ..asked(0, None)
+            ..sample(0, None)
         });
         let report = requests.report(0);
         assert_eq!((report.sent, report.spans.len()), (10_000, MAX_SPANS));

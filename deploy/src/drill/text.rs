@@ -28,8 +28,8 @@ fn write(out: &mut String, report: &Report) -> std::fmt::Result {
         writeln!(out, "  - {reason}")?;
     }
     writeln!(out)?;
-    let doors = report.requests.doors.iter();
-    let width = doors.map(|door| door.name.len()).fold(28, usize::max);
+    let targets = report.requests.doors.iter();
+    let width = targets.map(|target| target.name.len()).fold(28, usize::max);
     for (name, value) in rows(report) {
         writeln!(out, "  {name:<width$} {value}")?;
     }
@@ -42,17 +42,17 @@ fn write(out: &mut String, report: &Report) -> std::fmt::Result {
             service.desired
         )?;
     }
-    for door in &report.requests.doors {
+    for target in &report.requests.doors {
         write!(
             out,
             "  {:<width$} {} of {} requests lost, longest gap {}, slowest {}",
-            door.name,
-            door.lost,
-            door.sent,
-            seconds(door.longest_gap_ms),
-            seconds(door.slowest_ms)
+            target.name,
+            target.lost,
+            target.sent,
+            seconds(target.longest_gap_ms),
+            seconds(target.slowest_ms)
         )?;
-        match &door.first_error {
+        match &target.first_error {
             Some(error) => writeln!(out, " ({error})")?,
             None => writeln!(out)?,
         }
@@ -82,7 +82,7 @@ pub(super) fn rows(report: &Report) -> Vec<(&'static str, String)> {
             seconds(report.budget.max_recovery_ms)
         ),
     ));
-    if measured.lasted_ms.is_some_and(|lasted| lasted > 0) {
+    if measured.lasted_ms.is_some_and(|elapsed| elapsed > 0) {
         rows.push(("the failure lasted", told(measured.lasted_ms)));
     }
     rows.push(("cluster fully restored", told(measured.returned_ms)));
@@ -91,7 +91,7 @@ pub(super) fn rows(report: &Report) -> Vec<(&'static str, String)> {
         "requests lost",
         match (requests.sent, report.budget.max_lost) {
             (0, _) => "none were sent".to_owned(),
-            (sent, Some(most)) => format!("{} of {sent} (allowed {most})", requests.lost),
+            (sent, Some(max)) => format!("{} of {sent} (allowed {max})", requests.lost),
             (sent, None) => format!("{} of {sent}", requests.lost),
         },
     ));

@@ -88,10 +88,10 @@ pub struct Watch {
 
 impl Watch {
     /// Starts watching before the failure; `leader` is the current leader.
-    pub fn new(kind: DrillKind, fuse: u64, leader: &str) -> Self {
+    pub fn new(kind: DrillKind, start_delay: u64, leader: &str) -> Self {
         Self {
             kind,
-            fuse,
+            fuse: start_delay,
             clocks: BTreeMap::new(),
             first_leader: leader.to_owned(),
             last: None,
@@ -126,9 +126,9 @@ impl Watch {
 
     /// Returns whether the node reported that it could not inject the fault, so nothing was changed.
     pub fn never(&self) -> bool {
-        let lasted =
+        let elapsed =
             |undone: &skep_proto::drill::UndoReport| undone.failed_after < undone.undone_after;
-        self.refused().is_some() && self.undone().is_some_and(|undone| !lasted(undone))
+        self.refused().is_some() && self.undone().is_some_and(|undone| !elapsed(undone))
     }
 
     /// Returns whether the drill was stopped by another client.
@@ -173,20 +173,20 @@ impl Watch {
     }
 
     /// Processes the next snapshot.
-    pub fn see(&mut self, picture: DrillSnapshot) {
-        let at = self.clock(&picture);
-        if let Some(obeyed) = picture.obeyed.as_ref().filter(|_| self.accepted.is_none()) {
-            let accepted = self.by_first_clock(obeyed.accepted.unix_millis(), at);
+    pub fn see(&mut self, snapshot: DrillSnapshot) {
+        let at = self.clock(&snapshot);
+        if let Some(ack) = snapshot.obeyed.as_ref().filter(|_| self.accepted.is_none()) {
+            let accepted = self.by_first_clock(ack.accepted.unix_millis(), at);
             self.accepted = Some(accepted);
             self.note(accepted, "the node accepts the drill".to_owned());
         }
-        self.note_turns(&picture, at);
-        for service in &picture.services {
+        self.note_turns(&snapshot, at);
+        for service in &snapshot.services {
             let low = self.lowest.entry(service.name.clone());
             let low = low.or_insert((service.running, service.desired));
             *low = (low.0.min(service.running), service.desired);
         }
-        self.last = Some(picture);
+        self.last = Some(snapshot);
         self.judge(at);
     }
 
@@ -265,9 +265,9 @@ impl Watch {
         let since = |at: Option<u64>| Some(at?.saturating_sub(zero?));
         // Killing a task is not undone: the task is replaced.
         let lasts = self.kind != DrillKind::Task;
-        let lasted = self.undone().filter(|_| lasts).map(|undone| {
-            let lasted = undone.undone_after.saturating_sub(undone.failed_after);
-            u64::try_from(lasted.as_millis()).unwrap_or(u64::MAX)
+        let elapsed = self.undone().filter(|_| lasts).map(|undone| {
+            let elapsed = undone.undone_after.saturating_sub(undone.failed_after);
+            u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX)
         });
         Timings {
             detected_ms: since(self.detected),
@@ -275,7 +275,7 @@ impl Watch {
             replaced_ms: since(self.replaced),
             names_ms: since(self.names),
             recovered_ms: since(self.recovered()),
-            lasted_ms: lasted,
+            lasted_ms: elapsed,
             returned_ms: since(self.returned).filter(|_| self.differences.is_empty()),
         }
     }
@@ -297,19 +297,19 @@ impl Watch {
         let mut all = self.moments.clone();
         if let Some(failed) = self.failed_at() {
             all.push((failed, "the failure".to_owned()));
-            if let Some(lasted) = self.measured().lasted_ms.filter(|lasted| *lasted > 0) {
+            if let Some(elapsed) = self.measured().lasted_ms.filter(|elapsed| *elapsed > 0) {
                 all.push((
-                    failed.saturating_add(lasted),
+                    failed.saturating_add(elapsed),
                     "the failure is undone".to_owned(),
                 ));
             }
         }
         all.sort_by_key(|(at, _)| *at);
-        let told = all.into_iter().map(|(at, what)| TimelineEvent {
+        let timeline = all.into_iter().map(|(at, what)| TimelineEvent {
             at_ms: i64::try_from(i128::from(at) - zero).unwrap_or(i64::MAX),
             what,
         });
-        told.collect()
+        timeline.collect()
     }
 
     fn note_turns(&mut self, now: &DrillSnapshot, at: u64) {
@@ -355,11 +355,11 @@ impl Watch {
     }
 
     /// Returns when a snapshot was taken, by the watcher's clock.
-    fn clock(&mut self, picture: &DrillSnapshot) -> u64 {
-        let behind = i128::from(picture.arrived) - i128::from(picture.made);
-        let least = self.clocks.entry(picture.leader.clone()).or_insert(behind);
+    fn clock(&mut self, snapshot: &DrillSnapshot) -> u64 {
+        let behind = i128::from(snapshot.arrived) - i128::from(snapshot.made);
+        let least = self.clocks.entry(snapshot.leader.clone()).or_insert(behind);
         *least = (*least).min(behind);
-        let at = i128::from(picture.made).saturating_add(*least);
+        let at = i128::from(snapshot.made).saturating_add(*least);
         u64::try_from(at).unwrap_or_default()
     }
 

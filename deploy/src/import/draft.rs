@@ -153,7 +153,7 @@ impl<'a> Draft<'a> {
             variables: BTreeMap::new(),
             directory: PathBuf::new(),
         };
-        let wanted = convert(self.stack, &project, &around).map_err(|trouble| trouble.text)?;
+        let wanted = convert(self.stack, &project, &around).map_err(|problem| problem.text)?;
         let mut services = wanted.services.iter();
         services
             .try_for_each(|service| validate::service(&service.spec))

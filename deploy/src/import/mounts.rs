@@ -88,9 +88,9 @@ fn tmpfs(draft: &mut Draft<'_>, mount: &mut DockerFields) -> Vec<(&'static str, 
     if let Some(mode) = options.positive("Mode") {
         said.push(("mode", draft.plain(format!("{mode:04o}"))));
     }
-    let further = options.joined("Options", "=");
-    if !further.is_empty() {
-        said.push(("options", draft.texts(further)));
+    let extra = options.joined("Options", "=");
+    if !extra.is_empty() {
+        said.push(("options", draft.texts(extra)));
     }
     draft.lose_rest("TmpfsOptions.", options);
     match said.is_empty() {

@@ -66,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_is_left_out_is_cut() {
+    fn only_omissions_are_truncated() {
         let mut notes = Notes::default();
         let command = format!(
             "skep network create --label a={} sea",

@@ -154,7 +154,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_worst_end_counts() {
+    fn the_worst_result_counts() {
         let ends = [
             RolloutResult::Converged,
             RolloutResult::RolledBack("it broke".into()),
@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_only_begun_has_not_converged() {
+    fn a_rollout_that_only_started_has_not_converged() {
         assert_eq!(
             (RolloutResult::Begun.code(), RolloutResult::Begun.word()),
             (0, "begun")
@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn an_end_says_whose_it_is() {
+    fn a_result_names_its_service() {
         let end = RolloutResult::RolledBack("exit code 3".into()).of("shop_web");
         assert_eq!(end.to_string(), "rolled back: shop_web: exit code 3");
         assert_eq!(

@@ -64,42 +64,42 @@ impl Fallback {
     }
 
     /// Returns the outcome at `now`, given the newest snapshot. Call it again as time passes.
-    pub fn outcome(&mut self, picture: RolloutSnapshot<'_>, now: Duration) -> Outcome {
-        let RolloutSnapshot { service, .. } = picture;
+    pub fn outcome(&mut self, snapshot: RolloutSnapshot<'_>, now: Duration) -> Outcome {
+        let RolloutSnapshot { service, .. } = snapshot;
         let mut slots = BTreeMap::new();
-        let mut tasks: Vec<&Task> = picture.tasks.iter().collect();
+        let mut tasks: Vec<&Task> = snapshot.tasks.iter().collect();
         // Of several in a slot the last one counts. That of another service is the job before the update.
         tasks.sort_by_key(|it| (it.service != service.id, it.template == service.template));
         for task in tasks {
-            slots.insert(task.slot, self.slot(picture, task, now));
+            slots.insert(task.slot, self.slot(snapshot, task, now));
         }
         let lacks_node =
             |it: &SlotState| matches!(it, SlotState::Unplaced(_) | SlotState::Unschedulable(_));
         let mut replacing = service.updating().into_iter().flat_map(|it| &it.replacing);
         let update_advances = replacing.any(|slot| !slots.get(slot).is_some_and(lacks_node));
         let mut slots: Vec<SlotState> = slots.into_values().collect();
-        let all_there = picture.running == picture.desired && service.unfinished().is_none();
+        let all_there = snapshot.running == snapshot.desired && service.unfinished().is_none();
         let missing = match service.spec.mode.is_job() {
-            true => !picture.converged,
-            false => usize::try_from(picture.desired).is_ok_and(|it| slots.len() < it),
+            true => !snapshot.converged,
+            false => usize::try_from(snapshot.desired).is_ok_and(|it| slots.len() < it),
         };
         slots.extend(missing.then_some(SlotState::Queued));
         let tasks = Tasks {
             slots,
-            stopping: picture.running > picture.desired || all_there && !picture.converged,
+            stopping: snapshot.running > snapshot.desired || all_there && !snapshot.converged,
             update_advances,
         };
         outcome(self.request, service, &tasks)
     }
 
-    fn slot(&mut self, picture: RolloutSnapshot<'_>, task: &Task, now: Duration) -> SlotState {
-        let (service, status) = (picture.service, &task.status);
+    fn slot(&mut self, snapshot: RolloutSnapshot<'_>, task: &Task, now: Duration) -> SlotState {
+        let (service, status) = (snapshot.service, &task.status);
         let name = format!("{}.{}", service.spec.name, task.slot);
         let since = self.since.entry(task.id).or_insert((status.state, now));
         if since.0 != status.state {
             *since = (status.state, now);
         }
-        let (from_the_start, lasted) = (since.1.is_zero(), now.saturating_sub(since.1));
+        let (from_the_start, elapsed) = (since.1.is_zero(), now.saturating_sub(since.1));
         let (own, job) = (task.service == service.id, service.spec.mode.is_job());
         let counts =
             task.template == service.template || self.request.kind == RequestKind::Scale && !job;
@@ -117,7 +117,7 @@ impl Fallback {
         }
         let attempts = self.attempts.entry(task.slot).or_default();
         attempts.insert(task.id);
-        let said = format!("{name}: {}: {}", status.state, status.error);
+        let message = format!("{name}: {}: {}", status.state, status.error);
         let restarts = !job && service.spec.task.restart.condition == RestartCondition::Any;
         // The manager has monitored the tasks of an update that it finished.
         let monitored = attempts.len() == 1
@@ -126,20 +126,20 @@ impl Fallback {
             || !failed && update.is_some_and(|it| it.state.finished() && it.to == service.revision);
         match status.state {
             _ if task.node.is_none() && !status.error.is_empty() => {
-                match lasted < placement_timeout(service) {
+                match elapsed < placement_timeout(service) {
                     true => SlotState::Unplaced(format!("{name}: {}", status.error)),
                     false => SlotState::Unschedulable(format!("{name}: {}", status.error)),
                 }
             }
             _ if !own => SlotState::Preparing,
             TaskState::Complete if !restarts => SlotState::Done,
-            ended if ended.ended() && job && picture.converged => {
-                SlotState::Failed(format!("the job failed: {said}"))
+            ended if ended.ended() && job && snapshot.converged => {
+                SlotState::Failed(format!("the job failed: {message}"))
             }
-            ended if ended.ended() && lasted >= RESTART_GRACE => {
-                SlotState::Failed(format!("not tried again: {said}"))
+            ended if ended.ended() && elapsed >= RESTART_GRACE => {
+                SlotState::Failed(format!("not tried again: {message}"))
             }
-            TaskState::Running if monitored || lasted >= service.spec.update.monitor => {
+            TaskState::Running if monitored || elapsed >= service.spec.update.monitor => {
                 SlotState::Running
             }
             TaskState::Running => SlotState::Verifying,

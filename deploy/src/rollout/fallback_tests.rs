@@ -83,14 +83,14 @@ fn code(request: Request, service: &Service, seen: &[(u64, u128, TaskState)]) ->
             state == TaskState::Running,
             service.spec.mode.is_job() && state.ended(),
         );
-        let picture = RolloutSnapshot {
+        let snapshot = RolloutSnapshot {
             service,
             tasks: &[task],
             running: runs.into(),
             desired: (!done).into(),
             converged: runs || done,
         };
-        RolloutResult::of_outcome(&fallback.outcome(picture, Duration::from_secs(seconds)))
+        RolloutResult::of_outcome(&fallback.outcome(snapshot, Duration::from_secs(seconds)))
     });
     ends.flatten().next().map(|end| end.code())
 }

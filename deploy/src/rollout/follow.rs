@@ -13,7 +13,7 @@ use tonic::Code;
 
 use super::exit::RolloutResult;
 use super::fallback::{Fallback, RolloutSnapshot};
-use crate::client::{Client, RpcError, is_not_found, said, with_retries};
+use crate::client::{Client, RpcError, is_not_found, rpc_error, with_retries};
 use crate::query;
 
 /// How often the outcome is worked out again for a manager that sends none.
@@ -144,7 +144,7 @@ async fn until_final(
                 {
                     return Ok(removed());
                 }
-                Ok(Err(status)) => return Err(said(&status)),
+                Ok(Err(status)) => return Err(rpc_error(&status)),
                 Err(_) => match last.take() {
                     Some((progress, _)) => (progress, false),
                     None => {
@@ -183,9 +183,11 @@ pub async fn with_last_error(client: &Client, service: &str, why: String) -> Str
         services: vec![service.to_owned()],
         ..Default::default()
     };
-    let answer = with_retries(|| query::task_pages(client, message.clone()));
-    let Ok(answer) = answer.await else { return why };
-    let tasks = answer.tasks.into_iter().filter_map(|entry| entry.task);
+    let response = with_retries(|| query::task_pages(client, message.clone()));
+    let Ok(response) = response.await else {
+        return why;
+    };
+    let tasks = response.tasks.into_iter().filter_map(|entry| entry.task);
     let tasks = tasks.filter_map(|task| Task::try_from(task).ok());
     let failed = tasks.filter(|task| task.status.state.ended() && !task.status.error.is_empty());
     match failed.max_by_key(|task| task.version) {
@@ -218,7 +220,7 @@ fn read(
         tasks.push(task);
     }
     slots.sort_by_key(|(slot, _)| *slot);
-    let picture = RolloutSnapshot {
+    let snapshot = RolloutSnapshot {
         service: &service,
         tasks: &tasks,
         running: progress.running,
@@ -227,7 +229,7 @@ fn read(
     };
     let outcome = match progress.outcome.clone() {
         Some(outcome) => Outcome::try_from(outcome)?,
-        None => fallback.outcome(picture, now),
+        None => fallback.outcome(snapshot, now),
     };
     Ok(Snapshot {
         service,
@@ -292,14 +294,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_manager_said_has_the_code_of_its_end() {
+    fn a_manager_error_maps_to_its_exit_code() {
         for (status, code) in [
             (Status::aborted("it was changed meanwhile"), 14),
             (Status::invalid_argument("a wrong word"), 15),
             (Status::not_found("there is none"), 15),
             (Status::unavailable("no leader"), 16),
         ] {
-            let error = said(&status).context("service shop_web");
+            let error = rpc_error(&status).context("service shop_web");
             let end = result_of_error(&error);
             assert_eq!(end.code(), code, "{status}");
             assert!(end.text().contains(status.message()), "{end}");

@@ -127,11 +127,11 @@ pub struct Step {
     pub same: bool,
 }
 
-/// Returns the changes that take the cluster from `present` to `wanted`.
+/// Returns the changes that take the cluster from `present` to `desired`.
 ///
 /// # Errors
 /// Fails if an external object is missing, or a name is taken by a conflicting object.
-pub fn plan(wanted: &DesiredStack, present: &ExistingObjects) -> Result<Plan, ComposeError> {
+pub fn plan(desired: &DesiredStack, present: &ExistingObjects) -> Result<Plan, ComposeError> {
     let by_name: BTreeMap<&str, &Network> = present
         .networks
         .iter()
@@ -145,7 +145,7 @@ pub fn plan(wanted: &DesiredStack, present: &ExistingObjects) -> Result<Plan, Co
         known: BTreeMap::new(),
         known_files: BTreeMap::new(),
     };
-    for network in &wanted.networks {
+    for network in &desired.networks {
         match by_name.get(network.spec.name.as_str()) {
             Some(there) => {
                 fits(network, there)?;
@@ -164,22 +164,22 @@ pub fn plan(wanted: &DesiredStack, present: &ExistingObjects) -> Result<Plan, Co
         }
     }
     for (kind, all) in [
-        (FileKind::Secret, &wanted.secrets),
-        (FileKind::Config, &wanted.configs),
+        (FileKind::Secret, &desired.secrets),
+        (FileKind::Config, &desired.configs),
     ] {
         for file in all {
-            plan.look_at_file(wanted, kind, file, present)?;
+            plan.look_at_file(desired, kind, file, present)?;
         }
     }
     let mut named = BTreeSet::new();
-    for service in &wanted.services {
+    for service in &desired.services {
         named.insert(service.spec.name.as_str());
         let there = present
             .services
             .iter()
             .find(|there| there.spec.name == service.spec.name);
         if let Some(there) = there {
-            belongs(wanted, service, there)?;
+            belongs(desired, service, there)?;
         }
         let same = there.is_some_and(|there| {
             plan.bind(service, Some(there))
@@ -192,7 +192,7 @@ pub fn plan(wanted: &DesiredStack, present: &ExistingObjects) -> Result<Plan, Co
         });
     }
     let ours = present.services.iter().filter(|there| {
-        there.spec.labels.get(NAMESPACE) == Some(&wanted.stack)
+        there.spec.labels.get(NAMESPACE) == Some(&desired.stack)
             && !named.contains(there.spec.name.as_str())
     });
     plan.left_over = ours.cloned().collect();
@@ -245,7 +245,7 @@ impl Plan {
 
     fn look_at_file(
         &mut self,
-        wanted: &DesiredStack,
+        desired: &DesiredStack,
         kind: FileKind,
         file: &DesiredFile,
         present: &ExistingObjects,
@@ -264,7 +264,7 @@ impl Plan {
                     "{kind} \"{name}\" is external and does not exist; create it with: skep {kind} create {name} FILE"
                 ),
             )),
-            (Some(there), Some(_)) if there.spec.labels.get(NAMESPACE) != Some(&wanted.stack) => {
+            (Some(there), Some(_)) if there.spec.labels.get(NAMESPACE) != Some(&desired.stack) => {
                 let whose = match there.spec.labels.get(NAMESPACE) {
                     Some(owner) => format!("belongs to stack \"{owner}\""),
                     None => "belongs to no stack".to_owned(),
@@ -449,12 +449,12 @@ fn fits(wanted: &DesiredNetwork, there: &Network) -> Result<(), ComposeError> {
 }
 
 fn belongs(
-    wanted: &DesiredStack,
+    desired: &DesiredStack,
     service: &DesiredService,
     there: &ExistingService,
 ) -> Result<(), ComposeError> {
     let owner = there.spec.labels.get(NAMESPACE);
-    if owner == Some(&wanted.stack) {
+    if owner == Some(&desired.stack) {
         return Ok(());
     }
     let whose = match owner {

@@ -5,7 +5,7 @@ use std::path::Path;
 use proptest::prelude::*;
 use skep_deploy::stack::{Project, ProjectEnv, Request, convert};
 
-use crate::desk::Fixture;
+use crate::fixture::Fixture;
 
 /// Stacks in the shape of those that the specification shows.
 const SPECIFICATION: [&str; 4] = [
@@ -22,9 +22,9 @@ const SPECIFICATION: [&str; 4] = [
 #[test]
 fn the_specification_s_examples_are_read() {
     for text in SPECIFICATION {
-        let desk = Fixture::new(text);
-        desk.wanted().unwrap();
-        desk.config();
+        let fixture = Fixture::new(text);
+        fixture.wanted().unwrap();
+        fixture.config();
     }
 }
 
@@ -60,12 +60,12 @@ const POPULAR: [(&str, usize); 5] = [
 #[test]
 fn popular_stacks_are_read_and_printed_the_same_again() {
     for (text, services) in POPULAR {
-        let desk = Fixture::new(text).file("db.env", "MYSQL_PASSWORD=x\n");
-        let wanted = desk
+        let fixture = Fixture::new(text).file("db.env", "MYSQL_PASSWORD=x\n");
+        let desired = fixture
             .wanted()
             .unwrap_or_else(|error| panic!("{error}\n{text}"));
-        assert_eq!(wanted.services.len(), services, "{text}");
-        assert!(desk.config().contains("services:"));
+        assert_eq!(desired.services.len(), services, "{text}");
+        assert!(fixture.config().contains("services:"));
     }
 }
 
@@ -123,19 +123,19 @@ proptest! {
             .enumerate()
             .map(|(number, text)| format!("      k{number}: {text}\n"))
             .collect();
-        let desk = Fixture::new(&format!(
+        let fixture = Fixture::new(&format!(
             "services:\n  a:\n    image: x\n    command: [{}]\n    ports: [{port}]\n    deploy: {{replicas: {replicas}}}\n    labels:\n{}",
             quoted.join(", "),
             labels.concat()
         ));
-        desk.config();
-        let wanted = desk.wanted().unwrap();
+        fixture.config();
+        let desired = fixture.wanted().unwrap();
         let expected: Vec<String> = texts.iter().map(|text| text.replace("$$", "$")).collect();
-        prop_assert_eq!(&wanted.services[0].spec.task.container.args, &expected);
+        prop_assert_eq!(&desired.services[0].spec.task.container.args, &expected);
     }
 
     #[test]
-    fn nothing_that_can_be_written_breaks_the_reader(text in "[a-z:{}\\[\\]&*!#'\"$ \n|>-]{0,80}") {
+    fn arbitrary_input_does_not_break_the_parser(text in "[a-z:{}\\[\\]&*!#'\"$ \n|>-]{0,80}") {
         // Refused or read, it comes back.
         drop(Fixture::new(&text).wanted());
     }

@@ -8,7 +8,7 @@ use skep_deploy::import::{Imported, Swarm};
 use skep_deploy::stack::{DesiredService, DesiredStack};
 use skep_proto::spec::{EndpointMode, FailureAction, Mode, MountSource, PublishMode, UpdateOrder};
 
-use crate::desk::Fixture;
+use crate::fixture::Fixture;
 
 fn recorded() -> Swarm {
     let mut whole: BTreeMap<String, Vec<Value>> =
@@ -48,21 +48,21 @@ fn of_shop(container: Value) -> Swarm {
 
 /// What the written file asks of a cluster as stack `shop`. It has to stand in its long form already.
 fn wanted(imported: &Imported) -> DesiredStack {
-    let desk = Fixture::new(&imported.file);
+    let fixture = Fixture::new(&imported.file);
     let comments = |line: &&str| !line.starts_with('#') && !line.is_empty();
     let lines: Vec<&str> = imported.file.lines().filter(comments).collect();
-    assert_eq!(desk.config().trim_end(), lines.join("\n"));
-    let project = desk.project().unwrap();
+    assert_eq!(fixture.config().trim_end(), lines.join("\n"));
+    let project = fixture.project().unwrap();
     assert!(project.warnings.is_empty(), "{:?}", project.warnings);
-    desk.wanted().unwrap()
+    fixture.wanted().unwrap()
 }
 
-fn service<'a>(wanted: &'a DesiredStack, name: &str) -> &'a DesiredService {
-    let mut services = wanted.services.iter();
+fn service<'a>(desired: &'a DesiredStack, name: &str) -> &'a DesiredService {
+    let mut services = desired.services.iter();
     services.find(|service| service.spec.name == name).unwrap()
 }
 
-fn told(lines: &[String], words: &[&str]) {
+fn assert_noted(lines: &[String], words: &[&str]) {
     let all = |line: &&String| words.iter().all(|word| line.contains(word));
     assert!(
         lines.iter().any(|line| all(&line)),
@@ -71,16 +71,16 @@ fn told(lines: &[String], words: &[&str]) {
 }
 
 #[test]
-fn a_stack_keeps_its_names_and_all_it_says() {
+fn a_stack_keeps_its_names_and_settings() {
     let imported = recorded().import(Some("shop")).unwrap();
-    let wanted = wanted(&imported);
-    let names: Vec<&str> = wanted
+    let desired = wanted(&imported);
+    let names: Vec<&str> = desired
         .services
         .iter()
         .map(|it| it.spec.name.as_str())
         .collect();
     assert_eq!(names, ["shop_agent", "shop_web"]);
-    let web = service(&wanted, "shop_web");
+    let web = service(&desired, "shop_web");
     let container = &web.spec.task.container;
     assert_eq!(container.image.name, "shop/web:1.2");
     assert_eq!(container.entrypoint, ["/bin/entry"]);
@@ -111,42 +111,47 @@ fn a_stack_keeps_its_names_and_all_it_says() {
         .find(|port| port.mode == PublishMode::Host);
     assert_eq!(host.unwrap().published, Some(5353));
     assert_eq!(
-        service(&wanted, "shop_agent").spec.endpoint,
+        service(&desired, "shop_agent").spec.endpoint,
         EndpointMode::Dnsrr
     );
 }
 
 #[test]
-fn what_services_share_comes_along_or_is_told_with_its_command() {
+fn shared_objects_are_imported_or_noted_with_their_command() {
     let imported = recorded().import(Some("shop")).unwrap();
-    let wanted = wanted(&imported);
-    let web = service(&wanted, "shop_web");
+    let desired = wanted(&imported);
+    let web = service(&desired, "shop_web");
     let aliases = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect();
     let front = ("front".to_owned(), aliases(&["web", "shop-web"]));
     assert_eq!(
         web.networks,
         [front, ("shop_default".to_owned(), aliases(&["web"]))]
     );
-    let external = wanted.networks.iter().find(|network| network.external);
+    let external = desired.networks.iter().find(|network| network.external);
     assert_eq!(external.unwrap().spec.name, "front");
     // A range that Docker chose may be taken here.
-    told(
+    assert_noted(
         &imported.first,
         &["skep network create --label tier=front front"],
     );
-    let mut ranges = wanted.networks.iter().map(|network| network.spec.subnet);
+    let mut ranges = desired.networks.iter().map(|network| network.spec.subnet);
     assert!(ranges.all(|range| range.is_none()));
 
     assert_eq!(web.secrets[0].name, "shop_pw");
     assert_eq!((web.secrets[0].uid, web.secrets[0].mode), (10, 0o400));
-    assert!(wanted.secrets.iter().all(|secret| secret.content.is_none()));
-    told(&imported.first, &["skep secret create shop_pw FILE"]);
-    told(
+    assert!(
+        desired
+            .secrets
+            .iter()
+            .all(|secret| secret.content.is_none())
+    );
+    assert_noted(&imported.first, &["skep secret create shop_pw FILE"]);
+    assert_noted(
         &imported.first,
         &["skep secret create --label a=b token FILE"],
     );
 
-    let conf = wanted
+    let conf = desired
         .configs
         .iter()
         .find(|config| config.name == "shop_conf");
@@ -155,7 +160,7 @@ fn what_services_share_comes_along_or_is_told_with_its_command() {
         Some(&b"listen 80;\ncost $5\n"[..])
     );
     // It is no text, so that no compose file can hold it.
-    told(
+    assert_noted(
         &imported.first,
         &["docker config inspect", "skep config create blob -"],
     );
@@ -166,11 +171,11 @@ fn what_services_share_comes_along_or_is_told_with_its_command() {
     };
     assert_eq!(volume.name.as_deref(), Some("shop_data"));
     assert_eq!(volume.options["type"], "nfs");
-    told(
+    assert_noted(
         &imported.first,
         &["skep node update --label-add zone=a rome"],
     );
-    told(
+    assert_noted(
         &imported.left_out,
         &["services.agent.logging", "syslog", "json-file"],
     );
@@ -179,50 +184,50 @@ fn what_services_share_comes_along_or_is_told_with_its_command() {
 #[test]
 fn a_whole_swarm_is_one_file_in_which_things_keep_their_names() {
     let imported = recorded().import(None).unwrap();
-    let wanted = wanted(&imported);
-    let names: Vec<&str> = wanted
+    let desired = wanted(&imported);
+    let names: Vec<&str> = desired
         .services
         .iter()
         .map(|it| it.spec.name.as_str())
         .collect();
     let all = ["backup", "limited", "odd", "shop_agent", "shop_web"];
     assert_eq!(names, all.map(|name| format!("shop_{name}")));
-    assert!(wanted.networks.iter().all(|network| !network.external));
+    assert!(desired.networks.iter().all(|network| !network.external));
     assert!(
-        wanted
+        desired
             .networks
             .iter()
             .any(|network| network.spec.name == "shop_default")
     );
-    let ranges = wanted
+    let ranges = desired
         .networks
         .iter()
         .filter_map(|network| network.spec.subnet);
     let ranges: Vec<String> = ranges.map(|range| range.to_string()).collect();
     assert_eq!(ranges, ["10.44.0.0/24"], "what was named comes along");
-    let job = &service(&wanted, "shop_backup").spec;
+    let job = &service(&desired, "shop_backup").spec;
     assert!(matches!(job.mode, Mode::ReplicatedJob { total: 5, .. }));
-    told(
+    assert_noted(
         &imported.left_out,
         &["services.backup.deploy", "--max-concurrent 2"],
     );
-    told(
+    assert_noted(
         &imported.left_out,
         &["networks.sealed.driver_opts", "cannot encrypt"],
     );
-    let odd = &service(&wanted, "shop_odd").spec;
-    assert!(odd.ports.is_empty() && service(&wanted, "shop_odd").networks.is_empty());
+    let odd = &service(&desired, "shop_odd").spec;
+    assert!(odd.ports.is_empty() && service(&desired, "shop_odd").networks.is_empty());
     assert_eq!(odd.task.constraints[0].to_string(), "node.hostname==rome");
-    told(&imported.left_out, &["services.odd.ports", "sctp"]);
-    told(
+    assert_noted(&imported.left_out, &["services.odd.ports", "sctp"]);
+    assert_noted(
         &imported.left_out,
         &["services.odd.networks", "driver host"],
     );
-    told(
+    assert_noted(
         &imported.left_out,
         &["services.odd", "CredentialSpec", "x.json"],
     );
-    told(
+    assert_noted(
         &imported.left_out,
         &["config tmpl", "--template-driver golang tmpl", "no service"],
     );
@@ -237,8 +242,8 @@ fn one_refused_value_leaves_the_others_where_they_are() {
     let container = json!({"Image": "a", "Ulimits": limits, "Mounts": mounts, "Env": ["A", "B=$C", "N={{.Node.ID}}"],
         "FromTheFuture": {"Deep": [0, {"Word": "x\ny: z"}]}});
     let imported = with(container).import(None).unwrap();
-    let wanted = wanted(&imported);
-    let found = &wanted.services[0].spec.task.container;
+    let desired = wanted(&imported);
+    let found = &desired.services[0].spec.task.container;
     assert_eq!(found.ulimits.len(), 1);
     assert_eq!(found.env, ["B=$C", "N={{.Node.ID}}"]);
     let tmpfs = MountSource::Tmpfs {
@@ -247,18 +252,18 @@ fn one_refused_value_leaves_the_others_where_they_are() {
         mode: 0o1777,
     };
     assert_eq!((found.mounts.len(), &found.mounts[0].source), (2, &tmpfs));
-    told(
+    assert_noted(
         &imported.left_out,
         &["volumes.kept", "/var/lib/docker/volumes"],
     );
-    told(&imported.left_out, &["ulimits.wrong"]);
-    told(&imported.left_out, &["npipe"]);
-    told(&imported.left_out, &["FromTheFuture", "\"Word\""]);
-    told(&imported.left_out, &["environment", "A has no value"]);
+    assert_noted(&imported.left_out, &["ulimits.wrong"]);
+    assert_noted(&imported.left_out, &["npipe"]);
+    assert_noted(&imported.left_out, &["FromTheFuture", "\"Word\""]);
+    assert_noted(&imported.left_out, &["environment", "A has no value"]);
 }
 
 #[test]
-fn what_no_command_can_say_of_a_network_is_told() {
+fn unsupported_network_settings_are_noted() {
     let network = json!({"Name": "sea", "Id": "n1", "Driver": "overlay", "EnableIPv6": true, "Attachable": true,
         "Options": {"com.docker.network.driver.overlay.vxlanid_list": "4097", "encrypted": "",
             "com.docker.network.driver.mtu": "1400"},
@@ -270,14 +275,14 @@ fn what_no_command_can_say_of_a_network_is_told() {
     let external = external.import(Some("shop")).unwrap();
     let command =
         "skep network create --subnet 10.44.0.0/24 --opt com.docker.network.driver.mtu=1400 sea";
-    told(&external.first, &["network sea", command]);
+    assert_noted(&external.first, &["network sea", command]);
     let mut unused = with(json!({"Image": "a"}));
     unused.networks.push(network);
     let unused = unused.import(None).unwrap();
-    told(&unused.left_out, &["no service is on it", command]);
+    assert_noted(&unused.left_out, &["no service is on it", command]);
     for left_out in [external.left_out, unused.left_out] {
         for words in ["encrypted", "EnableIPv6", "IPRange", "10.45.0.0/24"] {
-            told(&left_out, &["network sea: ", words]);
+            assert_noted(&left_out, &["network sea: ", words]);
         }
         let kept = |line: &String| line.contains("vxlanid") || line.contains("Attachable");
         assert!(!left_out.iter().any(kept), "{left_out:#?}");
@@ -285,15 +290,15 @@ fn what_no_command_can_say_of_a_network_is_told() {
 }
 
 #[test]
-fn no_time_at_all_stays_none() {
+fn a_zero_duration_stays_zero() {
     let health = json!({"Test": ["CMD", "x"], "Interval": 0});
     let mut swarm = with(json!({"Image": "a", "StopGracePeriod": 0, "Healthcheck": health}));
     let task = &mut swarm.services[0]["Spec"]["TaskTemplate"];
     task["RestartPolicy"] = json!({"Condition": "any", "Delay": 0, "Window": 0});
     let imported = swarm.import(None).unwrap();
     assert!(imported.left_out.is_empty(), "{:?}", imported.left_out);
-    let wanted = wanted(&imported);
-    let task = &wanted.services[0].spec.task;
+    let desired = wanted(&imported);
+    let task = &desired.services[0].spec.task;
     assert_eq!(task.container.stop_grace, Duration::ZERO);
     assert_eq!(task.restart.delay, Duration::ZERO);
     assert_eq!(task.restart.window, Duration::ZERO);
@@ -309,8 +314,8 @@ fn a_volume_of_the_stack_and_one_with_its_short_name_stay_two() {
     let mounts = json!([{"Type": "volume", "Source": "shop_data", "Target": "/own"},
         {"Type": "volume", "Source": "data", "Target": "/other"}]);
     let imported = of_shop(json!({"Image": "a", "Mounts": mounts})).import(Some("shop"));
-    let wanted = wanted(&imported.unwrap());
-    let mounts = wanted.services[0].spec.task.container.mounts.iter();
+    let desired = wanted(&imported.unwrap());
+    let mounts = desired.services[0].spec.task.container.mounts.iter();
     let names = mounts.map(|mount| match &mount.source {
         MountSource::Volume(volume) => volume.name.as_deref(),
         other => panic!("{other:?}"),
@@ -324,7 +329,7 @@ fn a_volume_of_the_stack_and_one_with_its_short_name_stay_two() {
 }
 
 #[test]
-fn what_is_not_there_is_said_with_what_is() {
+fn a_missing_object_is_reported_with_the_existing_ones() {
     let error = recorded().import(Some("shp")).unwrap_err();
     assert!(
         error.contains("\"shp\"") && error.contains("shop"),

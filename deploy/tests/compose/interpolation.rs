@@ -1,15 +1,15 @@
 //! Tests of variable interpolation.
 
-use crate::desk::Fixture;
+use crate::fixture::Fixture;
 
 fn image(text: &str) -> Result<String, String> {
     let compose = format!("services: {{a: {{image: '{text}'}}}}");
-    let desk = Fixture::new(&compose)
+    let fixture = Fixture::new(&compose)
         .variable("SET", "v")
         .variable("EMPTY", "")
         .variable("OTHER", "o");
-    let wanted = desk.wanted()?;
-    Ok(wanted.services[0].spec.task.container.image.name.clone())
+    let desired = fixture.wanted()?;
+    Ok(desired.services[0].spec.task.container.image.name.clone())
 }
 
 #[test]
@@ -44,7 +44,7 @@ fn every_operator() {
 }
 
 #[test]
-fn what_is_written_wrongly_is_named_with_its_place() {
+fn syntax_errors_give_their_location() {
     for (text, expected) in [
         (
             "${EMPTY:?give a tag}",
@@ -66,21 +66,21 @@ fn what_is_written_wrongly_is_named_with_its_place() {
 #[test]
 fn variables_come_from_a_file_beside_the_first_one() {
     let compose = "services: {a: {image: '$A-$B-$C'}}";
-    let desk = Fixture::new(compose)
+    let fixture = Fixture::new(compose)
         .file(".env", "A=file\nB=file\nC=${A}${B}\n")
         .variable("B", "outside");
-    let image = |desk: &Fixture| {
-        let wanted = desk.wanted().unwrap();
-        wanted.services[0].spec.task.container.image.name.clone()
+    let image = |fixture: &Fixture| {
+        let desired = fixture.wanted().unwrap();
+        desired.services[0].spec.task.container.image.name.clone()
     };
-    assert_eq!(image(&desk), "file-outside-fileoutside");
-    let mut named = desk.file("other.env", "A=other\nC=\n");
+    assert_eq!(image(&fixture), "file-outside-fileoutside");
+    let mut named = fixture.file("other.env", "A=other\nC=\n");
     named.env_files = vec!["other.env".into()];
     assert_eq!(image(&named), "other-outside-");
 }
 
 #[test]
-fn a_variable_without_a_value_is_said_once() {
+fn an_unset_variable_is_reported_once() {
     let compose = "services: {a: {image: 'x$NO', hostname: 'h$NO'}}";
     let warnings = Fixture::new(compose).project().unwrap().warnings;
     assert_eq!(
@@ -90,12 +90,12 @@ fn a_variable_without_a_value_is_said_once() {
 }
 
 #[test]
-fn what_a_value_of_a_file_loses_is_told_once() {
+fn a_lossy_env_file_value_is_reported_once() {
     let compose = "services: {a: {image: x, env_file: a.env}, b: {image: x, env_file: a.env}}";
-    let desk = Fixture::new(compose)
+    let fixture = Fixture::new(compose)
         .file(".env", "# mine\nP=ab$cd\n")
         .file("a.env", "Q=\"e$fg\"\nR='h$ij'\nS=k$$l\n");
-    let warnings = desk.project().unwrap().warnings;
+    let warnings = fixture.project().unwrap().warnings;
     assert_eq!(warnings.len(), 2, "{warnings:?}");
     for (warning, words) in warnings.iter().zip([
         "/project/.env:2:1: variable cd is not set",
@@ -104,13 +104,13 @@ fn what_a_value_of_a_file_loses_is_told_once() {
         assert!(warning.contains(words), "{warning}");
         assert!(warning.contains("single quotes"), "{warning}");
     }
-    let wanted = desk.wanted().unwrap();
-    let env = &wanted.services[0].spec.task.container.env;
+    let desired = fixture.wanted().unwrap();
+    let env = &desired.services[0].spec.task.container.env;
     assert_eq!(*env, ["Q=e", "R=h$ij", "S=k$l"]);
 }
 
 #[test]
-fn a_file_of_variables_says_where_it_is_wrong() {
+fn env_file_errors_give_their_location() {
     for (text, expected) in [
         (
             "A=1\n1B=2\n",
@@ -123,8 +123,8 @@ fn a_file_of_variables_says_where_it_is_wrong() {
         ("A='x' y\n", "after the closing '"),
         ("A=${B\n", "has no closing"),
     ] {
-        let desk = Fixture::new("services: {a: {image: x}}").file(".env", text);
-        let error = desk.project().unwrap_err();
+        let fixture = Fixture::new("services: {a: {image: x}}").file(".env", text);
+        let error = fixture.project().unwrap_err();
         assert!(error.contains(expected), "{text}: {error}");
     }
 }

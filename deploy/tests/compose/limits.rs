@@ -1,6 +1,6 @@
 //! Short files that stand for gigabytes are refused, and text survives `stack config`.
 
-use crate::desk::{Fixture, web};
+use crate::fixture::{Fixture, web};
 
 const EXPANDED: &str = "size of a stack after expansion is over the limit";
 
@@ -18,11 +18,11 @@ fn expansion_is_bounded() {
     let copies = lines(500, |n| format!("  s{n}: {{extends: web}}"));
     let chain = lines(100, |n| format!("  s{n}: {{extends: s{}}}", n + 1));
     let nested = lines(100, |n| format!("x-{n}: &a{n} [*a{}]", n - 1));
-    let fan_out = (0..12).fold(Fixture::new(&(web("") + "include: [0]")), |desk, n| {
+    let fan_out = (0..12).fold(Fixture::new(&(web("") + "include: [0]")), |fixture, n| {
         let next = format!("{},", n + 1).repeat(10);
-        desk.file(&n.to_string(), &format!("include: [{next}]"))
+        fixture.file(&n.to_string(), &format!("include: [{next}]"))
     });
-    for (desk, expected) in [
+    for (fixture, expected) in [
         (
             Fixture::new(&format!("{}x-0: &a0 {long}\n{aliases}", web(""))),
             EXPANDED,
@@ -50,7 +50,7 @@ fn expansion_is_bounded() {
         ),
         (fan_out.file("12", "services: {}"), "number of files read"),
     ] {
-        let error = desk.project().map(drop).unwrap_err();
+        let error = fixture.project().map(drop).unwrap_err();
         assert!(error.contains(expected), "{expected}: {error:.300}");
     }
 }

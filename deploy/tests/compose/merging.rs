@@ -2,7 +2,7 @@
 
 use skep_proto::spec::FileUse;
 
-use crate::desk::Fixture;
+use crate::fixture::Fixture;
 
 fn config(base: &str, over: &str) -> String {
     Fixture::new(base).over("over.yaml", over).config()
@@ -97,7 +97,7 @@ const MERGES: &[(&str, &str, &str)] = &[
 ];
 
 #[test]
-fn a_later_file_goes_over_an_earlier_one() {
+fn a_later_file_overrides_an_earlier_one() {
     for (base, over, expected) in MERGES {
         check(base, over, expected);
     }
@@ -115,8 +115,8 @@ fn a_later_file_goes_over_an_earlier_one() {
 fn a_later_file_puts_another_config_where_the_first_one_showed() {
     let base = "services: {a: {image: x, configs: [{source: one, target: /etc/a.conf}], secrets: [key]}}\nconfigs: {one: {external: true}}\nsecrets: {key: {external: true}}";
     let over = "services: {a: {configs: [{source: two, target: /etc/a.conf}], secrets: [{source: other, target: key}]}}\nconfigs: {two: {external: true}}\nsecrets: {other: {external: true}}";
-    let wanted = Fixture::new(base).over("over.yaml", over).wanted().unwrap();
-    let service = &wanted.services[0];
+    let desired = Fixture::new(base).over("over.yaml", over).wanted().unwrap();
+    let service = &desired.services[0];
     let used = |all: &[FileUse<String>]| all.iter().map(|it| it.name.clone()).collect::<Vec<_>>();
     assert_eq!(used(&service.configs), ["two"]);
     assert_eq!(used(&service.secrets), ["other"]);
@@ -124,14 +124,14 @@ fn a_later_file_puts_another_config_where_the_first_one_showed() {
 
 #[test]
 fn a_service_extends_another_one() {
-    let desk = Fixture::new(
+    let fixture = Fixture::new(
         "services:\n  a: {extends: {service: base, file: lib/base.yaml}, environment: {B: 2}}\n  b: {extends: a, hostname: b}\n",
     )
     .file(
         "lib/base.yaml",
         "services:\n  base: {extends: root, image: x, environment: {A: 1, B: 1}, volumes: ['./d:/d']}\n  root: {init: true}\n",
     );
-    let text = desk.config();
+    let text = fixture.config();
     assert_eq!(
         text,
         "services:\n  a:\n    environment:\n      A: \"1\"\n      B: \"2\"\n    image: x\n    init: true\n    networks:\n      default: {}\n    volumes:\n      - source: /project/lib/d\n        target: /d\n        type: bind\n  b:\n    environment:\n      A: \"1\"\n      B: \"2\"\n    hostname: b\n    image: x\n    init: true\n    networks:\n      default: {}\n    volumes:\n      - source: /project/lib/d\n        target: /d\n        type: bind\nnetworks:\n  default: {}\n"
@@ -140,11 +140,11 @@ fn a_service_extends_another_one() {
 
 #[test]
 fn files_are_included_with_their_own_directory_and_variables() {
-    let desk = Fixture::new("include: [db/compose.yaml, {path: more.yaml}]\nservices: {a: {image: x, depends_on: [db]}}")
+    let fixture = Fixture::new("include: [db/compose.yaml, {path: more.yaml}]\nservices: {a: {image: x, depends_on: [db]}}")
         .file("db/compose.yaml", "services: {db: {image: 'pg:$V', volumes: ['./d:/d']}}")
         .file("db/.env", "V=16\n")
         .file("more.yaml", "services: {c: {image: y}}");
-    let text = desk.config();
+    let text = fixture.config();
     assert!(
         text.contains("image: pg:16") && text.contains("/project/db/d"),
         "{text}"
@@ -162,9 +162,12 @@ fn files_are_included_with_their_own_directory_and_variables() {
 #[test]
 fn profiles_choose_services() {
     let text = "services:\n  a: {image: x}\n  b: {image: x, profiles: [debug]}\n  c: {image: x, profiles: [other], depends_on: {b: {condition: service_started, required: false}}}\n";
-    let names = |desk: Fixture| {
-        let wanted = desk.wanted().unwrap();
-        let names = wanted.services.into_iter().map(|service| service.spec.name);
+    let names = |fixture: Fixture| {
+        let desired = fixture.wanted().unwrap();
+        let names = desired
+            .services
+            .into_iter()
+            .map(|service| service.spec.name);
         names.collect::<Vec<_>>()
     };
     assert_eq!(names(Fixture::new(text)), ["shop_a"]);

@@ -11,7 +11,7 @@ use skep_proto::image::Digest;
 use skep_proto::network::Network;
 use skep_proto::spec::{FileUse, Mode, NetworkUse, Platform, ServiceSpec};
 
-use crate::desk::Fixture;
+use crate::fixture::Fixture;
 
 const FILES: &str = "services:\n  a: {image: x, networks: [n], depends_on: [b]}\n  b: {image: 'y:1'}\nnetworks: {n: {}}\n";
 
@@ -24,9 +24,9 @@ fn amd64() -> Platform {
 
 /// A cluster in which `text` was deployed, as a manager keeps it.
 fn deployed(text: &str) -> ExistingObjects {
-    let wanted = Fixture::new(text).wanted().unwrap();
+    let desired = Fixture::new(text).wanted().unwrap();
     let mut present = ExistingObjects::default();
-    let mut plan = plan(&wanted, &present).unwrap();
+    let mut plan = plan(&desired, &present).unwrap();
     for (number, spec) in (1..).zip(plan.networks.clone()) {
         let id = NetworkId::new(number);
         plan.made(&spec.name, id);
@@ -70,7 +70,7 @@ fn changed(plan: &Plan) -> Vec<(&str, bool)> {
 }
 
 #[test]
-fn on_an_empty_cluster_all_is_made_in_order() {
+fn on_an_empty_cluster_everything_is_created_in_order() {
     let plan = planned(FILES, &ExistingObjects::default());
     let networks: Vec<&str> = plan
         .networks
@@ -127,7 +127,7 @@ fn only_what_differs_is_changed() {
 }
 
 #[test]
-fn what_was_forced_or_scaled_by_hand() {
+fn manual_force_and_scale_changes_are_handled() {
     let mut present = deployed(FILES);
     let by_hand = |present: &mut ExistingObjects, at: usize, change: &dyn Fn(&mut ServiceSpec)| {
         let mut spec = (*present.services[at].spec).clone();
@@ -160,10 +160,10 @@ fn services_that_files_no_longer_name_are_left_over() {
 }
 
 #[test]
-fn what_must_be_there_and_is_not_is_refused() {
+fn missing_external_objects_are_refused() {
     let refused = |text: &str, present: &ExistingObjects| {
-        let wanted = Fixture::new(text).wanted().unwrap();
-        plan(&wanted, present).unwrap_err().to_string()
+        let desired = Fixture::new(text).wanted().unwrap();
+        plan(&desired, present).unwrap_err().to_string()
     };
     let external = "services: {a: {image: x, networks: [n]}}\nnetworks: {n: {external: true}}";
     let error = refused(external, &ExistingObjects::default());
@@ -247,8 +247,8 @@ fn a_secret_of_that_name_must_be_the_stacks_own_or_external() {
     let known = planned(FILED, &with(Some("shop")));
     assert!(known.files.iter().all(|it| it.present));
     let refused = |text: &str, present: &ExistingObjects| {
-        let wanted = Fixture::new(text).wanted().unwrap();
-        plan(&wanted, present).unwrap_err().to_string()
+        let desired = Fixture::new(text).wanted().unwrap();
+        plan(&desired, present).unwrap_err().to_string()
     };
     assert!(
         refused(FILED, &with(None)).contains("\"shop_s\" already exists and belongs to no stack")
@@ -270,7 +270,7 @@ fn used<I>(id: I, name: &str) -> FileUse<I> {
 }
 
 #[test]
-fn who_sees_services_alone_compares_them_and_makes_nothing() {
+fn a_services_only_client_compares_services_and_creates_nothing() {
     let whole = planned(FILED, &ExistingObjects::default());
     assert_eq!(whole.makes().as_deref(), Some("service \"shop_a\""));
     let mut spec = whole.services[0].wanted.spec.clone();
@@ -301,7 +301,7 @@ fn who_sees_services_alone_compares_them_and_makes_nothing() {
 }
 
 #[test]
-fn a_service_waits_for_what_is_behind_others_and_a_canary_for_nobody() {
+fn a_service_waits_for_indirect_dependencies_and_a_canary_does_not() {
     let files = "services:
   web: {image: x, depends_on: [api]}
   api: {image: x, depends_on: [db]}

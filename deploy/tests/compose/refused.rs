@@ -1,9 +1,9 @@
 //! Tests that invalid files are rejected with file, line, column and the next step.
 
-use crate::desk::{Fixture, try_service, web};
+use crate::fixture::{Fixture, try_service, web};
 
 #[test]
-fn keys_that_nobody_knows() {
+fn unknown_keys_are_refused() {
     for (lines, expected) in [
         (
             "enviroment: {}",
@@ -191,14 +191,14 @@ const VALUES: &[(&str, &str)] = &[
 ];
 
 #[test]
-fn values_that_cannot_be() {
+fn invalid_values_are_refused() {
     for (lines, expected) in VALUES {
         refused(lines, expected);
     }
 }
 
 #[test]
-fn files_that_cannot_be() {
+fn invalid_files_are_refused() {
     let shared = |section: &str, lines: &str| {
         let uses = match section {
             "networks" => "networks: [s]".to_owned(),
@@ -265,12 +265,12 @@ fn aliases_of_aliases_do_not_grow_without_bound() {
 }
 
 #[test]
-fn without_a_file_the_names_that_are_looked_for_are_told() {
-    let mut desk = Fixture::new("services: {a: {image: x}}");
-    desk.named.clear();
-    assert!(desk.project().is_ok(), "compose.yaml is found");
-    desk.files.clear();
-    let error = desk.project().unwrap_err();
+fn without_a_file_the_searched_names_are_listed() {
+    let mut fixture = Fixture::new("services: {a: {image: x}}");
+    fixture.named.clear();
+    assert!(fixture.project().is_ok(), "compose.yaml is found");
+    fixture.files.clear();
+    let error = fixture.project().unwrap_err();
     assert!(
         error.contains("compose.yaml, compose.yml") && error.contains("-c"),
         "{error}"

@@ -8,7 +8,7 @@ use skep_proto::spec::{
     PullPolicy, RestartCondition, Seccomp, ServiceSpec, UpdateOrder,
 };
 
-use crate::desk::{Fixture, service, web};
+use crate::fixture::{Fixture, service, web};
 
 fn spec(lines: &str) -> ServiceSpec {
     service(lines).spec
@@ -64,21 +64,21 @@ fn an_environment_is_a_map_or_a_list() {
         &[r#"env: ["A=1.10", "B=true", "C=", "D=0444"]"#],
     );
     container("environment: [A=x=y, B=]", &[r#"env: ["A=x=y", "B="]"#]);
-    let wanted = Fixture::new(&web("environment: [GIVEN, ABSENT]"))
+    let desired = Fixture::new(&web("environment: [GIVEN, ABSENT]"))
         .variable("GIVEN", "here")
         .wanted()
         .unwrap();
-    assert_eq!(wanted.services[0].spec.task.container.env, ["GIVEN=here"]);
+    assert_eq!(desired.services[0].spec.task.container.env, ["GIVEN=here"]);
 }
 
 #[test]
 fn files_of_variables_come_before_the_environment() {
-    let desk = Fixture::new(&web(
+    let fixture = Fixture::new(&web(
         "env_file: [one.env, {path: gone.env, required: false}, {path: raw.env, format: raw}]\nenvironment: {C: own}",
     ))
     .file("one.env", "# all\nexport A=1 # one\nB='$A'\nC=\"x\\ny ${A}\"\nD: 4\n")
     .file("raw.env", "E='$A'\n");
-    let env = desk
+    let env = fixture
         .wanted()
         .unwrap()
         .services
@@ -91,7 +91,7 @@ fn files_of_variables_come_before_the_environment() {
 }
 
 #[test]
-fn what_a_container_is_told() {
+fn container_settings_are_converted() {
     for (lines, expected) in [
         ("hostname: box", r#"hostname: Some("box")"#),
         ("user: '1000:1000'", r#"user: Some("1000:1000")"#),
@@ -155,8 +155,8 @@ fn what_a_container_is_told() {
 fn a_digest_stays_with_its_image() {
     let digest = format!("sha256:{}", "a".repeat(64));
     let text = format!("services: {{a: {{image: 'reg:5000/x:1@{digest}'}}}}");
-    let wanted = Fixture::new(&text).wanted().unwrap();
-    let image = &wanted.services[0].spec.task.container.image;
+    let desired = Fixture::new(&text).wanted().unwrap();
+    let image = &desired.services[0].spec.task.container.image;
     assert_eq!(image.name, "reg:5000/x:1");
     assert_eq!(image.digest.unwrap().to_string(), digest);
 }
@@ -220,8 +220,8 @@ fn ports_in_both_forms() {
 #[test]
 fn volumes_in_both_forms() {
     let text = "services:\n  web:\n    image: nginx\n    volumes:\n      - /anonymous\n      - kept:/kept:ro,nocopy\n      - ./here:/here\n      - /etc/x:/x:rslave\n      - {type: bind, source: ../up, target: /up, read_only: true, bind: {propagation: shared, recursive: disabled}}\n      - {type: volume, source: own, target: /own, volume: {subpath: in, labels: {l: m}}}\n      - {type: tmpfs, target: /mem, tmpfs: {size: 16m, mode: 0700}}\n    tmpfs: /run:size=1m,mode=755,nosuid,exec,uid=7\nvolumes:\n  kept: {labels: {k: v}, driver_opts: {type: nfs}}\n  own: {external: true}\n";
-    let wanted = Fixture::new(text).wanted().unwrap();
-    let mounts = &wanted.services[0].spec.task.container.mounts;
+    let desired = Fixture::new(text).wanted().unwrap();
+    let mounts = &desired.services[0].spec.task.container.mounts;
     let at = |target: &str| mounts.iter().find(|mount| mount.target == target).unwrap();
     let MountSource::Volume(anonymous) = &at("/anonymous").source else {
         panic!()
@@ -349,7 +349,7 @@ fn restarts_resources_and_placement() {
 }
 
 #[test]
-fn older_names_hold_where_deploy_is_silent() {
+fn legacy_keys_apply_when_deploy_omits_them() {
     let task = spec(
         "cpus: 1.5\nmem_limit: 1g\nmem_reservation: 64m\npids_limit: 5\nrestart: on-failure:2",
     )
@@ -397,16 +397,16 @@ fn logs_and_platforms() {
 }
 
 #[test]
-fn services_stand_behind_what_they_wait_for() {
+fn services_are_ordered_after_their_dependencies() {
     let text = "services:\n  a: {image: x, depends_on: {c: {condition: service_healthy}, d: {condition: service_completed_successfully}}}\n  b: {image: x, depends_on: [a]}\n  c: {image: x}\n  d: {image: x, deploy: {mode: replicated-job}}\n";
-    let wanted = Fixture::new(text).wanted().unwrap();
-    let names: Vec<&str> = wanted
+    let desired = Fixture::new(text).wanted().unwrap();
+    let names: Vec<&str> = desired
         .services
         .iter()
         .map(|service| service.spec.name.as_str())
         .collect();
     assert_eq!(names, ["shop_c", "shop_d", "shop_a", "shop_b"]);
-    let conditions: Vec<Condition> = wanted.services[2]
+    let conditions: Vec<Condition> = desired.services[2]
         .after
         .iter()
         .map(|after| after.condition)
@@ -415,11 +415,11 @@ fn services_stand_behind_what_they_wait_for() {
 }
 
 #[test]
-fn what_others_wait_for_the_end_of_is_a_job_unless_its_file_says_a_mode() {
+fn a_completion_dependency_is_a_job_unless_it_sets_a_mode() {
     let text = "x-deploy: &all {replicas: 2, update_config: {order: start-first}}\nservices:\n  once: {image: x, deploy: *all}\n  stays: {image: x, deploy: {mode: replicated}}\n  ends: {image: x, restart: 'no'}\n  web:\n    image: x\n    depends_on:\n      once: {condition: service_completed_successfully}\n      stays: {condition: service_completed_successfully}\n      ends: {condition: service_completed_successfully}\n";
-    let wanted = Fixture::new(text).wanted().unwrap();
+    let desired = Fixture::new(text).wanted().unwrap();
     let spec = |name: &str| {
-        let mut services = wanted.services.iter();
+        let mut services = desired.services.iter();
         services
             .find(|it| it.spec.name == name)
             .unwrap()

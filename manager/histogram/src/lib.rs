@@ -186,7 +186,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_value_is_told_within_a_quarter() {
+    fn a_value_is_accurate_within_a_quarter() {
         for value in (0..200).chain([1 << 20, (1 << 40) + 12_345, u64::MAX]) {
             let told = least(bucket(value) as u64);
             assert!(
@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn places_are_found_in_order() {
+    fn percentiles_are_ordered() {
         let mut histogram = Histogram::<()>::new();
         assert_eq!(histogram.percentile_stats().p50, 0);
         histogram.record_n(2, 90);

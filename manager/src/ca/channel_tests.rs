@@ -112,12 +112,15 @@ async fn serve(identity: &Identity) -> Running {
 }
 
 async fn who(channel: &Channel) -> Result<(Vec<u8>, Role), Status> {
-    let answer = CaClient::new(channel.clone())
+    let response = CaClient::new(channel.clone())
         .renew(v1::RenewRequest::default())
         .await?
         .into_inner();
-    let role = v1::Role::try_from(answer.role).unwrap().try_into().unwrap();
-    Ok((answer.chain.concat(), role))
+    let role = v1::Role::try_from(response.role)
+        .unwrap()
+        .try_into()
+        .unwrap();
+    Ok((response.chain.concat(), role))
 }
 
 async fn join(channel: &Channel) -> Code {
@@ -129,7 +132,7 @@ async fn join(channel: &Channel) -> Code {
 }
 
 #[tokio::test]
-async fn the_handler_reads_who_calls_and_in_which_role() {
+async fn the_handler_reads_the_caller_and_its_role() {
     let authority = root();
     let running = serve(&identity(&authority, node(1, Role::Manager))).await;
     for (id, role) in [(2, Role::Worker), (3, Role::Manager)] {
@@ -239,7 +242,7 @@ async fn a_replacement_that_does_not_fit_changes_nothing() {
 }
 
 #[tokio::test]
-async fn a_caller_without_a_certificate_reaches_only_what_is_for_everybody() {
+async fn a_caller_without_a_certificate_reaches_only_anonymous_services() {
     let authority = root();
     let running = serve(&identity(&authority, node(1, Role::Manager))).await;
     let token = JoinToken::new(&authority.certificate, [0; 16]);
@@ -293,7 +296,7 @@ async fn silent_callers_do_not_keep_others_out() {
 }
 
 #[tokio::test]
-async fn where_nobody_listens_the_reason_is_named() {
+async fn a_refused_connection_names_the_reason() {
     let free = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
     let address = free.local_addr().unwrap();
     drop(free);
@@ -357,8 +360,8 @@ async fn a_peer_that_lost_power_is_noticed_and_found_again() {
     let channel = connect_lazy(address, None, &ours, Duration::from_secs(2)).unwrap();
     who(&channel).await.unwrap();
     cut.send_replace(true);
-    let asked = tokio::time::timeout(DEADLINE, who(&channel)).await;
-    asked.expect("it is waited for in vain").unwrap_err();
+    let result = tokio::time::timeout(DEADLINE, who(&channel)).await;
+    result.expect("it is waited for in vain").unwrap_err();
     cut.send_replace(false);
     let begin = Instant::now();
     while let Err(status) = who(&channel).await {
@@ -440,7 +443,7 @@ async fn every_pair_of_nodes_meets_at_every_point_of_a_rotation() {
 }
 
 #[tokio::test]
-async fn what_another_root_crossed_is_not_trusted() {
+async fn a_cross_signature_by_another_root_is_not_trusted() {
     let (ours, theirs) = (root(), root());
     let next = NextRoot::after(&theirs);
     let running = serve(&identity(&ours, node(1, Role::Manager))).await;

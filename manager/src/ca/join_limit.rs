@@ -74,8 +74,8 @@ impl WaitQueue {
             for (from, _) in all.iter() {
                 *of.entry(*from).or_default() += 1;
             }
-            let most = of.values().max();
-            let oldest = all.iter().position(|(from, _)| of.get(from) == most);
+            let max = of.values().max();
+            let oldest = all.iter().position(|(from, _)| of.get(from) == max);
             drop(oldest.and_then(|at| all.remove(at)));
         }
         let (held, place) = oneshot::channel();
@@ -87,12 +87,12 @@ impl WaitQueue {
 /// Reads the whole request body into memory.
 async fn read_body(request: Request<Body>) -> Result<Request<Body>, Status> {
     let (head, body) = request.into_parts();
-    let said = Limited::new(body, PREFIX + MAX_JOIN_REQUEST_BYTES)
+    let collected = Limited::new(body, PREFIX + MAX_JOIN_REQUEST_BYTES)
         .collect()
         .await;
-    let wrong = |error| format!("a request to join is too large or was interrupted: {error}");
-    let said = said.map_err(|error| Status::out_of_range(wrong(error)))?;
-    Ok(Request::from_parts(head, Body::new(said)))
+    let invalid = |error| format!("a request to join is too large or was interrupted: {error}");
+    let collected = collected.map_err(|error| Status::out_of_range(invalid(error)))?;
+    Ok(Request::from_parts(head, Body::new(collected)))
 }
 
 fn busy() -> Status {
@@ -132,7 +132,7 @@ where
         let from = connection.map_or(Ipv4Addr::UNSPECIFIED.into(), |it| it.remote.ip());
         let (place, turns) = (self.waiting.enter(from), self.turns.clone());
         Box::pin(async move {
-            let answer = async {
+            let response = async {
                 let waits = async {
                     let request = read_body(request).await?;
                     Ok((request, turns.acquire().await))
@@ -146,8 +146,8 @@ where
                     Err(refused) => Ok(refused.into_http()),
                 }
             };
-            let answer = timeout(JOIN_TIMEOUT, answer).await;
-            answer.unwrap_or_else(|_| Ok(busy().into_http()))
+            let response = timeout(JOIN_TIMEOUT, response).await;
+            response.unwrap_or_else(|_| Ok(busy().into_http()))
         })
     }
 }
@@ -206,12 +206,12 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_few_newcomers_are_answered_at_once_and_every_node() {
+    async fn joins_within_the_limit_are_all_answered_at_once() {
         let deaf = NeverResponds::default();
-        let mut door = JoinLimiter::new(deaf.clone());
+        let mut limiter = JoinLimiter::new(deaf.clone());
         let mut calls = JoinSet::new();
         for _ in 0..2 * MAX_CONCURRENT {
-            calls.spawn(door.call(from(None)));
+            calls.spawn(limiter.call(from(None)));
         }
         for _ in 0..100 {
             yield_now().await;
@@ -222,19 +222,19 @@ mod tests {
             role: Role::Worker,
             cluster: ClusterId::new(1),
         };
-        calls.spawn(door.call(from(Some(node))));
+        calls.spawn(limiter.call(from(Some(node))));
         assert_eq!(deaf.0.load(Ordering::Relaxed), MAX_CONCURRENT + 1);
     }
 
     #[tokio::test]
-    async fn who_stalls_keeps_nobody_from_its_turn() {
+    async fn a_stalled_join_does_not_block_others() {
         let deaf = NeverResponds::default();
-        let mut door = JoinLimiter::new(deaf.clone());
+        let mut limiter = JoinLimiter::new(deaf.clone());
         let mut calls = JoinSet::new();
         for _ in 0..2 * MAX_WAITING {
-            calls.spawn(door.call(stalled()));
+            calls.spawn(limiter.call(stalled()));
         }
-        calls.spawn(door.call(from(None)));
+        calls.spawn(limiter.call(from(None)));
         for _ in 0..100 {
             yield_now().await;
         }
@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn a_crowd_gives_way_and_not_who_came_before_it_alone() {
+    fn a_flood_of_joins_does_not_evict_an_earlier_caller() {
         let waiting = WaitQueue::default();
         let [alone, crowd, last] = [1, 2, 3].map(|last| IpAddr::from([192, 0, 2, last]));
         let mut alone = waiting.enter(alone);

@@ -31,18 +31,18 @@ const MAX_RAFT_ID_ATTEMPTS: usize = 5;
 /// Handles join and renewal requests. Cheap to clone.
 #[derive(Clone)]
 pub struct CaService {
-    ring: RaftStore,
+    store: RaftStore,
 }
 
 impl CaService {
     /// Creates the service on a Raft store.
-    pub fn new(ring: RaftStore) -> Self {
-        Self { ring }
+    pub fn new(store: RaftStore) -> Self {
+        Self { store }
     }
 
     async fn read(&self) -> Result<(State, Arc<Cluster>), Status> {
         let state = self
-            .ring
+            .store
             .read()
             .await
             .map_err(|error| Status::unavailable(error.to_string()))?;
@@ -54,7 +54,7 @@ impl CaService {
     fn origin<T>(&self, request: &Request<T>) -> (Option<NodeId>, Option<IpAddr>) {
         let connection = request.extensions().get::<Connection>();
         let peer = connection.and_then(|it| it.peer);
-        let state = self.ring.stale();
+        let state = self.store.stale();
         let manager = |peer: &Peer| {
             state
                 .node(peer.node)
@@ -84,7 +84,7 @@ impl CaService {
     async fn seated(
         &self,
         caller: NodeId,
-        door: Option<SocketAddr>,
+        addr: Option<SocketAddr>,
     ) -> Result<(Arc<Node>, State), Status> {
         for _ in 0..MAX_RAFT_ID_ATTEMPTS {
             let (state, _) = self.read().await?;
@@ -92,11 +92,11 @@ impl CaService {
                 Status::permission_denied(format!("node {caller} is not a member of the cluster"))
             })?;
             let wants = node.spec.role == Role::Manager && node.manager.is_none();
-            let Some(door) = door.filter(|_| wants) else {
+            let Some(addr) = addr.filter(|_| wants) else {
                 return Ok((node, state));
             };
             // The node reports the address it had when it joined, which may have changed since.
-            let address = SocketAddr::new(node.address, door.port());
+            let address = SocketAddr::new(node.address, addr.port());
             let raft = RaftId(rand::random());
             let entry = Entry {
                 changes: vec![Change::PutNode(Arc::new(Node {
@@ -105,7 +105,7 @@ impl CaService {
                 }))],
                 ..Entry::default()
             };
-            let proposed = self.ring.propose(entry).await;
+            let proposed = self.store.propose(entry).await;
             proposed.map_err(|error| Status::unavailable(error.to_string()))?;
         }
         Err(Status::unavailable(
@@ -130,12 +130,12 @@ impl CaService {
             if let Some(why) = refused.filter(|_| granted.role == Role::Manager) {
                 return Err(Status::failed_precondition(why));
             }
-            let told = message.address.as_deref();
-            let told = told
+            let claimed = message.address.as_deref();
+            let claimed = claimed
                 .map(|bytes| wire::address(bytes, "address"))
                 .transpose()
                 .map_err(malformed)?;
-            let address = told.or(from).ok_or_else(|| {
+            let address = claimed.or(from).ok_or_else(|| {
                 Status::invalid_argument(
                     "the address of this node is not known; specify it with --advertise-addr",
                 )
@@ -143,13 +143,13 @@ impl CaService {
             let port = wire::network_port(message.port, "port").map_err(malformed)?;
             let node = new_node(id, granted.role, message, SocketAddr::new(address, port));
             let changes = vec![Change::PutNode(Arc::new(node))];
-            let outcome = self.ring.command(request, Answer::Node(id), changes).await;
+            let outcome = self.store.command(request, Answer::Node(id), changes).await;
             let outcome = outcome.map_err(|error| Status::unavailable(error.to_string()))?;
             if let Some(dropped) = outcome.dropped.first() {
                 return Err(Status::failed_precondition(dropped.reason.to_string()));
             }
         }
-        let state = self.ring.stale();
+        let state = self.store.stale();
         let made = match state.answered(request).map(|it| &it.answer) {
             Some(Answer::Node(id)) => state.node(*id).cloned(),
             _ => None,
@@ -268,8 +268,8 @@ impl Ca for CaService {
             .ok_or_else(|| Status::unauthenticated("only a node can renew its certificate"))?;
         let malformed = |error: WireError| Status::invalid_argument(error.to_string());
         let message = request.into_inner();
-        let door = wire::optional(message.door, "door").map_err(malformed)?;
-        let (node, state) = self.seated(caller, door).await?;
+        let addr = wire::optional(message.door, "door").map_err(malformed)?;
+        let (node, state) = self.seated(caller, addr).await?;
         let cluster = cluster(&state)?;
         // Until it has left the Raft group, other nodes still connect to it as a manager.
         let role = match node.manager {

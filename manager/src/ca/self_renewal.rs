@@ -37,7 +37,7 @@ pub enum SelfRenewalError {
     Sign(#[from] CaError),
 }
 
-/// Issues new credentials for the manager with the Raft id `raft`, based on `state`, to replace `held`, which are
+/// Issues new credentials for the manager with the Raft id `raft`, based on `state`, to replace `credentials`, which are
 /// invalid at `now`.
 ///
 /// # Errors
@@ -45,11 +45,11 @@ pub enum SelfRenewalError {
 pub fn renew_own_certificate(
     state: &State,
     raft: RaftId,
-    held: &Credentials,
+    credentials: &Credentials,
     now: SystemTime,
 ) -> Result<Credentials, SelfRenewalError> {
     let cluster = state.cluster().ok_or(SelfRenewalError::Unknown)?;
-    let former = held.chain.first().ok_or(IdentityError::Empty)?;
+    let former = credentials.chain.first().ok_or(IdentityError::Empty)?;
     let peer = former_peer(cluster, former).ok_or(SelfRenewalError::Unknown)?;
     let node = state.node(peer.node).filter(|node| {
         let manager = node.manager.as_ref();

@@ -51,7 +51,7 @@ impl Control {
 
     fn all_find_a_place(&self, state: &State, node: &Node) -> Result<(), Status> {
         let seen = self.live.seen(Instant::now(), state.meta().looked);
-        let left = unschedulable_after_drain(state, &seen, self.ring.now(), node.id);
+        let left = unschedulable_after_drain(state, &seen, self.store.now(), node.id);
         let Some((_, why)) = left.first() else {
             return Ok(());
         };

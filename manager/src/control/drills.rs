@@ -32,7 +32,7 @@ pub(super) struct DrillArgs {
     pub(super) kind: DrillKind,
     pub(super) target: Option<String>,
     pub(super) fill: Option<Fill>,
-    pub(super) lasts: Duration,
+    pub(super) duration: Duration,
     pub(super) lease: Duration,
     pub(super) asked_on: Option<NodeId>,
 }
@@ -41,47 +41,47 @@ impl Control {
     /// Returns what a drill would affect, and the state that this was computed from.
     pub(super) async fn look_at_drill(
         &self,
-        asked: &DrillArgs,
+        request: &DrillArgs,
     ) -> Result<(State, DrillOptions, DrillImpact), Status> {
-        check_limits(asked)?;
+        check_limits(request)?;
         let state = self.read().await?;
         self.known(&state, Feature::Drills)?;
-        let wish = DrillOptions {
-            kind: asked.kind,
-            target: match &asked.target {
-                Some(text) => Some(target(&state, asked.kind, text)?),
+        let options = DrillOptions {
+            kind: request.kind,
+            target: match &request.target {
+                Some(text) => Some(target(&state, request.kind, text)?),
                 None => None,
             },
-            fill: asked.fill.unwrap_or_default(),
-            lasts: asked.lasts,
-            asked_on: asked.asked_on,
+            fill: request.fill.unwrap_or_default(),
+            lasts: request.duration,
+            asked_on: request.asked_on,
             leader: self.me,
-            voters: self.ring.voters(&state),
+            voters: self.store.voters(&state),
         };
-        let found = self.drilled(&state, &wish).ok_or_else(|| {
-            Status::failed_precondition(match wish.target {
+        let found = self.drilled(&state, &options).ok_or_else(|| {
+            Status::failed_precondition(match options.target {
                 Some(Target::Service(_)) => "no task of this service is running".to_owned(),
-                _ => format!("there is no target for a drill of kind {}", wish.kind),
+                _ => format!("there is no target for a drill of kind {}", options.kind),
             })
         })?;
-        Ok((state, wish, found))
+        Ok((state, options, found))
     }
 
-    fn drilled(&self, state: &State, wish: &DrillOptions) -> Option<DrillImpact> {
+    fn drilled(&self, state: &State, options: &DrillOptions) -> Option<DrillImpact> {
         let seen = self.live.seen(Instant::now(), state.meta().looked);
-        assess_drill(state, &seen, self.ring.now(), wish)
+        assess_drill(state, &seen, self.store.now(), options)
     }
 
     /// Returns what a drill that has already started affects.
     fn taken(&self, state: &State, drill: &Drill) -> (DrillOptions, DrillImpact) {
-        let wish = DrillOptions {
+        let options = DrillOptions {
             kind: drill.kind,
             target: Some(drill.task.map_or(Target::Node(drill.node), Target::Task)),
             fill: drill.fill.unwrap_or_default(),
             lasts: drill.lasts,
             asked_on: None,
             leader: drill.node,
-            voters: self.ring.voters(state),
+            voters: self.store.voters(state),
         };
         let gone = || DrillImpact {
             node: drill.node,
@@ -94,29 +94,29 @@ impl Control {
         let found = DrillImpact {
             target: drill.target.clone(),
             refusals: Vec::new(),
-            ..self.drilled(state, &wish).unwrap_or_else(gone)
+            ..self.drilled(state, &options).unwrap_or_else(gone)
         };
-        (wish, found)
+        (options, found)
     }
 
     /// Starts a drill, or rejects it with all reasons. A repeated request returns the same drill.
-    pub(super) async fn drill_begun(
+    pub(super) async fn create_drill(
         &self,
         request: RequestId,
-        asked: &DrillArgs,
+        req: &DrillArgs,
     ) -> Result<(Arc<Drill>, State, DrillOptions, DrillImpact), Status> {
         let state = self.read().await?;
         if let Some(drill) = answered(&state, request)? {
             // Its target may be gone by now, such as a killed task.
-            let (wish, found) = self.taken(&state, &drill);
-            return Ok((drill, state, wish, found));
+            let (options, found) = self.taken(&state, &drill);
+            return Ok((drill, state, options, found));
         }
-        let (_, wish, found) = self.look_at_drill(asked).await?;
+        let (_, options, found) = self.look_at_drill(req).await?;
         if !found.refusals.is_empty() {
             let target = &found.target;
             return Err(Status::failed_precondition(format!(
                 "cannot start the drill {} of {target}: {}",
-                wish.kind,
+                options.kind,
                 found.refusals.join("; ")
             )));
         }
@@ -124,20 +124,20 @@ impl Control {
         let drill = Drill {
             id,
             version: 0,
-            kind: wish.kind,
+            kind: options.kind,
             node: found.node,
             task: found.task,
-            fill: (wish.kind == DrillKind::Disk).then_some(wish.fill),
+            fill: (options.kind == DrillKind::Disk).then_some(options.fill),
             target: found.target.clone(),
             by: actor::current_actor(),
             begun: wall_time(),
-            begun_at: self.ring.now(),
+            begun_at: self.store.now(),
             fuse: START_DELAY,
-            lasts: match wish.kind.lasts() {
-                true => asked.lasts,
+            lasts: match options.kind.lasts() {
+                true => req.duration,
                 false => Duration::ZERO,
             },
-            lease: asked.lease,
+            lease: req.lease,
             services: found.services.iter().map(|it| it.id).collect(),
             obeyed: None,
             end: None,
@@ -145,11 +145,11 @@ impl Control {
         let change = Change::PutDrill(Arc::new(drill));
         self.commit(request, Answer::Drill(id), vec![change])
             .await?;
-        let now = self.ring.stale();
+        let now = self.store.stale();
         let drill = answered(&now, request)?.ok_or_else(|| {
             Status::unavailable("the result is not known to this manager yet; try again")
         })?;
-        Ok((drill, now, wish, found))
+        Ok((drill, now, options, found))
     }
 
     /// Ends a drill. One that has already ended is unchanged.
@@ -179,7 +179,7 @@ impl Control {
             }
             let drill = match reference {
                 Some(reference) => one(&state, reference)?,
-                None => running(&state, self.ring.now())?,
+                None => running(&state, self.store.now())?,
             };
             if drill.end.is_some() {
                 return Ok(drill);
@@ -191,12 +191,12 @@ impl Control {
                 report: report.clone(),
             });
             let change = Change::PutDrill(Arc::new(ended));
-            let answer = Answer::Drill(drill.id);
-            match self.commit(request, answer, vec![change]).await {
+            let response = Answer::Drill(drill.id);
+            match self.commit(request, response, vec![change]).await {
                 Err(status) if status.code() == Code::Aborted => continue,
                 other => other?,
             };
-            let now = self.ring.stale();
+            let now = self.store.stale();
             return Ok(now.drill(drill.id).cloned().unwrap_or(drill));
         }
         Err(Status::aborted(
@@ -228,32 +228,33 @@ pub(super) fn standing(drill: &Drill, now: ClusterTime) -> &'static str {
     }
 }
 
-fn check_limits(asked: &DrillArgs) -> Result<(), Status> {
+fn check_limits(request: &DrillArgs) -> Result<(), Status> {
     let invalid = |text: String| Err(Status::invalid_argument(text));
-    if asked.kind.lasts() && !(Duration::from_secs(1)..=MAX_DURATION).contains(&asked.lasts) {
+    if request.kind.lasts() && !(Duration::from_secs(1)..=MAX_DURATION).contains(&request.duration)
+    {
         return invalid(format!(
             "--for {:?}: the duration must be between 1 s and {} s",
-            asked.lasts,
+            request.duration,
             MAX_DURATION.as_secs()
         ));
     }
-    let fill = asked.fill.unwrap_or_default();
-    if asked.kind == DrillKind::Disk && fill.shared && fill.reserve < MIN_RESERVE {
+    let fill = request.fill.unwrap_or_default();
+    if request.kind == DrillKind::Disk && fill.shared && fill.reserve < MIN_RESERVE {
         return invalid(format!(
             "--allow-shared: use --reserve to leave at least {} MiB free for the system",
             MIN_RESERVE >> 20
         ));
     }
-    let least = asked
-        .lasts
+    let least = request
+        .duration
         .saturating_add(START_DELAY)
         .saturating_add(LEASE_MARGIN);
-    if !(least..=MAX_LEASE).contains(&asked.lease) {
+    if !(least..=MAX_LEASE).contains(&request.lease) {
         return invalid(format!(
             "a drill that lasts for {:?} cannot be watched for {:?}: watch it for at least {least:?} and at most \
              {} s (--max-recovery)",
-            asked.lasts,
-            asked.lease,
+            request.duration,
+            request.lease,
             MAX_LEASE.as_secs()
         ));
     }

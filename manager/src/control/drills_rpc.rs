@@ -41,7 +41,7 @@ fn known<T>(read: Result<T, wire::WireError>) -> Result<T, Status> {
     read.map_err(|error| errors::malformed(&error))
 }
 
-fn asked(message: &v1::DrillRequest) -> Result<DrillArgs, Status> {
+fn drill_args(message: &v1::DrillRequest) -> Result<DrillArgs, Status> {
     Ok(DrillArgs {
         kind: known(wire::enumeration::<v1::DrillKind, DrillKind>(
             message.kind,
@@ -49,7 +49,7 @@ fn asked(message: &v1::DrillRequest) -> Result<DrillArgs, Status> {
         ))?,
         target: message.target.clone(),
         fill: message.fill.map(Into::into),
-        lasts: Duration::from_millis(message.lasts_ms),
+        duration: Duration::from_millis(message.lasts_ms),
         lease: Duration::from_millis(message.lease_ms),
         asked_on: match message.asked_on.is_empty() {
             true => None,
@@ -63,9 +63,9 @@ impl v1::drills_server::Drills for Control {
     type WatchDrillStream = DrillSnapshotStream;
 
     async fn plan_drill(&self, request: Request<v1::DrillRequest>) -> RpcResult<v1::DrillPlan> {
-        let asked = asked(&request.into_inner())?;
-        let (state, wish, drilled) = self.look_at_drill(&asked).await?;
-        Ok(Response::new(plan(&state, &wish, drilled)))
+        let req = drill_args(&request.into_inner())?;
+        let (state, options, drilled) = self.look_at_drill(&req).await?;
+        Ok(Response::new(plan(&state, &options, drilled)))
     }
 
     async fn begin_drill(
@@ -74,10 +74,11 @@ impl v1::drills_server::Drills for Control {
     ) -> RpcResult<v1::BeginDrillAnswer> {
         let message = request.into_inner();
         let id = known(wire::request_id(&message.request))?;
-        let (drill, state, wish, drilled) = self.drill_begun(id, &asked(&message)?).await?;
+        let (drill, state, options, drilled) =
+            self.create_drill(id, &drill_args(&message)?).await?;
         Ok(Response::new(v1::BeginDrillAnswer {
             drill: Some((&*drill).into()),
-            plan: Some(plan(&state, &wish, drilled)),
+            plan: Some(plan(&state, &options, drilled)),
         }))
     }
 
@@ -87,7 +88,7 @@ impl v1::drills_server::Drills for Control {
     ) -> RpcResult<DrillSnapshotStream> {
         let id = known(wire::id::<DrillId>(&request.into_inner().id, "id"))?;
         self.read().await?;
-        Ok(Response::new(self.drill_pictures(id)))
+        Ok(Response::new(self.drill_snapshots(id)))
     }
 
     async fn end_drill(
@@ -111,7 +112,7 @@ impl v1::drills_server::Drills for Control {
     ) -> RpcResult<v1::ListDrillsAnswer> {
         let message = request.into_inner();
         let (state, drills) = self.drills_kept(message.reference.as_deref()).await?;
-        let now = self.ring.now();
+        let now = self.store.now();
         let entries = drills.iter().map(|drill| v1::DrillEntry {
             drill: Some((&**drill).into()),
             state: word(drill, now).to_owned(),
@@ -124,16 +125,16 @@ impl v1::drills_server::Drills for Control {
 }
 
 impl Control {
-    fn drill_pictures(&self, id: DrillId) -> DrillSnapshotStream {
+    fn drill_snapshots(&self, id: DrillId) -> DrillSnapshotStream {
         let (sender, receiver) = mpsc::channel(SNAPSHOT_BUFFER);
         let control = self.clone();
         tokio::spawn(async move {
-            let ended = tokio::select! {
-                ended = control.send_drill(id, &sender) => ended,
+            let result = tokio::select! {
+                result = control.send_drill(id, &sender) => result,
                 () = control.live.ended() => Some(forward::no_leader()),
                 () = sender.closed() => None,
             };
-            if let Some(status) = ended {
+            if let Some(status) = result {
                 // The send fails only if the watcher is gone.
                 drop(sender.send(Err(status)).await);
             }
@@ -146,7 +147,7 @@ impl Control {
         id: DrillId,
         sender: &mpsc::Sender<Result<v1::DrillPicture, Status>>,
     ) -> Option<Status> {
-        let (mut changes, mut live) = (self.ring.watch(), self.live.watch());
+        let (mut changes, mut live) = (self.store.watch(), self.live.watch());
         let mut told = newest(&changes.borrow().state).map(|it| it.0);
         loop {
             let state = changes.borrow_and_update().state.clone();
@@ -156,13 +157,13 @@ impl Control {
                     "the drill is not kept in the history any more",
                 ));
             };
-            let mut picture = self.drill_picture(&state, drill);
+            let mut snapshot = self.drill_snapshot(&state, drill);
             // Timestamp the snapshot with the time of the new event, not the time it was observed.
             if let Some((place, at)) = newest(&state).filter(|it| Some(it.0) > told) {
                 told = Some(place);
-                picture.at_ms = at.unix_millis();
+                snapshot.at_ms = at.unix_millis();
             }
-            sender.send(Ok(picture)).await.ok()?;
+            sender.send(Ok(snapshot)).await.ok()?;
             if drill.end.is_some() {
                 return None;
             }
@@ -175,7 +176,7 @@ impl Control {
         }
     }
 
-    fn drill_picture(&self, state: &State, drill: &Drill) -> v1::DrillPicture {
+    fn drill_snapshot(&self, state: &State, drill: &Drill) -> v1::DrillPicture {
         let seen = self.live.seen(Instant::now(), state.meta().looked);
         let services = drill.services.iter().filter_map(|id| state.service(*id));
         let networks: BTreeSet<_> = services
@@ -235,13 +236,13 @@ fn touched(it: &AffectedService) -> v1::DrilledService {
     }
 }
 
-fn plan(state: &State, wish: &DrillOptions, drilled: DrillImpact) -> v1::DrillPlan {
+fn plan(state: &State, options: &DrillOptions, drilled: DrillImpact) -> v1::DrillPlan {
     v1::DrillPlan {
-        kind: v1::DrillKind::from(wish.kind).into(),
+        kind: v1::DrillKind::from(options.kind).into(),
         node: drilled.node.to_bytes(),
         node_name: name(state, drilled.node),
-        steps: steps(state, wish, &drilled),
-        doors: endpoints(state, wish, &drilled),
+        steps: steps(state, options, &drilled),
+        doors: endpoints(state, options, &drilled),
         task: drilled.task.map(WireId::to_bytes),
         target: drilled.target,
         tasks: drilled.tasks,
@@ -252,8 +253,8 @@ fn plan(state: &State, wish: &DrillOptions, drilled: DrillImpact) -> v1::DrillPl
 
 /// Returns the endpoints at which to probe the services during the drill: on every node that is up, except one that is
 /// cut off.
-fn endpoints(state: &State, wish: &DrillOptions, drilled: &DrillImpact) -> Vec<v1::DrillDoor> {
-    let there = |id: NodeId| !wish.kind.cuts() || id != drilled.node;
+fn endpoints(state: &State, options: &DrillOptions, drilled: &DrillImpact) -> Vec<v1::DrillDoor> {
+    let there = |id: NodeId| !options.kind.cuts() || id != drilled.node;
     let up = |state| state == NodeState::Up;
     let up = state
         .nodes()

@@ -54,10 +54,10 @@ pub fn check(outcome: &Outcome) -> Result<(), Status> {
     outcome
         .dropped
         .first()
-        .map_or(Ok(()), |dropped| Err(misfit(&dropped.reason)))
+        .map_or(Ok(()), |dropped| Err(apply_status(&dropped.reason)))
 }
 
-fn misfit(reason: &ApplyError) -> Status {
+fn apply_status(reason: &ApplyError) -> Status {
     let code = match reason {
         // A concurrent change took the value that the manager chose; a retry chooses another.
         ApplyError::Stale { .. } | ApplyError::NumberTaken { .. } | ApplyError::Overlaps { .. } => {

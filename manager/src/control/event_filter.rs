@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn one_key_is_either_and_several_are_all() {
+    fn filters_match_any_value_of_every_key() {
         let task = event(
             EventKind::Task,
             Action::Failed,
@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn docker_words_find_what_happens_to_a_node() {
+    fn docker_filter_names_match_node_events() {
         for (action, word) in [
             (Action::Join, "create"),
             (Action::Leave, "remove"),
@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_known_is_refused_with_what_is() {
+    fn an_unknown_filter_is_refused_with_the_valid_ones() {
         for (key, value, words) in [
             ("container", "x", "filtered by type, event"),
             ("type", "pod", "one of cluster, node"),

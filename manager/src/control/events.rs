@@ -73,7 +73,10 @@ fn moment(message: Option<v1::Moment>) -> Option<Moment> {
 
 impl Control {
     /// Starts a stream of the events that the request selects.
-    pub(super) async fn tell(&self, request: v1::EventsRequest) -> Result<EventStream, Status> {
+    pub(super) async fn event_stream(
+        &self,
+        request: v1::EventsRequest,
+    ) -> Result<EventStream, Status> {
         super::limits::filters("--filter", request.filters.iter().map(|it| &it.key))?;
         super::limits::filters("--filter", request.filters.iter().map(|it| &it.value))?;
         let pairs = request.filters.into_iter().map(|it| (it.key, it.value));
@@ -140,17 +143,17 @@ impl Control {
         gone: Option<u64>,
         sender: &mpsc::Sender<Result<v1::EventsAnswer, Status>>,
     ) -> StreamEnd {
-        let mut changes = self.ring.watch();
+        let mut changes = self.store.watch();
         let mut gone = gone;
         loop {
             let state = changes.borrow_and_update().state.clone();
             let mut answers: Vec<Answer> = gone.take().map(Answer::Gone).into_iter().collect();
             let more = reader.look(&state, &mut answers);
-            for answer in answers {
-                let answer = v1::EventsAnswer {
-                    answer: Some(answer),
+            for response in answers {
+                let response = v1::EventsAnswer {
+                    answer: Some(response),
                 };
-                if sender.send(Ok(answer)).await.is_err() {
+                if sender.send(Ok(response)).await.is_err() {
                     return StreamEnd::Done;
                 }
             }
@@ -171,7 +174,7 @@ impl Control {
                     return StreamEnd::With(Status::unavailable("this node is no longer a manager"));
                 },
                 () = tokio::time::sleep(pause) => {
-                    if pause == QUORUM_CHECK_INTERVAL && let Err(error) = self.ring.read().await {
+                    if pause == QUORUM_CHECK_INTERVAL && let Err(error) = self.store.read().await {
                         return StreamEnd::With(errors::not_read(&error));
                     }
                 }

@@ -92,7 +92,7 @@ impl Control {
             content: Some(content),
         };
         self.commit(request, Answer::File(id), vec![change]).await?;
-        answered(&self.ring.stale(), request)?.ok_or_else(|| {
+        answered(&self.store.stale(), request)?.ok_or_else(|| {
             Status::unavailable("the result is not known on this manager yet; try again")
         })
     }
@@ -120,38 +120,38 @@ impl Control {
 
     /// Replaces the content of a secret or config. Identical content changes nothing, except that a rolling rotation
     /// updates the services that do not have it yet.
-    pub(super) async fn rotate(&self, asked: RotateOptions) -> Result<RotateOutcome, Status> {
+    pub(super) async fn rotate(&self, request: RotateOptions) -> Result<RotateOutcome, Status> {
         for _ in 0..MAX_ATTEMPTS {
             let state = self.read().await?;
-            let file = match answered(&state, asked.request)? {
+            let file = match answered(&state, request.request)? {
                 Some(id) => state.file(id).cloned(),
                 None => None,
             };
             let known = file.is_some();
             let file = match file {
                 Some(file) => file,
-                None => resolve::file(&state, asked.kind, &asked.reference)?,
+                None => resolve::file(&state, request.kind, &request.reference)?,
             };
-            fits(asked.kind, &file.spec.name, &asked.content)?;
-            if let Some(labels) = &asked.labels {
+            fits(request.kind, &file.spec.name, &request.content)?;
+            if let Some(labels) = &request.labels {
                 validate::file_labels(labels, Some(&file.spec.labels))
                     .map_err(|error| errors::invalid(&error))?;
             }
             if file.spec.template {
-                readable(asked.kind, &file.spec.name, &asked.content)?;
+                readable(request.kind, &file.spec.name, &request.content)?;
             }
             if !known {
-                check_user_templates(&state, file.id, &asked)?;
+                check_user_templates(&state, file.id, &request)?;
             }
-            let same = state.content(file.id, file.newest()) == Some(&asked.content);
-            let labelled = asked
+            let same = state.content(file.id, file.newest()) == Some(&request.content);
+            let labelled = request
                 .labels
                 .as_ref()
                 .is_none_or(|it| *it == file.spec.labels);
             let as_asked = same && labelled;
-            let rolls = asked.rotation == Rotation::Rolling;
-            if asked.run == RunMode::Try {
-                let rolled = rolls && !behind(&state, file.id, &asked.changing).is_empty();
+            let rolls = request.rotation == Rotation::Rolling;
+            if request.run == RunMode::Try {
+                let rolled = rolls && !behind(&state, file.id, &request.changing).is_empty();
                 return Ok(RotateOutcome {
                     unchanged: as_asked && !rolled,
                     services: users(&state, file.id),
@@ -159,21 +159,21 @@ impl Control {
                 });
             }
             if rolls && !known {
-                check_no_held_update(&state, file.id, &asked)?;
+                check_no_held_update(&state, file.id, &request)?;
             }
             if !known && !as_asked {
-                let change = renewed(&state, &file, &asked, same);
-                let answer = Answer::File(file.id);
-                match self.commit(asked.request, answer, vec![change]).await {
+                let change = renewed(&state, &file, &request, same);
+                let response = Answer::File(file.id);
+                match self.commit(request.request, response, vec![change]).await {
                     Err(status) if status.code() == Code::Aborted => continue,
                     other => other?,
                 };
             }
             let rolled = match rolls {
-                true => self.roll_out(file.id, &asked.changing).await?,
+                true => self.roll_out(file.id, &request.changing).await?,
                 false => 0,
             };
-            let now = self.ring.stale();
+            let now = self.store.stale();
             let file = now.file(file.id).cloned().unwrap_or(file);
             return Ok(RotateOutcome {
                 unchanged: !known && as_asked && rolled == 0,
@@ -183,7 +183,7 @@ impl Control {
         }
         Err(Status::aborted(format!(
             "{} \"{}\" is being changed concurrently; try again",
-            asked.kind, asked.reference
+            request.kind, request.reference
         )))
     }
 
@@ -191,9 +191,9 @@ impl Control {
     /// of services updated.
     async fn roll_out(&self, id: FileId, changing: &[ServiceId]) -> Result<usize, Status> {
         let mut rolled = 0;
-        for service in behind(&self.ring.stale(), id, changing) {
+        for service in behind(&self.store.stale(), id, changing) {
             for tried in 1..=MAX_ATTEMPTS {
-                let state = self.read().await?.at(self.ring.now());
+                let state = self.read().await?.at(self.store.now());
                 let old = state.service(service).filter(|it| it.removed.is_none());
                 let Some(new) = old.and_then(|old| repinned(&state, old, id)) else {
                     break;
@@ -204,7 +204,7 @@ impl Control {
                     changes: vec![Change::PutService(Arc::new(new))],
                     ..Entry::default()
                 };
-                let outcome = self.ring.propose(entry).await;
+                let outcome = self.store.propose(entry).await;
                 let outcome = outcome.map_err(|error| errors::not_committed(&error))?;
                 match errors::check(&outcome) {
                     Err(status) if status.code() == Code::Aborted && tried < MAX_ATTEMPTS => {
@@ -221,21 +221,21 @@ impl Control {
 }
 
 /// Returns the change that gives the file new content, or only new labels.
-fn renewed(state: &State, old: &File, asked: &RotateOptions, same: bool) -> Change {
+fn renewed(state: &State, old: &File, request: &RotateOptions, same: bool) -> Change {
     let mut file = File {
         updated: wall_time(),
         ..File::clone(old)
     };
-    if let Some(labels) = &asked.labels {
+    if let Some(labels) = &request.labels {
         file.spec.labels.clone_from(labels);
     }
     if !same {
         let number = old.newest().saturating_add(1);
         // Only a stack deploy sends labels with a content.
-        let deploys = asked.rotation == Rotation::Rolling && asked.labels.is_some();
+        let deploys = request.rotation == Rotation::Rolling && request.labels.is_some();
         file.revisions.push(FileRevision {
             keeps_previous: deploys && level::reached(state, Feature::RollbackTargets).is_ok(),
-            ..revision(number, &asked.content, asked.rotation)
+            ..revision(number, &request.content, request.rotation)
         });
         while file.revisions.len() > FILE_REVISIONS_KEPT {
             let oldest = file.revisions.first().map_or(0, |it| it.number);
@@ -247,7 +247,7 @@ fn renewed(state: &State, old: &File, asked: &RotateOptions, same: bool) -> Chan
     }
     Change::PutFile {
         file: Arc::new(file),
-        content: (!same).then(|| asked.content.clone()),
+        content: (!same).then(|| request.content.clone()),
     }
 }
 
@@ -282,11 +282,11 @@ pub(super) fn check_templates(state: &State, spec: &ServiceSpec) -> Result<(), S
 
 /// Checks that the templates of every service that uses a file still render with the new content. Skips the services
 /// that are updated next, and their jobs.
-fn check_user_templates(state: &State, id: FileId, asked: &RotateOptions) -> Result<(), Status> {
+fn check_user_templates(state: &State, id: FileId, request: &RotateOptions) -> Result<(), Status> {
     let users = state.users_of_file(id);
-    let mut users = users.filter(|it| !changes_next(state, it, &asked.changing));
+    let mut users = users.filter(|it| !changes_next(state, it, &request.changing));
     users.try_for_each(|service| {
-        check_templates_with(state, &service.spec, Some((id, &asked.content))).map_err(|status| {
+        check_templates_with(state, &service.spec, Some((id, &request.content))).map_err(|status| {
             let (name, reason) = (&service.spec.name, status.message());
             Status::invalid_argument(format!(
                 "service \"{name}\" cannot use the new content: {reason}"
@@ -340,10 +340,10 @@ fn changes_next(state: &State, service: &Service, changing: &[ServiceId]) -> boo
 
 /// A rolling rotation also rolls out the rest of a service's newest spec. Rejects it if that would promote an undecided
 /// canary or resume an update that a user paused.
-fn check_no_held_update(state: &State, id: FileId, asked: &RotateOptions) -> Result<(), Status> {
+fn check_no_held_update(state: &State, id: FileId, request: &RotateOptions) -> Result<(), Status> {
     let newest = state.file(id).map_or(0, |file| file.newest());
-    let same = state.content(id, newest) == Some(&asked.content);
-    for service in rolled(state, id, &asked.changing).filter(|it| !same || lags(state, it, id)) {
+    let same = state.content(id, newest) == Some(&request.content);
+    for service in rolled(state, id, &request.changing).filter(|it| !same || lags(state, it, id)) {
         let by_hand = |it: &Update| it.failed.is_empty() && it.waits_for().is_none();
         let (has, on, back) = match service.unfinished() {
             Some(it) if it.canary_of().is_some() => ("a canary", "promote", "abort"),

@@ -86,7 +86,7 @@ impl Control {
         limits::check(FILTERS, "changing", message.changing.len())?;
         let changing = message.changing.iter();
         let changing = changing.map(|id| wire::id(id, "changing"));
-        let asked = RotateOptions {
+        let request = RotateOptions {
             request: known(wire::request_id(&message.request))?,
             kind: kind(message.kind)?,
             reference: message.reference,
@@ -99,13 +99,13 @@ impl Control {
             labels: message.labels.map(|it| BTreeMap::from_iter(it.labels)),
             changing: known(changing.collect())?,
         };
-        let rotated = self.rotate(asked).await?;
+        let rotated = self.rotate(request).await?;
         Ok(v1::RotateFileAnswer {
             id: Some(rotated.file.id.into()),
             revision: rotated.file.newest(),
             unchanged: rotated.unchanged,
             services: rotated.services,
-            behind: behind(&self.ring.stale(), &rotated.file),
+            behind: behind(&self.store.stale(), &rotated.file),
         })
     }
 }

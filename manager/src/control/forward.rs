@@ -37,16 +37,16 @@ pub const FORWARDED_NODE: &str = "skep-forwarded-node";
 #[derive(Clone)]
 pub struct Forward<S> {
     inner: S,
-    standing: watch::Receiver<LeaderState>,
+    leader_state: watch::Receiver<LeaderState>,
     peers: Peers,
 }
 
 impl<S> Forward<S> {
     /// Serves calls with `inner` while this manager is the leader, and forwards them otherwise.
-    pub fn new(inner: S, standing: watch::Receiver<LeaderState>, peers: Peers) -> Self {
+    pub fn new(inner: S, leader_state: watch::Receiver<LeaderState>, peers: Peers) -> Self {
         Self {
             inner,
-            standing,
+            leader_state,
             peers,
         }
     }
@@ -76,12 +76,12 @@ where
         // Take the service that was polled ready and leave the clone in its place.
         let clone = self.inner.clone();
         let mut inner = std::mem::replace(&mut self.inner, clone);
-        let (mut standing, peers) = (self.standing.clone(), self.peers.clone());
+        let (mut leader_state, peers) = (self.leader_state.clone(), self.peers.clone());
         if LOCAL_METHODS.contains(&request.uri().path()) {
             return Box::pin(inner.call(request));
         }
         Box::pin(async move {
-            match settled(&mut standing).await {
+            match settled(&mut leader_state).await {
                 LeaderState::Leading { .. } => {
                     let headers = request.headers().clone();
                     actor::with_actor(&headers, inner.call(request)).await
@@ -92,7 +92,7 @@ where
                     Ok(leader_changed().into_http())
                 }
                 LeaderState::Following { leader } => {
-                    let changed = standing.wait_for(
+                    let changed = leader_state.wait_for(
                         |now| !matches!(now, LeaderState::Following { leader: now } if *now == leader),
                     );
                     // A dead leader never responds: fail on a leader change, so that the client retries with the new
@@ -109,10 +109,10 @@ where
 }
 
 /// Waits until the leader is known, or until the timeout.
-async fn settled(standing: &mut watch::Receiver<LeaderState>) -> LeaderState {
-    let known = standing.wait_for(|standing| !matches!(standing, LeaderState::Unknown));
+async fn settled(leader_state: &mut watch::Receiver<LeaderState>) -> LeaderState {
+    let known = leader_state.wait_for(|leader_state| !matches!(leader_state, LeaderState::Unknown));
     match tokio::time::timeout(ELECTION_WAIT, known).await {
-        Ok(Ok(standing)) => standing.clone(),
+        Ok(Ok(leader_state)) => leader_state.clone(),
         Ok(Err(_)) | Err(_) => LeaderState::Unknown,
     }
 }

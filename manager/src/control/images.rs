@@ -103,13 +103,13 @@ impl Control {
         &self,
         state: &State,
         spec: &mut ServiceSpec,
-        wish: &ImageOptions,
+        options: &ImageOptions,
     ) -> Result<bool, Status> {
         // The platforms of the previous image do not apply to this one.
         spec.task.platforms.clear();
         let container = &mut spec.task.container;
-        let asked = &container.image;
-        let (name, named) = split(asked)?;
+        let requested = &container.image;
+        let (name, named) = split(requested)?;
         let brought = |image: &&Arc<Image>| image.named_by.is_none();
         let known = state.image(&name).filter(brought);
         let mut all = state.images().filter(brought);
@@ -122,7 +122,7 @@ impl Control {
             };
             return Ok(false);
         }
-        if wish.by == ResolvedBy::Nodes || container.pull == PullPolicy::Never {
+        if options.by == ResolvedBy::Nodes || container.pull == PullPolicy::Never {
             // A node may have the image under a local name.
             container.image = ImageRef {
                 name,
@@ -131,9 +131,9 @@ impl Control {
             return Ok(false);
         }
         // An explicit digest is resolved by the registry only.
-        let said = state.image(&name).filter(|_| named.is_none());
+        let tagged = state.image(&name).filter(|_| named.is_none());
         let text = named.map_or_else(|| name.clone(), |digest| format!("{name}@{digest}"));
-        let found = self.ask(&text, wish, said).await?;
+        let found = self.ask(&text, options, tagged).await?;
         container.image = ImageRef {
             name,
             digest: Some(found.digest),
@@ -142,26 +142,26 @@ impl Control {
         Ok(true)
     }
 
-    /// Resolves an image at its registry. Falls back to `said`, a worker's report, if the registry is unreachable or
+    /// Resolves an image at its registry. Falls back to `tagged`, a worker's report, if the registry is unreachable or
     /// lacks the image.
     async fn ask(
         &self,
         image: &str,
-        wish: &ImageOptions,
-        said: Option<&Arc<Image>>,
+        options: &ImageOptions,
+        tagged: Option<&Arc<Image>>,
     ) -> Result<ResolvedImage, Status> {
-        let patience = if said.is_some() {
+        let timeout = if tagged.is_some() {
             SHORT_RESOLVE_TIMEOUT
         } else {
             RESOLVE_TIMEOUT
         };
-        let resolving = self.resolver.resolve(image, wish.auth.as_ref());
-        let found = tokio::time::timeout(patience, resolving).await;
-        let silence = || format!("no answer within {patience:?}");
+        let resolving = self.resolver.resolve(image, options.auth.as_ref());
+        let found = tokio::time::timeout(timeout, resolving).await;
+        let silence = || format!("no answer within {timeout:?}");
         let found = found.unwrap_or_else(|_| Err(Unresolved::Nowhere(silence())));
-        let known = match (&found, said) {
-            (Err(Unresolved::Nowhere(reason)), Some(said)) => {
-                let node = said.named_by.map(tracing::field::display);
+        let known = match (&found, tagged) {
+            (Err(Unresolved::Nowhere(reason)), Some(tagged)) => {
+                let node = tagged.named_by.map(tracing::field::display);
                 tracing::warn!(
                     image,
                     node.id = node,
@@ -169,7 +169,7 @@ impl Control {
                     "cannot resolve the image at its registry; using the digest reported by a worker"
                 );
                 return Ok(ResolvedImage {
-                    digest: said.digest,
+                    digest: tagged.digest,
                     platforms: Vec::new(),
                 });
             }
@@ -185,7 +185,7 @@ impl Control {
     }
 
     /// Removes an image name from the cluster. Returns whether it was known.
-    pub(super) async fn forget_img(&self, request: RequestId, name: &str) -> Result<bool, Status> {
+    pub(super) async fn untag_image(&self, request: RequestId, name: &str) -> Result<bool, Status> {
         let state = self.read().await?;
         let name = familiar(name);
         let Some(image) = state.image(&name) else {
@@ -196,8 +196,8 @@ impl Control {
                 "{name} is built into every node and cannot be removed"
             )));
         }
-        let answer = Answer::Image(image.digest);
-        self.commit(request, answer, vec![Change::DeleteImage { name }])
+        let response = Answer::Image(image.digest);
+        self.commit(request, response, vec![Change::DeleteImage { name }])
             .await?;
         Ok(true)
     }

@@ -58,7 +58,7 @@ const MAX_ATTEMPTS: usize = 10;
 /// The control API service.
 #[derive(Clone)]
 pub struct Control {
-    ring: RaftStore,
+    store: RaftStore,
     consensus: Consensus<State>,
     live: LiveState,
     me: NodeId,
@@ -70,16 +70,16 @@ pub struct Control {
 }
 
 impl Control {
-    /// Creates the service on node `me`. It reads from `ring` and queries registries through `resolver`.
+    /// Creates the service on node `me`. It reads from `store` and queries registries through `resolver`.
     pub fn new(
-        ring: RaftStore,
+        store: RaftStore,
         consensus: Consensus<State>,
         live: LiveState,
         me: NodeId,
         resolver: SharedResolver,
     ) -> Self {
         Self {
-            ring,
+            store,
             consensus,
             live,
             me,
@@ -91,7 +91,7 @@ impl Control {
 
     /// Linearizable read: includes every write acknowledged before this call.
     async fn read(&self) -> Result<State, Status> {
-        self.ring
+        self.store
             .read()
             .await
             .map_err(|error| errors::not_read(&error))
@@ -100,7 +100,7 @@ impl Control {
     /// Returns the committed state, or the local state if the user allowed a stale read.
     async fn read_as(&self, stale: bool) -> Result<State, Status> {
         if stale {
-            Ok(self.ring.stale())
+            Ok(self.store.stale())
         } else {
             self.read().await
         }
@@ -110,12 +110,12 @@ impl Control {
     async fn commit(
         &self,
         request: RequestId,
-        answer: Answer,
+        response: Answer,
         changes: Vec<Change>,
     ) -> Result<u64, Status> {
         let outcome = self
-            .ring
-            .command(request, answer, changes)
+            .store
+            .command(request, response, changes)
             .await
             .map_err(|error| errors::not_committed(&error))?;
         errors::check(&outcome)?;
@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_meets_another_change_is_tried_again_so_often_and_no_more() {
+    async fn conflicts_are_retried_a_limited_number_of_times() {
         assert_eq!(tried(0).await, (1, Ok(0)));
         assert_eq!(
             tried(MAX_ATTEMPTS - 1).await,

@@ -51,7 +51,7 @@ impl Control {
             vec![Change::PutNetwork(Arc::new(network))],
         )
         .await?;
-        answered(&self.ring.stale(), request)?.ok_or_else(|| {
+        answered(&self.store.stale(), request)?.ok_or_else(|| {
             Status::unavailable("the result is not known on this manager yet; try again")
         })
     }
@@ -95,8 +95,8 @@ impl Control {
         if known || state.answered(request).is_some() {
             return Ok(());
         }
-        let answer = Answer::Image(image.digest);
-        self.commit(request, answer, vec![Change::PutImage(Arc::new(image))])
+        let response = Answer::Image(image.digest);
+        self.commit(request, response, vec![Change::PutImage(Arc::new(image))])
             .await?;
         Ok(())
     }

@@ -144,7 +144,7 @@ impl Control {
             vec![Change::PutCluster(Arc::new(new))],
         )
         .await?;
-        self.cluster(&self.ring.stale())
+        self.cluster(&self.store.stale())
     }
 }
 

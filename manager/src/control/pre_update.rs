@@ -82,11 +82,11 @@ pub(super) fn first(
     state: &State,
     old: &Service,
     new: Service,
-    wish: PreUpdateJob,
+    options: PreUpdateJob,
     author: Author,
 ) -> Result<ServiceWrite, Status> {
-    let mut job = job_before(&new.spec, wish.image, wish.args);
-    job.task.platforms = wish.platforms;
+    let mut job = job_before(&new.spec, options.image, options.args);
+    job.task.platforms = options.platforms;
     let name = validate::name("--before-update: the job", &job.name);
     name.map_err(|error| errors::invalid(&error))?;
     validate_spec(state, &job, Some(&new.spec))?;

@@ -186,7 +186,7 @@ mod tests {
     use crate::state::{Change, Entry};
 
     #[test]
-    fn a_name_means_the_present_task_in_its_place() {
+    fn a_name_resolves_to_the_current_task_of_its_slot() {
         use TaskState::{Failed, Pending, Running, Shutdown};
         let spec = ServiceSpec::new("web.eu", TaskSpec::new(ContainerSpec::new("web")));
         let service = ServiceId::new(1);

@@ -43,7 +43,7 @@ impl Control {
         version: Option<u64>,
         spec: NodeSpec,
     ) -> Result<NodeId, Status> {
-        let _alone = self.departures.lock().await;
+        let _guard = self.departures.lock().await;
         let state = self.read().await?;
         if let Some(id) = answered(&state, request)? {
             return self.until_worker(&state, id).await;
@@ -74,12 +74,12 @@ impl Control {
         reference: &str,
         force: bool,
     ) -> Result<NodeId, Status> {
-        let _alone = self.departures.lock().await;
+        let _guard = self.departures.lock().await;
         let state = self.read().await?;
         if let Some(id) = answered(&state, request)? {
             // The first leader may have failed before the membership change. The node's Raft id was deleted with the
             // node.
-            let goes = |raft| !self.ring.stale().managers().any(|it| has_number(it, raft));
+            let goes = |raft| !self.store.stale().managers().any(|it| has_number(it, raft));
             return self.until_out(goes).await.map(|()| id);
         }
         let node = resolve::node(&state, reference)?;

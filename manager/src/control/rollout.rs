@@ -114,16 +114,16 @@ impl Control {
     /// Updates the spec of a service. Resolves the image again if its reference changed.
     pub(super) async fn update(
         &self,
-        asked: ChangeRequest,
+        request: ChangeRequest,
         mut spec: ServiceSpec,
         image: ImageOptions,
         mut how: RolloutOptions,
     ) -> Result<ChangeOutcome, Status> {
         let read = self
-            .resolve_changed(&asked, &mut spec, &image, &mut how)
+            .resolve_changed(&request, &mut spec, &image, &mut how)
             .await?;
         self.change(
-            asked,
+            request,
             CommandEffect::Revision,
             read,
             |state, old, author| {
@@ -171,42 +171,42 @@ impl Control {
     /// Resolves the changed images. Returns the state that it read, unless a registry was queried, which can be slow.
     async fn resolve_changed(
         &self,
-        asked: &ChangeRequest,
+        request: &ChangeRequest,
         spec: &mut ServiceSpec,
         image: &ImageOptions,
         how: &mut RolloutOptions,
     ) -> Result<Option<State>, Status> {
         let state = self.read().await?;
-        if answered(&state, asked.request)?.is_some() {
+        if answered(&state, request.request)?.is_some() {
             return Ok(Some(state));
         }
-        let old = resolve::service(&state, &asked.reference)?;
+        let old = resolve::service(&state, &request.reference)?;
         let logins = logins(&old, spec, image)?;
-        let wish = |name: &str| ImageOptions {
+        let options = |name: &str| ImageOptions {
             auth: logins.of(name).map(|auth| auth.as_ref().clone()),
             ..*image
         };
         if let Some(job) = &mut how.job {
-            let wish = wish(job.image());
-            self.resolve_job(&state, spec, job, &wish).await?;
+            let options = options(job.image());
+            self.resolve_job(&state, spec, job, &options).await?;
         }
         if spec.task.container.image == old.spec.task.container.image {
             return Ok(how.job.is_none().then_some(state));
         }
-        let wish = wish(&spec.task.container.image.name);
+        let options = options(&spec.task.container.image.name);
         // Clients that drop digests send the current image as a new reference with every update.
-        let registry = self.resolve_image(&state, spec, &wish).await?;
+        let registry = self.resolve_image(&state, spec, &options).await?;
         Ok((how.job.is_none() && !registry).then_some(state))
     }
 
     /// Gives a service the spec of an earlier revision, by default the last one that ran.
     pub(super) async fn roll_back(
         &self,
-        asked: ChangeRequest,
+        request: ChangeRequest,
         to: Option<u64>,
     ) -> Result<ChangeOutcome, Status> {
         self.change(
-            asked,
+            request,
             CommandEffect::Revision,
             None,
             |state, old, author| {
@@ -222,7 +222,7 @@ impl Control {
     /// Pauses or resumes the update of a service, or promotes or aborts its canary.
     pub(super) async fn turn(
         &self,
-        asked: ChangeRequest,
+        request: ChangeRequest,
         turn: UpdateAction,
     ) -> Result<ChangeOutcome, Status> {
         let makes = match turn {
@@ -231,12 +231,12 @@ impl Control {
                 CommandEffect::Nothing
             }
         };
-        self.change(asked, makes, None, |state, old, author| {
-            let (new, said) = match turn {
-                UpdateAction::Pause => (paused(old, said("paused", &author)), "in progress"),
-                UpdateAction::Resume => (resumed(old, said("resumed", &author)), "paused"),
+        self.change(request, makes, None, |state, old, author| {
+            let (new, note) = match turn {
+                UpdateAction::Pause => (paused(old, describe_action("paused", &author)), "in progress"),
+                UpdateAction::Resume => (resumed(old, describe_action("resumed", &author)), "paused"),
                 UpdateAction::Promote => {
-                    let new = promoted(old, said("promoted", &author)).map_err(no_canary)?;
+                    let new = promoted(old, describe_action("promoted", &author)).map_err(no_canary)?;
                     return Ok(Some(new.into()));
                 }
                 UpdateAction::Abort => {
@@ -250,7 +250,7 @@ impl Control {
             let there = old.unfinished().is_some();
             if new.is_none() && !there {
                 return Err(Status::failed_precondition(format!(
-                    "service \"{0}\" has no update that is {said}; check its status with: skep rollout status {0}",
+                    "service \"{0}\" has no update that is {note}; check its status with: skep rollout status {0}",
                     old.spec.name
                 )));
             }
@@ -265,7 +265,7 @@ impl Control {
     /// Applies a change, retrying on conflict. The first attempt reuses the state in `read`.
     async fn change(
         &self,
-        asked: ChangeRequest,
+        request: ChangeRequest,
         makes: CommandEffect,
         mut read: Option<State>,
         make: impl Fn(&State, &Service, Author) -> Result<Option<ServiceWrite>, Status>,
@@ -275,22 +275,24 @@ impl Control {
                 Some(state) => state,
                 None => self.read().await?,
             };
-            let state = state.at(self.ring.now());
-            let mut known = answered(&state, asked.request)?;
+            let state = state.at(self.store.now());
+            let mut known = answered(&state, request.request)?;
             let found = match known {
                 Some(id) => state.service(id).cloned(),
                 None => None,
             };
             if let Some(service) = found {
                 // The service may have a later revision by now, for example from a rollback.
-                let made = asked.revision.filter(|_| makes == CommandEffect::Revision);
+                let made = request
+                    .revision
+                    .filter(|_| makes == CommandEffect::Revision);
                 let made = made.map(|from| from.saturating_add(1).min(service.revision));
                 let revision = made.unwrap_or_else(|| service.asked_for_last());
                 return Ok(ChangeOutcome::of(service, revision));
             }
-            let old = resolve::service(&state, &asked.reference)?;
-            check_revision(&old, asked.revision)?;
-            let Some(made) = make(&state, &old, asked.author.clone())? else {
+            let old = resolve::service(&state, &request.reference)?;
+            check_revision(&old, request.revision)?;
+            let Some(made) = make(&state, &old, request.author.clone())? else {
                 let revision = old.revision;
                 let unchanged = true;
                 return Ok(ChangeOutcome {
@@ -304,7 +306,7 @@ impl Control {
                 warnings,
                 ..ChangeOutcome::of(service, revision)
             };
-            if asked.run == RunMode::Try {
+            if request.run == RunMode::Try {
                 return Ok(changed(Arc::new(made.service)));
             }
             let paused = old.unfinished().is_some_and(|it| it.state.paused());
@@ -312,15 +314,15 @@ impl Control {
                 makes == CommandEffect::Nothing && paused && made.service.updating().is_some();
             let mut changes = written(&state, &old, made);
             if resumes {
-                changes.extend(stop_failed_tasks(&state, &old, self.ring.now()));
+                changes.extend(stop_failed_tasks(&state, &old, self.store.now()));
             }
-            let answer = Answer::Service(old.id);
-            match self.commit(asked.request, answer, changes).await {
+            let response = Answer::Service(old.id);
+            match self.commit(request.request, response, changes).await {
                 Ok(_) => known = Some(old.id),
                 Err(status) if status.code() == Code::Aborted => continue,
                 Err(status) => return Err(status),
             }
-            let service = known.and_then(|id| self.ring.stale().service(id).cloned());
+            let service = known.and_then(|id| self.store.stale().service(id).cloned());
             let service = service.ok_or_else(|| {
                 Status::unavailable("the service was changed concurrently; try again")
             })?;
@@ -328,7 +330,7 @@ impl Control {
         }
         Err(Status::aborted(format!(
             "service \"{}\" is being changed concurrently; try again",
-            asked.reference
+            request.reference
         )))
     }
 }
@@ -365,10 +367,10 @@ fn written(state: &State, old: &Service, made: ServiceWrite) -> Vec<Change> {
 }
 
 /// Returns the registry credentials for this spec: those in the request, or else ones that the service already has.
-fn logins(old: &Service, spec: &ServiceSpec, wish: &ImageOptions) -> Result<Logins, Status> {
+fn logins(old: &Service, spec: &ServiceSpec, options: &ImageOptions) -> Result<Logins, Status> {
     let image = &*spec.task.container.image.name;
     let mut logins = old.logins.clone();
-    match (&wish.auth, wish.kept) {
+    match (&options.auth, options.kept) {
         (Some(auth), _) => logins.give(image, auth.clone()),
         (None, StoredLogin::Now) => {}
         (None, StoredLogin::Before) if logins.turn_back(image) => {}
@@ -434,7 +436,7 @@ fn check_revision(service: &Service, made_from: Option<u64>) -> Result<(), Statu
     }
 }
 
-fn said(what: &str, author: &Author) -> String {
+fn describe_action(what: &str, author: &Author) -> String {
     let by = if author.by.is_empty() {
         String::new()
     } else {

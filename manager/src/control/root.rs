@@ -35,10 +35,10 @@ impl Control {
                 let old = self.cluster(&state)?;
                 self.known(&state, Feature::RootRotation)?;
                 ready(&state, &old)?;
-                let new = begun(&old, expiry)?;
+                let new = start_rotation(&old, expiry)?;
                 let changes = vec![Change::PutCluster(Arc::new(new))];
-                let answer = Answer::Cluster(old.id);
-                self.commit(request, answer, changes).await.map(drop)
+                let response = Answer::Cluster(old.id);
+                self.commit(request, response, changes).await.map(drop)
             })
             .await?;
         }
@@ -77,7 +77,7 @@ fn ready(state: &State, cluster: &Cluster) -> Result<(), Status> {
 }
 
 /// Returns the cluster with a rotation to a new root CA started.
-fn begun(old: &Cluster, expiry: Option<Duration>) -> Result<Cluster, Status> {
+fn start_rotation(old: &Cluster, expiry: Option<Duration>) -> Result<Cluster, Status> {
     let spec = ClusterSpec {
         certificate_expiry: expiry.unwrap_or(old.spec.certificate_expiry),
         ..old.spec.clone()

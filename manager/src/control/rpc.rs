@@ -82,8 +82,8 @@ impl v1::control_server::Control for Control {
     type EventsStream = events::EventStream;
 
     async fn events(&self, request: Request<v1::EventsRequest>) -> RpcResult<events::EventStream> {
-        let told = self.tell(request.into_inner()).await?;
-        Ok(Response::new(told))
+        let events = self.event_stream(request.into_inner()).await?;
+        Ok(Response::new(events))
     }
 
     async fn create_service(
@@ -115,14 +115,14 @@ impl v1::control_server::Control for Control {
         let image = image_options(message.registry_auth, from, message.no_resolve_image)?;
         limits::images(&spec, message.before.as_ref())?;
         let how = RolloutOptions::of(message.canary, message.before, message.newest_files);
-        let asked = ChangeRequest {
+        let req = ChangeRequest {
             request: request_id(&message.request)?,
             reference: message.reference,
             revision: message.revision,
             author: author(message.by, message.why)?,
             run: run(message.only_try),
         };
-        let changed = self.update(asked, spec, image, how).await?;
+        let changed = self.update(req, spec, image, how).await?;
         Ok(Response::new(show::changed(&changed)))
     }
 
@@ -131,14 +131,14 @@ impl v1::control_server::Control for Control {
         request: Request<v1::RollbackServiceRequest>,
     ) -> RpcResult<v1::UpdateServiceAnswer> {
         let message = request.into_inner();
-        let asked = ChangeRequest {
+        let req = ChangeRequest {
             request: request_id(&message.request)?,
             reference: message.reference,
             revision: message.revision,
             author: author(message.by, message.why)?,
             run: run(message.only_try),
         };
-        let changed = self.roll_back(asked, message.to).await?;
+        let changed = self.roll_back(req, message.to).await?;
         Ok(Response::new(show::changed(&changed)))
     }
 
@@ -154,14 +154,14 @@ impl v1::control_server::Control for Control {
             Ok(v1::RolloutAction::Abort) => UpdateAction::Abort,
             _ => return Err(Status::invalid_argument("action: has no value")),
         };
-        let asked = ChangeRequest {
+        let req = ChangeRequest {
             request: request_id(&message.request)?,
             reference: message.reference,
             revision: message.revision,
             author: author(message.by, message.why)?,
             run: RunMode::Change,
         };
-        let changed = self.turn(asked, turn).await?;
+        let changed = self.turn(req, turn).await?;
         Ok(Response::new(show::changed(&changed)))
     }
 
@@ -171,8 +171,8 @@ impl v1::control_server::Control for Control {
     ) -> RpcResult<v1::RemoveServiceAnswer> {
         let message = request.into_inner();
         let request = request_id(&message.request)?;
-        let answer = retry_on_conflict(|| self.remove(request, &message.reference)).await?;
-        Ok(Response::new(answer))
+        let response = retry_on_conflict(|| self.remove(request, &message.reference)).await?;
+        Ok(Response::new(response))
     }
 
     async fn list_services(
@@ -195,7 +195,7 @@ impl v1::control_server::Control for Control {
         &self,
         request: Request<v1::WatchServiceRequest>,
     ) -> RpcResult<watch::ProgressStream> {
-        Ok(Response::new(self.pictures(request.into_inner()).await?))
+        Ok(Response::new(self.snapshots(request.into_inner()).await?))
     }
 
     async fn list_tasks(
@@ -218,7 +218,7 @@ impl v1::control_server::Control for Control {
         let message = request.into_inner();
         let state = self.read_as(stale(message.read)).await?;
         let found = resolve::task(&state, &message.reference)?;
-        Ok(Response::new(show::why(&state, &found, self.ring.now())))
+        Ok(Response::new(show::why(&state, &found, self.store.now())))
     }
 
     async fn list_nodes(
@@ -259,7 +259,7 @@ impl v1::control_server::Control for Control {
         let id = self
             .update_nod(request, &message.reference, message.version, spec)
             .await?;
-        let state = self.ring.stale();
+        let state = self.store.stale();
         let found = resolve::node(&state, &id.to_string())?;
         Ok(Response::new(self.show_node(&state, &found)))
     }
@@ -269,7 +269,7 @@ impl v1::control_server::Control for Control {
         let request = request_id(&message.request)?;
         let id = retry_on_conflict(|| self.drain_nod(request, &message.reference, message.force))
             .await?;
-        let state = self.ring.stale();
+        let state = self.store.stale();
         let found = resolve::node(&state, &id.to_string())?;
         Ok(Response::new(self.show_node(&state, &found)))
     }
@@ -405,7 +405,7 @@ impl v1::control_server::Control for Control {
     ) -> RpcResult<v1::ForgetImageAnswer> {
         let message = request.into_inner();
         let request = request_id(&message.request)?;
-        let known = self.forget_img(request, &message.name).await?;
+        let known = self.untag_image(request, &message.name).await?;
         Ok(Response::new(v1::ForgetImageAnswer { known }))
     }
 
@@ -451,8 +451,8 @@ impl v1::control_server::Control for Control {
     ) -> RpcResult<v1::UnlockKeyAnswer> {
         let message = request.into_inner();
         let request = request_id(&message.request)?;
-        let answer = retry_on_conflict(|| self.unlock_with(request, message.rotate)).await?;
-        Ok(Response::new(answer))
+        let response = retry_on_conflict(|| self.unlock_with(request, message.rotate)).await?;
+        Ok(Response::new(response))
     }
 
     async fn swarm_root(
@@ -475,7 +475,7 @@ impl v1::control_server::Control for Control {
         }
         let request = request_id(&message.request)?;
         let cluster = retry_on_conflict(|| self.tokens(request, rotate.clone())).await?;
-        let answer = show::join_tokens(&self.ring.stale(), &cluster);
-        Ok(Response::new(answer))
+        let response = show::join_tokens(&self.store.stale(), &cluster);
+        Ok(Response::new(response))
     }
 }

@@ -62,7 +62,7 @@ impl Control {
         let old = resolve::service(&state, reference)?;
         let gone = [Some(&old), pre_update::of(&state, &old)];
         let gone = gone.into_iter().flatten().map(|service| Service {
-            removed: Some(self.ring.now()),
+            removed: Some(self.store.now()),
             ..Service::clone(service)
         });
         let changes = gone.map(|it| Change::PutService(Arc::new(it))).collect();
@@ -73,7 +73,7 @@ impl Control {
 
     async fn answer_of(&self, request: RequestId) -> Result<ServiceId, Status> {
         // If two repeats of a request raced, both get the result of the first.
-        answered(&self.ring.stale(), request)?.ok_or_else(|| {
+        answered(&self.store.stale(), request)?.ok_or_else(|| {
             Status::unavailable("the result is not known on this manager yet; try again")
         })
     }

@@ -75,7 +75,7 @@ impl Control {
             // Workers learn the heartbeat period when their session opens, so reopen all sessions.
             self.live.open_anew();
         }
-        self.cluster(&self.ring.stale())
+        self.cluster(&self.store.stale())
     }
 }
 
@@ -103,7 +103,7 @@ impl Control {
             self.commit(request, Answer::Cluster(old.id), changes)
                 .await?;
         }
-        let state = self.ring.stale();
+        let state = self.store.stale();
         let cluster = self.cluster(&state)?;
         let away = state
             .managers()
@@ -148,10 +148,10 @@ pub fn validate_init_spec(spec: &ClusterSpec) -> Result<(), Status> {
 }
 
 pub(super) fn checked(spec: &ClusterSpec) -> Result<(), Status> {
-    let (least, most) = HEARTBEAT_RANGE;
-    if spec.heartbeat < least || spec.heartbeat > most {
+    let (least, max) = HEARTBEAT_RANGE;
+    if spec.heartbeat < least || spec.heartbeat > max {
         return Err(Status::invalid_argument(format!(
-            "--heartbeat-period: {:?} must be from {least:?} to {most:?}",
+            "--heartbeat-period: {:?} must be from {least:?} to {max:?}",
             spec.heartbeat
         )));
     }
@@ -191,7 +191,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_cluster_begins_with_a_pool_that_no_network_fits_in() {
+    fn init_refuses_a_pool_too_small_for_a_network() {
         for (pool, pool_prefix, fits) in [
             ("10.0.0.0/8", 24, true),
             ("10.9.0.0/24", 24, true),
@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn a_beat_that_would_bring_nodes_down_is_refused() {
+    fn a_heartbeat_that_would_mark_nodes_down_is_refused() {
         let seconds = Duration::from_secs;
         for (settings, field) in [
             (

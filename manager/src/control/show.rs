@@ -25,12 +25,12 @@ const MAX_PROBLEMS: usize = 100;
 
 /// Returns a service with its task counts.
 pub(super) fn service(state: &State, service: &Service) -> v1::ServiceEntry {
-    let standing = service_summary(state, service);
+    let summary = service_summary(state, service);
     v1::ServiceEntry {
         service: Some(v1::Service::from(service)),
-        running: standing.running,
-        desired: standing.desired,
-        completed: standing.completed,
+        running: summary.running,
+        desired: summary.desired,
+        completed: summary.completed,
         feature_level: state.cluster().map_or(0, |it| it.feature_level),
     }
 }
@@ -108,19 +108,22 @@ fn is_canary(service: &Service, task: &Task) -> bool {
 
 /// Explains why a task is not running.
 pub(super) fn why(state: &State, it: &Task, now: ClusterTime) -> v1::WhyTaskAnswer {
-    let told = why::why(state, it, now);
-    let nodes = told.nodes.into_iter().map(|refused| v1::RefusingNode {
-        node: refused.node.to_bytes(),
-        name: state
-            .node(refused.node)
-            .map_or_else(String::new, |node| node.description.hostname.clone()),
-        refused_by: refused.by,
-    });
+    let explanation = why::why(state, it, now);
+    let nodes = explanation
+        .nodes
+        .into_iter()
+        .map(|refused| v1::RefusingNode {
+            node: refused.node.to_bytes(),
+            name: state
+                .node(refused.node)
+                .map_or_else(String::new, |node| node.description.hostname.clone()),
+            refused_by: refused.by,
+        });
     v1::WhyTaskAnswer {
         task: Some(task(state, it)),
-        reason: told.reason,
+        reason: explanation.reason,
         nodes: nodes.collect(),
-        changes: told.changes,
+        changes: explanation.changes,
     }
 }
 
@@ -138,9 +141,9 @@ pub(super) fn network(state: &State, network: &Network, alone: bool) -> v1::Netw
 
 /// Builds a progress snapshot of a service and its tasks.
 pub(super) fn progress(state: &State, live: &LiveState, it: &Service) -> v1::ServiceProgress {
-    let standing = service_summary(state, it);
+    let summary = service_summary(state, it);
     let mut problems = problems(state, live, it);
-    problems.extend(given_up(it, &standing));
+    problems.extend(given_up(it, &summary));
     let first = it.unfinished().and_then(Update::waits_for);
     let first = first.into_iter().flat_map(|job| state.tasks_of(job));
     let tasks = state.tasks_of(it.id).chain(first);
@@ -153,18 +156,18 @@ pub(super) fn progress(state: &State, live: &LiveState, it: &Service) -> v1::Ser
     v1::ServiceProgress {
         service: Some(service),
         tasks: tasks.map(|each| watched(state, each)).collect(),
-        running: standing.running,
-        desired: standing.desired,
-        converged: standing.converged,
+        running: summary.running,
+        desired: summary.desired,
+        converged: summary.converged,
         problems,
-        completed: standing.completed,
+        completed: summary.completed,
         outcome: None,
     }
 }
 
 /// Describes the tasks of a job that failed and will not be retried.
-fn given_up(it: &Service, standing: &ServiceSummary) -> Option<String> {
-    let first = standing.given_up.first()?;
+fn given_up(it: &Service, summary: &ServiceSummary) -> Option<String> {
+    let first = summary.given_up.first()?;
     let why = if first.status.error.is_empty() {
         first.status.state.to_string()
     } else {
@@ -172,7 +175,7 @@ fn given_up(it: &Service, standing: &ServiceSummary) -> Option<String> {
     };
     Some(format!(
         "{} of the job's tasks failed and are not tried again, such as {}.{}: {why}",
-        standing.given_up.len(),
+        summary.given_up.len(),
         it.spec.name,
         first.slot
     ))
@@ -276,7 +279,7 @@ mod tests {
     use crate::state::{Change, Entry};
 
     #[test]
-    fn pictures_do_not_repeat_the_spec_for_each_task() {
+    fn snapshots_do_not_repeat_the_spec_for_each_task() {
         let spec = ServiceSpec::new("web", TaskSpec::new(ContainerSpec::new("web")));
         let service = Arc::new(builders::service(ServiceId::new(1), spec));
         let one = Arc::new(builders::task(TaskId::new(2), service.id));
@@ -290,9 +293,9 @@ mod tests {
         };
         assert!(state.apply(1, &entry).fits());
         assert!(task(&state, &one).spec.is_some());
-        let picture = progress(&state, &LiveState::default(), &service);
-        let shown: Vec<_> = picture.tasks.iter().map(|it| &it.service_name).collect();
+        let snapshot = progress(&state, &LiveState::default(), &service);
+        let shown: Vec<_> = snapshot.tasks.iter().map(|it| &it.service_name).collect();
         assert_eq!(shown, ["web"]);
-        assert!(picture.tasks.iter().all(|it| it.spec.is_none()));
+        assert!(snapshot.tasks.iter().all(|it| it.spec.is_none()));
     }
 }

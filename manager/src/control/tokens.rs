@@ -58,7 +58,7 @@ impl v1::tokens_server::Tokens for Control {
             self.commit(request, Answer::Done, vec![Change::PutToken(stored)])
                 .await?;
         }
-        let made = self.ring.stale().token(id).cloned();
+        let made = self.store.stale().token(id).cloned();
         let made = made.ok_or_else(|| {
             Status::unavailable("the token is not known on this manager yet; try again")
         })?;
@@ -110,8 +110,8 @@ impl v1::tokens_server::Tokens for Control {
 }
 
 /// Returns the expiry time of a token with this lifetime.
-fn ends(lasts_ms: Option<u64>) -> Result<Option<WallTime>, Status> {
-    let Some(lasts) = lasts_ms else {
+fn ends(duration_ms: Option<u64>) -> Result<Option<WallTime>, Status> {
+    let Some(lasts) = duration_ms else {
         return Ok(None);
     };
     if Duration::from_millis(lasts) < MIN_LIFETIME {

@@ -26,22 +26,22 @@ pub(super) type ProgressStream =
 impl Control {
     /// Streams snapshots of a service, each different from the previous one. The stream ends when the watcher
     /// disconnects, the service is removed, or this manager loses leadership.
-    pub(super) async fn pictures(
+    pub(super) async fn snapshots(
         &self,
-        asked: v1::WatchServiceRequest,
+        req: v1::WatchServiceRequest,
     ) -> Result<ProgressStream, Status> {
-        let request = wire::optional(asked.rollout, "rollout");
+        let request = wire::optional(req.rollout, "rollout");
         let request: Option<Request> = request.map_err(|error| errors::malformed(&error))?;
-        let service = resolve::service(&self.read().await?, &asked.reference)?.id;
+        let service = resolve::service(&self.read().await?, &req.reference)?.id;
         let (sender, receiver) = mpsc::channel(SEND_BUFFER);
         let control = self.clone();
         tokio::spawn(async move {
-            let ended = tokio::select! {
-                ended = control.send_pictures(service, request, &sender) => ended,
+            let result = tokio::select! {
+                result = control.send_snapshots(service, request, &sender) => result,
                 () = control.live.ended() => Some(super::forward::no_leader()),
                 () = sender.closed() => None,
             };
-            if let Some(status) = ended {
+            if let Some(status) = result {
                 // Sending fails only if the watcher has disconnected.
                 drop(sender.send(Err(status)).await);
             }
@@ -49,31 +49,31 @@ impl Control {
         Ok(Box::pin(ReceiverStream::new(receiver)))
     }
 
-    async fn send_pictures(
+    async fn send_snapshots(
         &self,
         service: ServiceId,
         request: Option<Request>,
         sender: &mpsc::Sender<Result<v1::ServiceProgress, Status>>,
     ) -> Option<Status> {
-        let mut changes = self.ring.watch();
+        let mut changes = self.store.watch();
         let mut last = None;
         loop {
             let state = changes.borrow_and_update().state.clone();
             let Some(it) = state.service(service).filter(|it| it.removed.is_none()) else {
                 return Some(Status::not_found("the service was removed meanwhile"));
             };
-            let judged = request.map(|request| outcome(&state, it, request, self.ring.now()));
+            let judged = request.map(|request| outcome(&state, it, request, self.store.now()));
             let (judged, wake_at) = judged.unzip();
-            let picture = v1::ServiceProgress {
+            let snapshot = v1::ServiceProgress {
                 outcome: judged.map(Into::into),
                 ..show::progress(&state, &self.live, it)
             };
-            if last.as_ref() != Some(&picture) {
-                sender.send(Ok(picture.clone())).await.ok()?;
-                last = Some(picture);
+            if last.as_ref() != Some(&snapshot) {
+                sender.send(Ok(snapshot.clone())).await.ok()?;
+                last = Some(snapshot);
             }
             tokio::time::sleep(MIN_INTERVAL).await;
-            match wake_at.flatten().map(|at| at.since(self.ring.now())) {
+            match wake_at.flatten().map(|at| at.since(self.store.now())) {
                 Some(left) => {
                     if let Ok(changed) = tokio::time::timeout(left, changes.changed()).await {
                         changed.ok()?;

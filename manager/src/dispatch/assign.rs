@@ -88,7 +88,7 @@ fn assigned(state: &State, task: &Task) -> Option<Arc<AssignedTask>> {
     });
     let files = state.given(spec);
     Some(Arc::new(AssignedTask {
-        surroundings: surroundings(state, task, service, spec, &files),
+        surroundings: template_inputs(state, task, service, spec, &files),
         id: task.id,
         service: task.service,
         service_name: service.spec.name.clone(),
@@ -104,7 +104,7 @@ fn assigned(state: &State, task: &Task) -> Option<Arc<AssignedTask>> {
 
 /// Returns the template context, only for tasks that use templates: otherwise a label change does not affect the
 /// worker.
-fn surroundings(
+fn template_inputs(
     state: &State,
     task: &Task,
     service: &Service,

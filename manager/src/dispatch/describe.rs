@@ -20,7 +20,7 @@ pub async fn describe(
     description: NodeDescription,
     moved: Option<IpAddr>,
 ) -> bool {
-    let said = |known: &Node| Node {
+    let change = |known: &Node| Node {
         description: NodeDescription {
             volumes: known.description.volumes.clone(),
             ..description.clone()
@@ -31,7 +31,7 @@ pub async fn describe(
             .unwrap_or(known.address),
         ..known.clone()
     };
-    rewrite(dispatch, node, said).await
+    rewrite(dispatch, node, change).await
 }
 
 /// Commits the list of a node's volumes.
@@ -41,40 +41,40 @@ pub async fn keep_volumes(dispatch: &Dispatch, node: NodeId, volumes: &[String])
         tracing::warn!(node.id = %node, %error, "keeping the previous volume list of a node");
         return true;
     }
-    let said = |known: &NodeDescription| NodeDescription {
+    let change = |known: &NodeDescription| NodeDescription {
         volumes: volumes.to_vec(),
         ..known.clone()
     };
-    redescribe(dispatch, node, said).await
+    redescribe(dispatch, node, change).await
 }
 
 /// Commits the root CAs that a node's certificate chains to and that it trusts.
 pub async fn keep_roots(dispatch: &Dispatch, node: NodeId, roots: Roots) -> bool {
-    let said = |known: &NodeDescription| NodeDescription {
+    let change = |known: &NodeDescription| NodeDescription {
         roots: Some(roots),
         ..known.clone()
     };
-    redescribe(dispatch, node, said).await
+    redescribe(dispatch, node, change).await
 }
 
 async fn redescribe(
     dispatch: &Dispatch,
     node: NodeId,
-    said: impl Fn(&NodeDescription) -> NodeDescription,
+    change: impl Fn(&NodeDescription) -> NodeDescription,
 ) -> bool {
     let new = move |known: &Node| Node {
-        description: said(&known.description),
+        description: change(&known.description),
         ..known.clone()
     };
     rewrite(dispatch, node, new).await
 }
 
-async fn rewrite(dispatch: &Dispatch, node: NodeId, said: impl Fn(&Node) -> Node) -> bool {
+async fn rewrite(dispatch: &Dispatch, node: NodeId, change: impl Fn(&Node) -> Node) -> bool {
     for _ in 0..MAX_ATTEMPTS {
-        let Some(known) = dispatch.ring.stale().node(node).cloned() else {
+        let Some(known) = dispatch.store.stale().node(node).cloned() else {
             return false;
         };
-        let new = said(&known);
+        let new = change(&known);
         if *known == new {
             return true;
         }
@@ -82,7 +82,7 @@ async fn rewrite(dispatch: &Dispatch, node: NodeId, said: impl Fn(&Node) -> Node
             changes: vec![Change::PutNode(Arc::new(new))],
             ..Entry::default()
         };
-        match dispatch.ring.propose(entry).await {
+        match dispatch.store.propose(entry).await {
             Ok(outcome) if outcome.fits() => return true,
             // The node was modified concurrently: retry with the current version.
             Ok(_) => {}

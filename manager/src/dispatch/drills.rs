@@ -72,7 +72,7 @@ impl Guard {
         {
             return fault(state, drill);
         }
-        let reasons = recheck(state, &self.dispatch.ring.voters(state), drill);
+        let reasons = recheck(state, &self.dispatch.store.voters(state), drill);
         if reasons.is_empty() {
             self.armed = true;
             return fault(state, drill);
@@ -134,14 +134,14 @@ pub async fn commit_report(
     undone: Option<UndoReport>,
 ) {
     for _ in 0..MAX_ATTEMPTS {
-        let Some(new) = with_report(&dispatch.ring.stale(), node, id, undone.as_ref()) else {
+        let Some(new) = with_report(&dispatch.store.stale(), node, id, undone.as_ref()) else {
             return;
         };
         let entry = Entry {
             changes: vec![Change::PutDrill(Arc::new(new))],
             ..Entry::default()
         };
-        match dispatch.ring.propose(entry).await {
+        match dispatch.store.propose(entry).await {
             Ok(outcome) if outcome.fits() => return,
             // The drill was modified concurrently: retry with the current version.
             Ok(_) => {}

@@ -32,8 +32,8 @@ pub enum HolderState {
 }
 
 /// Returns the nodes that have `image`, except the requesting node.
-pub fn holders(state: &State, seen: &Liveness, image: Digest, asking: NodeId) -> Vec<Holder> {
-    let others = state.nodes().filter(|node| node.id != asking);
+pub fn holders(state: &State, seen: &Liveness, image: Digest, requester: NodeId) -> Vec<Holder> {
+    let others = state.nodes().filter(|node| node.id != requester);
     let found = others.filter_map(|node| {
         let heard = seen.nodes.get(&node.id);
         let holds = heard.is_some_and(|heard| heard.images.contains(&image));
@@ -47,7 +47,7 @@ pub fn holders(state: &State, seen: &Liveness, image: Digest, asking: NodeId) ->
         };
         Some(Holder {
             name: node.description.hostname.clone(),
-            door: node.door(),
+            door: node.listen_addr(),
             state,
         })
     });

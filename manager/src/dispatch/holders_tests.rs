@@ -68,21 +68,21 @@ fn check(third: NodeState, images: Option<BTreeSet<Digest>>, expected: Option<Ho
 }
 
 #[test]
-fn a_node_that_is_up_and_has_it_is_named_with_its_door() {
+fn a_ready_holder_is_listed_with_its_address() {
     let images = BTreeSet::from([IMAGE, BUILT_IN]);
     check(NodeState::Up, Some(images), Some(HolderState::Up));
     check(NodeState::Up, Some(BTreeSet::from([BUILT_IN])), None);
 }
 
 #[test]
-fn a_node_that_is_down_and_had_it_is_told_from_one_that_had_it_not() {
+fn a_down_holder_is_distinguished_from_a_down_non_holder() {
     let images = BTreeSet::from([IMAGE, BUILT_IN]);
     check(NodeState::Down, Some(images), Some(HolderState::Down));
     check(NodeState::Down, Some(BTreeSet::from([BUILT_IN])), None);
 }
 
 #[test]
-fn a_node_that_a_new_leader_has_not_heard_may_have_it() {
+fn a_node_that_has_not_reported_to_a_new_leader_may_be_a_holder() {
     check(NodeState::Down, None, Some(HolderState::Unheard));
     let nothing = Some(BTreeSet::new());
     check(NodeState::Down, nothing, Some(HolderState::Unheard));

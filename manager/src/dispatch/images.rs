@@ -27,7 +27,7 @@ pub async fn name_image(
             "an image name can have at most {MAX_NAME_LEN} bytes"
         )));
     }
-    let read = dispatch.ring.read().await;
+    let read = dispatch.store.read().await;
     let state = read.map_err(|error| Status::unavailable(error.to_string()))?;
     if state.answered(request).is_some() {
         return Ok(());
@@ -57,10 +57,10 @@ pub async fn name_image(
         named_by: known.then_some(worker),
         ..image
     };
-    let answer = Answer::Image(image.digest);
+    let response = Answer::Image(image.digest);
     let outcome = dispatch
-        .ring
-        .command(request, answer, vec![Change::PutImage(Arc::new(image))])
+        .store
+        .command(request, response, vec![Change::PutImage(Arc::new(image))])
         .await
         .map_err(|error| Status::unavailable(error.to_string()))?;
     match outcome.dropped.first().map(|dropped| &dropped.reason) {
@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn no_worker_says_what_the_next_tag_of_a_registrys_image_means() {
+    fn a_worker_cannot_retag_a_registry_image() {
         check(None, "r.io:5000/web:2", true);
         check(None, "r.io:5000/other:2", false);
         check(None, "web:2", false);

@@ -30,30 +30,30 @@ pub use session::full_deadline as session_deadline;
 /// The gRPC service for workers. Cheap to clone.
 #[derive(Clone)]
 pub struct Dispatch {
-    ring: RaftStore,
+    store: RaftStore,
     live: LiveState,
     reports: Reports,
     leadership: watch::Receiver<LeaderState>,
     views: Views,
-    news: Notifier,
+    notifier: Notifier,
 }
 
 impl Dispatch {
-    /// Creates a dispatcher that reads from `ring`.
+    /// Creates a dispatcher that reads from `store`.
     pub fn new(
-        ring: RaftStore,
+        store: RaftStore,
         live: LiveState,
         reports: Reports,
         leadership: watch::Receiver<LeaderState>,
-        news: Notifier,
+        notifier: Notifier,
     ) -> Self {
         Self {
-            ring,
+            store,
             live,
             reports,
             leadership,
             views: Views::default(),
-            news,
+            notifier,
         }
     }
 }

@@ -34,20 +34,20 @@ impl Notifier {
 
     /// Watches committed changes while this manager is the leader. `cut` is true while more of a truncated plan is to
     /// come.
-    pub async fn run(self, ring: RaftStore, mut cut: watch::Receiver<bool>) {
-        let mut changes = ring.watch();
+    pub async fn run(self, store: RaftStore, mut cut: watch::Receiver<bool>) {
+        let mut changes = store.watch();
         let mut before = changes.borrow_and_update().state.clone();
         // Existing subscribers may have read an older state.
-        self.tell(&AffectedNodes::All, before.applied());
+        self.notify(&AffectedNodes::All, before.applied());
         while changes.changed().await.is_ok() {
             let _ = tokio::time::timeout(BATCH_WINDOW, cut.wait_for(|cut| !cut)).await;
             let state = changes.borrow_and_update().state.clone();
-            self.tell(&state.concerned_since(&before), state.applied());
+            self.notify(&state.concerned_since(&before), state.applied());
             before = state;
         }
     }
 
-    fn tell(&self, concerned: &AffectedNodes, index: u64) {
+    fn notify(&self, concerned: &AffectedNodes, index: u64) {
         let listening = self.listening();
         match concerned {
             AffectedNodes::All => {
@@ -75,11 +75,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_is_not_concerned_is_not_woken() {
-        let (news, nodes) = (Notifier::default(), [1, 2].map(NodeId::new));
-        let mut listening = nodes.map(|node| news.of(node));
+    fn unaffected_sessions_are_not_woken() {
+        let (notifier, nodes) = (Notifier::default(), [1, 2].map(NodeId::new));
+        let mut listening = nodes.map(|node| notifier.of(node));
         let mut woken = |concerned, index| {
-            news.tell(&concerned, index);
+            notifier.notify(&concerned, index);
             listening.each_mut().map(|it| {
                 let woken = it.has_changed().unwrap();
                 woken.then(|| *it.borrow_and_update())
@@ -92,11 +92,11 @@ mod tests {
 
     #[test]
     fn sessions_that_ended_are_forgotten() {
-        let news = Notifier::default();
+        let notifier = Notifier::default();
         for node in 1..=9 {
-            news.of(NodeId::new(node));
+            notifier.of(NodeId::new(node));
         }
-        let _last = news.of(NodeId::new(10));
-        assert_eq!(news.listening().len(), 1);
+        let _last = notifier.of(NodeId::new(10));
+        assert_eq!(notifier.listening().len(), 1);
     }
 }

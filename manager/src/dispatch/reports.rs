@@ -61,18 +61,18 @@ impl Reports {
 impl ReportBatcher {
     /// Proposes entries until the last sender is dropped. One entry is in flight at a time; reports that arrive
     /// meanwhile go into the next.
-    pub async fn run(mut self, ring: RaftStore) {
+    pub async fn run(mut self, store: RaftStore) {
         let mut batch = Vec::new();
         while self.receiver.recv_many(&mut batch, QUEUE_CAPACITY).await > 0 {
             let mut left = std::mem::take(&mut batch);
             while !left.is_empty() {
-                let (entry, told) = gather(&ring.stale(), &mut left);
-                let committed = entry.changes.is_empty() || ring.propose(entry).await.is_ok();
+                let (entry, waiters) = gather(&store.stale(), &mut left);
+                let committed = entry.changes.is_empty() || store.propose(entry).await.is_ok();
                 if !committed {
                     // Dropping the senders signals the failure to the sessions.
                     break;
                 }
-                for teller in told {
+                for teller in waiters {
                     if teller.send(()).is_err() {
                         tracing::debug!("a session ended before its report was acknowledged");
                     }
@@ -86,19 +86,19 @@ impl ReportBatcher {
 /// that is not new, or whose task belongs to another node.
 fn gather(state: &State, left: &mut Vec<PendingReport>) -> (Entry, Vec<oneshot::Sender<()>>) {
     let mut last: BTreeMap<TaskId, TaskStatus> = BTreeMap::new();
-    let (mut whole, mut room) = (0, MAX_BATCH_BYTES);
+    let (mut whole, mut capacity) = (0, MAX_BATCH_BYTES);
     for report in left.iter_mut() {
-        while let Some((task, status)) = report.tasks.pop_if(|(_, it)| size(it) <= room) {
+        while let Some((task, status)) = report.tasks.pop_if(|(_, it)| size(it) <= capacity) {
             let known = state
                 .task(task)
                 .filter(|known| known.node == Some(report.node));
-            let news = known
+            let changed = known
                 .is_some_and(|known| known.status != status && known.status.state <= status.state);
             let newer = last
                 .get(&task)
                 .is_none_or(|other| other.state <= status.state);
-            if news && newer {
-                room = room.saturating_sub(size(&status));
+            if changed && newer {
+                capacity = capacity.saturating_sub(size(&status));
                 last.insert(task, status);
             }
         }
@@ -107,7 +107,7 @@ fn gather(state: &State, left: &mut Vec<PendingReport>) -> (Entry, Vec<oneshot::
         }
         whole += 1;
     }
-    let told = left.drain(..whole).map(|report| report.committed).collect();
+    let waiters = left.drain(..whole).map(|report| report.committed).collect();
     let changes = last
         .into_iter()
         .map(|(task, status)| Change::Observed { task, status })
@@ -117,7 +117,7 @@ fn gather(state: &State, left: &mut Vec<PendingReport>) -> (Entry, Vec<oneshot::
             changes,
             ..Entry::default()
         },
-        told,
+        waiters,
     )
 }
 

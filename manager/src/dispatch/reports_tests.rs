@@ -40,7 +40,7 @@ fn of(changes: Vec<Change>) -> Entry {
 
 /// All these tasks were rejected, with as much to say of each as there may be.
 fn report(numbers: std::ops::Range<u32>) -> (PendingReport, oneshot::Receiver<()>) {
-    let (committed, told) = oneshot::channel();
+    let (committed, receiver) = oneshot::channel();
     let mut status = TaskStatus::of(TaskState::Rejected, WallTime::default());
     status.error = "no such user ".repeat(1000);
     let status = status.shortened();
@@ -50,11 +50,11 @@ fn report(numbers: std::ops::Range<u32>) -> (PendingReport, oneshot::Receiver<()
         tasks: tasks.collect(),
         committed,
     };
-    (waiting, told)
+    (waiting, receiver)
 }
 
 #[test]
-fn what_no_entry_has_room_for_goes_into_several() {
+fn an_oversized_report_is_split_across_entries() {
     let mut state = State::default();
     state.apply(1, &of(vec![node(), service()]));
     state.apply(2, &of((1..=1200).map(task).collect()));
@@ -64,10 +64,10 @@ fn what_no_entry_has_room_for_goes_into_several() {
     while !left.is_empty() {
         index += 1;
         assert!(index < 10, "it never ends");
-        let (entry, told) = gather(&state, &mut left);
+        let (entry, waiters) = gather(&state, &mut left);
         assert!(record::encode_entry(&entry).len() <= MAX_ENTRY_LEN);
         assert!(state.apply(index, &entry).dropped.is_empty());
-        for teller in told {
+        for teller in waiters {
             teller.send(()).unwrap();
         }
     }

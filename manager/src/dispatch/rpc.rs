@@ -50,7 +50,7 @@ impl v1::dispatch_server::Dispatch for Dispatch {
         let from = connection.map(|it| it.remote.ip());
         let term = self.term()?;
         let state = self
-            .ring
+            .store
             .read()
             .await
             .map_err(|error| Status::unavailable(error.to_string()))?;
@@ -60,7 +60,7 @@ impl v1::dispatch_server::Dispatch for Dispatch {
         skep_proto::validate::node_description(&description, Some(&known.description))
             .map_err(|error| Status::invalid_argument(error.to_string()))?;
         if let Some(from) = from {
-            self.must_be_alone(node, from).await?;
+            self.reject_clone(node, from).await?;
         }
         if !describe::describe(self, node, description, from.filter(|_| moved)).await {
             return Err(Status::unavailable(
@@ -79,18 +79,18 @@ impl v1::dispatch_server::Dispatch for Dispatch {
         if let Some(images) = images {
             self.live.images(&open, images.into_iter().collect());
         }
-        let welcome = welcome(&self.ring.stale(), open.number);
-        let (said_sender, said) = mpsc::channel(CHANNEL_CAPACITY);
-        let (told_sender, told) = mpsc::channel(CHANNEL_CAPACITY);
-        tokio::spawn(listen(messages, said_sender));
+        let welcome = welcome(&self.store.stale(), open.number);
+        let (from_worker, inbox) = mpsc::channel(CHANNEL_CAPACITY);
+        let (to_worker, outgoing) = mpsc::channel(CHANNEL_CAPACITY);
+        tokio::spawn(listen(messages, from_worker));
         let dispatch = self.clone();
         tokio::spawn(async move {
             tracing::info!(node.id = %node, "session opened");
-            let reason = session::run(dispatch, open, term, said, told_sender).await;
+            let reason = session::run(dispatch, open, term, inbox, to_worker).await;
             tracing::info!(node.id = %node, reason, "session closed");
         });
         let answers = futures_util::stream::once(async move { Ok(welcome) })
-            .chain(ReceiverStream::new(told).map(|told| Ok(message(told))));
+            .chain(ReceiverStream::new(outgoing).map(|outgoing| Ok(message(outgoing))));
         Ok(Response::new(Box::pin(answers)))
     }
 
@@ -98,12 +98,12 @@ impl v1::dispatch_server::Dispatch for Dispatch {
         &self,
         request: Request<v1::HoldersRequest>,
     ) -> Result<Response<v1::HoldersAnswer>, Status> {
-        let asking = channel::caller(&request)?.node;
+        let requester = channel::caller(&request)?.node;
         let image = wire::digest(&request.into_inner().image, "image")
             .map_err(|error| Status::invalid_argument(error.to_string()))?;
         self.term()?;
         let seen = self.live.seen(Instant::now(), 0);
-        let holders = holders(&self.ring.stale(), &seen, image, asking);
+        let holders = holders(&self.store.stale(), &seen, image, requester);
         let holders = holders.into_iter().map(holder).collect();
         Ok(Response::new(v1::HoldersAnswer { holders }))
     }
@@ -116,7 +116,7 @@ impl v1::dispatch_server::Dispatch for Dispatch {
         let node: NodeId = wire::id(&request.into_inner().node, "node")
             .map_err(|error| Status::invalid_argument(error.to_string()))?;
         self.term()?;
-        let belongs = self.ring.stale().node(node).is_some();
+        let belongs = self.store.stale().node(node).is_some();
         Ok(Response::new(v1::BelongsAnswer { belongs }))
     }
 
@@ -151,8 +151,8 @@ fn holder(holder: Holder) -> v1::Holder {
 impl Dispatch {
     /// Rejects a duplicate node. A machine that connects from another address while the first still sends heartbeats is
     /// a clone of it.
-    async fn must_be_alone(&self, node: NodeId, from: IpAddr) -> Result<(), Status> {
-        let asked = Instant::now();
+    async fn reject_clone(&self, node: NodeId, from: IpAddr) -> Result<(), Status> {
+        let started = Instant::now();
         loop {
             match self.is_alone(node, from) {
                 ClaimVerdict::Yes => return Ok(()),
@@ -163,7 +163,7 @@ impl Dispatch {
                          join it as a new node: skep swarm leave --force, then skep swarm join"
                     )));
                 }
-                ClaimVerdict::Unknown if asked.elapsed() >= DUPLICATE_CHECK_TIMEOUT => {
+                ClaimVerdict::Unknown if started.elapsed() >= DUPLICATE_CHECK_TIMEOUT => {
                     return Err(taken());
                 }
                 ClaimVerdict::Unknown => tokio::time::sleep(POLL_INTERVAL).await,
@@ -172,21 +172,21 @@ impl Dispatch {
     }
 
     fn is_alone(&self, node: NodeId, from: IpAddr) -> ClaimVerdict {
-        let state = self.ring.stale();
+        let state = self.store.stale();
         // If two machines share a manager's identity, the one at its Raft address wins, whichever connected first.
         let manager = state.node(node).and_then(|it| it.manager.as_ref());
         if manager.is_some_and(|it| it.address.ip() == from.to_canonical()) {
             return ClaimVerdict::Yes;
         }
         let spec = state.cluster().map(|it| it.spec.heartbeat);
-        let beat = spec.unwrap_or_default();
-        self.live.is_alone((node, from), Instant::now(), beat)
+        let heartbeat = spec.unwrap_or_default();
+        self.live.is_alone((node, from), Instant::now(), heartbeat)
     }
 
     /// Returns the term in which this manager is the leader, or an error with the leader's address.
     fn term(&self) -> Result<u64, Status> {
-        let standing = self.leadership.borrow().clone();
-        match standing {
+        let leadership = self.leadership.borrow().clone();
+        match leadership {
             LeaderState::Leading { term } => Ok(term),
             LeaderState::Following { leader } => {
                 let mut status = not_leading();
@@ -275,24 +275,24 @@ fn managers(managers: &session::Managers) -> v1::Managers {
 }
 
 /// Forwards the worker's messages to the session until the stream ends or a message is malformed.
-async fn listen(mut messages: Streaming<v1::WorkerMessage>, said: mpsc::Sender<FromWorker>) {
+async fn listen(mut messages: Streaming<v1::WorkerMessage>, sender: mpsc::Sender<FromWorker>) {
     while let Ok(Some(message)) = messages.message().await {
-        let heard = match heard(message) {
-            Ok(Some(heard)) => heard,
+        let incoming = match decode_message(message) {
+            Ok(Some(incoming)) => incoming,
             Ok(None) => continue,
             Err(error) => {
                 tracing::warn!(%error, "malformed message from a worker; closing its session");
                 return;
             }
         };
-        if said.send(heard).await.is_err() {
+        if sender.send(incoming).await.is_err() {
             return;
         }
     }
 }
 
 /// Decodes a message. Returns `None` for a kind that only a newer worker knows.
-fn heard(message: v1::WorkerMessage) -> Result<Option<FromWorker>, WireError> {
+fn decode_message(message: v1::WorkerMessage) -> Result<Option<FromWorker>, WireError> {
     use v1::worker_message::Message;
     Ok(match message.message {
         None | Some(Message::Hello(_)) => None,
@@ -314,9 +314,9 @@ fn heard(message: v1::WorkerMessage) -> Result<Option<FromWorker>, WireError> {
     })
 }
 
-fn message(told: ToWorker) -> v1::ManagerMessage {
+fn message(outgoing: ToWorker) -> v1::ManagerMessage {
     use v1::manager_message::Message;
-    let message = match told {
+    let message = match outgoing {
         ToWorker::Whole(sequence, assignment) => Message::Whole(v1::Whole {
             sequence,
             assignment: Some(v1::Assignment::from(&*assignment)),

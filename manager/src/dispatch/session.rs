@@ -94,12 +94,12 @@ pub async fn run(
     dispatch: Dispatch,
     session: Session,
     term: u64,
-    said: mpsc::Receiver<FromWorker>,
-    told: mpsc::Sender<ToWorker>,
+    inbox: mpsc::Receiver<FromWorker>,
+    sender: mpsc::Sender<ToWorker>,
 ) -> &'static str {
-    let (node, ring, last) = (session.node, dispatch.ring.clone(), told.clone());
-    let reason = session_loop(dispatch, session, term, said, told).await;
-    let state = ring.stale();
+    let (node, store, last) = (session.node, dispatch.store.clone(), sender.clone());
+    let reason = session_loop(dispatch, session, term, inbox, sender).await;
+    let state = store.stale();
     if state.node(node).is_none() {
         // The node cannot reconnect, so its tasks would otherwise run forever alongside their replacements.
         let nothing = ToWorker::Whole(0, Arc::new(assign::empty_assignment(&state, term)));
@@ -114,27 +114,27 @@ async fn session_loop(
     dispatch: Dispatch,
     session: Session,
     term: u64,
-    mut said: mpsc::Receiver<FromWorker>,
-    told: mpsc::Sender<ToWorker>,
+    mut inbox: mpsc::Receiver<FromWorker>,
+    sender: mpsc::Sender<ToWorker>,
 ) -> &'static str {
-    let full = full_deadline(&dispatch.ring.stale());
+    let full = full_deadline(&dispatch.store.stale());
     let mut stopping = false;
     let (report_sender, reports) = mpsc::channel(8);
     let mut committer = tokio::spawn(commit_reports(
         dispatch.clone(),
         session.clone(),
         reports,
-        told.clone(),
+        sender.clone(),
     ));
-    let known = managers(&dispatch.ring.stale());
-    let mut teller = SessionSender::new(&session, term, &told, known, &dispatch);
-    let mut news = dispatch.news.of(session.node);
+    let known = managers(&dispatch.store.stale());
+    let mut teller = SessionSender::new(&session, term, &sender, known, &dispatch);
+    let mut wakeups = dispatch.notifier.of(session.node);
     let reason = loop {
         // Read before the state, so that any later change triggers another notification.
-        let latest = *news.borrow_and_update();
+        let latest = *wakeups.borrow_and_update();
         if teller.is_due(latest) {
-            let state = dispatch.ring.stale();
-            if let Err(reason) = teller.tell(&state, latest, dispatch.ring.now()).await {
+            let state = dispatch.store.stale();
+            if let Err(reason) = teller.sync(&state, latest, dispatch.store.now()).await {
                 break reason;
             }
         }
@@ -145,11 +145,11 @@ async fn session_loop(
             () = tokio::time::sleep(teller.until_late()) => break "no heartbeat or acknowledgement within the timeout",
             () = tokio::time::sleep(drills::RECHECK), if teller.guard.is_armed() => {}
             // Send consecutive changes as one.
-            Ok(()) = news.changed() => tokio::time::sleep(MIN_INTERVAL).await,
-            heard = said.recv() => {
-                let Some(heard) = heard else { break "the connection closed" };
+            Ok(()) = wakeups.changed() => tokio::time::sleep(MIN_INTERVAL).await,
+            incoming = inbox.recv() => {
+                let Some(incoming) = incoming else { break "the connection closed" };
                 dispatch.live.heard(&session, Instant::now(), full);
-                match heard {
+                match incoming {
                     FromWorker::Beat => {}
                     FromWorker::Drill(id, undone) => {
                         if undone.is_none() { teller.drill = Some(id); }
@@ -227,7 +227,7 @@ async fn commit_reports(
     dispatch: Dispatch,
     session: Session,
     mut reports: mpsc::Receiver<Durable>,
-    told: mpsc::Sender<ToWorker>,
+    sender: mpsc::Sender<ToWorker>,
 ) {
     while let Some(durable) = reports.recv().await {
         let (number, tasks, volumes) = match durable {
@@ -249,7 +249,7 @@ async fn commit_reports(
         };
         let committed =
             kept && (tasks.is_empty() || dispatch.reports.commit(session.node, tasks).await);
-        if !committed || told.send(ToWorker::Committed(number)).await.is_err() {
+        if !committed || sender.send(ToWorker::Committed(number)).await.is_err() {
             break;
         }
     }
@@ -259,11 +259,11 @@ async fn commit_reports(
 struct SessionSender<'a> {
     session: &'a Session,
     term: u64,
-    told: &'a mpsc::Sender<ToWorker>,
+    sender: &'a mpsc::Sender<ToWorker>,
     views: &'a Views,
     sent: Option<SentAssignment>,
     /// The latest notification covered by the sent assignment.
-    told_news: u64,
+    sent_index: u64,
     /// The secret and config contents that the worker has.
     contents: BTreeSet<(FileId, u64)>,
     /// The managers last sent to the worker.
@@ -286,18 +286,18 @@ impl<'a> SessionSender<'a> {
     fn new(
         session: &'a Session,
         term: u64,
-        told: &'a mpsc::Sender<ToWorker>,
+        sender: &'a mpsc::Sender<ToWorker>,
         managers: Managers,
         dispatch: &'a Dispatch,
     ) -> Self {
         Self {
             session,
             term,
-            told,
+            sender,
             views: &dispatch.views,
             guard: drills::Guard::new(dispatch.clone()),
             sent: None,
-            told_news: 0,
+            sent_index: 0,
             contents: BTreeSet::new(),
             managers,
             place: None,
@@ -310,23 +310,23 @@ impl<'a> SessionSender<'a> {
 
     /// Whether there may be something to send; a drill can expire without a state change. Most incoming messages are
     /// heartbeats, which need no response.
-    fn is_due(&self, news: u64) -> bool {
-        self.told_news != news || self.sent.is_none() || self.drill.is_some()
+    fn is_due(&self, notified: u64) -> bool {
+        self.sent_index != notified || self.sent.is_none() || self.drill.is_some()
     }
 
-    /// Sends the changes to the node's assignment, unless a message is unacknowledged. `news` is the node's latest
+    /// Sends the changes to the node's assignment, unless a message is unacknowledged. `notified` is the node's latest
     /// notification from before `state` was read.
-    async fn tell(
+    async fn sync(
         &mut self,
         state: &State,
-        news: u64,
+        notified: u64,
         now: ClusterTime,
     ) -> Result<(), &'static str> {
         let node = state.node(self.session.node);
         let place = node.ok_or("the node was removed")?.place();
         if self.place != Some(place) {
             self.place = Some(place);
-            let told = self.told.send(ToWorker::Place(place)).await;
+            let told = self.sender.send(ToWorker::Place(place)).await;
             told.map_err(|_| "the connection closed")?;
         }
         let cluster = state.cluster();
@@ -334,21 +334,21 @@ impl<'a> SessionSender<'a> {
             self.cluster = Some(cluster.version);
             let roots = cluster.roots();
             if self.roots.replace(roots) != Some(roots) {
-                let told = self.told.send(ToWorker::Roots(roots)).await;
+                let told = self.sender.send(ToWorker::Roots(roots)).await;
                 told.map_err(|_| "the connection closed")?;
             }
         }
         let managers = managers(state);
         if managers != self.managers && !managers.nodes.is_empty() {
             self.managers.clone_from(&managers);
-            let told = self.told.send(ToWorker::Managers(managers)).await;
+            let told = self.sender.send(ToWorker::Managers(managers)).await;
             told.map_err(|_| "the connection closed")?;
         }
-        self.tell_drill(state, now).await?;
+        self.send_drill(state, now).await?;
         if self.sent.as_ref().is_some_and(|sent| !sent.acknowledged) || self.waits() {
             return Ok(());
         }
-        if self.sent.is_some() && self.told_news == news {
+        if self.sent.is_some() && self.sent_index == notified {
             return Ok(());
         }
         let assignment = self.views.assign(state, self.session.node, self.term);
@@ -357,7 +357,7 @@ impl<'a> SessionSender<'a> {
         let message = match &self.sent {
             None => ToWorker::Whole(sequence, assignment.clone()),
             Some(sent) if same(&sent.assignment, &assignment) => {
-                self.told_news = news;
+                self.sent_index = notified;
                 return Ok(());
             }
             Some(sent) => ToWorker::Difference(
@@ -365,35 +365,35 @@ impl<'a> SessionSender<'a> {
                 Box::new(difference(&sent.assignment, &assignment)),
             ),
         };
-        self.tell_contents(state, &assignment).await?;
-        self.told_news = news;
+        self.send_contents(state, &assignment).await?;
+        self.sent_index = notified;
         self.sent = Some(SentAssignment {
             sequence,
             assignment,
             at: Instant::now(),
             acknowledged: false,
         });
-        self.told
+        self.sender
             .send(message)
             .await
             .map_err(|_| "the connection closed")
     }
 
     /// Sends the node's current fault, if it differs from the one last sent.
-    async fn tell_drill(&mut self, state: &State, now: ClusterTime) -> Result<(), &'static str> {
+    async fn send_drill(&mut self, state: &State, now: ClusterTime) -> Result<(), &'static str> {
         let fault = self.guard.order(state, self.session.node, self.drill, now);
         let id = fault.as_ref().map(|fault| fault.id);
         if self.drill == id {
             return Ok(());
         }
         self.drill = id;
-        let told = self.told.send(ToWorker::Drill(fault)).await;
-        told.map_err(|_| "the connection closed")
+        let sent = self.sender.send(ToWorker::Drill(fault)).await;
+        sent.map_err(|_| "the connection closed")
     }
 
     /// Sends the secret and config contents that `assignment` needs and the previous one did not: the worker drops
     /// contents that none of its tasks needs.
-    async fn tell_contents(
+    async fn send_contents(
         &mut self,
         state: &State,
         assignment: &Assignment,
@@ -404,7 +404,7 @@ impl<'a> SessionSender<'a> {
                 continue;
             };
             let told = ToWorker::Content(*id, *revision, content.clone());
-            let told = self.told.send(told).await;
+            let told = self.sender.send(told).await;
             told.map_err(|_| "the connection closed")?;
         }
         self.contents = needed;

@@ -101,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn sessions_that_look_at_the_same_state_share_what_was_made_of_it() {
+    fn sessions_at_the_same_state_share_a_view() {
         let at = |index| {
             let mut state = State::default();
             state.apply(index, &Entry::default());

@@ -80,7 +80,7 @@ struct OpenSession {
     /// The address that the node connected from; `None` in in-process tests.
     from: Option<IpAddr>,
     /// When the last message arrived.
-    heard: Instant,
+    last_seen: Instant,
 }
 
 /// Whether a machine may take a node's session.
@@ -186,14 +186,14 @@ impl LiveState {
         self.changed.subscribe()
     }
 
-    /// Whether the machine at `from` may open a session of `node` at `now`, given the heartbeat period `beat`. The
+    /// Whether the machine at `from` may open a session of `node` at `now`, given the heartbeat period `heartbeat`. The
     /// caller polls until the result is known. Claims are stored per node, because the session may close and reopen
     /// meanwhile.
     pub fn is_alone(
         &self,
         (node, from): (NodeId, IpAddr),
         now: Instant,
-        beat: Duration,
+        heartbeat: Duration,
     ) -> ClaimVerdict {
         let mut inner = self.inner();
         let Some(entry) = inner.nodes.get_mut(&node) else {
@@ -202,7 +202,8 @@ impl LiveState {
         let claims = &mut entry.claims;
         claims.retain(|_, claim| now.saturating_duration_since(claim.asked) < CLAIM_TIMEOUT);
         let open = entry.session.as_ref();
-        let rival = open.and_then(|open| Some((open.from.filter(|it| *it != from)?, open.heard)));
+        let rival =
+            open.and_then(|open| Some((open.from.filter(|it| *it != from)?, open.last_seen)));
         if rival.is_none() && !claims.contains_key(&from) {
             return ClaimVerdict::Yes;
         }
@@ -217,8 +218,8 @@ impl LiveState {
         claim.asked = now;
         match rival {
             // A heartbeat that was already in flight when the claim began proves nothing.
-            Some((at, heard)) if heard >= claim.since + beat => ClaimVerdict::No(at),
-            _ if now >= claim.since + beat * CLAIM_HEARTBEATS => ClaimVerdict::Yes,
+            Some((at, last_seen)) if last_seen >= claim.since + heartbeat => ClaimVerdict::No(at),
+            _ if now >= claim.since + heartbeat * CLAIM_HEARTBEATS => ClaimVerdict::Yes,
             _ => ClaimVerdict::Unknown,
         }
     }
@@ -243,7 +244,7 @@ impl LiveState {
             number,
             ended: ended.clone(),
             from,
-            heard: now,
+            last_seen: now,
         };
         if let Some(older) = entry.session.replace(open) {
             older.ended.cancel();
@@ -267,7 +268,7 @@ impl LiveState {
         self.in_session(session, |entry| {
             entry.deadline = now + full;
             if let Some(open) = &mut entry.session {
-                open.heard = now;
+                open.last_seen = now;
             }
             false
         });
@@ -297,20 +298,20 @@ impl LiveState {
     /// Records the network revisions that the node has programmed.
     pub fn acknowledged(&self, session: &Session, networks: &[(NetworkId, u64)]) {
         self.in_session(session, |entry| {
-            let mut news = false;
+            let mut changed = false;
             for (network, revision) in networks {
-                news |= entry.networks.insert(*network, *revision) != Some(*revision);
+                changed |= entry.networks.insert(*network, *revision) != Some(*revision);
             }
-            news
+            changed
         });
     }
 
     /// Records the complete images that the node has.
     pub fn images(&self, session: &Session, images: BTreeSet<Digest>) {
         self.in_session(session, |entry| {
-            let news = *entry.images != images;
+            let changed = *entry.images != images;
             entry.images = Arc::new(images);
-            news
+            changed
         });
     }
 
@@ -345,9 +346,9 @@ impl LiveState {
                 .as_ref()
                 .is_some_and(|open| open.number == session.number)
         });
-        let news = own.is_some_and(act);
+        let changed = own.is_some_and(act);
         drop(inner);
-        if news {
+        if changed {
             self.wake();
         }
     }

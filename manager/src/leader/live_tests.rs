@@ -12,7 +12,7 @@ fn led() -> (LiveState, CancellationToken, Instant) {
     (live, scope, now)
 }
 
-fn standing(live: &LiveState, at: Instant) -> plan::SessionState {
+fn session_state(live: &LiveState, at: Instant) -> plan::SessionState {
     live.seen(at, 0).nodes[&node()].session
 }
 
@@ -21,7 +21,7 @@ fn node() -> NodeId {
 }
 
 #[test]
-fn who_does_not_lead_opens_no_session() {
+fn a_follower_opens_no_session() {
     let live = LiveState::default();
     assert!(live.open((node(), None), Instant::now(), FULL).is_none());
 }
@@ -30,15 +30,18 @@ fn who_does_not_lead_opens_no_session() {
 fn a_node_is_silent_after_its_deadline() {
     let (live, _, now) = led();
     let session = live.open((node(), None), now, FULL).unwrap();
-    assert_ne!(standing(&live, now + FULL / 2), plan::SessionState::Silent);
-    assert_eq!(standing(&live, now + FULL), plan::SessionState::Silent);
+    assert_ne!(
+        session_state(&live, now + FULL / 2),
+        plan::SessionState::Silent
+    );
+    assert_eq!(session_state(&live, now + FULL), plan::SessionState::Silent);
     live.heard(&session, now + FULL / 2, FULL);
-    assert_ne!(standing(&live, now + FULL), plan::SessionState::Silent);
+    assert_ne!(session_state(&live, now + FULL), plan::SessionState::Silent);
     assert_eq!(live.next_deadline(now), Some(now + FULL / 2 + FULL));
 }
 
 #[test]
-fn a_manager_that_stood_still_takes_it_for_nobodys_silence() {
+fn a_stalled_manager_does_not_mark_nodes_silent() {
     let (live, _, now) = led();
     let _session = live.open((node(), None), now, FULL).unwrap();
     // As it runs, it is late now and then.
@@ -46,8 +49,11 @@ fn a_manager_that_stood_still_takes_it_for_nobodys_silence() {
     assert_eq!(live.next_deadline(now), Some(now + FULL));
     let woken = now + LiveState::RUNS * 3 + FULL * 2;
     live.ran(woken);
-    assert_ne!(standing(&live, woken), plan::SessionState::Silent);
-    assert_eq!(standing(&live, now + FULL * 3), plan::SessionState::Silent);
+    assert_ne!(session_state(&live, woken), plan::SessionState::Silent);
+    assert_eq!(
+        session_state(&live, now + FULL * 3),
+        plan::SessionState::Silent
+    );
 }
 
 #[test]
@@ -55,12 +61,12 @@ fn a_closed_session_keeps_its_deadline_and_a_stopping_one_gets_more() {
     let (live, _, now) = led();
     let session = live.open((node(), None), now, FULL).unwrap();
     live.close(&session, now, None);
-    assert_eq!(standing(&live, now + FULL), plan::SessionState::Silent);
+    assert_eq!(session_state(&live, now + FULL), plan::SessionState::Silent);
     let session = live.open((node(), None), now, FULL).unwrap();
     live.close(&session, now, Some(RESTART_GRACE));
-    assert_ne!(standing(&live, now + FULL), plan::SessionState::Silent);
+    assert_ne!(session_state(&live, now + FULL), plan::SessionState::Silent);
     assert_eq!(
-        standing(&live, now + RESTART_GRACE),
+        session_state(&live, now + RESTART_GRACE),
         plan::SessionState::Silent
     );
 }
@@ -74,7 +80,7 @@ fn an_older_session_of_a_node_ends_and_is_not_listened_to() {
     live.images(&older, BTreeSet::from([Digest([1; 32])]));
     assert_eq!(live.holders(Digest([1; 32])), []);
     live.close(&older, now, None);
-    assert_eq!(standing(&live, now), plan::SessionState::Opening);
+    assert_eq!(session_state(&live, now), plan::SessionState::Opening);
 }
 
 #[test]
@@ -89,56 +95,62 @@ fn sessions_end_with_the_leader() {
 fn a_session_is_open_once_its_assignment_is_acknowledged() {
     let (live, _, now) = led();
     let session = live.open((node(), None), now, FULL).unwrap();
-    assert_eq!(standing(&live, now), plan::SessionState::Opening);
+    assert_eq!(session_state(&live, now), plan::SessionState::Opening);
     live.ready(&session);
-    assert_eq!(standing(&live, now), plan::SessionState::Open);
+    assert_eq!(session_state(&live, now), plan::SessionState::Open);
     live.left(&session);
-    assert_eq!(standing(&live, now), plan::SessionState::Left);
+    assert_eq!(session_state(&live, now), plan::SessionState::Left);
 }
 
-const BEAT: Duration = Duration::from_secs(1);
+const HEARTBEAT: Duration = Duration::from_secs(1);
 
 /// Two machines, and a leader that has the node's session from the first.
 fn claimed() -> (LiveState, Session, [IpAddr; 2], Instant) {
     let (live, _, now) = led();
     let (here, there) = ([192, 0, 2, 1].into(), [192, 0, 2, 2].into());
-    assert_eq!(live.is_alone((node(), there), now, BEAT), ClaimVerdict::Yes);
+    assert_eq!(
+        live.is_alone((node(), there), now, HEARTBEAT),
+        ClaimVerdict::Yes
+    );
     let session = live.open((node(), Some(here)), now, FULL).unwrap();
     // A daemon that was restarted.
-    assert_eq!(live.is_alone((node(), here), now, BEAT), ClaimVerdict::Yes);
     assert_eq!(
-        live.is_alone((node(), there), now, BEAT),
+        live.is_alone((node(), here), now, HEARTBEAT),
+        ClaimVerdict::Yes
+    );
+    assert_eq!(
+        live.is_alone((node(), there), now, HEARTBEAT),
         ClaimVerdict::Unknown
     );
     (live, session, [here, there], now)
 }
 
 #[test]
-fn a_machine_is_refused_once_the_one_in_its_place_speaks() {
+fn a_machine_is_refused_once_its_replacement_reports() {
     let (live, session, [here, there], now) = claimed();
     // It may have been under way.
-    live.heard(&session, now + BEAT / 2, FULL);
-    let asks = |at| live.is_alone((node(), there), at, BEAT);
-    assert_eq!(asks(now + BEAT / 2), ClaimVerdict::Unknown);
-    live.heard(&session, now + BEAT, FULL);
-    assert_eq!(asks(now + BEAT), ClaimVerdict::No(here));
+    live.heard(&session, now + HEARTBEAT / 2, FULL);
+    let asks = |at| live.is_alone((node(), there), at, HEARTBEAT);
+    assert_eq!(asks(now + HEARTBEAT / 2), ClaimVerdict::Unknown);
+    live.heard(&session, now + HEARTBEAT, FULL);
+    assert_eq!(asks(now + HEARTBEAT), ClaimVerdict::No(here));
     // Also when its beats are longer than anybody waits for an answer, and its daemon starts again meanwhile.
-    live.close(&session, now + BEAT, None);
-    assert_eq!(asks(now + BEAT * 2), ClaimVerdict::Unknown);
-    live.open((node(), Some(here)), now + BEAT * 2, FULL)
+    live.close(&session, now + HEARTBEAT, None);
+    assert_eq!(asks(now + HEARTBEAT * 2), ClaimVerdict::Unknown);
+    live.open((node(), Some(here)), now + HEARTBEAT * 2, FULL)
         .unwrap();
-    assert_eq!(asks(now + BEAT * 2), ClaimVerdict::No(here));
+    assert_eq!(asks(now + HEARTBEAT * 2), ClaimVerdict::No(here));
 }
 
 #[test]
-fn a_node_that_moved_gets_its_place_back() {
+fn a_node_that_moved_regains_its_session() {
     let (live, session, [_, there], now) = claimed();
-    let asks = |at| live.is_alone((node(), there), at, BEAT);
-    assert_eq!(asks(now + BEAT * 2), ClaimVerdict::Unknown);
-    assert_eq!(asks(now + BEAT * 3), ClaimVerdict::Yes);
-    live.close(&session, now + BEAT * 3, None);
-    assert_eq!(asks(now + BEAT * 3), ClaimVerdict::Yes);
-    live.open((node(), Some(there)), now + BEAT * 3, FULL)
+    let asks = |at| live.is_alone((node(), there), at, HEARTBEAT);
+    assert_eq!(asks(now + HEARTBEAT * 2), ClaimVerdict::Unknown);
+    assert_eq!(asks(now + HEARTBEAT * 3), ClaimVerdict::Yes);
+    live.close(&session, now + HEARTBEAT * 3, None);
+    assert_eq!(asks(now + HEARTBEAT * 3), ClaimVerdict::Yes);
+    live.open((node(), Some(there)), now + HEARTBEAT * 3, FULL)
         .unwrap();
-    assert_eq!(asks(now + BEAT * 3), ClaimVerdict::Yes);
+    assert_eq!(asks(now + HEARTBEAT * 3), ClaimVerdict::Yes);
 }

@@ -21,11 +21,11 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 const PROMOTE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Reconciles whenever an entry is applied, with one membership change at a time.
-pub async fn run(ring: RaftStore, consensus: Consensus<State>, scope: CancellationToken) {
-    let mut changes = ring.watch();
+pub async fn run(store: RaftStore, consensus: Consensus<State>, scope: CancellationToken) {
+    let mut changes = store.watch();
     while !scope.is_cancelled() {
         let state = changes.borrow_and_update().state.clone();
-        let settled = settle(&state, &ring, &consensus).await;
+        let settled = settle(&state, &store, &consensus).await;
         drop(state);
         let again = tokio::time::sleep(RETRY_DELAY);
         tokio::select! {
@@ -38,7 +38,7 @@ pub async fn run(ring: RaftStore, consensus: Consensus<State>, scope: Cancellati
 
 /// Removes members that are not managers in `State`, clears the Raft ids of demoted nodes, then adds the managers that
 /// are not voters. Returns `false` if any step failed.
-async fn settle(state: &State, ring: &RaftStore, consensus: &Consensus<State>) -> bool {
+async fn settle(state: &State, store: &RaftStore, consensus: &Consensus<State>) -> bool {
     if state.cluster().is_none() {
         // The cluster is still being initialized.
         return true;
@@ -48,7 +48,7 @@ async fn settle(state: &State, ring: &RaftStore, consensus: &Consensus<State>) -
         return false;
     }
     let out = remove_members(state, consensus).await;
-    let released = release(state, ring, consensus).await;
+    let released = release(state, store, consensus).await;
     let added = add_members(state, consensus).await;
     out && released && added
 }
@@ -81,7 +81,7 @@ async fn remove_members(state: &State, consensus: &Consensus<State>) -> bool {
 }
 
 /// Clears the Raft id of demoted nodes that have left the group. That is their signal that they may stop voting.
-async fn release(state: &State, ring: &RaftStore, consensus: &Consensus<State>) -> bool {
+async fn release(state: &State, store: &RaftStore, consensus: &Consensus<State>) -> bool {
     let is_member = |raft: RaftId| consensus.members().iter().any(|(it, _)| it.id == raft.0);
     let leaving = |node: &&Arc<Node>| node.spec.role == Role::Worker;
     let mut done = true;
@@ -103,7 +103,7 @@ async fn release(state: &State, ring: &RaftStore, consensus: &Consensus<State>) 
             ..Entry::default()
         };
         // If the node was modified concurrently, that change wakes this loop again.
-        let proposed = ring.propose(entry).await;
+        let proposed = store.propose(entry).await;
         done &= proposed.is_ok_and(|outcome| outcome.fits());
     }
     done

@@ -44,42 +44,46 @@ pub enum LeaderState {
 
 /// Runs the scope whenever this manager is the leader, until `stop` is cancelled.
 pub async fn run(
-    ring: RaftStore,
+    store: RaftStore,
     consensus: Consensus<State>,
     live: LiveState,
-    (gatherer, news): (ReportBatcher, Notifier),
-    mut standing: watch::Receiver<LeaderState>,
+    (gatherer, changed): (ReportBatcher, Notifier),
+    mut leader_state: watch::Receiver<LeaderState>,
     stop: CancellationToken,
 ) {
-    let gatherer = tokio::spawn(gatherer.run(ring.clone()));
+    let gatherer = tokio::spawn(gatherer.run(store.clone()));
     loop {
         let led = tokio::select! {
-            led = standing.wait_for(|it| matches!(it, LeaderState::Leading { .. })) => led.is_ok(),
+            led = leader_state.wait_for(|it| matches!(it, LeaderState::Leading { .. })) => led.is_ok(),
             () = stop.cancelled() => false,
         };
         if !led {
             break;
         }
-        let term = standing.borrow_and_update().clone();
+        let term = leader_state.borrow_and_update().clone();
         tracing::info!(standing = ?term, "this manager leads");
         let scope = stop.child_token();
         // Apply everything committed earlier before the scope reads the state.
-        if ring.read().await.is_ok() {
-            let full = session_deadline(&ring.stale());
-            live.begin(&ring.stale(), scope.clone(), Instant::now(), full);
+        if store.read().await.is_ok() {
+            let full = session_deadline(&store.stale());
+            live.begin(&store.stale(), scope.clone(), Instant::now(), full);
             let mut parts = JoinSet::new();
             let (cuts, cut) = watch::channel(false);
             parts.spawn(reconcile::run(
-                ring.clone(),
+                store.clone(),
                 live.clone(),
                 cuts,
                 scope.clone(),
             ));
-            parts.spawn(news.clone().run(ring.clone(), cut));
-            parts.spawn(members::run(ring.clone(), consensus.clone(), scope.clone()));
+            parts.spawn(changed.clone().run(store.clone(), cut));
+            parts.spawn(members::run(
+                store.clone(),
+                consensus.clone(),
+                scope.clone(),
+            ));
             parts.spawn(detect_stalls(live.clone()));
             tokio::select! {
-                _ = standing.wait_for(|it| *it != term) => {}
+                _ = leader_state.wait_for(|it| *it != term) => {}
                 () = stop.cancelled() => {}
                 // If one task exits, the whole scope stops; the loop then restarts it.
                 _ = parts.join_next() => {}

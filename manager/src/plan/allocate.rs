@@ -130,8 +130,8 @@ fn allocate_service(
     }
     match draft.attempt(Change::PutService(Arc::new(service))) {
         Ok(()) => Ok(()),
-        Err(ApplyError::TooLong { most, .. }) => Err(format!(
-            "cannot save the ports and VIPs of the service: it would be larger than {most} bytes; make it smaller, \
+        Err(ApplyError::TooLong { most: max, .. }) => Err(format!(
+            "cannot save the ports and VIPs of the service: it would be larger than {max} bytes; make it smaller, \
              or upgrade all managers"
         )),
         Err(_) => {

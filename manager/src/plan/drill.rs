@@ -100,21 +100,21 @@ struct DrillPlanner<'a> {
     state: &'a State,
     seen: &'a Liveness,
     now: ClusterTime,
-    wish: &'a DrillOptions,
+    options: &'a DrillOptions,
 }
 
-/// Selects the target for `wish` and computes its impact. Returns `None` if there is no candidate.
+/// Selects the target for `options` and computes its impact. Returns `None` if there is no candidate.
 pub fn assess_drill(
     state: &State,
     seen: &Liveness,
     now: ClusterTime,
-    wish: &DrillOptions,
+    options: &DrillOptions,
 ) -> Option<DrillImpact> {
     let look = DrillPlanner {
         state,
         seen,
         now,
-        wish,
+        options,
     };
     let mut first = None;
     for (node, task) in look.candidates() {
@@ -129,11 +129,13 @@ pub fn assess_drill(
 
 /// Returns the ports that the nodes use to communicate with each other.
 pub fn cluster_ports(state: &State) -> PartitionPorts {
-    let doors = state.nodes().filter_map(|node| Some(node.door()?.port()));
-    let doors: BTreeSet<u16> = doors.collect();
+    let addrs = state
+        .nodes()
+        .filter_map(|node| Some(node.listen_addr()?.port()));
+    let addrs: BTreeSet<u16> = addrs.collect();
     let overlay = state.cluster().map(|cluster| cluster.spec.data_path_port);
     PartitionPorts {
-        tcp: doors.into_iter().collect(),
+        tcp: addrs.into_iter().collect(),
         udp: overlay.into_iter().collect(),
     }
 }
@@ -153,7 +155,7 @@ pub fn behind(state: &State, seen: &Liveness, networks: &BTreeSet<NetworkId>) ->
 }
 
 /// Describes the steps of a drill for the user.
-pub fn steps(state: &State, wish: &DrillOptions, drilled: &DrillImpact) -> Vec<String> {
+pub fn steps(state: &State, options: &DrillOptions, drilled: &DrillImpact) -> Vec<String> {
     let node = name(state, drilled.node);
     let ports = cluster_ports(state);
     let list = |ports: &[u16]| {
@@ -169,34 +171,34 @@ pub fn steps(state: &State, wish: &DrillOptions, drilled: &DrillImpact) -> Vec<S
         "{node} accepts the drill and records it on disk; {:?} later it begins",
         START_DELAY
     )];
-    let lasts = wish.lasts;
-    match wish.kind {
+    let duration = options.lasts;
+    match options.kind {
         DrillKind::Task => steps.push(format!("all processes of {} are killed", drilled.target)),
         DrillKind::RestartDaemon => steps.push(format!(
             "the daemon of {node} restarts without notifying the managers; its containers keep running"
         )),
         DrillKind::Node | DrillKind::Link | DrillKind::Leader => steps.push(cut),
-        DrillKind::Disk => steps.extend(fills(&node, wish)),
+        DrillKind::Disk => steps.extend(fills(&node, options)),
     }
-    if wish.kind == DrillKind::Node {
+    if options.kind == DrillKind::Node {
         steps.push(format!("all containers of {node} are killed"));
     }
-    if wish.kind.cuts() {
+    if options.kind.cuts() {
         let down = state.cluster().map(|cluster| cluster.spec.down_after);
         let down = down.unwrap_or_default();
         steps.push(format!(
             "managers mark it as down after about {down:?} and reschedule its tasks on other nodes"
         ));
         steps.push(format!(
-            "after {lasts:?} {node} restores the traffic, even if the client has disconnected; it also does so if \
+            "after {duration:?} {node} restores the traffic, even if the client has disconnected; it also does so if \
              its daemon exits earlier"
         ));
     }
     steps
 }
 
-fn fills(node: &str, wish: &DrillOptions) -> [String; 3] {
-    let (Fill { reserve, shared }, lasts) = (wish.fill, wish.lasts);
+fn fills(node: &str, options: &DrillOptions) -> [String; 3] {
+    let (Fill { reserve, shared }, duration) = (options.fill, options.lasts);
     [
         format!(
             "{node} fills the file system of its data directory with an unnamed file, leaving {reserve} bytes, and \
@@ -209,7 +211,7 @@ fn fills(node: &str, wish: &DrillOptions) -> [String; 3] {
             ),
         },
         format!(
-            "after {lasts:?} {node} frees the space, even if the client has disconnected; the kernel frees it if \
+            "after {duration:?} {node} frees the space, even if the client has disconnected; the kernel frees it if \
              the daemon exits earlier"
         ),
     ]
@@ -218,8 +220,8 @@ fn fills(node: &str, wish: &DrillOptions) -> [String; 3] {
 impl DrillPlanner<'_> {
     fn candidates(&self) -> Vec<(NodeId, Option<TaskId>)> {
         let of_task = |task: &Task| task.node.map(|node| (node, Some(task.id)));
-        match (self.wish.kind, self.wish.target) {
-            (DrillKind::Leader, _) => vec![(self.wish.leader, None)],
+        match (self.options.kind, self.options.target) {
+            (DrillKind::Leader, _) => vec![(self.options.leader, None)],
             (DrillKind::Task, Some(Target::Task(id))) => {
                 let task = self.state.task(id);
                 task.and_then(|task| of_task(task)).into_iter().collect()
@@ -252,7 +254,8 @@ impl DrillPlanner<'_> {
         let mut up: Vec<_> = up
             .map(|node| {
                 let tasks = self.state.tasks_on(node.id).filter(|task| runs(task));
-                let heard = self.wish.asked_on == Some(node.id) || self.wish.leader == node.id;
+                let heard =
+                    self.options.asked_on == Some(node.id) || self.options.leader == node.id;
                 (heard, std::cmp::Reverse(tasks.count()), node.id)
             })
             .collect();
@@ -278,12 +281,12 @@ impl DrillPlanner<'_> {
         let names = tasks.iter().map(|task| self.task_name(task)).collect();
         let services = touched.into_iter().filter_map(|(id, touched)| {
             let service = self.state.service(id)?;
-            let standing = service_summary(self.state, service);
+            let summary = service_summary(self.state, service);
             Some(AffectedService {
                 id,
                 name: service.spec.name.clone(),
-                desired: standing.desired,
-                running: standing.running,
+                desired: summary.desired,
+                running: summary.running,
                 touched,
             })
         });

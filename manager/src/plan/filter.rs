@@ -57,7 +57,7 @@ impl Unfit {
             Self::Cpu => "insufficient cpu".to_owned(),
             Self::Memory => "insufficient memory".to_owned(),
             Self::Generic(kind) => format!("insufficient {kind}"),
-            Self::MaxPerNode(most) => format!("max replicas per node ({most}) reached"),
+            Self::MaxPerNode(max) => format!("max replicas per node ({max}) reached"),
             Self::Port(port) => format!("port {port} in use"),
             Self::Volume(volume) => format!("sticky volume {volume} missing"),
             Self::Former => "previous task not stopped yet".to_owned(),
@@ -184,8 +184,8 @@ fn short_of(state: &State, spec: &TaskSpec, node: &Node) -> impl Iterator<Item =
 }
 
 fn too_many(state: &State, service: &Service, spec: &TaskSpec, node: &Node) -> Option<Unfit> {
-    let most = spec.max_per_node?;
-    (state.spread_of(service.id, node.id) >= most).then_some(Unfit::MaxPerNode(most))
+    let max = spec.max_per_node?;
+    (state.spread_of(service.id, node.id) >= max).then_some(Unfit::MaxPerNode(max))
 }
 
 /// Once any node has a sticky volume, the task waits for that node, even if it is down. Tasks of global services are
@@ -219,8 +219,8 @@ pub(super) fn former(state: &State, task: &Task, node: NodeId) -> Option<Unfit> 
         return None;
     }
     let still_there = |it: &Arc<Task>| {
-        let told = it.desired > TaskState::Running && !it.status.state.ended();
-        it.node == Some(node) && told && state.times(it.id).lost
+        let stopping = it.desired > TaskState::Running && !it.status.state.ended();
+        it.node == Some(node) && stopping && state.times(it.id).lost
     };
     let mut slot = state.tasks_in(task.service, task.slot);
     slot.any(still_there).then_some(Unfit::Former)

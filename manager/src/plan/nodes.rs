@@ -134,10 +134,11 @@ fn evict_from_down_node(
             continue;
         }
         let service = draft.state.service(task.service);
-        let patience = service.and_then(|service| service.spec.lost_after);
-        let more = patience.unwrap_or(period).saturating_sub(period);
-        let begun = task.desired == TaskState::Running && task.status.state >= TaskState::Accepted;
-        let more = match begun && attempt::runs_once(&draft.state, &task) {
+        let timeout = service.and_then(|service| service.spec.lost_after);
+        let more = timeout.unwrap_or(period).saturating_sub(period);
+        let started =
+            task.desired == TaskState::Running && task.status.state >= TaskState::Accepted;
+        let more = match started && attempt::runs_once(&draft.state, &task) {
             true => more.max(RUN_ONCE_GRACE),
             false => more,
         };

@@ -136,8 +136,8 @@ fn allocate_subnet(state: &State, spec: &NetworkSpec) -> Result<Ipv4Net, Network
     let (pool, usual) = (cluster.spec.pool, cluster.spec.pool_prefix);
     let prefix = if spec.ingress {
         let quarter = pool.prefix_len().saturating_add(POOL_BITS);
-        let most = quarter.min(usual).max(pool.prefix_len());
-        usual.saturating_sub(INGRESS_BITS).max(most)
+        let max = quarter.min(usual).max(pool.prefix_len());
+        usual.saturating_sub(INGRESS_BITS).max(max)
     } else {
         usual
     };

@@ -74,14 +74,14 @@ fn may_stop(draft: &mut Draft<'_>, acknowledged: &mut Acknowledged, task: &Task)
     if task.status.state < TaskState::Running || task.attachments.is_empty() {
         return true;
     }
-    let told = match times.lost {
+    let revision = match times.lost {
         true => Some(u64::MAX),
         false => published_at(draft, task),
     };
     if task
         .attachments
         .iter()
-        .all(|at| told.is_some_and(|told| acknowledged.knows(draft, at.network, told)))
+        .all(|at| revision.is_some_and(|revision| acknowledged.knows(draft, at.network, revision)))
     {
         return true;
     }
@@ -91,17 +91,17 @@ fn may_stop(draft: &mut Draft<'_>, acknowledged: &mut Acknowledged, task: &Task)
         draft.wake(until);
         return false;
     }
-    let late = late(draft, task, told);
+    let late = late(draft, task, revision);
     draft.late.push((task.id, late));
     true
 }
 
 /// Returns the nodes that may still route clients to the task.
-fn late(draft: &Draft<'_>, task: &Task, told: Option<u64>) -> BTreeSet<NodeId> {
+fn late(draft: &Draft<'_>, task: &Task, published_at: Option<u64>) -> BTreeSet<NodeId> {
     let mut found = BTreeSet::new();
     for at in &task.attachments {
         let revision = draft.base.revision(at.network);
-        let wanted = told.map_or(u64::MAX, |told| told.min(revision));
+        let wanted = published_at.map_or(u64::MAX, |published_at| published_at.min(revision));
         let nodes = waited_for(&draft.state, at.network).into_iter();
         found.extend(nodes.filter(|node| draft.seen.acknowledged(*node, at.network) < wanted));
     }

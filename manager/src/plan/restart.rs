@@ -95,7 +95,7 @@ fn policy(state: &State, service: &Service, task: &Task) -> Option<RestartPolicy
     let ended = state.times(task.id).ended.unwrap_or(state.time());
     let before = state.restarts(service.id, task.slot);
     let before = before.filter(|before| before.template == template);
-    let again = asked_for(spec.restart.condition, task.status.state)
+    let again = should_restart(spec.restart.condition, task.status.state)
         && !used_up(&spec.restart, before.map(AsRef::as_ref), ended);
     again.then(|| spec.restart.clone())
 }
@@ -114,7 +114,7 @@ fn policy_of_drain(state: &State, service: &Service, task: &Task) -> Option<Rest
     Some(spec.restart.clone())
 }
 
-fn asked_for(condition: RestartCondition, ended: TaskState) -> bool {
+fn should_restart(condition: RestartCondition, ended: TaskState) -> bool {
     match condition {
         RestartCondition::Any => true,
         RestartCondition::OnFailure => ended != TaskState::Complete,
@@ -125,7 +125,7 @@ fn asked_for(condition: RestartCondition, ended: TaskState) -> bool {
 /// Whether the restart attempts are exhausted for a task that terminated at `ended`. The window is measured from then,
 /// not from now, so waiting does not change the result.
 fn used_up(policy: &RestartPolicy, before: Option<&Restarts>, ended: ClusterTime) -> bool {
-    let (Some(most), Some(before)) = (policy.max_attempts, before) else {
+    let (Some(max), Some(before)) = (policy.max_attempts, before) else {
         return policy.max_attempts == Some(0);
     };
     let attempts = if policy.window.is_zero() {
@@ -137,7 +137,7 @@ fn used_up(policy: &RestartPolicy, before: Option<&Restarts>, ended: ClusterTime
             .filter(|at| ended.since(**at) < policy.window);
         u64::try_from(within.count()).unwrap_or(u64::MAX)
     };
-    attempts >= u64::from(most)
+    attempts >= u64::from(max)
 }
 
 /// Returns the restart delay after `failed` consecutive failures, including this one.
@@ -153,8 +153,8 @@ fn delay(policy: &RestartPolicy, failed: u32) -> Duration {
     };
     let first = if bare { BACKOFF_BASE } else { policy.delay };
     let factor = 1u32.checked_shl(more).unwrap_or(u32::MAX);
-    let most = policy.delay.max(MAX_BACKOFF);
-    first.saturating_mul(factor).min(most)
+    let max = policy.delay.max(MAX_BACKOFF);
+    first.saturating_mul(factor).min(max)
 }
 
 /// Whether the task is waiting for its start time.

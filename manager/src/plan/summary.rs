@@ -35,15 +35,15 @@ pub fn service_summary(state: &State, service: &Service) -> ServiceSummary {
         is == TaskState::Running && wants == TaskState::Running && there(task)
     };
     let running = number(state.tasks_of(service.id).filter(|task| runs(task)).count());
-    let mut standing = ServiceSummary {
+    let mut summary = ServiceSummary {
         running,
         ..ServiceSummary::default()
     };
     if service.spec.mode.is_job() {
-        job(state, service, &mut standing);
-        return standing;
+        job(state, service, &mut summary);
+        return summary;
     }
-    standing.desired = match service.spec.mode {
+    summary.desired = match service.spec.mode {
         Mode::Replicated { replicas } => replicas,
         _ => number(global_slots(state, service)),
     };
@@ -53,9 +53,9 @@ pub fn service_summary(state: &State, service: &Service) -> ServiceSummary {
         let done = task.status.state.ended() || !there(task);
         done || (runs(task) && (is_up_to_date(service, task) || passed_over(task)))
     };
-    standing.converged =
-        standing.running == standing.desired && state.tasks_of(service.id).all(settled);
-    standing
+    summary.converged =
+        summary.running == summary.desired && state.tasks_of(service.id).all(settled);
+    summary
 }
 
 /// Whether a task has the newest spec, or an update kept it because its replacement failed.
@@ -86,7 +86,7 @@ fn global_slots(state: &State, service: &Service) -> usize {
     count
 }
 
-fn job(state: &State, service: &Service, standing: &mut ServiceSummary) {
+fn job(state: &State, service: &Service, summary: &mut ServiceSummary) {
     let (mut completed, mut left) = (0u32, 0u32);
     for slot in orchestrate::all_slots(state, service) {
         if claim(state, service, slot) != Claim::Fill {
@@ -102,17 +102,17 @@ fn job(state: &State, service: &Service, standing: &mut ServiceSummary) {
                 completed = completed.saturating_add(1);
             }
             Some(task) if interrupted.is_some() || !restart::still_counts(state, service, task) => {
-                standing.given_up.push(task.clone());
+                summary.given_up.push(task.clone());
             }
             _ => left = left.saturating_add(1),
         }
     }
-    standing.completed = Some(completed);
-    standing.desired = match service.spec.mode {
+    summary.completed = Some(completed);
+    summary.desired = match service.spec.mode {
         Mode::ReplicatedJob { max_concurrent, .. } => left.min(max_concurrent),
         _ => left,
     };
-    standing.converged = left == 0;
+    summary.converged = left == 0;
 }
 
 fn number(count: usize) -> u32 {

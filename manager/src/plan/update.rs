@@ -100,12 +100,12 @@ fn advance(draft: &mut Draft<'_>, service: &Service) -> Reversal {
     if let Some(turned) = before::holds(draft, service, &mut update) {
         return turned;
     }
-    let slots = standing(&draft.state, service);
+    let slots = slots_of(&draft.state, service);
     if update.canary_of().is_none() && adopt_all(draft, service, &slots) {
         // A report of the worker may overtake that change, so the update goes on once it is committed.
         return Reversal::No;
     }
-    forget_slots_that_went(&mut update, &slots);
+    drop_removed_slots(&mut update, &slots);
     let found = failure::note(draft, service, &slots, &mut update);
     if failure::too_many(&update)
         && let Some(turned) = failure::stop(draft, service, &mut update, found.as_deref())
@@ -113,8 +113,8 @@ fn advance(draft: &mut Draft<'_>, service: &Service) -> Reversal {
         return turned;
     }
     release(draft, service, &slots, &mut update);
-    let room = canary::remaining_slots(&draft.state, service, &update);
-    let chosen = choose(&slots, &mut update, room);
+    let capacity = canary::remaining_slots(&draft.state, service, &update);
+    let chosen = choose(&slots, &mut update, capacity);
     let nowhere = slots.is_empty() && has_tasks(&draft.state, service);
     if !chosen.is_empty() {
         canary::begins(&mut update);
@@ -131,11 +131,11 @@ fn advance(draft: &mut Draft<'_>, service: &Service) -> Reversal {
             update: Arc::new(update.clone()),
         });
     }
-    for standing in chosen {
+    for slot_tasks in chosen {
         if draft.full() {
             return Reversal::No;
         }
-        replace(draft, service, &update, standing);
+        replace(draft, service, &update, slot_tasks);
     }
     if update.config.order == UpdateOrder::StartFirst {
         free_capacity(draft, service, &slots, &update);
@@ -146,8 +146,8 @@ fn advance(draft: &mut Draft<'_>, service: &Service) -> Reversal {
 /// Keeps the tasks that need no new container; says whether there were any.
 fn adopt_all(draft: &mut Draft<'_>, service: &Service, slots: &[SlotTasks]) -> bool {
     let mut any = false;
-    for standing in slots.iter().filter(|it| it.current.is_none()) {
-        if let [only] = standing.old.as_slice() {
+    for slot_tasks in slots.iter().filter(|it| it.current.is_none()) {
+        if let [only] = slot_tasks.old.as_slice() {
             if any && draft.full() {
                 break;
             }
@@ -159,21 +159,21 @@ fn adopt_all(draft: &mut Draft<'_>, service: &Service, slots: &[SlotTasks]) -> b
 
 /// Returns the service's desired slots, in ascending order, with their tasks that are desired to run. A slot on a
 /// paused, drained or down node is skipped, and gets the new spec when the node is available again.
-fn standing(state: &State, service: &Service) -> Vec<SlotTasks> {
+fn slots_of(state: &State, service: &Service) -> Vec<SlotTasks> {
     let mut slots: BTreeMap<Slot, SlotTasks> = BTreeMap::new();
     for task in state.tasks_of(service.id) {
         if task.desired > TaskState::Running || claim(state, service, task.slot) != Claim::Fill {
             continue;
         }
-        let standing = slots.entry(task.slot).or_insert_with(|| SlotTasks {
+        let slot_tasks = slots.entry(task.slot).or_insert_with(|| SlotTasks {
             slot: task.slot,
             current: None,
             old: Vec::new(),
         });
-        if task.template == service.template && standing.current.is_none() {
-            standing.current = Some(task.clone());
+        if task.template == service.template && slot_tasks.current.is_none() {
+            slot_tasks.current = Some(task.clone());
         } else {
-            standing.old.push(task.clone());
+            slot_tasks.old.push(task.clone());
         }
     }
     for it in slots.values_mut().filter(|it| it.current.is_none()) {
@@ -189,10 +189,10 @@ fn has_tasks(state: &State, service: &Service) -> bool {
     tasks.any(|task| task.desired <= TaskState::Running)
 }
 
-fn forget_slots_that_went(update: &mut Update, slots: &[SlotTasks]) {
+fn drop_removed_slots(update: &mut Update, slots: &[SlotTasks]) {
     let there = |slot: &Slot| {
         slots
-            .binary_search_by_key(slot, |standing| standing.slot)
+            .binary_search_by_key(slot, |slot_tasks| slot_tasks.slot)
             .is_ok()
     };
     update.replacing.retain(there);
@@ -203,14 +203,14 @@ fn forget_slots_that_went(update: &mut Update, slots: &[SlotTasks]) {
 /// terminated.
 fn release(draft: &mut Draft<'_>, service: &Service, slots: &[SlotTasks], update: &mut Update) {
     let delay = update.config.delay;
-    for standing in slots {
-        if !update.replacing.contains(&standing.slot) {
+    for slot_tasks in slots {
+        if !update.replacing.contains(&slot_tasks.slot) {
             continue;
         }
-        let (state, current) = (&draft.state, standing.current.as_ref());
-        let over = update.failed.contains(&standing.slot)
+        let (state, current) = (&draft.state, slot_tasks.current.as_ref());
+        let over = update.failed.contains(&slot_tasks.slot)
             || current.is_some_and(|task| attempt::has_done_its_work(state, service, task));
-        let over = over.then(|| failure::first_end(state, service, standing.slot));
+        let over = over.then(|| failure::first_end(state, service, slot_tasks.slot));
         let running = current.and_then(|task| state.times(task.id).running);
         let ended = current.and_then(|task| {
             let stays = task.status.state.ended() && !restart::tries_again(state, service, task);
@@ -221,7 +221,7 @@ fn release(draft: &mut Draft<'_>, service: &Service, slots: &[SlotTasks], update
         };
         let until = at.after(delay);
         if until <= draft.now {
-            update.replacing.remove(&standing.slot);
+            update.replacing.remove(&slot_tasks.slot);
         } else {
             draft.wake(until);
         }
@@ -241,34 +241,38 @@ pub(super) fn takes_another_slot(state: &State, service: &Service, update: &Upda
         && canary::remaining_slots(state, service, update) > 0
 }
 
-/// Selects the slots to replace now, including at most `room` that have not been started on. Idle slots do not count
+/// Selects the slots to replace now, including at most `capacity` that have not been started on. Idle slots do not count
 /// against the parallelism.
-fn choose<'a>(slots: &'a [SlotTasks], update: &mut Update, mut room: usize) -> Vec<&'a SlotTasks> {
-    let most = parallelism(update);
+fn choose<'a>(
+    slots: &'a [SlotTasks],
+    update: &mut Update,
+    mut capacity: usize,
+) -> Vec<&'a SlotTasks> {
+    let max = parallelism(update);
     let mut chosen = Vec::new();
-    for standing in slots.iter().filter(|it| it.current.is_none()) {
-        if update.replacing.contains(&standing.slot) {
-            chosen.push(standing);
+    for slot_tasks in slots.iter().filter(|it| it.current.is_none()) {
+        if update.replacing.contains(&slot_tasks.slot) {
+            chosen.push(slot_tasks);
             continue;
         }
-        let idle = standing.idle();
-        if room == 0 || !(idle || update.replacing.len() < most) {
+        let idle = slot_tasks.idle();
+        if capacity == 0 || !(idle || update.replacing.len() < max) {
             continue;
         }
-        room = room.saturating_sub(1);
+        capacity = capacity.saturating_sub(1);
         if !idle {
-            update.replacing.insert(standing.slot);
+            update.replacing.insert(slot_tasks.slot);
         }
-        chosen.push(standing);
+        chosen.push(slot_tasks);
     }
     chosen
 }
 
-fn replace(draft: &mut Draft<'_>, service: &Service, update: &Update, standing: &SlotTasks) {
+fn replace(draft: &mut Draft<'_>, service: &Service, update: &Update, slot_tasks: &SlotTasks) {
     let first = update.config.order == UpdateOrder::StartFirst;
-    let beside = first && standing.running().is_some();
+    let beside = first && slot_tasks.running().is_some();
     if !beside {
-        for task in &standing.old {
+        for task in &slot_tasks.old {
             draft.replace(task.id, update.to);
         }
     }
@@ -277,7 +281,7 @@ fn replace(draft: &mut Draft<'_>, service: &Service, update: &Update, standing: 
         version: 0,
         service: service.id,
         template: service.template,
-        slot: standing.slot,
+        slot: slot_tasks.slot,
         node: None,
         desired: if beside {
             TaskState::Running
@@ -295,13 +299,13 @@ fn replace(draft: &mut Draft<'_>, service: &Service, update: &Update, standing: 
 /// Stops the old task if its start-first replacement is unschedulable but would fit without it; the update would
 /// otherwise wait forever.
 fn free_capacity(draft: &mut Draft<'_>, service: &Service, slots: &[SlotTasks], update: &Update) {
-    for standing in slots {
-        let (Some(new), Some(old)) = (&standing.current, standing.running()) else {
+    for slot_tasks in slots {
+        let (Some(new), Some(old)) = (&slot_tasks.current, slot_tasks.running()) else {
             continue;
         };
         let waits = new.status.state == TaskState::Pending && !new.status.error.is_empty();
         if waits
-            && update.replacing.contains(&standing.slot)
+            && update.replacing.contains(&slot_tasks.slot)
             && fits_without(draft, service, new, old)
         {
             draft.replace(old.id, update.to);
@@ -341,17 +345,17 @@ fn finished(
         return false;
     }
     let mut until = ClusterTime::ZERO;
-    for standing in slots {
-        let Some(task) = &standing.current else {
+    for slot_tasks in slots {
+        let Some(task) = &slot_tasks.current else {
             continue;
         };
         // A restart is not watched again when the attempt before it has passed.
         let passed = attempt::previous(&draft.state, task).is_some_and(|before| {
-            let lived = attempt::lifetime(&draft.state, before);
-            lived.is_some_and(|lived| lived >= failure::watched_for(update))
+            let lifetime = attempt::lifetime(&draft.state, before);
+            lifetime.is_some_and(|lifetime| lifetime >= failure::watched_for(update))
                 || attempt::succeeded(&draft.state, service, before)
         });
-        let done = passed || task.status.state.ended() || update.failed.contains(&standing.slot);
+        let done = passed || task.status.state.ended() || update.failed.contains(&slot_tasks.slot);
         match draft.state.times(task.id).running {
             _ if done => {}
             Some(at) => until = until.max(at.after(update.config.monitor)),

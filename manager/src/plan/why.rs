@@ -75,7 +75,7 @@ fn no_node(state: &State, service: &Service, spec: &TaskSpec, task: &Task) -> Ex
     };
     let nodes = found.iter().map(|(node, unfit)| NodeRejection {
         node: node.id,
-        by: unfit.iter().map(|it| place.said(node, it)).collect(),
+        by: unfit.iter().map(|it| place.describe(node, it)).collect(),
     });
     let nodes: Vec<NodeRejection> = nodes.collect();
     let best = found.iter().min_by_key(|(node, unfit)| {
@@ -132,7 +132,7 @@ struct Explainer<'a> {
 
 impl Explainer<'_> {
     /// Describes a filter with its figures.
-    fn said(&self, node: &Node, unfit: &Unfit) -> String {
+    fn describe(&self, node: &Node, unfit: &Unfit) -> String {
         let free = node
             .description
             .resources
@@ -211,9 +211,9 @@ impl Explainer<'_> {
                 let (_, free) = self.generic(node, kind);
                 format!("free {kind} on {name}, or reserve at most {free} of it")
             }
-            Unfit::MaxPerNode(most) => format!(
+            Unfit::MaxPerNode(max) => format!(
                 "allow more replicas per node: skep service update --replicas-max-per-node {} {service}",
-                most.saturating_add(1)
+                max.saturating_add(1)
             ),
             Unfit::Port(port) => match self.holder(node, *port) {
                 Some(holder) => format!(
@@ -277,15 +277,15 @@ impl Explainer<'_> {
 /// Explains the state of a task that is not waiting for a node.
 fn other_reason(state: &State, service: &Service, task: &Task, now: ClusterTime) -> String {
     let status = &task.status;
-    let said = if status.error.is_empty() {
+    let detail = if status.error.is_empty() {
         status.message.as_str()
     } else {
         status.error.as_str()
     };
-    let because = if said.is_empty() {
+    let because = if detail.is_empty() {
         String::new()
     } else {
-        format!(": {said}")
+        format!(": {detail}")
     };
     if status.state.ended() {
         let next = match task.desired {

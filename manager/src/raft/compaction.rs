@@ -56,7 +56,7 @@ impl Compactor {
             }
         }
         // A snapshot transfer delays the next snapshot, unless the disk is full.
-        let waits = self.sending.any() && !matches!(log.has_room(0), Err(NoSpace::DiskFull(_)));
+        let waits = self.sending.any() && !matches!(log.has_space(0), Err(NoSpace::DiskFull(_)));
         if self.due.now(applied, covered, log.bytes(), waits) {
             raft.trigger().snapshot().await?;
         }

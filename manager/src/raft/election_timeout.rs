@@ -44,7 +44,7 @@ impl ElectionTimeout {
     }
 
     /// Returns the maximum election timeout: far enough from the minimum to make split votes rare.
-    pub(super) fn most(self) -> Duration {
+    pub(super) fn maximum(self) -> Duration {
         self.0 * 5 / 3
     }
 
@@ -66,9 +66,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_raft_waits_for_follows_from_one_figure() {
+    fn raft_timeouts_derive_from_one_setting() {
         let millis = |it: ElectionTimeout| {
-            [it.heartbeat(), it.least(), it.most()].map(|time| time.as_millis())
+            [it.heartbeat(), it.least(), it.maximum()].map(|time| time.as_millis())
         };
         assert_eq!(millis(ElectionTimeout::default()), [50, 150, 250]);
         let wide = ElectionTimeout::new(Duration::from_millis(1_500)).unwrap();
@@ -76,7 +76,7 @@ mod tests {
     }
 
     #[test]
-    fn what_managers_cannot_work_with_is_refused() {
+    fn unusable_timeouts_are_refused() {
         for wrong in [0, 99, 2_001, 60_000] {
             let error = ElectionTimeout::new(Duration::from_millis(wrong)).unwrap_err();
             assert!(error.to_string().contains("from 100ms to 2s"), "{error}");

@@ -112,14 +112,14 @@ impl Transport for GrpcTransport {
         target: &Target,
         lane: Lane,
         call: Call,
-        asked: Bytes,
+        req: Bytes,
         within: Duration,
     ) -> BoxFuture<'static, Result<Bytes, TransportError>> {
         let (channels, target) = (self.0.clone(), target.clone());
         Box::pin(async move {
             let mut client = channels.client(&target, lane)?;
-            let request = request(message(target.id, asked), within);
-            let answer = match call {
+            let request = request(message(target.id, req), within);
+            let response = match call {
                 Call::Append => client.append(request).await,
                 Call::Vote => client.vote(request).await,
                 Call::PreVote => client.pre_vote(request).await,
@@ -127,7 +127,7 @@ impl Transport for GrpcTransport {
                 Call::ReadIndex => client.read_index(request).await,
             };
             body(
-                answer
+                response
                     .map_err(|status| failed(&status, within))?
                     .into_inner(),
             )
@@ -149,9 +149,9 @@ impl Transport for GrpcTransport {
                 ..Default::default()
             };
             let sent = futures_util::stream::iter([first]).chain(chunks(pieces));
-            let answer = client.install_snapshot(request(sent, within)).await;
+            let response = client.install_snapshot(request(sent, within)).await;
             body(
-                answer
+                response
                     .map_err(|status| failed(&status, within))?
                     .into_inner(),
             )
@@ -234,13 +234,13 @@ impl RaftService {
     ) -> Result<Response<RaftMessage>, Status> {
         let received = request.into_inner();
         let target = received.target;
-        let asked = body(received).map_err(|error| status(&error))?;
-        let answer = self
+        let req = body(received).map_err(|error| status(&error))?;
+        let response = self
             .0
-            .answer(target, call, asked)
+            .answer(target, call, req)
             .await
             .map_err(|error| status(&error))?;
-        Ok(Response::new(message(0, answer)))
+        Ok(Response::new(message(0, response)))
     }
 }
 
@@ -289,7 +289,7 @@ impl Raft for RaftService {
         let target = head.target;
         let head = body(head).map_err(|error| status(&error))?;
         let installed = self.0.install(target, head, received(chunks)).await;
-        let answer = installed.map_err(|error| status(&error))?;
-        Ok(Response::new(message(0, answer)))
+        let response = installed.map_err(|error| status(&error))?;
+        Ok(Response::new(message(0, response)))
     }
 }

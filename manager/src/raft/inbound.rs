@@ -71,7 +71,7 @@ impl<S: Replicated> Parts<S> {
         match call {
             Call::Append => {
                 let request = AppendEntriesRequest::<Types>::decode(body).map_err(refused)?;
-                self.check_room(&request)?;
+                self.check_space(&request)?;
                 Ok(self
                     .raft
                     .append_entries(request)
@@ -89,8 +89,8 @@ impl<S: Replicated> Parts<S> {
             }
             Call::TransferLeader => {
                 let request = TransferLeaderRequest::decode(body).map_err(refused)?;
-                let answer = self.raft.handle_transfer_leader(request).await;
-                Ok(answer.map_err(refused)?.encode())
+                let response = self.raft.handle_transfer_leader(request).await;
+                Ok(response.map_err(refused)?.encode())
             }
             Call::ReadIndex => {
                 let read = self.raft.get_read_linearizer(ReadPolicy::ReadIndex).await;
@@ -101,8 +101,8 @@ impl<S: Replicated> Parts<S> {
 
     /// Reports a full disk to the leader rather than to the local Raft. A disk that is only slow applies backpressure
     /// by itself.
-    fn check_room(&self, request: &AppendEntriesRequest<Types>) -> Result<(), TransportError> {
-        match self.log.has_room(0) {
+    fn check_space(&self, request: &AppendEntriesRequest<Types>) -> Result<(), TransportError> {
+        match self.log.has_space(0) {
             Err(full @ NoSpace::DiskFull(_)) if !request.entries.is_empty() => Err(refused(full)),
             _ => Ok(()),
         }
@@ -117,7 +117,7 @@ impl<S: Replicated> Parts<S> {
             if len > 0 {
                 // Check the space first: the leader keeps resending, and each attempt would otherwise transfer data
                 // until the disk is full.
-                store.ask_for_room(len)?;
+                store.ensure_space(len)?;
             }
             store.begin(&covers)
         });
@@ -133,12 +133,12 @@ impl<S: Replicated> Parts<S> {
         }
         let snapshot = blocking(move || writer.finish()).await.map_err(refused)?;
         let snapshot = Snapshot { meta, snapshot };
-        let answer = self
+        let response = self
             .raft
             .install_full_snapshot(vote, snapshot)
             .await
             .map_err(refused)?;
-        Ok(answer.vote.encode())
+        Ok(response.vote.encode())
     }
 
     /// Runs `work` on Raft's threads.

@@ -122,7 +122,7 @@ impl<S: Replicated> Machine<S> {
     }
 
     fn apply_one(&mut self, id: LogId, payload: EntryPayloadOf) -> io::Result<Answer> {
-        let answer = match payload {
+        let response = match payload {
             EntryPayload::Blank => Answer::default(),
             EntryPayload::Normal(command) => {
                 let entry = S::decode_entry(command.0).map_err(|error| {
@@ -139,7 +139,7 @@ impl<S: Replicated> Machine<S> {
             }
         };
         self.applied = Some(id);
-        Ok(answer)
+        Ok(response)
     }
 }
 
@@ -160,20 +160,20 @@ impl<S: Replicated> RaftStateMachine<Types> for Machine<S> {
         let mut waiting = Vec::new();
         while let Some(next) = entries.next().await {
             let (entry, responder) = next?;
-            let answer = self.apply_one(entry.log_id, entry.payload)?;
-            waiting.extend(responder.map(|responder| (responder, answer)));
+            let response = self.apply_one(entry.log_id, entry.payload)?;
+            waiting.extend(responder.map(|responder| (responder, response)));
             if waiting.len() >= PUBLISH_BATCH {
                 // Publish first, so that a proposer finds its change in the state.
                 self.publish();
                 waiting
                     .drain(..)
-                    .for_each(|(responder, answer)| responder.send(answer));
+                    .for_each(|(responder, response)| responder.send(response));
             }
         }
         self.publish();
         waiting
             .into_iter()
-            .for_each(|(responder, answer)| responder.send(answer));
+            .for_each(|(responder, response)| responder.send(response));
         Ok(())
     }
 
@@ -260,7 +260,7 @@ fn build<S: Replicated>(
     needs: u64,
 ) -> io::Result<SnapshotOf> {
     if needs > 0 {
-        store.ask_for_room(needs)?;
+        store.ensure_space(needs)?;
     }
     let mut writer = store.begin(&meta)?;
     state.encode_snapshot(&mut writer)?;

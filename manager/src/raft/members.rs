@@ -220,9 +220,9 @@ impl<S: Replicated> Consensus<S> {
     /// The same as for `promote`.
     pub async fn promote_within(&self, id: u64, bound: Duration) -> Result<(), MembershipError> {
         // A newly added learner appears in the membership a moment later.
-        let asked = Instant::now();
+        let started = Instant::now();
         while !self.members().iter().any(|(member, _)| member.id == id) {
-            if asked.elapsed() > LEARNER_TIMEOUT {
+            if started.elapsed() > LEARNER_TIMEOUT {
                 return Err(MembershipError::Unknown(id));
             }
             tokio::time::sleep(RETRY).await;
@@ -322,7 +322,7 @@ impl<S: Replicated> Consensus<S> {
         &self,
         edit: impl Fn(&mut BTreeSet<u64>),
     ) -> Result<(), MembershipError> {
-        let (asked, metrics) = (Instant::now(), self.0.raft.metrics());
+        let (started, metrics) = (Instant::now(), self.0.raft.metrics());
         loop {
             let (voters, alive) = {
                 let metrics = metrics.borrow_watched();
@@ -333,13 +333,13 @@ impl<S: Replicated> Consensus<S> {
                 edit(&mut voters);
                 (
                     voters.len(),
-                    alive(self.0.id, &voters, &metrics, asked.elapsed()),
+                    alive(self.0.id, &voters, &metrics, started.elapsed()),
                 )
             };
             if alive > voters / 2 {
                 return Ok(());
             }
-            if asked.elapsed() > 2 * alive_window(&self.0.raft) {
+            if started.elapsed() > 2 * alive_window(&self.0.raft) {
                 return Err(MembershipError::LosesQuorum { voters, alive });
             }
             tokio::time::sleep(RETRY).await;
@@ -349,7 +349,7 @@ impl<S: Replicated> Consensus<S> {
     }
 
     async fn wait_caught_up(&self, id: u64, bound: Duration) -> Result<(), MembershipError> {
-        let asked = Instant::now();
+        let started = Instant::now();
         let mut metrics = self.0.raft.metrics();
         loop {
             {
@@ -365,7 +365,7 @@ impl<S: Replicated> Consensus<S> {
                     return Ok(());
                 }
             }
-            let left = bound.saturating_sub(asked.elapsed());
+            let left = bound.saturating_sub(started.elapsed());
             match tokio::time::timeout(left, metrics.changed()).await {
                 Ok(Ok(())) => {}
                 Ok(Err(_)) => return Err(MembershipError::Refused("raft has stopped".into())),
@@ -377,9 +377,9 @@ impl<S: Replicated> Consensus<S> {
     }
 
     async fn change(&self, change: ChangeMembers<u64, Peer>) -> Result<(), MembershipError> {
-        let asked = Instant::now();
-        while asked.elapsed() < CHANGE_TIMEOUT {
-            let left = CHANGE_TIMEOUT.saturating_sub(asked.elapsed());
+        let started = Instant::now();
+        while started.elapsed() < CHANGE_TIMEOUT {
+            let left = CHANGE_TIMEOUT.saturating_sub(started.elapsed());
             // The change has two steps, and the caller's future performs the second. Spawn it: if it were dropped in
             // between, the group would stay in joint consensus.
             let (raft, step) = (self.0.raft.clone(), change.clone());

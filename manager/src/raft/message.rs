@@ -129,7 +129,7 @@ impl Wire for AppendEntriesRequest<Types> {
 
 impl Wire for AppendEntriesResponse<Types> {
     fn encode(&self) -> Bytes {
-        let said = match self {
+        let reply = match self {
             Self::Success => ReplyBytes {
                 kind: SUCCESS,
                 ..ReplyBytes::default()
@@ -149,16 +149,16 @@ impl Wire for AppendEntriesResponse<Types> {
                 ..ReplyBytes::default()
             },
         };
-        bytes(&said)
+        bytes(&reply)
     }
 
     fn decode(bytes: Bytes) -> Result<Self, CodecError> {
-        let said = ReplyBytes::decode(bytes)?;
-        match said.kind {
+        let reply = ReplyBytes::decode(bytes)?;
+        match reply.kind {
             SUCCESS => Ok(Self::Success),
-            PARTIAL => Ok(Self::PartialSuccess(said.id.map(LogId::from))),
+            PARTIAL => Ok(Self::PartialSuccess(reply.id.map(LogId::from))),
             CONFLICT => Ok(Self::Conflict),
-            HIGHER_VOTE => Ok(Self::HigherVote(vote_of(said.vote)?)),
+            HIGHER_VOTE => Ok(Self::HigherVote(vote_of(reply.vote)?)),
             other => Err(CodecError::UnknownKind(other)),
         }
     }
@@ -192,15 +192,15 @@ impl Wire for VoteResponse<Types> {
     }
 
     fn decode(bytes: Bytes) -> Result<Self, CodecError> {
-        let said = ReplyBytes::decode(bytes)?;
-        let granted = match said.kind {
+        let reply = ReplyBytes::decode(bytes)?;
+        let granted = match reply.kind {
             GRANTED => true,
             DENIED => false,
             other => return Err(CodecError::UnknownKind(other)),
         };
         Ok(Self::new(
-            vote_of(said.vote)?,
-            said.id.map(LogId::from),
+            vote_of(reply.vote)?,
+            reply.id.map(LogId::from),
             granted,
         ))
     }
@@ -216,18 +216,18 @@ impl Wire for TransferLeaderRequest<Types> {
     }
 
     fn decode(bytes: Bytes) -> Result<Self, CodecError> {
-        let ask = TransferRequestBytes::decode(bytes)?;
+        let request = TransferRequestBytes::decode(bytes)?;
         Ok(Self::new(
-            vote_of(ask.from)?,
-            ask.to,
-            ask.last.map(LogId::from),
+            vote_of(request.from)?,
+            request.to,
+            request.last.map(LogId::from),
         ))
     }
 }
 
 impl Wire for Result<(), TransferLeaderError<Types>> {
     fn encode(&self) -> Bytes {
-        let said = match self {
+        let reply = match self {
             Ok(()) => ReplyBytes {
                 kind: SUCCESS,
                 ..ReplyBytes::default()
@@ -245,20 +245,20 @@ impl Wire for Result<(), TransferLeaderError<Types>> {
                 ..ReplyBytes::default()
             },
         };
-        bytes(&said)
+        bytes(&reply)
     }
 
     fn decode(bytes: Bytes) -> Result<Self, CodecError> {
-        let said = ReplyBytes::decode(bytes)?;
-        match said.kind {
+        let reply = ReplyBytes::decode(bytes)?;
+        match reply.kind {
             SUCCESS => Ok(Ok(())),
             VOTE_CHANGED => Ok(Err(TransferLeaderError::VoteChanged {
-                expected: vote_of(said.vote)?,
-                actual: vote_of(said.other_vote)?,
+                expected: vote_of(reply.vote)?,
+                actual: vote_of(reply.other_vote)?,
             })),
             NOT_FLUSHED => Ok(Err(TransferLeaderError::LogNotFlushed {
-                expected: said.id.map(LogId::from),
-                actual: said.other_id.map(LogId::from),
+                expected: reply.id.map(LogId::from),
+                actual: reply.other_id.map(LogId::from),
             })),
             other => Err(CodecError::UnknownKind(other)),
         }
@@ -279,9 +279,9 @@ impl Wire for ReadAt {
     }
 
     fn decode(bytes: Bytes) -> Result<Self, CodecError> {
-        let said = ReplyBytes::decode(bytes)?;
-        match said.kind {
-            SUCCESS => Ok(Self(said.id.map(|id| id.index))),
+        let reply = ReplyBytes::decode(bytes)?;
+        match reply.kind {
+            SUCCESS => Ok(Self(reply.id.map(|id| id.index))),
             NOT_LEADER => Ok(Self(None)),
             other => Err(CodecError::UnknownKind(other)),
         }

@@ -172,8 +172,8 @@ impl<S: Replicated> Consensus<S> {
     }
 
     /// Checks that `bytes` more can be written to this manager's log.
-    pub fn has_room(&self, bytes: usize) -> Result<(), NoSpace> {
-        self.0.log.has_room(bytes)
+    pub fn has_space(&self, bytes: usize) -> Result<(), NoSpace> {
+        self.0.log.has_space(bytes)
     }
 
     /// Whether this manager has initialized or joined a cluster.

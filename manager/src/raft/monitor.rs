@@ -31,7 +31,7 @@ const CHECKS_PER_TRANSFER: u32 = 20;
 pub(crate) async fn watch_leader<S: Replicated>(
     id: u64,
     raft: Raft<Types, Machine<S>>,
-    told: watch::Sender<Leadership>,
+    sender: watch::Sender<Leadership>,
 ) {
     let mut metrics = raft.server_metrics();
     let mut look = tokio::time::interval(LEADER_CHECK_INTERVAL);
@@ -58,7 +58,7 @@ pub(crate) async fn watch_leader<S: Replicated>(
         if now.term != term {
             (term, since) = (now.term, Instant::now());
         }
-        told.send_if_modified(|known| {
+        sender.send_if_modified(|known| {
             let changed = *known != now;
             *known = now;
             changed
@@ -66,7 +66,7 @@ pub(crate) async fn watch_leader<S: Replicated>(
         tokio::select! {
             changed = metrics.changed() => {
                 if changed.is_err() {
-                    told.send_modify(|known| (known.leader, known.own) = (None, false));
+                    sender.send_modify(|known| (known.leader, known.own) = (None, false));
                     return;
                 }
                 // A newly elected leader has not sent a heartbeat yet.
@@ -140,7 +140,7 @@ pub(crate) async fn supervise<S: Replicated>(
             }
             _ = look.tick() => {
                 rounds = rounds.wrapping_add(1);
-                if rounds.is_multiple_of(CHECKS_PER_TRANSFER) && matches!(log.has_room(0), Err(NoSpace::DiskFull(_))) {
+                if rounds.is_multiple_of(CHECKS_PER_TRANSFER) && matches!(log.has_space(0), Err(NoSpace::DiskFull(_))) {
                     hand_over(id, &raft).await;
                 }
             }

@@ -93,14 +93,14 @@ impl Client {
         body: Bytes,
         within: Duration,
     ) -> Result<A, RPCError<Types>> {
-        let asked = self
+        let result = self
             .transport
             .call(&self.target, self.lane, call, body, within);
-        let answer = match tokio::time::timeout(within, asked).await {
-            Ok(answer) => answer.map_err(|error| self.failed(call, error))?,
+        let response = match tokio::time::timeout(within, result).await {
+            Ok(response) => response.map_err(|error| self.failed(call, error))?,
             Err(_) => return Err(self.failed(call, TransportError::Late(within))),
         };
-        A::decode(answer).map_err(|error| NetworkError::new(&error).into())
+        A::decode(response).map_err(|error| NetworkError::new(&error).into())
     }
 
     fn failed(&self, call: Call, error: TransportError) -> RPCError<Types> {
@@ -205,19 +205,19 @@ impl RaftNetworkV2<Types> for Client {
         let sent = self
             .transport
             .send_snapshot(&self.target, head, pieces, within);
-        let answer = tokio::select! {
+        let response = tokio::select! {
             closed = cancel => return Err(closed.into()),
-            answer = tokio::time::timeout(within, sent) => match answer {
-                Ok(answer) => answer,
+            response = tokio::time::timeout(within, sent) => match response {
+                Ok(response) => response,
                 Err(_) => Err(TransportError::Late(within)),
             },
         };
-        let answer = answer.map_err(|error| match error {
+        let response = response.map_err(|error| match error {
             TransportError::Unreachable(_) => StreamingError::from(Unreachable::new(&error)),
             _ => StreamingError::from(NetworkError::new(&error)),
         })?;
         underway.arrived();
-        let vote = Vote::decode(answer).map_err(|error| NetworkError::new(&error))?;
+        let vote = Vote::decode(response).map_err(|error| NetworkError::new(&error))?;
         Ok(SnapshotResponse::new(vote))
     }
 }

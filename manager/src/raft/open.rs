@@ -91,7 +91,7 @@ impl Config {
             cluster_name: "skep".to_owned(),
             heartbeat_interval: millis(self.election_timeout.heartbeat()),
             election_timeout_min: millis(self.election_timeout.least()),
-            election_timeout_max: millis(self.election_timeout.most()),
+            election_timeout_max: millis(self.election_timeout.maximum()),
             install_snapshot_timeout: millis(self.snapshot_bound),
             // The monitor task triggers snapshots and purges the log, because Raft counts only entries, not bytes.
             snapshot_policy: SnapshotPolicy::Never,
@@ -180,8 +180,8 @@ impl<S: Replicated> Consensus<S> {
         threads: Threads,
     ) -> Result<Self, OpenError> {
         let raft_config = config.raft()?;
-        let asked = config.clone();
-        let found = tokio::task::spawn_blocking(move || open_stores::<S>(&asked, disk))
+        let settings = config.clone();
+        let found = tokio::task::spawn_blocking(move || open_stores::<S>(&settings, disk))
             .await
             .map_err(|e| OpenError::Raft(e.to_string()))??;
         let spawner = threads.spawner();

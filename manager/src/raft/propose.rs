@@ -75,17 +75,17 @@ impl<S: Replicated> Consensus<S> {
     /// See [`ProposeError`]; all errors except `Unknown` and `Ended` mean that nothing was written.
     pub async fn propose(&self, entry: &S::Entry) -> Result<Proposed<S::Outcome>, ProposeError> {
         let bytes = S::encode_entry(entry)?;
-        if bytes.len() > MAX_ENTRY_LEN.min(self.0.log.command_most()) {
+        if bytes.len() > MAX_ENTRY_LEN.min(self.0.log.max_command()) {
             return Err(ProposeError::TooLarge(bytes.len()));
         }
-        let asked = Instant::now();
+        let started = Instant::now();
         let written = tokio::time::timeout(PROPOSE_TIMEOUT, async {
             loop {
-                self.wait_room(bytes.len(), asked).await?;
+                self.wait_for_space(bytes.len(), started).await?;
                 match self.0.raft.client_write(Command(bytes.clone())).await {
                     Ok(response) => return Ok(response),
                     Err(error) => match self.refusal(error) {
-                        Refusal::Soon if asked.elapsed() < LEASE_TIMEOUT => {}
+                        Refusal::Soon if started.elapsed() < LEASE_TIMEOUT => {}
                         Refusal::Soon => return Err(ProposeError::NotLeader { leader: None }),
                         Refusal::Final(error) => return Err(error),
                     },
@@ -105,10 +105,10 @@ impl<S: Replicated> Consensus<S> {
     }
 
     /// Waits while the disk is only busy; fails immediately if it is full.
-    async fn wait_room(&self, bytes: usize, asked: Instant) -> Result<(), NoSpace> {
+    async fn wait_for_space(&self, bytes: usize, started: Instant) -> Result<(), NoSpace> {
         loop {
-            match self.0.log.has_room(bytes) {
-                Err(NoSpace::Busy) if asked.elapsed() < LEASE_TIMEOUT => {
+            match self.0.log.has_space(bytes) {
+                Err(NoSpace::Busy) if started.elapsed() < LEASE_TIMEOUT => {
                     tokio::time::sleep(RETRY).await;
                 }
                 other => return other,

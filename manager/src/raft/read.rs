@@ -40,14 +40,14 @@ impl<S: Replicated> Consensus<S> {
     /// # Errors
     /// Fails if no leader with a quorum responds, or Raft has stopped on this manager.
     pub async fn read_index(&self) -> Result<Published<S>, ReadError> {
-        let asked = Instant::now();
-        let within = self.ask_bound();
+        let started = Instant::now();
+        let within = self.request_timeout();
         let bound = within * MAX_REQUESTS;
         let index = loop {
             if let Some(index) = self.ask_index(within).await? {
                 break index;
             }
-            if asked.elapsed() > bound {
+            if started.elapsed() > bound {
                 return Err(ReadError::NoQuorum(bound));
             }
             tokio::time::sleep(RETRY).await;
@@ -62,7 +62,7 @@ impl<S: Replicated> Consensus<S> {
     }
 
     /// Returns the request timeout. A long election timeout indicates distant or slow managers, and so slow responses.
-    fn ask_bound(&self) -> Duration {
+    fn request_timeout(&self) -> Duration {
         let election = self.0.raft.config().election_timeout_min;
         REQUEST_TIMEOUT.max(Duration::from_millis(election))
     }
@@ -102,7 +102,7 @@ impl<S: Replicated> Consensus<S> {
             .threads
             .spawner()
             .spawn(tokio::time::timeout(within, asked));
-        let answer = asked.await.ok()?.ok()?.ok()?;
-        ReadAt::decode(answer).ok()?.0
+        let response = asked.await.ok()?.ok()?.ok()?;
+        ReadAt::decode(response).ok()?.0
     }
 }

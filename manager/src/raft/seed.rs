@@ -30,8 +30,8 @@ impl<S: Replicated> Consensus<S> {
         let dir = config.dir.clone();
         let disk = blocking(move || RealDisk::open(&dir)).await;
         let disk = disk.map_err(config.io("open the raft directory"))?;
-        let asked = config.clone();
-        let found = tokio::task::spawn_blocking(move || open_stores::<S>(&asked, disk))
+        let settings = config.clone();
+        let found = tokio::task::spawn_blocking(move || open_stores::<S>(&settings, disk))
             .await
             .map_err(|error| OpenError::Raft(error.to_string()))??;
         let Published {
@@ -68,24 +68,24 @@ impl<S: Replicated> Consensus<S> {
         address: &str,
         published: Published<S>,
     ) -> Result<(), OpenError> {
-        let (asked, peer) = (
+        let (settings, peer) = (
             config.clone(),
             Peer {
                 address: address.to_owned(),
             },
         );
         let written = blocking(move || {
-            let disk = RealDisk::open(&asked.dir)?;
+            let disk = RealDisk::open(&settings.dir)?;
             let lock = log::lock(&*disk).map_err(io::Error::other)?;
             if read_id(&*disk)?.is_some() || !log::is_fresh(&*disk)? {
                 return Err(io::Error::from(io::ErrorKind::AlreadyExists));
             }
-            let vault = asked.keys(disk.clone(), true)?;
-            let id = create_id(&*disk, asked.id)?;
+            let vault = settings.keys(disk.clone(), true)?;
+            let id = create_id(&*disk, settings.id)?;
             write(disk.clone(), vault.log_keys(), (id, peer), &published)?;
             // Create the log now. If the manager is killed before its first start, it would otherwise look like one
             // that has lost its log (`has_log`), and never start.
-            let begun = LogStore::open(disk, lock, vault.log_keys(), asked.segment_len);
+            let begun = LogStore::open(disk, lock, vault.log_keys(), settings.segment_len);
             begun.map_err(io::Error::other)?.close();
             Ok(())
         });

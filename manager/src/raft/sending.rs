@@ -121,7 +121,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_is_due_by_entries_or_by_bytes_and_asked_for_once() {
+    fn a_snapshot_is_due_by_entries_or_bytes_and_requested_once() {
         let mut due = SnapshotSchedule::new(100);
         assert!(!due.now(99, 0, 1_000, false));
         assert!(due.now(100, 0, 1_000, false));
@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn it_waits_while_one_is_under_way_but_not_for_ever() {
+    fn it_waits_a_limited_time_for_a_snapshot_in_progress() {
         let (sending, mut due) = (SnapshotTransfers::default(), SnapshotSchedule::new(100));
         let sent = sending.begin();
         assert!(!sending.any(), "nobody takes it yet");

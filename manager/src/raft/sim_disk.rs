@@ -222,9 +222,9 @@ impl Contents {
         }
     }
 
-    fn check_room(&mut self, inode: usize, len: usize) -> io::Result<()> {
+    fn check_space(&mut self, inode: usize, len: usize) -> io::Result<()> {
         let grown = self.used() - self.inodes[inode].now.len() + len;
-        if len > self.inodes[inode].now.len() && self.capacity.is_some_and(|most| grown > most) {
+        if len > self.inodes[inode].now.len() && self.capacity.is_some_and(|max| grown > max) {
             self.refusals += 1;
             return Err(io::ErrorKind::StorageFull.into());
         }
@@ -320,7 +320,7 @@ impl DiskFile for SimFile {
         contents.burn()?;
         let at = usize::try_from(offset).unwrap();
         let end = at + bytes.len();
-        contents.check_room(self.inode, end)?;
+        contents.check_space(self.inode, end)?;
         let inode = &mut contents.inodes[self.inode];
         if inode.now.len() < end {
             inode.now.resize(end, 0);
@@ -333,7 +333,7 @@ impl DiskFile for SimFile {
     fn reserve(&self, len: u64) -> io::Result<()> {
         let mut contents = self.disk.contents();
         contents.alive()?;
-        contents.check_room(self.inode, usize::try_from(len).unwrap())
+        contents.check_space(self.inode, usize::try_from(len).unwrap())
     }
 
     fn sync(&self) -> io::Result<()> {

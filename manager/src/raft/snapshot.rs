@@ -166,7 +166,7 @@ impl SnapshotStore {
     }
 
     /// Checks that `len` bytes can be allocated, to avoid filling a nearly full disk with a snapshot that cannot fit.
-    pub(crate) fn ask_for_room(self: &Arc<Self>, len: u64) -> io::Result<()> {
+    pub(crate) fn ensure_space(self: &Arc<Self>, len: u64) -> io::Result<()> {
         self.beside()?.file.reserve(len)
     }
 

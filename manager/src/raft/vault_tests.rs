@@ -18,7 +18,7 @@ fn open(disk: &SimDisk, key: Option<u8>) -> Result<Vault, VaultError> {
     Vault::open_on(disk.shared(), false, &lock(key, 0))
 }
 
-fn begun(key: Option<u8>) -> (SimDisk, Vault) {
+fn new_vault(key: Option<u8>) -> (SimDisk, Vault) {
     let disk = SimDisk::default();
     let vault = Vault::open_on(disk.shared(), true, &lock(key, 0)).unwrap();
     (disk, vault)
@@ -41,8 +41,8 @@ fn holds(disk: &SimDisk, key: &[u8; 32]) -> bool {
 }
 
 #[test]
-fn a_locked_file_opens_with_its_key_alone_and_shows_nothing() {
-    let (disk, vault) = begun(Some(1));
+fn a_locked_file_opens_only_with_its_key_and_leaks_nothing() {
+    let (disk, vault) = new_vault(Some(1));
     assert!(!holds(&disk, &log_key(&vault)));
     assert!(matches!(open(&disk, None), Err(VaultError::Locked)));
     let before = disk.read(KEY_FILE);
@@ -53,7 +53,7 @@ fn a_locked_file_opens_with_its_key_alone_and_shows_nothing() {
 
 #[test]
 fn a_key_file_that_was_never_locked_is_the_one_of_older_releases() {
-    let (disk, vault) = begun(None);
+    let (disk, vault) = new_vault(None);
     let text = String::from_utf8(disk.read(KEY_FILE)).unwrap();
     let hex = HEXLOWER.encode(&log_key(&vault));
     assert_eq!(text, format!("skep-key-1 {hex}\n"));
@@ -62,7 +62,7 @@ fn a_key_file_that_was_never_locked_is_the_one_of_older_releases() {
 
 #[test]
 fn the_lock_follows_the_newest_version_and_none_before() {
-    let (disk, vault) = begun(None);
+    let (disk, vault) = new_vault(None);
     vault.follow(&lock(Some(1), 5)).unwrap();
     vault.follow(&lock(Some(2), 9)).unwrap();
     vault.follow(&lock(Some(1), 5)).unwrap();
@@ -86,9 +86,9 @@ fn death_at_any_operation_leaves_a_file_that_one_of_both_keys_opens() {
         (Some(1), None),
         (None, None),
     ] {
-        for fuse in 0..6 {
-            let (disk, vault) = begun(from);
-            disk.die_after(fuse);
+        for fail_after in 0..6 {
+            let (disk, vault) = new_vault(from);
+            disk.die_after(fail_after);
             let followed = vault.follow(&lock(to, 3)).is_ok();
             for seed in 0..8 {
                 let after = disk.crash(seed);
@@ -97,14 +97,17 @@ fn death_at_any_operation_leaves_a_file_that_one_of_both_keys_opens() {
                 let opened = match (old, new) {
                     (_, Ok(new)) => new,
                     (Ok(old), Err(_)) => {
-                        assert!(!followed, "fuse {fuse}: what was done is undone");
+                        assert!(!followed, "fuse {fail_after}: what was done is undone");
                         old
                     }
-                    (Err(_), Err(error)) => panic!("fuse {fuse}, seed {seed}: {error}"),
+                    (Err(_), Err(error)) => panic!("fuse {fail_after}, seed {seed}: {error}"),
                 };
                 let found = log_keys(&opened);
                 let written = log_keys(&vault);
-                assert!(written.iter().all(|key| found.contains(key)), "fuse {fuse}");
+                assert!(
+                    written.iter().all(|key| found.contains(key)),
+                    "fuse {fail_after}"
+                );
             }
         }
     }
@@ -112,7 +115,7 @@ fn death_at_any_operation_leaves_a_file_that_one_of_both_keys_opens() {
 
 #[test]
 fn another_unlock_key_brings_another_log_key_beside_the_one_before() {
-    let (disk, vault) = begun(None);
+    let (disk, vault) = new_vault(None);
     let first = log_key(&vault);
     vault.follow(&lock(Some(1), 2)).unwrap();
     let second = log_key(&vault);
@@ -132,7 +135,7 @@ fn another_unlock_key_brings_another_log_key_beside_the_one_before() {
 
 #[test]
 fn no_key_is_given_up_for_another_one_while_it_is_needed() {
-    let (disk, vault) = begun(None);
+    let (disk, vault) = new_vault(None);
     let followed = (1..).take_while(|at| vault.follow(&lock(Some(*at), (*at).into())).is_ok());
     let last = followed.last().unwrap();
     assert_eq!(log_keys(&vault).len(), MAX_LOG_KEYS);
@@ -147,7 +150,7 @@ fn no_key_is_given_up_for_another_one_while_it_is_needed() {
 
 #[test]
 fn a_nodes_own_key_is_sealed_while_the_file_is_and_opens_afterwards() {
-    let (disk, vault) = begun(None);
+    let (disk, vault) = new_vault(None);
     assert_eq!(vault.seal_identity(b"private").unwrap(), None);
     vault.follow(&lock(Some(1), 2)).unwrap();
     let sealed = vault.seal_identity(b"private").unwrap().unwrap();
@@ -157,19 +160,19 @@ fn a_nodes_own_key_is_sealed_while_the_file_is_and_opens_afterwards() {
     assert_eq!(opened(&open(&disk, Some(2)).unwrap()).unwrap(), b"private");
     vault.follow(&lock(None, 4)).unwrap();
     assert_eq!(opened(&open(&disk, None).unwrap()).unwrap(), b"private");
-    let (_, other) = begun(Some(1));
+    let (_, other) = new_vault(Some(1));
     assert!(matches!(opened(&other), Err(VaultError::WrongKey)));
 }
 
 #[test]
 fn the_identity_key_is_replaced_and_a_crash_never_loses_the_private_key() {
     let mut finished = false;
-    for fuse in 0..20 {
-        let (disk, vault) = begun(Some(1));
+    for fail_after in 0..20 {
+        let (disk, vault) = new_vault(Some(1));
         let stolen = open(&disk.edited(KEY_FILE, |_| {}), Some(1)).unwrap();
         let stored = std::cell::RefCell::new(vault.seal_identity(b"private").unwrap().unwrap());
         vault.follow(&lock(Some(2), 3)).unwrap();
-        disk.die_after(fuse);
+        disk.die_after(fail_after);
         let rotated = vault.rotate_identity_key(&|| {
             let private = vault.open_identity(&stored.borrow())?;
             stored.replace(vault.seal_identity(&private)?.unwrap());
@@ -178,7 +181,7 @@ fn the_identity_key_is_replaced_and_a_crash_never_loses_the_private_key() {
         for seed in 0..8 {
             let after = open(&disk.crash(seed), Some(2)).unwrap();
             let private = after.open_identity(&stored.borrow()).unwrap();
-            assert_eq!(private.as_slice(), b"private", "fuse {fuse}");
+            assert_eq!(private.as_slice(), b"private", "fuse {fail_after}");
         }
         if rotated.is_ok() {
             finished = true;
@@ -190,7 +193,7 @@ fn the_identity_key_is_replaced_and_a_crash_never_loses_the_private_key() {
 
 #[test]
 fn every_altered_byte_is_noticed() {
-    let (disk, _) = begun(Some(1));
+    let (disk, _) = new_vault(Some(1));
     let len = disk.read(KEY_FILE).len();
     for at in 0..len {
         let changed = disk.edited(KEY_FILE, |bytes| bytes[at] ^= 0x01);

@@ -51,10 +51,10 @@ pub(super) fn read(from: v1::Entry) -> Result<Entry, WireError> {
     })
 }
 
-pub(super) fn write_answer(answer: &Answer) -> v1::Answer {
+pub(super) fn write_answer(response: &Answer) -> v1::Answer {
     use v1::answer::Answer as Wire;
     v1::Answer {
-        answer: Some(match answer {
+        answer: Some(match response {
             Answer::Done => Wire::Done(v1::Done {}),
             Answer::Cluster(id) => Wire::Cluster(id.to_bytes()),
             Answer::Node(id) => Wire::Node(id.to_bytes()),
@@ -69,10 +69,10 @@ pub(super) fn write_answer(answer: &Answer) -> v1::Answer {
 
 pub(super) fn read_answer(from: Option<v1::Answer>) -> Result<Answer, WireError> {
     use v1::answer::Answer as Wire;
-    let answer = from
-        .and_then(|answer| answer.answer)
+    let response = from
+        .and_then(|response| response.answer)
         .ok_or_else(|| WireError::missing("answer"))?;
-    Ok(match answer {
+    Ok(match response {
         Wire::Done(v1::Done {}) => Answer::Done,
         Wire::Cluster(bytes) => Answer::Cluster(id(&bytes, "answer.cluster")?),
         Wire::Node(bytes) => Answer::Node(id(&bytes, "answer.node")?),

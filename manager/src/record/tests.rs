@@ -443,12 +443,12 @@ fn every_change_and_answer_reads_back() {
         Answer::File(FILE),
         Answer::Drill(DrillId::new(8)),
     ];
-    for answer in answers {
+    for response in answers {
         let entry = Entry {
             time: time(1),
             wall: WallTime::from_unix_millis(2),
             request: Some(RequestId::new(3)),
-            answer,
+            answer: response,
             looked: Some(0),
             atomic: true,
             by: "anna@host".into(),

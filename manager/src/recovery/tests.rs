@@ -150,7 +150,7 @@ fn a_backup_that_is_cut_or_altered_anywhere_is_refused() {
 }
 
 #[test]
-fn what_is_no_backup_or_a_newer_one_says_so() {
+fn an_invalid_or_newer_backup_is_reported() {
     let refused = Backup::read(&mut b"PK nonsense of some length".as_slice()).unwrap_err();
     assert!(matches!(refused, BackupError::Foreign), "{refused}");
     let mut newer = bytes(&backup());
@@ -162,7 +162,7 @@ fn what_is_no_backup_or_a_newer_one_says_so() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_new_node_goes_on_from_a_backup_as_the_only_manager() {
+async fn a_new_node_restores_a_backup_as_the_only_manager() {
     let home = tempfile::tempdir().unwrap();
     let directory = home.path().join("manager");
     let new = node(NEW, Role::Worker, 9);
@@ -190,7 +190,7 @@ async fn a_new_node_goes_on_from_a_backup_as_the_only_manager() {
 }
 
 #[test]
-fn of_two_that_go_on_from_one_backup_the_later_one_counts() {
+fn the_later_of_two_restores_of_one_backup_wins() {
     let before = backup().published.state;
     let incarnation = |at| {
         let new = survivor(node(NEW, Role::Worker, 9));
@@ -204,7 +204,7 @@ fn of_two_that_go_on_from_one_backup_the_later_one_counts() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_drill_of_then_is_called_off() {
+async fn a_restore_cancels_an_active_drill() {
     let home = tempfile::tempdir().unwrap();
     let directory = home.path().join("manager");
     let mut state = backup().published.state;
@@ -244,7 +244,7 @@ async fn a_drill_of_then_is_called_off() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_manager_is_forced_to_go_on_alone_with_all_it_had() {
+async fn force_new_cluster_keeps_all_state() {
     let home = tempfile::tempdir().unwrap();
     let directory = home.path().join("manager");
     let first = node(FIRST, Role::Manager, 1);

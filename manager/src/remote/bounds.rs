@@ -122,7 +122,7 @@ pub fn check_job(
     state: &State,
     new: &ServiceSpec,
     image: &str,
-    asked: DigestCheck,
+    check: DigestCheck,
 ) -> Result<(), BoundsError> {
     if !bounds.jobs {
         return Err(BoundsError::Job);
@@ -130,7 +130,7 @@ pub fn check_job(
     let mut job = new.clone();
     job.task.container.image = ContainerSpec::new(image).image;
     fits(bounds, &job.task.container.image)?;
-    check_digest(bounds, state, &job, asked)
+    check_digest(bounds, state, &job, check)
 }
 
 /// Stacks also write the image name to a label. The label may change if it matches the new image.
@@ -162,7 +162,7 @@ pub fn check_digest(
     bounds: &DeployScope,
     state: &State,
     new: &ServiceSpec,
-    asked: DigestCheck,
+    check: DigestCheck,
 ) -> Result<(), BoundsError> {
     let image = &new.task.container.image;
     let Some(digest) = named(image) else {
@@ -181,7 +181,7 @@ pub fn check_digest(
     }
     match digest {
         None => beyond("it is not a valid digest"),
-        Some(_) if asked == DigestCheck::Nobody || new.task.container.pull == PullPolicy::Never => {
+        Some(_) if check == DigestCheck::Nobody || new.task.container.pull == PullPolicy::Never => {
             beyond(
                 "no registry is asked to verify that it belongs to this image; refer to the image by its tag",
             )

@@ -17,7 +17,7 @@ pub(super) struct DenialLog(Arc<Mutex<HashMap<Code, (Instant, u64)>>>);
 impl DenialLog {
     /// Logs an unauthenticated or unauthorized call. Denied reads are logged at debug level, because a deploy first
     /// attempts reads that its token may not allow.
-    pub(super) fn tell(&self, from: Option<SocketAddr>, status: &Status, only_reads: bool) {
+    pub(super) fn record(&self, from: Option<SocketAddr>, status: &Status, only_reads: bool) {
         let (code, reason) = (status.code(), status.message());
         match code {
             Code::PermissionDenied if only_reads => {

@@ -37,13 +37,13 @@ mod tests {
     use super::{LookupLimit, MAX_LOOKUPS};
 
     #[test]
-    fn strangers_have_so_many_places_and_no_more() {
-        let strangers = LookupLimit::default();
-        let mut taken: Vec<_> = (0..MAX_LOOKUPS).map(|_| strangers.place()).collect();
+    fn lookups_of_unknown_callers_are_limited() {
+        let lookups = LookupLimit::default();
+        let mut taken: Vec<_> = (0..MAX_LOOKUPS).map(|_| lookups.place()).collect();
         assert!(taken.iter().all(Result::is_ok));
-        let refused = strangers.clone().place().expect_err("none is left");
+        let refused = lookups.clone().place().expect_err("none is left");
         assert!(refused.message().contains("ask again"), "{refused}");
         taken.pop();
-        assert!(strangers.place().is_ok());
+        assert!(lookups.place().is_ok());
     }
 }

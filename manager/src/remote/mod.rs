@@ -48,10 +48,10 @@ const AUTHORIZATION: &str = "authorization";
 
 /// Wraps the service `N` for admitted nodes and for users with a token.
 pub struct RemoteAuth<N, A, U> {
-    ring: RaftStore,
+    store: RaftStore,
     nodes: A,
     users: U,
-    strangers: LookupLimit,
+    lookups: LookupLimit,
     refusals: DenialLog,
     name: PhantomData<fn() -> N>,
 }
@@ -59,10 +59,10 @@ pub struct RemoteAuth<N, A, U> {
 impl<N, A: Clone, U: Clone> Clone for RemoteAuth<N, A, U> {
     fn clone(&self) -> Self {
         Self {
-            ring: self.ring.clone(),
+            store: self.store.clone(),
             nodes: self.nodes.clone(),
             users: self.users.clone(),
-            strangers: self.strangers.clone(),
+            lookups: self.lookups.clone(),
             refusals: self.refusals.clone(),
             name: PhantomData,
         }
@@ -71,12 +71,12 @@ impl<N, A: Clone, U: Clone> Clone for RemoteAuth<N, A, U> {
 
 impl<N, A, U> RemoteAuth<N, A, U> {
     /// Serves nodes with `nodes`, and users with a valid token with `users`.
-    pub fn new(ring: RaftStore, nodes: A, users: U) -> Self {
+    pub fn new(store: RaftStore, nodes: A, users: U) -> Self {
         Self {
-            ring,
+            store,
             nodes,
             users,
-            strangers: LookupLimit::default(),
+            lookups: LookupLimit::default(),
             refusals: DenialLog::default(),
             name: PhantomData,
         }
@@ -118,18 +118,18 @@ where
         // Take the service that was polled ready and leave the clone in its place.
         let clone = self.users.clone();
         let mut users = std::mem::replace(&mut self.users, clone);
-        let (ring, strangers) = (self.ring.clone(), self.strangers.clone());
+        let (store, lookups) = (self.store.clone(), self.lookups.clone());
         let from = connection.map(|it| it.remote);
         let refusals = self.refusals.clone();
         let only_reads = permissions::only_reads(request.uri().path());
         Box::pin(async move {
-            match authorize(&ring, &strangers, request).await {
+            match authorize(&store, &lookups, request).await {
                 Ok((request, stored)) => {
-                    let answer = users.call(request).await?;
-                    Ok(guard_response(ring, stored.token.id, answer))
+                    let response = users.call(request).await?;
+                    Ok(guard_response(store, stored.token.id, response))
                 }
                 Err(status) => {
-                    refusals.tell(from, &status, only_reads);
+                    refusals.record(from, &status, only_reads);
                     Ok(status.into_http())
                 }
             }
@@ -139,17 +139,17 @@ where
 
 /// Authenticates and authorizes a call. Returns the request to pass on and its token.
 async fn authorize(
-    ring: &RaftStore,
-    strangers: &LookupLimit,
+    store: &RaftStore,
+    lookups: &LookupLimit,
     mut request: Request<Body>,
 ) -> Result<(Request<Body>, Arc<StoredToken>), Status> {
     let shown = take_token(request.headers_mut()).map_err(|unknown| refused(&unknown))?;
     // A token that is known locally does not compete with unknown ones for a permit.
-    let place = match verify_token(&ring.stale(), &shown, wall_time()) {
+    let place = match verify_token(&store.stale(), &shown, wall_time()) {
         Ok(_) => None,
-        Err(_) => Some(strangers.place()?),
+        Err(_) => Some(lookups.place()?),
     };
-    let state = ring.read().await;
+    let state = store.read().await;
     let state = state.map_err(|error| Status::unavailable(error.to_string()))?;
     let stored = verify_token(&state, &shown, wall_time()).map_err(|unknown| refused(&unknown))?;
     drop(place);
@@ -164,7 +164,7 @@ async fn authorize(
         )));
     }
     name(&mut request, &spec.name);
-    let (there, id) = (ring.clone(), stored.token.id);
+    let (there, id) = (store.clone(), stored.token.id);
     let mut request = request.map(|body| guard_request(there, id, body));
     if let TokenRole::Deploy(bounds) = &spec.role {
         let bearer = Bearer {
@@ -190,8 +190,8 @@ fn name(request: &mut Request<Body>, token: &str) {
     let connection = request.extensions().get::<Connection>();
     let from = connection.map_or_else(String::new, |it| it.remote.ip().to_string());
     let headers = request.headers_mut();
-    for said in [actor::HEADER, FORWARDED, FORWARDED_FOR, FORWARDED_NODE] {
-        headers.remove(said);
+    for header in [actor::HEADER, FORWARDED, FORWARDED_FOR, FORWARDED_NODE] {
+        headers.remove(header);
     }
     // Token names are always valid header values.
     if let Ok(value) = HeaderValue::from_str(&actor::of_token(token, &from)) {

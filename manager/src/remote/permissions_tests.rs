@@ -81,7 +81,7 @@ fn each_role_may_make_these_calls_and_no_others() {
 }
 
 #[test]
-fn a_call_is_named_in_words() {
+fn calls_have_readable_names() {
     assert_eq!(words("/skep.v1.Control/ListNodes"), "list nodes");
     assert_eq!(words("Exec"), "exec");
 }

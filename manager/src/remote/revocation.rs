@@ -21,9 +21,13 @@ const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 type Invalidated = Pin<Box<dyn Future<Output = Status> + Send>>;
 
 /// Wraps a response so that it ends with an error when the token becomes invalid.
-pub fn guard_response(ring: RaftStore, token: TokenId, answer: Response<Body>) -> Response<Body> {
-    let gone: Invalidated = Box::pin(until_invalid(ring, token));
-    answer.map(|body| {
+pub fn guard_response(
+    store: RaftStore,
+    token: TokenId,
+    response: Response<Body>,
+) -> Response<Body> {
+    let gone: Invalidated = Box::pin(until_invalid(store, token));
+    response.map(|body| {
         let begun = Some((BodyStream::new(body), gone));
         let frames = futures_util::stream::unfold(begun, |state| async move {
             let (mut frames, mut gone) = state?;
@@ -44,9 +48,9 @@ pub fn guard_response(ring: RaftStore, token: TokenId, answer: Response<Body>) -
 
 /// Wraps a request body so that it fails when the token becomes invalid: a call started earlier can send nothing
 /// afterwards.
-pub fn guard_request(ring: RaftStore, token: TokenId, asked: Body) -> Body {
-    let gone: Invalidated = Box::pin(until_invalid(ring, token));
-    let begun = Some((BodyStream::new(asked), gone));
+pub fn guard_request(store: RaftStore, token: TokenId, request: Body) -> Body {
+    let gone: Invalidated = Box::pin(until_invalid(store, token));
+    let begun = Some((BodyStream::new(request), gone));
     let frames = futures_util::stream::unfold(begun, |state| async move {
         let (mut frames, mut gone) = state?;
         tokio::select! {
@@ -61,8 +65,8 @@ pub fn guard_request(ring: RaftStore, token: TokenId, asked: Body) -> Body {
 type Frame = http_body::Frame<Bytes>;
 
 /// Waits until the token is revoked or expires.
-async fn until_invalid(ring: RaftStore, id: TokenId) -> Status {
-    let mut changes = ring.watch();
+async fn until_invalid(store: RaftStore, id: TokenId) -> Status {
+    let mut changes = store.watch();
     loop {
         let stored = changes.borrow_and_update().state.token(id).cloned();
         let Some(stored) = stored else {

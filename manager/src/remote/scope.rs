@@ -209,8 +209,8 @@ impl Bearer<'_> {
                 .map_err(|it| self.beyond(&it))?;
         }
         if let Some(job) = &message.before {
-            let asked = digest_check(&message);
-            check_job(self.bounds, self.state, &new, &job.image, asked)
+            let check = digest_check(&message);
+            check_job(self.bounds, self.state, &new, &job.image, check)
                 .map_err(|it| self.beyond(&it))?;
         }
         Ok(message)
@@ -279,8 +279,8 @@ impl Bearer<'_> {
     /// it must name an older revision: a manager that has forgotten the request then rejects it.
     fn repeats(&self, request: &[u8], service: &Service) -> Result<bool, Status> {
         let request = wire::request_id(request).map_err(malformed)?;
-        let answer = self.state.answered(request).map(|it| &it.answer);
-        Ok(answer == Some(&Answer::Service(service.id)))
+        let response = self.state.answered(request).map(|it| &it.answer);
+        Ok(response == Some(&Answer::Service(service.id)))
     }
 }
 
@@ -293,8 +293,8 @@ fn digest_check(message: &v1::UpdateServiceRequest) -> DigestCheck {
 }
 
 /// Returns the base revision of a change, which must be the one that was checked.
-fn base_revision(service: &Service, said: Option<u64>) -> Result<u64, Status> {
-    match said {
+fn base_revision(service: &Service, requested: Option<u64>) -> Result<u64, Status> {
+    match requested {
         Some(revision) if revision != service.revision => Err(Status::aborted(format!(
             "service \"{}\" was changed meanwhile: it is at revision {}, but this change is based on revision \
              {revision}; inspect it and try again",
@@ -305,9 +305,9 @@ fn base_revision(service: &Service, said: Option<u64>) -> Result<u64, Status> {
 }
 
 /// Returns the original base revision of a repeated change, or another one older than the current revision.
-fn earlier_revision(service: &Service, said: Option<u64>) -> u64 {
+fn earlier_revision(service: &Service, requested: Option<u64>) -> u64 {
     let before = service.revision.saturating_sub(1);
-    said.map_or(before, |said| said.min(before))
+    requested.map_or(before, |requested| requested.min(before))
 }
 
 fn malformed(error: wire::WireError) -> Status {

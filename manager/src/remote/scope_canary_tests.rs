@@ -42,13 +42,13 @@ fn a_canary_is_decided_on_by_a_token_where_all_that_it_changes_is_within_the_bou
             bounds: &bounds,
             state: &state,
         };
-        let answer = bearer.change_rollout(v1::ChangeRolloutRequest {
+        let response = bearer.change_rollout(v1::ChangeRolloutRequest {
             request: RequestId::new(5).to_bytes(),
             reference: reference.into(),
             action: action.into(),
             ..Default::default()
         });
-        answer.map_err(|status| status.message().to_owned())
+        response.map_err(|status| status.message().to_owned())
     };
     for action in [Promote, Abort] {
         let passed = decide(2, "web", action).expect("let through");

@@ -10,7 +10,7 @@ use skep_proto::spec::NetworkUse;
 use super::*;
 
 #[test]
-fn the_label_that_says_the_image_of_a_stacks_service_changes_with_it() {
+fn the_stack_image_label_changes_with_the_image() {
     let labelled = |image: &str, label: &str| {
         let mut spec = spec("web", image);
         let label = ("com.docker.stack.image".to_owned(), label.to_owned());

@@ -164,8 +164,8 @@ fn updated_by(
         bounds,
         state: &state,
     };
-    let answer = bearer.update_service(message);
-    answer.map_err(|status| status.message().to_owned())
+    let response = bearer.update_service(message);
+    response.map_err(|status| status.message().to_owned())
 }
 
 fn updated(message: v1::UpdateServiceRequest) -> Result<v1::UpdateServiceRequest, String> {
@@ -191,7 +191,7 @@ fn an_image_that_fits_and_replicas_in_the_range_are_let_through_as_they_were_loo
 }
 
 #[test]
-fn what_is_beyond_the_bounds_is_refused_by_name() {
+fn out_of_scope_changes_are_refused_by_name() {
     type Change = fn(&mut ServiceSpec);
     let cases: [(Change, &[&str]); 13] = [
         (
@@ -243,7 +243,7 @@ fn what_is_beyond_the_bounds_is_refused_by_name() {
 }
 
 #[test]
-fn what_a_token_does_not_name_stays_as_it_is() {
+fn fields_outside_the_token_scope_stay_unchanged() {
     let only = |images: &[&str], replicas| DeployScope {
         images: images.iter().filter_map(|text| text.parse().ok()).collect(),
         replicas,
@@ -325,15 +325,15 @@ fn a_repeat_gets_the_first_answer_whatever_was_changed_since() {
     let mut sent = update_of(|it| *it = with_mount(it.clone()));
     sent.request = RequestId::new(77).to_bytes();
     // A leader that has forgotten the request meanwhile must not make what was not looked at.
-    for (said, sent_on) in [(Some(1), 1), (Some(2), 2), (Some(3), 2), (None, 2)] {
-        sent.revision = said;
+    for (requested, sent_on) in [(Some(1), 1), (Some(2), 2), (Some(3), 2), (None, 2)] {
+        sent.revision = requested;
         let passed = updated(sent.clone()).expect("let through");
-        assert_eq!(passed.revision, Some(sent_on), "{said:?}");
+        assert_eq!(passed.revision, Some(sent_on), "{requested:?}");
     }
 }
 
 #[test]
-fn a_way_back_keeps_to_the_bounds_too() {
+fn a_rollback_stays_within_the_token_scope() {
     let state = state();
     let bounds = bounds();
     let bearer = Bearer {
@@ -360,7 +360,7 @@ fn a_way_back_keeps_to_the_bounds_too() {
 }
 
 #[test]
-fn services_and_tasks_of_others_are_not_even_there() {
+fn out_of_scope_services_and_tasks_are_hidden() {
     let state = state();
     let bounds = bounds();
     let bearer = Bearer {

@@ -84,7 +84,7 @@ fn show(id: TokenId, root: &[u8], secret: [u8; 32]) -> AccessToken {
 }
 
 #[test]
-fn whoever_has_the_secret_is_known_until_the_token_is_over() {
+fn a_token_authenticates_until_it_expires() {
     let good = show(ID, ROOT, SECRET);
     let found = verify_token(&state(Some(at(90))), &good, at(80)).expect("a token");
     assert_eq!(found.token.spec.name, "ci");
@@ -98,7 +98,7 @@ fn whoever_has_the_secret_is_known_until_the_token_is_over() {
 }
 
 #[test]
-fn what_is_wrong_with_a_token_is_told_apart() {
+fn token_errors_are_distinguished() {
     let mut state = state(None);
     let refused = |state: &State, shown| verify_token(state, &shown, at(1)).expect_err("refused");
     assert_eq!(refused(&state, show(ID, ROOT, [8; 32])), AuthError::Secret);

@@ -77,8 +77,12 @@ impl State {
     /// templates of its tasks, which other nodes resolve.
     fn nodes_concern_few(&self, before: &Self, nodes: &mut BTreeSet<NodeId>) -> bool {
         let fills = |node: &Node| {
-            let said = &node.description;
-            (said.hostname.clone(), said.os.clone(), said.arch.clone())
+            let reported = &node.description;
+            (
+                reported.hostname.clone(),
+                reported.os.clone(),
+                reported.arch.clone(),
+            )
         };
         let carries = |id| self.tasks_on(id).next().is_some();
         for change in before.nodes.diff(&self.nodes) {

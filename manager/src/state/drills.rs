@@ -98,7 +98,7 @@ mod tests {
         }
     }
 
-    fn drill(id: u128, begun: u64) -> Drill {
+    fn drill(id: u128, started: u64) -> Drill {
         Drill {
             id: DrillId::new(id),
             version: 0,
@@ -109,7 +109,7 @@ mod tests {
             target: "n1".into(),
             by: "anna@n1".into(),
             begun: WallTime::default(),
-            begun_at: ClusterTime::from_millis(begun),
+            begun_at: ClusterTime::from_millis(started),
             fuse: START_DELAY,
             lasts: Duration::from_secs(15),
             lease: Duration::from_secs(60),
@@ -144,12 +144,12 @@ mod tests {
         drill
     }
 
-    fn told(state: &State, at: u64) -> Option<DrillId> {
+    fn drill_sent(state: &State, at: u64) -> Option<DrillId> {
         let told = state.drill_of(NODE, ClusterTime::from_millis(at));
         told.map(|drill| drill.id)
     }
 
-    fn obeyed(state: &State, id: u128, undone: Option<UndoReport>) -> Drill {
+    fn acknowledge(state: &State, id: u128, undone: Option<UndoReport>) -> Drill {
         let mut drill = Drill::clone(state.drill(DrillId::new(id)).unwrap());
         drill.obeyed = Some(DrillAck {
             accepted: WallTime::default(),
@@ -167,30 +167,30 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_accepts_too_late_is_not_told() {
+    fn a_late_drill_is_not_sent_to_its_node() {
         let mut state = world();
         assert!(put(&mut state, 0, Change::PutDrill(Arc::new(drill(1, 0)))).fits());
         let last = 60_000 - 15_000 - 500;
-        assert!(told(&state, last).is_some());
-        assert_eq!(told(&state, last + 1), None);
+        assert!(drill_sent(&state, last).is_some());
+        assert_eq!(drill_sent(&state, last + 1), None);
         // One that suffers already is not told that it is over.
-        let accepted = obeyed(&state, 1, None);
+        let accepted = acknowledge(&state, 1, None);
         assert!(put(&mut state, 5, Change::PutDrill(Arc::new(accepted))).fits());
-        assert!(told(&state, last + 1).is_some());
-        assert_eq!(told(&state, 60_000), None);
+        assert!(drill_sent(&state, last + 1).is_some());
+        assert_eq!(drill_sent(&state, 60_000), None);
     }
 
     #[test]
-    fn one_that_was_ended_is_in_the_way_until_its_node_says_that_it_is_over() {
+    fn a_stopped_drill_blocks_others_until_its_node_confirms() {
         let mut state = world();
         assert!(put(&mut state, 10, Change::PutDrill(Arc::new(drill(1, 10)))).fits());
-        let accepted = obeyed(&state, 1, None);
+        let accepted = acknowledge(&state, 1, None);
         assert!(put(&mut state, 11, Change::PutDrill(Arc::new(accepted))).fits());
         let end = ended(&state, 1);
         assert!(put(&mut state, 12, Change::PutDrill(Arc::new(end))).fits());
-        assert_eq!(told(&state, 12), None);
+        assert_eq!(drill_sent(&state, 12), None);
         assert!(!put(&mut state, 13, Change::PutDrill(Arc::new(drill(2, 13)))).fits());
-        let over = obeyed(&state, 1, Some(undone()));
+        let over = acknowledge(&state, 1, Some(undone()));
         assert!(put(&mut state, 14, Change::PutDrill(Arc::new(over))).fits());
         assert!(put(&mut state, 15, Change::PutDrill(Arc::new(drill(2, 15)))).fits());
     }
@@ -199,7 +199,7 @@ mod tests {
     fn a_second_drill_is_refused_until_the_first_has_ended_or_its_lease_is_over() {
         let mut state = world();
         assert!(put(&mut state, 10, Change::PutDrill(Arc::new(drill(1, 10)))).fits());
-        assert_eq!(told(&state, 10), Some(DrillId::new(1)));
+        assert_eq!(drill_sent(&state, 10), Some(DrillId::new(1)));
         let second = put(&mut state, 20, Change::PutDrill(Arc::new(drill(2, 20))));
         assert!(
             second
@@ -217,15 +217,15 @@ mod tests {
     }
 
     #[test]
-    fn what_was_asked_for_and_how_it_ended_are_set_once() {
+    fn the_request_and_the_result_are_set_once() {
         let mut state = world();
         assert!(put(&mut state, 10, Change::PutDrill(Arc::new(drill(1, 10)))).fits());
         let mut other = Drill::clone(state.drill(DrillId::new(1)).unwrap());
         other.lasts = Duration::from_secs(500);
         assert!(!put(&mut state, 11, Change::PutDrill(Arc::new(other))).fits());
-        let over = obeyed(&state, 1, Some(undone()));
+        let over = acknowledge(&state, 1, Some(undone()));
         assert!(put(&mut state, 12, Change::PutDrill(Arc::new(over))).fits());
-        assert_eq!(told(&state, 12), None);
+        assert_eq!(drill_sent(&state, 12), None);
         let mut back = Drill::clone(state.drill(DrillId::new(1)).unwrap());
         back.obeyed = None;
         assert!(!put(&mut state, 13, Change::PutDrill(Arc::new(back))).fits());
@@ -244,20 +244,20 @@ mod tests {
     fn the_last_ones_are_kept_and_the_node_must_be_there() {
         let mut state = world();
         for number in 0..DRILLS_KEPT as u64 + 5 {
-            let begun = 1 + number * 100_000;
-            let one = drill(u128::from(number) + 1, begun);
-            assert!(put(&mut state, begun, Change::PutDrill(Arc::new(one))).fits());
+            let started = 1 + number * 100_000;
+            let one = drill(u128::from(number) + 1, started);
+            assert!(put(&mut state, started, Change::PutDrill(Arc::new(one))).fits());
         }
         assert_eq!(state.drills().count(), DRILLS_KEPT);
         assert_eq!(state.drill(DrillId::new(5)), None);
         assert!(state.drill(DrillId::new(6)).is_some());
         // One of another kind pushes out none of these.
-        let begun = 100_000 * (DRILLS_KEPT as u64 + 6);
+        let started = 100_000 * (DRILLS_KEPT as u64 + 6);
         let other = Drill {
             kind: DrillKind::Link,
-            ..drill(77, begun)
+            ..drill(77, started)
         };
-        assert!(put(&mut state, begun, Change::PutDrill(Arc::new(other))).fits());
+        assert!(put(&mut state, started, Change::PutDrill(Arc::new(other))).fits());
         assert_eq!(state.drills().count(), DRILLS_KEPT + 1);
         let stray = Drill {
             node: NodeId::new(9),

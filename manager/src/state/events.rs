@@ -111,7 +111,7 @@ impl PendingEvent {
     }
 
     /// Adds an attribute, unless `value` is empty.
-    fn tell(self, name: &str, value: impl ToString) -> Self {
+    fn attr(self, name: &str, value: impl ToString) -> Self {
         let value = value.to_string();
         if value.is_empty() {
             return self;
@@ -129,7 +129,7 @@ impl PendingEvent {
     }
 
     /// Returns whether it has any attribute besides the name.
-    fn has_news(&self) -> bool {
+    fn has_changes(&self) -> bool {
         self.attributes.iter().len() > 1
     }
 }
@@ -327,11 +327,11 @@ fn cluster(old: Option<&Cluster>, new: Option<&Cluster>) -> Vec<PendingEvent> {
         .map(|(what, _)| *what)
         .collect();
     let update = note(Action::Update)
-        .tell("changed", changed.join(", "))
+        .attr("changed", changed.join(", "))
         .turned("incarnation", old.incarnation, new.incarnation)
         .turned("featurelevel", old.feature_level, new.feature_level)
         .turned("autolock", old.unlock.is_some(), new.unlock.is_some());
-    if update.has_news() {
+    if update.has_changes() {
         vec![update]
     } else {
         Vec::new()
@@ -342,8 +342,8 @@ fn network(old: Option<&Network>, new: Option<&Network>) -> Vec<PendingEvent> {
     let note = |action, it: &Network| {
         PendingEvent::new(EventKind::Network, action, it.id, &it.spec.name)
             .labels(&it.spec.labels)
-            .tell("driver", "overlay")
-            .tell("subnet", it.subnet)
+            .attr("driver", "overlay")
+            .attr("subnet", it.subnet)
     };
     match (old, new) {
         (None, Some(new)) => vec![note(Action::Create, new)],
@@ -355,7 +355,7 @@ fn network(old: Option<&Network>, new: Option<&Network>) -> Vec<PendingEvent> {
 
 fn image(old: Option<&Image>, new: Option<&Image>) -> Vec<PendingEvent> {
     let note = |action, it: &Image| {
-        PendingEvent::new(EventKind::Image, action, &it.name, &it.name).tell("digest", it.digest)
+        PendingEvent::new(EventKind::Image, action, &it.name, &it.name).attr("digest", it.digest)
     };
     match (old, new) {
         (None, Some(new)) => vec![note(Action::Tag, new)],

@@ -153,7 +153,7 @@ impl World {
 }
 
 #[test]
-fn what_is_replaced_in_place_is_used_by_nobody_any_more() {
+fn content_replaced_in_place_is_no_longer_used() {
     let mut world = World::new();
     world.apply(service(0, &[(1, 1)])).unwrap();
     world.apply(task(1, 1)).unwrap();

@@ -152,7 +152,7 @@ impl State {
         self.index_slot(one, other);
         self.index_attempts(one, other);
         self.index_addresses(one, other);
-        self.index_room(one, other);
+        self.index_usage(one, other);
         self.index_spread(one, other);
     }
 
@@ -207,13 +207,13 @@ impl State {
         let over = |task: &&Task| wanted(task) && task.status.state.ended();
         let (was, is) = (old.filter(wanted), new.filter(wanted));
         if was.is_some() != is.is_some() {
-            let way = if is.is_some() {
+            let direction = if is.is_some() {
                 Direction::Up
             } else {
                 Direction::Down
             };
             if let Some(task) = is.or(was) {
-                self.count_wanted((task.service, task.slot), way);
+                self.count_wanted((task.service, task.slot), direction);
             }
         }
         let index = &mut self.index;
@@ -233,8 +233,8 @@ impl State {
         }
     }
 
-    fn count_wanted(&mut self, slot: (ServiceId, Slot), way: Direction) {
-        if way.count(&mut self.index.filled, slot) > 1 {
+    fn count_wanted(&mut self, slot: (ServiceId, Slot), direction: Direction) {
+        if direction.count(&mut self.index.filled, slot) > 1 {
             self.index.doubled.insert(slot);
         } else {
             self.index.doubled.remove(&slot);
@@ -260,7 +260,7 @@ impl State {
     }
 
     /// Tracks a task's node and the resources it reserves there until it finishes.
-    fn index_room(&mut self, old: Option<&Task>, new: Option<&Task>) {
+    fn index_usage(&mut self, old: Option<&Task>, new: Option<&Task>) {
         let there = |task: &Task| Some((task.node?, task.id));
         let (was, is) = (old.and_then(there), new.and_then(there));
         if was != is {
@@ -297,13 +297,13 @@ impl State {
     }
 
     /// Adds or subtracts a task's reservations. The amounts match because its spec is immutable while the task exists.
-    fn count(&mut self, task: &Task, node: NodeId, way: Direction) {
+    fn count(&mut self, task: &Task, node: NodeId, direction: Direction) {
         let Some(spec) = self.template(task.service, task.template).cloned() else {
             return;
         };
-        self.count_generic(&spec, node, way);
+        self.count_generic(&spec, node, direction);
         let (mut load, reserved) = (self.load_of(node), spec.reservations);
-        match way {
+        match direction {
             Direction::Up => {
                 load.tasks = load.tasks.saturating_add(1);
                 load.reserved = load.reserved.plus(reserved);
@@ -320,10 +320,10 @@ impl State {
         }
     }
 
-    fn count_generic(&mut self, spec: &TaskSpec, node: NodeId, way: Direction) {
+    fn count_generic(&mut self, spec: &TaskSpec, node: NodeId, direction: Direction) {
         for (kind, amount) in &spec.generic {
             let taken = self.generic_taken(node, kind);
-            let taken = match way {
+            let taken = match direction {
                 Direction::Up => taken.saturating_add(*amount),
                 Direction::Down => taken.saturating_sub(*amount),
             };

@@ -182,11 +182,11 @@ impl State {
 
     /// Returns the services on a network, including removed ones, ascending by id.
     pub fn services_on(&self, network: NetworkId) -> impl Iterator<Item = &Arc<Service>> {
-        let (least, most) = (ServiceId::new(0), ServiceId::new(u128::MAX));
+        let (least, max) = (ServiceId::new(0), ServiceId::new(u128::MAX));
         let range = self
             .index
             .by_network
-            .range((network, least)..=(network, most));
+            .range((network, least)..=(network, max));
         range.filter_map(|(_, id)| self.services.get(id))
     }
 
@@ -209,11 +209,11 @@ impl State {
         protocol: Protocol,
         port: u16,
     ) -> impl Iterator<Item = (ServiceId, PublishMode)> + '_ {
-        let (least, most) = (ServiceId::new(0), ServiceId::new(u128::MAX));
+        let (least, max) = (ServiceId::new(0), ServiceId::new(u128::MAX));
         let range = self
             .index
             .ports
-            .range((protocol, port, least)..=(protocol, port, most));
+            .range((protocol, port, least)..=(protocol, port, max));
         range.map(|((_, _, id), mode)| (*id, *mode))
     }
 

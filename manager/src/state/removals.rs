@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn a_removed_node_is_told_from_one_that_is_unknown() {
+    fn a_removed_node_is_distinguished_from_an_unknown_one() {
         let mut state = at_level(KNOWN);
         passes(&mut state, NodeId::new(7));
         assert!(state.was_removed(NodeId::new(7)));

@@ -169,11 +169,11 @@ fn names_and_ports_have_one_holder() {
         "{last:?}"
     );
     let (_, last) = base(vec![put(service(ServiceId::new(2), "db", Some(80)))]);
-    let [misfit] = last.as_slice() else {
+    let [rejection] = last.as_slice() else {
         panic!("{last:?}")
     };
     let text = "port 80/tcp is already published by service \"web\"; choose another port";
-    assert_eq!(misfit.to_string(), text);
+    assert_eq!(rejection.to_string(), text);
     let mut gone = service(WEB, "web", Some(80));
     (gone.version, gone.removed) = (3, Some(ClusterTime::ZERO));
     let (_, last) = base(vec![
@@ -312,7 +312,7 @@ fn marks_go_when_a_plan_has_looked() {
 }
 
 #[test]
-fn a_state_taken_apart_and_loaded_is_equal() {
+fn a_serialized_state_loads_equal() {
     let (state, _) = base(vec![
         put_task(task(1, 1, Some(NODE))),
         seen(1, TaskState::Failed),
@@ -331,7 +331,7 @@ fn a_state_taken_apart_and_loaded_is_equal() {
 }
 
 #[test]
-fn what_was_asked_to_stop_is_no_failure_of_its_node() {
+fn a_requested_stop_is_not_a_node_failure() {
     let stopped = Change::SetDesired {
         task: TaskId::new(1),
         desired: TaskState::Shutdown,
@@ -348,7 +348,7 @@ fn what_was_asked_to_stop_is_no_failure_of_its_node() {
 }
 
 #[test]
-fn a_label_is_news_for_nodes_only_where_it_may_be_filled_in() {
+fn a_label_change_affects_nodes_only_through_templates() {
     let web = |env: &str, label: &str, port: u16, version: u64| {
         let mut web = service(WEB, "web", Some(port));
         let mut spec = ServiceSpec::clone(&web.spec);
@@ -374,7 +374,7 @@ fn a_label_is_news_for_nodes_only_where_it_may_be_filled_in() {
 }
 
 #[test]
-fn a_task_concerns_its_node_and_only_where_that_is_told_of_it() {
+fn a_task_affects_its_node_only_if_the_assignment_changes() {
     let (before, _) = base(vec![put_task(task(1, 1, Some(NODE)))]);
     let concerned = |change: Change| {
         let mut now = before.clone();

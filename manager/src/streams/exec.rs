@@ -61,9 +61,9 @@ impl Relay {
         };
         // The channel is still empty, so this cannot fail.
         let _ = to_node.try_send(start);
-        let begun = reached.client.exec(ReceiverStream::new(from_user)).await?;
+        let opened = reached.client.exec(ReceiverStream::new(from_user)).await?;
         let (to_user, answers) = mpsc::channel(BUFFER);
-        tokio::spawn(relay_streams(input, to_node, begun.into_inner(), to_user));
+        tokio::spawn(relay_streams(input, to_node, opened.into_inner(), to_user));
         Ok(ResponseStream::new(answers))
     }
 }

@@ -114,10 +114,10 @@ impl LogSession {
             name: tasks::name(state, task),
             node_name: node.map_or_else(String::new, |it| it.description.hostname.clone()),
         };
-        self.tell(v1::logs_answer::What::Source(source)).await?;
+        self.send(v1::logs_answer::What::Source(source)).await?;
         let relay = self.relay.clone();
-        let said = source::open(relay, state.clone(), task.clone(), self.range, number);
-        Ok((number, said))
+        let inbox = source::open(relay, state.clone(), task.clone(), self.range, number);
+        Ok((number, inbox))
     }
 
     /// Sends the existing lines in time order, and returns the sources that are still open.
@@ -141,11 +141,11 @@ impl LogSession {
                 continue;
             };
             let of = opened.iter_mut().find(|(number, _)| *number == wanted);
-            let said = match of {
-                Some((_, said)) => said.recv().await,
+            let inbox = match of {
+                Some((_, inbox)) => inbox.recv().await,
                 None => None,
             };
-            match said {
+            match inbox {
                 Some(SourceMessage::Records(records)) => {
                     let timed = records.into_iter().map(|record| (record.at_ns, record));
                     merge.push(wanted, timed);
@@ -165,28 +165,28 @@ impl LogSession {
             .into_iter()
             .filter(|(number, _)| !ended.contains(number));
         Ok(going_on
-            .map(|(number, said)| numbered(number, said))
+            .map(|(number, inbox)| numbered(number, inbox))
             .collect())
     }
 
     /// Sends new lines as they arrive, including those of tasks that start later.
     async fn follow(&mut self, mut live: LiveSources, meant: &Selection) -> Result<(), ClientGone> {
-        let mut changes = self.relay.ring.watch();
+        let mut changes = self.relay.store.watch();
         let until = self.range.until_ns;
         loop {
             let state = changes.borrow_and_update().state.clone();
             // The tail limit applies only to existing lines.
             self.range.tail = None;
             for task in self.new_tasks(&state, meant) {
-                let (number, said) = self.open(&state, &task).await?;
-                live.push(numbered(number, said));
+                let (number, inbox) = self.open(&state, &task).await?;
+                live.push(numbered(number, inbox));
             }
             if live.is_empty() && (until.is_some() || nothing_to_come(&state, meant)) {
                 return Ok(());
             }
             tokio::select! {
                 // `next` is `None` only once the last source has ended.
-                next = live.next(), if !live.is_empty() => match next.and_then(|(_, said)| said) {
+                next = live.next(), if !live.is_empty() => match next.and_then(|(_, inbox)| inbox) {
                     Some(SourceMessage::Records(records)) => self.show(records).await?,
                     Some(SourceMessage::Lost(reason)) => self.notice(reason).await?,
                     Some(SourceMessage::CaughtUp) | None => {}
@@ -220,28 +220,28 @@ impl LogSession {
     }
 
     async fn show(&self, records: Vec<v1::LogRecord>) -> Result<(), ClientGone> {
-        self.tell(v1::logs_answer::What::Records(v1::LogRecords { records }))
+        self.send(v1::logs_answer::What::Records(v1::LogRecords { records }))
             .await
     }
 
     async fn notice(&self, text: String) -> Result<(), ClientGone> {
-        self.tell(v1::logs_answer::What::Notice(text)).await
+        self.send(v1::logs_answer::What::Notice(text)).await
     }
 
-    async fn tell(&self, what: v1::logs_answer::What) -> Result<(), ClientGone> {
-        let answer = v1::LogsAnswer { what: Some(what) };
-        self.sender.send(Ok(answer)).await.map_err(|_| ClientGone)
+    async fn send(&self, what: v1::logs_answer::What) -> Result<(), ClientGone> {
+        let response = v1::LogsAnswer { what: Some(what) };
+        self.sender.send(Ok(response)).await.map_err(|_| ClientGone)
     }
 }
 
 /// Tags the messages of a source with its number, and appends `None` at its end.
 fn numbered(
     number: u32,
-    said: mpsc::Receiver<SourceMessage>,
+    inbox: mpsc::Receiver<SourceMessage>,
 ) -> Pin<Box<dyn Stream<Item = (u32, Option<SourceMessage>)> + Send>> {
-    let said = ReceiverStream::new(said).map(move |said| (number, Some(said)));
+    let inbox = ReceiverStream::new(inbox).map(move |inbox| (number, Some(inbox)));
     let end = futures_util::stream::once(async move { (number, None) });
-    Box::pin(said.chain(end))
+    Box::pin(inbox.chain(end))
 }
 
 /// Returns whether none of the selected tasks can write any more output.

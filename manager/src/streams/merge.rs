@@ -54,10 +54,10 @@ impl<R> Merge<R> {
         found.map(|(number, _)| *number)
     }
 
-    /// Returns up to `most` lines that are ready to send, oldest first.
-    pub fn take(&mut self, most: usize) -> Vec<R> {
+    /// Returns up to `max` lines that are ready to send, oldest first.
+    pub fn take(&mut self, max: usize) -> Vec<R> {
         let mut taken = Vec::new();
-        while taken.len() < most && self.wanted().is_none() {
+        while taken.len() < max && self.wanted().is_none() {
             let first = |(number, source): (&u32, &Source<R>)| {
                 source.waiting.front().map(|(at, _)| (*at, *number))
             };

@@ -30,23 +30,23 @@ const READ_TIMEOUT: Duration = Duration::from_secs(1);
 /// Relays streams between clients and the nodes of their containers.
 #[derive(Clone)]
 pub struct Relay {
-    ring: RaftStore,
+    store: RaftStore,
     identity: Identity,
 }
 
 type ResponseStream<T> = ReceiverStream<Result<T, Status>>;
 
 impl Relay {
-    /// Creates a relay that reads the state from `ring` and authenticates to nodes with `identity`.
-    pub fn new(ring: RaftStore, identity: Identity) -> Self {
-        Self { ring, identity }
+    /// Creates a relay that reads the state from `store` and authenticates to nodes with `identity`.
+    pub fn new(store: RaftStore, identity: Identity) -> Self {
+        Self { store, identity }
     }
 
     /// Returns the newest state available without waiting for a leader.
     async fn state(&self) -> State {
-        match tokio::time::timeout(READ_TIMEOUT, self.ring.read()).await {
+        match tokio::time::timeout(READ_TIMEOUT, self.store.read()).await {
             Ok(Ok(state)) => state,
-            Ok(Err(_)) | Err(_) => self.ring.stale(),
+            Ok(Err(_)) | Err(_) => self.store.stale(),
         }
     }
 
@@ -67,10 +67,10 @@ impl Relay {
         if node.status.state == NodeState::Down {
             return Err(format!("node {host}, which is down"));
         }
-        let door = node
-            .door()
+        let addr = node
+            .listen_addr()
             .ok_or_else(|| format!("node {host}, whose address is not known yet"))?;
-        match channel::connect(door, None, &self.identity).await {
+        match channel::connect(addr, None, &self.identity).await {
             Ok(channel) => Ok(NodeConnection {
                 client: ContainersClient::new(channel),
             }),

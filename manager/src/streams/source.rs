@@ -149,7 +149,7 @@ async fn read_once(
 ) -> Stop {
     let (name, reached) = {
         // The node's address may have changed since the request started.
-        let state = relay.ring.stale();
+        let state = relay.store.stale();
         (tasks::name(&state, task), relay.reach(&state, task).await)
     };
     let mut reached = match reached {
@@ -170,16 +170,16 @@ async fn read_once(
         reference: task.id.to_string(),
         range: Some(again.unwrap_or(range)),
     };
-    let begun = tokio::time::timeout(RESPONSE_TIMEOUT, reached.client.logs(request)).await;
-    let said = |status: &Status| format!("{name}: {}", status.message());
-    let mut answers = match begun {
+    let opened = tokio::time::timeout(RESPONSE_TIMEOUT, reached.client.logs(request)).await;
+    let describe = |status: &Status| format!("{name}: {}", status.message());
+    let mut answers = match opened {
         Ok(Ok(answers)) => answers.into_inner(),
         // The task ended before it had a container, or its container has been removed.
         Ok(Err(status)) if status.code() == Code::NotFound => return Stop::Over,
         Ok(Err(status)) if status.code() == Code::Unavailable => {
-            return Stop::Broken(said(&status));
+            return Stop::Broken(describe(&status));
         }
-        Ok(Err(status)) => return Stop::Refused(said(&status)),
+        Ok(Err(status)) => return Stop::Refused(describe(&status)),
         Err(_) => return Stop::Broken(format!("{name}: its node does not answer")),
     };
     let place = position.get_or_insert_with(|| Position {
@@ -188,12 +188,12 @@ async fn read_once(
     });
     place.begun += 1;
     loop {
-        let answer = match answers.message().await {
-            Ok(Some(answer)) => answer,
+        let response = match answers.message().await {
+            Ok(Some(response)) => response,
             Ok(None) => return Stop::Over,
-            Err(status) => return Stop::Broken(said(&status)),
+            Err(status) => return Stop::Broken(describe(&status)),
         };
-        let mut records = answer.records;
+        let mut records = response.records;
         records.retain(|record| {
             let known = passed > 0 && record.at_ns == place.at_ns;
             passed = if known { passed - 1 } else { 0 };
@@ -210,7 +210,7 @@ async fn read_once(
         // Advance only after sending: if the node goes down while the send is blocked, these records must be read
         // again.
         *place = next;
-        if answer.caught_up {
+        if response.caught_up {
             // With a tail limit, nothing may have been read; resume from now, since older records were not requested.
             if place.at_ns == 0 && range.tail.is_some() {
                 place.at_ns = now_ns();
@@ -231,7 +231,7 @@ fn now_ns() -> u64 {
 
 /// Waits until the managers mark the task's node as down.
 async fn went_down(relay: &Relay, task: &Task) -> String {
-    let mut changes = relay.ring.watch();
+    let mut changes = relay.store.watch();
     loop {
         let state = changes.borrow_and_update().state.clone();
         let node = task.node.and_then(|id| state.node(id));
@@ -250,7 +250,7 @@ async fn went_down(relay: &Relay, task: &Task) -> String {
 
 /// Waits until the task's node is up again. Returns false if the task was replaced or its node was removed.
 async fn comes_back(relay: &Relay, task: &Task) -> bool {
-    let mut changes = relay.ring.watch();
+    let mut changes = relay.store.watch();
     loop {
         let state = changes.borrow_and_update().state.clone();
         let goes_on =

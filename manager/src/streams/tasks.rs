@@ -52,11 +52,11 @@ fn of_service(state: &State, service: &Service) -> Vec<Arc<Task>> {
     tasks
 }
 
-/// Removes finished tasks, oldest first, until at most `most` tasks remain, and returns the removed ones.
+/// Removes finished tasks, oldest first, until at most `max` tasks remain, and returns the removed ones.
 ///
 /// Each slot keeps a task history, so after a few updates most tasks of a service are finished.
-pub fn leave_out(tasks: &mut Vec<Arc<Task>>, most: usize) -> BTreeSet<TaskId> {
-    let surplus = tasks.len().saturating_sub(most);
+pub fn leave_out(tasks: &mut Vec<Arc<Task>>, max: usize) -> BTreeSet<TaskId> {
+    let surplus = tasks.len().saturating_sub(max);
     let ended = tasks.iter().filter(|task| task.status.state.ended());
     let mut ended: Vec<_> = ended.map(|task| (task.created, task.id)).collect();
     ended.sort_unstable();
@@ -105,7 +105,7 @@ mod tests {
 
     #[test]
     fn where_there_are_too_many_the_oldest_that_ended_are_left_out() {
-        let check = |most: usize, left_out: &[u128], stay: &[u128]| {
+        let check = |max: usize, left_out: &[u128], stay: &[u128]| {
             let states = [
                 (4, TaskState::Running),
                 (3, TaskState::Failed),
@@ -113,11 +113,11 @@ mod tests {
                 (1, TaskState::Running),
             ];
             let mut tasks: Vec<_> = states.map(|(id, state)| task(id, state)).into();
-            let gone: Vec<TaskId> = leave_out(&mut tasks, most).into_iter().collect();
+            let gone: Vec<TaskId> = leave_out(&mut tasks, max).into_iter().collect();
             let ids = |ids: &[u128]| ids.iter().map(|id| TaskId::new(*id)).collect::<Vec<_>>();
-            assert_eq!(gone, ids(left_out), "{most}");
+            assert_eq!(gone, ids(left_out), "{max}");
             let stayed: Vec<TaskId> = tasks.iter().map(|task| task.id).collect();
-            assert_eq!(stayed, ids(stay), "{most}");
+            assert_eq!(stayed, ids(stay), "{max}");
         };
         check(9, &[], &[4, 3, 2, 1]);
         check(3, &[2], &[4, 3, 1]);

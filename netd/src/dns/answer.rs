@@ -63,8 +63,8 @@ pub(super) fn judge(
 
 /// Returns an error response with code `why`.
 pub(super) fn failure(bytes: &[u8], why: ResponseCode) -> Option<Vec<u8>> {
-    let question = Message::from_vec(bytes).ok()?;
-    match refuse(&question, why) {
+    let query = Message::from_vec(bytes).ok()?;
+    match refuse(&query, why) {
         Verdict::Reply(bytes) => Some(bytes),
         _ => None,
     }
@@ -103,40 +103,40 @@ fn name_of(directory: &Directory, scope: &[NetworkId], name: &Name) -> Option<Ve
     )])
 }
 
-fn new_response(question: &Message, code: ResponseCode) -> Message {
-    let mut answer = Message::response(question.metadata.id, question.metadata.op_code);
-    answer.metadata.recursion_desired = question.metadata.recursion_desired;
-    answer.metadata.recursion_available = true;
-    answer.metadata.authoritative = code == ResponseCode::NoError;
-    answer.metadata.response_code = code;
-    answer.add_queries(question.queries.iter().cloned());
-    answer
+fn new_response(query: &Message, code: ResponseCode) -> Message {
+    let mut response = Message::response(query.metadata.id, query.metadata.op_code);
+    response.metadata.recursion_desired = query.metadata.recursion_desired;
+    response.metadata.recursion_available = true;
+    response.metadata.authoritative = code == ResponseCode::NoError;
+    response.metadata.response_code = code;
+    response.add_queries(query.queries.iter().cloned());
+    response
 }
 
-fn refuse(question: &Message, code: ResponseCode) -> Verdict {
-    new_response(question, code)
+fn refuse(query: &Message, code: ResponseCode) -> Verdict {
+    new_response(query, code)
         .to_vec()
         .map_or(Verdict::Ignore, Verdict::Reply)
 }
 
-fn reply(question: &Message, answers: Vec<Record>, transport: Transport) -> Verdict {
-    let mut answer = new_response(question, ResponseCode::NoError);
-    answer.add_answers(answers);
-    let room = match transport {
-        Transport::Udp => question.max_payload(),
+fn reply(query: &Message, answers: Vec<Record>, transport: Transport) -> Verdict {
+    let mut response = new_response(query, ResponseCode::NoError);
+    response.add_answers(answers);
+    let capacity = match transport {
+        Transport::Udp => query.max_payload(),
         Transport::Tcp => u16::MAX,
     };
-    encoded(&answer, room).map_or(Verdict::Ignore, Verdict::Reply)
+    encoded(&response, capacity).map_or(Verdict::Ignore, Verdict::Reply)
 }
 
 /// Encodes as many answers as fit, and sets the truncation flag if there are more. Some clients, such as the C library
 /// of older Alpine images, never retry over TCP and use the partial list.
-fn encoded(answer: &Message, room: u16) -> Option<Vec<u8>> {
+fn encoded(response: &Message, capacity: u16) -> Option<Vec<u8>> {
     let mut bytes = Vec::new();
     let end = {
         let mut encoder = BinEncoder::new(&mut bytes);
-        encoder.set_max_size(room);
-        answer.emit(&mut encoder).ok()?;
+        encoder.set_max_size(capacity);
+        response.emit(&mut encoder).ok()?;
         encoder.offset()
     };
     // Cut off the partly written record that did not fit.

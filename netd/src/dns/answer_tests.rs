@@ -59,29 +59,32 @@ fn directory(tasks: u128) -> Directory {
     })
 }
 
-fn ask(name: &str, kind: RecordType) -> Vec<u8> {
-    let mut question = Message::query();
-    question.add_query(Query::query(Name::from_ascii(name).unwrap(), kind));
-    question.to_vec().unwrap()
+fn dns_query(name: &str, kind: RecordType) -> Vec<u8> {
+    let mut query = Message::query();
+    query.add_query(Query::query(Name::from_ascii(name).unwrap(), kind));
+    query.to_vec().unwrap()
 }
 
 fn answer(directory: &Directory, name: &str, kind: RecordType) -> Option<Message> {
-    match judge(&ask(name, kind), Transport::Udp, directory, &[NET]) {
+    match judge(&dns_query(name, kind), Transport::Udp, directory, &[NET]) {
         Verdict::Reply(bytes) => Some(Message::from_vec(&bytes).unwrap()),
         _ => None,
     }
 }
 
 fn addresses(directory: &Directory, name: &str) -> Option<Vec<String>> {
-    let answer = answer(directory, name, RecordType::A)?;
-    let all = answer.answers.iter().map(|record| record.data.to_string());
+    let response = answer(directory, name, RecordType::A)?;
+    let all = response
+        .answers
+        .iter()
+        .map(|record| record.data.to_string());
     let mut all: Vec<String> = all.collect();
     all.sort();
     Some(all)
 }
 
 #[test]
-fn names_lead_to_addresses() {
+fn names_resolve_to_addresses() {
     let directory = directory(2);
     let check = |name: &str, expected: &[&str]| {
         assert_eq!(addresses(&directory, name).unwrap(), expected, "{name}");
@@ -98,7 +101,7 @@ fn names_lead_to_addresses() {
 }
 
 #[test]
-fn host_names_of_containers_lead_to_them() {
+fn container_host_names_resolve() {
     let directory = directory(3);
     let check = |name: &str, expected: &str| {
         assert_eq!(addresses(&directory, name).unwrap(), [expected], "{name}");
@@ -112,37 +115,37 @@ fn host_names_of_containers_lead_to_them() {
 }
 
 #[test]
-fn many_addresses_begin_with_another_one_each_time() {
+fn multiple_addresses_are_rotated() {
     let directory = directory(3);
     let first = |number| {
-        let mut question = Message::query();
-        question.metadata.id = number;
+        let mut query = Message::query();
+        query.metadata.id = number;
         let name = Name::from_ascii("tasks.web.").unwrap();
-        question.add_query(Query::query(name, RecordType::A));
-        let bytes = question.to_vec().unwrap();
+        query.add_query(Query::query(name, RecordType::A));
+        let bytes = query.to_vec().unwrap();
         let Verdict::Reply(bytes) = judge(&bytes, Transport::Udp, &directory, &[NET]) else {
             panic!("no reply")
         };
-        let answer = Message::from_vec(&bytes).unwrap();
-        assert_eq!(answer.answers.len(), 3);
-        answer.answers[0].data.to_string()
+        let response = Message::from_vec(&bytes).unwrap();
+        assert_eq!(response.answers.len(), 3);
+        response.answers[0].data.to_string()
     };
     assert_eq!([3, 4, 5].map(first), ["10.0.1.3", "10.0.1.4", "10.0.1.5"]);
 }
 
 #[test]
-fn a_known_name_has_no_ipv6_address_and_says_so() {
-    let answer = answer(&directory(1), "web.", RecordType::AAAA).unwrap();
-    assert_eq!(answer.metadata.response_code, ResponseCode::NoError);
-    assert!(answer.answers.is_empty());
+fn a_known_name_has_an_empty_ipv6_response() {
+    let response = answer(&directory(1), "web.", RecordType::AAAA).unwrap();
+    assert_eq!(response.metadata.response_code, ResponseCode::NoError);
+    assert!(response.answers.is_empty());
 }
 
 #[test]
-fn an_address_leads_back_to_its_name() {
+fn reverse_lookup_returns_the_name() {
     let directory = directory(1);
     let check = |name: &str, expected: &str| {
-        let answer = answer(&directory, name, RecordType::PTR).unwrap();
-        let RData::PTR(found) = &answer.answers[0].data else {
+        let response = answer(&directory, name, RecordType::PTR).unwrap();
+        let RData::PTR(found) = &response.answers[0].data else {
             panic!("no PTR")
         };
         assert_eq!(found.to_string(), expected);
@@ -154,7 +157,7 @@ fn an_address_leads_back_to_its_name() {
 #[test]
 fn a_task_on_another_network_does_not_know_the_name() {
     let verdict = judge(
-        &ask("web.", RecordType::A),
+        &dns_query("web.", RecordType::A),
         Transport::Udp,
         &directory(1),
         &[],
@@ -163,14 +166,14 @@ fn a_task_on_another_network_does_not_know_the_name() {
 }
 
 #[test]
-fn an_answer_too_long_for_udp_says_so_and_has_what_fits() {
+fn a_response_too_long_for_udp_is_truncated_and_flagged() {
     let directory = directory(60);
     let cut = answer(&directory, "tasks.web.", RecordType::A).unwrap();
     assert!(cut.metadata.truncation);
     // 512 bytes hold 12 of a header, 15 of the question, and 16 for each address.
     assert_eq!(cut.answers.len(), 30);
     let whole = judge(
-        &ask("tasks.web.", RecordType::A),
+        &dns_query("tasks.web.", RecordType::A),
         Transport::Tcp,
         &directory,
         &[NET],
@@ -182,7 +185,7 @@ fn an_answer_too_long_for_udp_says_so_and_has_what_fits() {
 }
 
 #[test]
-fn what_is_no_question_gets_no_answer() {
+fn a_non_query_gets_no_response() {
     let directory = directory(1);
     for bytes in [&b""[..], &[0; 5], &[0xff; 40]] {
         let verdict = judge(bytes, Transport::Udp, &directory, &[NET]);

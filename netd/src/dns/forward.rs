@@ -45,10 +45,10 @@ impl<K: Kernel> Forwarder<K> {
 
     /// Returns the first response that is not a refusal, or else a refusal. Returns `None` if there is no resolver,
     /// none responds, or too many queries are in flight. `servers`, if any, replace the node's resolvers.
-    pub(super) async fn ask(
+    pub(super) async fn query(
         &self,
         servers: &[IpAddr],
-        question: &[u8],
+        query: &[u8],
         transport: Transport,
     ) -> Option<Vec<u8>> {
         let _place = self.places.try_acquire().ok()?;
@@ -59,9 +59,9 @@ impl<K: Kernel> Forwarder<K> {
         };
         let mut refusal = None;
         for resolver in resolvers {
-            match self.ask_one(resolver, question, transport).await {
-                Ok(answer) if is_refusal(&answer) => refusal = Some(answer),
-                Ok(answer) => return Some(answer),
+            match self.query_one(resolver, query, transport).await {
+                Ok(response) if is_refusal(&response) => refusal = Some(response),
+                Ok(response) => return Some(response),
                 Err(error) => tracing::debug!(%resolver, %error, "upstream DNS query failed"),
             }
         }
@@ -76,21 +76,21 @@ impl<K: Kernel> Forwarder<K> {
         nameservers(&text)
     }
 
-    async fn ask_one(
+    async fn query_one(
         &self,
         resolver: SocketAddr,
-        question: &[u8],
+        query: &[u8],
         transport: Transport,
     ) -> io::Result<Vec<u8>> {
-        let answer = timeout(QUERY_TIMEOUT, self.by_udp(resolver, question)).await??;
-        let cut = answer.get(2).is_some_and(|flags| flags & TRUNCATED != 0);
+        let response = timeout(QUERY_TIMEOUT, self.by_udp(resolver, query)).await??;
+        let cut = response.get(2).is_some_and(|flags| flags & TRUNCATED != 0);
         if cut && transport == Transport::Tcp {
-            return timeout(QUERY_TIMEOUT, self.by_tcp(resolver, question)).await?;
+            return timeout(QUERY_TIMEOUT, self.by_tcp(resolver, query)).await?;
         }
-        Ok(answer)
+        Ok(response)
     }
 
-    async fn by_udp(&self, resolver: SocketAddr, question: &[u8]) -> io::Result<Vec<u8>> {
+    async fn by_udp(&self, resolver: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
         let any = match resolver {
             SocketAddr::V4(_) => SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0)),
             SocketAddr::V6(_) => SocketAddr::from((Ipv6Addr::UNSPECIFIED, 0)),
@@ -102,19 +102,19 @@ impl<K: Kernel> Forwarder<K> {
             .map_err(|error| error.source)?;
         let socket = UdpSocket::from_std(socket.ok_or(io::ErrorKind::Unsupported)?)?;
         socket.connect(resolver).await?;
-        socket.send(question).await?;
-        let mut answer = vec![0; usize::from(u16::MAX)];
+        socket.send(query).await?;
+        let mut response = vec![0; usize::from(u16::MAX)];
         loop {
-            let length = socket.recv(&mut answer).await?;
+            let length = socket.recv(&mut response).await?;
             // Check the query id, so that a spoofer must guess it as well as the port.
-            if length >= 12 && answer.get(..2) == question.get(..2) {
-                answer.truncate(length);
-                return Ok(answer);
+            if length >= 12 && response.get(..2) == query.get(..2) {
+                response.truncate(length);
+                return Ok(response);
             }
         }
     }
 
-    async fn by_tcp(&self, resolver: SocketAddr, question: &[u8]) -> io::Result<Vec<u8>> {
+    async fn by_tcp(&self, resolver: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
         let stream = self
             .kernel
             .connect(&Ns::Host, resolver, QUERY_TIMEOUT)
@@ -123,15 +123,15 @@ impl<K: Kernel> Forwarder<K> {
             .map_err(|error| error.source)?
             .ok_or(io::ErrorKind::Unsupported)?;
         let mut stream = TcpStream::from_std(stream)?;
-        write_message(&mut stream, question).await?;
+        write_message(&mut stream, query).await?;
         read_message(&mut stream).await
     }
 }
 
 /// Returns whether this is a failure after which the next resolver should be tried. The C library would do that itself,
 /// but a container has only our resolver.
-fn is_refusal(answer: &[u8]) -> bool {
-    answer
+fn is_refusal(response: &[u8]) -> bool {
+    response
         .get(3)
         .is_some_and(|flags| REFUSALS.contains(&(flags & 0x0f)))
 }

@@ -79,13 +79,13 @@ pub(crate) async fn serve<K: Kernel>(
         udp.local_addr().map_err(failed)?.port(),
         tcp.local_addr().map_err(failed)?.port(),
     );
-    let places = Arc::new(Semaphore::new(IN_FLIGHT));
+    let permits = Arc::new(Semaphore::new(IN_FLIGHT));
     let client = Arc::new(Client {
         scope,
         directory,
         forwarder,
         servers,
-        places,
+        places: permits,
     });
     let mut tasks = JoinSet::new();
     tasks.spawn(serve_udp(Arc::new(udp), Arc::clone(&client)));
@@ -97,28 +97,28 @@ pub(crate) async fn serve<K: Kernel>(
 }
 
 async fn serve_udp<K: Kernel>(socket: Arc<UdpSocket>, client: Arc<Client<K>>) {
-    let mut under_way = JoinSet::new();
+    let mut in_flight = JoinSet::new();
     let mut buffer = vec![0; MAX_QUERY_LEN];
     loop {
-        while under_way.try_join_next().is_some() {}
+        while in_flight.try_join_next().is_some() {}
         // An error here is an ICMP report about an earlier, undelivered response.
         let Ok((length, from)) = socket.recv_from(&mut buffer).await else {
             continue;
         };
-        let question = buffer.get(..length).unwrap_or_default();
-        match client.judge(question, Transport::Udp) {
-            Verdict::Reply(answer) => drop(socket.try_send_to(&answer, from)),
+        let query = buffer.get(..length).unwrap_or_default();
+        match client.judge(query, Transport::Udp) {
+            Verdict::Reply(response) => drop(socket.try_send_to(&response, from)),
             Verdict::Ignore => {}
             Verdict::Forward => {
                 // At the concurrency limit, drop the query; the client retries.
                 let Ok(place) = Arc::clone(&client.places).try_acquire_owned() else {
                     continue;
                 };
-                let (question, client) = (question.to_vec(), Arc::clone(&client));
+                let (query, client) = (query.to_vec(), Arc::clone(&client));
                 let socket = Arc::clone(&socket);
-                under_way.spawn(async move {
-                    if let Some(answer) = client.forward(&question, Transport::Udp).await {
-                        drop(socket.send_to(&answer, from).await);
+                in_flight.spawn(async move {
+                    if let Some(response) = client.forward(&query, Transport::Udp).await {
+                        drop(socket.send_to(&response, from).await);
                     }
                     drop(place);
                 });
@@ -128,9 +128,9 @@ async fn serve_udp<K: Kernel>(socket: Arc<UdpSocket>, client: Arc<Client<K>>) {
 }
 
 async fn serve_tcp<K: Kernel>(listener: TcpListener, client: Arc<Client<K>>) {
-    let mut under_way = JoinSet::new();
+    let mut in_flight = JoinSet::new();
     loop {
-        while under_way.try_join_next().is_some() {}
+        while in_flight.try_join_next().is_some() {}
         let Ok(place) = Arc::clone(&client.places).acquire_owned().await else {
             return;
         };
@@ -138,13 +138,13 @@ async fn serve_tcp<K: Kernel>(listener: TcpListener, client: Arc<Client<K>>) {
             Ok((stream, _)) => stream,
             Err(_) => {
                 // Out of descriptors, most likely: let others finish.
-                drop(under_way.join_next().await);
+                drop(in_flight.join_next().await);
                 tokio::task::yield_now().await;
                 continue;
             }
         };
         let client = Arc::clone(&client);
-        under_way.spawn(async move {
+        in_flight.spawn(async move {
             // Ignore clients that disconnect.
             drop(client.converse(stream).await);
             drop(place);
@@ -153,33 +153,33 @@ async fn serve_tcp<K: Kernel>(listener: TcpListener, client: Arc<Client<K>>) {
 }
 
 impl<K: Kernel> Client<K> {
-    fn judge(&self, question: &[u8], transport: Transport) -> Verdict {
+    fn judge(&self, query: &[u8], transport: Transport) -> Verdict {
         let directory = Arc::clone(&self.directory.borrow());
-        judge(question, transport, &directory, &self.scope)
+        judge(query, transport, &directory, &self.scope)
     }
 
-    async fn forward(&self, question: &[u8], transport: Transport) -> Option<Vec<u8>> {
+    async fn forward(&self, query: &[u8], transport: Transport) -> Option<Vec<u8>> {
         let Some(forwarder) = &self.forwarder else {
-            return failure(question, ResponseCode::NXDomain);
+            return failure(query, ResponseCode::NXDomain);
         };
-        match forwarder.ask(&self.servers, question, transport).await {
-            Some(answer) => Some(answer),
-            None => failure(question, ResponseCode::ServFail),
+        match forwarder.query(&self.servers, query, transport).await {
+            Some(response) => Some(response),
+            None => failure(query, ResponseCode::ServFail),
         }
     }
 
     async fn converse(&self, mut stream: TcpStream) -> io::Result<()> {
         loop {
-            let question = timeout(IDLE, read_message(&mut stream)).await??;
-            let answer = match self.judge(&question, Transport::Tcp) {
-                Verdict::Reply(answer) => answer,
+            let query = timeout(IDLE, read_message(&mut stream)).await??;
+            let response = match self.judge(&query, Transport::Tcp) {
+                Verdict::Reply(response) => response,
                 Verdict::Ignore => return Ok(()),
-                Verdict::Forward => match self.forward(&question, Transport::Tcp).await {
-                    Some(answer) => answer,
+                Verdict::Forward => match self.forward(&query, Transport::Tcp).await {
+                    Some(response) => response,
                     None => return Ok(()),
                 },
             };
-            timeout(IDLE, write_message(&mut stream, &answer)).await??;
+            timeout(IDLE, write_message(&mut stream, &response)).await??;
         }
     }
 }

@@ -60,12 +60,12 @@ pub(super) fn forget(socket: &Socket, which: &[ConntrackFilter]) -> io::Result<u
 /// Dumps the connections that are not closed. Nearly all on a busy port are closed, and the node acknowledges a new
 /// backend only after this.
 fn dump_open(socket: &Socket) -> io::Result<Vec<Vec<ConntrackAttribute>>> {
-    let mut ask = message(ConntrackMessage::Get(Vec::new()));
-    ask.header.flags = NLM_F_REQUEST | NLM_F_DUMP;
-    send(socket, &mut [ask])?;
+    let mut request = message(ConntrackMessage::Get(Vec::new()));
+    request.header.flags = NLM_F_REQUEST | NLM_F_DUMP;
+    send(socket, &mut [request])?;
     let mut all = Vec::new();
-    for answer in receive_where(socket, |message| !closed(message))? {
-        match answer.payload {
+    for response in receive_where(socket, |message| !closed(message))? {
+        match response.payload {
             NetlinkPayload::InnerMessage(NetfilterMessage {
                 inner: NetfilterMessageInner::Conntrack(ConntrackMessage::New(attributes)),
                 ..
@@ -86,11 +86,11 @@ fn delete(socket: &Socket, attributes: Vec<ConntrackAttribute>) -> io::Result<bo
             _ => false,
         })
         .collect();
-    let mut ask = message(ConntrackMessage::Delete(which));
-    ask.header.flags = NLM_F_REQUEST | NLM_F_ACK;
-    send(socket, &mut [ask])?;
-    for answer in receive(socket)? {
-        if let NetlinkPayload::Error(error) = answer.payload {
+    let mut request = message(ConntrackMessage::Delete(which));
+    request.header.flags = NLM_F_REQUEST | NLM_F_ACK;
+    send(socket, &mut [request])?;
+    for response in receive(socket)? {
+        if let NetlinkPayload::Error(error) = response.payload {
             return match error.to_io() {
                 _ if error.code.is_none() => Ok(true),
                 error if error.raw_os_error() == Some(libc::ENOENT) => Ok(false),

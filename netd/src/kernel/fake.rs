@@ -27,7 +27,7 @@ struct World {
 
 #[derive(Default)]
 struct FakeNamespace {
-    picture: NamespaceSnapshot,
+    snapshot: NamespaceSnapshot,
     /// Elements by table, map and key.
     elements: BTreeMap<(Table, &'static str, Vec<u8>), Datum>,
     chains: BTreeSet<(Table, String)>,
@@ -96,7 +96,7 @@ impl World {
                 tunnel,
                 mtu,
             } => {
-                let taken = self.spaces.values().flat_map(|space| space.picture.links.values()).any(
+                let taken = self.spaces.values().flat_map(|space| space.snapshot.links.values()).any(
                     |link| matches!(link.kind, LinkKind::Vxlan(other) if other.vni == tunnel.vni && other.port == tunnel.port),
                 );
                 if taken {
@@ -158,19 +158,19 @@ fn up(kind: LinkKind, mtu: u32, mac: Option<Mac>, bridge: Option<String>) -> Lin
 
 impl FakeNamespace {
     fn add_link(&mut self, name: String, link: LinkState) -> Result<(), KernelError> {
-        if self.picture.links.contains_key(&name) {
+        if self.snapshot.links.contains_key(&name) {
             let error = io::Error::from_raw_os_error(libc::EEXIST);
             return Err(KernelError::new(format!("create {name}"), error));
         }
-        self.picture.links.insert(name, link);
+        self.snapshot.links.insert(name, link);
         Ok(())
     }
 
     fn delete_link(&mut self, name: &str) -> Option<(Ns, String)> {
-        self.picture.links.remove(name);
-        self.picture.addresses.retain(|(dev, _)| dev != name);
-        self.picture.forwarding.retain(|entry| entry.dev != name);
-        self.picture.neighbours.retain(|entry| entry.dev != name);
+        self.snapshot.links.remove(name);
+        self.snapshot.addresses.retain(|(dev, _)| dev != name);
+        self.snapshot.forwarding.retain(|entry| entry.dev != name);
+        self.snapshot.neighbours.retain(|entry| entry.dev != name);
         self.peers.remove(name)
     }
 
@@ -180,32 +180,32 @@ impl FakeNamespace {
                 return self.add_link(name, up(LinkKind::Bridge, mtu, Some(mac), None));
             }
             Step::SetUp { name } => {
-                if let Some(link) = self.picture.links.get_mut(&name) {
+                if let Some(link) = self.snapshot.links.get_mut(&name) {
                     link.up = true;
                 }
             }
             Step::SetMtu { name, mtu } => {
-                if let Some(link) = self.picture.links.get_mut(&name) {
+                if let Some(link) = self.snapshot.links.get_mut(&name) {
                     link.mtu = mtu;
                 }
             }
             Step::AddAddress { dev, address } => {
-                self.picture.addresses.insert((dev, address));
+                self.snapshot.addresses.insert((dev, address));
             }
             Step::AddRoute(route) => {
-                self.picture.routes.insert(route.to);
+                self.snapshot.routes.insert(route.to);
             }
             Step::PutForwarding(entry) if entry.remote.is_some() => {
-                self.picture.forwarding.insert(entry);
+                self.snapshot.forwarding.insert(entry);
             }
             Step::DropForwarding(entry) => {
-                self.picture.forwarding.remove(&entry);
+                self.snapshot.forwarding.remove(&entry);
             }
             Step::PutNeighbour(entry) => {
-                self.picture.neighbours.insert(entry);
+                self.snapshot.neighbours.insert(entry);
             }
             Step::DropNeighbour(entry) => {
-                self.picture.neighbours.remove(&entry);
+                self.snapshot.neighbours.remove(&entry);
             }
             Step::Rules(edits) => return edits.into_iter().try_for_each(|edit| self.edit(edit)),
             _ => {}
@@ -299,7 +299,7 @@ impl Kernel for FakeKernel {
     }
 
     async fn look(&self, ns: &Ns) -> Result<NamespaceSnapshot, KernelError> {
-        Ok(self.world().space(ns, "inspect")?.picture.clone())
+        Ok(self.world().space(ns, "inspect")?.snapshot.clone())
     }
 
     async fn run(&self, ns: &Ns, steps: Vec<Step>) -> Result<(), KernelError> {
@@ -323,7 +323,7 @@ impl Kernel for FakeKernel {
         &self,
         _ns: &Ns,
         _to: SocketAddr,
-        _patience: Duration,
+        _timeout: Duration,
     ) -> Result<Option<TcpStream>, KernelError> {
         Ok(None)
     }

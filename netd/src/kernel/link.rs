@@ -29,8 +29,8 @@ const CARRIER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Returns the interface index of a device.
 pub(super) async fn index_of(handle: &Handle, name: &str) -> io::Result<u32> {
-    let ask = LinkUnspec::new_with_name(name).build();
-    match get(handle, RouteNetlinkMessage::GetLink(ask)).await? {
+    let request = LinkUnspec::new_with_name(name).build();
+    match get(handle, RouteNetlinkMessage::GetLink(request)).await? {
         RouteNetlinkMessage::NewLink(link) => Ok(link.header.index),
         _ => Err(io::Error::from(io::ErrorKind::InvalidData)),
     }
@@ -120,10 +120,10 @@ pub(super) async fn set_mtu(handle: &Handle, name: &str, mtu: u32) -> io::Result
 
 /// Waits until a device has a carrier, which the kernel sets asynchronously on a work queue.
 pub(super) async fn await_carrier(handle: &Handle, name: &str) -> io::Result<()> {
-    let ask = LinkUnspec::new_with_name(name).build();
+    let request = LinkUnspec::new_with_name(name).build();
     let carries = async {
         loop {
-            let found = get(handle, RouteNetlinkMessage::GetLink(ask.clone())).await?;
+            let found = get(handle, RouteNetlinkMessage::GetLink(request.clone())).await?;
             if matches!(&found, RouteNetlinkMessage::NewLink(link) if has_carrier(link)) {
                 return Ok(());
             }

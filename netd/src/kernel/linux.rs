@@ -20,7 +20,7 @@ use crate::step::{ConntrackFilter, NamespaceSnapshot, Port, Step};
 pub struct LinuxKernel {
     host: Arc<OwnedFd>,
     dir: PathBuf,
-    doors: Mutex<HashMap<Ns, Arc<NetlinkHandle>>>,
+    handles: Mutex<HashMap<Ns, Arc<NetlinkHandle>>>,
 }
 
 /// The netlink sockets of one namespace. They keep it alive, so they are closed when it is removed.
@@ -51,18 +51,18 @@ impl LinuxKernel {
         Ok(Self {
             host: Arc::new(host),
             dir: dir.to_owned(),
-            doors: Mutex::default(),
+            handles: Mutex::default(),
         })
     }
 
-    fn doors(&self) -> MutexGuard<'_, HashMap<Ns, Arc<NetlinkHandle>>> {
+    fn handles(&self) -> MutexGuard<'_, HashMap<Ns, Arc<NetlinkHandle>>> {
         // The map is always consistent, so poisoning can be ignored.
-        self.doors.lock().unwrap_or_else(PoisonError::into_inner)
+        self.handles.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn door(&self, ns: &Ns) -> Result<Arc<NetlinkHandle>, KernelError> {
-        if let Some(door) = self.doors().get(ns) {
-            return Ok(Arc::clone(door));
+    fn handle(&self, ns: &Ns) -> Result<Arc<NetlinkHandle>, KernelError> {
+        if let Some(handle) = self.handles().get(ns) {
+            return Ok(Arc::clone(handle));
         }
         let fd = match ns {
             Ns::Host => Arc::clone(&self.host),
@@ -77,21 +77,21 @@ impl LinuxKernel {
                 Arc::new(fd)
             }
         };
-        let door = NetlinkHandle {
+        let handle = NetlinkHandle {
             ns: fd,
             route: OnceCell::new(),
             netfilter: OnceCell::new(),
         };
         Ok(Arc::clone(
-            self.doors().entry(ns.clone()).or_insert(Arc::new(door)),
+            self.handles().entry(ns.clone()).or_insert(Arc::new(handle)),
         ))
     }
 
     async fn step(&self, ns: &Ns, step: &Step) -> Result<(), KernelError> {
         let failed =
             |error: io::Error| KernelError::new(format!("{} in {ns}", describe(step)), error);
-        let door = self.door(ns)?;
-        let route = door.route().await.map_err(failed)?;
+        let handle = self.handle(ns)?;
+        let route = handle.route().await.map_err(failed)?;
         match step {
             Step::AddBridge { name, mac, mtu } => link::add_bridge(route, name, *mac, *mtu)
                 .await
@@ -102,10 +102,10 @@ impl LinuxKernel {
                 tunnel,
                 mtu,
             } => {
-                let host = self.door(&Ns::Host)?;
+                let host = self.handle(&Ns::Host)?;
                 let underlay = host.route().await.map_err(failed)?;
                 let made = async {
-                    link::add_vxlan(underlay, door.ns.as_raw_fd(), name, *tunnel, *mtu).await?;
+                    link::add_vxlan(underlay, handle.ns.as_raw_fd(), name, *tunnel, *mtu).await?;
                     link::set_bridge(route, name, bridge).await?;
                     let port = Port::Computed {
                         bridge: bridge.clone(),
@@ -122,7 +122,7 @@ impl LinuxKernel {
                 mac,
                 peer,
             } => {
-                let far = self.door(&peer.ns)?;
+                let far = self.handle(&peer.ns)?;
                 let made = async {
                     let peer = (far.ns.as_raw_fd(), peer.name.as_str(), peer.mac);
                     link::add_veth(route, name, *mac, *mtu, peer).await?;
@@ -138,13 +138,13 @@ impl LinuxKernel {
             Step::SetUp { name } => link::set_up(route, name).await.map_err(failed),
             Step::SetMtu { name, mtu } => link::set_mtu(route, name, *mtu).await.map_err(failed),
             Step::AwaitCarrier { name } => link::await_carrier(route, name).await.map_err(failed),
-            other => other_step(&door, route, other).await.map_err(failed),
+            other => other_step(&handle, route, other).await.map_err(failed),
         }
     }
 }
 
 async fn other_step(
-    door: &NetlinkHandle,
+    netlink: &NetlinkHandle,
     handle: &rtnetlink::Handle,
     step: &Step,
 ) -> io::Result<()> {
@@ -179,19 +179,20 @@ async fn other_step(
         }
         Step::Sysctl { key, value } => {
             let (key, value) = (key.clone(), *value);
-            netns::inside(Arc::clone(&door.ns), move || sysctl::write(&key, value)).await
+            netns::inside(Arc::clone(&netlink.ns), move || sysctl::write(&key, value)).await
         }
         Step::Raise { key, least } => {
             let (name, least) = (key.clone(), *least);
             let raise = move || sysctl::raise(&name, least);
-            if let Err(error) = netns::inside(Arc::clone(&door.ns), raise).await {
+            if let Err(error) = netns::inside(Arc::clone(&netlink.ns), raise).await {
                 tracing::warn!(setting = %key, %least, %error, "cannot raise a sysctl limit; keeping its current value");
             }
             Ok(())
         }
         Step::Rules(edits) => {
             let edits = edits.clone();
-            door.netfilter(move |socket| nft::commit(socket, &edits))
+            netlink
+                .netfilter(move |socket| nft::commit(socket, &edits))
                 .await
         }
         _ => Err(io::Error::from(io::ErrorKind::Unsupported)),
@@ -293,7 +294,7 @@ impl Kernel for LinuxKernel {
     }
 
     async fn remove_namespace(&self, ns: &Ns) -> Result<(), KernelError> {
-        self.doors().remove(ns);
+        self.handles().remove(ns);
         netns::unpin(&self.path_of(ns))
             .map_err(|error| KernelError::new(format!("remove {ns}"), error))
     }
@@ -320,9 +321,9 @@ impl Kernel for LinuxKernel {
     }
 
     async fn look(&self, ns: &Ns) -> Result<NamespaceSnapshot, KernelError> {
-        let door = self.door(ns)?;
+        let netlink = self.handle(ns)?;
         let look = async {
-            let handle = door.route().await?;
+            let handle = netlink.route().await?;
             let (links, names) = link::list(handle).await?;
             let (routes, uplinks) = route::list(handle, &names).await?;
             Ok(NamespaceSnapshot {
@@ -346,14 +347,14 @@ impl Kernel for LinuxKernel {
     }
 
     async fn forget(&self, ns: &Ns, which: Vec<ConntrackFilter>) -> Result<usize, KernelError> {
-        self.door(ns)?
+        self.handle(ns)?
             .netfilter(move |socket| conntrack::forget(socket, &which))
             .await
             .map_err(|error| KernelError::new(format!("delete conntrack entries in {ns}"), error))
     }
 
     async fn udp(&self, ns: &Ns, at: SocketAddr) -> Result<Option<UdpSocket>, KernelError> {
-        let made = netns::inside(Arc::clone(&self.door(ns)?.ns), move || {
+        let made = netns::inside(Arc::clone(&self.handle(ns)?.ns), move || {
             let socket = UdpSocket::bind(at)?;
             socket.set_nonblocking(true)?;
             Ok(socket)
@@ -364,7 +365,7 @@ impl Kernel for LinuxKernel {
     }
 
     async fn tcp(&self, ns: &Ns, at: SocketAddr) -> Result<Option<TcpListener>, KernelError> {
-        let made = netns::inside(Arc::clone(&self.door(ns)?.ns), move || {
+        let made = netns::inside(Arc::clone(&self.handle(ns)?.ns), move || {
             let socket = TcpListener::bind(at)?;
             socket.set_nonblocking(true)?;
             Ok(socket)
@@ -378,10 +379,10 @@ impl Kernel for LinuxKernel {
         &self,
         ns: &Ns,
         to: SocketAddr,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<Option<TcpStream>, KernelError> {
-        let made = netns::inside(Arc::clone(&self.door(ns)?.ns), move || {
-            let stream = TcpStream::connect_timeout(&to, patience)?;
+        let made = netns::inside(Arc::clone(&self.handle(ns)?.ns), move || {
+            let stream = TcpStream::connect_timeout(&to, timeout)?;
             stream.set_nonblocking(true)?;
             Ok(stream)
         });

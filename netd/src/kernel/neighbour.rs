@@ -111,9 +111,9 @@ pub(super) async fn list_forwarding(
 }
 
 async fn dump_family(handle: &Handle, family: AddressFamily) -> io::Result<Vec<NeighbourMessage>> {
-    let mut ask = NeighbourMessage::default();
-    ask.header.family = family;
-    let all = dump(handle, RouteNetlinkMessage::GetNeighbour(ask)).await?;
+    let mut request = NeighbourMessage::default();
+    request.header.family = family;
+    let all = dump(handle, RouteNetlinkMessage::GetNeighbour(request)).await?;
     Ok(all
         .into_iter()
         .filter_map(|message| match message {

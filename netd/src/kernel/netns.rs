@@ -91,14 +91,15 @@ where
     T: Send + 'static,
     F: FnOnce() -> io::Result<T> + Send + 'static,
 {
-    let (tell, told) = oneshot::channel();
+    let (sender, receiver) = oneshot::channel();
     std::thread::Builder::new()
         .name("netns".to_owned())
         .stack_size(256 * 1024)
         .spawn(move || {
             // Sending fails only if the caller was cancelled.
-            drop(tell.send(work()));
+            drop(sender.send(work()));
         })?;
-    told.await
+    receiver
+        .await
         .map_err(|_| io::Error::other("the thread inside the namespace ended early"))?
 }

@@ -58,15 +58,15 @@ pub(super) fn commit(socket: &Socket, edits: &[Edit]) -> io::Result<()> {
     batch.push(control(ControlMessage::BatchEnd));
     let first = send(socket, &mut batch)?;
     let mut acknowledged = false;
-    for answer in receive(socket)? {
-        let NetlinkPayload::Error(error) = answer.payload else {
+    for response in receive(socket)? {
+        let NetlinkPayload::Error(error) = response.payload else {
             continue;
         };
         if error.code.is_none() {
             acknowledged = true;
             continue;
         }
-        let place = answer
+        let place = response
             .header
             .sequence_number
             .wrapping_sub(first)

@@ -74,9 +74,9 @@ pub(super) async fn list_addresses(
     handle: &Handle,
     names: &BTreeMap<u32, String>,
 ) -> io::Result<BTreeSet<(String, Ipv4Net)>> {
-    let mut ask = AddressMessage::default();
-    ask.header.family = AddressFamily::Inet;
-    let all = dump(handle, RouteNetlinkMessage::GetAddress(ask)).await?;
+    let mut request = AddressMessage::default();
+    request.header.family = AddressFamily::Inet;
+    let all = dump(handle, RouteNetlinkMessage::GetAddress(request)).await?;
     Ok(all
         .into_iter()
         .filter_map(|message| {
@@ -101,9 +101,9 @@ pub(super) async fn list(
     handle: &Handle,
     names: &BTreeMap<u32, String>,
 ) -> io::Result<(BTreeSet<Ipv4Net>, BTreeSet<String>)> {
-    let ask = RouteMessageBuilder::<Ipv4Addr>::new().build();
+    let request = RouteMessageBuilder::<Ipv4Addr>::new().build();
     let (mut prefixes, mut uplinks) = (BTreeSet::new(), BTreeSet::new());
-    for message in dump(handle, RouteNetlinkMessage::GetRoute(ask)).await? {
+    for message in dump(handle, RouteNetlinkMessage::GetRoute(request)).await? {
         let RouteNetlinkMessage::NewRoute(found) = message else {
             continue;
         };

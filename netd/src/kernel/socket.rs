@@ -68,8 +68,8 @@ pub(super) async fn change(
     let mut request = NetlinkMessage::from(message);
     request.header.flags = NLM_F_REQUEST | NLM_F_ACK | flags;
     let mut answers = handle.clone().request(request).map_err(gone)?;
-    while let Some(answer) = answers.next().await {
-        if let NetlinkPayload::Error(error) = answer.payload {
+    while let Some(response) = answers.next().await {
+        if let NetlinkPayload::Error(error) = response.payload {
             return match error.code {
                 None => Ok(()),
                 Some(_) => Err(error.to_io()),
@@ -87,8 +87,8 @@ pub(super) async fn get(
     let mut request = NetlinkMessage::from(message);
     request.header.flags = NLM_F_REQUEST;
     let mut answers = handle.clone().request(request).map_err(gone)?;
-    while let Some(answer) = answers.next().await {
-        match answer.payload {
+    while let Some(response) = answers.next().await {
+        match response.payload {
             NetlinkPayload::InnerMessage(found) => return Ok(found),
             NetlinkPayload::Error(error) => return Err(error.to_io()),
             _ => {}
@@ -122,9 +122,9 @@ async fn dump_once(
     let mut answers = handle.clone().request(request).map_err(gone)?;
     let mut all = Vec::new();
     let mut whole = true;
-    while let Some(answer) = answers.next().await {
-        whole &= answer.header.flags & NLM_F_DUMP_INTR == 0;
-        match answer.payload {
+    while let Some(response) = answers.next().await {
+        whole &= response.header.flags & NLM_F_DUMP_INTR == 0;
+        match response.payload {
             NetlinkPayload::InnerMessage(found) => all.push(found),
             NetlinkPayload::Error(error) => return Err(error.to_io()),
             _ => {}

@@ -36,8 +36,8 @@ mod tests {
 
     #[test]
     fn a_limit_is_raised_and_never_lowered() {
-        let place = tempfile::tempdir().unwrap();
-        let file = place.path().join("limit");
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("limit");
         // A path from the root takes the place of the one that it is joined to.
         let key = file.to_str().unwrap();
         raise(key, 5).unwrap();

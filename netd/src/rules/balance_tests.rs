@@ -53,7 +53,7 @@ fn services() -> impl Strategy<Value = BTreeMap<u8, Vec<u8>>> {
 
 proptest! {
     #[test]
-    fn differences_lead_where_a_whole_table_does(all in prop::collection::vec(services(), 1..8)) {
+    fn incremental_updates_equal_a_full_table(all in prop::collection::vec(services(), 1..8)) {
         let mut maps = Maps::default();
         let mut programmed = ProgrammedTable::default();
         for services in &all {

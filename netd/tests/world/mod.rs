@@ -29,7 +29,7 @@ mod traffic;
 
 pub use traffic::*;
 
-pub const PATIENCE: Duration = Duration::from_secs(10);
+pub const TIMEOUT: Duration = Duration::from_secs(10);
 pub const NET: NetworkId = NetworkId::new(40);
 pub const INGRESS: NetworkId = NetworkId::new(41);
 pub const WEB: ServiceId = ServiceId::new(50);
@@ -47,10 +47,10 @@ where
     unshare(CloneFlags::CLONE_NEWNS).expect("these tests need root");
     let none = None::<&str>;
     mount(none, "/", none, MsFlags::MS_REC | MsFlags::MS_PRIVATE, none).unwrap();
-    let place = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     mount(
         Some("tmpfs"),
-        place.path(),
+        dir.path(),
         Some("tmpfs"),
         MsFlags::empty(),
         none,
@@ -61,8 +61,8 @@ where
         .enable_all()
         .build()
         .unwrap();
-    let mounted = Mounted(place.path().to_owned());
-    runtime.block_on(test(place.path().to_owned()));
+    let mounted = Mounted(dir.path().to_owned());
+    runtime.block_on(test(dir.path().to_owned()));
     drop(runtime);
     drop(mounted);
 }
@@ -98,8 +98,8 @@ pub fn set(key: &str, value: &'static str) -> Step {
 }
 
 impl World {
-    pub async fn of(nodes: u8, place: PathBuf) -> Self {
-        let router = LinuxKernel::open(&place.join("router")).unwrap();
+    pub async fn of(nodes: u8, path: PathBuf) -> Self {
+        let router = LinuxKernel::open(&path.join("router")).unwrap();
         let hub = Ns::Named("hub".to_owned());
         router.make_namespace(&hub).await.unwrap();
         router
@@ -110,7 +110,7 @@ impl World {
             router,
             nodes: Vec::new(),
             view: View::default(),
-            place,
+            place: path,
         };
         world.view.data_path_port = 4789;
         for number in 1..=nodes {
@@ -389,15 +389,15 @@ impl World {
 
     pub async fn ask(&self, task: u8, to: Ipv4Addr, port: u16) -> std::io::Result<String> {
         let ns = task_ns(&task_id(task).to_string());
-        ask_from(self.kernel_of(task), &ns, SocketAddr::from((to, port))).await
+        request_from(self.kernel_of(task), &ns, SocketAddr::from((to, port))).await
     }
 
     /// Who answered how often.
     pub async fn spread(&self, task: u8, to: Ipv4Addr, times: usize) -> BTreeMap<String, usize> {
         let mut answers = BTreeMap::new();
         for _ in 0..times {
-            let answer = self.ask(task, to, 80).await.unwrap();
-            let name = answer.split(' ').next().unwrap().to_owned();
+            let response = self.ask(task, to, 80).await.unwrap();
+            let name = response.split(' ').next().unwrap().to_owned();
             *answers.entry(name).or_default() += 1;
         }
         answers
@@ -409,8 +409,8 @@ pub fn client_ns() -> Ns {
 }
 
 /// Three nodes, web tasks on the first two, and a client that is no node. Port 8080 is published for 80.
-pub async fn published(place: PathBuf, tasks: &[(u8, usize)]) -> World {
-    let mut world = World::of(3, place).await;
+pub async fn published(path: PathBuf, tasks: &[(u8, usize)]) -> World {
+    let mut world = World::of(3, path).await;
     world.machine("client", CLIENT).await;
     world.add_network(INGRESS, 0, true);
     for protocol in [Protocol::Tcp, Protocol::Udp] {
@@ -448,9 +448,9 @@ pub fn task_id(task: u8) -> TaskId {
 }
 
 pub async fn until<F: AsyncFnMut() -> bool>(what: &str, mut condition: F) {
-    let begun = Instant::now();
+    let started = Instant::now();
     while !condition().await {
-        assert!(begun.elapsed() < PATIENCE, "waited in vain: {what}");
+        assert!(started.elapsed() < TIMEOUT, "waited in vain: {what}");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }

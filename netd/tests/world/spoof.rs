@@ -14,7 +14,7 @@ const EXIT: &str = "eth1";
 
 impl World {
     /// The address of a task on its node's bridge, for one that is on one network besides.
-    pub async fn way_out_of(&self, task: u8) -> Ipv4Net {
+    pub async fn egress_of(&self, task: u8) -> Ipv4Net {
         let ns = task_ns(&task_id(task).to_string());
         let seen = self.kernel_of(task).look(&ns).await.unwrap();
         let found = seen.addresses.iter().find(|(dev, _)| dev == EXIT);

@@ -122,7 +122,11 @@ pub fn carries_bulk(mut stream: TcpStream) -> bool {
     stream.read_exact(&mut back).is_ok() && writing.join().unwrap().is_ok() && back == sent
 }
 
-pub async fn ask_from(kernel: &LinuxKernel, ns: &Ns, to: SocketAddr) -> std::io::Result<String> {
+pub async fn request_from(
+    kernel: &LinuxKernel,
+    ns: &Ns,
+    to: SocketAddr,
+) -> std::io::Result<String> {
     let mut stream = open_from(kernel, ns, to).await?;
     tokio::task::block_in_place(|| line(&mut stream))
 }
@@ -133,9 +137,9 @@ pub async fn first_answer(socket: &tokio::net::UdpSocket, to: SocketAddr) -> Str
     let mut length = 0;
     until("the same socket is answered", async || {
         socket.send_to(b"?", to).await.unwrap();
-        let answer = socket.recv_from(&mut buffer);
-        let soon = tokio::time::timeout(Duration::from_millis(200), answer).await;
-        length = soon.map_or(0, |answer| answer.map_or(0, |(length, _)| length));
+        let response = socket.recv_from(&mut buffer);
+        let soon = tokio::time::timeout(Duration::from_millis(200), response).await;
+        length = soon.map_or(0, |response| response.map_or(0, |(length, _)| length));
         length > 0
     })
     .await;
@@ -154,8 +158,8 @@ pub async fn socket_led_to(
     until("a socket is led to the task", async || {
         let socket = kernel.udp(ns, any).await.unwrap().unwrap();
         let socket = tokio::net::UdpSocket::from_std(socket).unwrap();
-        let answer = first_answer(&socket, to).await;
-        led = answer.starts_with(&format!("{task} ")).then_some(socket);
+        let response = first_answer(&socket, to).await;
+        led = response.starts_with(&format!("{task} ")).then_some(socket);
         led.is_some()
     })
     .await;

@@ -124,11 +124,11 @@ async fn accept_all(
     acceptor: TlsAcceptor,
     sender: mpsc::Sender<io::Result<Accepted>>,
 ) {
-    let (permits, strangers) = (
+    let (permits, anonymous) = (
         Arc::new(Semaphore::new(MAX_HANDSHAKES)),
         AnonymousConnections::default(),
     );
-    let (mut handshakes, mut under_way) = (JoinSet::new(), VecDeque::new());
+    let (mut handshakes, mut in_flight) = (JoinSet::new(), VecDeque::new());
     while !sender.is_closed() {
         while handshakes.try_join_next().is_some() {}
         let Ok(permit) = Arc::clone(&permits).acquire_owned().await else {
@@ -140,11 +140,11 @@ async fn accept_all(
         };
         match accepted {
             Ok((stream, remote)) => {
-                abort_oldest(&mut under_way, remote.ip());
+                abort_oldest(&mut in_flight, remote.ip());
                 let (acceptor, sender) = (acceptor.clone(), sender.clone());
-                let strangers = strangers.clone();
-                let begun = handshakes.spawn(async move {
-                    let result = handshake(acceptor, stream, remote, &strangers);
+                let anonymous = anonymous.clone();
+                let handshake_task = handshakes.spawn(async move {
+                    let result = handshake(acceptor, stream, remote, &anonymous);
                     match timeout(HANDSHAKE_TIMEOUT, result).await {
                         // If the server is gone, the connection is dropped.
                         Ok(Ok(accepted)) => drop(sender.send(Ok(accepted)).await),
@@ -159,7 +159,7 @@ async fn accept_all(
                     // connections.
                     drop(permit);
                 });
-                under_way.push_back((remote.ip(), begun));
+                in_flight.push_back((remote.ip(), handshake_task));
             }
             Err(error) => {
                 tracing::warn!(%error, "cannot accept a connection; trying again");
@@ -169,16 +169,16 @@ async fn accept_all(
     }
 }
 
-/// Aborts the oldest handshake of an address that is at its limit. `under_way` holds all handshakes, oldest first.
-fn abort_oldest(under_way: &mut VecDeque<(IpAddr, AbortHandle)>, from: IpAddr) {
-    under_way.retain(|(_, begun)| !begun.is_finished());
-    let own = under_way.iter().filter(|(address, _)| *address == from);
+/// Aborts the oldest handshake of an address that is at its limit. `in_flight` holds all handshakes, oldest first.
+fn abort_oldest(in_flight: &mut VecDeque<(IpAddr, AbortHandle)>, from: IpAddr) {
+    in_flight.retain(|(_, handshake_task)| !handshake_task.is_finished());
+    let own = in_flight.iter().filter(|(address, _)| *address == from);
     if own.count() < MAX_HANDSHAKES_PER_IP {
         return;
     }
-    let oldest = under_way.iter().position(|(address, _)| *address == from);
-    if let Some((_, begun)) = oldest.and_then(|at| under_way.remove(at)) {
-        begun.abort();
+    let oldest = in_flight.iter().position(|(address, _)| *address == from);
+    if let Some((_, handshake_task)) = oldest.and_then(|at| in_flight.remove(at)) {
+        handshake_task.abort();
     }
 }
 
@@ -186,7 +186,7 @@ async fn handshake(
     acceptor: TlsAcceptor,
     stream: TcpStream,
     remote: SocketAddr,
-    strangers: &AnonymousConnections,
+    anonymous: &AnonymousConnections,
 ) -> io::Result<Accepted> {
     stream.set_nodelay(true)?;
     let stream = acceptor.accept(stream).await?;
@@ -200,7 +200,7 @@ async fn handshake(
     let place = match peer {
         Some(_) => None,
         None => {
-            let place = strangers.place(remote.ip());
+            let place = anonymous.place(remote.ip());
             let many =
                 || io::Error::other("too many connections without a certificate from this address");
             Some(place.ok_or_else(many)?)

@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_token_says_what_it_is() {
+    fn an_invalid_token_is_identified() {
         let text = token().to_string();
         let join = JoinToken {
             root_digest: [1; 32],

@@ -17,7 +17,7 @@ pub(super) struct AnonymousConnections(Arc<Mutex<HashMap<IpAddr, usize>>>);
 /// The permit for one such connection, released on drop.
 #[derive(Debug)]
 pub(super) struct AnonymousPermit {
-    strangers: AnonymousConnections,
+    connections: AnonymousConnections,
     from: IpAddr,
 }
 
@@ -32,7 +32,7 @@ impl AnonymousConnections {
         }
         *own += 1;
         Some(AnonymousPermit {
-            strangers: self.clone(),
+            connections: self.clone(),
             from,
         })
     }
@@ -56,7 +56,7 @@ pub fn limit_key(address: IpAddr) -> IpAddr {
 
 impl Drop for AnonymousPermit {
     fn drop(&mut self) {
-        let mut all = self.strangers.lock();
+        let mut all = self.connections.lock();
         let left = all.remove(&self.from).unwrap_or_default();
         if left > 1 {
             all.insert(self.from, left - 1);
@@ -69,17 +69,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_address_takes_no_others_places_and_gives_its_own_back() {
-        let strangers = AnonymousConnections::default();
+    fn anonymous_connections_are_limited_per_address() {
+        let anonymous = AnonymousConnections::default();
         let [one, other] = [1, 2].map(|last| IpAddr::from([192, 0, 2, last]));
-        let mut taken: Vec<_> = (0..MAX_PER_ADDRESS).map(|_| strangers.place(one)).collect();
+        let mut taken: Vec<_> = (0..MAX_PER_ADDRESS).map(|_| anonymous.place(one)).collect();
         assert!(taken.iter().all(Option::is_some));
-        assert!(strangers.place(one).is_none());
-        assert!(strangers.place(other).is_some());
+        assert!(anonymous.place(one).is_none());
+        assert!(anonymous.place(other).is_some());
         taken.pop();
-        assert!(strangers.place(one).is_some());
+        assert!(anonymous.place(one).is_some());
         drop(taken);
-        assert!(strangers.lock().is_empty());
+        assert!(anonymous.lock().is_empty());
     }
 
     #[test]

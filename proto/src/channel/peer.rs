@@ -68,18 +68,20 @@ impl Peer {
         let name = only("CN", subject.iter_common_name())?;
         let unit = only("OU", subject.iter_organizational_unit())?;
         let organization = only("O", subject.iter_organization())?;
-        let wrong = |part, found: &str| PeerError::Subject {
+        let invalid = |part, found: &str| PeerError::Subject {
             part,
             found: format!("\"{found}\""),
         };
         Ok(Self {
-            node: name.parse().map_err(|_| wrong("CN", name))?,
+            node: name.parse().map_err(|_| invalid("CN", name))?,
             role: match unit {
                 "manager" => Role::Manager,
                 "worker" => Role::Worker,
-                _ => return Err(wrong("OU", unit)),
+                _ => return Err(invalid("OU", unit)),
             },
-            cluster: organization.parse().map_err(|_| wrong("O", organization))?,
+            cluster: organization
+                .parse()
+                .map_err(|_| invalid("O", organization))?,
         })
     }
 
@@ -119,15 +121,15 @@ fn only<'a>(
     part: &'static str,
     mut values: impl Iterator<Item = &'a x509_parser::prelude::AttributeTypeAndValue<'a>>,
 ) -> Result<&'a str, PeerError> {
-    let wrong = |found: &str| PeerError::Subject {
+    let invalid = |found: &str| PeerError::Subject {
         part,
         found: found.to_owned(),
     };
-    let first = values.next().ok_or_else(|| wrong("nothing"))?;
+    let first = values.next().ok_or_else(|| invalid("nothing"))?;
     if values.next().is_some() {
-        return Err(wrong("more than one value"));
+        return Err(invalid("more than one value"));
     }
-    first.as_str().map_err(|_| wrong("a non-text value"))
+    first.as_str().map_err(|_| invalid("a non-text value"))
 }
 
 impl fmt::Display for Peer {

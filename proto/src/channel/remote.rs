@@ -101,12 +101,12 @@ impl RemoteChannel {
     }
 
     /// Returns whether this response should trigger a failover.
-    fn is_enough(&self, answer: &HeaderMap) -> bool {
+    fn is_enough(&self, response: &HeaderMap) -> bool {
         let mut line = self.line();
         let Some(well) = line.well else {
             return false;
         };
-        let code = answer.get("grpc-status");
+        let code = response.get("grpc-status");
         if code.map(|code| Code::from_bytes(code.as_bytes())) != Some(Code::Unavailable) {
             line.well = Some(Instant::now());
             return false;
@@ -144,14 +144,14 @@ impl Service<Request<Body>> for RemoteChannel {
         Box::pin(async move {
             let mut channel = outside.line().channel.clone();
             poll_fn(|context| channel.poll_ready(context)).await?;
-            let answer = channel.call(request).await?;
-            if outside.is_enough(answer.headers()) {
+            let response = channel.call(request).await?;
+            if outside.is_enough(response.headers()) {
                 // Fail over in the background: if the others are down, this manager may be the first to regain a
                 // quorum.
                 let changed = tokio::spawn(outside.change());
                 drop(timeout(FAILOVER_WAIT, changed).await);
             }
-            Ok(answer)
+            Ok(response)
         })
     }
 }

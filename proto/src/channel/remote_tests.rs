@@ -75,19 +75,19 @@ fn credentials() -> Credentials {
     }
 }
 
-async fn serve(identity: &Identity, door: FakeManager) -> String {
+async fn serve(identity: &Identity, manager: FakeManager) -> String {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
     let address = listener.local_addr().unwrap();
     let incoming = accept(listener, identity).unwrap();
     let serving = server()
-        .add_service(CaServer::new(door))
+        .add_service(CaServer::new(manager))
         .serve_with_incoming(incoming);
     tokio::spawn(async move { serving.await.unwrap() });
     address.to_string()
 }
 
 #[tokio::test]
-async fn a_manager_that_is_cut_off_is_left_and_ends_what_it_has_begun() {
+async fn a_partitioned_manager_is_abandoned_and_its_calls_end() {
     let credentials = credentials();
     let identity = Identity::new(&credentials).unwrap();
     let cut_off = FakeManager {

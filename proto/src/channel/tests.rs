@@ -32,7 +32,7 @@ fn a_written_token_reads_back() {
 }
 
 #[test]
-fn a_foreign_token_is_told_from_a_damaged_one() {
+fn a_foreign_token_is_distinguished_from_a_damaged_one() {
     let docker =
         "SWMTKN-1-49nj1cmql0jkz5s954yi3oex3nedyz0fb0xx14ie39trti4wxv-8vxv8rssmk743ojnwacrr2e7c";
     assert_eq!(refused(docker), TokenError::OfDocker);

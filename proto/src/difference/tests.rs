@@ -7,7 +7,7 @@ use crate::wire::arbitrary::Generator;
 
 proptest! {
     #[test]
-    fn a_difference_leads_to_the_new_assignment(seed: u64) {
+    fn a_diff_produces_the_new_assignment(seed: u64) {
         let mut draw = Generator::new(seed);
         let (old, new) = (draw.assignment(), draw.assignment());
         let mut held = old.clone();
@@ -16,7 +16,7 @@ proptest! {
     }
 
     #[test]
-    fn what_did_not_change_is_not_sent(seed: u64) {
+    fn unchanged_items_are_not_sent(seed: u64) {
         let assignment = Generator::new(seed).assignment();
         let empty = Difference {
             base: assignment.generation,

@@ -116,7 +116,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn they_say_what_a_map_would(pairs in vec(("[aü]{0,2}", ".{0,3}"), 0..12)) {
+        fn attributes_behave_like_a_map(pairs in vec(("[aü]{0,2}", ".{0,3}"), 0..12)) {
             let map: BTreeMap<&str, &str> = pairs.iter().map(|(n, v)| (&**n, &**v)).collect();
             let ours: Attributes = pairs.iter().cloned().collect();
             assert!(ours.iter().eq(map.clone()));

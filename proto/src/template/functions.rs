@@ -102,11 +102,11 @@ pub(super) fn call(
     name: &str,
     arguments: Vec<Value>,
     dialect: Dialect,
-    ask: LookupFn<'_>,
+    lookup: LookupFn<'_>,
 ) -> Result<Value, String> {
     match name {
         "env" | "secret" | "config" => match arguments.as_slice() {
-            [Value::String(of)] => ask(name, of).map(Value::from),
+            [Value::String(of)] => lookup(name, of).map(Value::from),
             _ => Err(format!("{name} takes one name, as in {name} \"NAME\"")),
         },
         "join" if dialect != Dialect::Format => join_words(&arguments),
@@ -244,22 +244,22 @@ fn index(arguments: Vec<Value>) -> Result<Value, String> {
 }
 
 fn slice(arguments: &[Value]) -> Result<Value, String> {
-    let wrong = || "slice takes a string or list, and a start and end index within it".to_owned();
-    let (value, bounds) = arguments.split_first().ok_or_else(wrong)?;
+    let invalid = || "slice takes a string or list, and a start and end index within it".to_owned();
+    let (value, bounds) = arguments.split_first().ok_or_else(invalid)?;
     let length = match value {
         Value::String(text) => text.len(),
         Value::Array(items) => items.len(),
-        _ => return Err(wrong()),
+        _ => return Err(invalid()),
     };
     let bound = |at: usize, default| {
         bounds
             .get(at)
             .map_or(Some(default), position)
-            .ok_or_else(wrong)
+            .ok_or_else(invalid)
     };
     let (from, to) = (bound(0, 0)?, bound(1, length)?);
     if bounds.len() > 2 {
-        return Err(wrong());
+        return Err(invalid());
     }
     let cut = match value {
         Value::String(text) => text.get(from..to).map(Value::from),
@@ -340,12 +340,12 @@ fn title(text: &str) -> String {
 fn pad(arguments: &[Value]) -> Result<Value, String> {
     match arguments {
         [Value::String(text), before, after] => {
-            let wrong =
+            let invalid =
                 || "pad takes a string and the number of spaces before and after it".to_owned();
             let spaces = |value| {
                 let count = position(value)
                     .filter(|count| *count <= 4096)
-                    .ok_or_else(wrong)?;
+                    .ok_or_else(invalid)?;
                 Ok::<_, String>(" ".repeat(count))
             };
             if text.is_empty() {
@@ -359,8 +359,8 @@ fn pad(arguments: &[Value]) -> Result<Value, String> {
 
 fn truncate(arguments: &[Value]) -> Result<Value, String> {
     match arguments {
-        [Value::String(text), most] => match position(most) {
-            Some(most) => Ok(text.chars().take(most).collect::<String>().into()),
+        [Value::String(text), max] => match position(max) {
+            Some(max) => Ok(text.chars().take(max).collect::<String>().into()),
             None => Err("truncate takes a string and the number of characters to keep".into()),
         },
         _ => Err("truncate takes a string and the number of characters to keep".into()),

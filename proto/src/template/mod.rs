@@ -159,17 +159,19 @@ impl Template {
     /// # Errors
     /// See [`Template::run`].
     pub fn run_within(&self, dot: &Value, left: &mut usize) -> Result<String, TemplateError> {
-        let ask: LookupFn<'_> = &|name, _| Err(functions::unknown(name, self.dialect));
-        run::run(&self.nodes, dot, self.dialect, ask, left)
+        let lookup: LookupFn<'_> = &|name, _| Err(functions::unknown(name, self.dialect));
+        run::run(&self.nodes, dot, self.dialect, lookup, left)
             .map_err(|fault| fault.placed(&self.text))
     }
 
-    /// Renders the template for `dot`; `ask` resolves `env`, `secret` and `config`.
+    /// Renders the template for `dot`; `lookup` resolves `env`, `secret` and `config`.
     ///
     /// # Errors
     /// Reports the invalid field or function call, with its position.
-    pub fn run_with(&self, dot: &Value, ask: LookupFn<'_>) -> Result<String, TemplateError> {
-        run::run(&self.nodes, dot, self.dialect, ask, &mut { RENDER_BUDGET })
-            .map_err(|fault| fault.placed(&self.text))
+    pub fn run_with(&self, dot: &Value, lookup: LookupFn<'_>) -> Result<String, TemplateError> {
+        run::run(&self.nodes, dot, self.dialect, lookup, &mut {
+            RENDER_BUDGET
+        })
+        .map_err(|fault| fault.placed(&self.text))
     }
 }

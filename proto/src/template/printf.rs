@@ -60,27 +60,29 @@ struct VerbFormat {
 
 impl VerbFormat {
     fn fill(&self, verb: char, value: &Value) -> Result<String, String> {
-        let wrong = || format!("printf: %{verb} does not take {}", kind(value));
+        let invalid = || format!("printf: %{verb} does not take {}", kind(value));
         let text = match verb {
             'v' => shown(value),
             's' => {
                 let text = shown(value);
                 match self.precision {
-                    Some(most) => text.chars().take(most).collect(),
+                    Some(max) => text.chars().take(max).collect(),
                     None => text,
                 }
             }
             'q' => Value::from(shown(value)).to_string(),
-            't' => value.as_bool().ok_or_else(wrong)?.to_string(),
-            'd' => value.as_i64().ok_or_else(wrong)?.to_string(),
+            't' => value.as_bool().ok_or_else(invalid)?.to_string(),
+            'd' => value.as_i64().ok_or_else(invalid)?.to_string(),
             'c' => {
                 let code = value.as_u64().and_then(|code| u32::try_from(code).ok());
-                code.and_then(char::from_u32).ok_or_else(wrong)?.to_string()
+                code.and_then(char::from_u32)
+                    .ok_or_else(invalid)?
+                    .to_string()
             }
             'x' | 'X' => {
                 let text = match value {
                     Value::String(text) => text.bytes().map(|byte| format!("{byte:02x}")).collect(),
-                    other => format!("{:x}", other.as_i64().ok_or_else(wrong)?),
+                    other => format!("{:x}", other.as_i64().ok_or_else(invalid)?),
                 };
                 if verb == 'X' {
                     text.to_uppercase()
@@ -91,14 +93,14 @@ impl VerbFormat {
             'f' | 'F' => format!(
                 "{:.*}",
                 self.precision.unwrap_or(6),
-                value.as_f64().ok_or_else(wrong)?
+                value.as_f64().ok_or_else(invalid)?
             ),
             'e' => format!(
                 "{:.*e}",
                 self.precision.unwrap_or(6),
-                value.as_f64().ok_or_else(wrong)?
+                value.as_f64().ok_or_else(invalid)?
             ),
-            'g' => shown(&value.as_f64().ok_or_else(wrong)?.into()),
+            'g' => shown(&value.as_f64().ok_or_else(invalid)?.into()),
             _ => {
                 return Err(format!(
                     "printf: %{verb} is not one of %s %v %q %d %t %x %c %f %e %g %%"

@@ -25,14 +25,14 @@ pub(super) fn run(
     nodes: &[Node],
     dot: &Value,
     dialect: Dialect,
-    ask: LookupFn<'_>,
+    lookup: LookupFn<'_>,
     left: &mut usize,
 ) -> Result<String, OffsetError> {
     let mut runner = Runner {
         out: String::new(),
         variables: vec![(String::new(), dot.clone())],
         dialect,
-        ask,
+        lookup,
         left,
     };
     runner.all(nodes, dot)?;
@@ -44,7 +44,7 @@ struct Runner<'a> {
     /// Name and value, innermost last.
     variables: Vec<(String, Value)>,
     dialect: Dialect,
-    ask: LookupFn<'a>,
+    lookup: LookupFn<'a>,
     /// The remaining budget.
     left: &'a mut usize,
 }
@@ -286,7 +286,7 @@ impl Runner<'_> {
     }
 
     fn call(&mut self, name: &str, arguments: Vec<Value>, at: usize) -> Result<Value, OffsetError> {
-        let made = functions::call(name, arguments, self.dialect, self.ask);
+        let made = functions::call(name, arguments, self.dialect, self.lookup);
         let made = made.map_err(|message| OffsetError::new(at, message))?;
         self.pay(at, weight(&made))?;
         Ok(made)

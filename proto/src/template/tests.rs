@@ -167,7 +167,7 @@ fn ranges_go_over_lists_and_maps() {
 }
 
 #[test]
-fn what_is_wrong_is_told_with_its_place() {
+fn errors_give_their_position() {
     refuses(
         "{{.Nmae}}",
         (1, 3),
@@ -204,7 +204,7 @@ fn what_is_wrong_is_told_with_its_place() {
 }
 
 #[test]
-fn a_template_as_deep_as_a_well_is_refused() {
+fn a_deeply_nested_template_is_refused() {
     let deep = format!("{{{{{}1{}}}}}", "(".repeat(5000), ")".repeat(5000));
     let error = Template::read(&deep).expect_err("deep");
     assert!(error.message.contains("deep"), "{error}");

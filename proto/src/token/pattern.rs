@@ -96,15 +96,15 @@ impl FromStr for ImagePattern {
     type Err = PatternError;
 
     fn from_str(text: &str) -> Result<Self, PatternError> {
-        let wrong = |reason| PatternError {
+        let invalid = |reason| PatternError {
             text: text.chars().take(IMAGE_PATTERN.max).collect(),
             reason,
         };
         if text.is_empty() || text.len() > IMAGE_PATTERN.max {
-            return Err(wrong("it must have 1 to 255 characters"));
+            return Err(invalid("it must have 1 to 255 characters"));
         }
         if text.contains('@') {
-            return Err(wrong(
+            return Err(invalid(
                 "a pattern cannot contain a digest, which identifies a single image",
             ));
         }
@@ -115,18 +115,18 @@ impl FromStr for ImagePattern {
         };
         let (repository, tag) = match split(text) {
             Some(parts) => parts,
-            None => return Err(wrong("the repository is missing")),
+            None => return Err(invalid("the repository is missing")),
         };
         if !repository.chars().all(known) {
-            return Err(wrong(
+            return Err(invalid(
                 "a repository may contain only lower-case letters, digits and . _ - /",
             ));
         }
         if repository.split('/').any(str::is_empty) {
-            return Err(wrong("a path component is empty"));
+            return Err(invalid("a path component is empty"));
         }
         if tag.is_some_and(str::is_empty) {
-            return Err(wrong("the tag is empty"));
+            return Err(invalid("the tag is empty"));
         }
         // Normalize to the familiar form, without Docker Hub's default prefixes.
         let with_tag = familiar(&format!("{repository}:x"));
@@ -230,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_pattern_is_refused_and_says_what_is() {
+    fn an_invalid_pattern_is_refused_with_the_syntax() {
         for text in ["", "a@sha256:00", ":1", "Host/App", "a//b", "app:", "/app"] {
             let error = text.parse::<ImagePattern>().expect_err(text).to_string();
             assert!(error.contains("REPOSITORY[:TAG]"), "{error}");

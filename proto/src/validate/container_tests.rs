@@ -35,7 +35,7 @@ fn device_with(source: &str, permissions: &str) -> Device {
 }
 
 #[test]
-fn who_and_where_it_runs() {
+fn user_and_workdir_are_validated() {
     refused(|spec| spec.user = Some(String::new()), "--user", "UID");
     refused(|spec| spec.user = Some("a b".into()), "--user", "UID");
     refused(|spec| spec.groups = vec!["a:b".into()], "--group", "a:b");
@@ -68,7 +68,7 @@ fn who_and_where_it_runs() {
 }
 
 #[test]
-fn names_of_the_kernel() {
+fn kernel_names_are_validated() {
     refused(
         |spec| spec.privileges.cap_add = vec!["NET_ADMINN".into()],
         "--cap-add",

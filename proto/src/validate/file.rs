@@ -34,15 +34,15 @@ pub fn file_labels(
 /// # Errors
 /// Fails if it is empty or too large, and reports the limit.
 pub fn content(kind: FileKind, name: &str, size: usize) -> Result<(), Invalid> {
-    let most = kind.most();
+    let max = kind.max_bytes();
     if size == 0 {
-        let reason = format!("{kind} \"{name}\" would be empty; it must have 1 to {most} bytes");
+        let reason = format!("{kind} \"{name}\" would be empty; it must have 1 to {max} bytes");
         return Err(invalid("FILE", reason));
     }
-    if size > most {
+    if size > max {
         let reason = format!(
-            "{kind} \"{name}\" would have {size} bytes; it can have at most {most} ({} KiB)",
-            most / 1024
+            "{kind} \"{name}\" would have {size} bytes; it can have at most {max} ({} KiB)",
+            max / 1024
         );
         return Err(invalid("FILE", reason));
     }
@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn files_show_at_places_of_their_own() {
+    fn file_targets_are_distinct() {
         assert_eq!(wrong(&["/run/secrets/a", "/run/secrets/b"], &["/c"]), "");
         let clash = wrong(&["/a"], &["//a"]);
         assert!(

@@ -327,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_node_reports_is_limited() {
+    fn node_reports_are_limited() {
         let with = |labels: usize| NodeDescription {
             labels: (0..labels)
                 .map(|it| (it.to_string(), String::new()))

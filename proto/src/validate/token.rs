@@ -66,7 +66,7 @@ mod tests {
             let bounds = DeployScope {
                 services: services.iter().map(ToString::to_string).collect(),
                 images: images.iter().filter_map(|text| text.parse().ok()).collect(),
-                replicas: range.map(|(least, most)| ReplicaRange { least, most }),
+                replicas: range.map(|(least, max)| ReplicaRange { least, most: max }),
                 jobs: false,
             };
             let role = TokenRole::Deploy(bounds);

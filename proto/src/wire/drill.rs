@@ -65,10 +65,10 @@ impl TryFrom<v1::Drill> for Drill {
 }
 
 impl From<&DrillAck> for v1::DrillObeyed {
-    fn from(obeyed: &DrillAck) -> Self {
+    fn from(ack: &DrillAck) -> Self {
         Self {
-            accepted_ms: obeyed.accepted.unix_millis(),
-            undone: obeyed.undone.as_ref().map(Into::into),
+            accepted_ms: ack.accepted.unix_millis(),
+            undone: ack.undone.as_ref().map(Into::into),
         }
     }
 }

@@ -29,7 +29,7 @@ where
 
 proptest! {
     #[test]
-    fn what_goes_out_comes_back_in(seed: u64) {
+    fn messages_round_trip(seed: u64) {
         let mut draw = Generator::new(seed);
         round_trip::<v1::Service, Service>(&draw.service());
         round_trip::<v1::Task, Task>(&draw.task());
@@ -116,11 +116,11 @@ fn a_cluster_at_a_later_level_is_not_read() {
     assert!(Cluster::try_from(cluster.clone()).is_ok());
     cluster.feature_level = KNOWN + 1;
     let why = Cluster::try_from(cluster).unwrap_err().to_string();
-    let said = format!(
+    let message = format!(
         "is {}, and this release of skep knows levels up to {KNOWN}",
         KNOWN + 1
     );
-    assert!(why.contains(&said), "{why}");
+    assert!(why.contains(&message), "{why}");
 }
 
 #[test]

@@ -124,12 +124,12 @@ impl TryFrom<v1::ReplicaRange> for ReplicaRange {
     type Error = WireError;
 
     fn try_from(from: v1::ReplicaRange) -> Result<Self, WireError> {
-        let (least, most) = (from.least, from.most);
-        if least > most {
-            let reason = format!("{least} is more than {most}");
+        let (least, max) = (from.least, from.most);
+        if least > max {
+            let reason = format!("{least} is more than {max}");
             return Err(WireError::new("least", reason));
         }
-        Ok(Self { least, most })
+        Ok(Self { least, most: max })
     }
 }
 

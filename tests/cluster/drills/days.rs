@@ -33,19 +33,19 @@ fn ends(day: &Value) -> Vec<&str> {
 }
 
 #[test]
-fn a_game_day_stops_at_the_first_that_is_over_its_budget_and_is_told_as_one() {
+fn a_game_day_stops_at_the_first_step_over_budget_and_has_one_report() {
     let cluster = Cluster::up(SKEP, 1, 1);
     web(&cluster, "2");
     let write = format!("cat > /tmp/day.toml <<'END'\n{DAY}END\n");
     cluster.run("node-1", &["sh", "-c", &write]);
     let before = pids(&cluster, "node-1", &["web"], 2);
     let plan = cluster.skep("node-1", &["drill", "game-day", "/tmp/day.toml", "--plan"]);
-    for told in [
+    for expected in [
         "Step 1 of 3",
         "Step 3 of 3",
         "the daemon of node-2 restarts",
     ] {
-        assert!(plan.contains(told), "no \"{told}\" in {plan}");
+        assert!(plan.contains(expected), "no \"{expected}\" in {plan}");
     }
     assert_eq!(
         pids(&cluster, "node-1", &["web"], 2),
@@ -61,9 +61,9 @@ fn a_game_day_stops_at_the_first_that_is_over_its_budget_and_is_told_as_one() {
         "--report",
         "/tmp/day.html",
     ];
-    let ended = cluster.attempt("node-1", &args);
-    assert_eq!(ended.code, 1, "{ended:?}\n{}", cluster.logs());
-    let day: Value = serde_json::from_str(&ended.out).unwrap();
+    let output = cluster.attempt("node-1", &args);
+    assert_eq!(output.code, 1, "{output:?}\n{}", cluster.logs());
+    let day: Value = serde_json::from_str(&output.out).unwrap();
     assert_eq!(ends(&day), ["passed", "failed", "skipped"], "{day:#}");
     assert_eq!(day["verdict"], "failed");
     let page = cluster.run("node-1", &["cat", "/tmp/day.html"]).out;

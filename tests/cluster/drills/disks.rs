@@ -2,7 +2,7 @@
 
 use skep_harness::cluster::Cluster;
 
-use super::{REFUSED, begun_as, killed, web, whole};
+use super::{REFUSED, killed, start_drill_as, web, whole};
 use crate::SKEP;
 
 /// Where a node of a lab keeps what it has.
@@ -13,7 +13,7 @@ fn shell(cluster: &Cluster, on: &str, command: &str) -> i32 {
 }
 
 /// Whether somebody can write a megabyte where a node has its data.
-fn room(cluster: &Cluster, on: &str) -> bool {
+fn has_space(cluster: &Cluster, on: &str) -> bool {
     let write = format!("dd if=/dev/zero of={STORE}/room bs=64k count=16 2>/dev/null");
     let done = shell(cluster, on, &write) == 0;
     shell(cluster, on, &format!("rm -f {STORE}/room"));
@@ -32,7 +32,7 @@ pub(super) fn apart(cluster: &Cluster, on: &str) {
 }
 
 #[test]
-fn a_full_disk_has_room_again_when_its_time_is_over_or_the_daemon_dies() {
+fn a_disk_drill_frees_the_space_on_expiry_or_daemon_death() {
     let cluster = Cluster::up(SKEP, 1, 2);
     apart(&cluster, "node-3");
     cluster.until("it is back", || cluster.ready() == 3);
@@ -56,25 +56,27 @@ fn a_full_disk_has_room_again_when_its_time_is_over_or_the_daemon_dies() {
         little.code == REFUSED && little.err.contains("64 MiB"),
         "{little:?}"
     );
-    assert!(room(&cluster, "node-2"));
+    assert!(has_space(&cluster, "node-2"));
 
-    assert!(room(&cluster, "node-3"));
-    let full = || !room(&cluster, "node-3");
+    assert!(has_space(&cluster, "node-3"));
+    let full = || !has_space(&cluster, "node-3");
     let begin = |lasts| {
         let drill = format!("disk node-3 --for {lasts}");
-        begun_as(&cluster, "node-1", &drill, full)
+        start_drill_as(&cluster, "node-1", &drill, full)
     };
     // The command that started it dies.
     let driver = begin("20s");
     killed(&cluster, "node-1", driver);
-    cluster.until("there is room again", || room(&cluster, "node-3"));
+    cluster.until("there is room again", || has_space(&cluster, "node-3"));
     cluster.attempt("node-1", &["drill", "stop"]);
     // The daemon dies.
     let driver = begin("300s");
     cluster.lab.kill_daemon("node-3").unwrap();
-    cluster.until("the kernel has given it back", || room(&cluster, "node-3"));
+    cluster.until("the kernel has given it back", || {
+        has_space(&cluster, "node-3")
+    });
     cluster.start("node-3");
     whole(&cluster, "node-1", 3);
-    assert!(room(&cluster, "node-3"));
+    assert!(has_space(&cluster, "node-3"));
     killed(&cluster, "node-1", driver);
 }

@@ -8,7 +8,7 @@ use super::observer::{
     ProbeFn, ProbeResult, closed, gone, looked_at, open, page, port_probe, space, there, written,
 };
 use super::{
-    asked_on, at, begun_as, event, killed, may_begin, millis, passes, pids, service, whole,
+    asked_on, at, event, killed, may_begin, millis, passes, pids, service, start_drill_as, whole,
 };
 use crate::SKEP;
 
@@ -113,11 +113,11 @@ fn a_worker_cut_off(cluster: &Cluster, kind: &str) {
 fn the_leader(cluster: &Cluster) {
     settled(cluster);
     let managers = ["node-1", "node-2", "node-3"];
-    let doors = managers
+    let addrs = managers
         .iter()
         .map(|node| (*node, port_probe(cluster, node)));
     let next = ("next", written(cluster, &managers, "this manager leads"));
-    let looks = doors.chain([next]).collect();
+    let looks = addrs.chain([next]).collect();
     let hold = || passes(cluster, || asked_on(cluster, ""), &["leader", "--for", CUT]);
     let (report, outside) = looked_at(cluster, looks, hold);
     let target = report["drill"]["target"].as_str().unwrap();
@@ -173,7 +173,7 @@ fn rounds() -> usize {
 }
 
 #[test]
-fn each_kind_is_measured_as_others_see_it_however_often_it_is_held() {
+fn repeated_drills_of_each_kind_match_an_external_observer() {
     let cluster = five(Cluster::alone(SKEP, 3, NODES - 3));
     for _ in 0..rounds() {
         a_task(&cluster);
@@ -187,7 +187,7 @@ fn each_kind_is_measured_as_others_see_it_however_often_it_is_held() {
 
 /// Kills the driver of a drill once its fault is in effect.
 fn abandoned(cluster: &Cluster, on: &str, drill: &str, failed: impl FnMut() -> bool) {
-    let mut driver = begun_as(cluster, on, drill, failed);
+    let mut driver = start_drill_as(cluster, on, drill, failed);
     let ended = driver.try_wait().unwrap();
     assert!(ended.is_none(), "{drill}: it was over before: {ended:?}");
     killed(cluster, on, driver);
@@ -204,7 +204,7 @@ fn put_back(cluster: &Cluster, on: &str) {
 }
 
 #[test]
-fn each_kind_is_put_back_when_its_driver_is_killed_in_the_middle() {
+fn each_kind_is_undone_when_its_client_is_killed() {
     let cluster = five(Cluster::up(SKEP, 3, NODES - 3));
     let first = "node-1";
     settled(&cluster);

@@ -70,16 +70,16 @@ impl Observations {
 
     /// What is said happened when it was seen to happen.
     #[expect(clippy::print_stdout, reason = "how near it was is a figure to keep")]
-    pub fn agrees(&self, what: &str, said: i64, (from, to): TimeRange) {
-        let off = said - said.clamp(from, to.max(from));
+    pub fn agrees(&self, what: &str, reported: i64, (from, to): TimeRange) {
+        let off = reported - reported.clamp(from, to.max(from));
         println!(
             "{what}: off by {off} ms; the machine was late by {} ms",
             self.late
         );
         let spare = TOLERANCE + THREAD_HOPS * self.late;
         assert!(
-            said >= from - spare && said <= to + spare,
-            "{what}: said {said}, seen between {from} and {to}, late by {} ms",
+            reported >= from - spare && reported <= to + spare,
+            "{what}: said {reported}, seen between {from} and {to}, late by {} ms",
             self.late
         );
     }
@@ -179,8 +179,8 @@ pub fn observed<T>(
     nodes: &[&str],
     work: impl FnOnce() -> T,
 ) -> (T, Observations) {
-    let doors = nodes.iter().map(|node| (*node, port_probe(cluster, node)));
-    looked_at(cluster, doors.collect(), work)
+    let addrs = nodes.iter().map(|node| (*node, port_probe(cluster, node)));
+    looked_at(cluster, addrs.collect(), work)
 }
 
 /// Says that the work is over, also when it ends in a panic: who looks would never know otherwise.
@@ -223,9 +223,9 @@ pub fn looked_at<T>(
 fn late(over: &AtomicBool) -> i64 {
     let mut latest = Duration::ZERO;
     while !over.load(Ordering::SeqCst) {
-        let begun = Instant::now();
+        let started = Instant::now();
         std::thread::park_timeout(POLL_INTERVAL);
-        latest = latest.max(begun.elapsed().saturating_sub(POLL_INTERVAL));
+        latest = latest.max(started.elapsed().saturating_sub(POLL_INTERVAL));
     }
     i64::try_from(latest.as_millis()).unwrap()
 }
@@ -237,7 +237,7 @@ fn watch(mut look: ProbeFn, over: &AtomicBool) -> Option<Outage> {
     let (mut last_gone, mut row) = (0, 0);
     let mut left = None;
     loop {
-        let begun = now();
+        let started = now();
         let sight = look();
         let ended = now();
         match (sight, first_gone) {
@@ -248,13 +248,13 @@ fn watch(mut look: ProbeFn, over: &AtomicBool) -> Option<Outage> {
                 });
             }
             (ProbeResult::There, _) => {
-                (last_there, first_gone, row) = (begun, None, 0);
+                (last_there, first_gone, row) = (started, None, 0);
                 if over.load(Ordering::SeqCst) {
                     return None;
                 }
             }
             (ProbeResult::Gone | ProbeResult::Silent, first) => {
-                (first_gone, last_gone) = (first.or(Some(ended)), begun);
+                (first_gone, last_gone) = (first.or(Some(ended)), started);
                 row += if sight == ProbeResult::Gone {
                     MAX_SILENT_PROBES
                 } else {

@@ -16,14 +16,14 @@ fn words(text: &str) -> Vec<&str> {
 }
 
 /// The places of a report whose names have this in them.
-fn doors<'a>(report: &'a Value, part: &str) -> Vec<&'a Value> {
+fn endpoints_of<'a>(report: &'a Value, part: &str) -> Vec<&'a Value> {
     let all = report["requests"]["doors"].as_array().unwrap().iter();
-    all.filter(|door| door["name"].as_str().unwrap().contains(part))
+    all.filter(|addr| addr["name"].as_str().unwrap().contains(part))
         .collect()
 }
 
 #[test]
-fn several_nodes_ask_and_lose_what_somebody_outside_misses() {
+fn probes_from_several_nodes_match_an_external_client() {
     let cluster = Cluster::alone(SKEP, 1, 2);
     cluster.skep("node-1", &["network", "create", "back"]);
     let only = "--network back --publish 8081:80 --label drill.minimum=0 --restart-delay 2s";
@@ -51,7 +51,7 @@ fn several_nodes_ask_and_lose_what_somebody_outside_misses() {
     for node in ["node-1", "node-2", "node-3"] {
         for place in [":8081/", "http://only:80/"] {
             assert_eq!(
-                doors(&report, &format!("{place} from {node}")).len(),
+                endpoints_of(&report, &format!("{place} from {node}")).len(),
                 1,
                 "{report:#}"
             );
@@ -62,20 +62,24 @@ fn several_nodes_ask_and_lose_what_somebody_outside_misses() {
         seen.opened.0 - seen.closed.1 - REQUEST_INTERVAL,
         seen.opened.1 - seen.closed.0 + REQUEST_INTERVAL,
     );
-    for door in doors(&report, "") {
-        assert!(millis(&door["sent"]) > millis(&door["lost"]), "{door}");
+    for addr in endpoints_of(&report, "") {
+        assert!(millis(&addr["sent"]) > millis(&addr["lost"]), "{addr}");
         outside.agrees(
-            &format!("lost of {}", door["name"]),
-            millis(&door["lost"]) * REQUEST_INTERVAL,
+            &format!("lost of {}", addr["name"]),
+            millis(&addr["lost"]) * REQUEST_INTERVAL,
             missed,
         );
     }
 
     let args = words("restart-daemon node-3 --max-lost 0 --probe tcp://users:80");
     let report = passes(&cluster, || "node-1".into(), &args);
-    assert_eq!(doors(&report, "tcp://users:80 from").len(), 2, "{report:#}");
+    assert_eq!(
+        endpoints_of(&report, "tcp://users:80 from").len(),
+        2,
+        "{report:#}"
+    );
     assert!(
-        doors(&report, "node-3").is_empty(),
+        endpoints_of(&report, "node-3").is_empty(),
         "who fails does not ask"
     );
     cluster.until("nobody asks any more", || {

@@ -124,8 +124,8 @@ fn slots(state: &State, service: &Service) -> Vec<Slot> {
                     || is_spent(state, service, **slot)
             };
             let ended = all.iter().filter(ended).count();
-            let most = usize::try_from(max_concurrent).unwrap_or(usize::MAX);
-            all.into_iter().take(ended.saturating_add(most)).collect()
+            let max = usize::try_from(max_concurrent).unwrap_or(usize::MAX);
+            all.into_iter().take(ended.saturating_add(max)).collect()
         }
         Mode::Global | Mode::GlobalJob => {
             let spec = service.templates.get(&service.template);
@@ -163,9 +163,9 @@ pub fn what_runs_is_where_it_may(state: &State) -> Check {
             .filter(|other| other.service == task.service && !other.status.state.ended())
             .filter(|other| other.desired <= TaskState::Running);
         let beside = u32::try_from(beside.count()).unwrap_or(u32::MAX);
-        if let Some(most) = spec.max_per_node.filter(|most| beside > *most) {
+        if let Some(max) = spec.max_per_node.filter(|max| beside > *max) {
             return Err(format!(
-                "{beside} tasks like {} are on {id}, {most} may",
+                "{beside} tasks like {} are on {id}, {max} may",
                 task.id
             ));
         }
@@ -209,7 +209,7 @@ fn reached_its_place(state: &State, task: &Task) -> bool {
                 || matches!(task.slot, Slot::Node(home) if home != node.id)
                 || spec
                     .max_per_node
-                    .is_some_and(|most| state.spread_of(task.service, node.id) >= most)
+                    .is_some_and(|max| state.spread_of(task.service, node.id) >= max)
                 || spec.generic.iter().any(|(kind, amount)| {
                     let has = node.description.generic.get(kind).copied();
                     let taken = state.generic_taken(node.id, kind);

@@ -75,11 +75,11 @@ pub fn updates_keep_what_they_promise(before: &State, after: &State) -> Check {
             given_up_until_it_runs(after, service, old, update)?;
         }
         for task in after.tasks_of(service.id) {
-            let told = task.desired == TaskState::Shutdown;
+            let stopping = task.desired == TaskState::Shutdown;
             let ran = before
                 .task(task.id)
                 .is_some_and(|old| runs(old) && fit(before, old));
-            if told && ran && fit(after, task) && !may_end(after, update, task) {
+            if stopping && ran && fit(after, task) && !may_end(after, update, task) {
                 return Err(format!(
                     "{}.{} was stopped and nothing runs there: {update:?}",
                     service.spec.name, task.slot
@@ -91,15 +91,15 @@ pub fn updates_keep_what_they_promise(before: &State, after: &State) -> Check {
 }
 
 fn no_more_than_parallelism(service: &Service, old: Option<&Update>, new: &Update) -> Check {
-    let most = match new.config.parallelism {
+    let max = match new.config.parallelism {
         0 => return Ok(()),
         some => some as usize,
     };
     let known = |slot: &&Slot| old.is_some_and(|old| old.replacing.contains(slot));
     let more = new.replacing.iter().any(|slot| !known(&slot));
-    if more && new.replacing.len() > most {
+    if more && new.replacing.len() > max {
         let name = &service.spec.name;
-        return Err(format!("{name} gave up {:?}, {most} may be", new.replacing));
+        return Err(format!("{name} gave up {:?}, {max} may be", new.replacing));
     }
     Ok(())
 }

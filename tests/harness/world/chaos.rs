@@ -30,12 +30,12 @@ impl World {
         for number in self.numbers() {
             match blackout {
                 true => self.kill_manager(number),
-                false => self.trouble_manager(number),
+                false => self.fault_manager(number),
             }
         }
         let nodes: Vec<NodeId> = self.machines.keys().copied().collect();
         for node in nodes {
-            self.trouble_machine(node);
+            self.fault_machine(node);
         }
         if self.rng.in_thousand(5) {
             self.divide();
@@ -46,11 +46,11 @@ impl World {
     }
 
     /// Some ticks, as milliseconds from now on.
-    fn later(&mut self, most: u64) -> u64 {
-        self.now + (1 + self.rng.below(most)) * TICK
+    fn later(&mut self, max: u64) -> u64 {
+        self.now + (1 + self.rng.below(max)) * TICK
     }
 
-    fn trouble_manager(&mut self, number: u64) {
+    fn fault_manager(&mut self, number: u64) {
         let now = self.now;
         let (die, start) = (self.rng.in_thousand(2), self.rng.in_thousand(100));
         let (pause, fill) = (self.rng.in_thousand(2), self.rng.in_thousand(1));
@@ -91,7 +91,7 @@ impl World {
         }
     }
 
-    fn trouble_machine(&mut self, node: NodeId) {
+    fn fault_machine(&mut self, node: NodeId) {
         let now = self.now;
         let (die, start) = (self.rng.in_thousand(4), self.rng.in_thousand(20));
         let (cut, pause) = (self.rng.in_thousand(5), self.rng.in_thousand(3));
@@ -178,8 +178,8 @@ impl World {
     /// Somebody makes a machine a manager, or lets one go.
     fn change_managers(&mut self) {
         let now = self.now;
-        let (least, most) = MANAGERS;
-        if self.wanted.len() < most && self.rng.in_thousand(600) {
+        let (least, max) = MANAGERS;
+        if self.wanted.len() < max && self.rng.in_thousand(600) {
             self.numbered += 1;
             let new = Manager::new(self.numbered, now);
             self.wanted.insert(new.number);
@@ -269,15 +269,15 @@ impl World {
     fn arrive(&mut self, mail: InFlight) {
         let now = self.now;
         match mail {
-            InFlight::ToLeader(beat) => {
-                let machine = self.machines.get(&beat.node);
+            InFlight::ToLeader(heartbeat) => {
+                let machine = self.machines.get(&heartbeat.node);
                 let held = machine.and_then(|it| it.connection);
-                let stands = held.is_some_and(|it| it.number == beat.connection);
-                let manager = self.managers.get_mut(&beat.to).filter(|_| stands);
+                let stands = held.is_some_and(|it| it.number == heartbeat.connection);
+                let manager = self.managers.get_mut(&heartbeat.to).filter(|_| stands);
                 if let Some(manager) = manager {
                     let (state, may) = (manager.state.clone(), manager.is_confirmed(now));
                     if let Some(leader) = manager.scope() {
-                        leader.hear(beat, &state, now, || may);
+                        leader.hear(heartbeat, &state, now, || may);
                     }
                 }
             }

@@ -30,7 +30,7 @@ impl World {
             let now = self.now;
             let manager = self.managers.get(&number);
             if manager.is_some_and(|it| it.listens(now) && it.is_impatient(now)) {
-                self.ask_for_votes(number, ElectionReason::Silence);
+                self.request_votes(number, ElectionReason::Silence);
             }
         }
     }
@@ -104,7 +104,7 @@ impl World {
     }
 
     /// A manager asks the others for their votes, and leads if most give them.
-    fn ask_for_votes(&mut self, number: u64, call: ElectionReason) {
+    fn request_votes(&mut self, number: u64, call: ElectionReason) {
         let now = self.now;
         let Some(candidate) = self.managers.get(&number) else {
             return;
@@ -169,7 +169,7 @@ impl World {
                 .get(&best)
                 .is_some_and(|it| it.listens(self.now))
         {
-            self.ask_for_votes(best, ElectionReason::HandedOver);
+            self.request_votes(best, ElectionReason::HandedOver);
         }
     }
 

@@ -98,9 +98,9 @@ impl Leader {
 
     /// Whether it is time for a plan: something happened, or a time has come.
     pub fn wakes(&mut self, now: u64) -> bool {
-        let news = self.news.has_changed().unwrap_or(false);
+        let changed = self.news.has_changed().unwrap_or(false);
         self.news.mark_unchanged();
-        self.look | news | self.wake_at.is_some_and(|at| at <= now)
+        self.look | changed | self.wake_at.is_some_and(|at| at <= now)
     }
 
     /// What a plan may wait on.
@@ -143,39 +143,39 @@ impl Leader {
     }
 
     /// A machine was heard. It gets a session only if this manager `may` begin one.
-    pub fn hear(&mut self, beat: Heartbeat, state: &State, now: u64, may: impl Fn() -> bool) {
+    pub fn hear(&mut self, heartbeat: Heartbeat, state: &State, now: u64, may: impl Fn() -> bool) {
         let at = self.moments.at(now);
-        let known = self.sessions.get(&beat.node);
+        let known = self.sessions.get(&heartbeat.node);
         let connection = known.map_or(0, |told| told.connection);
-        if state.node(beat.node).is_none() || beat.connection < connection {
+        if state.node(heartbeat.node).is_none() || heartbeat.connection < connection {
             return;
         }
-        if beat.connection > connection {
-            let opened = may().then(|| self.live.open((beat.node, None), at, DOWN_AFTER));
+        if heartbeat.connection > connection {
+            let opened = may().then(|| self.live.open((heartbeat.node, None), at, DOWN_AFTER));
             let Some(session) = opened.flatten() else {
                 return;
             };
             let told = WorkerSession {
                 session,
-                connection: beat.connection,
+                connection: heartbeat.connection,
                 opened_at: state.applied(),
                 sent: None,
                 looked: State::default(),
                 acknowledged: 0,
             };
-            self.sessions.insert(beat.node, told);
+            self.sessions.insert(heartbeat.node, told);
         }
-        let Some(told) = self.sessions.get_mut(&beat.node) else {
+        let Some(told) = self.sessions.get_mut(&heartbeat.node) else {
             return;
         };
         self.live.heard(&told.session, at, DOWN_AFTER);
-        let generation = beat.generation.filter(|it| it.term == self.term);
+        let generation = heartbeat.generation.filter(|it| it.term == self.term);
         told.acknowledged = generation.map_or(0, |it| it.index);
         if generation.is_some_and(|it| it.index >= told.opened_at) {
             self.live.ready(&told.session);
-            self.live.acknowledged(&told.session, &beat.networks);
+            self.live.acknowledged(&told.session, &heartbeat.networks);
         }
-        for (task, status) in beat.statuses {
+        for (task, status) in heartbeat.statuses {
             let known = state.task(task).map(|task| &task.status);
             if known.is_some_and(|known| {
                 !known.state.ended() && status.state >= known.state && *known != status
@@ -189,10 +189,10 @@ impl Leader {
     pub fn close(&mut self, state: &State, now: u64, stands: impl Fn(NodeId, u64) -> bool) {
         let at = self.moments.at(now);
         let live = &self.live;
-        self.sessions.retain(|node, told| {
-            let stands = stands(*node, told.connection);
+        self.sessions.retain(|node, session| {
+            let stands = stands(*node, session.connection);
             if !stands {
-                live.close(&told.session, at, None);
+                live.close(&session.session, at, None);
             }
             stands && state.node(*node).is_some()
         });
@@ -223,27 +223,30 @@ impl Leader {
     /// What is to be sent to workers now.
     pub fn dispatch(&mut self, state: &State, now: u64) -> Vec<(NodeId, Assignment)> {
         let mut out = Vec::new();
-        for (id, told) in &mut self.sessions {
-            let again = told.sent.as_ref().is_some_and(|(sent, at)| {
-                told.acknowledged < sent.generation.index && now - at >= RESEND_AFTER
+        for (id, session) in &mut self.sessions {
+            let again = session.sent.as_ref().is_some_and(|(sent, at)| {
+                session.acknowledged < sent.generation.index && now - at >= RESEND_AFTER
             });
-            if told.looked.applied() == state.applied() && !again {
+            if session.looked.applied() == state.applied() && !again {
                 continue;
             }
             let new = assign(state, *id, self.term);
-            let same = told
+            let same = session
                 .sent
                 .as_ref()
                 .is_some_and(|(sent, _)| sent.tasks == new.tasks && sent.view == new.view);
-            let alike = told.sent.is_some() && !state.concerned_since(&told.looked).has(*id);
+            let alike = session.sent.is_some() && !state.concerned_since(&session.looked).has(*id);
             assert!(
                 same || !alike,
                 "what changed for node {id} would not be told: {:?}",
-                told.sent.as_ref().map(|(sent, _)| difference(sent, &new))
+                session
+                    .sent
+                    .as_ref()
+                    .map(|(sent, _)| difference(sent, &new))
             );
-            told.looked = state.clone();
+            session.looked = state.clone();
             if !same || again {
-                told.sent = Some((new.clone(), now));
+                session.sent = Some((new.clone(), now));
                 out.push((*id, new));
             }
         }

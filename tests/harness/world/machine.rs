@@ -242,7 +242,7 @@ impl Machine {
         let all: BTreeSet<TaskId> = named.copied().collect();
         let mut statuses = Vec::new();
         let moment = Moment(Duration::from_millis(now - self.began));
-        let mut luck = ActionContext {
+        let mut context = ActionContext {
             now,
             moment,
             wall: self.wall,
@@ -253,7 +253,7 @@ impl Machine {
         for id in all {
             let held = self.held.entry(id).or_default();
             let task = assignment.tasks.get(&id).map(AsRef::as_ref);
-            if finish(held, task, &mut luck) {
+            if finish(held, task, &mut context) {
                 self.next_beat = now;
             }
             match held.local.stage {
@@ -274,7 +274,7 @@ impl Machine {
             } else if held.act.is_none_or(|(act, _)| act != next.action)
                 && !refuses(self.bug, next.action, &held.local.stage)
             {
-                held.act = Some((next.action, now + luck.rng.below(200)));
+                held.act = Some((next.action, now + context.rng.below(200)));
             }
         }
         self.assignment = Some(assignment);
@@ -304,26 +304,30 @@ fn refuses(bug: Option<Bug>, action: Action, stage: &Stage) -> bool {
 }
 
 /// Carries out what was begun, if it is done by now; says whether something changed.
-fn finish(held: &mut LocalTask, task: Option<&AssignedTask>, luck: &mut ActionContext<'_>) -> bool {
+fn finish(
+    held: &mut LocalTask,
+    task: Option<&AssignedTask>,
+    context: &mut ActionContext<'_>,
+) -> bool {
     if let Stage::Running { .. } = held.local.stage
-        && luck.faults
-        && luck.rng.in_thousand(4)
+        && context.faults
+        && context.rng.in_thousand(4)
     {
-        let code = if luck.rng.in_thousand(500) { 0 } else { 1 };
-        turn(held, ended(Cause::Exited(code)), luck);
+        let code = if context.rng.in_thousand(500) { 0 } else { 1 };
+        turn(held, ended(Cause::Exited(code)), context);
         return true;
     }
     let Some((act, due)) = held.act else {
         return false;
     };
-    if due > luck.now {
+    if due > context.now {
         return false;
     }
     held.act = None;
-    mount(held, act, task, luck);
+    mount(held, act, task, context);
     let stage = match act {
-        Action::FetchImage | Action::Create if luck.full => ended(Cause::CouldNotBegin),
-        Action::FetchImage if luck.faults && luck.rng.in_thousand(20) => {
+        Action::FetchImage | Action::Create if context.full => ended(Cause::CouldNotBegin),
+        Action::FetchImage if context.faults && context.rng.in_thousand(20) => {
             ended(Cause::CouldNotBegin)
         }
         Action::FetchImage => Stage::Fetched,
@@ -352,8 +356,8 @@ fn finish(held: &mut LocalTask, task: Option<&AssignedTask>, luck: &mut ActionCo
             return true;
         }
         Action::SignalStop(_) => {
-            held.local.stopped = Some(luck.moment);
-            if luck.rng.in_thousand(300) {
+            held.local.stopped = Some(context.moment);
+            if context.rng.in_thousand(300) {
                 return false;
             }
             ended(Cause::Exited(143))
@@ -372,7 +376,7 @@ fn finish(held: &mut LocalTask, task: Option<&AssignedTask>, luck: &mut ActionCo
         Action::Unmount => return true,
         Action::Test | Action::Wait(_) | Action::Rest | Action::Forget => return false,
     };
-    turn(held, stage, luck);
+    turn(held, stage, context);
     true
 }
 
@@ -381,13 +385,13 @@ fn mount(
     held: &mut LocalTask,
     act: Action,
     task: Option<&AssignedTask>,
-    luck: &mut ActionContext<'_>,
+    context: &mut ActionContext<'_>,
 ) {
     held.local.mounts = match act {
         Action::Create => task.map(Mounts::of).unwrap_or_default(),
-        Action::Unmount if luck.faults && luck.rng.in_thousand(200) => Mounts::Stuck {
+        Action::Unmount if context.faults && context.rng.in_thousand(200) => Mounts::Stuck {
             reason: "it is busy".to_owned(),
-            again: luck.moment.after(Duration::from_millis(500)),
+            again: context.moment.after(Duration::from_millis(500)),
         },
         Action::Unmount => Mounts::Released,
         _ => return,
@@ -395,10 +399,10 @@ fn mount(
     held.mounted = held.local.mounts != Mounts::Released;
 }
 
-fn turn(held: &mut LocalTask, stage: Stage, luck: &ActionContext<'_>) {
+fn turn(held: &mut LocalTask, stage: Stage, context: &ActionContext<'_>) {
     held.act = None;
     held.local.stage = stage;
-    held.local.since = luck.wall.shows(luck.now);
+    held.local.since = context.wall.shows(context.now);
 }
 
 fn ended(cause: Cause) -> Stage {

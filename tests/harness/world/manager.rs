@@ -292,11 +292,11 @@ impl Manager {
     }
 
     fn take_snapshot(&mut self, from: &Self, now: u64) {
-        let room = self.has_room(now);
+        let has_space = self.has_room(now);
         match &mut self.receiving {
             None => self.receiving = Some((from.snapshot.clone(), SNAPSHOT_CHUNKS)),
             Some((_, pieces)) if *pieces > 0 => *pieces -= 1,
-            Some(_) if !room => {}
+            Some(_) if !has_space => {}
             Some((snapshot, _)) => {
                 self.snapshot = std::mem::take(snapshot);
                 self.receiving = None;
@@ -430,11 +430,11 @@ impl Manager {
         };
         let mut all: Vec<usize> = self.members().voters.iter().map(has).collect();
         all.sort_unstable();
-        let Some(most) = all.get(all.len().saturating_sub(1) / 2).copied() else {
+        let Some(max) = all.get(all.len().saturating_sub(1) / 2).copied() else {
             return;
         };
-        if most > self.commit && self.records[most - 1].term == self.term {
-            self.commit = most;
+        if max > self.commit && self.records[max - 1].term == self.term {
+            self.commit = max;
         }
     }
 

@@ -24,24 +24,24 @@ pub struct RunResults {
 
 /// Lives the world of each seed that `next` gives, on all cores, until it gives none. Tells at once what broke.
 pub fn many(
-    life: RunWorld,
+    run_world: RunWorld,
     next: impl Fn() -> Option<u64> + Sync,
     tell: impl Fn(u64, &[InvariantViolation]) + Sync,
 ) -> RunResults {
     let threads = thread::available_parallelism().map_or(1, std::num::NonZero::get);
     let work = || {
-        let mut lived = RunResults::default();
+        let mut results = RunResults::default();
         while let Some(seed) = next() {
-            lived.worlds += 1;
-            match unbroken(life, seed) {
-                Ok(summary) => lived.summary = lived.summary.and(&summary),
+            results.worlds += 1;
+            match unbroken(run_world, seed) {
+                Ok(summary) => results.summary = results.summary.and(&summary),
                 Err(broken) => {
                     tell(seed, &broken);
-                    lived.failed.push(seed);
+                    results.failed.push(seed);
                 }
             }
         }
-        lived
+        results
     };
     let mut all = RunResults::default();
     thread::scope(|scope| {
@@ -59,8 +59,8 @@ pub fn many(
 
 /// Lives a world. Nothing in it may panic: that is the tenth invariant for `apply`, and no better anywhere else.
 fn unbroken(life: RunWorld, seed: u64) -> Result<Summary, Vec<InvariantViolation>> {
-    let lived = catch_unwind(AssertUnwindSafe(|| life(seed)));
-    lived.unwrap_or_else(|_| {
+    let results = catch_unwind(AssertUnwindSafe(|| life(seed)));
+    results.unwrap_or_else(|_| {
         Err(vec![InvariantViolation {
             invariant: Invariant(10),
             found: "it panicked; the message is above".to_owned(),

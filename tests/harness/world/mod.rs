@@ -13,11 +13,11 @@ pub mod fault;
 pub mod files;
 mod group;
 mod leader;
+mod leadership;
 mod links;
 mod machine;
 mod manager;
 pub mod many;
-mod reign;
 pub mod rng;
 mod settled;
 mod user;
@@ -256,7 +256,7 @@ impl World {
         self.agree();
         self.connect();
         self.deliver();
-        self.reign();
+        self.run_leaders();
         self.retire();
         self.follow();
         self.run_machines();
@@ -335,12 +335,12 @@ impl World {
     fn follow(&mut self) {
         let sending = self.managers.values().any(Manager::receives);
         for number in self.numbers() {
-            let most = self.rng.index(4);
+            let max = self.rng.index(4);
             let load = self.rng.in_thousand(20);
             let now = self.now;
             let manager = self.managers.get(&number);
             if manager.is_some_and(|it| it.runs(now) && it.leads.is_none()) {
-                for _ in 0..most {
+                for _ in 0..max {
                     self.apply_next(number);
                 }
             }
@@ -397,15 +397,15 @@ impl World {
             }
         }
         self.note(1, revived);
-        for beat in beats {
-            let mounted = self.machines.get(&beat.node).map(Machine::mounted);
+        for heartbeat in beats {
+            let mounted = self.machines.get(&heartbeat.node).map(Machine::mounted);
             let mounted = mounted.unwrap_or_default();
             self.note(
                 16,
-                check::stopped_tasks_hold_no_mount(&beat.statuses, &mounted),
+                check::stopped_tasks_hold_no_mount(&heartbeat.statuses, &mounted),
             );
-            let (from, to) = (Host::Machine(beat.node), Host::Manager(beat.to));
-            self.post(from, to, InFlight::ToLeader(beat));
+            let (from, to) = (Host::Machine(heartbeat.node), Host::Manager(heartbeat.to));
+            self.post(from, to, InFlight::ToLeader(heartbeat));
         }
     }
 }

@@ -138,11 +138,11 @@ impl User {
 
     /// It was answered.
     pub fn answer(&mut self, request: RequestId) {
-        let Some(asked) = self.asked.take_if(|asked| asked.request == request) else {
+        let Some(pending) = self.asked.take_if(|pending| pending.request == request) else {
             return;
         };
         self.answered += 1;
-        match asked.command {
+        match pending.command {
             Command::Create(service) => {
                 self.told
                     .insert(service.spec.name.clone(), Some(service.spec.mode));
@@ -162,13 +162,15 @@ impl User {
     }
 
     /// It was refused: the request changed nothing.
-    pub fn refuse(&mut self, request: RequestId, misfit: Option<&ApplyError>, now: u64) {
-        let Some(asked) = &mut self.asked else { return };
-        if asked.request != request {
+    pub fn refuse(&mut self, request: RequestId, rejection: Option<&ApplyError>, now: u64) {
+        let Some(pending) = &mut self.asked else {
+            return;
+        };
+        if pending.request != request {
             return;
         }
-        if matches!(misfit, Some(ApplyError::Stale { .. })) {
-            asked.send_at = now;
+        if matches!(rejection, Some(ApplyError::Stale { .. })) {
+            pending.send_at = now;
         } else {
             self.asked = None;
         }
@@ -362,16 +364,16 @@ fn place(task: &mut TaskSpec, rng: &mut Rng) {
     }
 }
 
-/// The entry that does what `asked` wants of `state`; `None` if that is impossible or done already.
+/// The entry that does what `pending` wants of `state`; `None` if that is impossible or done already.
 pub fn entry(
-    asked: &PendingCommand,
+    pending: &PendingCommand,
     state: &State,
     (time, wall): (ClusterTime, WallTime),
 ) -> Option<Entry> {
-    let (change, answer) = match &asked.command {
+    let (change, response) = match &pending.command {
         Command::Create(service) => {
-            let answer = Answer::Service(service.id);
-            (Change::PutService(service.clone()), answer)
+            let response = Answer::Service(service.id);
+            (Change::PutService(service.clone()), response)
         }
         Command::Scale(name, mode) => {
             let old = state.service_named(name)?;
@@ -409,8 +411,8 @@ pub fn entry(
         Command::Network(id, name) => {
             let spec = builders::network_spec(name);
             let network = new_network(state, *id, spec, wall).ok()?;
-            let answer = Answer::Network(*id);
-            (Change::PutNetwork(Arc::new(network)), answer)
+            let response = Answer::Network(*id);
+            (Change::PutNetwork(Arc::new(network)), response)
         }
         Command::RemoveNode(id) => {
             let found = state.node(*id);
@@ -430,8 +432,8 @@ pub fn entry(
     Some(Entry {
         time,
         wall,
-        request: Some(asked.request),
-        answer,
+        request: Some(pending.request),
+        answer: response,
         looked: None,
         by: "user@host".into(),
         atomic: true,
@@ -463,6 +465,6 @@ fn update(state: &State, name: &str, settings: &UpdateConfig) -> Option<Service>
 }
 
 fn put(service: Service) -> (Change, Answer) {
-    let answer = Answer::Service(service.id);
-    (Change::PutService(Arc::new(service)), answer)
+    let response = Answer::Service(service.id);
+    (Change::PutService(Arc::new(service)), response)
 }

@@ -33,30 +33,30 @@ fn drill() -> Drill {
 }
 
 #[test]
-fn a_drill_is_told_from_its_start_to_its_end() {
-    let mut told = EventRecorder::default();
-    told.apply("", vec![put_node(up_node(1))]);
+fn a_drill_emits_events_from_start_to_end() {
+    let mut recorder = EventRecorder::default();
+    recorder.apply("", vec![put_node(up_node(1))]);
     let mut put = |by: &str, change: &dyn Fn(&mut Drill)| {
-        let kept = told.state.drill(DrillId::new(7)).cloned();
+        let kept = recorder.state.drill(DrillId::new(7)).cloned();
         let mut next = kept.map_or_else(drill, |kept| Drill::clone(&kept));
         change(&mut next);
-        let said = told.apply(by, vec![Change::PutDrill(Arc::new(next))]);
-        (said, told.last())
+        let events = recorder.apply(by, vec![Change::PutDrill(Arc::new(next))]);
+        (events, recorder.last())
     };
-    let obeyed = |undone: Option<UndoReport>| {
+    let ack = |undone: Option<UndoReport>| {
         Some(DrillAck {
             accepted: WallTime::default(),
             undone,
         })
     };
-    let (said, event) = put("anna@n1", &|_| {});
-    assert_eq!(said, ["drill start node-1"]);
+    let (events, event) = put("anna@n1", &|_| {});
+    assert_eq!(events, ["drill start node-1"]);
     assert_eq!(
         (event.by.as_str(), &event.attributes["kind"]),
         ("anna@n1", "link")
     );
-    let (said, _) = put("", &|drill| drill.obeyed = obeyed(None));
-    assert_eq!(said, ["drill accept node-1"]);
+    let (events, _) = put("", &|drill| drill.obeyed = ack(None));
+    assert_eq!(events, ["drill accept node-1"]);
     let end = |verdict: &str| {
         Some(DrillEnd {
             at: WallTime::default(),
@@ -64,25 +64,25 @@ fn a_drill_is_told_from_its_start_to_its_end() {
             report: "{}".into(),
         })
     };
-    let (said, event) = put("anna@n1", &|drill| drill.end = end("failed"));
-    assert_eq!(said, ["drill end node-1"]);
+    let (events, event) = put("anna@n1", &|drill| drill.end = end("failed"));
+    assert_eq!(events, ["drill end node-1"]);
     assert_eq!(&event.attributes["verdict"], "failed");
     let undone = |after: u64, error: &str| UndoReport {
         failed_after: START_DELAY,
         undone_after: START_DELAY + Duration::from_secs(after),
         error: error.into(),
     };
-    let (said, event) = put("", &|drill| {
-        drill.obeyed = obeyed(Some(undone(15, "one rule stayed")))
+    let (events, event) = put("", &|drill| {
+        drill.obeyed = ack(Some(undone(15, "one rule stayed")))
     });
-    assert_eq!(said, ["drill undo node-1"]);
+    assert_eq!(events, ["drill undo node-1"]);
     assert_eq!(&event.attributes["lasted"], "15s");
     // One that its node could not make.
-    let (said, event) = put("", &|drill| {
+    let (events, event) = put("", &|drill| {
         drill.id = DrillId::new(8);
         (drill.version, drill.end) = (0, None);
-        drill.obeyed = obeyed(Some(undone(0, "no right to")));
+        drill.obeyed = ack(Some(undone(0, "no right to")));
     });
-    assert_eq!(said, ["drill start node-1", "drill rejected node-1"]);
+    assert_eq!(events, ["drill start node-1", "drill rejected node-1"]);
     assert_eq!(&event.attributes["error"], "no right to");
 }

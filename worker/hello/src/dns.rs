@@ -78,14 +78,14 @@ fn ask(server: SocketAddr, name: &str) -> io::Result<Option<Vec<IpAddr>>> {
     socket.set_read_timeout(Some(QUERY_TIMEOUT))?;
     socket.connect(server)?;
     socket.send(&query)?;
-    let mut answer = vec![0; MAX_RESPONSE];
-    let length = socket.recv(&mut answer)?;
-    answer.truncate(length);
-    let truncated = answer.get(2).is_some_and(|flags| flags & 2 != 0);
+    let mut response = vec![0; MAX_RESPONSE];
+    let length = socket.recv(&mut response)?;
+    response.truncate(length);
+    let truncated = response.get(2).is_some_and(|flags| flags & 2 != 0);
     if truncated {
-        answer = ask_over_tcp(server, &query)?;
+        response = ask_over_tcp(server, &query)?;
     }
-    read_answer(&query, &answer).ok_or_else(|| io::Error::other("malformed response"))
+    read_answer(&query, &response).ok_or_else(|| io::Error::other("malformed response"))
 }
 
 fn ask_over_tcp(server: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
@@ -95,9 +95,9 @@ fn ask_over_tcp(server: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
     stream.write_all(&[&length.to_be_bytes(), query].concat())?;
     let mut length = [0; 2];
     stream.read_exact(&mut length)?;
-    let mut answer = vec![0; usize::from(u16::from_be_bytes(length))];
-    stream.read_exact(&mut answer)?;
-    Ok(answer)
+    let mut response = vec![0; usize::from(u16::from_be_bytes(length))];
+    stream.read_exact(&mut response)?;
+    Ok(response)
 }
 
 /// Builds a query for A records, with recursion desired.
@@ -129,24 +129,24 @@ fn query(name: &str) -> Option<Vec<u8>> {
 }
 
 /// Parses a response. Returns `None` if it is malformed, and `Some(None)` for NXDOMAIN.
-fn read_answer(query: &[u8], answer: &[u8]) -> Option<Option<Vec<IpAddr>>> {
-    if answer.get(..2)? != query.get(..2)? || answer.get(2)? & 0x80 == 0 {
+fn read_answer(query: &[u8], response: &[u8]) -> Option<Option<Vec<IpAddr>>> {
+    if response.get(..2)? != query.get(..2)? || response.get(2)? & 0x80 == 0 {
         return None;
     }
-    match answer.get(3)? & 0x0f {
+    match response.get(3)? & 0x0f {
         0 => {}
         3 => return Some(None),
         _ => return None,
     }
-    let count = u16::from_be_bytes([*answer.get(6)?, *answer.get(7)?]);
+    let count = u16::from_be_bytes([*response.get(6)?, *response.get(7)?]);
     let mut at = query.len();
     let mut found = Vec::new();
     for _ in 0..count {
-        at = after_name(answer, at)?;
-        let fixed = answer.get(at..at + 10)?;
+        at = after_name(response, at)?;
+        let fixed = response.get(at..at + 10)?;
         let length = usize::from(u16::from_be_bytes([*fixed.get(8)?, *fixed.get(9)?]));
         at += 10;
-        let content = answer.get(at..at + length)?;
+        let content = response.get(at..at + length)?;
         if let (Some([0, 1, 0, 1]), Ok(address)) = (fixed.get(..4), <[u8; 4]>::try_from(content)) {
             found.push(IpAddr::V4(Ipv4Addr::from(address)));
         }
@@ -155,9 +155,9 @@ fn read_answer(query: &[u8], answer: &[u8]) -> Option<Option<Vec<IpAddr>>> {
     Some(Some(found))
 }
 
-fn after_name(answer: &[u8], mut at: usize) -> Option<usize> {
+fn after_name(response: &[u8], mut at: usize) -> Option<usize> {
     loop {
-        match *answer.get(at)? {
+        match *response.get(at)? {
             0 => return Some(at + 1),
             pointer if pointer & 0xc0 == 0xc0 => return Some(at + 2),
             length => at += usize::from(length) + 1,
@@ -172,17 +172,20 @@ mod tests {
     #[test]
     fn answers_are_read_with_aliases_and_pointers() {
         let query = query("web").unwrap();
-        let mut answer = query.clone();
-        (answer[2], answer[7]) = (0x81, 2);
-        answer.extend_from_slice(&[0xc0, 12, 0, 5, 0, 1, 0, 0, 0, 9, 0, 3, 1, b'x', 0]);
-        answer.extend_from_slice(&[1, b'x', 0, 0, 1, 0, 1, 0, 0, 0, 9, 0, 4, 10, 0, 0, 7]);
-        let found = read_answer(&query, &answer).unwrap().unwrap();
+        let mut response = query.clone();
+        (response[2], response[7]) = (0x81, 2);
+        response.extend_from_slice(&[0xc0, 12, 0, 5, 0, 1, 0, 0, 0, 9, 0, 3, 1, b'x', 0]);
+        response.extend_from_slice(&[1, b'x', 0, 0, 1, 0, 1, 0, 0, 0, 9, 0, 4, 10, 0, 0, 7]);
+        let found = read_answer(&query, &response).unwrap().unwrap();
         assert_eq!(found, [IpAddr::from([10, 0, 0, 7])]);
-        answer[3] = 3;
-        assert_eq!(read_answer(&query, &answer), Some(None));
-        answer[3] = 0;
-        for length in 0..answer.len() {
-            assert!(read_answer(&query, &answer[..length]).is_none(), "{length}");
+        response[3] = 3;
+        assert_eq!(read_answer(&query, &response), Some(None));
+        response[3] = 0;
+        for length in 0..response.len() {
+            assert!(
+                read_answer(&query, &response[..length]).is_none(),
+                "{length}"
+            );
         }
     }
 

@@ -24,7 +24,7 @@ pub fn get(url: &str) -> Result<Vec<u8>, String> {
     let mut reason = format!("{host} has no address");
     for address in dns::resolve(host)? {
         match ask(SocketAddr::new(address, port), authority, path) {
-            Ok(answer) => return body(url, answer),
+            Ok(response) => return body(url, response),
             Err(error) => reason = format!("request to {address} port {port} failed: {error}"),
         }
     }
@@ -50,18 +50,18 @@ fn ask(address: SocketAddr, authority: &str, path: &str) -> std::io::Result<Vec<
     stream.set_write_timeout(Some(IO_TIMEOUT))?;
     let request = format!("GET {path} HTTP/1.0\r\nhost: {authority}\r\n\r\n");
     stream.write_all(request.as_bytes())?;
-    let mut answer = Vec::new();
-    stream.take(MAX_RESPONSE).read_to_end(&mut answer)?;
-    Ok(answer)
+    let mut response = Vec::new();
+    stream.take(MAX_RESPONSE).read_to_end(&mut response)?;
+    Ok(response)
 }
 
-fn body(url: &str, mut answer: Vec<u8>) -> Result<Vec<u8>, String> {
-    let end = answer
+fn body(url: &str, mut response: Vec<u8>) -> Result<Vec<u8>, String> {
+    let end = response
         .windows(4)
         .position(|window| window == b"\r\n\r\n")
         .ok_or_else(|| format!("{url} did not send an HTTP response"))?;
-    let body = answer.split_off(end + 4);
-    let head = String::from_utf8_lossy(&answer);
+    let body = response.split_off(end + 4);
+    let head = String::from_utf8_lossy(&response);
     let status = head.lines().next().unwrap_or_default();
     match status.split(' ').nth(1) {
         Some(code) if code.starts_with('2') => Ok(body),
@@ -79,7 +79,7 @@ mod tests {
     use super::host_and_port;
 
     #[test]
-    fn authorities_are_taken_apart() {
+    fn authorities_are_parsed() {
         assert_eq!(host_and_port("web"), Ok(("web", 80)));
         assert_eq!(host_and_port("web:8080"), Ok(("web", 8080)));
         assert_eq!(host_and_port("[fd00::1]:81"), Ok(("fd00::1", 81)));

@@ -40,12 +40,12 @@ impl Server {
             threads: AtomicUsize::new(1),
             idle: AtomicUsize::new(0),
         };
-        server.say(&format!("listening on port {port}\n"));
+        server.log(&format!("listening on port {port}\n"));
         server
     }
 
     /// Logs a line. Ignores write errors, so that serving continues without a reader.
-    fn say(&self, line: &str) {
+    fn log(&self, line: &str) {
         let mut log = self.log.lock().unwrap_or_else(PoisonError::into_inner);
         let _ = log.write_all(line.as_bytes());
     }
@@ -112,7 +112,7 @@ fn serve_connection(server: &Server, stream: &TcpStream, client: SocketAddr) -> 
         output.write_all(answer(server, client, &request).as_bytes())?;
         // A path may contain terminal escape sequences.
         let (address, asked) = (client.ip().to_canonical(), request.line.escape_debug());
-        server.say(&format!("{address} {asked}\n"));
+        server.log(&format!("{address} {asked}\n"));
         if !request.keep {
             break;
         }
@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn its_log_tells_the_start_and_each_request() {
+    fn the_log_shows_the_start_and_each_request() {
         let (log, reader) = UnixStream::pair().unwrap();
         reader
             .set_read_timeout(Some(Duration::from_secs(10)))
@@ -218,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn it_says_who_it_is_and_who_asked() {
+    fn the_response_names_the_server_and_the_client() {
         let address = start();
         let body = crate::request::get(&format!("http://{address}/who")).unwrap();
         let body = String::from_utf8(body).unwrap();
@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn silent_connections_keep_nobody_waiting() {
+    fn silent_connections_block_no_others() {
         let address = start();
         let silent: Vec<_> = (0..50)
             .map(|_| TcpStream::connect(address).unwrap())

@@ -15,23 +15,23 @@ fn whole(blob: &[u8]) -> Option<Vec<u8>> {
     Some(blob.to_vec())
 }
 
-fn load(place: &TestStore, archive: &[u8]) -> Result<Vec<Loaded>, ImageError> {
-    place.store.load(&mut &*archive)
+fn load(fixture: &TestStore, archive: &[u8]) -> Result<Vec<Loaded>, ImageError> {
+    fixture.store.load(&mut &*archive)
 }
 
 #[test]
 fn an_oci_archive_is_loaded_with_its_name_and_digest() {
     let sample = Sample::new(&[layer(), layer()]);
     for archive in [sample.oci_archive(whole), gzip(&sample.oci_archive(whole))] {
-        let place = TestStore::new();
-        let loaded = load(&place, &archive).unwrap();
+        let fixture = TestStore::new();
+        let loaded = load(&fixture, &archive).unwrap();
         assert_eq!(loaded.len(), 1);
         assert_eq!(loaded[0].names, ["app:1"]);
         assert_eq!(loaded[0].digest, sample.digest());
         let bytes: usize = sample.blobs().iter().map(|blob| blob.len()).sum();
         // The same layer twice counts twice, as in its manifest.
         assert_eq!(loaded[0].size, u64::try_from(bytes).unwrap());
-        assert!(place.list("tmp").is_empty());
+        assert!(fixture.list("tmp").is_empty());
     }
 }
 
@@ -89,11 +89,11 @@ fn images_that_docker_saved_by_their_ids_are_all_loaded() {
     for blob in samples.iter().flat_map(Sample::blobs) {
         tar = tar.file(&path(blob), blob);
     }
-    let place = TestStore::new();
-    let loaded = load(&place, &tar.done()).unwrap();
+    let fixture = TestStore::new();
+    let loaded = load(&fixture, &tar.done()).unwrap();
     let content = loaded.iter().map(|image| {
-        let held = place.store.image(&image.digest).unwrap();
-        std::fs::read_to_string(held.layers[0].join("bin/app")).unwrap()
+        let stored = fixture.store.image(&image.digest).unwrap();
+        std::fs::read_to_string(stored.layers[0].join("bin/app")).unwrap()
     });
     assert_eq!(content.collect::<Vec<_>>(), ["one", "two"]);
 }
@@ -113,7 +113,7 @@ fn a_forged_configuration_is_refused() {
 fn a_blob_with_another_content_is_refused() {
     let sample = Sample::new(&[layer()]);
     for spoiled in 0..3 {
-        let place = TestStore::new();
+        let fixture = TestStore::new();
         let archive = sample.oci_archive(|blob| {
             let mut body = blob.to_vec();
             if sample.blobs()[spoiled] == blob {
@@ -121,12 +121,12 @@ fn a_blob_with_another_content_is_refused() {
             }
             Some(body)
         });
-        let refused = load(&place, &archive).unwrap_err();
+        let refused = load(&fixture, &archive).unwrap_err();
         assert!(
             matches!(refused, ImageError::WrongDigest { .. }),
             "{refused}"
         );
-        assert!(place.store.images().is_empty());
+        assert!(fixture.store.images().is_empty());
     }
 }
 
@@ -154,16 +154,16 @@ fn a_layer_with_another_diff_id_is_refused() {
         )
         .into_bytes();
     sample.config = other.config;
-    let place = TestStore::new();
-    let refused = load(&place, &sample.oci_archive(whole))
+    let fixture = TestStore::new();
+    let refused = load(&fixture, &sample.oci_archive(whole))
         .unwrap_err()
         .to_string();
     assert!(refused.contains("unpacked layer"), "{refused}");
-    assert!(place.list("layers").is_empty() && place.store.images().is_empty());
+    assert!(fixture.list("layers").is_empty() && fixture.store.images().is_empty());
 }
 
 #[test]
-fn what_holds_no_image_says_what_to_do() {
+fn an_archive_without_an_image_is_refused_with_a_hint() {
     for (archive, expected) in [
         (b"#!/bin/sh\n".to_vec(), "not a tar archive"),
         (Vec::new(), "empty"),
@@ -217,10 +217,10 @@ fn a_root_file_system_is_imported() {
         two.store.import(&mut squeezed.as_slice(), &config).unwrap(),
         loaded
     );
-    let held = one.store.image(&loaded.digest).unwrap();
-    assert_eq!(held.config, config);
+    let stored = one.store.image(&loaded.digest).unwrap();
+    assert_eq!(stored.config, config);
     assert_eq!(
-        std::fs::read(held.layers[0].join("bin/app")).unwrap(),
+        std::fs::read(stored.layers[0].join("bin/app")).unwrap(),
         b"app"
     );
     let manifest = one.store.document(&loaded.digest).unwrap();
@@ -229,14 +229,14 @@ fn a_root_file_system_is_imported() {
 
 #[test]
 fn a_broken_import_leaves_nothing() {
-    let place = TestStore::new();
+    let fixture = TestStore::new();
     let squeezed = gzip(&Tar::new().file("a", &[3; 100_000]).done());
     let cut = &squeezed[..squeezed.len() / 2];
-    place
+    fixture
         .store
         .import(&mut &*cut, &ImageConfig::default())
         .unwrap_err();
     for part in ["tmp", "layers", "blobs/sha256", "images"] {
-        assert!(place.list(part).is_empty(), "{part}");
+        assert!(fixture.list(part).is_empty(), "{part}");
     }
 }

@@ -82,7 +82,7 @@ pub(super) fn record_sync(
     match what {
         SyncScope::Bytes(file) => disk.bytes_last(file),
         SyncScope::Entries => disk.entries_last(path.strip_prefix(root).unwrap().to_owned()),
-        SyncScope::Everything => disk.everything_lasts(),
+        SyncScope::Everything => disk.sync_all(),
     }
     if disk.shape() != had {
         disk.keep_lasting();
@@ -124,7 +124,7 @@ pub(super) struct Disk {
     /// Durable entries of each store directory, with their inodes and whether they are directories.
     entries: BTreeMap<PathBuf, BTreeMap<OsString, (u64, bool)>>,
     /// Expectations: from this step on, an image is complete, absent, or (`None`) either.
-    told: Vec<(usize, Digest, Option<bool>)>,
+    recorded: Vec<(usize, Digest, Option<bool>)>,
 }
 
 impl Disk {
@@ -136,7 +136,7 @@ impl Disk {
             files: BTreeMap::new(),
             trees: BTreeMap::new(),
             entries: BTreeMap::new(),
-            told: Vec::new(),
+            recorded: Vec::new(),
         }
     }
 
@@ -235,7 +235,7 @@ impl Disk {
         self.entries.insert(below, entries.collect());
     }
 
-    fn everything_lasts(&mut self) {
+    fn sync_all(&mut self) {
         for path in walk(&self.root) {
             if fs::symlink_metadata(&path).unwrap().is_file() {
                 self.bytes_last(&File::open(&path).unwrap());
@@ -246,13 +246,13 @@ impl Disk {
             for entry in fs::read_dir(self.root.join(below)).unwrap() {
                 let path = entry.unwrap().path();
                 if path.is_dir() && !is_own(path.strip_prefix(&self.root).unwrap()) {
-                    self.tree_lasts(&path);
+                    self.sync_tree(&path);
                 }
             }
         }
     }
 
-    fn tree_lasts(&mut self, path: &Path) {
+    fn sync_tree(&mut self, path: &Path) {
         let open = File::open(path).unwrap();
         let inode = open.metadata().unwrap().ino();
         // A committed layer is immutable.
@@ -296,12 +296,15 @@ pub(super) struct WatchedStore {
 
 impl WatchedStore {
     /// Watches a store whose current content counts as durable.
-    pub(super) fn new(place: TestStore) -> Self {
+    pub(super) fn new(fixture: TestStore) -> Self {
         let copies = tempfile::tempdir().unwrap();
-        let mut disk = Disk::new(place.directory.path(), copies.path());
-        disk.everything_lasts();
+        let mut disk = Disk::new(fixture.directory.path(), copies.path());
+        disk.sync_all();
         watched().insert(disk.root.clone(), disk);
-        Self { place, copies }
+        Self {
+            place: fixture,
+            copies,
+        }
     }
 
     /// Watches a new store on an empty disk.
@@ -315,10 +318,10 @@ impl WatchedStore {
     }
 
     /// Records that a caller was told that an image is complete or absent; `None` means that this is about to change.
-    pub(super) fn tell(&self, image: Digest, is_here: Option<bool>) {
+    pub(super) fn record(&self, image: Digest, is_here: Option<bool>) {
         let mut watched = watched();
         let disk = watched.get_mut(self.place.directory.path()).unwrap();
-        disk.told.push((disk.steps.len(), image, is_here));
+        disk.recorded.push((disk.steps.len(), image, is_here));
         disk.keep_lasting();
     }
 
@@ -338,7 +341,7 @@ impl WatchedStore {
                 assert_eq!(digest_of(&bytes.unwrap()).hex(), blob, "{step}");
             }
             let mut told = BTreeMap::new();
-            for (from, image, is_here) in &disk.told {
+            for (from, image, is_here) in &disk.recorded {
                 if *from <= step.number {
                     told.insert(*image, *is_here);
                 }

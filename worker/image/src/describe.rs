@@ -36,32 +36,32 @@ pub struct DiskUse {
 
 impl Store {
     /// Returns an image in the format of Docker's `image inspect`.
-    pub fn inspect(&self, held: &StoredImage) -> Result<Value, ImageError> {
-        let (config, _) = self.config_of(held)?;
+    pub fn inspect(&self, stored: &StoredImage) -> Result<Value, ImageError> {
+        let (config, _) = self.config_of(stored)?;
         let mut config: Value = serde_json::from_slice(&config)
             .map_err(|error| malformed("the configuration", error))?;
         let mut take = |name: &str| config.get_mut(name).map_or(Value::Null, Value::take);
         Ok(json!({
-            "Id": held.digest.to_string(),
-            "RepoTags": self.names_of(&held.digest),
-            "RepoDigests": repo_digests(&self.names_of(&held.digest), held.digest),
+            "Id": stored.digest.to_string(),
+            "RepoTags": self.names_of(&stored.digest),
+            "RepoDigests": repo_digests(&self.names_of(&stored.digest), stored.digest),
             "Created": take("created"),
             "Author": take("author"),
             "Architecture": take("architecture"),
             "Variant": take("variant"),
             "Os": take("os"),
-            "Size": held.size,
+            "Size": stored.size,
             "Config": take("config"),
             "RootFS": {
                 "Type": "layers",
-                "Layers": held.parts.iter().map(|(_, id)| id.to_string()).collect::<Vec<_>>(),
+                "Layers": stored.parts.iter().map(|(_, id)| id.to_string()).collect::<Vec<_>>(),
             },
         }))
     }
 
     /// Returns an image's build history, newest step first.
-    pub fn history(&self, held: &StoredImage) -> Result<Vec<Step>, ImageError> {
-        let (config, layers) = self.config_of(held)?;
+    pub fn history(&self, stored: &StoredImage) -> Result<Vec<Step>, ImageError> {
+        let (config, layers) = self.config_of(stored)?;
         let config: Value = serde_json::from_slice(&config)
             .map_err(|error| malformed("the configuration", error))?;
         let mut sizes = layers.layers.iter().map(|layer| layer.size);
@@ -102,8 +102,8 @@ impl Store {
     }
 
     /// Returns `(created, os, architecture)` from the image's configuration.
-    pub fn origin(&self, held: &StoredImage) -> Result<(String, String, String), ImageError> {
-        let (config, _) = self.config_of(held)?;
+    pub fn origin(&self, stored: &StoredImage) -> Result<(String, String, String), ImageError> {
+        let (config, _) = self.config_of(stored)?;
         let config: Value = serde_json::from_slice(&config)
             .map_err(|error| malformed("the configuration", error))?;
         let text = |name: &str| {
@@ -145,11 +145,11 @@ impl Store {
     }
 
     /// An image's configuration, and its manifest.
-    fn config_of(&self, held: &StoredImage) -> Result<(Vec<u8>, Manifest), ImageError> {
-        let mut bytes = self.document(&held.digest)?;
+    fn config_of(&self, stored: &StoredImage) -> Result<(Vec<u8>, Manifest), ImageError> {
+        let mut bytes = self.document(&stored.digest)?;
         if manifest::is_index(&bytes)? {
             let index = manifest::read_index("the index", &bytes)?;
-            let chosen = manifest::choose(&held.digest.to_string(), &index)?;
+            let chosen = manifest::choose(&stored.digest.to_string(), &index)?;
             bytes = self.document(&manifest::digest_of(chosen)?)?;
         }
         let manifest = Manifest::read(&bytes)?;

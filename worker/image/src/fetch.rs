@@ -58,7 +58,7 @@ pub trait Source: Send + Sync {
     fn blob(
         &self,
         image: Digest,
-        wanted: ContentRef,
+        content: ContentRef,
         offset: u64,
     ) -> BoxFuture<'_, io::Result<BlobStream>>;
 }
@@ -103,7 +103,7 @@ impl Store {
         if let Some(held) = self.image(&image) {
             return Ok(held);
         }
-        let _alone = self.locks().take(image).await;
+        let _guard = self.locks().take(image).await;
         if let Some(held) = self.image(&image) {
             return Ok(held);
         }
@@ -198,7 +198,7 @@ impl Store {
         for layer in layers {
             // A cancelled download releases its lock quickly; a concurrent fetch of the same layer is left alone.
             let digest = layer.blob.digest;
-            let Ok(_alone) = timeout(RELEASE_TIMEOUT, self.locks().take(digest)).await else {
+            let Ok(_guard) = timeout(RELEASE_TIMEOUT, self.locks().take(digest)).await else {
                 continue;
             };
             let path = self.partial_path(&digest);
@@ -215,16 +215,16 @@ impl Store {
         &self,
         source: &dyn Source,
         image: Digest,
-        wanted: ContentRef,
+        content: ContentRef,
     ) -> Result<Vec<u8>, ImageError> {
-        let digest = wanted.digest();
+        let digest = content.digest();
         if self.has_blob(&digest) {
             let store = self.clone();
             return blocking("read a blob", move || store.document(&digest)).await;
         }
-        let (mut bytes, mut patience) = (Vec::new(), RetryBudget::new());
-        while let Err(error) = read_document(source, image, wanted, &mut bytes).await {
-            wait_to_retry(digest, &mut patience, error).await?;
+        let (mut bytes, mut budget) = (Vec::new(), RetryBudget::new());
+        while let Err(error) = read_document(source, image, content, &mut bytes).await {
+            wait_to_retry(digest, &mut budget, error).await?;
             bytes.clear();
         }
         blob::expect(
@@ -260,20 +260,20 @@ impl Store {
         layer: LayerPart,
         progress: &Progress,
     ) -> Result<LayerState, ImageError> {
-        let alone = self.locks().take(layer.blob.digest).await;
+        let guard = self.locks().take(layer.blob.digest).await;
         // Take the slot after the lock, so that a slot holder never waits for a task that needs a slot.
         let mut turn = self.turns().next().await;
         let (store, blob) = (self.clone(), layer.blob.digest);
         if self.has_blob(&blob) {
             let unpack = move || {
-                let _alone = alone;
+                let _guard = guard;
                 store.unpack_layer(&blob, &layer.diff_id)
             };
             blocking("unpack a layer", unpack).await?;
             return Ok(LayerState::Present);
         }
-        let mut pour = StreamingUnpack::start(store, layer, alone).await?;
-        let mut patience = RetryBudget::new();
+        let mut pour = StreamingUnpack::start(store, layer, guard).await?;
+        let mut budget = RetryBudget::new();
         loop {
             let before = pour.offset();
             match download_once(source, image, layer.blob, &mut pour, &mut turn, progress).await {
@@ -282,9 +282,9 @@ impl Store {
                 Err(TransferStop::There(error)) => {
                     // Any progress resets the retry budget.
                     if pour.offset() > before {
-                        patience = RetryBudget::new();
+                        budget = RetryBudget::new();
                     }
-                    wait_to_retry(blob, &mut patience, error).await?;
+                    wait_to_retry(blob, &mut budget, error).await?;
                 }
             }
         }
@@ -316,25 +316,25 @@ async fn download_once(
     source: &dyn Source,
     image: Digest,
     blob: Part,
-    pour: &mut StreamingUnpack,
+    unpack: &mut StreamingUnpack,
     turn: &mut DownloadSlot<'_>,
     progress: &Progress,
 ) -> Result<(), TransferStop> {
-    if pour.offset() == blob.size {
+    if unpack.offset() == blob.size {
         return Ok(());
     }
     let wanted = ContentRef::Blob(blob.digest);
-    let asked = source.blob(image, wanted, pour.offset()).await;
-    let mut stream = asked.map_err(TransferStop::There)?;
+    let response = source.blob(image, wanted, unpack.offset()).await;
+    let mut stream = response.map_err(TransferStop::There)?;
     while let Some(chunk) = stream.next().await {
         let chunk = chunk.map_err(TransferStop::There)?;
-        pour.add(chunk).await.map_err(|()| TransferStop::Here)?;
-        progress.set(blob.digest, LayerState::Fetching(pour.offset()));
-        if pour.offset() < blob.size && turn.is_over(pour.offset(), Instant::now()) {
+        unpack.add(chunk).await.map_err(|()| TransferStop::Here)?;
+        progress.set(blob.digest, LayerState::Fetching(unpack.offset()));
+        if unpack.offset() < blob.size && turn.is_over(unpack.offset(), Instant::now()) {
             return Err(TransferStop::Over);
         }
     }
-    if pour.offset() < blob.size {
+    if unpack.offset() < blob.size {
         return Err(TransferStop::There(io::ErrorKind::UnexpectedEof.into()));
     }
     Ok(())
@@ -343,10 +343,10 @@ async fn download_once(
 async fn read_document(
     source: &dyn Source,
     image: Digest,
-    wanted: ContentRef,
+    content: ContentRef,
     bytes: &mut Vec<u8>,
 ) -> Result<(), io::Error> {
-    let mut stream = source.blob(image, wanted, 0).await?;
+    let mut stream = source.blob(image, content, 0).await?;
     while let Some(chunk) = stream.next().await {
         bytes.extend_from_slice(&chunk?);
         if u64::try_from(bytes.len()).is_ok_and(|length| length > MAX_DOCUMENT) {
@@ -359,10 +359,10 @@ async fn read_document(
 /// Waits before the next attempt, or gives up.
 async fn wait_to_retry(
     digest: Digest,
-    patience: &mut RetryBudget,
+    budget: &mut RetryBudget,
     source: io::Error,
 ) -> Result<(), ImageError> {
-    if !patience.lasts(retry::again(&source)).await {
+    if !budget.wait_to_retry(retry::again(&source)).await {
         let what = digest.to_string();
         return Err(ImageError::Fetch { what, source });
     }

@@ -27,7 +27,7 @@ pub(super) struct Peer {
     /// The peer stops responding after this many requests.
     answers: Mutex<usize>,
     /// Offsets that were asked for.
-    asked: Mutex<Vec<(Digest, u64)>>,
+    requests: Mutex<Vec<(Digest, u64)>>,
 }
 
 impl Peer {
@@ -49,11 +49,11 @@ impl Source for Peer {
     fn blob(
         &self,
         _: Digest,
-        wanted: ContentRef,
+        content: ContentRef,
         offset: u64,
     ) -> BoxFuture<'_, io::Result<BlobStream>> {
-        let digest = wanted.digest();
-        self.asked.lock().unwrap().push((digest, offset));
+        let digest = content.digest();
+        self.requests.lock().unwrap().push((digest, offset));
         async move {
             {
                 let mut answers = self.answers.lock().unwrap();
@@ -104,13 +104,13 @@ async fn an_image_is_fetched_whole() {
         std::fs::read(held.layers[2].join("file")).unwrap(),
         noise(2, 20_000)
     );
-    let asked = peer.asked.lock().unwrap().len();
+    let requests = peer.requests.lock().unwrap().len();
     assert_eq!(
-        asked, 5,
+        requests, 5,
         "manifest, configuration and each of three layers once"
     );
     place.store.fetch(&peer, sample.digest()).await.unwrap();
-    assert_eq!(peer.asked.lock().unwrap().len(), asked);
+    assert_eq!(peer.requests.lock().unwrap().len(), requests);
 }
 
 #[tokio::test]
@@ -126,7 +126,7 @@ async fn layers_with_a_wide_window_are_fetched_and_unpacked_too() {
             noise(seed, 20_000)
         );
     }
-    assert_eq!(peer.asked.lock().unwrap().len(), 6, "each part once");
+    assert_eq!(peer.requests.lock().unwrap().len(), 6, "each part once");
     // The same from blobs that are here.
     place.store.remove(&sample.digest()).unwrap();
     let archive = sample.oci_archive(|blob| Some(blob.to_vec()));
@@ -135,7 +135,7 @@ async fn layers_with_a_wide_window_are_fetched_and_unpacked_too() {
 }
 
 #[tokio::test]
-async fn two_who_ask_at_once_fetch_once() {
+async fn concurrent_requests_fetch_once() {
     let (place, sample) = (TestStore::new(), sample());
     let peer = Peer::with(&sample);
     let (one, two) = futures_util::join!(
@@ -143,11 +143,11 @@ async fn two_who_ask_at_once_fetch_once() {
         place.store.fetch(&peer, sample.digest())
     );
     assert_eq!(one.unwrap(), two.unwrap());
-    assert_eq!(peer.asked.lock().unwrap().len(), 5);
+    assert_eq!(peer.requests.lock().unwrap().len(), 5);
 }
 
 #[tokio::test]
-async fn who_waits_for_the_disk_does_not_hold_up_the_runtime() {
+async fn waiting_for_the_disk_does_not_block_the_runtime() {
     let (place, sample) = (TestStore::new(), sample());
     let peer = Peer::with(&sample);
     let (store, (tell, told)) = (place.store.clone(), mpsc::channel());
@@ -167,13 +167,16 @@ async fn who_waits_for_the_disk_does_not_hold_up_the_runtime() {
 }
 
 #[tokio::test]
-async fn a_broken_stream_goes_on_where_it_broke() {
+async fn a_broken_stream_continues_where_it_broke() {
     let (place, sample) = (TestStore::new(), sample());
     let mut peer = Peer::with(&sample);
     (peer.break_after, peer.breaks) = (5000, Mutex::new(3));
     place.store.fetch(&peer, sample.digest()).await.unwrap();
-    let asked = peer.asked.lock().unwrap().clone();
-    assert!(asked.iter().any(|(_, offset)| *offset == 5000), "{asked:?}");
+    let requests = peer.requests.lock().unwrap().clone();
+    assert!(
+        requests.iter().any(|(_, offset)| *offset == 5000),
+        "{requests:?}"
+    );
 }
 
 /// Gives documents as they are, and layers byte by byte.
@@ -183,12 +186,12 @@ impl Source for SlowPeer {
     fn blob(
         &self,
         image: Digest,
-        wanted: ContentRef,
+        content: ContentRef,
         offset: u64,
     ) -> BoxFuture<'_, io::Result<BlobStream>> {
         async move {
-            let whole = self.0.blob(image, wanted, offset).await?;
-            if self.0.blobs[&wanted.digest()].len() < 10_000 {
+            let whole = self.0.blob(image, content, offset).await?;
+            if self.0.blobs[&content.digest()].len() < 10_000 {
                 return Ok(whole);
             }
             let bytes = whole.flat_map(|chunk| {
@@ -206,7 +209,7 @@ impl Source for SlowPeer {
 }
 
 #[tokio::test]
-async fn a_dripping_registry_holds_up_nobody_else() {
+async fn a_slow_registry_blocks_no_other_fetch() {
     let directory = tempfile::tempdir().unwrap();
     let turns = DownloadSlots::lasting(Duration::from_millis(100));
     let store = Store::open_with(directory.path(), turns).unwrap();
@@ -237,7 +240,7 @@ async fn a_dripping_registry_holds_up_nobody_else() {
 }
 
 #[tokio::test]
-async fn a_fetch_that_was_given_up_goes_on_after_a_restart() {
+async fn a_fetch_that_was_given_up_continues_after_a_restart() {
     let (place, sample) = (TestStore::new(), sample());
     let mut peer = Peer::with(&sample);
     (peer.break_after, peer.breaks) = (5000, Mutex::new(100));
@@ -249,28 +252,35 @@ async fn a_fetch_that_was_given_up_goes_on_after_a_restart() {
     assert!(!place.list("partial").is_empty());
     let whole = Peer::with(&sample);
     place.store.fetch(&whole, sample.digest()).await.unwrap();
-    let asked = whole.asked.lock().unwrap().clone();
-    assert!(asked.iter().any(|(_, offset)| *offset > 0), "{asked:?}");
+    let requests = whole.requests.lock().unwrap().clone();
+    assert!(
+        requests.iter().any(|(_, offset)| *offset > 0),
+        "{requests:?}"
+    );
     assert!(place.list("partial").is_empty());
 }
 
 #[tokio::test]
-async fn a_lying_source_is_found_out() {
+async fn a_source_with_wrong_content_is_detected() {
     let sample = sample();
     for blob in sample.blobs() {
-        let place = TestStore::new();
+        let fixture = TestStore::new();
         let mut peer = Peer::with(&sample);
         let content = peer.blobs.get_mut(&digest_of(blob)).unwrap();
         let last = content.len() - 1;
         content[last] ^= 1;
-        let refused = place.store.fetch(&peer, sample.digest()).await.unwrap_err();
+        let refused = fixture
+            .store
+            .fetch(&peer, sample.digest())
+            .await
+            .unwrap_err();
         assert!(
             matches!(refused, ImageError::WrongDigest { .. }),
             "{refused}"
         );
-        assert!(place.store.image(&sample.digest()).is_none());
+        assert!(fixture.store.image(&sample.digest()).is_none());
         let honest = Peer::with(&sample);
-        place.store.fetch(&honest, sample.digest()).await.unwrap();
+        fixture.store.fetch(&honest, sample.digest()).await.unwrap();
     }
 }
 
@@ -287,7 +297,7 @@ async fn more_bytes_than_announced_are_refused() {
 }
 
 #[tokio::test]
-async fn a_leftover_that_is_wrong_is_fetched_anew() {
+async fn a_leftover_that_is_wrong_is_fetched_again() {
     let (place, sample) = (TestStore::new(), sample());
     let first = digest_of(&sample.layers[0]);
     std::fs::write(place.store.partial_path(&first), b"not its beginning").unwrap();
@@ -307,17 +317,17 @@ fn forged(change: impl FnOnce(&mut Value)) -> Sample {
 
 /// Fetches what a hostile source gives by a digest that is right; gives why it is refused.
 async fn refused(sample: &Sample) -> String {
-    let place = TestStore::new();
+    let fixture = TestStore::new();
     let hostile = Peer::with(sample);
-    let fetched = place.store.fetch(&hostile, sample.digest()).await;
+    let fetched = fixture.store.fetch(&hostile, sample.digest()).await;
     let error = skep_proto::error::with_causes(&fetched.unwrap_err());
-    assert!(place.store.image(&sample.digest()).is_none(), "{error}");
+    assert!(fixture.store.image(&sample.digest()).is_none(), "{error}");
     // Nothing of it is in the way of the honest image, which has the same layers.
     let honest = self::sample();
     let whole = Peer::with(&honest);
-    place.store.fetch(&whole, honest.digest()).await.unwrap();
-    assert!(place.list("partial").is_empty(), "{error}");
-    assert!(place.list("tmp").is_empty(), "{error}");
+    fixture.store.fetch(&whole, honest.digest()).await.unwrap();
+    assert!(fixture.list("partial").is_empty(), "{error}");
+    assert!(fixture.list("tmp").is_empty(), "{error}");
     error
 }
 
@@ -365,7 +375,7 @@ async fn a_size_that_is_not_the_contents_is_refused() {
 }
 
 #[tokio::test]
-async fn an_index_that_lies_of_its_manifest_is_refused() {
+async fn an_index_that_misdescribes_its_manifest_is_refused() {
     let inner = sample();
     let entry = |size: usize, digest: Digest| {
         json!({"schemaVersion": 2, "manifests": [{
@@ -377,15 +387,15 @@ async fn an_index_that_lies_of_its_manifest_is_refused() {
     let wrong = entry(inner.manifest.len() + 1, inner.digest()).to_string();
     let nested = entry(wrong.len(), digest_of(wrong.as_bytes())).to_string();
     for (index, words) in [(&wrong, "the manifest sha256:"), (&nested, "another index")] {
-        let place = TestStore::new();
+        let fixture = TestStore::new();
         let mut peer = Peer::with(&inner);
         for document in [&wrong, &nested] {
             let document = document.clone().into_bytes();
             peer.blobs.insert(digest_of(&document), document);
         }
         let asked = digest_of(index.as_bytes());
-        let error = place.store.fetch(&peer, asked).await.unwrap_err();
+        let error = fixture.store.fetch(&peer, asked).await.unwrap_err();
         assert!(error.to_string().contains(words), "{error}");
-        assert!(place.store.image(&asked).is_none());
+        assert!(fixture.store.image(&asked).is_none());
     }
 }

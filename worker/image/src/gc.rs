@@ -416,7 +416,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_collection_takes_what_nothing_needs_and_that_alone() {
+    fn garbage_collection_removes_only_unused_data() {
         let root = tempfile::tempdir().unwrap();
         let store = Store::open(root.path()).unwrap();
         let names = (0..100_u32).map(|number| format!("{number:064x}"));

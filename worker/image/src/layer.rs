@@ -128,7 +128,7 @@ impl Store {
 
     /// Unpacks a blob that needs a large zstd window, one at a time per node, as it may use 128 MiB.
     pub(super) fn unpack_wide(&self, blob: &Digest, diff_id: &Digest) -> Result<(), ImageError> {
-        let _alone = self.wide();
+        let _guard = self.wide();
         self.unpack_within(Window::Wide, blob, diff_id)
     }
 

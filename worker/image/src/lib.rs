@@ -54,7 +54,7 @@ mod crash_tests;
 #[cfg(test)]
 mod fetch_tests;
 #[cfg(test)]
-mod room_tests;
+mod full_disk_tests;
 #[cfg(test)]
 mod samples;
 #[cfg(test)]

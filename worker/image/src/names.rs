@@ -74,7 +74,7 @@ impl Store {
             digest: digest.to_string(),
         };
         let bytes = serde_json::to_vec(&record).map_err(|error| malformed("a name", error))?;
-        let _alone = self.naming();
+        let _guard = self.naming();
         files::write_atomic(&self.scratch(), &self.name_path(name), &bytes)?;
         self.by_name().insert(name.to_owned(), digest);
         Ok(())
@@ -99,7 +99,7 @@ impl Store {
 
     /// Removes a name and returns whether it existed. Blocks.
     pub fn forget_name(&self, name: &str) -> Result<bool, ImageError> {
-        let _alone = self.naming();
+        let _guard = self.naming();
         remove_file(&self.name_path(name))?;
         Ok(self.by_name().remove(name).is_some())
     }

@@ -39,7 +39,7 @@ impl RetryBudget {
     }
 
     /// Waits before the next attempt. Returns false if no attempt is left.
-    pub(super) async fn lasts(&mut self, again: RetryHint) -> bool {
+    pub(super) async fn wait_to_retry(&mut self, again: RetryHint) -> bool {
         let pause = self.pause(again, Instant::now(), rand::random_range(0.5..1.0));
         if let Some(pause) = pause {
             tokio::time::sleep(pause).await;
@@ -58,7 +58,7 @@ impl RetryBudget {
             RetryHint::Never => return None,
             RetryHint::Soon => own,
             // Add jitter, or all clients throttled together would retry together.
-            RetryHint::After(asked) => asked.saturating_add(own),
+            RetryHint::After(retry_after) => retry_after.saturating_add(own),
         };
         let begins = now.checked_add(pause)?;
         self.attempts += 1;
@@ -91,8 +91,8 @@ pub fn again(error: &io::Error) -> RetryHint {
         | io::ErrorKind::NotFound
         | io::ErrorKind::HostUnreachable => RetryHint::Never,
         _ => {
-            let said = error.get_ref().and_then(|inner| inner.downcast_ref());
-            said.map_or(RetryHint::Soon, |failed: &HintedError| failed.again)
+            let cause = error.get_ref().and_then(|inner| inner.downcast_ref());
+            cause.map_or(RetryHint::Soon, |failed: &HintedError| failed.again)
         }
     }
 }
@@ -103,9 +103,9 @@ mod tests {
 
     /// Pauses after failures that all say the same, each as long as it may be.
     fn pauses(again: RetryHint) -> Vec<Duration> {
-        let (mut patience, mut now) = (RetryBudget::new(), Instant::now());
+        let (mut budget, mut now) = (RetryBudget::new(), Instant::now());
         let next = || {
-            let pause = patience.pause(again, now, 1.0)?;
+            let pause = budget.pause(again, now, 1.0)?;
             now += pause;
             Some(pause)
         };
@@ -120,12 +120,15 @@ mod tests {
     }
 
     #[test]
-    fn who_says_when_is_obeyed_within_bounds() {
-        let asked = Duration::from_secs(9);
-        let obeyed = pauses(RetryHint::After(asked));
-        assert!(obeyed.iter().all(|pause| *pause >= asked), "{obeyed:?}");
-        let total: Duration = obeyed.iter().sum();
-        assert!(obeyed.len() > 1 && total <= RETRY_TIMEOUT, "{obeyed:?}");
+    fn retry_after_is_honored_within_limits() {
+        let retry_after = Duration::from_secs(9);
+        let hinted = pauses(RetryHint::After(retry_after));
+        assert!(
+            hinted.iter().all(|pause| *pause >= retry_after),
+            "{hinted:?}"
+        );
+        let total: Duration = hinted.iter().sum();
+        assert!(hinted.len() > 1 && total <= RETRY_TIMEOUT, "{hinted:?}");
         assert!(
             pauses(RetryHint::After(RETRY_TIMEOUT)).is_empty(),
             "too late"
@@ -134,9 +137,9 @@ mod tests {
 
     #[test]
     fn no_attempt_begins_too_late() {
-        let (mut patience, now) = (RetryBudget::new(), Instant::now());
+        let (mut budget, now) = (RetryBudget::new(), Instant::now());
         assert_eq!(
-            patience.pause(RetryHint::Soon, now + RETRY_TIMEOUT, 0.5),
+            budget.pause(RetryHint::Soon, now + RETRY_TIMEOUT, 0.5),
             None
         );
     }

@@ -49,7 +49,7 @@ impl DownloadSlots {
         let place = if let Ok(place) = self.free.try_acquire() {
             Some(place)
         } else {
-            let _wish = WaitGuard::new(&self.wanted);
+            let _guard = WaitGuard::new(&self.wanted);
             // The semaphore is never closed.
             self.free.acquire().await.ok()
         };
@@ -93,12 +93,12 @@ impl DownloadSlot<'_> {
     /// another layer is waiting.
     pub(super) fn is_over(&mut self, offset: u64, now: Instant) -> bool {
         let (since, before) = *self.since.get_or_insert((now, offset));
-        let (lasted, came) = (now.duration_since(since), offset.saturating_sub(before));
+        let (elapsed, came) = (now.duration_since(since), offset.saturating_sub(before));
         if came == 0 {
             // The download has just started, or a registry without range support is resending stored data.
             self.since = Some((now, offset));
-        } else if lasted >= self.turns.span {
-            self.slow = u128::from(came) * 1000 < u128::from(MIN_RATE) * lasted.as_millis();
+        } else if elapsed >= self.turns.span {
+            self.slow = u128::from(came) * 1000 < u128::from(MIN_RATE) * elapsed.as_millis();
             self.since = Some((now, offset));
         }
         self.slow && self.turns.wanted.swap(false, Ordering::Relaxed)
@@ -114,7 +114,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn one_that_is_slow_gives_way_for_each_that_waits() {
+    async fn a_slow_download_yields_to_each_waiter() {
         let turns = DownloadSlots::default();
         let mut taken = Vec::new();
         for _ in 0..LAYERS_PER_NODE {

@@ -21,9 +21,13 @@ fn two_layers() -> Sample {
     Sample::new(&low_and_high())
 }
 
-fn load(place: &TestStore, sample: &Sample) -> Loaded {
+fn load(fixture: &TestStore, sample: &Sample) -> Loaded {
     let archive = sample.oci_archive(|blob| Some(blob.to_vec()));
-    place.store.load(&mut archive.as_slice()).unwrap().remove(0)
+    fixture
+        .store
+        .load(&mut archive.as_slice())
+        .unwrap()
+        .remove(0)
 }
 
 #[test]
@@ -31,16 +35,16 @@ fn an_image_is_there_again_after_a_restart() {
     let place = TestStore::new();
     let loaded = load(&place, &two_layers());
     let place = place.reopen();
-    let held = place.store.image(&loaded.digest).unwrap();
-    assert_eq!((held.layers.len(), held.size), (2, loaded.size));
+    let stored = place.store.image(&loaded.digest).unwrap();
+    assert_eq!((stored.layers.len(), stored.size), (2, loaded.size));
     assert_eq!(
-        (&*held.config.user, &held.config.cmd),
+        (&*stored.config.user, &stored.config.cmd),
         ("7", &vec!["/bin/app".to_owned()])
     );
 }
 
 #[test]
-fn a_left_over_that_cannot_go_keeps_nobody_from_starting() {
+fn an_unremovable_leftover_does_not_block_startup() {
     let place = TestStore::new();
     let left = place.path("tmp/left");
     fs::create_dir(&left).unwrap();
@@ -57,10 +61,10 @@ fn an_image_that_lost_a_part_is_not_held() {
     for part in ["layers", "blobs/sha256"] {
         let place = TestStore::new();
         let loaded = load(&place, &two_layers());
-        let held = place.store.image(&loaded.digest).unwrap();
-        let (blob, _) = held.parts[0];
+        let stored = place.store.image(&loaded.digest).unwrap();
+        let (blob, _) = stored.parts[0];
         match part {
-            "layers" => fs::remove_dir_all(&held.layers[1]).unwrap(),
+            "layers" => fs::remove_dir_all(&stored.layers[1]).unwrap(),
             _ => fs::remove_file(place.store.blob_path(&blob)).unwrap(),
         }
         let place = place.reopen();
@@ -73,14 +77,14 @@ fn an_image_that_lost_a_part_is_not_held() {
 #[test]
 fn layers_of_a_running_task_stay_when_its_image_lost_a_part() {
     let place = TestStore::new();
-    let held = place.store.image(&load(&place, &two_layers()).digest);
-    let (held, task) = (held.unwrap(), TaskId::new(1));
-    let rootfs = place.store.prepare_rootfs(task, &held.digest).unwrap();
+    let stored = place.store.image(&load(&place, &two_layers()).digest);
+    let (stored, task) = (stored.unwrap(), TaskId::new(1));
+    let rootfs = place.store.prepare_rootfs(task, &stored.digest).unwrap();
     let are_there = || rootfs.lower.iter().all(|layer| layer.is_dir());
-    let (blob, _) = held.parts[0];
+    let (blob, _) = stored.parts[0];
     fs::remove_file(place.store.blob_path(&blob)).unwrap();
     let place = place.reopen();
-    assert!(place.store.image(&held.digest).is_none());
+    assert!(place.store.image(&stored.digest).is_none());
     assert!(are_there(), "after a restart");
     place.store.collect().unwrap();
     assert!(are_there(), "after a collection");
@@ -91,7 +95,7 @@ fn layers_of_a_running_task_stay_when_its_image_lost_a_part() {
 }
 
 #[test]
-fn what_a_crash_left_is_swept() {
+fn crash_leftovers_are_swept() {
     let place = TestStore::new();
     fs::create_dir_all(place.path("tmp/half/layer")).unwrap();
     fs::write(place.path("tmp/blob"), b"half").unwrap();
@@ -103,20 +107,22 @@ fn what_a_crash_left_is_swept() {
 
 #[test]
 fn a_second_daemon_is_refused() {
-    let place = TestStore::new();
-    let refused = Store::open(place.directory.path()).unwrap_err().to_string();
+    let fixture = TestStore::new();
+    let refused = Store::open(fixture.directory.path())
+        .unwrap_err()
+        .to_string();
     assert!(refused.contains("--data-root"), "{refused}");
 }
 
 #[test]
 fn layers_lie_over_each_other() {
-    let place = TestStore::new();
+    let fixture = TestStore::new();
     let [low, high] = low_and_high();
     // Of steps that changed nothing, as many images have them.
     let [first, middle, last] = [(); 3].map(|()| Tar::new().done());
-    let loaded = load(&place, &Sample::new(&[first, low, middle, high, last]));
+    let loaded = load(&fixture, &Sample::new(&[first, low, middle, high, last]));
     let task = TaskId::new(7);
-    let rootfs = place.store.prepare_rootfs(task, &loaded.digest).unwrap();
+    let rootfs = fixture.store.prepare_rootfs(task, &loaded.digest).unwrap();
     let lower: Vec<_> = rootfs
         .lower
         .iter()
@@ -166,9 +172,9 @@ fn an_image_is_in_use_until_its_last_task_is_released() {
 
 #[test]
 fn an_absent_image_has_no_rootfs() {
-    let place = TestStore::new();
+    let fixture = TestStore::new();
     let digest = two_layers().digest();
-    let refused = place
+    let refused = fixture
         .store
         .prepare_rootfs(TaskId::new(1), &digest)
         .unwrap_err();
@@ -188,63 +194,66 @@ fn the_built_in_image_has_the_same_digest_everywhere() {
         two.store.make_built_in(b"other").unwrap().digest,
         first.digest
     );
-    let held = one.store.image(&first.digest).unwrap();
-    assert_eq!(held.config.entrypoint, ["/hello"]);
-    assert_eq!(fs::read(held.layers[0].join("hello")).unwrap(), b"program");
+    let stored = one.store.image(&first.digest).unwrap();
+    assert_eq!(stored.config.entrypoint, ["/hello"]);
+    assert_eq!(
+        fs::read(stored.layers[0].join("hello")).unwrap(),
+        b"program"
+    );
 }
 
 #[test]
 fn a_damaged_file_deletes_nothing_and_putting_it_back_restores_the_image() {
-    let mut place = TestStore::new();
-    let image = load(&place, &two_layers()).digest;
-    place.store.set_name("app:1", image).unwrap();
-    let files = |place: &TestStore| {
+    let mut fixture = TestStore::new();
+    let image = load(&fixture, &two_layers()).digest;
+    fixture.store.set_name("app:1", image).unwrap();
+    let files = |fixture: &TestStore| {
         let parts = ["blobs/sha256", "images", "kept", "names", "layers"];
         let all = parts.map(|part| {
-            place
+            fixture
                 .list(part)
                 .into_iter()
                 .map(move |name| format!("{part}/{name}"))
         });
         all.into_iter().flatten().collect::<Vec<_>>()
     };
-    let all = files(&place);
+    let all = files(&fixture);
     for file in all.iter().filter(|it| !it.starts_with("layers")) {
-        let path = place.path(file);
+        let path = fixture.path(file);
         let bytes = fs::read(&path).unwrap();
         for left in [None, Some(0), Some(bytes.len() / 2)] {
             match left {
                 None => fs::remove_file(&path).unwrap(),
                 Some(length) => fs::write(&path, &bytes[..length]).unwrap(),
             }
-            place = place.reopen();
-            place.store.collect().unwrap();
-            let held = place.store.image(&image).is_some();
-            assert_eq!(held, !file.starts_with("blobs"), "{file} {left:?}");
+            fixture = fixture.reopen();
+            fixture.store.collect().unwrap();
+            let stored = fixture.store.image(&image).is_some();
+            assert_eq!(stored, !file.starts_with("blobs"), "{file} {left:?}");
             fs::write(&path, &bytes).unwrap();
-            assert_eq!(files(&place), all, "{file} {left:?}");
-            place = place.reopen();
-            assert_eq!(place.store.named("app:1"), Some(image), "{file} {left:?}");
+            assert_eq!(files(&fixture), all, "{file} {left:?}");
+            fixture = fixture.reopen();
+            assert_eq!(fixture.store.named("app:1"), Some(image), "{file} {left:?}");
         }
     }
 }
 
 #[test]
 fn an_unnamed_image_survives_the_loss_of_its_record_or_its_marker() {
-    let mut place = TestStore::new();
-    let image = load(&place, &two_layers()).digest;
-    for name in place.store.names_of(&image) {
-        place.store.forget_name(&name).unwrap();
+    let mut fixture = TestStore::new();
+    let image = load(&fixture, &two_layers()).digest;
+    for name in fixture.store.names_of(&image) {
+        fixture.store.forget_name(&name).unwrap();
     }
     for part in ["images", "kept", "images"] {
-        fs::remove_dir_all(place.path(part)).unwrap();
-        place = place.reopen();
-        assert!(place.store.image(&image).is_some(), "{part}");
+        fs::remove_dir_all(fixture.path(part)).unwrap();
+        fixture = fixture.reopen();
+        assert!(fixture.store.image(&image).is_some(), "{part}");
     }
-    place.store.remove(&image).unwrap();
+    fixture.store.remove(&image).unwrap();
     // As after a removal by release 0.1.0.
-    place.store.mark_kept(&image);
-    place = place.reopen();
-    assert_eq!(place.store.images(), []);
-    assert_eq!(place.list("kept"), [""; 0]);
+    fixture.store.mark_kept(&image);
+    fixture = fixture.reopen();
+    assert_eq!(fixture.store.images(), []);
+    assert_eq!(fixture.list("kept"), [""; 0]);
 }

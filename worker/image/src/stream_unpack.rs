@@ -39,21 +39,21 @@ enum Chunk {
 #[derive(Debug)]
 struct ChunkBuffer {
     chunks: mpsc::Sender<Chunk>,
-    room: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
 }
 
 impl ChunkBuffer {
     fn new() -> (Self, mpsc::Receiver<Chunk>) {
         let (chunks, receiver) = mpsc::channel(BUFFER_CHUNKS);
-        let room = Arc::new(Semaphore::new(BUFFER_BYTES));
-        (Self { chunks, room }, receiver)
+        let permits = Arc::new(Semaphore::new(BUFFER_BYTES));
+        (Self { chunks, permits }, receiver)
     }
 
     /// Waits for buffer space and queues the bytes. Fails if the receiver is gone.
     async fn add(&self, bytes: Bytes) -> Result<(), ()> {
         let takes = u32::try_from(bytes.len().min(BUFFER_BYTES)).map_err(|_| ())?;
-        let room = Arc::clone(&self.room).acquire_many_owned(takes).await;
-        let chunk = Chunk::Bytes(bytes, room.map_err(|_| ())?);
+        let permit = Arc::clone(&self.permits).acquire_many_owned(takes).await;
+        let chunk = Chunk::Bytes(bytes, permit.map_err(|_| ())?);
         self.chunks.send(chunk).await.map_err(|_| ())
     }
 }
@@ -65,24 +65,24 @@ impl StreamingUnpack {
     pub(super) async fn start(
         store: Store,
         layer: LayerPart,
-        alone: OwnedMutexGuard<()>,
+        guard: OwnedMutexGuard<()>,
     ) -> Result<Self, ImageError> {
         let (ahead, receiver) = ChunkBuffer::new();
-        let (tell, told) = oneshot::channel();
+        let (sender, rx) = oneshot::channel();
         let thread = tokio::task::spawn_blocking(move || {
-            let _alone = alone;
+            let _guard = guard;
             let sink = Sink::open(&store, layer);
             let sink = sink.and_then(|mut sink| sink.resume().map(|()| sink));
             match sink {
                 Ok(sink) => {
                     // The receiver is gone if the fetch was dropped; then no chunk arrives either.
-                    let _ = tell.send(sink.size);
+                    let _ = sender.send(sink.size);
                     sink.drain(&store, receiver)
                 }
                 Err(error) => Err(error),
             }
         });
-        match told.await {
+        match rx.await {
             Ok(offset) => Ok(Self {
                 ahead,
                 thread,
@@ -192,7 +192,7 @@ impl Sink {
         while let Some(chunk) = chunks.blocking_recv() {
             match chunk {
                 Chunk::End => return self.commit(store),
-                Chunk::Bytes(bytes, _room) => self.add(&bytes)?,
+                Chunk::Bytes(bytes, _permit) => self.add(&bytes)?,
             }
         }
         Ok(())
@@ -261,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_ahead_of_the_disk_is_bounded_in_bytes() {
+    fn buffered_data_is_bounded_in_bytes() {
         for (length, expected) in [
             (100 << 10, 10),
             (256 << 10, 4),
@@ -275,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_disk_has_taken_makes_room() {
+    fn written_data_frees_buffer_space() {
         let (ahead, mut receiver) = ChunkBuffer::new();
         assert_eq!(filled(&ahead, BUFFER_BYTES / 4), 4);
         drop(receiver.try_recv().unwrap());
@@ -283,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn who_adds_to_a_disk_that_has_failed_is_told() {
+    fn a_write_after_a_disk_failure_returns_the_error() {
         let (ahead, receiver) = ChunkBuffer::new();
         assert_eq!(filled(&ahead, BUFFER_BYTES), 1);
         drop(receiver);

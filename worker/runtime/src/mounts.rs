@@ -108,18 +108,18 @@ fn bind(mount: &Mount, options: &Options, target: CString) -> Result<Step, Mount
         target: mount.destination().clone(),
         reason: error.to_string(),
     })?;
-    let asked = options.propagation != 0;
+    let requested = options.propagation != 0;
     Ok(Step::Bind {
         source: text(&source)?,
         below: options.below.as_ref().map(text).transpose()?,
         recursive: options.recursive,
         attributes: options.attributes,
-        propagation: if asked {
+        propagation: if requested {
             options.propagation
         } else {
             libc::MS_PRIVATE
         },
-        propagation_recursive: if asked {
+        propagation_recursive: if requested {
             options.propagation_recursive
         } else {
             options.recursive

@@ -14,7 +14,7 @@ fn mount(kind: &str, source: &str, target: &str, options: &str) -> Mount {
 }
 
 #[test]
-fn options_are_told_apart_by_whom_they_are_for() {
+fn options_are_split_by_their_consumer() {
     let words: Vec<_> = "nosuid,ro,mode=1777,size=64m,ro,exec,nonsense"
         .split(',')
         .map(str::to_owned)

@@ -114,15 +114,15 @@ impl Runtime {
     pub async fn create(&self, bundle: &Bundle) -> Result<Container, RuntimeError> {
         let (inner, bundle) = (Arc::clone(&self.0), bundle.clone());
         let id = bundle.id.clone();
-        let (tell, told) = oneshot::channel();
+        let (sender, receiver) = oneshot::channel();
         tokio::spawn(async move {
-            if let Err(Ok(unwanted)) = tell.send(inner.create(bundle).await)
+            if let Err(Ok(unwanted)) = sender.send(inner.create(bundle).await)
                 && let Err(error) = unwanted.delete().await
             {
                 tracing::warn!(container.id = unwanted.id(), %error, "cannot remove a container whose creation was cancelled");
             }
         });
-        told.await.unwrap_or_else(|_| Err(shutdown_error(id)))
+        receiver.await.unwrap_or_else(|_| Err(shutdown_error(id)))
     }
 
     /// Finds what a former daemon left and reconnects to it, ordered by id.
@@ -214,8 +214,8 @@ impl Inner {
     fn prepare(&self, bundle: &Bundle) -> Result<Prepared, RuntimeError> {
         let id = &bundle.id;
         check_id(id)?;
-        let place = ContainerPaths::new(&self.paths.exec_root, &self.paths.state_root, id);
-        place.make().map_err(|source| match source.kind() {
+        let paths = ContainerPaths::new(&self.paths.exec_root, &self.paths.state_root, id);
+        paths.make().map_err(|source| match source.kind() {
             io::ErrorKind::AlreadyExists => RuntimeError::Exists(id.clone()),
             _ => RuntimeError::Files {
                 act: "create the directories of",
@@ -223,12 +223,12 @@ impl Inner {
                 source,
             },
         })?;
-        self.fill(bundle, place.clone()).inspect_err(|_| {
-            let _ = place.clear();
+        self.fill(bundle, paths.clone()).inspect_err(|_| {
+            let _ = paths.clear();
         })
     }
 
-    fn fill(&self, bundle: &Bundle, place: ContainerPaths) -> Result<Prepared, RuntimeError> {
+    fn fill(&self, bundle: &Bundle, paths: ContainerPaths) -> Result<Prepared, RuntimeError> {
         let id = &bundle.id;
         let limits = launch::limits(&bundle.spec);
         let group = self
@@ -250,18 +250,18 @@ impl Inner {
             logless: bundle.log.is_none(),
             mounts: Mounted::of(bundle.spec.mounts().as_deref().unwrap_or_default()),
             stop_grace: Some(bundle.stop_grace),
-            anchors: (std::iter::once(&place.lasting).chain(&bundle.writes_to))
+            anchors: (std::iter::once(&paths.lasting).chain(&bundle.writes_to))
                 .filter_map(|path| Anchor::of(path))
                 .collect(),
         };
-        let started = place
+        let started = paths
             .write(&record)
             .map_err(|source| RuntimeError::Files {
                 act: "write the record of",
                 id: id.clone(),
                 source,
             })
-            .and_then(|()| self.plan(bundle, &place, &record))
+            .and_then(|()| self.plan(bundle, &paths, &record))
             .and_then(|plan| {
                 let spawned = self
                     .launcher
@@ -272,7 +272,7 @@ impl Inner {
         match started {
             Ok((plan, supervisor, stream)) => Ok(Prepared {
                 record,
-                place,
+                place: paths,
                 plan,
                 supervisor,
                 stream,
@@ -287,7 +287,7 @@ impl Inner {
     fn plan(
         &self,
         bundle: &Bundle,
-        place: &ContainerPaths,
+        paths: &ContainerPaths,
         record: &Record,
     ) -> Result<LaunchPlan, RuntimeError> {
         let filter = self.filter(bundle).map_err(|source| RuntimeError::Plan {
@@ -296,7 +296,7 @@ impl Inner {
         })?;
         let own = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
         let around = launch::PlanInputs {
-            place,
+            place: paths,
             group: &record.group,
             supervisor_files: self.cgroups.supervisor_files(&own),
             visible_hierarchies: &self.cgroups.visible(),
@@ -326,32 +326,32 @@ impl Inner {
 }
 
 /// Reconnects to a container's supervisor, or reads the exit status that it left.
-async fn reconnect(record: Record, place: ContainerPaths) -> Container {
-    let (record, place) = (Arc::new(record), Arc::new(place));
+async fn reconnect(record: Record, paths: ContainerPaths) -> Container {
+    let (record, paths) = (Arc::new(record), Arc::new(paths));
     let past = |exit: &Exit| {
         let ended = Ended::new(exit, record.memory_limit);
-        Container::past(Arc::clone(&record), Arc::clone(&place), ended)
+        Container::past(Arc::clone(&record), Arc::clone(&paths), ended)
     };
-    if let Some(exit) = read_exit(&place.ended()) {
+    if let Some(exit) = read_exit(&paths.ended()) {
         return past(&exit);
     }
-    let asked = async {
-        let mut connection = Connection::open(&place.socket()).await?;
+    let call = async {
+        let mut connection = Connection::open(&paths.socket()).await?;
         let reply = connection.ask(&Request::State, CREATE_TIMEOUT).await?;
         Ok::<_, ShimError>((connection, reply))
     };
-    match asked.await {
+    match call.await {
         Ok((connection, Reply::State(Stage::Created { pid } | Stage::Running { pid }))) => {
-            return Container::attach(record, place, (pid, None), connection);
+            return Container::attach(record, paths, (pid, None), connection);
         }
         // The supervisor could not write the exit status to disk, so it waited to report it and has now exited.
         Ok((_, Reply::Ended(exit))) => {
-            container::write_exit(&place.ended(), &exit);
+            container::write_exit(&paths.ended(), &exit);
             return past(&exit);
         }
         _ => {}
     }
-    if let Some(exit) = read_exit(&place.ended()) {
+    if let Some(exit) = read_exit(&paths.ended()) {
         return past(&exit);
     }
     let exit = lost("the container's supervisor is gone; it was killed or the machine restarted");
@@ -361,7 +361,7 @@ async fn reconnect(record: Record, place: ContainerPaths) -> Container {
     if let Err(error) = record.group.kill(CREATE_TIMEOUT).await {
         tracing::warn!(container.id = %record.id, %error, "cannot kill an orphaned container");
     }
-    container::write_exit(&place.ended(), &exit);
+    container::write_exit(&paths.ended(), &exit);
     past(&exit)
 }
 

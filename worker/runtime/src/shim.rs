@@ -183,7 +183,7 @@ impl Connection {
         };
         match tokio::time::timeout(within, exchange).await {
             Ok(Ok(Reply::Refused(why))) => Err(ShimError::Refused(why)),
-            Ok(answer) => answer,
+            Ok(response) => response,
             Err(_) => Err(ShimError::Late(within)),
         }
     }

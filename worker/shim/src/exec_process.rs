@@ -109,8 +109,8 @@ impl ExecProcess {
         let report = self.report.take()?;
         let mut bytes = [0; report::LENGTH];
         let count = kernel::read(report.as_fd(), &mut bytes).unwrap_or(0);
-        let said = bytes.get(..count).and_then(report::read);
-        Some(if let Some(Report::Fault { act, step, errno }) = said {
+        let reported = bytes.get(..count).and_then(report::read);
+        Some(if let Some(Report::Fault { act, step, errno }) = reported {
             self.failed = true;
             Reply::Failed(report::explain(&[], &self.program, (act, step, errno)))
         } else {

@@ -112,7 +112,7 @@ fn files_are_bounded_in_size_and_number() {
 }
 
 #[test]
-fn a_log_goes_on_where_no_file_can_be_made_and_is_bounded_again_once_one_can() {
+fn a_log_continues_where_no_file_can_be_made_and_is_bounded_again_once_one_can() {
     // A file system that takes three files besides its root.
     let context = mount::begin(c"tmpfs").unwrap();
     mount::configure(context.as_fd(), c"nr_inodes", Some(c"4")).unwrap();

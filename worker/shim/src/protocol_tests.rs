@@ -96,7 +96,7 @@ fn endless_frame_is_refused_before_it_is_read() {
 }
 
 #[test]
-fn damaged_note_is_no_note() {
+fn a_damaged_state_record_is_rejected() {
     assert_eq!(decode_state(&[]), None);
     assert_eq!(decode_state(&[9, 9, 9]), None);
 }

@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn every_act_has_words() {
+    fn every_action_has_a_description() {
         for act in 0..=Operation::Exec as u8 {
             let spoken = act == Operation::Exec as u8 || act == Operation::WorkingDirectory as u8;
             assert!(spoken || words(act) != "an unknown act", "act {act}");

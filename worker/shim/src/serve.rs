@@ -45,7 +45,7 @@ struct Supervisor {
     connections: Vec<Connection>,
     /// The number of the most recent connection.
     last_number: u64,
-    further: Vec<ExecProcess>,
+    execs: Vec<ExecProcess>,
     stage: Stage,
     starting: bool,
     failure: Option<Failure>,
@@ -65,7 +65,7 @@ struct Ready {
     report: bool,
     connections: Vec<bool>,
     /// For each exec process: whether it has exited, and whether its report is readable.
-    further: Vec<(bool, bool)>,
+    execs: Vec<(bool, bool)>,
 }
 
 /// Serves requests until the container has exited.
@@ -76,7 +76,7 @@ pub fn serve(container: Container, mut first: UnixStream) -> ExitCode {
         container,
         connections: Vec::new(),
         last_number: 0,
-        further: Vec::new(),
+        execs: Vec::new(),
         stage: Stage::Created { pid },
         starting: false,
         failure: None,
@@ -165,10 +165,10 @@ impl Supervisor {
                 .map(|known| wait::watch(known.stream.as_fd())),
         );
         let programs = watches.len();
-        watches.extend(self.further.iter().flat_map(ExecProcess::watches));
+        watches.extend(self.execs.iter().flat_map(ExecProcess::watches));
         wait::poll(&mut watches, -1)?;
         let woken = |index: usize| watches.get(index).is_some_and(|watch| watch.revents != 0);
-        let further = (programs..watches.len()).step_by(2);
+        let execs = (programs..watches.len()).step_by(2);
         Ok(Ready {
             listener: woken(0),
             first_process: woken(1),
@@ -176,7 +176,7 @@ impl Supervisor {
             errors: woken(3),
             report: woken(4),
             connections: (5..programs).map(woken).collect(),
-            further: further.map(|at| (woken(at), woken(at + 1))).collect(),
+            execs: execs.map(|at| (woken(at), woken(at + 1))).collect(),
         })
     }
 
@@ -191,14 +191,14 @@ impl Supervisor {
             self.copy(Stream::Errors);
         }
         // Iterate backwards, so that a removal moves no entry that is still to be visited.
-        for index in (0..ready.further.len()).rev() {
-            self.follow(index, ready.further[index]);
+        for index in (0..ready.execs.len()).rev() {
+            self.follow(index, ready.execs[index]);
         }
         for index in (0..ready.connections.len()).rev() {
             if ready.connections[index] && !self.listen_to(index) {
                 let gone = self.connections.swap_remove(index).number;
                 let its = |one: &&mut ExecProcess| one.connection == Some(gone);
-                self.further
+                self.execs
                     .iter_mut()
                     .filter(its)
                     .for_each(ExecProcess::let_go);
@@ -245,8 +245,8 @@ impl Supervisor {
         self.starting = false;
         let mut bytes = [0; report::LENGTH];
         let count = kernel::read(report.as_fd(), &mut bytes).unwrap_or(0);
-        let said = bytes.get(..count).and_then(report::read);
-        let reply = if let Some(Report::Fault { act, step, errno }) = said {
+        let reported = bytes.get(..count).and_then(report::read);
+        let reply = if let Some(Report::Fault { act, step, errno }) = reported {
             let failure = report::explain(
                 &self.container.plan.steps,
                 &self.container.plan.program,
@@ -390,27 +390,23 @@ impl Supervisor {
             connection.number,
             std::mem::take(&mut connection.descriptors),
         );
-        if self
-            .further
-            .iter()
-            .any(|one| one.connection == Some(number))
-        {
+        if self.execs.iter().any(|one| one.connection == Some(number)) {
             return Err("this connection already has an exec process".into());
         }
-        if self.further.len() >= exec_process::MAX_EXEC_PROCESSES {
+        if self.execs.len() >= exec_process::MAX_EXEC_PROCESSES {
             let limit = exec_process::MAX_EXEC_PROCESSES;
             return Err(format!(
                 "the container already has the maximum of {limit} exec processes"
             ));
         }
-        let begun = ExecProcess::begin(&self.container, exec, descriptors, number)?;
-        self.further.push(begun);
+        let spawned = ExecProcess::begin(&self.container, exec, descriptors, number)?;
+        self.execs.push(spawned);
         Ok(())
     }
 
     fn signal(&self, index: usize, signal: i32) -> Reply {
         let number = self.connections.get(index).map(|known| known.number);
-        let found = self.further.iter().find(|one| one.connection == number);
+        let found = self.execs.iter().find(|one| one.connection == number);
         match found.map(|one| one.signal(signal)) {
             Some(Ok(())) => Reply::Done,
             Some(Err(errno)) => Reply::Refused(io::Error::from_raw_os_error(errno.0).to_string()),
@@ -420,17 +416,17 @@ impl Supervisor {
 
     /// Handles the start or exit of an exec process and notifies its connection.
     fn follow(&mut self, index: usize, (ended, reported): (bool, bool)) {
-        let Some(further) = self.further.get_mut(index) else {
+        let Some(execs) = self.execs.get_mut(index) else {
             return;
         };
         let mut replies = Vec::new();
         if ended || reported {
-            replies.extend(further.learn_start());
+            replies.extend(execs.learn_start());
         }
-        let connection = further.connection;
+        let connection = execs.connection;
         if ended {
-            replies.extend(further.learn_end());
-            self.further.swap_remove(index);
+            replies.extend(execs.learn_end());
+            self.execs.swap_remove(index);
         }
         let its = |known: &&mut Connection| Some(known.number) == connection;
         if let Some(known) = self.connections.iter_mut().find(its) {

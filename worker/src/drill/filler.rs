@@ -110,38 +110,38 @@ mod tests {
     }
 
     #[test]
-    fn a_file_system_of_its_own_is_filled_down_to_the_reserve_and_given_back() {
-        let place = tempfile::tempdir().unwrap();
-        let path = place.path().to_owned();
+    fn a_file_system_of_its_own_is_filled_down_to_the_reserve_and_released() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().to_owned();
         // In a mount namespace of its own, which goes with the thread.
         let filled = std::thread::spawn(move || filled(&path));
         filled.join().unwrap();
     }
 
-    fn filled(place: &Path) {
+    fn filled(path: &Path) {
         use nix::mount::{MsFlags, mount};
         nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNS).unwrap();
         let private = MsFlags::MS_REC | MsFlags::MS_PRIVATE;
         mount(None::<&str>, "/", None::<&str>, private, None::<&str>).unwrap();
         let (kind, size) = (Some("tmpfs"), Some("size=16m"));
-        mount(kind, place, kind, MsFlags::empty(), size).unwrap();
+        mount(kind, path, kind, MsFlags::empty(), size).unwrap();
         let free = || {
-            let at = fs::statvfs(place).unwrap();
+            let at = fs::statvfs(path).unwrap();
             at.f_bfree * at.f_frsize
         };
         let before = free();
-        let mut filler = Filler::open(place, fill(1 << 20, false)).unwrap();
+        let mut filler = Filler::open(path, fill(1 << 20, false)).unwrap();
         assert_eq!(free(), before, "nothing is taken yet");
         assert_eq!(filler.fill().unwrap(), Filled::Whole);
         assert!(free() <= (1 << 20) + MIN_CHUNK_BYTES, "{} are free", free());
         assert!(free() >= (1 << 20) - MIN_CHUNK_BYTES, "{} are free", free());
-        assert_eq!(std::fs::read_dir(place).unwrap().count(), 0);
+        assert_eq!(std::fs::read_dir(path).unwrap().count(), 0);
         drop(filler);
         assert_eq!(free(), before);
     }
 
     #[test]
-    fn the_system_itself_is_not_filled_unless_somebody_allowed_it() {
+    fn the_root_file_system_is_not_filled_unless_allowed() {
         let refused = Filler::open(Path::new(SYSTEM), fill(0, false));
         let refused = refused.err().unwrap();
         assert!(refused.contains("--allow-shared"), "{refused}");

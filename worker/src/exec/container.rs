@@ -389,8 +389,9 @@ impl<S: Source + 'static> ContainerExec<S> {
     /// Returns a container's health check: its spec's, or else the image's.
     pub async fn health_check(&self, request: &ContainerRequest) -> Option<Check> {
         let digest = self.origins.obtained(request).await.ok();
-        let held = digest.and_then(|digest| self.store.image(&digest));
-        let image = held.and_then(|held| held.config.healthcheck.as_ref().map(HealthCheck::from));
+        let stored = digest.and_then(|digest| self.store.image(&digest));
+        let image =
+            stored.and_then(|stored| stored.config.healthcheck.as_ref().map(HealthCheck::from));
         Check::of(request.spec.health.as_ref(), image.as_ref())
     }
 

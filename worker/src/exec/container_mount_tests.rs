@@ -157,7 +157,7 @@ async fn own_files_lie_on_top_of_mounts_and_leave_nothing_in_them() {
 }
 
 #[tokio::test]
-async fn a_mount_below_a_shared_bind_stays_in_the_container_and_propagation_goes_on() {
+async fn a_mount_below_a_shared_bind_stays_in_the_container_and_propagation_continues() {
     let rig = Rig::new("shared");
     let exec = rig.exec();
     let [media, cache] = ["media", "cache"].map(|name| rig.directory.path().join(name));

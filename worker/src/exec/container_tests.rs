@@ -145,7 +145,7 @@ async fn the_built_in_image_runs_and_leaves_nothing() {
 }
 
 #[tokio::test]
-async fn what_waits_for_its_start_can_be_killed() {
+async fn an_unstarted_container_can_be_killed() {
     let rig = Rig::new("waits");
     let exec = rig.exec();
     let task = hello(&[]);
@@ -159,7 +159,7 @@ async fn what_waits_for_its_start_can_be_killed() {
 }
 
 #[tokio::test]
-async fn what_counts_as_not_started_does_not_run() {
+async fn a_container_that_counts_as_not_started_does_not_run() {
     let rig = Rig::new("late");
     let exec = rig.exec();
     let task = hello(&["sleep", "1000"]);
@@ -294,7 +294,7 @@ async fn a_server_is_found_again_and_ends_at_once_when_asked() {
 }
 
 #[tokio::test]
-async fn what_cannot_be_made_leaves_nothing() {
+async fn a_failed_create_leaves_nothing() {
     let rig = Rig::new("cannot");
     let exec = rig.exec();
     let netns = rig.directory.path().join("no-namespace");
@@ -409,7 +409,7 @@ async fn a_mount_source_that_is_missing_is_named_with_the_node() {
 }
 
 #[tokio::test]
-async fn who_gave_up_on_a_volume_does_not_use_it_once_it_is_there() {
+async fn a_cancelled_task_does_not_use_a_late_volume() {
     let rig = Rig::new("silent");
     let exec = rig.exec();
     let none = BTreeMap::new();

@@ -28,7 +28,7 @@ pub(super) struct ImagePuller<S> {
     store: Store,
     nodes: S,
     registries: Registries,
-    begun: PeerTransfers,
+    transfers: PeerTransfers,
     pub(super) built_in: Digest,
 }
 
@@ -66,34 +66,34 @@ impl PeerTransfers {
 struct FallbackSource<'a> {
     nodes: &'a dyn Source,
     registry: &'a dyn Source,
-    begun: &'a PeerTransfers,
+    transfers: &'a PeerTransfers,
 }
 
 impl Source for FallbackSource<'_> {
     fn blob(
         &self,
         image: Digest,
-        wanted: ContentRef,
+        content: ContentRef,
         offset: u64,
     ) -> BoxFuture<'_, io::Result<BlobStream>> {
         async move {
             let mut refused = None;
-            if self.begun.has(image, wanted.digest()) {
-                match self.registry.blob(image, wanted, offset).await {
+            if self.transfers.has(image, content.digest()) {
+                match self.registry.blob(image, content, offset).await {
                     Ok(stream) => return Ok(stream),
                     Err(error) => refused = Some(error),
                 }
             }
-            let nodes = match self.nodes.blob(image, wanted, offset).await {
+            let nodes = match self.nodes.blob(image, content, offset).await {
                 Ok(stream) => {
-                    self.begun.add(image, wanted.digest());
+                    self.transfers.add(image, content.digest());
                     return Ok(stream);
                 }
                 Err(error) => error,
             };
             let registry = match refused {
                 Some(error) => error,
-                None => match self.registry.blob(image, wanted, offset).await {
+                None => match self.registry.blob(image, content, offset).await {
                     Ok(stream) => return Ok(stream),
                     Err(error) => error,
                 },
@@ -116,7 +116,7 @@ impl<S: Source> ImagePuller<S> {
             store,
             nodes,
             registries,
-            begun: PeerTransfers::default(),
+            transfers: PeerTransfers::default(),
             built_in,
         }
     }
@@ -149,15 +149,15 @@ impl<S: Source> ImagePuller<S> {
     /// on I/O.
     async fn claim(&self, request: &ContainerRequest, image: Digest) -> bool {
         let (store, user) = (self.store.clone(), request.id.to_string());
-        let (tell, told) = oneshot::channel();
+        let (sender, receiver) = oneshot::channel();
         tokio::task::spawn_blocking(move || {
             let claimed = store.claim(&user, &image).is_ok();
             // The caller was cancelled and may already have released the image.
-            if tell.send(claimed).is_err() {
+            if sender.send(claimed).is_err() {
                 store.forget_use(&user);
             }
         });
-        told.await.unwrap_or(false)
+        receiver.await.unwrap_or(false)
     }
 
     async fn used_by(&self, request: &ContainerRequest) -> Option<Digest> {
@@ -195,11 +195,11 @@ impl<S: Source> ImagePuller<S> {
         let both = FallbackSource {
             nodes: &self.nodes,
             registry: &registry,
-            begun: &self.begun,
+            transfers: &self.transfers,
         };
         let fetched = self.store.fetch(&both, digest).await;
         fetched.map_err(|error| failed(&error))?;
-        self.begun.forget(digest);
+        self.transfers.forget(digest);
         self.name(&image.name, digest).await;
         Ok(digest)
     }
@@ -300,18 +300,18 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_a_node_gave_badly_comes_from_the_registry() {
-        let begun = PeerTransfers::default();
+    async fn bad_content_from_a_peer_is_fetched_from_the_registry() {
+        let transfers = PeerTransfers::default();
         let both = FallbackSource {
             nodes: &FakeSource(Some("node")),
             registry: &FakeSource(Some("registry")),
-            begun: &begun,
+            transfers: &transfers,
         };
         assert_eq!(given(&both, 1).await, "node");
         assert_eq!(given(&both, 1).await, "registry");
         assert_eq!(given(&both, 1).await, "registry");
         assert_eq!(given(&both, 2).await, "node");
-        begun.forget(IMAGE);
+        transfers.forget(IMAGE);
         assert_eq!(given(&both, 1).await, "node");
         let alone = FallbackSource {
             registry: &FakeSource(None),
@@ -321,13 +321,13 @@ mod tests {
     }
 
     #[test]
-    fn what_was_begun_is_bounded() {
-        let begun = PeerTransfers::default();
+    fn tracked_transfers_are_bounded() {
+        let transfers = PeerTransfers::default();
         for part in 0..=u8::MAX {
-            begun.add(IMAGE, Digest([part; 32]));
+            transfers.add(IMAGE, Digest([part; 32]));
         }
-        begun.add(Digest([1; 32]), IMAGE);
-        assert!(!begun.has(IMAGE, Digest([0; 32])) && begun.has(IMAGE, Digest([1; 32])));
-        assert_eq!(begun.change(|all| all.len()), MAX_PEER_TRANSFERS);
+        transfers.add(Digest([1; 32]), IMAGE);
+        assert!(!transfers.has(IMAGE, Digest([0; 32])) && transfers.has(IMAGE, Digest([1; 32])));
+        assert_eq!(transfers.change(|all| all.len()), MAX_PEER_TRANSFERS);
     }
 }

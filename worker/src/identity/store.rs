@@ -287,23 +287,26 @@ mod tests {
     #[test]
     fn the_file_keeps_the_old_format_until_it_is_migrated() {
         let directory = tempfile::tempdir().unwrap();
-        let home = IdentityStore::new(directory.path());
-        home.store(&credentials()).unwrap();
-        assert_eq!(fs::read(home.path()).unwrap(), [1, 1, 2, 1, 2, 1, 3, 1, 4]);
-        home.migrate().unwrap();
-        let migrated = fs::read(home.path()).unwrap();
+        let store = IdentityStore::new(directory.path());
+        store.store(&credentials()).unwrap();
+        assert_eq!(fs::read(store.path()).unwrap(), [1, 1, 2, 1, 2, 1, 3, 1, 4]);
+        store.migrate().unwrap();
+        let migrated = fs::read(store.path()).unwrap();
         assert_eq!(migrated[0], TAGGED);
-        let read = home.load().unwrap().unwrap();
+        let read = store.load().unwrap().unwrap();
         assert_eq!(
             (read.chain, read.key, read.root),
             (vec![vec![1, 2]], vec![3], vec![4])
         );
-        home.store(&credentials()).unwrap();
-        assert_eq!(fs::read(home.path()).unwrap(), migrated);
+        store.store(&credentials()).unwrap();
+        assert_eq!(fs::read(store.path()).unwrap(), migrated);
         for length in 0..migrated.len() {
-            fs::write(home.path(), &migrated[..length]).unwrap();
-            let refused = home.load().err().unwrap().to_string();
-            assert!(refused.contains(home.path().to_str().unwrap()), "{refused}");
+            fs::write(store.path(), &migrated[..length]).unwrap();
+            let refused = store.load().err().unwrap().to_string();
+            assert!(
+                refused.contains(store.path().to_str().unwrap()),
+                "{refused}"
+            );
         }
     }
 }

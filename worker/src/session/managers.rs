@@ -21,7 +21,7 @@ impl<E: Exec, K: Kernel> Session<E, K> {
         let nodes = managers.nodes.iter().map(|node| wire::id(node, "nodes"));
         let nodes: Vec<NodeId> = nodes.collect::<Result<_, _>>()?;
         if !nodes.is_empty() {
-            self.told.send_modify(|told| told.nodes = nodes);
+            self.info.send_modify(|info| info.nodes = nodes);
         }
         let addresses = managers.addresses.into_iter().map(SocketAddr::try_from);
         let addresses: Vec<SocketAddr> = addresses.collect::<Result<_, _>>()?;
@@ -29,8 +29,8 @@ impl<E: Exec, K: Kernel> Session<E, K> {
             return Ok(());
         }
         self.managers.clone_from(&addresses);
-        self.told
-            .send_modify(|told| told.managers.clone_from(&addresses));
+        self.info
+            .send_modify(|info| info.managers.clone_from(&addresses));
         self.peers.set(addresses);
         if let Err(error) = self.db.keep_managers(&self.managers).await {
             tracing::warn!(error = %error, "cannot save the list of managers");
@@ -45,7 +45,7 @@ impl<E: Exec, K: Kernel> Session<E, K> {
         {
             tracing::warn!(%error, "the worker database keeps its old format until the next session");
         }
-        self.told
-            .send_if_modified(|told| std::mem::replace(&mut told.feature_level, level) != level);
+        self.info
+            .send_if_modified(|info| std::mem::replace(&mut info.feature_level, level) != level);
     }
 }

@@ -28,13 +28,13 @@ impl<E: Exec, K: Kernel> Session<E, K> {
         let Some(incarnation) = refusal.removed_from() else {
             return;
         };
-        if self.told.borrow().removed {
+        if self.info.borrow().removed {
             return;
         }
         match self.agent.end_all(incarnation).await {
             Ok(()) => {
                 tracing::error!("{REMOVED}");
-                self.told.send_modify(|told| told.removed = true);
+                self.info.send_modify(|info| info.removed = true);
             }
             Err(error) => {
                 tracing::warn!(%error, "this node was removed, but its tasks could not be stopped")

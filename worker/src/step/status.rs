@@ -69,9 +69,9 @@ fn running(local: &Local) -> TaskStatus {
 
 /// A task that was told to stop is shut down, whatever its exit code; one that exited by itself is complete or failed.
 fn ended(local: &Local, ending: &Ending) -> TaskStatus {
-    let told = (local.stopped.is_some() || local.killed) && local.unwell.is_none();
+    let requested = (local.stopped.is_some() || local.killed) && local.unwell.is_none();
     let (state, exit_code) = match ending.cause {
-        Cause::Exited(code) if told => (TaskState::Shutdown, Some(code)),
+        Cause::Exited(code) if requested => (TaskState::Shutdown, Some(code)),
         Cause::Exited(code) if local.unwell.is_some() => (TaskState::Failed, Some(code)),
         Cause::Exited(0) => (TaskState::Complete, Some(0)),
         Cause::Exited(code) => (TaskState::Failed, Some(code)),

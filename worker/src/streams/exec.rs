@@ -54,8 +54,8 @@ pub(super) fn begin(
             Ok(process) => {
                 let started = v1::exec_output::What::Started(v1::ExecNothing {});
                 if plan.streams == Streams::Detached {
-                    tell(&sender, started).await;
-                } else if tell(&sender, started).await {
+                    send_output(&sender, started).await;
+                } else if send_output(&sender, started).await {
                     serve(process, input, &sender).await;
                 }
             }
@@ -66,7 +66,7 @@ pub(super) fn begin(
                 };
                 let reason = with_causes(&error);
                 let failure = v1::ExecFailure { code, reason };
-                tell(&sender, v1::exec_output::What::Failure(failure)).await;
+                send_output(&sender, v1::exec_output::What::Failure(failure)).await;
             }
         }
     });
@@ -106,7 +106,7 @@ fn terminal_size(size: &v1::TerminalSize) -> Result<TerminalSize, Status> {
 }
 
 /// Sends a message. Returns false if the client is gone.
-async fn tell(sender: &Sender, what: v1::exec_output::What) -> bool {
+async fn send_output(sender: &Sender, what: v1::exec_output::What) -> bool {
     let output = v1::ExecOutput { what: Some(what) };
     sender.send(Ok(output)).await.is_ok()
 }
@@ -135,7 +135,7 @@ async fn serve(mut process: Process, input: Streaming<v1::ExecInput>, sender: &S
     tokio::pin!(code);
     let detached = tokio::select! {
         code = &mut code => {
-            tell(sender, What::Exit(v1::ExecExit { code })).await;
+            send_output(sender, What::Exit(v1::ExecExit { code })).await;
             false
         }
         asked = &mut asking => matches!(asked, ClientExit::Detached),
@@ -143,7 +143,7 @@ async fn serve(mut process: Process, input: Streaming<v1::ExecInput>, sender: &S
     };
     if detached {
         // Confirm the detach, so that the client stops waiting for the exit.
-        tell(sender, What::Started(v1::ExecNothing {})).await;
+        send_output(sender, What::Started(v1::ExecNothing {})).await;
         // Further output is discarded without blocking the process: sending fails at once.
         code.await;
     }
@@ -181,7 +181,7 @@ async fn copy(
             patience = patience.saturating_sub(begin.elapsed());
         }
         let bytes = chunk.get(..count).unwrap_or_default().to_vec();
-        tell(sender, what(bytes)).await;
+        send_output(sender, what(bytes)).await;
     }
 }
 
@@ -231,7 +231,7 @@ mod tests {
     use v1::exec_output::What;
 
     #[tokio::test]
-    async fn what_a_program_left_in_its_pipe_reaches_who_reads_slowly() {
+    async fn output_left_in_the_pipe_reaches_a_slow_reader() {
         let (mut pipe, from) = tokio::net::unix::pipe::pipe().unwrap();
         let written: Vec<u8> = (0..=250).cycle().take(60_000).collect();
         pipe.write_all(&written).await.unwrap();

@@ -62,7 +62,7 @@ pub(super) fn send(
     let (sender, receiver) = mpsc::channel(QUEUE_LEN);
     let (container, one) = (container.clone(), readers.one()?);
     let thread = std::thread::Builder::new().name("log reader".into());
-    let begun = thread.spawn(move || {
+    let spawned = thread.spawn(move || {
         let _one = one;
         if let Err(error) = read(&container, range, follow, &sender) {
             let reason = format!("cannot read the log of {}: {error}", container.id());
@@ -70,7 +70,7 @@ pub(super) fn send(
             let _ = sender.blocking_send(Err(Status::internal(reason)));
         }
     });
-    begun.map_err(|error| Status::unavailable(format!("cannot start a thread: {error}")))?;
+    spawned.map_err(|error| Status::unavailable(format!("cannot start a thread: {error}")))?;
     Ok(ResponseStream::new(receiver))
 }
 
@@ -83,11 +83,11 @@ fn read(container: &Container, range: Range, follow: bool, sender: &Sender) -> s
         match reader.read_on()? {
             Next::Records(records) => {
                 for part in records.chunks(RECORDS) {
-                    let answer = v1::ContainerLogs {
+                    let response = v1::ContainerLogs {
                         records: part.iter().map(record).collect(),
                         caught_up: false,
                     };
-                    if sender.blocking_send(Ok(answer)).is_err() {
+                    if sender.blocking_send(Ok(response)).is_err() {
                         return Ok(());
                     }
                 }
@@ -99,11 +99,11 @@ fn read(container: &Container, range: Range, follow: bool, sender: &Sender) -> s
         }
         if !caught_up {
             caught_up = true;
-            let answer = v1::ContainerLogs {
+            let response = v1::ContainerLogs {
                 records: Vec::new(),
                 caught_up,
             };
-            if sender.blocking_send(Ok(answer)).is_err() {
+            if sender.blocking_send(Ok(response)).is_err() {
                 return Ok(());
             }
         }

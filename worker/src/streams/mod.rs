@@ -32,19 +32,19 @@ pub struct StreamServer {
     containers: Containers,
     readers: logs::Readers,
     probes: probes::Probes,
-    told: watch::Receiver<ClusterInfo>,
+    info: watch::Receiver<ClusterInfo>,
     sources: Sources,
 }
 
 impl StreamServer {
-    /// Creates the service for these containers; `told` identifies the managers.
+    /// Creates the service for these containers; `info` identifies the managers.
     pub(crate) fn new(
         containers: Containers,
-        told: watch::Receiver<ClusterInfo>,
+        info: watch::Receiver<ClusterInfo>,
         sources: Sources,
     ) -> Self {
         Self {
-            told,
+            info,
             sources,
             containers,
             readers: logs::Readers::default(),
@@ -63,7 +63,7 @@ impl StreamServer {
             return Ok(());
         }
         let node = channel::required(request, Role::Manager)?.node;
-        if self.told.borrow().manages(node) {
+        if self.info.borrow().manages(node) {
             return Ok(());
         }
         Err(Status::permission_denied(format!(
@@ -177,17 +177,17 @@ impl v1::containers_server::Containers for StreamServer {
         let message = request.into_inner();
         let what = message.what;
         let what = what.ok_or_else(|| Status::invalid_argument("what: the field is missing"))?;
-        let mut answer = v1::ContainerActAnswer::default();
+        let mut response = v1::ContainerActAnswer::default();
         for reference in message.references {
             let done = match self.find(&reference) {
                 Ok(container) => list::act(&container, &what).await,
                 Err(status) => Err(status.message().to_owned()),
             };
             match done {
-                Ok(()) => answer.done.push(reference),
-                Err(reason) => answer.failed.push(format!("{reference}: {reason}")),
+                Ok(()) => response.done.push(reference),
+                Err(reason) => response.failed.push(format!("{reference}: {reason}")),
             }
         }
-        Ok(Response::new(answer))
+        Ok(Response::new(response))
     }
 }

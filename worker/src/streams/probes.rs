@@ -66,10 +66,10 @@ impl Probes {
 }
 
 fn ask(
-    place: ProbeEndpoint,
+    endpoint: ProbeEndpoint,
     pace: ProbeTiming,
     inside: Option<&Container>,
-    told: &ResultSender,
+    sender: &ResultSender,
 ) -> io::Result<()> {
     let gone = || io::Error::other("the probing task has ended");
     if let Some(container) = inside {
@@ -83,9 +83,9 @@ fn ask(
     }
     let ended = async { Some(inside?.wait().await) };
     let tell = async {
-        let mut ends = pin!(place.ask_again_and_again(pace));
+        let mut ends = pin!(endpoint.ask_again_and_again(pace));
         while let Some(end) = ends.next().await
-            && told.send(Ok(end)).await.is_ok()
+            && sender.send(Ok(end)).await.is_ok()
         {}
     };
     let runtime = tokio::runtime::Builder::new_current_thread()
@@ -94,7 +94,7 @@ fn ask(
     runtime.block_on(async {
         tokio::select! {
             () = tell => Ok(()),
-            () = told.closed() => Ok(()),
+            () = sender.closed() => Ok(()),
             Some(_) = ended => Err(gone()),
         }
     })

@@ -39,13 +39,13 @@ pub(super) fn send(
             pace.tick().await;
             let wanted = wanted(&containers, &request.references);
             let looked = tokio::task::spawn_blocking(move || sample(&wanted, last)).await;
-            let Ok((answer, now)) = looked else { return };
+            let Ok((response, now)) = looked else { return };
             last = now;
             // CPU usage is the difference between two samples.
             if std::mem::take(&mut first) {
                 continue;
             }
-            if sender.send(Ok(answer)).await.is_err() || request.once {
+            if sender.send(Ok(response)).await.is_err() || request.once {
                 return;
             }
         }
@@ -67,7 +67,7 @@ fn wanted(containers: &Containers, references: &[String]) -> Vec<Container> {
 }
 
 fn sample(containers: &[Container], last: CpuSamples) -> (v1::ContainerStatsAnswer, CpuSamples) {
-    let (mut now, mut answer) = (CpuSamples::new(), v1::ContainerStatsAnswer::default());
+    let (mut now, mut response) = (CpuSamples::new(), v1::ContainerStatsAnswer::default());
     let machine = machine_memory();
     for container in containers {
         let usage = container.group().usage();
@@ -78,11 +78,11 @@ fn sample(containers: &[Container], last: CpuSamples) -> (v1::ContainerStatsAnsw
             used / at.duration_since(*then).as_secs_f64().max(1e-6) * 100.0
         });
         now.insert(container.id().to_owned(), (usage.cpu, at));
-        answer
+        response
             .containers
             .push(figures(container, &usage, percent, machine));
     }
-    (answer, now)
+    (response, now)
 }
 
 fn figures(container: &Container, usage: &Usage, percent: f64, machine: u64) -> v1::ContainerStats {

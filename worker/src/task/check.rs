@@ -40,7 +40,7 @@ impl<E: Exec, K: Kernel> Driver<E, K> {
             Exited(Exit),
             Ran(Result<RunOutcome, ExecError>),
         }
-        let ended = tokio::select! {
+        let result = tokio::select! {
             biased;
             exit = exec.wait(id) => Ended::Exited(exit),
             is_going = async { self.wanted.wait_for(stop).await.is_err() } => {
@@ -53,7 +53,7 @@ impl<E: Exec, K: Kernel> Driver<E, K> {
             ran = exec.run(id, &plan, check.timeout, MAX_OUTPUT) => Ended::Ran(ran),
         };
         let paused = self.tools.exec.is_paused(self.id).await;
-        match ended {
+        match result {
             Ended::Exited(exit) => self.exited(exit).await,
             // A check cannot run in a paused container, which is not its program's fault. Docker skips it too.
             Ended::Ran(_) if paused => self.pass_over(),
@@ -82,7 +82,7 @@ impl<E: Exec, K: Kernel> Driver<E, K> {
         let was_well = health.is_well();
         self.local.unwell = health.record(outcome(ran, timeout), now);
         let is_well = health.is_well();
-        self.tell_health(Some(test));
+        self.report_health(Some(test));
         if let Some(reason) = &self.local.unwell {
             tracing::info!(task.id = %self.id, reason, "stopping an unhealthy task");
         } else if !was_well && is_well {
@@ -93,7 +93,7 @@ impl<E: Exec, K: Kernel> Driver<E, K> {
     }
 
     /// Publishes the task's health for inspection.
-    pub(super) fn tell_health(&self, test: Option<CheckRun>) {
+    pub(super) fn report_health(&self, test: Option<CheckRun>) {
         let HealthState::By(health) = &self.local.health else {
             return;
         };
@@ -103,7 +103,7 @@ impl<E: Exec, K: Kernel> Driver<E, K> {
             None => Condition::Starting,
         };
         let healths = &self.tools.healths;
-        healths.tell(self.id, condition, health.failures(), test);
+        healths.record(self.id, condition, health.failures(), test);
     }
 }
 

@@ -108,18 +108,18 @@ impl BackingMount {
     }
 
     fn reason(&self, errno: Errno) -> String {
-        let said = errno.desc();
+        let message = errno.desc();
         match errno {
             Errno::ENODEV => format!(
-                "{said}: this node's kernel does not support file system type {}",
+                "{message}: this node's kernel does not support file system type {}",
                 self.kind
             ),
-            Errno::ENOENT => format!("{said}: does the device exist?"),
+            Errno::ENOENT => format!("{message}: does the device exist?"),
             Errno::EINVAL if self.kind.starts_with("nfs") => {
-                format!("{said}: nfs needs o=addr=SERVER, and device=:/EXPORT")
+                format!("{message}: nfs needs o=addr=SERVER, and device=:/EXPORT")
             }
-            Errno::EINVAL => format!("{said}: is an option misspelt?"),
-            _ => said.to_owned(),
+            Errno::EINVAL => format!("{message}: is an option misspelt?"),
+            _ => message.to_owned(),
         }
     }
 }
@@ -341,7 +341,7 @@ mod tests {
     }
 
     #[test]
-    fn flags_are_told_from_what_is_for_the_file_system() {
+    fn mount_flags_are_separated_from_file_system_options() {
         let check = |options: &str, flags: MsFlags, rest: &str| {
             assert_eq!(split(options), (flags, rest.to_owned()), "{options}");
         };

@@ -216,14 +216,14 @@ impl Volumes {
     /// # Errors
     /// [`VolumeError::Files`].
     pub fn names(&self) -> Result<Vec<String>, VolumeError> {
-        let named = |place: &VolumeDir| match place.read() {
+        let named = |dir: &VolumeDir| match dir.read() {
             Ok(record) => !record.is_anonymous(),
             Err(VolumeError::Unknown(_)) => false,
             // Its data is here all the same, and a sticky task must not start with an empty volume elsewhere.
-            Err(_) => validate::volume_name("VOLUME", &place.name).is_ok(),
+            Err(_) => validate::volume_name("VOLUME", &dir.name).is_ok(),
         };
         let places = self.places()?.into_iter().filter(named);
-        Ok(places.map(|place| place.name).collect())
+        Ok(places.map(|dir| dir.name).collect())
     }
 
     /// Checks that managers can store one more volume name of this node.
@@ -277,11 +277,11 @@ impl Volumes {
     ///
     /// # Errors
     /// [`VolumeError`]; the task counts as a user until it is released.
-    pub fn acquire(&self, asked: &VolumeRequest<'_>) -> Result<AcquiredVolume, VolumeError> {
-        let (task, wanted) = (asked.task.to_string(), asked.wanted);
+    pub fn acquire(&self, request: &VolumeRequest<'_>) -> Result<AcquiredVolume, VolumeError> {
+        let (task, wanted) = (request.task.to_string(), request.wanted);
         let name = match &wanted.name {
             Some(name) => name.clone(),
-            None => anonymous_name(&task, asked.target),
+            None => anonymous_name(&task, request.target),
         };
         validate::volume_name("--mount", &name)?;
         let (lock, place) = (self.lock_of(&name), self.place(&name));
@@ -293,7 +293,7 @@ impl Volumes {
                     .name
                     .iter()
                     .try_for_each(|it| self.check_capacity(it))?;
-                (self.make_for(&place, asked, &task)?, true)
+                (self.make_for(&place, request, &task)?, true)
             }
             Err(error) => return Err(error),
         };
@@ -303,11 +303,11 @@ impl Volumes {
         if record.rebuilt {
             place.write(&record)?;
         }
-        place.use_by(&task, asked.task_name)?;
+        place.use_by(&task, request.task_name)?;
         if let Some(mounted) = BackingMount::of(&record.options) {
             mounted.mount(&name, &place.content())?;
         }
-        let filled = self.fill(&place, &mut record, asked)?;
+        let filled = self.fill(&place, &mut record, request)?;
         if let Some(subpath) = &wanted.subpath {
             has(&place, subpath)?;
         }
@@ -375,37 +375,37 @@ impl Volumes {
         Ok(found)
     }
 
-    fn show(&self, place: &VolumeDir) -> Result<Volume, VolumeError> {
-        let record = place.read()?;
+    fn show(&self, dir: &VolumeDir) -> Result<Volume, VolumeError> {
+        let record = dir.read()?;
         Ok(Volume {
-            name: place.name.clone(),
-            path: place.content(),
+            name: dir.name.clone(),
+            path: dir.content(),
             anonymous: record.is_anonymous(),
             options: record.options,
             labels: record.labels,
             created: WallTime::from_unix_millis(record.created_ms),
-            users: place.used_by()?.into_values().collect(),
+            users: dir.used_by()?.into_values().collect(),
         })
     }
 
     fn make_for(
         &self,
-        place: &VolumeDir,
-        asked: &VolumeRequest<'_>,
+        dir: &VolumeDir,
+        request: &VolumeRequest<'_>,
         task: &str,
     ) -> Result<Record, VolumeError> {
-        let mut labels = asked.wanted.labels.clone();
-        let goes_with = asked.wanted.name.is_none().then(|| {
+        let mut labels = request.wanted.labels.clone();
+        let goes_with = request.wanted.name.is_none().then(|| {
             labels.insert(ANONYMOUS.to_owned(), String::new());
             task.to_owned()
         });
-        self.make(place, asked.wanted.options.clone(), labels, goes_with)
+        self.make(dir, request.wanted.options.clone(), labels, goes_with)
     }
 
     /// Creates a volume atomically.
     fn make(
         &self,
-        place: &VolumeDir,
+        dir: &VolumeDir,
         options: BTreeMap<String, String>,
         labels: BTreeMap<String, String>,
         task: Option<String>,
@@ -414,7 +414,7 @@ impl Volumes {
         let record = Record::new(options, labels, now, task);
         let fresh = self.place(&format!("{CREATING_PREFIX}{:032x}", rand::random::<u128>()));
         let made = fresh.make(&record).and_then(|()| {
-            fs::rename(&fresh.root, &place.root).doing("create the volume", &place.root)
+            fs::rename(&fresh.root, &dir.root).doing("create the volume", &dir.root)
         });
         made.inspect_err(|_| cleanup::start(vec![fresh.root.clone()], record::clear))?;
         sync_directory(&self.0.root)?;
@@ -422,13 +422,13 @@ impl Volumes {
     }
 
     /// Removes a volume by one rename. Returns where its files are now, which are still to be cleared.
-    fn set_aside(&self, place: &VolumeDir) -> Result<PathBuf, VolumeError> {
-        place.unmount()?;
+    fn set_aside(&self, dir: &VolumeDir) -> Result<PathBuf, VolumeError> {
+        dir.unmount()?;
         let gone = self
             .0
             .root
             .join(format!("{REMOVING_PREFIX}{:032x}", rand::random::<u128>()));
-        fs::rename(&place.root, &gone).doing("remove the volume", &place.root)?;
+        fs::rename(&dir.root, &gone).doing("remove the volume", &dir.root)?;
         sync_directory(&self.0.root)?;
         Ok(gone)
     }
@@ -461,13 +461,13 @@ fn other(name: &str, held: &Record) -> VolumeError {
 }
 
 /// Checks that a subpath exists in a volume. Symbolic links cannot escape the volume.
-fn has(place: &VolumeDir, subpath: &str) -> Result<(), VolumeError> {
+fn has(dir: &VolumeDir, subpath: &str) -> Result<(), VolumeError> {
     let missing = |_| VolumeError::Subpath {
-        name: place.name.clone(),
+        name: dir.name.clone(),
         subpath: subpath.to_owned(),
     };
     let flags = OFlags::PATH | OFlags::CLOEXEC;
-    let content = place.content();
+    let content = dir.content();
     let root = rustix::fs::open(&content, flags | OFlags::DIRECTORY, Mode::empty());
     let root = root.doing("open", &content)?;
     let resolve = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS;

@@ -55,8 +55,8 @@ impl Volumes {
     }
 
     /// Whether all its users have stopped.
-    fn is_idle(&self, place: &VolumeDir) -> bool {
-        place.used_by().is_ok_and(|users| {
+    fn is_idle(&self, dir: &VolumeDir) -> bool {
+        dir.used_by().is_ok_and(|users| {
             let stopped = self.stopped();
             users.keys().all(|task| stopped.contains(task))
         })
@@ -64,62 +64,62 @@ impl Volumes {
 
     /// Unmounts an idle volume, and removes an anonymous one without a user. If the volume is locked, the holder of the lock
     /// does it afterwards.
-    pub(super) fn let_go(&self, place: &VolumeDir) -> Result<(), VolumeError> {
+    pub(super) fn let_go(&self, dir: &VolumeDir) -> Result<(), VolumeError> {
         // Repeats only if a user arrived between the two checks; it may have left again while the lock was held.
-        while self.is_idle(place) {
-            let lock = self.lock_of(&place.name);
+        while self.is_idle(dir) {
+            let lock = self.lock_of(&dir.name);
             let held = lock.try_lock();
             if matches!(held, Err(TryLockError::WouldBlock)) {
-                return match is_exclusive(place) {
+                return match is_exclusive(dir) {
                     true => Err(stuck(
-                        place,
+                        dir,
                         "another operation on it has not finished".into(),
                     )),
                     false => Ok(()),
                 };
             }
-            if self.is_idle(place) {
-                return self.let_go_locked(place);
+            if self.is_idle(dir) {
+                return self.let_go_locked(dir);
             }
         }
         Ok(())
     }
 
-    fn let_go_locked(&self, place: &VolumeDir) -> Result<(), VolumeError> {
-        let record = place.read().ok();
+    fn let_go_locked(&self, dir: &VolumeDir) -> Result<(), VolumeError> {
+        let record = dir.read().ok();
         // What a person mounted in a volume without options is not ours to unmount.
         let plain = (record.as_ref()).is_some_and(|it| BackingMount::of(&it.options).is_none());
-        if is_exclusive(place) {
-            driver::unmount_device(&place.content()).map_err(|reason| stuck(place, reason))?;
+        if is_exclusive(dir) {
+            driver::unmount_device(&dir.content()).map_err(|reason| stuck(dir, reason))?;
         } else if !plain {
-            place.unmount()?;
+            dir.unmount()?;
         }
-        if record.is_some_and(|it| it.task.is_some()) && place.used_by()?.is_empty() {
-            cleanup::start(vec![self.set_aside(place)?], record::clear);
+        if record.is_some_and(|it| it.task.is_some()) && dir.used_by()?.is_empty() {
+            cleanup::start(vec![self.set_aside(dir)?], record::clear);
         }
         Ok(())
     }
 
     /// Like `let_go`, but logs an error instead of returning it.
-    pub(super) fn look_after(&self, place: &VolumeDir) {
-        if let Err(error) = self.let_go(place) {
-            tracing::warn!(volume = place.name, %error, "cannot release an unused volume");
+    pub(super) fn look_after(&self, dir: &VolumeDir) {
+        if let Err(error) = self.let_go(dir) {
+            tracing::warn!(volume = dir.name, %error, "cannot release an unused volume");
         }
     }
 }
 
 /// Whether two nodes that mount it at once could corrupt it. That is assumed of a mounted volume with an unreadable record.
-fn is_exclusive(place: &VolumeDir) -> bool {
-    match place.read() {
+fn is_exclusive(dir: &VolumeDir) -> bool {
+    match dir.read() {
         Ok(record) => BackingMount::of(&record.options).is_some_and(|it| it.is_block_device()),
-        Err(_) => driver::is_mount_point(&place.content()),
+        Err(_) => driver::is_mount_point(&dir.content()),
     }
 }
 
-fn stuck(place: &VolumeDir, reason: String) -> VolumeError {
+fn stuck(dir: &VolumeDir, reason: String) -> VolumeError {
     VolumeError::Unmount {
-        name: place.name.clone(),
-        path: place.content(),
+        name: dir.name.clone(),
+        path: dir.content(),
         reason,
     }
 }

@@ -13,13 +13,13 @@ impl Volumes {
     /// Populates an empty volume with the image's content at the target, unless that is disabled.
     pub(super) fn fill(
         &self,
-        place: &VolumeDir,
+        dir: &VolumeDir,
         record: &mut Record,
-        asked: &VolumeRequest<'_>,
+        request: &VolumeRequest<'_>,
     ) -> Result<bool, VolumeError> {
-        let (wanted, content) = (asked.wanted, place.content());
+        let (wanted, content) = (request.wanted, dir.content());
         if record.filling {
-            settle(place, record)?;
+            settle(dir, record)?;
         }
         if wanted.no_copy
             || wanted.subpath.is_some()
@@ -27,18 +27,18 @@ impl Volumes {
         {
             return Ok(false);
         }
-        let image =
-            view::open(asked.layers, &self.0.root).doing("open the image to populate", &content)?;
+        let image = view::open(request.layers, &self.0.root)
+            .doing("open the image to populate", &content)?;
         (record.filling, record.copy) = (true, rand::random());
-        place.write(record)?;
-        let copied = fill::copy(image.as_fd(), asked.target, &content, record.copy);
-        let settled = settle(place, record);
+        dir.write(record)?;
+        let copied = fill::copy(image.as_fd(), request.target, &content, record.copy);
+        let settled = settle(dir, record);
         if let (Err(_), Err(error)) = (&copied, &settled) {
-            tracing::warn!(volume = place.name, %error, "an incomplete copy remains in the volume until its next use");
+            tracing::warn!(volume = dir.name, %error, "an incomplete copy remains in the volume until its next use");
         }
         let filled = match copied {
             Err(error) if disk_space::is_full(error.kind()) => {
-                return Err(too_full(place, asked, image.as_fd(), error));
+                return Err(too_full(dir, request, image.as_fd(), error));
             }
             other => other.doing("fill", &content)?,
         };
@@ -48,24 +48,24 @@ impl Volumes {
 }
 
 /// Finishes or rolls back the copy that populates a volume.
-fn settle(place: &VolumeDir, record: &mut Record) -> Result<(), VolumeError> {
-    let content = place.content();
+fn settle(dir: &VolumeDir, record: &mut Record) -> Result<(), VolumeError> {
+    let content = dir.content();
     fill::settle(&content, record.copy).doing("fill", &content)?;
     record.filling = false;
-    place.write(record)
+    dir.write(record)
 }
 
 fn too_full(
-    place: &VolumeDir,
-    asked: &VolumeRequest<'_>,
+    dir: &VolumeDir,
+    request: &VolumeRequest<'_>,
     image: BorrowedFd<'_>,
     source: io::Error,
 ) -> VolumeError {
     VolumeError::Full {
-        name: place.name.clone(),
-        place: disk_space::path_with_free_space(&place.content()),
-        target: asked.target.to_owned(),
-        needs: HumanBytes(fill::size(image, asked.target).unwrap_or_default()).to_string(),
+        name: dir.name.clone(),
+        place: disk_space::path_with_free_space(&dir.content()),
+        target: request.target.to_owned(),
+        needs: HumanBytes(fill::size(image, request.target).unwrap_or_default()).to_string(),
         source,
     }
 }

@@ -41,11 +41,11 @@ impl Rig {
         Volumes::open(&self.directory.path().join("volumes")).unwrap()
     }
 
-    fn acquire(&self, task: TaskId, wanted: &VolumeUse) -> Result<AcquiredVolume, VolumeError> {
+    fn acquire(&self, task: TaskId, volume_use: &VolumeUse) -> Result<AcquiredVolume, VolumeError> {
         self.volumes().acquire(&VolumeRequest {
             task,
             task_name: "web.1",
-            wanted,
+            wanted: volume_use,
             target: "/srv",
             layers: &self.layers,
         })
@@ -123,7 +123,7 @@ fn a_new_volume_takes_what_the_image_has_with_all_its_attributes() {
 }
 
 #[test]
-fn what_is_in_a_volume_stays_when_another_task_comes() {
+fn volume_data_persists_for_the_next_task() {
     let rig = Rig::new();
     fs::write(rig.lower().join("rows"), "of the image").unwrap();
     let given = rig.acquire(TASK, &named("data1")).unwrap();
@@ -141,17 +141,17 @@ fn what_is_in_a_volume_stays_when_another_task_comes() {
 fn a_volume_is_left_empty_where_that_is_asked() {
     let rig = Rig::new();
     fs::write(rig.lower().join("rows"), "x").unwrap();
-    let wanted = VolumeUse {
+    let volume_use = VolumeUse {
         no_copy: true,
         ..named("data1")
     };
-    let given = rig.acquire(TASK, &wanted).unwrap();
+    let given = rig.acquire(TASK, &volume_use).unwrap();
     assert_eq!(given.made, VolumeOrigin::Empty);
     assert!(fill::is_empty(&given.path).unwrap());
 }
 
 #[test]
-fn what_was_written_into_a_half_filled_volume_is_not_filled_over() {
+fn data_written_to_a_half_filled_volume_is_not_overwritten() {
     let rig = Rig::new();
     fs::write(rig.lower().join("rows"), "of the image").unwrap();
     let given = rig.acquire(TASK, &named("data1")).unwrap();
@@ -187,17 +187,17 @@ fn a_volume_in_use_cannot_be_removed_and_says_by_whom() {
 }
 
 #[test]
-fn a_task_lets_go_of_a_volume_whose_server_is_silent() {
+fn a_task_releases_a_volume_whose_server_is_silent() {
     let rig = Rig::new();
     rig.acquire(TASK, &named("data1")).unwrap();
     let volumes = rig.volumes();
     // As somebody has it whose mount(2) does not return.
     let lock = volumes.lock_of("data1");
     let _held = lock.lock().unwrap();
-    let (tell, told) = std::sync::mpsc::channel();
+    let (sender, receiver) = std::sync::mpsc::channel();
     let same = volumes.clone();
-    std::thread::spawn(move || tell.send(same.release(TASK)));
-    let released = told.recv_timeout(std::time::Duration::from_secs(5));
+    std::thread::spawn(move || sender.send(same.release(TASK)));
+    let released = receiver.recv_timeout(std::time::Duration::from_secs(5));
     released.expect("it does not wait").unwrap();
     assert!(volumes.users().unwrap().is_empty());
 }
@@ -217,7 +217,7 @@ fn one_without_a_name_goes_with_its_task_and_no_other() {
 }
 
 #[test]
-fn what_was_half_made_or_half_removed_is_swept() {
+fn half_created_and_half_removed_volumes_are_swept() {
     let rig = Rig::new();
     rig.acquire(TASK, &named("data1")).unwrap();
     let root = rig.directory.path().join("volumes");
@@ -268,17 +268,17 @@ fn options_name_what_is_mounted_while_it_is_used() {
 }
 
 #[test]
-fn a_directory_of_the_node_can_stand_behind_a_volume() {
+fn a_host_directory_can_back_a_volume() {
     let rig = Rig::new();
     let behind = rig.directory.path().join("behind");
     fs::create_dir(&behind).unwrap();
     fs::write(behind.join("rows"), "there").unwrap();
     let device = behind.to_str().unwrap();
-    let wanted = VolumeUse {
+    let volume_use = VolumeUse {
         options: options(&[("type", "none"), ("device", device), ("o", "bind,ro")]),
         ..named("behind")
     };
-    let given = rig.acquire(TASK, &wanted).unwrap();
+    let given = rig.acquire(TASK, &volume_use).unwrap();
     assert_eq!(
         fs::read_to_string(given.path.join("rows")).unwrap(),
         "there"
@@ -290,7 +290,7 @@ fn a_directory_of_the_node_can_stand_behind_a_volume() {
 }
 
 #[test]
-fn what_stands_behind_a_volume_outlives_it_where_a_link_leads_to_the_data_root() {
+fn a_backing_directory_outlives_its_volume_when_linked_to_the_data_root() {
     let rig = Rig::new();
     let [disk, behind] = ["disk", "behind"].map(|name| rig.directory.path().join(name));
     for directory in [&disk, &behind] {
@@ -299,7 +299,7 @@ fn what_stands_behind_a_volume_outlives_it_where_a_link_leads_to_the_data_root()
     symlink(&disk, rig.directory.path().join("volumes")).unwrap();
     fs::write(behind.join("rows"), "there").unwrap();
     let device = behind.to_str().unwrap();
-    let wanted = VolumeUse {
+    let volume_use = VolumeUse {
         options: options(&[("type", "none"), ("device", device), ("o", "bind")]),
         ..named("behind")
     };
@@ -309,7 +309,7 @@ fn what_stands_behind_a_volume_outlives_it_where_a_link_leads_to_the_data_root()
         table.lines().filter(|line| line.contains(&real)).count()
     };
     for task in [TASK, LATER] {
-        rig.acquire(task, &wanted).unwrap();
+        rig.acquire(task, &volume_use).unwrap();
         assert_eq!(mounted(), 1, "once for all who use it");
     }
     for task in [TASK, LATER] {
@@ -321,7 +321,7 @@ fn what_stands_behind_a_volume_outlives_it_where_a_link_leads_to_the_data_root()
 }
 
 #[test]
-fn what_a_person_mounted_in_a_volume_stays_when_nobody_uses_it() {
+fn a_manual_mount_in_an_unused_volume_stays() {
     let rig = Rig::new();
     let given = rig.acquire(TASK, &named("data1")).unwrap();
     let (none, kind) = (None::<&str>, Some("tmpfs"));
@@ -335,7 +335,7 @@ fn what_a_person_mounted_in_a_volume_stays_when_nobody_uses_it() {
 }
 
 #[test]
-fn what_cannot_be_removed_keeps_nobody_from_starting() {
+fn an_unremovable_volume_does_not_block_startup() {
     let rig = Rig::new();
     let given = rig.acquire(TASK, &named("data1")).unwrap();
     rig.volumes().release(TASK).unwrap();
@@ -358,13 +358,13 @@ fn what_cannot_be_removed_keeps_nobody_from_starting() {
 }
 
 #[test]
-fn what_cannot_be_mounted_says_what_was_tried() {
+fn a_failed_mount_reports_what_was_tried() {
     let rig = Rig::new();
-    let wanted = VolumeUse {
+    let volume_use = VolumeUse {
         options: options(&[("type", "none"), ("device", "/no/such"), ("o", "bind")]),
         ..named("broken")
     };
-    let error = rig.acquire(TASK, &wanted).unwrap_err().to_string();
+    let error = rig.acquire(TASK, &volume_use).unwrap_err().to_string();
     for word in ["broken", "/no/such", "bind", "No such file"] {
         assert!(error.contains(word), "{error}");
     }
@@ -422,15 +422,15 @@ fn made_by_hand_it_has_its_labels_and_a_bad_name_is_refused() {
 }
 
 #[test]
-fn an_image_that_finds_no_room_in_a_new_volume_says_so_and_is_taken_once_there_is() {
+fn populating_a_volume_on_a_full_disk_fails_and_succeeds_later() {
     let rig = Rig::new();
     fs::write(rig.lower().join("rows"), vec![7; 3 << 20]).unwrap();
     fs::write(rig.lower().join("deep/more"), vec![8; 2 << 20]).unwrap();
-    let wanted = VolumeUse {
+    let volume_use = VolumeUse {
         options: options(&[("type", "tmpfs"), ("device", "tmpfs"), ("o", "size=4m")]),
         ..named("small")
     };
-    let error = rig.acquire(TASK, &wanted).unwrap_err().to_string();
+    let error = rig.acquire(TASK, &volume_use).unwrap_err().to_string();
     for words in [
         "volumes/small/_data (4.1 MB are free)",
         "at least 5.2 MB",
@@ -445,7 +445,7 @@ fn an_image_that_finds_no_room_in_a_new_volume_says_so_and_is_taken_once_there_i
     let none = None::<&str>;
     let more = nix::mount::MsFlags::MS_REMOUNT;
     nix::mount::mount(none, &content, none, more, Some("size=9m")).unwrap();
-    let given = rig.acquire(TASK, &wanted).unwrap();
+    let given = rig.acquire(TASK, &volume_use).unwrap();
     assert_eq!(
         fs::metadata(given.path.join("rows")).unwrap().len(),
         3 << 20
@@ -454,15 +454,15 @@ fn an_image_that_finds_no_room_in_a_new_volume_says_so_and_is_taken_once_there_i
 }
 
 #[test]
-fn what_came_into_a_volume_since_a_copy_failed_stays() {
+fn data_added_after_a_failed_copy_stays() {
     let rig = Rig::new();
-    let check = |wanted: &VolumeUse, mend: &dyn Fn()| {
-        rig.acquire(TASK, wanted).unwrap_err();
-        let content = rig.volumes().inspect(wanted.name.as_ref().unwrap());
+    let check = |volume_use: &VolumeUse, repair: &dyn Fn()| {
+        rig.acquire(TASK, volume_use).unwrap_err();
+        let content = rig.volumes().inspect(volume_use.name.as_ref().unwrap());
         let rows = content.unwrap().path.join("rows");
         fs::write(&rows, "of the user").unwrap();
-        mend();
-        let again = rig.acquire(TASK, wanted);
+        repair();
+        let again = rig.acquire(TASK, volume_use);
         assert_eq!(fs::read_to_string(&rows).unwrap(), "of the user");
         let left = fs::read_dir(again.unwrap().path).unwrap().count();
         assert_eq!(left, 1, "the copy leaves nothing");

@@ -73,14 +73,14 @@ fn unterminated(text: &str) -> String {
 /// # Errors
 /// Fails if the name is empty or the address is invalid.
 pub fn host(text: &str) -> Result<(String, IpAddr), String> {
-    let wrong = || format!("\"{text}\" is not NAME:ADDRESS, such as db:10.0.0.9");
-    let (name, address) = text.split_once([':', '=']).ok_or_else(wrong)?;
+    let invalid = || format!("\"{text}\" is not NAME:ADDRESS, such as db:10.0.0.9");
+    let (name, address) = text.split_once([':', '=']).ok_or_else(invalid)?;
     let bare = address
         .strip_prefix('[')
         .and_then(|rest| rest.strip_suffix(']'));
-    let address = bare.unwrap_or(address).parse().map_err(|_| wrong())?;
+    let address = bare.unwrap_or(address).parse().map_err(|_| invalid())?;
     match name {
-        "" => Err(wrong()),
+        "" => Err(invalid()),
         name => Ok((name.to_owned(), address)),
     }
 }
@@ -101,10 +101,10 @@ pub fn host_to_remove(text: &str) -> Result<(String, Option<IpAddr>), String> {
 /// # Errors
 /// Fails if the syntax is invalid.
 pub fn ulimit(text: &str) -> Result<Ulimit, String> {
-    let wrong = || format!("\"{text}\" is not NAME=SOFT[:HARD], such as nofile=1024:2048");
-    let (name, amounts) = text.split_once('=').ok_or_else(wrong)?;
+    let invalid = || format!("\"{text}\" is not NAME=SOFT[:HARD], such as nofile=1024:2048");
+    let (name, amounts) = text.split_once('=').ok_or_else(invalid)?;
     let (soft, hard) = amounts.split_once(':').unwrap_or((amounts, amounts));
-    let number = |text: &str| text.parse().map_err(|_| wrong());
+    let number = |text: &str| text.parse().map_err(|_| invalid());
     Ok(Ulimit {
         name: name.to_owned(),
         soft: number(soft)?,
@@ -167,7 +167,7 @@ pub fn security(text: &str) -> Result<Security, String> {
 /// # Errors
 /// Fails if the syntax is invalid or a path is not absolute.
 pub fn device(text: &str) -> Result<Device, String> {
-    let wrong = || format!("\"{text}\" is not PATH[:CONTAINER-PATH[:rwm]], such as /dev/fuse");
+    let invalid = || format!("\"{text}\" is not PATH[:CONTAINER-PATH[:rwm]], such as /dev/fuse");
     let is_access = |text: &str| !text.is_empty() && text.chars().all(|c| "rwm".contains(c));
     let parts: Vec<&str> = text.split(':').collect();
     let (source, target, access) = match parts.as_slice() {
@@ -175,10 +175,10 @@ pub fn device(text: &str) -> Result<Device, String> {
         [source, access] if is_access(access) => (*source, *source, *access),
         [source, target] => (*source, *target, "rwm"),
         [source, target, access] if is_access(access) => (*source, *target, *access),
-        _ => return Err(wrong()),
+        _ => return Err(invalid()),
     };
     if !source.starts_with('/') || !target.starts_with('/') {
-        return Err(wrong());
+        return Err(invalid());
     }
     Ok(Device {
         source: source.to_owned(),

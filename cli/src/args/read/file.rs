@@ -27,7 +27,7 @@ pub struct FileOptions {
 /// # Errors
 /// Fails with the invalid key and what it accepts.
 pub fn wish(text: &str) -> Result<FileOptions, String> {
-    let mut wish = FileOptions {
+    let mut options = FileOptions {
         source: String::new(),
         target: None,
         uid: 0,
@@ -35,27 +35,27 @@ pub fn wish(text: &str) -> Result<FileOptions, String> {
         mode: MODE,
     };
     if !text.contains('=') && !text.contains(',') {
-        text.clone_into(&mut wish.source);
+        text.clone_into(&mut options.source);
     } else {
         for field in super::mount::fields(text)? {
             let (key, value) = field.split_once('=').unwrap_or((&field, ""));
             if value.is_empty() {
                 return Err(format!("{key} needs a value: {key}=…"));
             }
-            wish.take(&key.to_ascii_lowercase(), value)?;
+            options.take(&key.to_ascii_lowercase(), value)?;
         }
     }
-    if wish.source.is_empty() {
+    if options.source.is_empty() {
         return Err(format!("\"{text}\" has no source; use NAME or source=NAME"));
     }
-    Ok(wish)
+    Ok(options)
 }
 
 impl FileOptions {
     fn take(&mut self, key: &str, value: &str) -> Result<(), String> {
         let number = || {
-            let wrong = |_| format!("{key} \"{value}\" is not a number such as 1000");
-            value.parse::<u32>().map_err(wrong)
+            let invalid = |_| format!("{key} \"{value}\" is not a number such as 1000");
+            value.parse::<u32>().map_err(invalid)
         };
         match key {
             "source" | "src" => value.clone_into(&mut self.source),
@@ -84,7 +84,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn short_and_long_forms_are_dockers() {
+    fn short_and_long_forms_match_docker() {
         let short = wish("key").unwrap();
         assert_eq!((short.source.as_str(), short.target), ("key", None));
         assert_eq!((short.uid, short.gid, short.mode), (0, 0, 0o444));
@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_named() {
+    fn errors_name_the_invalid_key() {
         let check = |text: &str, part: &str| {
             let error = wish(text).unwrap_err();
             assert!(error.contains(part), "{text}: {error}");

@@ -79,8 +79,8 @@ impl MountBuilder {
             "tmpfs-mode" => {
                 let text = text()?;
                 let mode = u32::from_str_radix(&text, 8);
-                let wrong = |_| format!("tmpfs-mode \"{text}\" is not octal, such as 1777");
-                self.tmpfs_mode = Some(mode.map_err(wrong)?);
+                let invalid = |_| format!("tmpfs-mode \"{text}\" is not octal, such as 1777");
+                self.tmpfs_mode = Some(mode.map_err(invalid)?);
             }
             _ => return Err(format!("unknown key \"{key}\"; expected one of {KEYS}")),
         }

@@ -105,7 +105,7 @@ fn refusals_say_what_is_accepted() {
 }
 
 #[test]
-fn the_short_form_is_dockers() {
+fn the_short_form_matches_docker() {
     check(short("/v"), MountSource::Volume(volume(None)), "/v", false);
     check(
         short("rows:/v:ro"),

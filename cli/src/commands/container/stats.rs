@@ -8,7 +8,7 @@ use skep_proto::wire::v1;
 
 use super::args::StatsArgs;
 use crate::args::objects::ListArgs;
-use crate::commands::client::{Client, next_shown, said};
+use crate::commands::client::{Client, next_shown, rpc_error};
 use crate::output::size::{binary, decimal};
 use crate::output::{self, Column, Format, ListLayout};
 
@@ -105,7 +105,7 @@ pub(super) async fn run(client: &Client, args: StatsArgs) -> anyhow::Result<Exit
         once: args.no_stream,
     };
     let answers = client.containers.clone().stats(request).await;
-    let mut answers = answers.map_err(|status| said(&status))?.into_inner();
+    let mut answers = answers.map_err(|status| rpc_error(&status))?.into_inner();
     let form = ListArgs {
         format: args.format,
         filter: Vec::new(),
@@ -115,20 +115,20 @@ pub(super) async fn run(client: &Client, args: StatsArgs) -> anyhow::Result<Exit
     // On a terminal, redraw the table in place.
     let for_programs = matches!(form.format, Format::Json | Format::Array);
     let stays = io::stdout().is_terminal() && !args.no_stream && !for_programs;
-    while let Some(answer) = next_shown(&mut answers)
+    while let Some(response) = next_shown(&mut answers)
         .await
-        .map_err(|status| said(&status))?
+        .map_err(|status| rpc_error(&status))?
     {
-        let rows = answer.containers.into_iter().map(StatsRow::read);
+        let rows = response.containers.into_iter().map(StatsRow::read);
         let rows: Vec<StatsRow> = rows.collect();
         if stays {
             output::clear()?;
         }
-        let shown = ListLayout {
+        let layout = ListLayout {
             columns: COLUMNS,
             fields: FIELDS,
         };
-        output::list(&rows, shown, |row| &row.id, &form)?;
+        output::list(&rows, layout, |row| &row.id, &form)?;
     }
     Ok(ExitCode::SUCCESS)
 }

@@ -20,10 +20,10 @@ const INIT: &str = "/dev/skep-init";
 ///
 /// # Errors
 /// Fails if the response is malformed.
-pub fn running(answer: &v1::InspectContainerAnswer) -> anyhow::Result<Value> {
-    let entry = answer.container.as_ref();
+pub fn running(response: &v1::InspectContainerAnswer) -> anyhow::Result<Value> {
+    let entry = response.container.as_ref();
     let it = entry.context("the response has no container")?;
-    let spec = answer.spec.clone().map(TaskSpec::try_from).transpose()?;
+    let spec = response.spec.clone().map(TaskSpec::try_from).transpose()?;
     let spec = spec.as_ref();
     let digest = spec.and_then(|spec| spec.container.image.digest);
     let ports = it.ports.iter().cloned().map(PortBinding::try_from);
@@ -40,14 +40,14 @@ pub fn running(answer: &v1::InspectContainerAnswer) -> anyhow::Result<Value> {
         "Created": at(it.created_ms),
         "Path": it.command.first(),
         "Args": it.command.get(1..).unwrap_or_default(),
-        "State": state(it, answer.out_of_memory),
+        "State": state(it, response.out_of_memory),
         "Image": digest.map_or_else(|| it.image.clone(), |digest| digest.to_string()),
         "LogPath": it.log_path,
         "RestartCount": 0,
         "Driver": "overlay",
         "Platform": "linux",
         "Mounts": it.mounts.iter().map(mount).collect::<Value>(),
-        "Config": config(it, answer, spec),
+        "Config": config(it, response, spec),
         "HostConfig": host(it, spec, &ports),
         "NetworkSettings": {
             "Ports": ports,
@@ -178,24 +178,24 @@ fn program<'a>(command: &'a [String], spec: Option<&TaskSpec>) -> (&'a [String],
 
 fn config(
     it: &v1::ContainerEntry,
-    answer: &v1::InspectContainerAnswer,
+    response: &v1::InspectContainerAnswer,
     spec: Option<&TaskSpec>,
 ) -> Value {
     let (entrypoint, args) = program(&it.command, spec);
     let container = spec.map(|spec| &spec.container);
-    let hostname = answer
+    let hostname = response
         .env
         .iter()
         .find_map(|it| it.strip_prefix("HOSTNAME="));
     json!({
         "Hostname": hostname.unwrap_or_default(),
-        "User": answer.user,
+        "User": response.user,
         "Tty": container.is_some_and(|it| it.tty),
-        "Env": answer.env,
+        "Env": response.env,
         "Entrypoint": entrypoint,
         "Cmd": args,
         "Image": it.image,
-        "WorkingDir": answer.workdir,
+        "WorkingDir": response.workdir,
         "Labels": it.labels,
         "StopSignal": container.and_then(|it| it.stop_signal).map(signal).unwrap_or_default(),
         "StopTimeout": container.map(|it| it.stop_grace.as_secs()).unwrap_or_default(),

@@ -61,7 +61,7 @@ fn answer() -> v1::InspectContainerAnswer {
 }
 
 #[test]
-fn docker_users_paths_lead_to_what_they_know_of_a_container() {
+fn docker_template_paths_work_on_containers() {
     let shown = running(&answer()).expect("a container");
     for (template, expected) in [
         (
@@ -106,7 +106,7 @@ fn docker_users_paths_lead_to_what_they_know_of_a_container() {
 }
 
 #[test]
-fn a_container_whose_task_is_not_told_of_any_more_is_shown() {
+fn a_container_without_an_assigned_task_is_shown() {
     let without = v1::InspectContainerAnswer {
         spec: None,
         ..answer()

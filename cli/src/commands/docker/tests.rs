@@ -34,7 +34,7 @@ fn entry() -> v1::ServiceEntry {
 }
 
 #[test]
-fn docker_users_paths_lead_to_what_they_know() {
+fn docker_template_paths_work() {
     let shown = service(&entry()).expect("a service");
     for (template, expected) in [
         ("{{.Spec.Name}}", "web"),

@@ -55,7 +55,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn places_are_read_and_what_is_none_is_refused_with_the_way_to_write_it() {
+    fn probe_targets_parse_and_errors_show_the_syntax() {
         let named = |text: &str| {
             let probe = read(text).unwrap();
             (probe.how, probe.host, probe.port)

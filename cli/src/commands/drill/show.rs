@@ -39,12 +39,12 @@ struct PlannedService<'a> {
 
 /// Returns the addresses at which a plan's services can be probed.
 fn probe_targets(plan: &v1::DrillPlan) -> Vec<String> {
-    let doors = plan.doors.iter().filter_map(|door| {
-        let address = std::net::SocketAddr::try_from(door.address.clone()?).ok()?;
+    let targets = plan.doors.iter().filter_map(|target| {
+        let address = std::net::SocketAddr::try_from(target.address.clone()?).ok()?;
         let port = address.port();
-        Some(format!("{} on {}:{port}", door.service, door.node_name))
+        Some(format!("{} on {}:{port}", target.service, target.node_name))
     });
-    doors.collect()
+    targets.collect()
 }
 
 /// Returns a plan for JSON output.
@@ -152,7 +152,7 @@ async fn fetch_drills(
     client: &Client,
     reference: Option<&str>,
 ) -> anyhow::Result<Vec<DrillDetails>> {
-    let answer = with_retries(|| {
+    let response = with_retries(|| {
         let mut drills = client.drills.clone();
         let reference = reference.map(str::to_owned);
         async move {
@@ -162,7 +162,7 @@ async fn fetch_drills(
         }
     })
     .await?;
-    answer.drills.into_iter().map(details).collect()
+    response.drills.into_iter().map(details).collect()
 }
 
 const COLUMNS: &[Column<Row>] = &[
@@ -208,8 +208,8 @@ fn compare(rows: &mut [Row]) {
 /// # Errors
 /// Fails if the cluster cannot be queried.
 pub async fn ls(client: &Client, args: ListArgs) -> anyhow::Result<ExitCode> {
-    let sheets = fetch_drills(client, None).await?;
-    let mut rows: Vec<Row> = sheets.into_iter().map(|sheet| sheet.row).collect();
+    let details = fetch_drills(client, None).await?;
+    let mut rows: Vec<Row> = details.into_iter().map(|detail| detail.row).collect();
     compare(&mut rows);
     output::list(&rows, COLUMNS, |row| &row.id, &args)?;
     Ok(ExitCode::SUCCESS)
@@ -223,12 +223,12 @@ pub async fn inspect(client: &Client, args: ReportArgs) -> anyhow::Result<ExitCo
     if let Some(file) = &args.report {
         writable(file)?;
     }
-    let mut sheets = Vec::new();
+    let mut details = Vec::new();
     for reference in &args.inspect.objects {
-        sheets.extend(fetch_drills(client, Some(reference)).await?);
+        details.extend(fetch_drills(client, Some(reference)).await?);
     }
     if let Some(file) = &args.report {
-        let first = sheets.first().context("the response has no drill")?;
+        let first = details.first().context("the response has no drill")?;
         let report = first.report.as_ref().with_context(|| {
             format!(
                 "drill {} has no report: it was not watched to its end",
@@ -239,16 +239,16 @@ pub async fn inspect(client: &Client, args: ReportArgs) -> anyhow::Result<ExitCo
     }
     match args.inspect.form() {
         Format::Table => {
-            for sheet in &sheets {
-                match &sheet.report {
+            for detail in &details {
+                match &detail.report {
                     Some(report) => output::line(&text(report))?,
-                    None => output::objects(std::slice::from_ref(&sheet.row), Format::Table)?,
+                    None => output::objects(std::slice::from_ref(&detail.row), Format::Table)?,
                 }
             }
         }
         form => {
-            let none = vec![Value::Null; sheets.len()];
-            output::inspected(&sheets, &none, form)?;
+            let none = vec![Value::Null; details.len()];
+            output::inspected(&details, &none, form)?;
         }
     }
     Ok(ExitCode::SUCCESS)

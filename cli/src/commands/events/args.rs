@@ -70,7 +70,7 @@ mod tests {
     }
 
     #[test]
-    fn a_moment_is_read_in_every_form() {
+    fn timestamps_parse_in_every_form() {
         assert_eq!(moment("rev:17"), Ok(EventBound::Revision(17, None)));
         assert_eq!(moment("rev:17.3"), Ok(EventBound::Revision(17, Some(3))));
         assert_eq!(moment("1970-01-01T00:00:02Z"), wall(2000));
@@ -85,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_moment_is_refused() {
+    fn invalid_timestamps_are_refused() {
         for text in ["", "yesterday", "rev:", "rev:x", "rev:1.", "-5", "12:00"] {
             let error = moment(text).expect_err(text);
             assert!(error.contains("rev:N"), "{error}");

@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_neither_is_refused_as_it_was_typed() {
+    fn a_non_boolean_value_is_refused_as_typed() {
         let error = typed("--detach=maybe").unwrap_err().to_string();
         assert!(error.contains("maybe"), "{error}");
         assert!(typed("--timeout=true").is_err());
@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn what_only_looks_like_a_switch_stays_as_it_was_typed() {
+    fn switch_lookalikes_are_left_unchanged() {
         let line = "skep service create -l=true -d=false -e=0 app -d=true";
         let read = read(line.split(' ').map(OsString::from).collect());
         let Command::Service(ServiceCommand::Create(args)) = read.unwrap().command else {

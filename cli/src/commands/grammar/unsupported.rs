@@ -133,7 +133,7 @@ mod tests {
     use crate::commands::grammar::Cli;
 
     #[test]
-    fn what_only_docker_has_is_refused_with_what_to_type_instead() {
+    fn docker_only_options_are_refused_with_an_alternative() {
         for (line, words) in [
             ("skep run --rm -it alpine sh", "skep service create"),
             ("skep container rm -f web", "skep service rm"),

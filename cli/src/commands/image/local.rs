@@ -11,23 +11,23 @@ use skep_proto::wire::{self, v1};
 use super::args::{DfArgs, HistoryArgs, PruneArgs, RmArgs, TagArgs};
 use crate::args::Format;
 use crate::args::objects::InspectArgs;
-use crate::commands::client::{Client, said};
+use crate::commands::client::{Client, rpc_error};
 use crate::commands::objects::for_each;
 use crate::commands::rows::{ago, stamp};
 use crate::output::{self, Column, ListLayout, Width};
 
 pub(super) async fn inspect(client: &Client, args: InspectArgs) -> anyhow::Result<ExitCode> {
-    let mut sheets: Vec<Value> = Vec::new();
+    let mut documents: Vec<Value> = Vec::new();
     for reference in &args.objects {
-        sheets.push(details(client, reference).await?);
+        documents.push(details(client, reference).await?);
     }
     match args.form() {
         form @ Format::Template(_) => {
             // The details have Docker's structure; expose the digest as both `Id` and `ID`.
-            let ids = sheets.iter().map(|sheet| json!({ "id": sheet["Id"] }));
-            output::inspected(&ids.collect::<Vec<_>>(), &sheets, form)?;
+            let ids = documents.iter().map(|detail| json!({ "id": detail["Id"] }));
+            output::inspected(&ids.collect::<Vec<_>>(), &documents, form)?;
         }
-        form => output::objects(&sheets, form)?,
+        form => output::objects(&documents, form)?,
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -36,8 +36,11 @@ async fn details(client: &Client, reference: &str) -> anyhow::Result<Value> {
     let message = v1::ImageRequest {
         reference: reference.to_owned(),
     };
-    let answer = client.images.clone().inspect(message).await;
-    let json = answer.map_err(|status| said(&status))?.into_inner().json;
+    let response = client.images.clone().inspect(message).await;
+    let json = response
+        .map_err(|status| rpc_error(&status))?
+        .into_inner()
+        .json;
     Ok(serde_json::from_str(&json)?)
 }
 
@@ -74,8 +77,11 @@ pub(super) async fn history(client: &Client, args: HistoryArgs) -> anyhow::Resul
     let message = v1::ImageRequest {
         reference: args.image,
     };
-    let answer = client.images.clone().history(message).await;
-    let steps = answer.map_err(|status| said(&status))?.into_inner().steps;
+    let response = client.images.clone().history(message).await;
+    let steps = response
+        .map_err(|status| rpc_error(&status))?
+        .into_inner()
+        .steps;
     let ids = std::iter::once(newest).chain(std::iter::repeat(MISSING.to_owned()));
     let rows = steps.into_iter().zip(ids).map(|(step, id)| StepRow {
         id,
@@ -85,13 +91,13 @@ pub(super) async fn history(client: &Client, args: HistoryArgs) -> anyhow::Resul
         comment: step.comment,
     });
     let rows: Vec<StepRow> = rows.collect();
-    let shown = ListLayout {
+    let layout = ListLayout {
         columns: STEPS,
         fields: STEP_FIELDS,
     };
     output::list(
         &rows,
-        shown,
+        layout,
         |row| row.id.trim_start_matches("sha256:"),
         &args.list,
     )?;
@@ -103,8 +109,8 @@ pub(super) async fn tag(client: &Client, args: TagArgs) -> anyhow::Result<ExitCo
         reference: args.source,
         name: args.target,
     };
-    let answer = client.images.clone().tag(message).await;
-    answer.map_err(|status| said(&status))?;
+    let response = client.images.clone().tag(message).await;
+    response.map_err(|status| rpc_error(&status))?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -122,8 +128,8 @@ pub(super) async fn rm(client: &Client, args: RmArgs) -> anyhow::Result<ExitCode
     let force = args.force;
     for_each(&args.images, |reference| async move {
         let message = v1::RemoveImageRequest { reference, force };
-        let answer = client.images.clone().remove(message).await;
-        show(&answer.map_err(|status| said(&status))?.into_inner())
+        let response = client.images.clone().remove(message).await;
+        show(&response.map_err(|status| rpc_error(&status))?.into_inner())
     })
     .await
 }
@@ -149,23 +155,23 @@ pub(super) async fn prune(client: &Client, args: PruneArgs) -> anyhow::Result<Ex
 /// Removes unused untagged images, or with `all` every unused image, except those created at or after `before_ms`.
 /// Returns the reclaimed bytes.
 pub async fn prune_now(client: &Client, all: bool, before_ms: Option<u64>) -> anyhow::Result<u64> {
-    let answer = client
+    let response = client
         .images
         .clone()
         .prune(v1::PruneImagesRequest { all, before_ms })
         .await;
-    let answer = answer.map_err(|status| said(&status))?.into_inner();
-    answer.removed.iter().try_for_each(show)?;
-    Ok(answer.reclaimed)
+    let response = response.map_err(|status| rpc_error(&status))?.into_inner();
+    response.removed.iter().try_for_each(show)?;
+    Ok(response.reclaimed)
 }
 
 /// Prompts for confirmation. Fails without a terminal, where `--force` is required.
-pub fn confirm(question: &str) -> anyhow::Result<bool> {
+pub fn confirm(prompt: &str) -> anyhow::Result<bool> {
     let stdin = std::io::stdin();
     if !stdin.is_terminal() {
         bail!("cannot prompt for confirmation: standard input is not a terminal; use --force");
     }
-    output::ask(question)?;
+    output::ask(prompt)?;
     let mut line = String::new();
     stdin.read_line(&mut line)?;
     Ok(matches!(line.trim(), "y" | "Y" | "yes"))
@@ -192,8 +198,8 @@ const USES: &[Column<DiskUsageRow>] = &[
 const USE_FIELDS: &[Column<DiskUsageRow>] = &[("TOTAL COUNT", |row, _| row.total.to_string())];
 
 pub(super) async fn df(client: &Client, args: DfArgs) -> anyhow::Result<ExitCode> {
-    let answer = client.images.clone().disk_use(v1::DiskUseRequest {}).await;
-    let used = answer.map_err(|status| said(&status))?.into_inner();
+    let response = client.images.clone().disk_use(v1::DiskUseRequest {}).await;
+    let used = response.map_err(|status| rpc_error(&status))?.into_inner();
     let row = DiskUsageRow {
         kind: "Images",
         total: used.images,
@@ -201,11 +207,11 @@ pub(super) async fn df(client: &Client, args: DfArgs) -> anyhow::Result<ExitCode
         size: used.bytes,
         reclaimable: used.reclaimable,
     };
-    let shown = ListLayout {
+    let layout = ListLayout {
         columns: USES,
         fields: USE_FIELDS,
     };
-    output::list(&[row], shown, |row| row.kind, &args.list)?;
+    output::list(&[row], layout, |row| row.kind, &args.list)?;
     Ok(ExitCode::SUCCESS)
 }
 

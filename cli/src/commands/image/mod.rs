@@ -18,7 +18,7 @@ use tokio::io::AsyncRead;
 use tokio_stream::StreamExt;
 use tokio_util::io::ReaderStream;
 
-use crate::commands::client::{Client, said, with_retries};
+use crate::commands::client::{Client, rpc_error, with_retries};
 use crate::commands::rows::{ago, stamp};
 use crate::output::{self, Column, ListLayout};
 use args::{ImageCommand, ImportArgs, LoadArgs, LsArgs};
@@ -78,29 +78,32 @@ fn chunks(
 
 async fn load(client: &Client, args: LoadArgs) -> anyhow::Result<ExitCode> {
     let file = open(args.input.as_deref()).await?;
-    let answer = client
+    let response = client
         .local
         .clone()
         .load_image(chunks(file, String::new()))
         .await;
     show(
-        answer.map_err(|status| said(&status))?.into_inner(),
+        response.map_err(|status| rpc_error(&status))?.into_inner(),
         args.quiet,
     )
 }
 
 async fn import(client: &Client, args: ImportArgs) -> anyhow::Result<ExitCode> {
     let file = open(Some(&args.file)).await?;
-    let answer = client
+    let response = client
         .local
         .clone()
         .import_image(chunks(file, args.name))
         .await;
-    show(answer.map_err(|status| said(&status))?.into_inner(), false)
+    show(
+        response.map_err(|status| rpc_error(&status))?.into_inner(),
+        false,
+    )
 }
 
-fn show(answer: v1::LoadImageAnswer, quiet: bool) -> anyhow::Result<ExitCode> {
-    for image in answer.images {
+fn show(response: v1::LoadImageAnswer, quiet: bool) -> anyhow::Result<ExitCode> {
+    for image in response.images {
         let image = Image::try_from(image)?;
         if image.name.is_empty() {
             // Docker's wording. Many tools write only a tag into the archive, which is not a full name.
@@ -176,7 +179,10 @@ async fn ls(client: &Client, args: LsArgs) -> anyhow::Result<ExitCode> {
         .clone()
         .list(v1::ListNodeImagesRequest {})
         .await;
-    let here = here.map_err(|status| said(&status))?.into_inner().images;
+    let here = here
+        .map_err(|status| rpc_error(&status))?
+        .into_inner()
+        .images;
     let mut rows = in_cluster(client, &here).await?;
     for image in &here {
         let digest = wire::digest(&image.digest, "digest")?.to_string();
@@ -203,13 +209,13 @@ async fn ls(client: &Client, args: LsArgs) -> anyhow::Result<ExitCode> {
         }
     }
     rows.sort_by(|a, b| (&a.name, &a.digest).cmp(&(&b.name, &b.digest)));
-    let shown = ListLayout {
+    let layout = ListLayout {
         columns: COLUMNS,
         fields: FIELDS,
     };
     output::list(
         &rows,
-        shown,
+        layout,
         |row| row.digest.trim_start_matches("sha256:"),
         &list,
     )?;
@@ -224,7 +230,7 @@ async fn in_cluster(client: &Client, here: &[v1::NodeImage]) -> anyhow::Result<V
     })
     .await;
     let mut rows = Vec::new();
-    for entry in known.map(|answer| answer.images).unwrap_or_default() {
+    for entry in known.map(|response| response.images).unwrap_or_default() {
         let nodes = entry.nodes.len();
         let image = Image::try_from(entry.image.context("the response has no image")?)?;
         let held = here.iter().find(|held| held.digest == image.digest.0);
@@ -246,7 +252,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_is_cut_into_repository_and_tag() {
+    fn a_name_is_split_into_repository_and_tag() {
         for (name, expected) in [
             ("nginx:1.25", ("nginx", "1.25")),
             ("host:5000/app:1", ("host:5000/app", "1")),

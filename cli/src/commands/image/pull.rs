@@ -10,7 +10,7 @@ use skep_proto::image::Image;
 use skep_proto::wire::{self, v1};
 
 use super::args::PullArgs;
-use crate::commands::client::{Client, said};
+use crate::commands::client::{Client, rpc_error};
 use crate::{login, output};
 
 /// The number of digest digits in a layer's short ID.
@@ -24,10 +24,14 @@ pub(super) async fn run(client: &Client, args: PullArgs) -> anyhow::Result<ExitC
             .as_ref()
             .map(v1::RegistryAuth::from),
     };
-    let answer = client.images.clone().pull(message).await;
-    let mut news = answer.map_err(|status| said(&status))?.into_inner();
+    let response = client.images.clone().pull(message).await;
+    let mut updates = response.map_err(|status| rpc_error(&status))?.into_inner();
     let mut shown = PullProgress::new(args.quiet);
-    while let Some(message) = news.message().await.map_err(|status| said(&status))? {
+    while let Some(message) = updates
+        .message()
+        .await
+        .map_err(|status| rpc_error(&status))?
+    {
         for layer in &message.layers {
             shown.layer(layer)?;
         }

@@ -11,7 +11,7 @@ use tonic::Streaming;
 
 use super::args::SaveArgs;
 use super::local::size;
-use crate::commands::client::{Client, said};
+use crate::commands::client::{Client, rpc_error};
 
 /// Writes images of this node to an archive.
 pub(super) async fn run(client: &Client, args: SaveArgs) -> anyhow::Result<ExitCode> {
@@ -21,8 +21,8 @@ pub(super) async fn run(client: &Client, args: SaveArgs) -> anyhow::Result<ExitC
     if args.output.is_none() && std::io::stdout().is_terminal() {
         bail!("refusing to write an archive to a terminal: use --output or redirect");
     }
-    let answer = client.images.clone().save(message).await;
-    let chunks = answer.map_err(|status| said(&status))?.into_inner();
+    let response = client.images.clone().save(message).await;
+    let chunks = response.map_err(|status| rpc_error(&status))?.into_inner();
     match args.output {
         None => receive(chunks, &mut std::io::stdout(), "standard output").await?,
         // Write directly to a pipe or device.
@@ -46,7 +46,11 @@ async fn receive(
     place: &str,
 ) -> anyhow::Result<()> {
     let mut written = 0_u64;
-    while let Some(chunk) = chunks.message().await.map_err(|status| said(&status))? {
+    while let Some(chunk) = chunks
+        .message()
+        .await
+        .map_err(|status| rpc_error(&status))?
+    {
         out.write_all(&chunk.bytes)
             .map_err(|error| failed(&error, place, written))?;
         written = written.saturating_add(u64::try_from(chunk.bytes.len()).unwrap_or(u64::MAX));
@@ -81,9 +85,9 @@ impl PartialFile {
         Ok((Self(path), file))
     }
 
-    fn put(self, file: &File, place: &Path) -> anyhow::Result<()> {
-        let put = file.sync_all().and_then(|()| fs::rename(&self.0, place));
-        put.with_context(|| format!("cannot create {}", place.display()))
+    fn put(self, file: &File, path: &Path) -> anyhow::Result<()> {
+        let put = file.sync_all().and_then(|()| fs::rename(&self.0, path));
+        put.with_context(|| format!("cannot create {}", path.display()))
     }
 }
 

@@ -47,11 +47,11 @@ impl Docker {
     /// # Errors
     /// Fails if Docker does not respond or returns an error.
     pub async fn list(&self, kind: &str) -> anyhow::Result<Vec<Value>> {
-        let (status, answer) = self.ask(&format!("/{kind}")).await?;
+        let (status, response) = self.get(&format!("/{kind}")).await?;
         if !status.is_success() {
-            return Err(self.refusal(kind, status, &answer));
+            return Err(self.refusal(kind, status, &response));
         }
-        match answer {
+        match response {
             Value::Array(items) => Ok(items),
             // Docker returns `null` for an empty list.
             Value::Null => Ok(Vec::new()),
@@ -67,31 +67,32 @@ impl Docker {
     /// # Errors
     /// Fails if Docker does not respond or returns an error.
     pub async fn one(&self, kind: &str, id: &str) -> anyhow::Result<Option<Value>> {
-        let (status, answer) = self.ask(&format!("/{kind}/{id}")).await?;
+        let (status, response) = self.get(&format!("/{kind}/{id}")).await?;
         match status {
             StatusCode::NOT_FOUND => Ok(None),
-            status if status.is_success() => Ok(Some(answer)),
-            status => Err(self.refusal(kind, status, &answer)),
+            status if status.is_success() => Ok(Some(response)),
+            status => Err(self.refusal(kind, status, &response)),
         }
     }
 
-    fn refusal(&self, kind: &str, status: StatusCode, answer: &Value) -> anyhow::Error {
-        let said = answer["message"].as_str().unwrap_or_default();
+    fn refusal(&self, kind: &str, status: StatusCode, response: &Value) -> anyhow::Error {
+        let message = response["message"].as_str().unwrap_or_default();
         // Docker returns this status on a worker, or on a node that is not in a Swarm.
-        let way_out = match status {
+        let hint = match status {
             StatusCode::SERVICE_UNAVAILABLE => "; point --from at a manager of the Swarm",
             _ => "",
         };
         anyhow!(
-            "Docker at {} cannot list its {kind}: {status}: {said}{way_out}",
+            "Docker at {} cannot list its {kind}: {status}: {message}{hint}",
             self.socket.display()
         )
     }
 
-    async fn ask(&self, path: &str) -> anyhow::Result<(StatusCode, Value)> {
-        let answer = tokio::time::timeout(REQUEST_TIMEOUT, self.exchange(path)).await;
-        let answer = answer.unwrap_or_else(|_| Err(anyhow!("no answer in {REQUEST_TIMEOUT:?}")));
-        answer.with_context(|| {
+    async fn get(&self, path: &str) -> anyhow::Result<(StatusCode, Value)> {
+        let response = tokio::time::timeout(REQUEST_TIMEOUT, self.exchange(path)).await;
+        let response =
+            response.unwrap_or_else(|_| Err(anyhow!("no answer in {REQUEST_TIMEOUT:?}")));
+        response.with_context(|| {
             format!(
                 "cannot query Docker at {} for {path}",
                 self.socket.display()
@@ -107,9 +108,9 @@ impl Docker {
         let request = Request::get(path)
             .header(HOST, "docker")
             .body(Empty::<Bytes>::new())?;
-        let answer = sender.send_request(request).await?;
-        let status = answer.status();
-        let body = Limited::new(answer.into_body(), MAX_RESPONSE_BYTES)
+        let response = sender.send_request(request).await?;
+        let status = response.status();
+        let body = Limited::new(response.into_body(), MAX_RESPONSE_BYTES)
             .collect()
             .await;
         connection.abort();
@@ -120,12 +121,12 @@ impl Docker {
 }
 
 fn reason(error: io::Error) -> anyhow::Error {
-    let way_out = match error.kind() {
+    let hint = match error.kind() {
         io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused => {
             "; is Docker running here? Specify its socket with --from"
         }
         io::ErrorKind::PermissionDenied => "; run as root, or as a member of the docker group",
         _ => "",
     };
-    anyhow!("{error}{way_out}")
+    anyhow!("{error}{hint}")
 }

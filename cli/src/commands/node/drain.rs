@@ -139,19 +139,19 @@ async fn tasks(
         nodes,
         ..Default::default()
     };
-    let answer = with_retries(|| {
+    let response = with_retries(|| {
         let message = message.clone();
         async move {
             match query::task_pages(client, message).await {
                 Err(status) if status.code() == Code::NotFound => {
                     Ok(Response::new(v1::ListTasksAnswer::default()))
                 }
-                answer => answer,
+                response => response,
             }
         }
     })
     .await?;
-    let entries = answer.tasks.into_iter();
+    let entries = response.tasks.into_iter();
     entries
         .map(|entry| Ok(wire::message(entry.task, "task")?))
         .collect()

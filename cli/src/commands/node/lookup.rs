@@ -4,7 +4,7 @@ use anyhow::Context;
 use skep_proto::ids::NodeId;
 use skep_proto::wire::{self, v1};
 
-use crate::commands::client::{Client, said, with_retries};
+use crate::commands::client::{Client, rpc_error, with_retries};
 
 /// Resolves `self` to the ID of the local node; returns other references unchanged.
 pub(super) async fn reference(client: &Client, text: &str) -> anyhow::Result<String> {
@@ -12,7 +12,10 @@ pub(super) async fn reference(client: &Client, text: &str) -> anyhow::Result<Str
         return Ok(text.to_owned());
     }
     let status = client.local.clone().status(v1::StatusRequest {}).await;
-    let node = status.map_err(|status| said(&status))?.into_inner().node;
+    let node = status
+        .map_err(|status| rpc_error(&status))?
+        .into_inner()
+        .node;
     let node = node.context("this node is not in a cluster; create one with: skep swarm init")?;
     Ok(wire::id::<NodeId>(&node, "node")?.to_string())
 }

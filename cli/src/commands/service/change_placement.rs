@@ -46,14 +46,14 @@ pub(super) fn change(spec: &mut ServiceSpec, args: &UpdatePlacementArgs) -> anyh
     if let Some(mode) = args.mode {
         spec.mode = of_kind(spec.mode, mode);
     }
-    if let Some(most) = args.max_concurrent {
+    if let Some(max) = args.max_concurrent {
         let Mode::ReplicatedJob { total, .. } = spec.mode else {
             anyhow::bail!(
                 "--max-concurrent: service \"{}\" is not a replicated job",
                 spec.name
             );
         };
-        let max_concurrent = if most == 0 { total.max(1) } else { most };
+        let max_concurrent = if max == 0 { total.max(1) } else { max };
         spec.mode = Mode::ReplicatedJob {
             total,
             max_concurrent,

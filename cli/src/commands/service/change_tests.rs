@@ -28,7 +28,7 @@ fn after(words: &[&str]) -> ServiceSpec {
 }
 
 #[test]
-fn what_is_not_typed_stays() {
+fn omitted_options_keep_their_values() {
     assert_eq!(after(&[]), spec());
 }
 
@@ -58,7 +58,7 @@ fn lists_are_added_to_and_taken_from() {
 }
 
 #[test]
-fn force_changes_a_number_and_an_image_is_looked_up_anew() {
+fn force_bumps_a_counter_and_the_image_is_resolved_again() {
     assert_eq!(after(&["--force"]).task.force, 1);
     let new = after(&["--image", "skep/hello:2"]);
     assert_eq!(new.task.container.image.name, "skep/hello:2");
@@ -106,7 +106,7 @@ fn a_terminal_and_the_log_driver_change_and_go_back() {
 }
 
 #[test]
-fn places_are_added_to_and_taken_from() {
+fn placement_options_are_added_and_removed() {
     let new = after(&[
         "--placement-pref-add",
         "spread=node.labels.zone",
@@ -141,7 +141,7 @@ fn places_are_added_to_and_taken_from() {
 }
 
 #[test]
-fn what_does_not_go_with_the_mode_is_refused() {
+fn options_incompatible_with_the_mode_are_refused() {
     let global = ServiceSpec {
         mode: Mode::Global,
         ..spec()

@@ -32,15 +32,15 @@ pub(super) async fn run(client: &Client, args: CreateArgs) -> anyhow::Result<Exi
         by: current_user(),
         why: why.unwrap_or_default(),
     };
-    let answer = with_retries(|| {
+    let response = with_retries(|| {
         let (mut control, message) = (client.control.clone(), message.clone());
         async move { control.create_service(message).await }
     })
     .await?;
-    for warning in &answer.warnings {
+    for warning in &response.warnings {
         output::notice(&format!("Warning: {warning}"));
     }
-    let id = wire::id::<ServiceId>(&answer.id, "id")?.to_string();
+    let id = wire::id::<ServiceId>(&response.id, "id")?.to_string();
     output::line(&id)?;
     watch::unless_detached(client, &id, Request::new(1, RequestKind::Change), wait).await
 }
@@ -103,7 +103,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_made_up_name_is_a_good_name() {
+    fn a_generated_name_is_valid() {
         assert_eq!(skep_proto::validate::name("--name", &random_name()), Ok(()));
     }
 }

@@ -79,7 +79,7 @@ mod tests {
     }
 
     #[test]
-    fn another_order_is_not_passed_over() {
+    fn a_changed_order_is_reported() {
         let mut container = ContainerSpec::new("nginx");
         container.env = vec!["A=1".into(), "A=2".into()];
         let old = ServiceSpec::new("web", TaskSpec::new(container));

@@ -29,39 +29,39 @@ pub async fn find(
     configs: &[FileOptions],
 ) -> anyhow::Result<Files> {
     let mut files = Files::default();
-    for wish in secrets {
-        if let FileId::Secret(id) = one(client, FileKind::Secret, wish).await? {
-            files.secrets.push(used(FileKind::Secret, id, wish));
+    for options in secrets {
+        if let FileId::Secret(id) = one(client, FileKind::Secret, options).await? {
+            files.secrets.push(used(FileKind::Secret, id, options));
         }
     }
-    for wish in configs {
-        if let FileId::Config(id) = one(client, FileKind::Config, wish).await? {
-            files.configs.push(used(FileKind::Config, id, wish));
+    for options in configs {
+        if let FileId::Config(id) = one(client, FileKind::Config, options).await? {
+            files.configs.push(used(FileKind::Config, id, options));
         }
     }
     Ok(files)
 }
 
-async fn one(client: &Client, kind: FileKind, wish: &FileOptions) -> anyhow::Result<FileId> {
-    let found = file::find(client, kind, &wish.source).await;
-    let found = found.with_context(|| format!("--{kind} {}", wish.source))?;
+async fn one(client: &Client, kind: FileKind, options: &FileOptions) -> anyhow::Result<FileId> {
+    let found = file::find(client, kind, &options.source).await;
+    let found = found.with_context(|| format!("--{kind} {}", options.source))?;
     let file = found.file.and_then(|file| file.id);
     Ok(FileId::try_from(file.context("the response has no ID")?)?)
 }
 
-/// Returns a service's reference to the secret or config `id`, with the options in `wish`.
-pub(super) fn used<I>(kind: FileKind, id: I, wish: &FileOptions) -> FileUse<I> {
-    let target = wish.target.as_deref().unwrap_or(&wish.source);
+/// Returns a service's reference to the secret or config `id`, with `options`.
+pub(super) fn used<I>(kind: FileKind, id: I, options: &FileOptions) -> FileUse<I> {
+    let target = options.target.as_deref().unwrap_or(&options.source);
     FileUse {
         id,
-        name: wish.source.clone(),
+        name: options.source.clone(),
         target: match target.starts_with('/') {
             true => target.to_owned(),
             false => kind.target(target),
         },
-        uid: wish.uid,
-        gid: wish.gid,
-        mode: wish.mode,
+        uid: options.uid,
+        gid: options.gid,
+        mode: options.mode,
         revision: None,
     }
 }
@@ -105,7 +105,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_added_takes_the_place_of_what_showed_there() {
+    fn an_added_file_replaces_the_one_at_its_target() {
         let used = |id: u128, name: &str, target: &str| FileUse {
             id: SecretId::new(id),
             name: name.into(),

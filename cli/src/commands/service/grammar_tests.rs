@@ -172,7 +172,7 @@ fn made(line: Vec<String>) -> ServiceSpec {
     let args: CreateArgs = *args;
     let (networks, files) = (
         networks(&args.network),
-        wishes(&args.container.secret, &args.container.config),
+        file_options(&args.container.secret, &args.container.config),
     );
     create::build_spec(args, networks, files).unwrap()
 }
@@ -190,7 +190,7 @@ fn updated(spec: &ServiceSpec, words: &[String]) -> ServiceSpec {
         remove: args.network_rm.iter().map(|_| NetworkId::new(1)).collect(),
     };
     let mut new = changed(spec, &args, found).unwrap();
-    let added = wishes(&args.container.secret_add, &args.container.config_add);
+    let added = file_options(&args.container.secret_add, &args.container.config_add);
     files::change(&mut new.task.container, &args.container, added);
     new
 }
@@ -205,9 +205,9 @@ fn networks(named: &[NetworkArg]) -> Vec<NetworkUse> {
 }
 
 /// As if each name were of the first secret and config.
-fn wishes(secrets: &[FileOptions], configs: &[FileOptions]) -> Files {
-    let secret = |wish| files::used(FileKind::Secret, SecretId::new(1), wish);
-    let config = |wish| files::used(FileKind::Config, ConfigId::new(1), wish);
+fn file_options(secrets: &[FileOptions], configs: &[FileOptions]) -> Files {
+    let secret = |options| files::used(FileKind::Secret, SecretId::new(1), options);
+    let config = |options| files::used(FileKind::Config, ConfigId::new(1), options);
     Files {
         secrets: secrets.iter().map(secret).collect(),
         configs: configs.iter().map(config).collect(),
@@ -267,7 +267,7 @@ fn each_option_of_create_is_changed_and_changed_back_by_update() {
 }
 
 #[test]
-fn what_is_shown_of_a_service_makes_the_same_again() {
+fn displayed_options_recreate_the_service() {
     for Row { create, .. } in rows() {
         let spec = created(&create);
         let shown = typed(&spec, &NetworkNames::default()).into_iter();
@@ -282,7 +282,7 @@ fn what_is_shown_of_a_service_makes_the_same_again() {
 }
 
 #[test]
-fn what_is_removed_and_is_not_there_changes_nothing() {
+fn removing_an_absent_item_changes_nothing() {
     for row in rows() {
         let base = created(&row.create[..row.create.len() - 1]);
         assert_eq!(updated(&base, &row.back), base, "{:?}", row.back);
@@ -302,7 +302,7 @@ fn a_check_is_turned_off_whole_and_on_again_by_any_of_its_options() {
 }
 
 #[test]
-fn what_follows_the_image_is_its_programs_whatever_options_skep_has() {
+fn arguments_after_the_image_go_to_the_program() {
     let line = "skep service create --name=bus nats:2 -p 5222 --name n1 --user=root -- -d";
     let spec = made(command(line).unwrap().0);
     assert_eq!((&*spec.name, spec.ports.len()), ("bus", 0));

@@ -83,8 +83,8 @@ pub(super) const COLUMNS: &[Column<ServiceRow>] = &[
 
 async fn ls(client: &Client, args: ListArgs) -> anyhow::Result<ExitCode> {
     let pages = || query::service_pages(client, v1::ListServicesRequest::default());
-    let answer = with_retries(pages).await?;
-    let mut rows = answer
+    let response = with_retries(pages).await?;
+    let mut rows = response
         .services
         .into_iter()
         .map(ServiceRow::read)
@@ -107,7 +107,7 @@ async fn ps(client: &Client, args: PsArgs) -> anyhow::Result<ExitCode> {
 }
 
 async fn inspect(client: &Client, args: InspectArgs) -> anyhow::Result<ExitCode> {
-    let (form, mut rows, mut sheets) = (args.form(), Vec::new(), Vec::new());
+    let (form, mut rows, mut details) = (args.form(), Vec::new(), Vec::new());
     for reference in &args.objects {
         let entry = query::service_entry(client, reference).await?;
         // Machine-readable formats show network IDs, as in Docker.
@@ -118,10 +118,10 @@ async fn inspect(client: &Client, args: InspectArgs) -> anyhow::Result<ExitCode>
             }
             _ => NetworkNames::default(),
         };
-        sheets.push(docker::service(&entry)?);
+        details.push(docker::service(&entry)?);
         rows.push(ServiceDetails::read(entry, &names)?);
     }
-    output::inspected(&rows, &sheets, form)?;
+    output::inspected(&rows, &details, form)?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -147,13 +147,13 @@ async fn scale(client: &Client, args: ScaleArgs) -> anyhow::Result<ExitCode> {
             by: current_user(),
             ..Default::default()
         };
-        let answer = with_retries(|| {
+        let response = with_retries(|| {
             let (mut control, message) = (client.control.clone(), message.clone());
             async move { control.update_service(message).await }
         })
         .await?;
         output::line(&format!("{} scaled to {replicas}", service.spec.name))?;
-        scaled.push((service.id, answer.revision));
+        scaled.push((service.id, response.revision));
     }
     for (service, revision) in scaled {
         let request = Request::new(revision, RequestKind::Scale);

@@ -52,8 +52,8 @@ impl<const N: usize> From<[(NetworkId, &str); N]> for NetworkNames {
 }
 
 fn is_not_shown(error: &anyhow::Error) -> bool {
-    let said = error.downcast_ref::<RpcError>().map(|said| said.code);
-    matches!(said, Some(Code::NotFound | Code::PermissionDenied))
+    let cause = error.downcast_ref::<RpcError>().map(|cause| cause.code);
+    matches!(cause, Some(Code::NotFound | Code::PermissionDenied))
 }
 
 /// Resolves a network name to its ID.

@@ -90,20 +90,20 @@ async fn update(client: &Client, args: UpdateArgs) -> anyhow::Result<ExitCode> {
         before,
         newest_files: false,
     };
-    let answer = with_retries(|| {
+    let response = with_retries(|| {
         let (mut control, message) = (client.control.clone(), message.clone());
         async move { control.update_service(message).await }
     })
     .await?;
     if args.plan {
-        return plan(client, &old, answer).await;
+        return plan(client, &old, response).await;
     }
     let kind = if scales {
         RequestKind::Scale
     } else {
         RequestKind::Change
     };
-    follow(client, &old, &answer, kind, args.wait).await
+    follow(client, &old, &response, kind, args.wait).await
 }
 
 /// Whether the command asks for no more than replicas and labels. One that names an option of the tasks asks for that
@@ -143,8 +143,8 @@ fn job(typed: &[String]) -> anyhow::Result<v1::JobBefore> {
     })
 }
 
-fn auth_from(asked: Option<AuthFromArg>) -> v1::RegistryAuthFrom {
-    match asked {
+fn auth_from(requested: Option<AuthFromArg>) -> v1::RegistryAuthFrom {
+    match requested {
         None | Some(AuthFromArg::Spec) => v1::RegistryAuthFrom::Spec,
         Some(AuthFromArg::PreviousSpec) => v1::RegistryAuthFrom::PreviousSpec,
     }
@@ -161,32 +161,32 @@ async fn back(client: &Client, args: RollbackArgs) -> anyhow::Result<ExitCode> {
         why: args.reason.unwrap_or_default(),
         only_try: args.plan,
     };
-    let answer = with_retries(|| {
+    let response = with_retries(|| {
         let (mut control, message) = (client.control.clone(), message.clone());
         async move { control.rollback_service(message).await }
     })
     .await?;
     if args.plan {
-        return plan(client, &old, answer).await;
+        return plan(client, &old, response).await;
     }
-    follow(client, &old, &answer, RequestKind::Change, args.wait).await
+    follow(client, &old, &response, RequestKind::Change, args.wait).await
 }
 
 /// Prints what would change, without changing it.
 async fn plan(
     client: &Client,
     old: &Service,
-    answer: v1::UpdateServiceAnswer,
+    response: v1::UpdateServiceAnswer,
 ) -> anyhow::Result<ExitCode> {
-    warn(&answer);
-    let new = ServiceSpec::try_from(answer.spec.context("the response has no spec")?)?;
+    warn(&response);
+    let new = ServiceSpec::try_from(response.spec.context("the response has no spec")?)?;
     let names = NetworkNames::of(client, [&*old.spec, &new]).await?;
     let mut lines = differences(&old.spec, &new, &names);
     if lines.is_empty() && old.spec.as_ref() == &new {
         // Logins are never shown, so report only that it differs.
         lines.push("the login for its image's registry".to_owned());
     }
-    if answer.unchanged || lines.is_empty() {
+    if response.unchanged || lines.is_empty() {
         output::line(&RolloutResult::NothingToDo.text())?;
         return Ok(ExitCode::SUCCESS);
     }
@@ -199,24 +199,24 @@ async fn plan(
 async fn follow(
     client: &Client,
     old: &Service,
-    answer: &v1::UpdateServiceAnswer,
+    response: &v1::UpdateServiceAnswer,
     kind: RequestKind,
     wait: WaitArgs,
 ) -> anyhow::Result<ExitCode> {
     let name = &old.spec.name;
-    warn(answer);
-    if answer.unchanged && wait.detach {
+    warn(response);
+    if response.unchanged && wait.detach {
         return watch::report(name, &held(old).unwrap_or(RolloutResult::NothingToDo), wait);
     }
     // The same may have been asked for before, and may have failed or still be going on.
     let scales_an_update = kind == RequestKind::Scale && old.unfinished().is_some();
-    let kind = if answer.unchanged && !scales_an_update {
+    let kind = if response.unchanged && !scales_an_update {
         RequestKind::Repeat
     } else {
         kind
     };
-    let (id, request) = (old.id.to_string(), Request::new(answer.revision, kind));
-    if answer.unchanged && (old.unfinished().is_none() || held(old).is_some()) {
+    let (id, request) = (old.id.to_string(), Request::new(response.revision, kind));
+    if response.unchanged && (old.unfinished().is_none() || held(old).is_some()) {
         return watch::rollout(client, &id, request, wait).await;
     }
     if wait.output.is_none() {
@@ -228,14 +228,14 @@ async fn follow(
     if !wait.quiet && wait.output != Some(OutputArg::Json) {
         output::notice(&format!(
             "revision {0}; to watch it from another terminal: skep rollout status --revision {0} {name}",
-            answer.revision
+            response.revision
         ));
     }
     watch::rollout(client, &id, request, wait).await
 }
 
-fn warn(answer: &v1::UpdateServiceAnswer) {
-    for warning in &answer.warnings {
+fn warn(response: &v1::UpdateServiceAnswer) {
+    for warning in &response.warnings {
         output::notice(&format!("Warning: {warning}"));
     }
 }

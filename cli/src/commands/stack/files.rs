@@ -11,7 +11,7 @@ use super::args::FileArgs;
 use crate::output;
 use skep_fs::input;
 
-fn surroundings() -> anyhow::Result<ProjectEnv<'static>> {
+fn project_env() -> anyhow::Result<ProjectEnv<'static>> {
     // Skip variables that are not UTF-8: a Compose file cannot contain them.
     let variables = std::env::vars_os()
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
@@ -36,7 +36,7 @@ pub fn read(args: &FileArgs) -> anyhow::Result<Project> {
         env_files: args.env_files.clone(),
         profiles: args.profiles.iter().cloned().collect(),
     };
-    let project = Project::load(&request, &surroundings()?)?;
+    let project = Project::load(&request, &project_env()?)?;
     for warning in &project.warnings {
         output::notice(&format!("Warning: {warning}"));
     }
@@ -45,5 +45,5 @@ pub fn read(args: &FileArgs) -> anyhow::Result<Project> {
 
 /// Converts the project into the desired state of stack `stack`.
 pub fn wanted(stack: &str, project: &Project) -> anyhow::Result<DesiredStack> {
-    Ok(convert(stack, project, &surroundings()?)?)
+    Ok(convert(stack, project, &project_env()?)?)
 }

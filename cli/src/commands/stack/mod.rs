@@ -26,14 +26,14 @@ use args::{ConfigArgs, NamedArgs, StackCommand};
 ///
 /// # Errors
 /// Returns an error to show to the user.
-pub async fn run(said: &TargetOptions, command: StackCommand) -> anyhow::Result<ExitCode> {
+pub async fn run(options: &TargetOptions, command: StackCommand) -> anyhow::Result<ExitCode> {
     match command {
-        StackCommand::Deploy(args) => deploy::run(said, args).await,
-        StackCommand::Diff(args) => deploy::diff(said, args, None).await,
-        StackCommand::Ls(args) => ls(&Client::connect(said).await?, args).await,
-        StackCommand::Ps(args) => ps(&Client::connect(said).await?, args).await,
-        StackCommand::Services(args) => services(&Client::connect(said).await?, args).await,
-        StackCommand::Rm(args) => deploy::remove(&Client::connect(said).await?, args).await,
+        StackCommand::Deploy(args) => deploy::run(options, args).await,
+        StackCommand::Diff(args) => deploy::diff(options, args, None).await,
+        StackCommand::Ls(args) => ls(&Client::connect(options).await?, args).await,
+        StackCommand::Ps(args) => ps(&Client::connect(options).await?, args).await,
+        StackCommand::Services(args) => services(&Client::connect(options).await?, args).await,
+        StackCommand::Rm(args) => deploy::remove(&Client::connect(options).await?, args).await,
         StackCommand::Config(args) => config(&args),
     }
 }

@@ -14,7 +14,7 @@ use skep_proto::wire::{self, v1};
 
 use super::args::{BackupArgs, RestoreArgs};
 use super::listen_addr;
-use crate::commands::client::{Client, said};
+use crate::commands::client::{Client, rpc_error};
 use crate::output;
 
 /// The chunk size in bytes.
@@ -63,9 +63,13 @@ pub async fn save(client: &Client, args: &BackupArgs) -> anyhow::Result<ExitCode
 }
 
 async fn receive(client: &Client, out: &mut (dyn Write + Send)) -> anyhow::Result<()> {
-    let answer = client.local.clone().backup(v1::BackupRequest {}).await;
-    let mut chunks = answer.map_err(|status| said(&status))?.into_inner();
-    while let Some(chunk) = chunks.message().await.map_err(|status| said(&status))? {
+    let response = client.local.clone().backup(v1::BackupRequest {}).await;
+    let mut chunks = response.map_err(|status| rpc_error(&status))?.into_inner();
+    while let Some(chunk) = chunks
+        .message()
+        .await
+        .map_err(|status| rpc_error(&status))?
+    {
         out.write_all(&chunk.bytes)
             .context("cannot write the backup")?;
     }
@@ -101,11 +105,11 @@ impl PartialFile {
         file.with_context(|| format!("cannot create {}", self.path.display()))
     }
 
-    /// Links the file to `place`, without overwriting a file that was created there meanwhile.
-    fn put(&self, place: &Path) -> anyhow::Result<()> {
-        std::fs::hard_link(&self.path, place)
-            .with_context(|| format!("cannot create {}", place.display()))?;
-        let directory = place.parent().filter(|it| !it.as_os_str().is_empty());
+    /// Links the file to `path`, without overwriting a file that was created there meanwhile.
+    fn put(&self, path: &Path) -> anyhow::Result<()> {
+        std::fs::hard_link(&self.path, path)
+            .with_context(|| format!("cannot create {}", path.display()))?;
+        let directory = path.parent().filter(|it| !it.as_os_str().is_empty());
         let directory = directory.unwrap_or(Path::new("."));
         let synced = File::open(directory).and_then(|directory| directory.sync_all());
         synced.with_context(|| format!("cannot sync {}", directory.display()))
@@ -131,12 +135,12 @@ pub async fn restore(client: &Client, args: &RestoreArgs) -> anyhow::Result<Exit
         listen: Some(listen.into()),
     };
     let chunks = std::iter::once(first).chain(chunks(file));
-    let answer = client
+    let response = client
         .local
         .clone()
         .restore(tokio_stream::iter(chunks))
         .await;
-    report_recovered(&answer.map_err(|status| said(&status))?.into_inner())
+    report_recovered(&response.map_err(|status| rpc_error(&status))?.into_inner())
 }
 
 /// Returns the file in chunks. A read error ends them early, and the daemon rejects the truncated backup.
@@ -153,10 +157,10 @@ fn chunks(mut file: File) -> impl Iterator<Item = v1::RestoreChunk> {
 }
 
 /// Prints that this node is the only manager, and how to add more.
-pub fn report_recovered(answer: &v1::InitAnswer) -> anyhow::Result<ExitCode> {
-    let node = wire::id::<NodeId>(&answer.node, "node")?;
-    let cluster = wire::id::<ClusterId>(&answer.cluster, "cluster")?;
-    let manager = SocketAddr::try_from(answer.advertise.clone().unwrap_or_default())?;
+pub fn report_recovered(response: &v1::InitAnswer) -> anyhow::Result<ExitCode> {
+    let node = wire::id::<NodeId>(&response.node, "node")?;
+    let cluster = wire::id::<ClusterId>(&response.cluster, "cluster")?;
+    let manager = SocketAddr::try_from(response.advertise.clone().unwrap_or_default())?;
     output::line(&format!(
         "Cluster {cluster} is recovered: this node ({node}) is its only manager.\n\nA former manager that returns \
          becomes a worker and keeps its old state aside. If more than half\nof them return together, they form a \
@@ -164,7 +168,7 @@ pub fn report_recovered(answer: &v1::InitAnswer) -> anyhow::Result<ExitCode> {
          NODE, or run on another machine:\n\n    skep swarm join --token {} {manager}\n\nA former node that knows \
          only other manager addresses rejoins with the same command.\nRemove nodes that are permanently lost with: \
          skep node rm --force NODE",
-        answer.manager_token
+        response.manager_token
     ))?;
     Ok(ExitCode::SUCCESS)
 }

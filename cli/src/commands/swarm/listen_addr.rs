@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn what_dockers_users_type_is_understood() {
+    fn docker_style_addresses_are_accepted() {
         for (options, expected) in [
             ("", "- 0.0.0.0:2377"),
             ("--advertise-addr eth1", "198.51.100.1:2377 0.0.0.0:2377"),
@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_fit_is_refused_with_the_reason() {
+    fn invalid_addresses_are_refused_with_the_reason() {
         for (options, words) in [
             ("--advertise-addr eth7", "198.51.100.1 (eth1)"),
             (

@@ -8,7 +8,7 @@ use skep_proto::unlock::UnlockKey;
 use skep_proto::wire::v1;
 
 use super::args::UnlockKeyArgs;
-use crate::commands::client::{Client, request, said, with_retries};
+use crate::commands::client::{Client, request, rpc_error, with_retries};
 use crate::output;
 use crate::terminal::NoEcho;
 use skep_fs::input;
@@ -16,7 +16,7 @@ use skep_fs::input;
 /// Unlocks this manager with a key from the terminal or standard input.
 pub async fn unlock(client: &Client) -> anyhow::Result<ExitCode> {
     let status = client.local.clone().status(v1::StatusRequest {}).await;
-    let status = status.map_err(|status| said(&status))?.into_inner();
+    let status = status.map_err(|status| rpc_error(&status))?.into_inner();
     match status.state() {
         v1::LocalState::Locked => {}
         v1::LocalState::Inactive => bail!("this node is not in a cluster"),
@@ -26,8 +26,8 @@ pub async fn unlock(client: &Client) -> anyhow::Result<ExitCode> {
     let message = v1::UnlockRequest {
         key: key.to_string(),
     };
-    let answer = client.local.clone().unlock(message).await;
-    answer.map_err(|status| said(&status))?;
+    let response = client.local.clone().unlock(message).await;
+    response.map_err(|status| rpc_error(&status))?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -49,23 +49,23 @@ fn read() -> anyhow::Result<UnlockKey> {
 
 /// Prints the unlock key, after rotating it if requested.
 pub async fn key(client: &Client, args: &UnlockKeyArgs) -> anyhow::Result<ExitCode> {
-    let answer = fetch_key(client, args.rotate).await?;
-    if answer.key.is_empty() {
+    let response = fetch_key(client, args.rotate).await?;
+    if response.key.is_empty() {
         bail!(
             "there is no unlock key: managers are not locked; turn autolock on with: skep swarm update --autolock=true"
         );
     }
     if args.rotate {
-        warn_of(&answer.away);
+        warn_of(&response.away);
     }
     if args.quiet {
-        output::line(&answer.key)?;
+        output::line(&response.key)?;
         return Ok(ExitCode::SUCCESS);
     }
     if args.rotate {
         output::line("Successfully rotated manager unlock key.\n")?;
     }
-    print_key(&answer.key)?;
+    print_key(&response.key)?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -82,15 +82,15 @@ async fn fetch_key(client: &Client, rotate: bool) -> anyhow::Result<v1::UnlockKe
 }
 
 /// Reports the result of changing autolock. An older manager silently ignores the setting.
-pub async fn report_autolock(client: &Client, asked: bool, is: bool) -> anyhow::Result<()> {
-    if asked != is {
+pub async fn report_autolock(client: &Client, requested: bool, is: bool) -> anyhow::Result<()> {
+    if requested != is {
         bail!("the leader runs an older release, which does not support autolock; upgrade it");
     }
-    let answer = fetch_key(client, false).await?;
-    warn_of(&answer.away);
-    if asked {
+    let response = fetch_key(client, false).await?;
+    warn_of(&response.away);
+    if requested {
         output::line("")?;
-        print_key(&answer.key)?;
+        print_key(&response.key)?;
     }
     Ok(())
 }

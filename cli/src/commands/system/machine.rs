@@ -10,7 +10,7 @@ use skep_proto::ids::{ClusterId, NodeId};
 use skep_proto::wire::{self, v1};
 
 use super::args::{DfArgs, InfoArgs, PruneArgs};
-use crate::commands::client::{Client, said};
+use crate::commands::client::{Client, rpc_error};
 use crate::commands::{image, usage, volume};
 use crate::output::size::{binary, decimal};
 use crate::output::{self, Column, Format, ListLayout};
@@ -25,9 +25,9 @@ struct SystemInfo {
 
 async fn fetch_info(client: &Client) -> anyhow::Result<SystemInfo> {
     let status = client.local.clone().status(v1::StatusRequest {}).await;
-    let status = status.map_err(|status| said(&status))?.into_inner();
+    let status = status.map_err(|status| rpc_error(&status))?.into_inner();
     let machine = client.local.clone().describe(v1::DescribeRequest {}).await;
-    let machine = machine.map_err(|status| said(&status))?.into_inner();
+    let machine = machine.map_err(|status| rpc_error(&status))?.into_inner();
     // A stale read works on a manager without a quorum.
     let stale = v1::ListNodesRequest {
         read: Some(v1::Read { stale: true }),
@@ -38,8 +38,8 @@ async fn fetch_info(client: &Client) -> anyhow::Result<SystemInfo> {
     } else {
         None
     };
-    let nodes = nodes.map(|answer| {
-        let nodes = answer.into_inner().nodes;
+    let nodes = nodes.map(|response| {
+        let nodes = response.into_inner().nodes;
         let manages = |entry: &&v1::NodeEntry| {
             let node = entry.node.as_ref();
             node.is_some_and(|node| node.manager.is_some())
@@ -248,7 +248,7 @@ fn reclaimable(row: &UsageRow) -> String {
 
 async fn fetch_usage(client: &Client) -> anyhow::Result<v1::StoredAnswer> {
     let stored = client.local.clone().stored(v1::StoredRequest {}).await;
-    Ok(stored.map_err(|status| said(&status))?.into_inner())
+    Ok(stored.map_err(|status| rpc_error(&status))?.into_inner())
 }
 
 /// Runs `skep system df`.
@@ -275,11 +275,11 @@ pub async fn stored(client: &Client, args: DfArgs) -> anyhow::Result<ExitCode> {
         row("Containers", stored.containers),
         row("Local Volumes", stored.volumes),
     ];
-    let shown = ListLayout {
+    let layout = ListLayout {
         columns: COLUMNS,
         fields: FIELDS,
     };
-    output::list(&rows, shown, |row| row.kind, &args.list)?;
+    output::list(&rows, layout, |row| row.kind, &args.list)?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -298,8 +298,8 @@ pub async fn prune(client: &Client, args: PruneArgs) -> anyhow::Result<ExitCode>
     } else {
         ""
     };
-    let question = format!("This removes {images}{volumes} from this node. Are you sure? [y/N] ");
-    if !args.force && !image::local::confirm(&question)? {
+    let prompt = format!("This removes {images}{volumes} from this node. Are you sure? [y/N] ");
+    if !args.force && !image::local::confirm(&prompt)? {
         return Ok(ExitCode::SUCCESS);
     }
     let mut reclaimed = 0_u64;
@@ -320,7 +320,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn scripts_find_where_the_node_and_its_managers_are() {
+    fn info_shows_node_and_manager_addresses() {
         let at = |text: &str| v1::Address::from(text.parse::<SocketAddr>().expect(text));
         let about = SystemInfo {
             status: v1::StatusAnswer {
@@ -340,7 +340,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_in_no_cluster_says_so_and_what_its_kernel_lacks() {
+    fn a_node_without_a_cluster_reports_that_and_missing_kernel_features() {
         let about = SystemInfo {
             status: v1::StatusAnswer {
                 state: v1::LocalState::Inactive.into(),

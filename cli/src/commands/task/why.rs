@@ -49,44 +49,44 @@ pub(super) async fn run(client: &Client, args: WhyArgs) -> anyhow::Result<ExitCo
         reference: args.task,
         read: None,
     };
-    let answer = with_retries(|| {
+    let response = with_retries(|| {
         let (mut control, message) = (client.control.clone(), message.clone());
         async move { control.why_task(message).await }
     })
     .await?;
-    let nodes = answer.nodes.into_iter().map(|node| RefusalRow {
+    let nodes = response.nodes.into_iter().map(|node| RefusalRow {
         node: node.name,
         refused_by: node.refused_by,
     });
-    let sheet = WhyOutput {
-        task: TaskRow::read(answer.task.context("the response has no task")?)?,
-        reason: answer.reason,
+    let detail = WhyOutput {
+        task: TaskRow::read(response.task.context("the response has no task")?)?,
+        reason: response.reason,
         nodes: nodes.collect(),
-        changes: answer.changes,
+        changes: response.changes,
     };
     if args.format == Format::Table {
-        show(&sheet)?;
+        show(&detail)?;
     } else {
-        output::objects(&[sheet], args.format)?;
+        output::objects(&[detail], args.format)?;
     }
     Ok(ExitCode::SUCCESS)
 }
 
-fn show(sheet: &WhyOutput) -> anyhow::Result<()> {
-    let (task, reason) = (&sheet.task, &sheet.reason);
+fn show(detail: &WhyOutput) -> anyhow::Result<()> {
+    let (task, reason) = (&detail.task, &detail.reason);
     let state = format!("is {}", task.state);
     output::line(&match reason.strip_prefix(&format!("it {state}")) {
         Some(rest) => format!("{} {state}{rest}", task.name),
         None => format!("{} {state}: {reason}", task.name),
     })?;
-    if !sheet.nodes.is_empty() {
+    if !detail.nodes.is_empty() {
         output::line("")?;
-        output::line(&output::table(&sheet.nodes, COLUMNS, Width::Whole))?;
+        output::line(&output::table(&detail.nodes, COLUMNS, Width::Whole))?;
     }
-    if !sheet.changes.is_empty() {
+    if !detail.changes.is_empty() {
         output::line("\nThe smallest change that would place it:")?;
     }
-    for change in &sheet.changes {
+    for change in &detail.changes {
         output::line(&format!("  {change}"))?;
     }
     Ok(())

@@ -90,28 +90,28 @@ fn lifetime(text: &str) -> Result<TokenLifetime, String> {
     if text == "never" {
         return Ok(TokenLifetime::Always);
     }
-    let wrong = || format!("\"{text}\" is not a lifetime such as 12h, 30d or never");
+    let invalid = || format!("\"{text}\" is not a lifetime such as 12h, 30d or never");
     let (days, rest) = match text.split_once('d') {
-        Some((days, rest)) => (days.parse::<u32>().map_err(|_| wrong())?, rest),
+        Some((days, rest)) => (days.parse::<u32>().map_err(|_| invalid())?, rest),
         None => (0, text),
     };
     let rest = match rest {
         "" if days > 0 => Duration::ZERO,
-        rest => unit::duration(rest).map_err(|_| wrong())?,
+        rest => unit::duration(rest).map_err(|_| invalid())?,
     };
     let total = DAY.checked_mul(days).and_then(|it| it.checked_add(rest));
     let total = total.filter(|total| *total >= Duration::from_secs(1));
-    total.map(TokenLifetime::For).ok_or_else(wrong)
+    total.map(TokenLifetime::For).ok_or_else(invalid)
 }
 
 /// Parses the inclusive range `MIN..MAX`.
 fn range(text: &str) -> Result<ReplicaRange, String> {
-    let wrong = || format!("\"{text}\" is not a range of replicas such as 2..10");
-    let (least, most) = text.split_once("..").ok_or_else(wrong)?;
-    let (least, most) = (least.parse().ok(), most.parse().ok());
-    match (least, most) {
-        (Some(least), Some(most)) if least <= most => Ok(ReplicaRange { least, most }),
-        _ => Err(wrong()),
+    let invalid = || format!("\"{text}\" is not a range of replicas such as 2..10");
+    let (least, max) = text.split_once("..").ok_or_else(invalid)?;
+    let (least, max) = (least.parse().ok(), max.parse().ok());
+    match (least, max) {
+        (Some(least), Some(max)) if least <= max => Ok(ReplicaRange { least, most: max }),
+        _ => Err(invalid()),
     }
 }
 

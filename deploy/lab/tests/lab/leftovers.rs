@@ -7,7 +7,7 @@ use std::process::{Command, ExitCode, Stdio};
 
 use skep_lab::{DaemonStatus, Lab, LabError, OUTSIDE, Power};
 
-use crate::stand_in::{LabFixture, eventually, hears, options, said};
+use crate::stand_in::{LabFixture, eventually, hears, options, stdout_of};
 
 /// What this machine has that could be a lab's. Others work on the machine too, so processes and
 /// namespaces are looked at apart, by name.
@@ -68,14 +68,14 @@ fn cgroups_of(lab: &str) -> Vec<PathBuf> {
     found.filter(|dir| dir.exists()).collect()
 }
 
-fn assert_nothing_left(scene: &LabFixture, machine: &Machine) {
+fn assert_nothing_left(fixture: &LabFixture, machine: &Machine) {
     assert_eq!(&Machine::now(), machine);
-    assert_eq!(cgroups_of(&scene.options.name), Vec::<PathBuf>::new());
-    let files: Vec<_> = fs::read_dir(scene.dir.path()).unwrap().collect();
+    assert_eq!(cgroups_of(&fixture.options.name), Vec::<PathBuf>::new());
+    let files: Vec<_> = fs::read_dir(fixture.dir.path()).unwrap().collect();
     assert!(files.is_empty(), "{files:?}");
     // What a killed `up` had only just started finds no cgroup of the lab, and ends by itself.
     eventually("nothing of it runs", || {
-        running_with(scene.dir.path()).is_empty()
+        running_with(fixture.dir.path()).is_empty()
     });
 }
 
@@ -119,7 +119,7 @@ pub fn two_labs_leave_nothing() {
         let pid = lab.socket(node).unwrap();
         let of_node = namespaces_of(pid.iter().nth(2).unwrap().to_str().unwrap());
         spaces.extend(of_node.difference(&namespaces_of("self")).cloned());
-        said(lab, node, &["mount", "-t", "tmpfs", "none", "/mnt"]);
+        stdout_of(lab, node, &["mount", "-t", "tmpfs", "none", "/mnt"]);
     }
     b.down().unwrap();
     assert_eq!(hears(&a, OUTSIDE, "node-2"), "node-2");
@@ -148,32 +148,37 @@ pub fn an_interrupted_up_is_cleaned() {
         "outside/init.sock",
     ] {
         let machine = Machine::now();
-        let scene = LabFixture::new(3);
+        let fixture = LabFixture::new(3);
         let mut up = Command::new(std::env::current_exe().unwrap())
-            .args(["interrupted-up", &scene.options.name])
-            .arg(scene.dir.path())
+            .args(["interrupted-up", &fixture.options.name])
+            .arg(fixture.dir.path())
             .stdin(Stdio::null())
             .spawn()
             .unwrap();
-        let sign = scene.options.roots.run.join(&scene.options.name).join(sign);
+        let sign = fixture
+            .options
+            .roots
+            .run
+            .join(&fixture.options.name)
+            .join(sign);
         eventually("the sign to kill it", || sign.exists());
         up.kill().unwrap();
         up.wait().unwrap();
-        match Lab::up(&scene.options) {
+        match Lab::up(&fixture.options) {
             Err(LabError::HalfDead { .. }) => {}
             other => panic!("{}: {other:?}", sign.display()),
         }
-        assert!(!Lab::ls_in(&scene.options.roots).unwrap()[0].whole);
-        Lab::down_in(&scene.options.roots, &scene.options.name).unwrap();
-        assert_nothing_left(&scene, &machine);
+        assert!(!Lab::ls_in(&fixture.options.roots).unwrap()[0].whole);
+        Lab::down_in(&fixture.options.roots, &fixture.options.name).unwrap();
+        assert_nothing_left(&fixture, &machine);
     }
 }
 
 pub fn wrong_requests_change_nothing() {
     let machine = Machine::now();
-    let scene = LabFixture::new(1);
+    let fixture = LabFixture::new(1);
     let with = |change: fn(&mut skep_lab::LabOptions)| {
-        let mut options = scene.options.clone();
+        let mut options = fixture.options.clone();
         change(&mut options);
         Lab::up(&options).unwrap_err().to_string()
     };
@@ -182,14 +187,14 @@ pub fn wrong_requests_change_nothing() {
     assert!(with(|o| o.daemon.program = "/no/such/daemon".into()).contains("/no/such/daemon"));
     assert!(with(|o| o.program = "/bin/false".into()).contains("did not come up"));
     assert!(matches!(
-        Lab::open_in(&scene.options.roots, "none"),
+        Lab::open_in(&fixture.options.roots, "none"),
         Err(LabError::NoLab { .. })
     ));
     assert!(matches!(
-        Lab::down_in(&scene.options.roots, "none"),
+        Lab::down_in(&fixture.options.roots, "none"),
         Err(LabError::NoLab { .. })
     ));
-    let lab = scene.up();
+    let lab = fixture.up();
     assert!(with(|_| {}).contains("already up"));
     assert!(
         lab.kill("node-9")
@@ -204,5 +209,5 @@ pub fn wrong_requests_change_nothing() {
     assert!(matches!(nodes[0].daemon, DaemonStatus::Running(_)));
     lab.down().unwrap();
     // `ls` and the requests above made the run root anew.
-    assert_nothing_left(&scene, &machine);
+    assert_nothing_left(&fixture, &machine);
 }

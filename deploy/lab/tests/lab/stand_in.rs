@@ -95,7 +95,7 @@ pub fn hears(lab: &Lab, from: &str, to: &str) -> String {
     asked.map_or_else(|e| format!("{:?}", e.kind()), |_| text.trim().to_string())
 }
 
-pub fn said(lab: &Lab, node: &str, argv: &[&str]) -> String {
+pub fn stdout_of(lab: &Lab, node: &str, argv: &[&str]) -> String {
     let output = lab.exec(node, argv).unwrap();
     assert!(
         output.stderr.is_empty(),

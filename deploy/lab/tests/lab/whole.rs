@@ -5,7 +5,7 @@ use std::os::unix::process::ExitStatusExt;
 
 use skep_lab::{Cable, DaemonStatus, Lab, OUTSIDE, Power};
 
-use crate::stand_in::{LabFixture, eventually, hears, said};
+use crate::stand_in::{LabFixture, eventually, hears, stdout_of};
 
 fn sees_running(lab: &Lab, node: &str) -> Option<u32> {
     let all = lab.nodes().unwrap();
@@ -20,7 +20,7 @@ fn own_network() -> std::path::PathBuf {
 }
 
 fn processes(lab: &Lab, node: &str) -> String {
-    said(
+    stdout_of(
         lab,
         node,
         &["sh", "-c", "cat /proc/[0-9]*/stat | cut -d' ' -f1-3"],
@@ -28,34 +28,34 @@ fn processes(lab: &Lab, node: &str) -> String {
 }
 
 pub fn nodes_are_apart() {
-    let scene = LabFixture::new(3);
-    let lab = scene.up();
+    let fixture = LabFixture::new(3);
+    let lab = fixture.up();
     let names: Vec<String> = lab.nodes().unwrap().into_iter().map(|n| n.name).collect();
     assert_eq!(names, ["node-1", "node-2", "node-3", OUTSIDE]);
     let mut spaces = BTreeSet::new();
     for name in &names {
         assert_eq!(
-            &said(&lab, name, &["cat", "/proc/sys/kernel/hostname"]),
+            &stdout_of(&lab, name, &["cat", "/proc/sys/kernel/hostname"]),
             name
         );
         for space in ["net", "mnt", "pid", "uts", "ipc", "cgroup"] {
-            spaces.insert(said(
+            spaces.insert(stdout_of(
                 &lab,
                 name,
                 &["readlink", &format!("/proc/self/ns/{space}")],
             ));
         }
-        assert!(said(&lab, name, &["cat", "/proc/1/stat"]).starts_with("1 (lab-"));
-        let routes = said(&lab, name, &["cat", "/proc/net/route"]);
+        assert!(stdout_of(&lab, name, &["cat", "/proc/1/stat"]).starts_with("1 (lab-"));
+        let routes = stdout_of(&lab, name, &["cat", "/proc/net/route"]);
         assert!(routes.contains("eth0"), "{routes}");
     }
     assert_eq!(spaces.len(), 6 * names.len());
-    let hosts = said(&lab, "node-2", &["cat", "/etc/hosts"]);
+    let hosts = stdout_of(&lab, "node-2", &["cat", "/etc/hosts"]);
     assert!(
         hosts.contains(&format!("{} node-3", lab.address("node-3").unwrap())),
         "{hosts}"
     );
-    said(&lab, "node-1", &["touch", "/tmp/mine", "/run/mine"]);
+    stdout_of(&lab, "node-1", &["touch", "/tmp/mine", "/run/mine"]);
     assert!(
         !lab.exec("node-2", &["ls", "/tmp/mine"])
             .unwrap()
@@ -69,8 +69,8 @@ pub fn nodes_are_apart() {
 }
 
 pub fn a_cut_is_silence() {
-    let scene = LabFixture::new(2);
-    let lab = scene.up();
+    let fixture = LabFixture::new(2);
+    let lab = fixture.up();
     eventually("node-2 answers node-1", || {
         hears(&lab, "node-1", "node-2") == "node-2"
     });
@@ -83,7 +83,7 @@ pub fn a_cut_is_silence() {
     assert_eq!(hears(&lab, "node-2", "node-1"), "TimedOut");
     assert_eq!(hears(&lab, OUTSIDE, "node-1"), "node-1");
     assert_eq!(
-        said(&lab, "node-2", &["cat", "/sys/class/net/eth0/carrier"]),
+        stdout_of(&lab, "node-2", &["cat", "/sys/class/net/eth0/carrier"]),
         "1"
     );
     lab.heal("node-2").unwrap();
@@ -93,17 +93,17 @@ pub fn a_cut_is_silence() {
 }
 
 pub fn a_killed_node_comes_back() {
-    let scene = LabFixture::new(2);
-    let lab = scene.up();
+    let fixture = LabFixture::new(2);
+    let lab = fixture.up();
     eventually("node-2 answers", || {
         hears(&lab, "node-1", "node-2") == "node-2"
     });
-    said(&lab, "node-2", &["touch", "/tmp/volatile"]);
+    stdout_of(&lab, "node-2", &["touch", "/tmp/volatile"]);
     let address = lab.address("node-2").unwrap();
     // The kernel may give the number of a namespace that is gone to the next one, but not its settings.
     let ttl = "/proc/sys/net/ipv4/ip_default_ttl";
-    said(&lab, "node-2", &["sh", "-c", &format!("echo 77 > {ttl}")]);
-    assert_eq!(said(&lab, "node-2", &["cat", ttl]), "77");
+    stdout_of(&lab, "node-2", &["sh", "-c", &format!("echo 77 > {ttl}")]);
+    assert_eq!(stdout_of(&lab, "node-2", &["cat", ttl]), "77");
     lab.cut("node-2").unwrap();
     lab.kill("node-2").unwrap();
     assert_eq!(lab.nodes().unwrap()[1].power, Power::Off);
@@ -120,9 +120,9 @@ pub fn a_killed_node_comes_back() {
         hears(&lab, "node-1", "node-2") == "node-2"
     });
     assert_eq!(lab.address("node-2").unwrap(), address);
-    assert_eq!(said(&lab, "node-2", &["cat", ttl]), "64");
+    assert_eq!(stdout_of(&lab, "node-2", &["cat", ttl]), "64");
     assert_eq!(
-        said(
+        stdout_of(
             &lab,
             "node-2",
             &["grep", "-c", ".", "/run/lab/store/data/starts"]
@@ -139,8 +139,8 @@ pub fn a_killed_node_comes_back() {
 }
 
 pub fn a_killed_daemon_is_alone() {
-    let scene = LabFixture::new(1);
-    let lab = scene.up();
+    let fixture = LabFixture::new(1);
+    let lab = fixture.up();
     eventually("node-1 answers", || {
         hears(&lab, OUTSIDE, "node-1") == "node-1"
     });
@@ -166,7 +166,7 @@ pub fn a_killed_daemon_is_alone() {
             .contains("skep lab start node-1")
     );
     assert!(processes(&lab, "node-1").contains("(sleep) S"));
-    said(
+    stdout_of(
         &lab,
         "node-1",
         &[
@@ -189,11 +189,11 @@ pub fn a_killed_daemon_is_alone() {
 }
 
 pub fn cgroups_begin_at_the_node() {
-    let scene = LabFixture::new(1);
-    let lab = scene.up();
+    let fixture = LabFixture::new(1);
+    let lab = fixture.up();
     let host = std::fs::read_to_string("/proc/self/mountinfo").unwrap();
     let mounted: Vec<&str> = host.lines().filter(|l| l.contains(" - cgroup")).collect();
-    let seen = said(
+    let seen = stdout_of(
         &lab,
         "node-1",
         &["grep", " - cgroup", "/proc/self/mountinfo"],
@@ -203,7 +203,7 @@ pub fn cgroups_begin_at_the_node() {
         let words: Vec<&str> = line.split(' ').collect();
         assert_eq!(words[3], "/", "{line}");
         let group = format!("{}/of-the-daemon", words[4]);
-        said(&lab, "node-1", &["mkdir", &group]);
+        stdout_of(&lab, "node-1", &["mkdir", &group]);
         let outer = format!("{}/skep-lab-{}/node-1/of-the-daemon", words[4], lab.name());
         assert!(std::path::Path::new(&outer).is_dir(), "{outer}");
     }
@@ -213,14 +213,14 @@ pub fn cgroups_begin_at_the_node() {
 }
 
 pub fn commands_end_as_they_should() {
-    let scene = LabFixture::new(1);
-    let lab = scene.up();
+    let fixture = LabFixture::new(1);
+    let lab = fixture.up();
     let code = |argv: &[&str]| lab.exec("node-1", argv).unwrap().status.code();
     assert_eq!(code(&["sh", "-c", "exit 42"]), Some(42));
     assert_eq!(code(&["sh", "-c", "kill -9 $$"]), Some(137));
     assert_eq!(code(&["there-is-no-such-program"]), Some(127));
     assert_eq!(
-        said(&lab, "node-1", &["sh", "-c", "echo $SKEP_HOST"]),
+        stdout_of(&lab, "node-1", &["sh", "-c", "echo $SKEP_HOST"]),
         "unix:///run/skep/skep.sock"
     );
     let mut child = lab.spawn("node-1", &["sleep", "777"]).unwrap();
@@ -231,6 +231,6 @@ pub fn commands_end_as_they_should() {
     assert_eq!(child.wait().unwrap().signal(), Some(9));
     let alone = "cat /proc/[0-9]*/cmdline | tr '\\0' ' ' | grep -c 'sleep 777' | tr -d '\\n'";
     eventually("it ends with its caller", || {
-        said(&lab, "node-1", &["sh", "-c", alone]) == "1"
+        stdout_of(&lab, "node-1", &["sh", "-c", alone]) == "1"
     });
 }

@@ -12,7 +12,7 @@ use tonic::{Code, Status, Streaming};
 
 use super::host::{DrillHost, ProbeKind, ProbeTiming};
 use super::targets::{ProbeSource, Target};
-use crate::client::{Client, said, text_of};
+use crate::client::{Client, rpc_error, text_of};
 use crate::clock::{Clock, millis};
 use crate::drill::requests::RequestSample;
 
@@ -69,7 +69,7 @@ pub async fn probe_all(
             ProbeSource::Driver => all.spawn(prober.here()),
             ProbeSource::Node(_) => all.spawn(prober.besides()),
             ProbeSource::Task(..) => {
-                let ends = prober.open().await.map_err(|status| said(&status));
+                let ends = prober.open().await.map_err(|status| rpc_error(&status));
                 let ends = ends.with_context(|| format!("cannot probe {}", prober.target.name))?;
                 all.spawn(prober.inside(ends))
             }
@@ -146,7 +146,7 @@ impl Prober {
                     "that node or this manager runs an older release; upgrade it",
                 ))
             }
-            Ok(answer) => Ok(answer?.into_inner()),
+            Ok(response) => Ok(response?.into_inner()),
             Err(_) => Err(Status::deadline_exceeded("that node does not answer")),
         }
     }
@@ -168,7 +168,7 @@ impl Prober {
         let now = self.clock.now();
         // An older node does not say what is in flight, but nothing is for longer than the timeout.
         let pending = end.oldest_pending_ms.unwrap_or(millis(self.timing.within));
-        let asked = RequestSample {
+        let sample = RequestSample {
             door: self.number,
             at: now.saturating_sub(end.took_ms),
             took: end.took_ms,
@@ -177,7 +177,7 @@ impl Prober {
         // The receiver is gone once the drill is over.
         drop(
             self.results
-                .send(Progress::Ended(asked, now.saturating_sub(pending)))
+                .send(Progress::Ended(sample, now.saturating_sub(pending)))
                 .await,
         );
     }

@@ -8,7 +8,7 @@ use skep_proto::wire::v1;
 use tonic::Code;
 
 use super::options::DrillParams;
-use crate::client::{Client, request, said, with_retries};
+use crate::client::{Client, request, rpc_error, with_retries};
 use crate::clock::millis;
 
 /// The time added to the lease, beyond the fault's duration and the recovery budget, for the cluster to settle.
@@ -20,7 +20,7 @@ async fn local_node_id(client: &Client) -> anyhow::Result<Vec<u8>> {
     match status {
         Ok(status) => Ok(status.into_inner().node.unwrap_or_default()),
         Err(status) if status.code() == Code::FailedPrecondition => Ok(Vec::new()),
-        Err(status) => Err(said(&status)),
+        Err(status) => Err(rpc_error(&status)),
     }
 }
 
@@ -44,9 +44,9 @@ pub async fn drill_request(
 }
 
 /// Returns the maximum time for which a drill is watched.
-pub fn lease(lasts: Duration, max_recovery: Duration) -> Duration {
+pub fn lease(duration: Duration, max_recovery: Duration) -> Duration {
     START_DELAY
-        .saturating_add(lasts)
+        .saturating_add(duration)
         .saturating_add(max_recovery)
         .saturating_add(SETTLE_TIME)
 }
@@ -65,12 +65,12 @@ pub async fn plan(client: &Client, message: &v1::DrillRequest) -> anyhow::Result
 
 /// Starts the drill.
 pub async fn begin(client: &Client, message: &v1::DrillRequest) -> anyhow::Result<Drill> {
-    let answer = with_retries(|| {
+    let response = with_retries(|| {
         let (mut drills, message) = (client.drills.clone(), message.clone());
         async move { drills.begin_drill(message).await }
     })
     .await?;
-    let drill = answer.drill.context("the response has no drill")?;
+    let drill = response.drill.context("the response has no drill")?;
     Ok(Drill::try_from(drill)?)
 }
 
@@ -85,11 +85,11 @@ pub async fn stop(client: &Client, reference: Option<String>) -> anyhow::Result<
         verdict: "stopped".to_owned(),
         report: String::new(),
     };
-    let answer = with_retries(|| {
+    let response = with_retries(|| {
         let (mut drills, message) = (client.drills.clone(), message.clone());
         async move { drills.end_drill(message).await }
     })
     .await?;
-    let drill = answer.drill.context("the response has no drill")?;
+    let drill = response.drill.context("the response has no drill")?;
     Ok(Drill::try_from(drill)?)
 }

@@ -58,7 +58,7 @@ struct Watcher<'a> {
     drill: Drill,
     watch: Watch,
     requests: Requests,
-    asked: mpsc::Receiver<Progress>,
+    progress: mpsc::Receiver<Progress>,
     audit: Audit,
     names: BTreeMap<NodeId, String>,
     stage: Stage,
@@ -148,7 +148,7 @@ async fn run(
         clock,
         watch: Watch::new(kind, millis(START_DELAY), &leader),
         requests: Requests::new(targets.iter().map(|target| target.name.clone())),
-        asked: requests,
+        progress: requests,
         audit,
         names,
         stage: Stage::Asked,
@@ -199,7 +199,7 @@ impl Watcher<'_> {
         let start = tokio::time::Instant::now();
         let (unrecovered, accepts) = (start + lease, start + ACCEPT_TIMEOUT);
         let unverified = unrecovered + self.audit.longest_monitor();
-        let (sender, mut heard) = mpsc::channel(QUEUE_CAPACITY);
+        let (sender, mut events) = mpsc::channel(QUEUE_CAPACITY);
         let mut hearing = JoinSet::new();
         let client = || self.client.clone();
         hearing.spawn(watch_leader(client(), self.clock, sender.clone()));
@@ -241,8 +241,8 @@ impl Watcher<'_> {
                     return Ending::Seen;
                 }
                 () = tokio::time::sleep_until(accepts), if unheard => return Ending::Seen,
-                Some(progress) = self.asked.recv() => self.count(progress),
-                Some(heard) = heard.recv() => match heard {
+                Some(progress) = self.progress.recv() => self.count(progress),
+                Some(events) = events.recv() => match events {
                     WatchEvent::Snapshot(at, snapshot) => self.see(*snapshot, at),
                     WatchEvent::Census(at, census) => self.audit.see(census, at),
                     WatchEvent::Leads(at, leader) => {
@@ -260,7 +260,7 @@ impl Watcher<'_> {
             tokio::time::Instant::now() + timeout + WARM_UP,
         );
         while self.requests.settled() < now
-            && let Ok(Some(progress)) = tokio::time::timeout_at(until, self.asked.recv()).await
+            && let Ok(Some(progress)) = tokio::time::timeout_at(until, self.progress.recv()).await
         {
             self.count(progress);
         }
@@ -268,9 +268,9 @@ impl Watcher<'_> {
 
     fn count(&mut self, progress: Progress) {
         match progress {
-            Progress::Ended(asked, settled) => {
-                self.requests.take(&asked);
-                self.requests.settle(asked.door, settled);
+            Progress::Ended(sample, settled) => {
+                self.requests.take(&sample);
+                self.requests.settle(sample.door, settled);
             }
             Progress::Stopped(target) => self.requests.stop(target),
         }
@@ -364,12 +364,12 @@ enum WatchEvent {
 }
 
 /// Lists the whole cluster again and again, for at most a fifth of the time.
-async fn take_censuses(client: Client, clock: Clock, heard: mpsc::Sender<WatchEvent>) {
+async fn take_censuses(client: Client, clock: Clock, events: mpsc::Sender<WatchEvent>) {
     loop {
         let at = clock.now();
         // While no leader answers there is no census, and so no verdict of success.
         if let Ok(census) = census::now(&client).await
-            && heard.send(WatchEvent::Census(at, census)).await.is_err()
+            && events.send(WatchEvent::Census(at, census)).await.is_err()
         {
             return;
         }
@@ -383,7 +383,7 @@ async fn watch_snapshots(
     client: Client,
     drill: DrillId,
     clock: Clock,
-    heard: mpsc::Sender<WatchEvent>,
+    events: mpsc::Sender<WatchEvent>,
 ) {
     loop {
         let message = v1::WatchDrillRequest {
@@ -391,13 +391,13 @@ async fn watch_snapshots(
         };
         let mut drills = client.drills.clone();
         let opened = tokio::time::timeout(OPEN_TIMEOUT, drills.watch_drill(message)).await;
-        if let Ok(Ok(answer)) = opened {
-            let mut stream = answer.into_inner();
+        if let Ok(Ok(response)) = opened {
+            let mut stream = response.into_inner();
             while let Ok(Ok(Some(snapshot))) =
                 tokio::time::timeout(IDLE_TIMEOUT, stream.message()).await
             {
                 let snapshot = WatchEvent::Snapshot(clock.now(), Box::new(snapshot));
-                if heard.send(snapshot).await.is_err() {
+                if events.send(snapshot).await.is_err() {
                     return;
                 }
             }
@@ -407,7 +407,7 @@ async fn watch_snapshots(
 }
 
 /// Polls the local node for the leader that it knows.
-async fn watch_leader(client: Client, clock: Clock, heard: mpsc::Sender<WatchEvent>) {
+async fn watch_leader(client: Client, clock: Clock, events: mpsc::Sender<WatchEvent>) {
     let mut looks = tokio::time::interval(LEADER_POLL_INTERVAL);
     looks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
@@ -418,7 +418,7 @@ async fn watch_leader(client: Client, clock: Clock, heard: mpsc::Sender<WatchEve
         let Some(Ok(leader)) = leader.map(|bytes| wire::id::<NodeId>(&bytes, "leader")) else {
             continue;
         };
-        if heard.send(WatchEvent::Leads(at, leader)).await.is_err() {
+        if events.send(WatchEvent::Leads(at, leader)).await.is_err() {
             return;
         }
     }

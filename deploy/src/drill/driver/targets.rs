@@ -17,7 +17,7 @@ use tonic::Status;
 
 use super::host::{DrillHost, ProbeEndpoint, ProbeKind};
 use super::options::Probe;
-use crate::client::{Client, is_not_found, said};
+use crate::client::{Client, is_not_found, rpc_error};
 use crate::query;
 
 /// The number of nodes that probe one port or service.
@@ -229,7 +229,7 @@ fn new_target(probe: &Probe, host: &str, address: IpAddr) -> Target {
 }
 
 fn refused(why: String) -> anyhow::Error {
-    said(&Status::invalid_argument(why))
+    rpc_error(&Status::invalid_argument(why))
 }
 
 /// Returns the tasks that are running and will keep running, which excludes jobs.

@@ -42,13 +42,13 @@ pub async fn services(
         labels,
         ..Default::default()
     };
-    let answer = call_with_retries(|| query::service_pages(client, message.clone())).await?;
-    Ok(answer.services)
+    let response = call_with_retries(|| query::service_pages(client, message.clone())).await?;
+    Ok(response.services)
 }
 
 /// All networks.
 pub async fn networks(client: &Client) -> anyhow::Result<Vec<Network>> {
-    let answer = call_with_retries(|| {
+    let response = call_with_retries(|| {
         let mut control = client.control.clone();
         async move {
             control
@@ -57,7 +57,7 @@ pub async fn networks(client: &Client) -> anyhow::Result<Vec<Network>> {
         }
     })
     .await?;
-    let networks = answer.networks.into_iter().map(|entry| {
+    let networks = response.networks.into_iter().map(|entry| {
         let network = entry.network.context("the response has no network")?;
         Ok(Network::try_from(network)?)
     });
@@ -102,10 +102,13 @@ fn existing_service(entry: v1::ServiceEntry) -> anyhow::Result<Option<ExistingSe
     }))
 }
 
-/// Fetches the services in `wanted` and their networks one by one, skipping services that do not exist.
-pub async fn present_of(client: &Client, wanted: &DesiredStack) -> anyhow::Result<ExistingObjects> {
+/// Fetches the services in `desired` and their networks one by one, skipping services that do not exist.
+pub async fn present_of(
+    client: &Client,
+    desired: &DesiredStack,
+) -> anyhow::Result<ExistingObjects> {
     let (mut services, mut networks) = (Vec::new(), BTreeMap::new());
-    for service in &wanted.services {
+    for service in &desired.services {
         let entry = call_with_retries(|| {
             let (mut control, message) = (client.control.clone(), get(&service.spec.name));
             async move { control.get_service(message).await }
@@ -138,7 +141,7 @@ pub async fn present_of(client: &Client, wanted: &DesiredStack) -> anyhow::Resul
     }
     let networks = networks.into_values().collect();
     Ok(ExistingObjects::of_services(
-        &wanted.stack,
+        &desired.stack,
         services,
         networks,
     ))
@@ -158,13 +161,13 @@ pub async fn create_network(session: Session<'_>, spec: &NetworkSpec) -> anyhow:
         request: request(),
         spec: Some(v1::NetworkSpec::from(spec)),
     };
-    let answer = call_with_retries(|| {
+    let response = call_with_retries(|| {
         let (mut control, message) = (client.control.clone(), message.clone());
         async move { control.create_network(message).await }
     })
     .await?;
-    warn(session, &answer.warnings);
-    Ok(wire::id(&answer.id, "id")?)
+    warn(session, &response.warnings);
+    Ok(wire::id(&response.id, "id")?)
 }
 
 /// Creates a service.
@@ -182,13 +185,13 @@ pub async fn create_service(
         by: session.user.to_owned(),
         why: String::new(),
     };
-    let answer = call_with_retries(|| {
+    let response = call_with_retries(|| {
         let (mut control, message) = (client.control.clone(), message.clone());
         async move { control.create_service(message).await }
     })
     .await?;
-    warn(session, &answer.warnings);
-    Ok(wire::id(&answer.id, "id")?)
+    warn(session, &response.warnings);
+    Ok(wire::id(&response.id, "id")?)
 }
 
 /// Updates the service `old`, or does a dry run.
@@ -212,13 +215,13 @@ pub async fn update_service(
         newest_files: run == ApplyMode::Change,
         ..Default::default()
     };
-    let answer = call_with_retries(|| {
+    let response = call_with_retries(|| {
         let (mut control, message) = (client.control.clone(), message.clone());
         async move { control.update_service(message).await }
     })
     .await?;
-    warn(session, &answer.warnings);
-    Ok(answer)
+    warn(session, &response.warnings);
+    Ok(response)
 }
 
 /// Removes a service.

@@ -37,11 +37,11 @@ pub struct DeployOptions<'a> {
 /// Creates or updates a stack, and returns the worst result of its services.
 pub fn deploy<'a>(
     session: Session<'a>,
-    wanted: &'a DesiredStack,
+    desired: &'a DesiredStack,
     options: DeployOptions<'a>,
 ) -> BoxFuture<'a, RolloutResult> {
     Box::pin(async move {
-        attempt(session, wanted, options)
+        attempt(session, desired, options)
             .await
             .unwrap_or_else(result_of_failure)
     })
@@ -58,8 +58,8 @@ pub fn image_changes<'a>(
 ) -> BoxFuture<'a, anyhow::Result<Vec<(&'a ServiceSpec, ServiceSpec)>>> {
     Box::pin(async move {
         let mut changes = Vec::new();
-        for (present, answer) in outdated_images(session, plan, images).await? {
-            let spec = answer.spec.context("the response has no spec")?;
+        for (present, response) in outdated_images(session, plan, images).await? {
+            let spec = response.spec.context("the response has no spec")?;
             changes.push((&*present.spec, ServiceSpec::try_from(spec)?));
         }
         Ok(changes)
@@ -81,16 +81,16 @@ pub fn result_of_failure(error: anyhow::Error) -> RolloutResult {
 /// Fails if the stack conflicts with the cluster, the token does not permit it, or no manager responds.
 pub fn compare<'a>(
     session: Session<'a>,
-    wanted: &'a DesiredStack,
+    desired: &'a DesiredStack,
     prune: bool,
     images: Option<ImageOptions<'a>>,
 ) -> BoxFuture<'a, anyhow::Result<Plan>> {
-    Box::pin(build_plan(session, wanted, prune, images))
+    Box::pin(build_plan(session, desired, prune, images))
 }
 
 async fn build_plan(
     session: Session<'_>,
-    wanted: &DesiredStack,
+    desired: &DesiredStack,
     prune: bool,
     images: Option<ImageOptions<'_>>,
 ) -> anyhow::Result<Plan> {
@@ -98,12 +98,12 @@ async fn build_plan(
         Err(error) if error.downcast_ref() == Some(&RejectReason::Denied) => {
             return match prune {
                 true => Err(RolloutResult::Refused(PRUNE_DENIED.to_owned()).into()),
-                false => scoped::compared(session, wanted, images).await,
+                false => scoped::compared(session, desired, images).await,
             };
         }
         present => present?,
     };
-    let mut plan = plan(wanted, &present)?;
+    let mut plan = plan(desired, &present)?;
     let changing = plan.changing();
     for step in plan.files.iter_mut().filter(|step| step.present) {
         step.same = !stored::differs(session.client, step, &changing).await?;
@@ -113,7 +113,7 @@ async fn build_plan(
 
 async fn attempt(
     session: Session<'_>,
-    wanted: &DesiredStack,
+    desired: &DesiredStack,
     options: DeployOptions<'_>,
 ) -> anyhow::Result<RolloutResult> {
     let DeployOptions {
@@ -122,7 +122,7 @@ async fn attempt(
         detach,
         deadline,
     } = options;
-    let mut plan = compare(session, wanted, prune, Some(images)).await?;
+    let mut plan = compare(session, desired, prune, Some(images)).await?;
     let prunes = prune && !plan.left_over.is_empty();
     let touched = !plan.is_empty() || prunes;
     let waiting = Waiter { session, deadline };
@@ -132,7 +132,7 @@ async fn attempt(
     let rotated = apply_files(session, &mut plan).await?;
     if !rotated.is_empty() {
         // The rotation created new service revisions, so plan again.
-        plan = compare(session, wanted, prune, Some(images)).await?;
+        plan = compare(session, desired, prune, Some(images)).await?;
     }
     let ordered = OrderedDeploy {
         waiting: &waiting,
@@ -145,7 +145,7 @@ async fn attempt(
     let mut known = existing_services(&plan);
     known.extend(changed.clone());
     if stored::update_outdated(session.client, &renewed).await? {
-        let now = compare(session, wanted, prune, Some(images)).await?;
+        let now = compare(session, desired, prune, Some(images)).await?;
         let mut later = existing_services(&now);
         later.retain(|name, it| known.get(name).is_none_or(|was| was.revision < it.revision));
         changed.extend(later);

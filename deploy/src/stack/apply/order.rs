@@ -69,11 +69,11 @@ impl OrderedDeploy<'_> {
                 ApplyMode::Look
             };
             if moved
-                && let Some((_, answer)) =
+                && let Some((_, response)) =
                     refresh_image(session, self.plan, step, self.images, run).await?
             {
                 session.announce("Updating", "service", name)?;
-                watched.revision = answer.revision;
+                watched.revision = response.revision;
             }
             if rotated && held.contains(&watched.id) {
                 held.retain(|id| *id != watched.id);
@@ -126,10 +126,10 @@ impl OrderedDeploy<'_> {
             }
             Some(present) => {
                 session.announce("Updating", "service", &name)?;
-                let answer =
+                let response =
                     cluster::update_service(session, present, &spec, origin, ApplyMode::Change)
                         .await;
-                answer.map(|answer| (present.id, answer.revision))
+                response.map(|response| (present.id, response.revision))
             }
         };
         let (id, revision) = made.map_err(wrong)?;
@@ -173,7 +173,7 @@ pub async fn outdated_images<'a>(
         .try_collect()
         .await?;
     let found = found.into_iter().flatten();
-    Ok(found.filter(|(_, answer)| !answer.unchanged).collect())
+    Ok(found.filter(|(_, response)| !response.unchanged).collect())
 }
 
 /// Resolves the image and login again for a service that matches its files; `None` if `images` does not ask for that. An
@@ -198,7 +198,7 @@ async fn refresh_image<'a>(
     origin::follow_tag(images, step, &mut spec);
     let origin = origin::of(images, &spec)?;
     match cluster::update_service(session, present, &spec, origin, run).await {
-        Ok(answer) => Ok(Some((present, answer))),
+        Ok(response) => Ok(Some((present, response))),
         Err(error) => match error.downcast::<RolloutResult>() {
             Ok(RolloutResult::Refused(why)) => {
                 let name = &spec.name;

@@ -10,11 +10,11 @@ use crate::stack::plan::{Plan, plan};
 /// Plans the service updates. Anything that the token does not permit is rejected before any service changes.
 pub async fn compared(
     session: Session<'_>,
-    wanted: &DesiredStack,
+    desired: &DesiredStack,
     images: Option<ImageOptions<'_>>,
 ) -> anyhow::Result<Plan> {
-    let present = cluster::present_of(session.client, wanted).await?;
-    let mut plan = plan(wanted, &present)?;
+    let present = cluster::present_of(session.client, desired).await?;
+    let mut plan = plan(desired, &present)?;
     if let Some(what) = plan.makes() {
         let text = format!(
             "a deploy token can only update existing services, and {what} does not exist: first deploy the stack \

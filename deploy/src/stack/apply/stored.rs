@@ -19,12 +19,12 @@ pub async fn all(client: &Client) -> anyhow::Result<Vec<File>> {
             kind: v1::FileKind::from(kind).into(),
             stale: false,
         };
-        let answer = call_with_retries(|| {
+        let response = call_with_retries(|| {
             let mut control = client.control.clone();
             async move { control.list_files(message).await }
         })
         .await?;
-        for entry in answer.files {
+        for entry in response.files {
             found.push(File::try_from(
                 entry.file.context("the response has no secret or config")?,
             )?);
@@ -53,13 +53,13 @@ pub async fn create(
         spec: Some((&spec).into()),
         content: wanted.content.clone().unwrap_or_default(),
     };
-    let answer = call_with_retries(|| {
+    let response = call_with_retries(|| {
         let (mut control, message) = (client.control.clone(), message.clone());
         async move { control.create_file(message).await }
     })
     .await?;
     Ok(FileId::try_from(
-        answer.id.context("the response has no ID")?,
+        response.id.context("the response has no ID")?,
     )?)
 }
 
@@ -70,8 +70,8 @@ pub async fn differs(
     step: &FileStep,
     changing: &[ServiceId],
 ) -> anyhow::Result<bool> {
-    let answer = rotate(client, step, changing, DryRun::Only).await?;
-    Ok(!answer.unchanged)
+    let response = rotate(client, step, changing, DryRun::Only).await?;
+    Ok(!response.unchanged)
 }
 
 /// Rotates an existing secret or config to the desired content. Updates the services that use it, except those in

@@ -92,13 +92,13 @@ fn resolved(
     };
     let below = match resolved(loader, services, base, &file, names, seen) {
         Ok(below) => below,
-        Err(trouble) if trouble.at.line == 0 => {
+        Err(problem) if problem.at.line == 0 => {
             return Err(ComposeError::new(
                 &extends.at,
-                format!("extends: {}", trouble.text),
+                format!("extends: {}", problem.text),
             ));
         }
-        Err(trouble) => return Err(trouble),
+        Err(problem) => return Err(problem),
     };
     seen.pop();
     Ok(merge::merge_service(below, node))

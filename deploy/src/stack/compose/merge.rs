@@ -45,7 +45,7 @@ fn join(base: Node, over: Node, path: &mut Vec<String>) -> Node {
         }
         (Value::List(base), Value::List(over)) => match rule {
             Rule::Replace => Value::List(over),
-            Rule::By(keys) => Value::List(join_by(base, over, |node| said(node, keys))),
+            Rule::By(keys) => Value::List(join_by(base, over, |node| texts_of(node, keys))),
             Rule::File(folder) => Value::List(join_by(base, over, |node| shown(node, folder))),
             Rule::Set => Value::List(join_set(base, over)),
             Rule::Natural | Rule::Driver => Value::List(base.into_iter().chain(over).collect()),
@@ -93,7 +93,7 @@ fn join_by<T: PartialEq>(
     out
 }
 
-fn said(node: &Node, keys: &[&str]) -> Vec<Option<String>> {
+fn texts_of(node: &Node, keys: &[&str]) -> Vec<Option<String>> {
     let text = |key: &&str| node.get(key).and_then(Node::as_text).map(str::to_owned);
     keys.iter().map(text).collect()
 }

@@ -62,13 +62,13 @@ mod tests {
     }
 
     #[test]
-    fn each_stands_behind_what_it_waits_for() {
+    fn services_are_ordered_after_their_dependencies() {
         let waits = waits(&[("a", &["c"]), ("b", &[]), ("c", &["b", "gone"])]);
         assert_eq!(order(&waits).unwrap(), ["b", "c", "a"]);
     }
 
     #[test]
-    fn a_circle_is_named() {
+    fn a_dependency_cycle_is_named() {
         let waits = waits(&[("a", &["b"]), ("b", &["c"]), ("c", &["b"])]);
         assert_eq!(order(&waits).unwrap_err(), ["b", "c", "b"]);
     }

@@ -184,10 +184,10 @@ fn file_of(
             return Ok(Vec::new());
         }
         Err(error) => {
-            let trouble = unreadable(&item.at, file, &error);
+            let problem = unreadable(&item.at, file, &error);
             return Err(ComposeError::new(
                 &item.at,
-                format!("{path}: {}", trouble.text),
+                format!("{path}: {}", problem.text),
             ));
         }
     };

@@ -50,7 +50,7 @@ pub fn apply(deploy: &Fields<'_>, spec: &mut ServiceSpec) -> Result<(), ComposeE
     Ok(())
 }
 
-fn mode(deploy: &Fields<'_>, said: Mode) -> Result<Mode, ComposeError> {
+fn mode(deploy: &Fields<'_>, declared: Mode) -> Result<Mode, ComposeError> {
     let kinds = [
         ("replicated", Kind::Replicated),
         ("global", Kind::Global),
@@ -60,9 +60,9 @@ fn mode(deploy: &Fields<'_>, said: Mode) -> Result<Mode, ComposeError> {
     let kind = deploy.word("mode", &kinds)?.unwrap_or(Kind::Replicated);
     let replicas: Option<u32> = deploy.number("replicas")?;
     match kind {
-        Kind::Replicated => Ok(replicas.map_or(said, |replicas| Mode::Replicated { replicas })),
+        Kind::Replicated => Ok(replicas.map_or(declared, |replicas| Mode::Replicated { replicas })),
         Kind::ReplicatedJob => {
-            let total = replicas.or(said.replicas()).unwrap_or(1);
+            let total = replicas.or(declared.replicas()).unwrap_or(1);
             Ok(Mode::ReplicatedJob {
                 total,
                 max_concurrent: total.max(1),
@@ -123,8 +123,8 @@ fn restart(fields: &Fields<'_>, task: &mut TaskSpec) -> Result<(), ComposeError>
     if let Some(window) = fields.duration("window")? {
         policy.window = window;
     }
-    if let Some(most) = fields.number::<u32>("max_attempts")? {
-        policy.max_attempts = Some(most).filter(|most| *most > 0);
+    if let Some(max) = fields.number::<u32>("max_attempts")? {
+        policy.max_attempts = Some(max).filter(|max| *max > 0);
     }
     Ok(())
 }
@@ -181,7 +181,7 @@ fn placement(fields: &Fields<'_>, task: &mut TaskSpec) -> Result<(), ComposeErro
         let spread: Key = spread.ok_or_else(|| item.wrong("spread is missing"))?;
         task.spread.push(spread);
     }
-    let most: Option<u32> = fields.number("max_replicas_per_node")?;
-    task.max_per_node = most.filter(|most| *most > 0);
+    let max: Option<u32> = fields.number("max_replicas_per_node")?;
+    task.max_per_node = max.filter(|max| *max > 0);
     Ok(())
 }

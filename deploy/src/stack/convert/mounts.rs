@@ -61,15 +61,15 @@ fn mount(item: &Fields<'_>, names: &Names<'_>) -> Result<Mount, ComposeError> {
             let options = item.below("tmpfs")?;
             let size = options.as_ref().map(|options| options.bytes("size"));
             let mode = options.as_ref().map(|options| options.mode("mode"));
-            let mut further = Vec::new();
+            let mut extra = Vec::new();
             if let Some(options) = &options {
                 for (word, _) in options.texts("options")? {
-                    add_tmpfs_option(&mut further, word)
+                    add_tmpfs_option(&mut extra, word)
                         .map_err(|reason| options.wrong_at("options", reason))?;
                 }
             }
             MountSource::Tmpfs {
-                options: further,
+                options: extra,
                 size: size.transpose()?.flatten().filter(|bytes| *bytes > 0),
                 mode: mode.transpose()?.flatten().unwrap_or(TMPFS_MODE),
             }
@@ -137,7 +137,7 @@ fn tmpfs(text: &str) -> Result<Mount, String> {
         return Err(format!("\"{text}\": \"{target}\" must begin with /"));
     }
     let (mut size, mut mode, mut read_only) = (None, TMPFS_MODE, false);
-    let mut further = Vec::new();
+    let mut extra = Vec::new();
     for option in options.split(',').filter(|option| !option.is_empty()) {
         match option.split_once('=').unwrap_or((option, "")) {
             ("size", value) if !value.ends_with('%') => {
@@ -149,14 +149,14 @@ fn tmpfs(text: &str) -> Result<Mount, String> {
             }
             ("ro", "") => read_only = true,
             ("rw", "") => read_only = false,
-            _ => add_tmpfs_option(&mut further, option)?,
+            _ => add_tmpfs_option(&mut extra, option)?,
         }
     }
     Ok(Mount {
         source: MountSource::Tmpfs {
             size,
             mode,
-            options: further,
+            options: extra,
         },
         target: target.to_owned(),
         read_only,

@@ -140,7 +140,7 @@ fn restart(fields: &Fields<'_>) -> Result<RestartPolicy, ComposeError> {
     let Some(text) = fields.text("restart")? else {
         return Ok(policy);
     };
-    let (word, most) = text.split_once(':').unwrap_or((text, ""));
+    let (word, max) = text.split_once(':').unwrap_or((text, ""));
     policy.condition = match word {
         "no" | "false" => RestartCondition::None,
         "always" | "unless-stopped" => RestartCondition::Any,
@@ -151,11 +151,11 @@ fn restart(fields: &Fields<'_>) -> Result<RestartPolicy, ComposeError> {
             return Err(fields.wrong_at("restart", reason));
         }
     };
-    if !most.is_empty() {
-        let most: u32 = most.parse().map_err(|_| {
-            fields.wrong_at("restart", format!("\"{most}\" is not a number of attempts"))
+    if !max.is_empty() {
+        let max: u32 = max.parse().map_err(|_| {
+            fields.wrong_at("restart", format!("\"{max}\" is not a number of attempts"))
         })?;
-        policy.max_attempts = Some(most).filter(|most| *most > 0);
+        policy.max_attempts = Some(max).filter(|max| *max > 0);
     }
     Ok(policy)
 }

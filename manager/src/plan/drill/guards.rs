@@ -108,10 +108,10 @@ impl DrillPlanner<'_> {
         found.extend(self.state.drill_before(self.now).map(|it| self.before(it)));
         found.extend(self.against_node(drilled.node));
         found.extend(self.against_task(drilled.task));
-        if self.wish.kind != DrillKind::Task {
-            found.extend(quorum(self.state, &self.wish.voters, drilled.node));
+        if self.options.kind != DrillKind::Task {
+            found.extend(quorum(self.state, &self.options.voters, drilled.node));
         }
-        if matches!(self.wish.kind, DrillKind::Task | DrillKind::Node) {
+        if matches!(self.options.kind, DrillKind::Task | DrillKind::Node) {
             found.extend(self.against_kill(drilled));
         }
         for touched in &drilled.services {
@@ -119,7 +119,7 @@ impl DrillPlanner<'_> {
                 found.extend(self.against_service(service, touched));
             }
         }
-        if self.wish.kind.cuts() {
+        if self.options.kind.cuts() {
             let left = unschedulable_after_drain(self.state, self.seen, self.now, drilled.node);
             found.extend(left.into_iter().take(3).map(|(task, why)| {
                 format!("{task} could not be rescheduled: {why}; add capacity for it first")
@@ -169,7 +169,7 @@ impl DrillPlanner<'_> {
         if never(node.spec.labels.get(LABEL)) {
             found.push(format!("{host} has the label {LABEL}=never"));
         }
-        if self.wish.kind != DrillKind::Task && self.wish.asked_on == Some(node.id) {
+        if self.options.kind != DrillKind::Task && self.options.asked_on == Some(node.id) {
             found.push(format!(
                 "you are connected through {host} itself, which could not report the drill's progress: run the \
                  command on another manager, or choose another node"
@@ -196,7 +196,7 @@ impl DrillPlanner<'_> {
         let spec = &service.spec;
         let name = &spec.name;
         let mut found = Vec::from_iter(excluded(service));
-        if self.wish.kind == DrillKind::RestartDaemon {
+        if self.options.kind == DrillKind::RestartDaemon {
             return found;
         }
         if spec.mode.is_job() {
@@ -205,7 +205,7 @@ impl DrillPlanner<'_> {
             ));
             return found;
         }
-        let ends = matches!(self.wish.kind, DrillKind::Task | DrillKind::Node);
+        let ends = matches!(self.options.kind, DrillKind::Task | DrillKind::Node);
         if ends && spec.task.restart.condition == RestartCondition::None {
             found.push(format!(
                 "service \"{name}\" does not restart its tasks (--restart-condition none): a killed task would not \

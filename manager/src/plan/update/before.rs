@@ -162,11 +162,11 @@ fn job_state(state: &State, job: ServiceId) -> JobState {
         let why = "the pre-update job was removed; repeat the update with --before-update";
         return JobState::Failed(why.to_owned());
     };
-    let standing = service_summary(state, job);
-    if !standing.converged {
+    let summary = service_summary(state, job);
+    if !summary.converged {
         return JobState::Runs;
     }
-    standing.given_up.first().map_or(JobState::Done, |task| {
+    summary.given_up.first().map_or(JobState::Done, |task| {
         JobState::Failed(format!(
             "job {0} {1}; see its output with: skep service logs {0}",
             job.spec.name,

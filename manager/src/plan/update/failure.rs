@@ -23,15 +23,15 @@ pub(super) fn note(
     update: &mut Update,
 ) -> Option<String> {
     let mut found = None;
-    for standing in slots {
-        let Some(task) = &standing.current else {
+    for slot_tasks in slots {
+        let Some(task) = &slot_tasks.current else {
             continue;
         };
-        if update.failed.contains(&standing.slot) {
+        if update.failed.contains(&slot_tasks.slot) {
             continue;
         }
         if let Some(why) = failed(draft, service, task, update) {
-            update.failed.insert(standing.slot);
+            update.failed.insert(slot_tasks.slot);
             found = Some(format!(
                 "task {}.{} ({}) {why}",
                 service.spec.name, task.slot, task.id
@@ -87,7 +87,8 @@ fn ended_while_watched(state: &State, service: &Service, task: &Task, update: &U
         TaskState::Complete => !attempt::succeeded(state, service, task),
         _ => false,
     };
-    by_itself && attempt::lifetime(state, task).is_none_or(|lived| lived < watched_for(update))
+    by_itself
+        && attempt::lifetime(state, task).is_none_or(|lifetime| lifetime < watched_for(update))
 }
 
 /// Whether the next plan will find a failure that the update does not list yet.
@@ -213,5 +214,5 @@ fn roll_back(
     // Another service may since have taken a resource of the previous version, such as a port.
     let back = revise::shortened(draft.base, new);
     let back = back.and_then(|new| draft.attempt(Change::PutService(Arc::new(new))));
-    back.map_err(|misfit| format!("it cannot be rolled back: {misfit}"))
+    back.map_err(|rejection| format!("it cannot be rolled back: {rejection}"))
 }

@@ -185,7 +185,7 @@ fn follow(
     old: &Service,
     spec: ServiceSpec,
     author: Author,
-    way: Direction,
+    direction: Direction,
 ) -> Service {
     let revision = old.revision.saturating_add(1);
     let spec = Arc::new(spec);
@@ -208,7 +208,7 @@ fn follow(
                 revision.abandoned = true;
             }
         }
-        let from = match way {
+        let from = match direction {
             Direction::Forth if !served => fallback(old),
             _ => old.revision,
         };
@@ -216,7 +216,7 @@ fn follow(
         let job = spec.mode.is_job();
         new.update = (!job).then(|| Update {
             from,
-            ..begin(state, old, &new, author.at, way)
+            ..begin(state, old, &new, author.at, direction)
         });
     } else if let Some(update) = new.update.as_mut().filter(|it| !it.state.finished()) {
         if !update.state.rolls_back() {
@@ -254,9 +254,15 @@ fn take_template(new: &mut Service, old: &Service) {
     }
 }
 
-fn begin(state: &State, old: &Service, new: &Service, at: WallTime, way: Direction) -> Update {
+fn begin(
+    state: &State,
+    old: &Service,
+    new: &Service,
+    at: WallTime,
+    direction: Direction,
+) -> Update {
     let unfinished = old.unfinished();
-    let (update_state, config, message) = match way {
+    let (update_state, config, message) = match direction {
         Direction::Forth => (
             UpdateState::Updating,
             new.spec.update.clone(),

@@ -15,8 +15,8 @@ use crate::state::{STEADY_AFTER, State};
 /// Whether the task spec in force has run successfully, at the time of `state`.
 pub(super) fn served(state: &State, service: &Service) -> bool {
     if service.spec.mode.is_job() {
-        let standing = service_summary(state, service);
-        return standing.converged && standing.given_up.is_empty();
+        let summary = service_summary(state, service);
+        return summary.converged && summary.given_up.is_empty();
     }
     match &service.update {
         Some(update) if update.state.rolls_back() && update.failed.is_empty() => true,

@@ -239,7 +239,7 @@ impl LogStore {
 
     /// Checks that `bytes` more can be written. Fails as soon as no spare segment can be created, while the writes
     /// already accepted still fit.
-    pub(crate) fn has_room(&self, bytes: usize) -> Result<(), NoSpace> {
+    pub(crate) fn has_space(&self, bytes: usize) -> Result<(), NoSpace> {
         let stock = self.pool.stock();
         if let Some(why) = stock.blocked
             && stock.spares == 0
@@ -271,7 +271,7 @@ impl LogStore {
     }
 
     /// Returns the maximum size of a command in an entry.
-    pub(crate) fn command_most(&self) -> usize {
+    pub(crate) fn max_command(&self) -> usize {
         writer::max_record_len(self.segment_len) - record::RECORD_HEAD - record::RECORD_MARGIN
     }
 

@@ -112,9 +112,9 @@ impl Pool {
         }
     }
 
-    /// Takes a spare. Waits while one is being created, and for up to `patience` if the disk is full.
-    pub(crate) fn take(&self, patience: Duration) -> io::Result<Segment> {
-        let asked = Instant::now();
+    /// Takes a spare. Waits while one is being created, and for up to `timeout` if the disk is full.
+    pub(crate) fn take(&self, timeout: Duration) -> io::Result<Segment> {
+        let started = Instant::now();
         let mut state = self.shared.lock();
         loop {
             if let Some(segment) = state.spares.pop_front() {
@@ -123,11 +123,11 @@ impl Pool {
             }
             let bound = match state.blocked {
                 None => CREATE_TIMEOUT,
-                Some(_) if state.full => patience,
+                Some(_) if state.full => timeout,
                 // Only a full disk can recover by itself.
                 Some(_) => Duration::ZERO,
             };
-            let left = bound.saturating_sub(asked.elapsed());
+            let left = bound.saturating_sub(started.elapsed());
             if left.is_zero() {
                 let why = state
                     .blocked

@@ -26,12 +26,12 @@ pub(crate) enum Completion {
 
 impl Completion {
     /// Signals the result.
-    pub(crate) fn tell(self, result: io::Result<()>) {
+    pub(crate) fn complete(self, result: io::Result<()>) {
         match self {
             Self::Nobody => {}
             Self::Flushed(callback) => callback.io_completed(result),
-            Self::Saved(answer) => {
-                let _ = answer.send(result);
+            Self::Saved(response) => {
+                let _ = response.send(result);
             }
         }
     }
@@ -100,7 +100,7 @@ impl Queue {
                 .clone()
                 .unwrap_or_else(|| "the log is closed".into());
             drop(state);
-            return job.done.tell(Err(io::Error::other(why.to_string())));
+            return job.done.complete(Err(io::Error::other(why.to_string())));
         }
         self.pending.fetch_add(job.weight, Ordering::Relaxed);
         state.jobs.push_back(job);
@@ -120,19 +120,19 @@ impl Queue {
     }
 
     /// Returns all jobs queued since the last call, and whether more may follow. Waits for a job, for at most
-    /// `patience` if given.
-    pub(crate) fn next(&self, patience: Option<Duration>) -> (VecDeque<Job>, bool) {
+    /// `max_wait` if given.
+    pub(crate) fn next(&self, max_wait: Option<Duration>) -> (VecDeque<Job>, bool) {
         let mut state = self.lock();
         while state.jobs.is_empty() && !state.closed {
-            match patience {
+            match max_wait {
                 None => {
                     state = self
                         .wake
                         .wait(state)
                         .unwrap_or_else(PoisonError::into_inner)
                 }
-                Some(patience) => {
-                    let waited = self.wake.wait_timeout(state, patience);
+                Some(max_wait) => {
+                    let waited = self.wake.wait_timeout(state, max_wait);
                     let (after, timeout) = waited.unwrap_or_else(PoisonError::into_inner);
                     state = after;
                     if timeout.timed_out() {
@@ -156,7 +156,7 @@ impl Queue {
     }
 
     /// Records how many bytes are left in the writer's segment.
-    pub(crate) fn room(&self, free: u64) {
+    pub(crate) fn set_free(&self, free: u64) {
         self.free.store(free, Ordering::Relaxed);
     }
 
@@ -186,7 +186,7 @@ impl Queue {
             .into_iter()
             .chain(queued.into_iter().map(|job| job.done))
         {
-            done.tell(Err(io::Error::new(error.kind(), why.to_string())));
+            done.complete(Err(io::Error::new(error.kind(), why.to_string())));
         }
     }
 

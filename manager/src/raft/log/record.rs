@@ -214,13 +214,16 @@ pub(crate) struct Replay {
 impl Replay {
     /// Applies one record.
     pub(crate) fn follow(&mut self, record: Record) -> Result<(), RecordError> {
-        if let Record::Checkpoint(said) = &record {
+        if let Record::Checkpoint(recorded) = &record {
             if !self.begun {
-                self.absent = said.last.map(|id| id.index);
+                self.absent = recorded.last.map(|id| id.index);
                 self.begun = true;
-            } else if *said != self.tip {
-                let (said, found) = (Box::new(*said), Box::new(self.tip));
-                return Err(RecordError::Checkpoint { said, found });
+            } else if *recorded != self.tip {
+                let (recorded, found) = (Box::new(*recorded), Box::new(self.tip));
+                return Err(RecordError::Checkpoint {
+                    said: recorded,
+                    found,
+                });
             }
         }
         if let Record::Entry(entry) = &record {

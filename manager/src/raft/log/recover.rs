@@ -57,14 +57,14 @@ pub(crate) fn recover(disk: &dyn Disk, keys: &[Key]) -> Result<Recovered, LogErr
         end: None,
         next_name: 1,
     };
-    let mut begun = begun_segments(disk, &mut found)?;
-    begun.sort_by_key(|(run, _)| run.order);
-    let follows: Vec<Option<Run>> = begun
+    let mut used = used_segments(disk, &mut found)?;
+    used.sort_by_key(|(run, _)| run.order);
+    let follows: Vec<Option<Run>> = used
         .iter()
         .skip(1)
         .map(|(run, _)| Some(run.clone()))
         .collect();
-    for ((run, segment), next) in begun.into_iter().zip(follows.into_iter().chain([None])) {
+    for ((run, segment), next) in used.into_iter().zip(follows.into_iter().chain([None])) {
         if !found.end.is_none_or(|end| chained(&end, &run)) {
             // Everything before a missing run was purged; otherwise `check_whole` fails below.
             found.replay = Replay::default();
@@ -102,8 +102,8 @@ fn chained(end: &RunEnd, run: &Run) -> bool {
 }
 
 /// Returns the segments that start with a run header; the others go to `found.free`.
-fn begun_segments(disk: &dyn Disk, found: &mut Recovered) -> Result<Vec<(Run, Segment)>, LogError> {
-    let mut begun = Vec::new();
+fn used_segments(disk: &dyn Disk, found: &mut Recovered) -> Result<Vec<(Run, Segment)>, LogError> {
+    let mut used = Vec::new();
     let mut names = disk
         .names()
         .map_err(LogError::io("list the log's directory"))?;
@@ -118,11 +118,11 @@ fn begun_segments(disk: &dyn Disk, found: &mut Recovered) -> Result<Vec<(Run, Se
         file.read_at(0, &mut head).map_err(&opened)?;
         let segment = Segment { name, len, file };
         match Run::decode(&head, 0)? {
-            Some(run) => begun.push((run, segment)),
+            Some(run) => used.push((run, segment)),
             None => found.free.push(segment),
         }
     }
-    Ok(begun)
+    Ok(used)
 }
 
 fn read_whole(segment: &Segment) -> Result<Vec<u8>, LogError> {
@@ -162,9 +162,9 @@ impl Scan<'_> {
             let next_end = next.and_then(end_of);
             let (end, count) = self.run(&run, at + BLOCK, next_end, replay)?;
             let follower = self.follower(&run, end)?;
-            let said = follower.as_ref().map(|(_, f)| f.before_end).or(next_end);
-            let broken = match said {
-                Some(said) => said != end,
+            let recorded = follower.as_ref().map(|(_, f)| f.before_end).or(next_end);
+            let broken = match recorded {
+                Some(recorded) => recorded != end,
                 None => find_frame_after(self.bytes, end, run.incarnation, count).is_some(),
             };
             if broken {

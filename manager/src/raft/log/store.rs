@@ -48,7 +48,7 @@ impl Memory {
         self.entries.front().map_or(0, |entry| entry.log_id.index)
     }
 
-    fn read(&self, range: &impl RangeBounds<u64>, most: usize) -> Vec<LogEntry> {
+    fn read(&self, range: &impl RangeBounds<u64>, max: usize) -> Vec<LogEntry> {
         let start = match range.start_bound() {
             Bound::Included(at) => *at,
             Bound::Excluded(at) => at.saturating_add(1),
@@ -61,7 +61,7 @@ impl Memory {
             .skip(skip)
             .take_while(|entry| range.contains(&entry.log_id.index))
             .take_while(|entry| {
-                let fits = bytes == 0 || bytes + weight(entry) <= most;
+                let fits = bytes == 0 || bytes + weight(entry) <= max;
                 bytes += weight(entry);
                 fits
             })

@@ -63,7 +63,7 @@ pub(crate) struct Writer {
     /// The log state once the batch is on disk.
     staged: Tip,
     batch: Batch,
-    record_most: usize,
+    max_record: usize,
 }
 
 #[derive(Default)]
@@ -119,17 +119,17 @@ impl Writer {
             flushed: tip,
             staged: tip,
             batch,
-            record_most,
+            max_record: record_most,
         };
-        writer.tell_room(0);
+        writer.report_free(0);
         Ok(writer)
     }
 
     /// Writes until the queue is closed and empty.
     pub(crate) fn run(mut self) {
         loop {
-            let patience = self.batch.lazy.as_ref().map(|_| COMMIT_FLUSH_DELAY);
-            let (mut jobs, open) = self.queue.next(patience);
+            let timeout = self.batch.lazy.as_ref().map(|_| COMMIT_FLUSH_DELAY);
+            let (mut jobs, open) = self.queue.next(timeout);
             if let Err(error) = self.write_all(&mut jobs) {
                 tracing::error!(%error, "cannot write the raft log; the daemon must exit");
                 let waiting = self
@@ -173,12 +173,12 @@ impl Writer {
 
     fn stage(&mut self, record: &Record) -> io::Result<()> {
         let size = record.size_bound();
-        if size > self.record_most {
+        if size > self.max_record {
             return Err(io::Error::other(format!(
                 "record of {size} bytes is too large"
             )));
         }
-        if self.batch.payload.len() + size > self.record_most {
+        if self.batch.payload.len() + size > self.max_record {
             self.flush()?;
         }
         self.staged.follow(record);
@@ -210,9 +210,9 @@ impl Writer {
             self.write_frame(payload)?;
         }
         let weight = std::mem::take(&mut self.batch.weight);
-        self.tell_room(weight);
+        self.report_free(weight);
         for done in self.batch.done.drain(..) {
-            done.tell(Ok(()));
+            done.complete(Ok(()));
         }
         self.retire();
         Ok(())
@@ -282,9 +282,9 @@ impl Writer {
         }
     }
 
-    fn tell_room(&self, written: u64) {
+    fn report_free(&self, written: u64) {
         self.queue
-            .room(self.active.segment.len.saturating_sub(self.active.at));
+            .set_free(self.active.segment.len.saturating_sub(self.active.at));
         self.queue.written(written);
     }
 }

@@ -7,7 +7,7 @@ fn plain(config: Config) -> Config {
 }
 
 /// So slow that a busy machine is not taken for a dead leader.
-fn patient(config: Config) -> Config {
+fn long_timeouts(config: Config) -> Config {
     Config {
         election_timeout: ElectionTimeout::new(Duration::from_millis(600)).unwrap(),
         ..config
@@ -85,8 +85,8 @@ async fn cut_leader_is_replaced_and_takes_back_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_is_left_without_a_majority_knows_no_leader() {
-    let mut world = World::new(3, patient).await;
+async fn a_minority_knows_no_leader() {
+    let mut world = World::new(3, long_timeouts).await;
     world.write("before", 1).await;
     let leader = world.leader().await;
     let left = world.manager((leader + 1) % 3).consensus.leader();
@@ -98,8 +98,8 @@ async fn who_is_left_without_a_majority_knows_no_leader() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_that_the_others_have_lost_leads_nobody_until_they_are_back() {
-    let world = World::new(3, patient).await;
+async fn an_isolated_leader_stops_leading_until_the_others_return() {
+    let world = World::new(3, long_timeouts).await;
     world.write("before", 1).await;
     let leader = world.manager(world.leader().await).consensus.clone();
     let leads = || leader.leader().borrow().own;
@@ -116,7 +116,7 @@ async fn a_leader_that_the_others_have_lost_leads_nobody_until_they_are_back() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_that_was_just_acknowledged_reads_without_asking() {
-    let world = World::new(3, patient).await;
+    let world = World::new(3, long_timeouts).await;
     // On a busy machine a read may come too late, and then it has to ask.
     for number in 0..50 {
         world.write("n", number).await;
@@ -134,8 +134,8 @@ async fn a_leader_that_was_just_acknowledged_reads_without_asking() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn short_cut_of_a_follower_changes_no_leader() {
-    let world = World::new(3, patient).await;
+async fn a_brief_follower_partition_keeps_the_leader() {
+    let world = World::new(3, long_timeouts).await;
     world.write("before", 1).await;
     let leader = world.manager(world.leader().await).consensus.clone();
     let term = leader.leader().borrow().term;
@@ -163,18 +163,18 @@ async fn short_cut_of_a_follower_changes_no_leader() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn newcomer_gets_a_snapshot_and_restarts_from_it() {
+async fn a_new_manager_gets_a_snapshot_and_restarts_from_it() {
     let mut world = World::new(1, short_log).await;
     for number in 0..500 {
         world.write(&format!("n{number}"), number).await;
     }
-    let newcomer = world.add().await;
-    world.join(newcomer).await;
+    let joiner = world.add().await;
+    world.join(joiner).await;
     assert!(world.switch.snapshots() > 0, "the log was still whole");
     world.wait_states(|state| state.len() == 500).await;
-    let dir = world.kill(newcomer).await;
-    world.restart(newcomer, dir).await;
-    let state = world.manager(newcomer).consensus.state();
+    let dir = world.kill(joiner).await;
+    world.restart(joiner, dir).await;
+    let state = world.manager(joiner).consensus.state();
     assert!(state.borrow().state.len() >= 400, "it started from nothing");
     world.write("after", 1).await;
     world.wait_states(|state| state.len() == 501).await;
@@ -196,10 +196,10 @@ async fn leadership_is_handed_over_at_once() {
         let mut ids = world.managers.iter().flatten().map(|m| m.consensus.id());
         let chosen = ids.find(|id| *id != from.id()).unwrap();
         let term = from.leader().borrow().term;
-        let asked = Instant::now();
+        let started = Instant::now();
         let to = from.transfer_leader(Some(chosen)).await.unwrap();
         world.write("after", 2).await;
-        println!("handed over and written after {:?}", asked.elapsed());
+        println!("handed over and written after {:?}", started.elapsed());
         // An election after a timeout would have chosen the manager that timed out first.
         assert_eq!((to.id, from.leader().borrow().term), (chosen, term + 1));
     }
@@ -223,7 +223,7 @@ async fn leadership_is_handed_over_to_one_that_is_there() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn followers_say_who_leads_and_read_what_was_written() {
+async fn followers_report_the_leader_and_read_committed_writes() {
     let world = World::new(3, plain).await;
     let leader = world.manager(world.leader().await).target();
     for number in 0..50 {
@@ -246,7 +246,7 @@ async fn followers_say_who_leads_and_read_what_was_written() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn members_leave_only_while_the_rest_can_go_on() {
+async fn members_leave_only_while_the_rest_can_continue() {
     let mut world = World::new(3, plain).await;
     let leader = world.leader().await;
     let others: Vec<usize> = (0..3).filter(|at| *at != leader).collect();
@@ -257,7 +257,7 @@ async fn members_leave_only_while_the_rest_can_go_on() {
     world.kill(others[0]).await;
     let consensus = world.manager(leader).consensus.clone();
     crate::raft::log::tests::wait_for("the loss to be noticed", || {
-        let kept = consensus.has_room(0).is_ok();
+        let kept = consensus.has_space(0).is_ok();
         kept && consensus.alive_members() == 2
     })
     .await;
@@ -325,7 +325,7 @@ async fn entry_that_is_not_understood_stops_the_manager() {
 /// Leadership is handed over, the old leader is taken out, and the rest goes on writing: again and again,
 /// since what went wrong here once was a race.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn leader_that_leaves_never_holds_up_the_rest() {
+async fn leader_that_leaves_never_blocks_the_rest() {
     for round in 0..60 {
         let mut world = World::new(3, plain).await;
         world.write("before", round).await;
@@ -357,8 +357,8 @@ async fn leader_that_leaves_never_holds_up_the_rest() {
 
 /// Answers that come too late are as good as lost, and replication begins again.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn late_answers_never_hold_up_replication() {
-    let world = World::new(3, patient).await;
+async fn late_answers_never_block_replication() {
+    let world = World::new(3, long_timeouts).await;
     for round in 0..40 {
         world.switch.lag(Duration::from_millis(500));
         let leader = world.manager(world.leader().await).consensus.clone();
@@ -376,7 +376,7 @@ async fn late_answers_never_hold_up_replication() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_entry_of_the_largest_size_gets_over_a_slow_line() {
-    let world = World::new(2, patient).await;
+    let world = World::new(2, long_timeouts).await;
     world.switch.rate(600_000);
     world.write(&"x".repeat(1_000_000), 1).await;
     world.write("what comes after it", 2).await;
@@ -387,12 +387,12 @@ async fn an_entry_of_the_largest_size_gets_over_a_slow_line() {
 fn short_of_time(config: Config) -> Config {
     Config {
         snapshot_bound: Duration::from_millis(400),
-        ..patient(short_log(config))
+        ..long_timeouts(short_log(config))
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_large_snapshot_reaches_a_slow_newcomer_while_writes_go_on() {
+async fn a_large_snapshot_reaches_a_slow_new_manager_during_writes() {
     const LARGE: usize = 512 << 10;
     let mut world = World::new(2, |config| Config {
         segment_len: crate::raft::log::SEGMENT_LEN,
@@ -403,13 +403,13 @@ async fn a_large_snapshot_reaches_a_slow_newcomer_while_writes_go_on() {
         let name = format!("{number}-{}", "x".repeat(LARGE));
         world.write(&name, number).await;
     }
-    let newcomer = world.add().await;
+    let joiner = world.add().await;
     let leader = world.leader().await;
     let consensus = world.manager(leader).consensus.clone();
     let term = consensus.leader().borrow().term;
     // 50 MiB in pieces of 256 KiB, 10 ms each: two seconds, and more than the bound without the length.
     world.switch.pace(Duration::from_millis(10));
-    let joining = world.join(newcomer);
+    let joining = world.join(joiner);
     tokio::pin!(joining);
     let mut written = 0;
     loop {
@@ -430,8 +430,8 @@ async fn a_large_snapshot_reaches_a_slow_newcomer_while_writes_go_on() {
 
 /// Sending it a snapshot fails and is retried repeatedly.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_manager_that_is_down_holds_up_no_snapshot() {
-    let mut world = World::new(3, |config| patient(short_log(config))).await;
+async fn a_manager_that_is_down_blocks_no_snapshot() {
+    let mut world = World::new(3, |config| long_timeouts(short_log(config))).await;
     let leader = world.leader().await;
     let consensus = world.manager(leader).consensus.clone();
     world.kill((leader + 1) % 3).await;

@@ -52,7 +52,7 @@ async fn leader_with_a_full_disk_refuses_and_hands_over() {
 }
 
 /// A long election timeout, so that no election starts while a manager restarts.
-fn patient(config: Config) -> Config {
+fn long_timeouts(config: Config) -> Config {
     Config {
         election_timeout: ElectionTimeout::new(Duration::from_secs(1)).unwrap(),
         ..small(config)
@@ -60,9 +60,9 @@ fn patient(config: Config) -> Config {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_that_lost_what_the_others_acknowledged_does_not_go_on_as_one() {
+async fn a_leader_that_lost_what_the_others_acknowledged_does_not_continue_as_one() {
     let disk = SimDisk::default();
-    let mut world = World::new_on(Some(disk.clone()), 3, patient).await;
+    let mut world = World::new_on(Some(disk.clone()), 3, long_timeouts).await;
     if !world.manager(0).leads() {
         let leader = world.manager(world.leader().await).consensus.clone();
         let first = world.manager(0).consensus.id();
@@ -80,7 +80,7 @@ async fn a_leader_that_lost_what_the_others_acknowledged_does_not_go_on_as_one()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_snapshot_that_finds_no_room_waits_for_it() {
+async fn a_snapshot_waits_for_free_space() {
     let disk = SimDisk::default();
     let world = World::new_on(Some(disk.clone()), 1, |config| Config {
         snapshot_each: 20,
@@ -94,7 +94,7 @@ async fn a_snapshot_that_finds_no_room_waits_for_it() {
             .is_ok_and(|names| names.iter().filter(|it| it.ends_with(".seg")).count() == 2)
     };
     wait_for("a spare segment", spare).await;
-    wait_for("it is whole", || only.has_room(0).is_ok()).await;
+    wait_for("it is whole", || only.has_space(0).is_ok()).await;
     disk.set_capacity(Some(0));
     for number in 0..30 {
         world.write("n", number).await;
@@ -110,7 +110,7 @@ async fn a_snapshot_that_finds_no_room_waits_for_it() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_snapshot_from_the_leader_does_not_fill_a_disk_that_has_no_room_for_it() {
+async fn a_snapshot_from_the_leader_does_not_fill_the_disk() {
     let mut world = World::new(1, |config| Config {
         snapshot_each: 20,
         kept_entries: 5,
@@ -126,28 +126,28 @@ async fn a_snapshot_from_the_leader_does_not_fill_a_disk_that_has_no_room_for_it
     wait_for("a snapshot of most of it", || covered(&leader) > 100).await;
     let disk = SimDisk::default();
     world.disk = Some(disk.clone());
-    let newcomer = world.add().await;
-    let target = world.manager(newcomer).target();
-    let full = world.manager(newcomer).consensus.clone();
+    let joiner = world.add().await;
+    let target = world.manager(joiner).target();
+    let full = world.manager(joiner).consensus.clone();
     // More than the segment that is written to holds.
-    wait_for("a spare segment", || full.has_room(300 << 10).is_ok()).await;
+    wait_for("a spare segment", || full.has_space(300 << 10).is_ok()).await;
     let before = disk.used();
     disk.set_capacity(Some(before + (1 << 20)));
     world.switch.pace(Duration::from_millis(5));
     leader.add_learner(&target).await.unwrap();
-    let mut most = 0;
+    let mut max = 0;
     wait_for("it is refused more than once", || {
-        most = most.max(disk.used());
+        max = max.max(disk.used());
         disk.refusals() > 2
     })
     .await;
-    assert!(most < before + (256 << 10), "{most} of {before} before");
+    assert!(max < before + (256 << 10), "{max} of {before} before");
     disk.set_capacity(None);
     world.wait_states(|state| state.len() == 150).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn failing_disk_ends_its_manager_and_nobody_else() {
+async fn a_failing_disk_stops_only_its_own_manager() {
     let disk = SimDisk::default();
     let world = World::new_on(Some(disk.clone()), 3, small).await;
     world.write("before", 1).await;
@@ -194,11 +194,11 @@ async fn data_root_is_for_its_owner_and_for_one_daemon() {
         let path = file.unwrap().path();
         assert_eq!(mode(&path), 0o600, "{path:?}");
     }
-    let plug = SwitchPort {
+    let port = SwitchPort {
         switch: Switch::default(),
         from: Arc::default(),
     };
-    let second = Consensus::<Numbers>::open(Config::new(&dir), Arc::new(plug)).await;
+    let second = Consensus::<Numbers>::open(Config::new(&dir), Arc::new(port)).await;
     let refused = second.err().expect("one data root serves one daemon");
     assert!(
         refused.to_string().contains("another skep daemon"),
@@ -208,11 +208,11 @@ async fn data_root_is_for_its_owner_and_for_one_daemon() {
     world.manager(0).consensus.shutdown().await;
     std::fs::rename(&dir, &without).unwrap();
     std::fs::remove_file(without.join("key")).unwrap();
-    let plug = SwitchPort {
+    let port = SwitchPort {
         switch: Switch::default(),
         from: Arc::default(),
     };
-    let keyless = Consensus::<Numbers>::open(Config::new(&without), Arc::new(plug)).await;
+    let keyless = Consensus::<Numbers>::open(Config::new(&without), Arc::new(port)).await;
     let refused = keyless.err().expect("a log is not read without its key");
     assert!(
         format!("{refused}").contains("put back the key"),

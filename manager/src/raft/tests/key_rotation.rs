@@ -39,7 +39,7 @@ async fn forgets(vault: &Vault) {
 }
 
 /// A manager alone, on `disk`.
-async fn alone(disk: &SimDisk, vault: &Vault) -> World {
+async fn single_manager(disk: &SimDisk, vault: &Vault) -> World {
     let dir = tempfile::tempdir().unwrap();
     let config = Config {
         vault: Some(vault.clone()),
@@ -49,12 +49,12 @@ async fn alone(disk: &SimDisk, vault: &Vault) -> World {
         ..Config::new(dir.path())
     };
     let switch = Switch::default();
-    let plug = SwitchPort {
+    let port = SwitchPort {
         switch: switch.clone(),
         from: Arc::default(),
     };
     let threads = Threads::start().unwrap();
-    let opened = Consensus::open_on(config, disk.shared(), Arc::new(plug), threads).await;
+    let opened = Consensus::open_on(config, disk.shared(), Arc::new(port), threads).await;
     let consensus = opened.unwrap();
     World {
         switch,
@@ -68,7 +68,7 @@ async fn alone(disk: &SimDisk, vault: &Vault) -> World {
 async fn after_another_unlock_key_the_former_log_key_opens_nothing() {
     let disk = SimDisk::default();
     let vault = Vault::open_on(disk.shared(), true, &Autolock::default()).unwrap();
-    let world = alone(&disk, &vault).await;
+    let world = single_manager(&disk, &vault).await;
     let only = &world.manager(0).consensus;
     only.initialize("alone").await.unwrap();
     for number in 0..100 {
@@ -94,14 +94,14 @@ async fn after_another_unlock_key_the_former_log_key_opens_nothing() {
     let disk = disk.crash(1);
     let vault = Vault::open_on(disk.shared(), false, &locked(2)).unwrap();
     assert!(reads(&disk, &former));
-    let world = alone(&disk, &vault).await;
+    let world = single_manager(&disk, &vault).await;
     forgets(&vault).await;
     assert!(!reads(&disk, &former));
     world.manager(0).consensus.shutdown().await;
 
     let disk = disk.crash(2);
     let vault = Vault::open_on(disk.shared(), false, &locked(2)).unwrap();
-    let world = alone(&disk, &vault).await;
+    let world = single_manager(&disk, &vault).await;
     world.wait_states(|state| state.len() == 101).await;
 }
 
@@ -168,7 +168,7 @@ impl Stores {
 
 #[tokio::test]
 async fn death_at_any_operation_of_a_renewal_loses_nothing() {
-    for fuse in 0..400 {
+    for fail_after in 0..400 {
         let disk = SimDisk::default();
         let vault = Vault::open_on(disk.shared(), true, &Autolock::default()).unwrap();
         let former = newest(&vault);
@@ -178,7 +178,7 @@ async fn death_at_any_operation_of_a_renewal_loses_nothing() {
         }
         stores.cover(5).await.unwrap();
         let mut acknowledged = 9;
-        disk.die_after(fuse);
+        disk.die_after(fail_after);
         let renewed = stores.renew(&mut acknowledged).await.is_ok();
         drop(stores);
         for seed in 0..4 {
@@ -193,7 +193,7 @@ async fn death_at_any_operation_of_a_renewal_loses_nothing() {
             let there = last.map(|id| id.index) >= Some(acknowledged);
             assert!(
                 there,
-                "fuse {fuse}, seed {seed}: {last:?} of {acknowledged}"
+                "fuse {fail_after}, seed {seed}: {last:?} of {acknowledged}"
             );
             drop(stores);
             assert!(!renewed || !reads(&after, &former));

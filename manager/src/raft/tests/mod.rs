@@ -101,7 +101,7 @@ struct SwitchState {
 }
 
 impl Switch {
-    fn plug(&self, id: u64, inbound: Arc<dyn Inbound>) {
+    fn attach(&self, id: u64, inbound: Arc<dyn Inbound>) {
         self.0.lock().unwrap().inbound.insert(id, inbound);
     }
 
@@ -117,9 +117,9 @@ impl Switch {
         self.0.lock().unwrap().cut.remove(&id);
     }
 
-    /// From now on answers take up to `most`.
-    pub(crate) fn lag(&self, most: Duration) {
-        self.0.lock().unwrap().lag = most;
+    /// From now on answers take up to `max`.
+    pub(crate) fn lag(&self, max: Duration) {
+        self.0.lock().unwrap().lag = max;
     }
 
     /// From now on pieces of snapshots come so slowly.
@@ -141,11 +141,11 @@ impl Switch {
     }
 
     fn route(&self, from: u64, to: u64) -> Result<Arc<dyn Inbound>, TransportError> {
-        let plugs = self.0.lock().unwrap();
-        let inbound = plugs.inbound.get(&to).cloned();
+        let ports = self.0.lock().unwrap();
+        let inbound = ports.inbound.get(&to).cloned();
         let inbound =
             inbound.ok_or_else(|| TransportError::Unreachable(format!("{to} is down")))?;
-        if plugs.cut.contains(&from) || plugs.cut.contains(&to) {
+        if ports.cut.contains(&from) || ports.cut.contains(&to) {
             return Err(TransportError::Late(Duration::ZERO));
         }
         Ok(inbound)
@@ -168,22 +168,22 @@ impl Transport for SwitchPort {
         body: Bytes,
         within: Duration,
     ) -> BoxFuture<'static, Result<Bytes, TransportError>> {
-        let (plug, target) = (self.clone(), target.clone());
+        let (port, target) = (self.clone(), target.clone());
         Box::pin(async move {
-            let from = *plug.from.get().unwrap_or(&0);
-            match plug.switch.route(from, target.id) {
+            let from = *port.from.get().unwrap_or(&0);
+            match port.switch.route(from, target.id) {
                 Ok(inbound) => {
-                    let (most, rate) = {
-                        let plugs = plug.switch.0.lock().unwrap();
-                        (plugs.lag, plugs.rate)
+                    let (max, rate) = {
+                        let ports = port.switch.0.lock().unwrap();
+                        (ports.lag, ports.rate)
                     };
                     if let Some(rate) = rate {
                         let len = u32::try_from(body.len()).unwrap();
                         tokio::time::sleep(Duration::from_secs(1) * len / rate).await;
                     }
-                    let answer = inbound.answer(target.id, call, body).await;
-                    tokio::time::sleep(most.mul_f64(rand::random())).await;
-                    answer
+                    let response = inbound.answer(target.id, call, body).await;
+                    tokio::time::sleep(max.mul_f64(rand::random())).await;
+                    response
                 }
                 Err(TransportError::Late(_)) => {
                     // A partition drops messages silently.
@@ -202,15 +202,15 @@ impl Transport for SwitchPort {
         pieces: ChunkStream,
         _within: Duration,
     ) -> BoxFuture<'static, Result<Bytes, TransportError>> {
-        let (plug, target) = (self.clone(), target.clone());
+        let (port, target) = (self.clone(), target.clone());
         Box::pin(async move {
-            let from = *plug.from.get().unwrap_or(&0);
-            let reached = plug.switch.route(from, target.id);
+            let from = *port.from.get().unwrap_or(&0);
+            let reached = port.switch.route(from, target.id);
             let pace = {
-                let mut plugs = plug.switch.0.lock().unwrap();
-                plugs.snapshots += usize::from(reached.is_ok());
-                plugs.unreached += usize::from(reached.is_err());
-                plugs.pace
+                let mut ports = port.switch.0.lock().unwrap();
+                ports.snapshots += usize::from(reached.is_ok());
+                ports.unreached += usize::from(reached.is_err());
+                ports.pace
             };
             let inbound = reached?;
             let pieces = pieces.then(move |piece| async move {
@@ -310,7 +310,7 @@ impl World {
 
     async fn open(&self, dir: TempDir) -> Manager {
         let from = Arc::new(std::sync::OnceLock::new());
-        let plug = SwitchPort {
+        let port = SwitchPort {
             switch: self.switch.clone(),
             from: from.clone(),
         };
@@ -318,13 +318,13 @@ impl World {
         let opened = match self.disk.clone() {
             Some(disk) => {
                 let threads = Threads::start().unwrap();
-                Consensus::open_on(config, disk.shared(), Arc::new(plug), threads).await
+                Consensus::open_on(config, disk.shared(), Arc::new(port), threads).await
             }
-            None => Consensus::open(config, Arc::new(plug)).await,
+            None => Consensus::open(config, Arc::new(port)).await,
         };
         let consensus = opened.unwrap();
         from.set(consensus.id()).unwrap();
-        self.switch.plug(consensus.id(), consensus.inbound());
+        self.switch.attach(consensus.id(), consensus.inbound());
         Manager { dir, consensus }
     }
 

@@ -45,7 +45,7 @@ async fn a_few_large_entries_leave_every_managers_memory() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_missed_less_than_is_kept_needs_no_snapshot() {
+async fn a_follower_within_log_retention_needs_no_snapshot() {
     let world = World::new(3, few_bytes).await;
     let large = "x".repeat(LARGE);
     for number in 0..8 {

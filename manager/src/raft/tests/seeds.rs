@@ -11,7 +11,7 @@ fn quick(config: Config) -> Config {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_a_majority_had_goes_on_alone() {
+async fn one_manager_recovers_what_a_majority_had() {
     let mut world = World::new(3, quick).await;
     for number in 0..100 {
         world.write(&format!("n{number}"), number).await;

@@ -44,18 +44,21 @@ fn open(disk: &SimDisk) -> Arc<SnapshotStore> {
 
 #[test]
 fn death_at_any_operation_leaves_one_whole_snapshot() {
-    for fuse in 0..10 {
+    for fail_after in 0..10 {
         let disk = SimDisk::default();
         write(&open(&disk), 1).unwrap();
-        disk.die_after(fuse);
+        disk.die_after(fail_after);
         let written = write(&open(&disk), 2).is_ok();
         for seed in 0..8 {
             let after = disk.crash(seed);
             let (index, bytes) = read(&open(&after)).unwrap().unwrap();
-            assert!(index == 2 || index == 1 && !written, "fuse {fuse}: {index}");
+            assert!(
+                index == 2 || index == 1 && !written,
+                "fuse {fail_after}: {index}"
+            );
             assert_eq!(bytes, vec![u8::try_from(index).unwrap(); LEN]);
             let names = after.names().unwrap();
-            assert_eq!(names, ["snapshot"], "left over after fuse {fuse}");
+            assert_eq!(names, ["snapshot"], "left over after fuse {fail_after}");
         }
     }
 }

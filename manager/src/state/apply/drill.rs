@@ -35,7 +35,7 @@ impl State {
                     return Err(set_once("the node's acknowledgement"));
                 }
             }
-            None => self.alone(drill)?,
+            None => self.check_no_other_drill(drill)?,
         }
         let report = drill.end.as_ref().map_or(0, |end| end.report.len());
         if report > MAX_REPORT_BYTES {
@@ -53,7 +53,7 @@ impl State {
     }
 
     /// Checks that no other drill is active: concurrent drills would invalidate each other's results.
-    fn alone(&self, drill: &Drill) -> Result<(), ApplyError> {
+    fn check_no_other_drill(&self, drill: &Drill) -> Result<(), ApplyError> {
         if self.nodes.get(&drill.node).is_none() {
             return Err(ApplyError::Missing {
                 object: format!("node {}", drill.node),

@@ -39,7 +39,7 @@ impl State {
             .node
             .filter(|_| old.as_ref().is_none_or(|old| old.node.is_none()))
         {
-            self.check_room(node, &spec)?;
+            self.check_space(node, &spec)?;
         }
         if old.is_none() && task.start_at.is_some() {
             self.note_restart(task);
@@ -104,7 +104,7 @@ impl State {
     }
 
     /// Checks that the node is up, is active and has enough free resources for the task.
-    fn check_room(&self, id: NodeId, spec: &TaskSpec) -> Result<(), ApplyError> {
+    fn check_space(&self, id: NodeId, spec: &TaskSpec) -> Result<(), ApplyError> {
         let refuses = |reason| Err(ApplyError::NodeRefuses { node: id, reason });
         let Some(node) = self.nodes.get(&id) else {
             return refuses("it does not exist");
@@ -388,9 +388,9 @@ impl State {
     /// did not fail, or failed only after `STEADY_AFTER`.
     pub fn failures_in_row(&self, task: &Task) -> u32 {
         let failed = matches!(task.status.state, TaskState::Failed | TaskState::Rejected);
-        let begun = task.start_at.unwrap_or(task.created);
+        let started = task.start_at.unwrap_or(task.created);
         let ended = self.times(task.id).ended;
-        let steady = ended.is_none_or(|ended| ended.since(begun) >= STEADY_AFTER);
+        let steady = ended.is_none_or(|ended| ended.since(started) >= STEADY_AFTER);
         if !failed || steady || self.killed_by_drill(task, ended) {
             return 0;
         }

@@ -9,7 +9,7 @@ pub(super) fn notes(old: Option<&Drill>, new: Option<&Drill>) -> Vec<PendingEven
     let Some(new) = new else { return Vec::new() };
     let mut notes = Vec::new();
     if old.is_none() {
-        notes.push(note(Action::Start, new).tell("services", new.services.len()));
+        notes.push(note(Action::Start, new).attr("services", new.services.len()));
     }
     let before = old.and_then(|old| old.obeyed.as_ref());
     if let Some(now) = &new.obeyed {
@@ -27,16 +27,16 @@ pub(super) fn notes(old: Option<&Drill>, new: Option<&Drill>) -> Vec<PendingEven
         .as_ref()
         .filter(|_| old.is_none_or(|old| old.end.is_none()))
     {
-        notes.push(note(Action::End, new).tell("verdict", &end.verdict));
+        notes.push(note(Action::End, new).attr("verdict", &end.verdict));
     }
     notes
 }
 
 fn note(action: Action, drill: &Drill) -> PendingEvent {
     PendingEvent::new(EventKind::Drill, action, drill.id, &drill.target)
-        .tell("kind", drill.kind)
-        .tell("node.id", drill.node)
-        .tell(
+        .attr("kind", drill.kind)
+        .attr("node.id", drill.node)
+        .attr(
             "task.id",
             drill.task.map_or_else(String::new, |task| task.to_string()),
         )
@@ -44,14 +44,14 @@ fn note(action: Action, drill: &Drill) -> PendingEvent {
 
 /// Returns the event for the node's final report: the fault was undone, or why it was never injected.
 fn undo_event(drill: &Drill, undone: &UndoReport) -> PendingEvent {
-    let lasted = undone.undone_after.saturating_sub(undone.failed_after);
-    let never = lasted.is_zero() && !undone.error.is_empty();
+    let elapsed = undone.undone_after.saturating_sub(undone.failed_after);
+    let never = elapsed.is_zero() && !undone.error.is_empty();
     let action = if never {
         Action::Rejected
     } else {
         Action::Undo
     };
     note(action, drill)
-        .tell("lasted", format!("{lasted:?}"))
-        .tell("error", &undone.error)
+        .attr("lasted", format!("{elapsed:?}"))
+        .attr("error", &undone.error)
 }

@@ -15,8 +15,8 @@ pub(super) fn notes(old: Option<&Node>, new: Option<&Node>) -> Vec<PendingEvent>
     let (old, new) = match (old, new) {
         (None, Some(new)) => {
             let joined = note(Action::Join, new)
-                .tell("role", new.spec.role)
-                .tell("address", new.address);
+                .attr("role", new.spec.role)
+                .attr("address", new.address);
             return vec![joined];
         }
         (Some(old), None) => return vec![note(Action::Leave, old)],
@@ -32,7 +32,7 @@ pub(super) fn notes(old: Option<&Node>, new: Option<&Node>) -> Vec<PendingEvent>
     };
     if let Some(action) = turn.filter(|_| was.state != is.state) {
         let turned = note(action, new).turned("state", was.state, is.state);
-        notes.push(turned.tell("reason", &is.message));
+        notes.push(turned.attr("reason", &is.message));
     }
     let update = note(Action::Update, new)
         .turned("role", old.spec.role, new.spec.role)
@@ -41,7 +41,7 @@ pub(super) fn notes(old: Option<&Node>, new: Option<&Node>) -> Vec<PendingEvent>
         .turned("engine", &old.description.engine, &new.description.engine)
         .turned("address", old.address, new.address)
         .turned("manager", manager(old), manager(new));
-    if update.has_news() {
+    if update.has_changes() {
         notes.push(update);
     }
     notes.extend(volumes(old, new));
@@ -56,9 +56,9 @@ fn volumes(old: &Node, new: &Node) -> Vec<PendingEvent> {
     }
     let note = |action, name: &str| {
         PendingEvent::new(EventKind::Volume, action, name, name)
-            .tell("driver", "local")
-            .tell("node", &new.description.hostname)
-            .tell("node.id", new.id)
+            .attr("driver", "local")
+            .attr("node", &new.description.hostname)
+            .attr("node.id", new.id)
     };
     let had: BTreeSet<&String> = old.description.volumes.iter().collect();
     let has: BTreeSet<&String> = new.description.volumes.iter().collect();

@@ -15,8 +15,8 @@ pub(super) fn notes(old: Option<&Service>, new: Option<&Service>) -> Vec<Pending
     match (old, new) {
         (None, Some(new)) => {
             let created = note(Action::Create, new)
-                .tell("image", image(&new.spec.task.container.image))
-                .tell("replicas", replicas(new));
+                .attr("image", image(&new.spec.task.container.image))
+                .attr("replicas", replicas(new));
             vec![created]
         }
         // The event is emitted when removal starts, not when the object is finally deleted.
@@ -52,7 +52,7 @@ fn with_update_state(note: PendingEvent, old: &Service, new: &Service) -> Pendin
     let reason = new.update.as_ref().filter(|update| {
         update.state.paused() || update.state.rolls_back() && !update.state.finished()
     });
-    note.turned("updatestate", state(old), state(new)).tell(
+    note.turned("updatestate", state(old), state(new)).attr(
         "reason",
         reason.map_or("", |update| update.message.as_str()),
     )

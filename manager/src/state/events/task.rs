@@ -55,12 +55,12 @@ impl State {
             note = note.labels(&service.spec.labels);
         }
         if let Some(spec) = service.and_then(|it| it.templates.get(&task.template)) {
-            note = note.tell("image", &spec.container.image.name);
+            note = note.attr("image", &spec.container.image.name);
         }
         let Some(id) = task.node else { return note };
         let hostname = self.nodes.get(&id).map(|it| &*it.description.hostname);
         note.with("node.id", id)
-            .tell("node", hostname.unwrap_or_default())
+            .attr("node", hostname.unwrap_or_default())
     }
 }
 
@@ -85,14 +85,14 @@ fn note(described: PendingEvent, action: Action, task: &Task) -> PendingEvent {
     if !status.state.ended() {
         // A notice about a running task, for example that its volume is new and empty.
         return match action {
-            Action::Running => note.tell("note", &status.message),
-            Action::Update => note.tell("reason", reason),
+            Action::Running => note.attr("note", &status.message),
+            Action::Update => note.attr("reason", reason),
             _ => note,
         };
     }
     let code = status.exit_code.map(|code| code.to_string());
-    note.tell("exitCode", code.unwrap_or_default())
-        .tell("reason", reason)
+    note.attr("exitCode", code.unwrap_or_default())
+        .attr("reason", reason)
 }
 
 fn action_for(state: TaskState) -> Option<Action> {

@@ -9,12 +9,12 @@ pub(super) fn notes(old: Option<&StoredToken>, new: Option<&StoredToken>) -> Vec
     let note = |action, it: &StoredToken| {
         let (token, spec) = (&it.token, &it.token.spec);
         let note = PendingEvent::new(EventKind::Token, action, token.id, &spec.name);
-        let note = note.tell("role", spec.role.word());
+        let note = note.attr("role", spec.role.word());
         match &spec.role {
             TokenRole::Admin | TokenRole::Read => note,
             TokenRole::Deploy(bounds) => {
                 let services: Vec<&str> = bounds.services.iter().map(String::as_str).collect();
-                note.tell("services", services.join(","))
+                note.attr("services", services.join(","))
             }
         }
     };

@@ -57,7 +57,7 @@ impl Clients {
 
     /// Returns a hint if the proxy setting for an unreachable address is invalid. The variable may contain a password,
     /// so only its name is shown.
-    pub(super) fn proxy_trouble(&self, to: &Url) -> Option<String> {
+    pub(super) fn proxy_error(&self, to: &Url) -> Option<String> {
         let host = to.host_str().unwrap_or_default();
         let address = host.trim_matches(['[', ']']).parse::<IpAddr>();
         if host == "localhost" || address.is_ok_and(|address| address.is_loopback()) {
@@ -270,13 +270,13 @@ mod tests {
         let client = build("any", Trust::Verified, &[], &proxies).unwrap();
         let own = registry.address.to_string();
         for (host, expected) in [(own.as_str(), 200), ("reg.lan:5000", 502)] {
-            let answer = client.get(format!("http://{host}/v2/")).send().await;
-            assert_eq!(answer.unwrap().status().as_u16(), expected, "{host}");
+            let response = client.get(format!("http://{host}/v2/")).send().await;
+            assert_eq!(response.unwrap().status().as_u16(), expected, "{host}");
         }
     }
 
     #[test]
-    fn a_variable_that_names_no_proxy_is_told() {
+    fn an_invalid_proxy_variable_is_reported() {
         skep_proto::channel::install_provider();
         for (text, expected) in [
             ("http://proxy.lan:3128", true),
@@ -295,7 +295,7 @@ mod tests {
             "all_proxy" => Some("http://me:sesame@proxy.lan:port".to_owned()),
             _ => None,
         });
-        let told = |to: &str| clients.proxy_trouble(&to.parse().unwrap());
+        let told = |to: &str| clients.proxy_error(&to.parse().unwrap());
         for none in ["http://reg.lan/v2/", "https://[::1]:5000/v2/"] {
             assert_eq!(told(none), None, "{none}");
         }

@@ -160,7 +160,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_server_that_does_not_answer_is_asked_again() {
+    fn a_name_server_that_does_not_answer_is_retried() {
         let lookup = "dns error: failed to lookup address information";
         for (words, silence, again) in [
             (

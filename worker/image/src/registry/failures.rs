@@ -61,7 +61,7 @@ impl Failures {
         own.is_some_and(|failure| failure.weight >= Weight::Answer)
     }
 
-    pub(super) fn said(self, registry: &str) -> RegistryError {
+    pub(super) fn into_error(self, registry: &str) -> RegistryError {
         let said = |failure: Failure| failure.error;
         match (self.own.map(said), self.mirror.map(said)) {
             // Behind a firewall only the mirror is reachable. Otherwise prefer the registry's error: a mirror may lack
@@ -114,16 +114,16 @@ mod tests {
         }
     }
 
-    fn said(failed: Vec<(&str, bool, RegistryError)>) -> String {
+    fn summary_of(failed: Vec<(&str, bool, RegistryError)>) -> String {
         let mut failures = Failures::default();
         for (base, mirror, error) in failed {
             failures.add(&endpoint(base, mirror), error);
         }
-        failures.said("reg.lan").to_string()
+        failures.into_error("reg.lan").to_string()
     }
 
     #[test]
-    fn what_says_most_is_said() {
+    fn the_most_informative_error_is_reported() {
         let (own, mirror) = ("https://reg.lan", "http://mirror");
         let plain = "http://reg.lan";
         for (failed, expected) in [
@@ -164,8 +164,8 @@ mod tests {
                 "reset",
             ),
         ] {
-            let said = said(failed);
-            assert!(said.contains(expected), "{said}");
+            let message = summary_of(failed);
+            assert!(message.contains(expected), "{message}");
         }
     }
 }

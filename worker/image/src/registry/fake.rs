@@ -53,7 +53,7 @@ type Responder = Arc<dyn Fn(&FakeRequest) -> FakeResponse + Send + Sync>;
 
 pub(super) struct Fake {
     pub(super) address: SocketAddr,
-    pub(super) asked: Arc<Mutex<Vec<FakeRequest>>>,
+    pub(super) requests: Arc<Mutex<Vec<FakeRequest>>>,
 }
 
 impl Fake {
@@ -63,19 +63,19 @@ impl Fake {
     ) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
-        let asked: Arc<Mutex<Vec<FakeRequest>>> = Arc::default();
-        let (handler, log): (Responder, _) = (Arc::new(handler), asked.clone());
+        let requests: Arc<Mutex<Vec<FakeRequest>>> = Arc::default();
+        let (handler, log): (Responder, _) = (Arc::new(handler), requests.clone());
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
                 tokio::spawn(serve(stream, handler.clone(), log.clone()));
             }
         });
-        Self { address, asked }
+        Self { address, requests }
     }
 
     pub(super) fn lines(&self) -> Vec<String> {
-        let asked = self.asked.lock().unwrap();
-        asked.iter().map(|one| one.line.clone()).collect()
+        let requests = self.requests.lock().unwrap();
+        requests.iter().map(|one| one.line.clone()).collect()
     }
 }
 
@@ -106,35 +106,35 @@ async fn serve(mut stream: TcpStream, handler: Responder, log: Arc<Mutex<Vec<Fak
             return;
         }
         let body = String::from_utf8_lossy(&body).into_owned();
-        let asked = FakeRequest {
+        let request = FakeRequest {
             line,
             headers,
             body,
             at: Instant::now(),
         };
-        log.lock().unwrap().push(asked.clone());
-        let answer = handler(&asked);
-        if answer.status == 0 {
+        log.lock().unwrap().push(request.clone());
+        let response = handler(&request);
+        if response.status == 0 {
             return;
         }
         let mut out = format!(
             "HTTP/1.1 {} X\r\ncontent-length: {}\r\n",
-            answer.status,
-            answer.body.len()
+            response.status,
+            response.body.len()
         );
-        for (name, value) in &answer.headers {
+        for (name, value) in &response.headers {
             out.push_str(&format!("{name}: {value}\r\n"));
         }
         out.push_str("\r\n");
-        let body = match asked.line.starts_with("HEAD") {
+        let body = match request.line.starts_with("HEAD") {
             true => &[],
-            false => &answer.body[..answer.body.len().min(answer.breaks_after)],
+            false => &response.body[..response.body.len().min(response.breaks_after)],
         };
         if stream.write_all(out.as_bytes()).await.is_err() || stream.write_all(body).await.is_err()
         {
             return;
         }
-        if answer.breaks_after < answer.body.len() {
+        if response.breaks_after < response.body.len() {
             return;
         }
     }

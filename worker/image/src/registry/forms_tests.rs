@@ -120,29 +120,29 @@ async fn a_login_asks_for_a_token_to_keep_and_that_is_shown_in_place_of_the_pass
     let answer = serving(sample.digest(), sample.blobs());
     let realm: Arc<Mutex<String>> = Arc::default();
     let told = realm.clone();
-    let fake = Fake::start(move |asked| {
-        let shown = asked.headers.get("authorization").map(String::as_str);
-        if asked.line.starts_with("GET /token") {
+    let fake = Fake::start(move |request| {
+        let shown = request.headers.get("authorization").map(String::as_str);
+        if request.line.starts_with("GET /token") {
             // What the specification of tokens calls an offline token is had for a password alone.
             let pair = data_encoding::BASE64.encode(b"me:sesame");
-            return match (shown, asked.line.contains("offline_token=true")) {
+            return match (shown, request.line.contains("offline_token=true")) {
                 (Some(basic), true) if basic == format!("Basic {pair}") => {
                     FakeResponse::new(200, r#"{"token":"any","refresh_token":"kept"}"#)
                 }
                 _ => FakeResponse::new(401, "{}"),
             };
         }
-        if asked.line.starts_with("POST /token") {
-            let right = asked.body.contains("grant_type=refresh_token")
-                && asked.body.contains("refresh_token=kept")
-                && asked.body.contains("scope=repository%3Aapp%3Apull");
+        if request.line.starts_with("POST /token") {
+            let right = request.body.contains("grant_type=refresh_token")
+                && request.body.contains("refresh_token=kept")
+                && request.body.contains("scope=repository%3Aapp%3Apull");
             return match right {
                 true => FakeResponse::new(200, r#"{"access_token":"good","expires_in":300}"#),
                 false => FakeResponse::new(401, "{}"),
             };
         }
         match shown {
-            Some("Bearer good") => answer(asked),
+            Some("Bearer good") => answer(request),
             _ => {
                 let realm = realm.lock().unwrap();
                 let challenge = format!("Bearer realm=\"{realm}\",service=\"s\"");

@@ -34,7 +34,7 @@ impl Registries {
             tag: String::new(),
             digest: None,
         };
-        let ask = RegistryRequest {
+        let request = RegistryRequest {
             method: Method::GET,
             path: String::new(),
             what: "the login".to_owned(),
@@ -42,10 +42,10 @@ impl Registries {
             auth: Some(auth),
             headers: accept("*/*"),
         };
-        let mut patience = RetryBudget::new();
+        let mut budget = RetryBudget::new();
         loop {
-            match self.login_once(&ask, auth).await {
-                Err(error) if patience.lasts(error.again()).await => {}
+            match self.login_once(&request, auth).await {
+                Err(error) if budget.wait_to_retry(error.again()).await => {}
                 other => return other,
             }
         }
@@ -53,45 +53,47 @@ impl Registries {
 
     async fn login_once(
         &self,
-        ask: &RegistryRequest<'_>,
+        request: &RegistryRequest<'_>,
         auth: &RegistryAuth,
     ) -> Result<LoggedIn, RegistryError> {
         let mut failures = Failures::default();
-        let endpoints = self.endpoints(&ask.image.registry);
+        let endpoints = self.endpoints(&request.image.registry);
         for endpoint in endpoints.into_iter().filter(|one| !one.mirror) {
-            match self.login_at(&endpoint, ask, auth).await {
+            match self.login_at(&endpoint, request, auth).await {
                 Err(error @ RegistryError::Unreachable { .. }) => failures.add(&endpoint, error),
                 other => return other,
             }
         }
-        Err(failures.said(&ask.image.registry))
+        Err(failures.into_error(&request.image.registry))
     }
 
     async fn login_at(
         &self,
         endpoint: &Endpoint,
-        ask: &RegistryRequest<'_>,
+        request: &RegistryRequest<'_>,
         auth: &RegistryAuth,
     ) -> Result<LoggedIn, RegistryError> {
-        let response = self.send(endpoint, ask, None).await?;
+        let response = self.send(endpoint, request, None).await?;
         if response.status() != StatusCode::UNAUTHORIZED {
             // The registry requires no authentication.
-            self.checked(ask, Some(auth), response).await?;
+            self.checked(request, Some(auth), response).await?;
             return Ok(LoggedIn {
                 identity_token: None,
             });
         }
         match Challenge::find(response.headers()) {
             Some(challenge @ Challenge::Bearer { .. }) => {
-                let granted = self.grant(endpoint, ask, Some(auth), challenge, None).await;
+                let granted = self
+                    .grant(endpoint, request, Some(auth), challenge, None)
+                    .await;
                 let granted = granted.map_err(login_error)?;
                 Ok(LoggedIn {
                     identity_token: granted.refresh_token.filter(|token| !token.is_empty()),
                 })
             }
             Some(Challenge::Basic) => {
-                let response = self.send(endpoint, ask, Some(&basic(auth))).await?;
-                self.checked(ask, Some(auth), response)
+                let response = self.send(endpoint, request, Some(&basic(auth))).await?;
+                self.checked(request, Some(auth), response)
                     .await
                     .map_err(login_error)?;
                 Ok(LoggedIn {
@@ -99,7 +101,7 @@ impl Registries {
                 })
             }
             None => {
-                self.checked(ask, Some(auth), response).await?;
+                self.checked(request, Some(auth), response).await?;
                 Ok(LoggedIn {
                     identity_token: None,
                 })

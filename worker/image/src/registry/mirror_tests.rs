@@ -41,9 +41,9 @@ fn all_of(sample: &Sample) -> Vec<String> {
 async fn an_image_comes_wholly_from_a_mirror_that_sees_no_password() {
     let (place, sample) = (TestStore::new(), sample());
     let answer = honest(&sample);
-    let mirror = Fake::start(move |asked| match asked.line.contains("/tags/list") {
+    let mirror = Fake::start(move |request| match request.line.contains("/tags/list") {
         true => FakeResponse::new(200, r#"{"name":"app","tags":["1"]}"#),
-        false => answer(asked),
+        false => answer(request),
     })
     .await;
     // No name server knows it.
@@ -57,28 +57,31 @@ async fn an_image_comes_wholly_from_a_mirror_that_sees_no_password() {
         ..image
     };
     let refused = registries.resolve(&missing, Some(&login())).await;
-    let said = refused.unwrap_err().to_string();
+    let message = refused.unwrap_err().to_string();
     assert!(
-        said.contains("app:2") && said.contains("app has 1"),
-        "{said}"
+        message.contains("app:2") && message.contains("app has 1"),
+        "{message}"
     );
-    for asked in mirror.asked.lock().unwrap().iter() {
-        let (_, query) = asked.line.split_once('?').unwrap();
+    for request in mirror.requests.lock().unwrap().iter() {
+        let (_, query) = request.line.split_once('?').unwrap();
         let whose = query.split('&').filter(|one| *one == "ns=reg.invalid");
-        assert_eq!(whose.count(), 1, "{asked:?}");
-        assert!(!asked.headers.contains_key("authorization"), "{asked:?}");
+        assert_eq!(whose.count(), 1, "{request:?}");
+        assert!(
+            !request.headers.contains_key("authorization"),
+            "{request:?}"
+        );
     }
 }
 
 #[tokio::test]
-async fn what_a_mirror_lacks_comes_from_the_registry() {
+async fn content_missing_from_a_mirror_comes_from_the_registry() {
     let (place, sample) = (TestStore::new(), sample());
     let registry = Fake::start(honest(&sample)).await;
     let (answer, layer) = (honest(&sample), all_of(&sample)[1].clone());
     let lacks = layer.clone();
-    let mirror = Fake::start(move |asked| match asked.line.contains(&lacks) {
+    let mirror = Fake::start(move |request| match request.line.contains(&lacks) {
         true => FakeResponse::new(404, "{}"),
-        false => answer(asked),
+        false => answer(request),
     })
     .await;
     let registries = mirrored(&registry.address.to_string(), &mirror.address.to_string());
@@ -99,23 +102,23 @@ async fn a_mirror_that_is_down_or_busy_is_passed_by() {
         .local_addr()
         .unwrap();
     for mirror in [busy.address, silent.address, nobody] {
-        let place = TestStore::new();
+        let fixture = TestStore::new();
         let registry = Fake::start(honest(&sample)).await;
         let registries = mirrored(&registry.address.to_string(), &mirror.to_string());
         assert_eq!(
-            pull(&registries, &image(&registry), &place).await,
+            pull(&registries, &image(&registry), &fixture).await,
             Ok(sample.digest())
         );
     }
 }
 
 #[tokio::test]
-async fn what_a_mirror_begins_and_never_gives_comes_from_the_registry() {
+async fn a_stalled_mirror_download_falls_back_to_the_registry() {
     let (place, sample) = (TestStore::new(), sample());
     let registry = Fake::start(honest(&sample)).await;
     let answer = honest(&sample);
-    let mirror = Fake::start(move |asked| {
-        let mut answer = answer(asked);
+    let mirror = Fake::start(move |request| {
+        let mut answer = answer(request);
         if answer.body.len() > 100_000 {
             answer.breaks_after = 0;
         }

@@ -33,7 +33,7 @@ impl Reference {
     /// # Errors
     /// Fails with the reason why it is invalid.
     pub fn parse(text: &str) -> Result<Self, ReferenceError> {
-        let wrong = |reason: String| ReferenceError {
+        let invalid = |reason: String| ReferenceError {
             text: text.to_owned(),
             reason,
         };
@@ -43,7 +43,7 @@ impl Reference {
                 let digest = digest.parse::<Digest>();
                 (
                     name,
-                    Some(digest.map_err(|error| wrong(error.to_string()))?),
+                    Some(digest.map_err(|error| invalid(error.to_string()))?),
                 )
             }
         };
@@ -52,8 +52,8 @@ impl Reference {
             Some((path, tag)) if !tag.contains('/') => (path, tag),
             _ => (rest, "latest"),
         };
-        image_path(path).map_err(wrong)?;
-        image_tag(tag).map_err(wrong)?;
+        image_path(path).map_err(invalid)?;
+        image_tag(tag).map_err(invalid)?;
         let repository = match (registry, path.contains('/')) {
             (DEFAULT_REGISTRY, false) => format!("library/{path}"),
             _ => path.to_owned(),
@@ -94,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_taken_apart_as_docker_does() {
+    fn names_are_parsed_as_docker_does() {
         for (text, registry, repository, tag) in [
             ("nginx", "docker.io", "library/nginx", "latest"),
             ("me/app:2", "docker.io", "me/app", "2"),
@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn what_names_nothing_is_refused_with_the_reason() {
+    fn invalid_references_are_refused_with_the_reason() {
         for (text, reason) in [
             ("", "path is missing"),
             ("Nginx", "small letter"),

@@ -38,48 +38,48 @@ impl Registries {
     /// Reads a small response, retrying until it is complete or the retry budget is spent.
     pub(super) async fn read(
         &self,
-        ask: &RegistryRequest<'_>,
-        most: usize,
-        patience: &mut RetryBudget,
+        request: &RegistryRequest<'_>,
+        max: usize,
+        budget: &mut RetryBudget,
     ) -> Result<BytesMut, RegistryError> {
         loop {
-            let failed = match self.read_once(ask, most).await {
+            let failed = match self.read_once(request, max).await {
                 Ok(bytes) => return Ok(bytes),
                 Err(failed) => failed,
             };
-            if !patience.lasts(failed.again()).await {
+            if !budget.wait_to_retry(failed.again()).await {
                 return Err(failed);
             }
-            tracing::debug!(error = %failed, what = ask.what, "retrying a registry request");
+            tracing::debug!(error = %failed, what = request.what, "retrying a registry request");
         }
     }
 
     async fn read_once(
         &self,
-        ask: &RegistryRequest<'_>,
-        most: usize,
+        request: &RegistryRequest<'_>,
+        max: usize,
     ) -> Result<BytesMut, RegistryError> {
-        let (endpoint, response) = self.ask(ask).await?;
-        let read = bounded(response, most).await;
+        let (endpoint, response) = self.ask(request).await?;
+        let read = bounded(response, max).await;
         if matches!(read, Err(BodyError::Broken(_))) {
             self.broke_off(&endpoint);
         }
-        read.map_err(|cut| cut.said(ask, most))
+        read.map_err(|cut| cut.into_error(request, max))
     }
 
     /// Tries each endpoint once, in order. Returns the response and the endpoint that sent it.
     pub(super) async fn ask(
         &self,
-        ask: &RegistryRequest<'_>,
+        request: &RegistryRequest<'_>,
     ) -> Result<(Endpoint, Response), RegistryError> {
         let mut failures = Failures::default();
-        for endpoint in self.endpoints(&ask.image.registry) {
+        for endpoint in self.endpoints(&request.image.registry) {
             // Skip plain http if the registry has responded over https. After an https reset plain http is tried first
             // for a while, and its response is not final.
             if !endpoint.mirror && endpoint.is_plain() && failures.has_answer() {
                 continue;
             }
-            let answered = self.ask_one(&endpoint, ask).await;
+            let answered = self.ask_one(&endpoint, request).await;
             let error = match answered {
                 Ok(response) => return Ok((endpoint, response)),
                 Err(error) => error,
@@ -90,7 +90,7 @@ impl Registries {
             tracing::debug!(endpoint = endpoint.base, %error, "registry endpoint failed");
             failures.add(&endpoint, error);
         }
-        Err(failures.said(&ask.image.registry))
+        Err(failures.into_error(&request.image.registry))
     }
 
     async fn ask_one(
@@ -124,29 +124,29 @@ impl Registries {
     pub(super) async fn send(
         &self,
         endpoint: &Endpoint,
-        ask: &RegistryRequest<'_>,
+        req: &RegistryRequest<'_>,
         token: Option<&Token>,
     ) -> Result<Response, RegistryError> {
         let client = self.client(endpoint)?;
         // A mirror of a registry other than Docker Hub needs the upstream registry in `ns`.
-        let whose = match endpoint.mirror && ask.image.registry != DEFAULT_REGISTRY {
-            true if ask.path.contains('?') => format!("&ns={}", ask.image.registry),
-            true => format!("?ns={}", ask.image.registry),
+        let whose = match endpoint.mirror && req.image.registry != DEFAULT_REGISTRY {
+            true if req.path.contains('?') => format!("&ns={}", req.image.registry),
+            true => format!("?ns={}", req.image.registry),
             false => String::new(),
         };
-        let repository = match ask.image.repository.as_str() {
+        let repository = match req.image.repository.as_str() {
             "" => String::new(),
             path => format!("{path}/"),
         };
-        let url = format!("{}/v2/{repository}{}{whose}", endpoint.base, ask.path);
+        let url = format!("{}/v2/{repository}{}{whose}", endpoint.base, req.path);
         let mut request = client
-            .request(ask.method.clone(), url)
-            .headers(ask.headers.clone());
+            .request(req.method.clone(), url)
+            .headers(req.headers.clone());
         if let Some(token) = token {
             request = request.header(AUTHORIZATION, &token.header);
         }
         let sent = request.send().await;
-        sent.map_err(|error| self.unreachable(ask, endpoint, error))
+        sent.map_err(|error| self.unreachable(req, endpoint, error))
     }
 
     fn client(&self, endpoint: &Endpoint) -> Result<reqwest::Client, RegistryError> {
@@ -186,7 +186,7 @@ impl Registries {
     pub(super) async fn grant(
         &self,
         endpoint: &Endpoint,
-        ask: &RegistryRequest<'_>,
+        req: &RegistryRequest<'_>,
         auth: Option<&RegistryAuth>,
         challenge: Challenge,
         scope: Option<&str>,
@@ -197,9 +197,9 @@ impl Registries {
             scope: wanted,
         } = challenge
         else {
-            return Err(wrong(ask, "its challenge is not a bearer challenge"));
+            return Err(wrong(req, "its challenge is not a bearer challenge"));
         };
-        let client = self.realm_client(endpoint, ask, auth, &realm)?;
+        let client = self.realm_client(endpoint, req, auth, &realm)?;
         // Use the scope in the registry's challenge, if it has one.
         let at_login = scope.is_none();
         let scope = wanted.as_deref().or(scope).unwrap_or_default();
@@ -236,12 +236,12 @@ impl Registries {
             }
         };
         let sent = request.send().await;
-        let response = sent.map_err(|error| self.unreachable(ask, endpoint, error))?;
-        let response = self.checked(ask, auth, response).await?;
+        let response = sent.map_err(|error| self.unreachable(req, endpoint, error))?;
+        let response = self.checked(req, auth, response).await?;
         let bytes = bounded(response, MAX_BODY).await;
-        let bytes = bytes.map_err(|cut| cut.said(ask, MAX_BODY))?;
+        let bytes = bytes.map_err(|cut| cut.into_error(req, MAX_BODY))?;
         serde_json::from_slice(&bytes)
-            .map_err(|error| wrong(ask, &format!("invalid token response: {error}")))
+            .map_err(|error| wrong(req, &format!("invalid token response: {error}")))
     }
 
     fn realm_client(
@@ -298,7 +298,7 @@ impl Registries {
         // The message includes the URL, but the search for causes must not: an image may be named `certificates`.
         let reason = chain(&error);
         let proxy = error.url();
-        let proxy = proxy.and_then(|to| self.inner.clients.proxy_trouble(to));
+        let proxy = proxy.and_then(|to| self.inner.clients.proxy_error(to));
         let proxy = proxy.unwrap_or_default();
         let causes = chain(&error.without_url());
         let hint = match causes.contains("certificate") || causes.contains("UnknownIssuer") {
@@ -333,7 +333,7 @@ impl Registries {
         });
         let address = response.url().origin().ascii_serialization();
         let bytes = bounded(response, MAX_BODY).await.unwrap_or_default();
-        let said = said(&bytes);
+        let message = error_suffix(&bytes);
         Err(match status {
             // Web servers answer plain http on a TLS port like this; a registry's own 400 has a JSON body.
             StatusCode::BAD_REQUEST
@@ -350,7 +350,7 @@ impl Registries {
             }
             StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => RegistryError::Refused {
                 what: ask.what.clone(),
-                said,
+                said: message,
                 way_out: login_hint(&registry, auth),
                 registry,
             },
@@ -362,13 +362,13 @@ impl Registries {
             status if is_busy(status) => RegistryError::Busy {
                 registry,
                 status: status.as_u16(),
-                said: format!("{said}{later}"),
+                said: format!("{message}{later}"),
                 after,
             },
             status => RegistryError::Wrong {
                 registry,
                 what: ask.what.clone(),
-                reason: format!("{status}{said}"),
+                reason: format!("{status}{message}"),
             },
         })
     }
@@ -410,7 +410,7 @@ fn after(headers: &HeaderMap, now: SystemTime) -> Option<Duration> {
 }
 
 /// Formats a registry's error messages as a suffix in parentheses.
-fn said(bytes: &[u8]) -> String {
+fn error_suffix(bytes: &[u8]) -> String {
     #[derive(Deserialize)]
     struct Errors {
         errors: Vec<ErrorEntry>,
@@ -455,9 +455,9 @@ enum BodyError {
 }
 
 impl BodyError {
-    fn said(self, ask: &RegistryRequest<'_>, most: usize) -> RegistryError {
+    fn into_error(self, ask: &RegistryRequest<'_>, max: usize) -> RegistryError {
         match self {
-            Self::Long => wrong(ask, &format!("it is larger than {most} bytes")),
+            Self::Long => wrong(ask, &format!("it is larger than {max} bytes")),
             Self::Broken(reason) => RegistryError::Unreachable {
                 registry: ask.image.registry.clone(),
                 reason,
@@ -467,12 +467,12 @@ impl BodyError {
     }
 }
 
-/// Reads a whole response body of at most `most` bytes.
-async fn bounded(mut response: Response, most: usize) -> Result<BytesMut, BodyError> {
+/// Reads a whole response body of at most `max` bytes.
+async fn bounded(mut response: Response, max: usize) -> Result<BytesMut, BodyError> {
     let mut bytes = BytesMut::new();
     let broken = |error: reqwest::Error| BodyError::Broken(chain(&error));
     while let Some(chunk) = response.chunk().await.map_err(broken)? {
-        if bytes.len().saturating_add(chunk.len()) > most {
+        if bytes.len().saturating_add(chunk.len()) > max {
             return Err(BodyError::Long);
         }
         bytes.extend_from_slice(&chunk);

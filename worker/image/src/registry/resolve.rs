@@ -46,7 +46,7 @@ impl Registries {
         image: &Reference,
         auth: Option<&RegistryAuth>,
     ) -> Result<Resolved, RegistryError> {
-        let ask = RegistryRequest {
+        let request = RegistryRequest {
             method: Method::GET,
             path: format!("manifests/{}", image.wanted()),
             what: format!("image {}:{}", image.repository, image.tag),
@@ -54,10 +54,10 @@ impl Registries {
             auth,
             headers: accept(MANIFESTS),
         };
-        let mut patience = RetryBudget::new();
-        let document = match self.read(&ask, MAX_RESPONSE, &mut patience).await {
+        let mut budget = RetryBudget::new();
+        let document = match self.read(&request, MAX_RESPONSE, &mut budget).await {
             Err(RegistryError::Absent { registry, what, .. }) => {
-                let there_is = self.tags(image, auth, &mut patience).await;
+                let there_is = self.tags(image, auth, &mut budget).await;
                 return Err(RegistryError::Absent {
                     registry,
                     what,
@@ -68,11 +68,9 @@ impl Registries {
         };
         let digest = digest_of(&document);
         if image.digest.is_some_and(|wanted| wanted != digest) {
-            return Err(wrong(&ask, &format!("its content has digest {digest}")));
+            return Err(wrong(&request, &format!("its content has digest {digest}")));
         }
-        let platforms = self
-            .platforms(image, auth, &document, &mut patience)
-            .await?;
+        let platforms = self.platforms(image, auth, &document, &mut budget).await?;
         Ok(Resolved {
             digest,
             platforms,
@@ -89,7 +87,7 @@ impl Registries {
         image: &Reference,
         auth: Option<&RegistryAuth>,
     ) -> Result<(), RegistryError> {
-        let ask = RegistryRequest {
+        let request = RegistryRequest {
             method: Method::HEAD,
             path: format!("manifests/{}", image.wanted()),
             what: format!("image {}@{}", image.repository, image.wanted()),
@@ -97,8 +95,10 @@ impl Registries {
             auth,
             headers: accept(MANIFESTS),
         };
-        let answer = self.read(&ask, MAX_RESPONSE, &mut RetryBudget::new()).await;
-        answer.map(|_| ())
+        let response = self
+            .read(&request, MAX_RESPONSE, &mut RetryBudget::new())
+            .await;
+        response.map(|_| ())
     }
 
     async fn platforms(
@@ -106,7 +106,7 @@ impl Registries {
         image: &Reference,
         auth: Option<&RegistryAuth>,
         document: &[u8],
-        patience: &mut RetryBudget,
+        budget: &mut RetryBudget,
     ) -> Result<Vec<Platform>, RegistryError> {
         let understood = |reason: String| RegistryError::Wrong {
             registry: image.registry.clone(),
@@ -120,7 +120,7 @@ impl Registries {
         }
         let read =
             manifest::Manifest::read(document).map_err(|error| understood(error.to_string()))?;
-        let ask = RegistryRequest {
+        let request = RegistryRequest {
             method: Method::GET,
             path: format!("blobs/{}", read.config.digest),
             what: format!(
@@ -131,7 +131,7 @@ impl Registries {
             auth,
             headers: accept("*/*"),
         };
-        let config = self.read(&ask, MAX_RESPONSE, patience).await?;
+        let config = self.read(&request, MAX_RESPONSE, budget).await?;
         #[derive(Deserialize)]
         struct Machine {
             #[serde(default)]
@@ -140,10 +140,10 @@ impl Registries {
             architecture: String,
         }
         if digest_of(&config) != read.config.digest {
-            return Err(wrong(&ask, "its content has a different digest"));
+            return Err(wrong(&request, "its content has a different digest"));
         }
         let machine: Machine =
-            serde_json::from_slice(&config).map_err(|error| wrong(&ask, &error.to_string()))?;
+            serde_json::from_slice(&config).map_err(|error| wrong(&request, &error.to_string()))?;
         Ok(
             match machine.os.is_empty() || machine.architecture.is_empty() {
                 true => Vec::new(),
@@ -160,13 +160,13 @@ impl Registries {
         &self,
         image: &Reference,
         auth: Option<&RegistryAuth>,
-        patience: &mut RetryBudget,
+        budget: &mut RetryBudget,
     ) -> String {
         #[derive(Deserialize)]
         struct Tags {
             tags: Option<Vec<String>>,
         }
-        let ask = RegistryRequest {
+        let request = RegistryRequest {
             method: Method::GET,
             path: format!("tags/list?n={}", SHOWN_TAGS + 1),
             what: "tags".to_owned(),
@@ -174,7 +174,7 @@ impl Registries {
             auth,
             headers: accept("application/json"),
         };
-        let bytes = match self.read(&ask, MAX_RESPONSE, patience).await {
+        let bytes = match self.read(&request, MAX_RESPONSE, budget).await {
             Err(RegistryError::Absent { .. }) => {
                 return format!("; it has no repository {}", image.repository);
             }

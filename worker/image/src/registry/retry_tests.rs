@@ -12,20 +12,20 @@ use super::*;
 /// Each question gets these answers first, and only then the right one.
 fn troubled(
     troubles: Vec<FakeResponse>,
-    answer: impl Fn(&FakeRequest) -> FakeResponse + Send + Sync + 'static,
+    response: impl Fn(&FakeRequest) -> FakeResponse + Send + Sync + 'static,
 ) -> impl Fn(&FakeRequest) -> FakeResponse + Send + Sync + 'static {
     let asked_before: Mutex<BTreeMap<String, usize>> = Mutex::default();
-    move |asked| {
+    move |request| {
         let mut asked_before = asked_before.lock().unwrap();
-        let times = asked_before.entry(asked.line.clone()).or_default();
+        let times = asked_before.entry(request.line.clone()).or_default();
         *times += 1;
         let trouble = troubles.get(*times - 1).cloned();
-        trouble.unwrap_or_else(|| answer(asked))
+        trouble.unwrap_or_else(|| response(request))
     }
 }
 
 #[tokio::test]
-async fn every_question_is_asked_again_until_it_is_answered() {
+async fn every_request_is_retried_until_it_succeeds() {
     let (place, sample) = (TestStore::new(), sample());
     let troubles = vec![FakeResponse::new(503, ""), FakeResponse::none()];
     let fake = Fake::start(troubled(troubles, honest(&sample))).await;
@@ -34,7 +34,7 @@ async fn every_question_is_asked_again_until_it_is_answered() {
 }
 
 #[tokio::test]
-async fn an_image_called_certificates_is_asked_for_again_too() {
+async fn an_image_called_certificates_is_retried_too() {
     let sample = sample();
     let fake = Fake::start(troubled(vec![FakeResponse::none()], honest(&sample))).await;
     let image = format!("{}/smallstep/certificates:1", fake.address);
@@ -44,10 +44,10 @@ async fn an_image_called_certificates_is_asked_for_again_too() {
 }
 
 #[tokio::test]
-async fn tokens_tags_and_checks_are_asked_for_again() {
+async fn tokens_tags_and_checks_are_retried() {
     let (sample, realm) = (sample(), Arc::<Mutex<String>>::default());
-    let answer = wanting_tokens(&sample, realm.clone());
-    let fake = Fake::start(troubled(vec![FakeResponse::new(500, "")], answer)).await;
+    let response = wanting_tokens(&sample, realm.clone());
+    let fake = Fake::start(troubled(vec![FakeResponse::new(500, "")], response)).await;
     *realm.lock().unwrap() = format!("http://{}/token", fake.address);
     let (registries, image, auth) = (registries(), image(&fake), login());
     let found = registries.resolve(&image, Some(&auth)).await.unwrap();
@@ -56,18 +56,18 @@ async fn tokens_tags_and_checks_are_asked_for_again() {
     let host = fake.address.to_string();
     registries.login(&host, &auth).await.unwrap();
 
-    let tags = |asked: &FakeRequest| match asked.line.contains("/tags/list") {
+    let tags = |request: &FakeRequest| match request.line.contains("/tags/list") {
         true => FakeResponse::new(200, r#"{"tags":["1"]}"#),
         false => FakeResponse::new(404, "{}"),
     };
     let fake = Fake::start(troubled(vec![FakeResponse::new(503, "")], tags)).await;
     let absent = registries.resolve(&self::image(&fake), None).await;
-    let said = absent.unwrap_err().to_string();
-    assert!(said.contains("app has 1"), "{said}");
+    let message = absent.unwrap_err().to_string();
+    assert!(message.contains("app has 1"), "{message}");
 }
 
 #[tokio::test]
-async fn an_answer_that_breaks_off_is_asked_for_again() {
+async fn a_truncated_response_is_retried() {
     let sample = sample();
     let mut half = FakeResponse::new(200, sample.manifest.clone());
     half.breaks_after = 100;
@@ -77,37 +77,40 @@ async fn an_answer_that_breaks_off_is_asked_for_again() {
 }
 
 #[tokio::test]
-async fn a_registry_is_left_alone_as_long_as_it_says() {
+async fn retry_after_is_honored() {
     let sample = sample();
     let busy = FakeResponse::new(429, "").header("retry-after", "1");
     let troubles = vec![FakeResponse::new(503, ""), busy];
     let fake = Fake::start(troubled(troubles, honest(&sample))).await;
     let found = registries().resolve(&image(&fake), None).await.unwrap();
     assert_eq!(found.digest, sample.digest());
-    let asked = fake.asked.lock().unwrap().clone();
-    let tag: Vec<_> = asked
+    let requests = fake.requests.lock().unwrap().clone();
+    let tag: Vec<_> = requests
         .iter()
         .filter(|one| one.line.ends_with("/1"))
         .collect();
-    assert_eq!(tag.len(), 3, "{asked:?}");
-    assert!(tag[2].at - tag[1].at >= Duration::from_secs(1), "{asked:?}");
+    assert_eq!(tag.len(), 3, "{requests:?}");
+    assert!(
+        tag[2].at - tag[1].at >= Duration::from_secs(1),
+        "{requests:?}"
+    );
 }
 
 #[tokio::test]
-async fn nobody_waits_for_an_hour() {
+async fn an_hour_long_retry_after_is_not_waited_for() {
     let fake = Fake::start(|_| FakeResponse::new(429, "").header("retry-after", "3600")).await;
     let busy = registries().resolve(&image(&fake), None).await;
-    let said = busy.unwrap_err().to_string();
-    assert!(said.contains("retry after 3600 s"), "{said}");
+    let message = busy.unwrap_err().to_string();
+    assert!(message.contains("retry after 3600 s"), "{message}");
     assert_eq!(fake.lines().len(), 1);
 }
 
 #[tokio::test]
-async fn who_speaks_https_has_not_answered_by_refusing_plain_http() {
+async fn an_https_server_refusing_plain_http_is_not_a_response() {
     let words = "Client sent an HTTP request to an HTTPS server.\n";
     let fake = Fake::start(move |_| FakeResponse::new(400, words)).await;
     let (registries, image) = (registries(), image(&fake));
-    let ask = RegistryRequest {
+    let request = RegistryRequest {
         method: reqwest::Method::GET,
         path: "manifests/1".to_owned(),
         what: "it".to_owned(),
@@ -117,7 +120,7 @@ async fn who_speaks_https_has_not_answered_by_refusing_plain_http() {
     };
     // Its connection for https is reset each time, so the first time that is asked last for a while.
     for _ in 0..3 {
-        let refused = registries.ask(&ask).await.unwrap_err();
+        let refused = registries.ask(&request).await.unwrap_err();
         assert_eq!(refused.again(), RetryHint::Soon, "{refused}");
         let first = registries.endpoints(&image.registry).remove(0);
         assert!(!first.is_plain(), "{first:?}");
@@ -125,7 +128,7 @@ async fn who_speaks_https_has_not_answered_by_refusing_plain_http() {
 }
 
 #[tokio::test]
-async fn who_refuses_is_asked_once() {
+async fn a_refusal_is_not_retried() {
     for status in [400, 401, 403, 404] {
         let fake = Fake::start(move |_| FakeResponse::new(status, "{}")).await;
         let refused = registries().resolve(&image(&fake), None).await;

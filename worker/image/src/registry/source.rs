@@ -37,8 +37,8 @@ impl Registries {
 }
 
 impl RegistrySource {
-    async fn stream(&self, wanted: ContentRef, offset: u64) -> io::Result<BlobStream> {
-        let (path, mut headers) = match wanted {
+    async fn stream(&self, content: ContentRef, offset: u64) -> io::Result<BlobStream> {
+        let (path, mut headers) = match content {
             ContentRef::Manifest(digest) => (format!("manifests/{digest}"), accept(MANIFESTS)),
             ContentRef::Blob(digest) => (format!("blobs/{digest}"), accept("*/*")),
         };
@@ -47,16 +47,16 @@ impl RegistrySource {
         {
             headers.insert(RANGE, value);
         }
-        let ask = RegistryRequest {
+        let request = RegistryRequest {
             method: Method::GET,
-            what: format!("{} of image {}", wanted.digest(), self.image.repository),
+            what: format!("{} of image {}", content.digest(), self.image.repository),
             path,
             image: &self.image,
             auth: self.auth.as_ref(),
             headers,
         };
-        let asked = self.registries.ask(&ask).await;
-        let (endpoint, response) = asked.map_err(super::RegistryError::into_io)?;
+        let result = self.registries.ask(&request).await;
+        let (endpoint, response) = result.map_err(super::RegistryError::into_io)?;
         let begins = begins_at(&response);
         if begins > offset {
             self.registries.broke_off(&endpoint);
@@ -106,9 +106,9 @@ impl Source for RegistrySource {
     fn blob(
         &self,
         _: Digest,
-        wanted: ContentRef,
+        content: ContentRef,
         offset: u64,
     ) -> BoxFuture<'_, io::Result<BlobStream>> {
-        self.stream(wanted, offset).boxed()
+        self.stream(content, offset).boxed()
     }
 }

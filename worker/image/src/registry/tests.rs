@@ -40,8 +40,8 @@ pub(super) fn serving(
     let blobs = blobs.into_iter();
     let blobs: BTreeMap<Digest, Vec<u8>> =
         blobs.map(|blob| (digest_of(blob), blob.to_vec())).collect();
-    move |asked| {
-        let path = asked.line.split('?').next().unwrap_or_default();
+    move |request| {
+        let path = request.line.split('?').next().unwrap_or_default();
         let wanted = path.rsplit('/').next().unwrap_or_default();
         let digest = match wanted {
             "1" => Some(whole),
@@ -50,7 +50,7 @@ pub(super) fn serving(
         let Some(body) = digest.and_then(|digest| blobs.get(&digest)) else {
             return FakeResponse::new(404, "{}");
         };
-        let from = asked.headers.get("range").and_then(|range| {
+        let from = request.headers.get("range").and_then(|range| {
             range
                 .strip_prefix("bytes=")?
                 .strip_suffix('-')?
@@ -87,14 +87,14 @@ pub(super) fn registries() -> Registries {
 pub(super) async fn pull(
     registries: &Registries,
     image: &Reference,
-    place: &TestStore,
+    fixture: &TestStore,
 ) -> Result<Digest, String> {
     let found = registries
         .resolve(image, None)
         .await
         .map_err(|error| error.to_string())?;
     let source = registries.source(image.at(found.digest), None);
-    let held = place.store.fetch(&source, found.digest).await;
+    let held = fixture.store.fetch(&source, found.digest).await;
     held.map(|held| held.digest)
         .map_err(|error| skep_proto::error::with_causes(&error))
 }
@@ -114,12 +114,12 @@ async fn an_image_is_pulled_by_tag_and_runs_by_digest() {
 }
 
 #[tokio::test]
-async fn a_stream_that_breaks_goes_on_where_it_broke() {
+async fn a_stream_that_breaks_continues_where_it_broke() {
     let (place, sample) = (TestStore::new(), sample());
     let (answer, broken) = (honest(&sample), Arc::new(AtomicUsize::new(0)));
     let count = broken.clone();
-    let fake = Fake::start(move |asked| {
-        let mut answer = answer(asked);
+    let fake = Fake::start(move |requests| {
+        let mut answer = answer(requests);
         if answer.body.len() > 100_000 {
             count.fetch_add(1, Ordering::SeqCst);
             answer.breaks_after = 100_000;
@@ -132,10 +132,10 @@ async fn a_stream_that_breaks_goes_on_where_it_broke() {
         Ok(sample.digest())
     );
     assert!(broken.load(Ordering::SeqCst) >= 2);
-    let asked = fake.asked.lock().unwrap().clone();
+    let requests = fake.requests.lock().unwrap().clone();
     assert!(
-        asked.iter().any(|one| one.headers.contains_key("range")),
-        "{asked:?}"
+        requests.iter().any(|one| one.headers.contains_key("range")),
+        "{requests:?}"
     );
 }
 
@@ -143,8 +143,8 @@ async fn a_stream_that_breaks_goes_on_where_it_broke() {
 async fn a_registry_without_ranges_is_resumed_all_the_same() {
     let (place, sample) = (TestStore::new(), sample());
     let (answer, times) = (honest(&sample), AtomicUsize::new(0));
-    let fake = Fake::start(move |asked| {
-        let mut plain = asked.clone();
+    let fake = Fake::start(move |request| {
+        let mut plain = request.clone();
         plain.headers.remove("range");
         let mut answer = answer(&plain);
         if answer.body.len() > 100_000 && times.fetch_add(1, Ordering::SeqCst) < 2 {
@@ -160,7 +160,7 @@ async fn a_registry_without_ranges_is_resumed_all_the_same() {
 }
 
 #[tokio::test]
-async fn a_busy_registry_is_asked_again_and_one_that_refuses_is_not() {
+async fn a_busy_registry_is_retried_and_one_that_refuses_is_not() {
     let (place, sample) = (TestStore::new(), sample());
     let (answer, times) = (honest(&sample), AtomicUsize::new(0));
     let fake = Fake::start(move |asked| match asked.line.contains("/blobs/") {
@@ -203,20 +203,20 @@ pub(super) fn wanting_tokens(
 ) -> impl Fn(&FakeRequest) -> FakeResponse + Send + Sync + 'static {
     let answer = honest(sample);
     let pair = data_encoding::BASE64.encode(b"me:sesame");
-    move |asked| {
-        let shown = asked
+    move |request| {
+        let shown = request
             .headers
             .get("authorization")
             .cloned()
             .unwrap_or_default();
-        if asked.line.starts_with("GET /token") {
+        if request.line.starts_with("GET /token") {
             return match shown == format!("Basic {pair}") {
                 true => FakeResponse::new(200, r#"{"token":"good","expires_in":300}"#),
                 false => FakeResponse::new(401, r#"{"errors":[{"message":"who are you"}]}"#),
             };
         }
         match shown.as_str() {
-            "Bearer good" => answer(asked),
+            "Bearer good" => answer(request),
             _ => FakeResponse::new(401, "{}").header(
                 "www-authenticate",
                 &format!("Bearer realm=\"{}\",service=\"s\"", realm.lock().unwrap()),
@@ -271,13 +271,15 @@ async fn a_token_is_asked_for_once_and_a_wrong_login_says_what_to_do() {
 }
 
 #[tokio::test]
-async fn what_there_is_instead_of_a_missing_tag_is_said() {
+async fn a_missing_tag_lists_the_available_ones() {
     let sample = sample();
     let answer = honest(&sample);
-    let fake = Fake::start(move |asked| match asked.line.contains("/app/tags/list") {
-        true => FakeResponse::new(200, r#"{"name":"app","tags":["2","1"]}"#),
-        false => answer(asked),
-    })
+    let fake = Fake::start(
+        move |request| match request.line.contains("/app/tags/list") {
+            true => FakeResponse::new(200, r#"{"name":"app","tags":["2","1"]}"#),
+            false => answer(request),
+        },
+    )
     .await;
     let registries = registries();
     let missing = Reference {
@@ -306,7 +308,7 @@ async fn what_there_is_instead_of_a_missing_tag_is_said() {
 }
 
 #[tokio::test]
-async fn who_is_not_reached_without_a_proxy_hears_which_variable_names_none() {
+async fn an_unreachable_registry_names_the_invalid_proxy_variable() {
     let mut registries = registries();
     let inner = Arc::get_mut(&mut registries.inner).unwrap();
     inner.clients = Clients::with(|name| (name == "ALL_PROXY").then(|| "proxy.lan:port".into()));
@@ -316,7 +318,7 @@ async fn who_is_not_reached_without_a_proxy_hears_which_variable_names_none() {
         .local_addr()
         .unwrap();
     let image = Reference::parse(&format!("{closed}/app:1")).unwrap();
-    let asked = RegistryRequest {
+    let request = RegistryRequest {
         method: reqwest::Method::GET,
         path: "manifests/1".into(),
         what: "it".into(),
@@ -324,7 +326,7 @@ async fn who_is_not_reached_without_a_proxy_hears_which_variable_names_none() {
         auth: None,
         headers: Default::default(),
     };
-    let error = registries.ask(&asked).await.unwrap_err().to_string();
+    let error = registries.ask(&request).await.unwrap_err().to_string();
     assert!(error.contains("; ALL_PROXY in the daemon"), "{error}");
 }
 

@@ -98,7 +98,7 @@ fn named(path: &[u8]) -> Vec<u8> {
 }
 
 #[test]
-fn names_that_lead_out_are_refused_however_they_are_written() {
+fn escaping_names_are_refused_in_any_spelling() {
     let paths: [&[u8]; 9] = [
         b"..",
         b"../sentinels/secret",
@@ -112,8 +112,8 @@ fn names_that_lead_out_are_refused_however_they_are_written() {
     ];
     for path in paths {
         let shown = String::from_utf8_lossy(path);
-        let said = reason(&shown, &named(path));
-        assert!(said.contains("leads out"), "{shown}: {said}");
+        let message = reason(&shown, &named(path));
+        assert!(message.contains("leads out"), "{shown}: {message}");
     }
     // As a whiteout, an opaque directory, and the target of a hard link.
     let others = vec![
@@ -436,8 +436,8 @@ fn a_million_entries_are_counted_and_bombs_stopped() {
         ..Limits::default()
     };
     let result = unpack_with(target.path(), Kind::Layer, limits, &stream);
-    let said = result.unwrap_err().to_string();
-    assert!(said.contains("more than 50000 entries"), "{said}");
+    let message = result.unwrap_err().to_string();
+    assert!(message.contains("more than 50000 entries"), "{message}");
     // A gigabyte of zeros in a megabyte; gzip in gzip is no archive.
     let limits = Limits {
         entries: 10,
@@ -447,10 +447,10 @@ fn a_million_entries_are_counted_and_bombs_stopped() {
     let bomb = Tar::new().file("zeros", &vec![0; 1 << 26]).done();
     for stream in [gzip(&bomb), zstd(&bomb)] {
         let result = unpack_with(target.path(), Kind::Layer, limits, &stream);
-        let said = result.unwrap_err().to_string();
-        assert!(said.contains("more than 16777216 bytes"), "{said}");
+        let message = result.unwrap_err().to_string();
+        assert!(message.contains("more than 16777216 bytes"), "{message}");
     }
     let twice = gzip(&gzip(&Tar::new().file("a", b"").done()));
-    let said = unpack(target.path(), &twice).unwrap_err().to_string();
-    assert!(said.contains("not a tar archive"), "{said}");
+    let message = unpack(target.path(), &twice).unwrap_err().to_string();
+    assert!(message.contains("not a tar archive"), "{message}");
 }

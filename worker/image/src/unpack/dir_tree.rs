@@ -198,22 +198,22 @@ impl Tree {
     }
 
     /// Creates a directory, or keeps the existing one.
-    pub(super) fn make_directory(&mut self, place: &EntryPath) -> Result<OwnedFd> {
-        if place.is_root() {
+    pub(super) fn make_directory(&mut self, path: &EntryPath) -> Result<OwnedFd> {
+        if path.is_root() {
             return self.root.try_clone().map_err(|_| Errno::MFILE);
         }
-        let parent = self.directory(&place.parent)?;
-        let found = self.look(parent.as_fd(), &place.name)?;
-        self.implied.remove(&place.path());
+        let parent = self.directory(&path.parent)?;
+        let found = self.look(parent.as_fd(), &path.name)?;
+        self.implied.remove(&path.path());
         if found != Existing::Directory {
-            self.clear(parent.as_fd(), &place.name)?;
-            mkdirat(&parent, &*place.name, Mode::from_raw_mode(0o700))?;
+            self.clear(parent.as_fd(), &path.name)?;
+            mkdirat(&parent, &*path.name, Mode::from_raw_mode(0o700))?;
         }
         if found == Existing::Whiteout {
-            self.opaque.insert(place.path());
+            self.opaque.insert(path.path());
         }
         let flags = ResolveFlags::IN_ROOT | ResolveFlags::NO_SYMLINKS;
-        openat2(&parent, &*place.name, DIRECTORY, Mode::empty(), flags)
+        openat2(&parent, &*path.name, DIRECTORY, Mode::empty(), flags)
     }
 
     /// Hides a name in lower layers. An entry of this layer with that name stays; if it is a directory, it becomes

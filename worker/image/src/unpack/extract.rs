@@ -80,7 +80,7 @@ impl Extractor {
     /// Extracts an entry of an image archive: no devices or FIFOs, owned by root and readable.
     fn make_plain<R: Read>(
         &mut self,
-        place: &EntryPath,
+        path: &EntryPath,
         entry: &mut Entry,
         stream: &mut TarReader<R>,
     ) -> Result<(), ExtractError> {
@@ -89,18 +89,18 @@ impl Extractor {
         entry.mode = if is_directory(entry) { 0o755 } else { 0o644 };
         match entry.kind {
             EntryType::Char | EntryType::Block | EntryType::Fifo => Ok(()),
-            _ => self.make_entry(place, entry, stream),
+            _ => self.make_entry(path, entry, stream),
         }
     }
 
     fn make_entry<R: Read>(
         &mut self,
-        place: &EntryPath,
+        path: &EntryPath,
         entry: &Entry,
         stream: &mut TarReader<R>,
     ) -> Result<(), ExtractError> {
         if is_directory(entry) {
-            let directory = self.tree.make_directory(place)?;
+            let directory = self.tree.make_directory(path)?;
             attributes::set_open(&directory, entry)?;
             // This may be the directory whose time `leave` restores, so leave it first.
             self.tree.leave()?;
@@ -109,20 +109,20 @@ impl Extractor {
                 &attributes::times(entry),
             )?);
         }
-        if place.is_root() {
+        if path.is_root() {
             return Err(ExtractError::System(rustix::io::Errno::ISDIR));
         }
-        let parent = self.tree.directory(&place.parent)?;
+        let parent = self.tree.directory(&path.parent)?;
         // Look up a hard link's target first: it may be the entry that is about to be replaced.
         let target = match entry.kind {
-            EntryType::Link => Some(self.link_target(place, entry)?),
+            EntryType::Link => Some(self.link_target(path, entry)?),
             _ => None,
         };
         if matches!(&target, Some(None)) {
             return Ok(());
         }
-        self.tree.clear(parent.as_fd(), &place.name)?;
-        let name = place.name.as_slice();
+        self.tree.clear(parent.as_fd(), &path.name)?;
+        let name = path.name.as_slice();
         match entry.kind {
             EntryType::Regular | EntryType::Continuous | EntryType::GNUSparse => {
                 let flags = OFlags::WRONLY
@@ -153,11 +153,11 @@ impl Extractor {
     /// Returns the directory and name of a hard link's target, or `None` if it links to itself.
     fn link_target(
         &mut self,
-        place: &EntryPath,
+        path: &EntryPath,
         entry: &Entry,
     ) -> Result<Option<(OwnedFd, Vec<u8>)>, ExtractError> {
         let target = EntryPath::read(&entry.link)?;
-        if target == *place {
+        if target == *path {
             return Ok(None);
         }
         let directory = if target.parent.is_empty() {

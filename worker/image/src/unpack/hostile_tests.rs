@@ -43,11 +43,11 @@ fn reason(result: Result<Unpacked, UnpackError>) -> String {
 }
 
 #[test]
-fn names_that_lead_out_are_refused() {
+fn escaping_names_are_refused() {
     for path in ["../secret", "a/../../secret", ".."] {
         let guarded = Guarded::new();
-        let answer = reason(guarded.unpack(&Tar::new().file(path, b"changed").done()));
-        assert!(answer.contains("leads out"), "{answer}");
+        let response = reason(guarded.unpack(&Tar::new().file(path, b"changed").done()));
+        assert!(response.contains("leads out"), "{response}");
         guarded.is_untouched();
     }
 }
@@ -156,13 +156,13 @@ fn bounds_hold() {
     assert!(try_it(&many).contains("more than 2 entries"));
     let bomb = Tar::new().file("zeros", &vec![0; 8 << 20]).done();
     for stream in [gzip(&bomb), zstd(&bomb), bomb] {
-        let answer = try_it(&stream);
-        assert!(answer.contains("more than 1048576 bytes"), "{answer}");
+        let response = try_it(&stream);
+        assert!(response.contains("more than 1048576 bytes"), "{response}");
     }
 }
 
 #[test]
-fn what_is_no_archive_says_so() {
+fn a_non_archive_is_reported() {
     let target = tempfile::tempdir().unwrap();
     let try_it = |stream: &[u8]| reason(unpack(target.path(), stream));
     assert!(try_it(b"").contains("it is empty"));
@@ -187,8 +187,8 @@ fn long_extension_headers_are_refused() {
         |_| (),
         &vec![b'a'; 2 << 20],
     );
-    let answer = reason(unpack(target.path(), &long.file("a", b"").done()));
-    assert!(answer.contains("longer than 1 MiB"), "{answer}");
+    let response = reason(unpack(target.path(), &long.file("a", b"").done()));
+    assert!(response.contains("longer than 1 MiB"), "{response}");
 }
 
 #[test]

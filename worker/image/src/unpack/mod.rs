@@ -232,11 +232,11 @@ impl Unpacking {
     /// Closes the stream and waits for the result.
     pub fn finish(mut self) -> Result<Unpacked, UnpackError> {
         drop(self.child.stdin.take());
-        let mut answer = Vec::new();
+        let mut response = Vec::new();
         if let Some(output) = self.child.stdout.take() {
             output
                 .take(MAX_RESULT_BYTES)
-                .read_to_end(&mut answer)
+                .read_to_end(&mut response)
                 .map_err(|source| UnpackError::Child {
                     act: "read from",
                     source,
@@ -246,7 +246,7 @@ impl Unpacking {
             act: "wait for",
             source,
         })?;
-        match postcard::from_bytes::<ChildResult>(&answer) {
+        match postcard::from_bytes::<ChildResult>(&response) {
             Ok(Ok(unpacked)) if status.success() => Ok(unpacked),
             Ok(Err(ChildError::Stream(reason))) => Err(UnpackError::Refused(reason)),
             Ok(Err(ChildError::Full(reason))) => Err(UnpackError::Full(reason)),
@@ -296,9 +296,9 @@ pub fn unpack_main<A: AsRef<OsStr>>(arguments: &[A]) -> ExitCode {
 }
 
 fn run_child<A: AsRef<OsStr>>(arguments: &[A]) -> bool {
-    let answer: ChildResult = unpack_child(arguments);
-    let good = answer.is_ok();
-    let written = postcard::to_stdvec(&answer)
+    let response: ChildResult = unpack_child(arguments);
+    let good = response.is_ok();
+    let written = postcard::to_stdvec(&response)
         .map_err(io::Error::other)
         .and_then(|bytes| io::stdout().lock().write_all(&bytes))
         .and_then(|()| io::stdout().lock().flush());

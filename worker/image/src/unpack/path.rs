@@ -103,7 +103,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_path_is_taken_apart_from_the_root() {
+    fn a_path_is_split_from_the_root() {
         for (path, parent, name) in [
             ("etc/passwd", "etc", "passwd"),
             ("./a//b/./c", "a/b", "c"),
@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn whiteouts_are_told_from_entries() {
+    fn whiteouts_are_distinguished_from_entries() {
         assert_eq!(meaning(b"a.wh.b"), Ok(NameKind::Entry));
         assert_eq!(
             meaning(b".wh.gone"),

@@ -325,7 +325,7 @@ fn an_archive_keeps_files_and_links_alone() {
 }
 
 #[test]
-fn a_child_ends_with_who_started_it() {
+fn a_child_exits_with_its_parent() {
     let target = tempfile::tempdir().unwrap();
     let first = target.path().join("first");
     let begin = Instant::now();

@@ -13,7 +13,7 @@ fn plan() -> ContainerPlan {
 }
 
 #[test]
-fn nothing_asked_is_dockers_default() {
+fn defaults_match_docker() {
     let Bundle { spec, .. } = plan().bundle();
     let process = spec.process().clone().unwrap();
     let capabilities = process.capabilities().clone().unwrap();

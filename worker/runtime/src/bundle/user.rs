@@ -189,8 +189,8 @@ fn read_below(layer: &Path, path: &str) -> Option<Vec<u8>> {
     let found = format!("/proc/self/fd/{}", found.as_raw_fd());
     let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::CLOEXEC;
     let file = File::from(rustix::fs::open(found.as_str(), flags, Mode::empty()).ok()?);
-    let (mut bytes, most) = (Vec::new(), u64::try_from(USER_FILE.max + 1).ok()?);
-    file.take(most).read_to_end(&mut bytes).ok()?;
+    let (mut bytes, max) = (Vec::new(), u64::try_from(USER_FILE.max + 1).ok()?);
+    file.take(max).read_to_end(&mut bytes).ok()?;
     Some(bytes)
 }
 
@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_file_is_not_even_opened() {
+    fn a_non_regular_file_is_not_opened() {
         use rustix::fs::inotify::{self, CreateFlags, WatchFlags};
         use rustix::fs::{CWD, FileType, mknodat};
         let layer = tempfile::tempdir().unwrap();

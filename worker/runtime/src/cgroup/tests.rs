@@ -13,7 +13,7 @@ const HYBRID: &str = "\
 ";
 
 #[test]
-fn layouts_are_told_apart() {
+fn layouts_are_distinguished() {
     let hybrid = Hierarchies::parse(HYBRID);
     assert_eq!(hybrid.layout(), Layout::Hybrid);
     assert_eq!(

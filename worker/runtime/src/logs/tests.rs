@@ -106,7 +106,7 @@ fn a_follower_loses_nothing_and_doubles_nothing_over_rotations() {
 }
 
 #[test]
-fn what_is_written_between_the_end_and_the_rotation_is_read() {
+fn lines_written_just_before_a_rotation_are_read() {
     let mut log = Log::new();
     log.write(2);
     let mut reader = log.reader(Range::default());
@@ -174,7 +174,7 @@ fn times_bound_what_is_read() {
 }
 
 #[test]
-fn what_is_no_line_of_a_log_is_passed_over() {
+fn invalid_log_lines_are_skipped() {
     let mut log = Log::new();
     fs::write(log.path(), "{\"log\":\"cut\nnot json\n{}\n").unwrap();
     log.write(1);
@@ -203,7 +203,7 @@ fn a_follower_looks_by_itself_where_nothing_can_be_watched() {
 }
 
 #[test]
-fn a_follower_goes_on_after_the_file_was_truncated() {
+fn a_follower_continues_after_the_file_was_truncated() {
     let mut log = Log::new();
     log.write(5);
     let mut reader = log.reader(Range::default());

@@ -19,9 +19,9 @@ impl DirWatch {
         Self(watch(directory).ok())
     }
 
-    /// Waits up to `most` for a change since the last call. Without a watch it sleeps for `most`.
-    pub fn wait(&mut self, most: Duration) -> io::Result<()> {
-        let timeout = Timespec::try_from(most).map_err(io::Error::other)?;
+    /// Waits up to `max` for a change since the last call. Without a watch it sleeps for `max`.
+    pub fn wait(&mut self, max: Duration) -> io::Result<()> {
+        let timeout = Timespec::try_from(max).map_err(io::Error::other)?;
         let Some(watch) = &self.0 else {
             poll(&mut [], Some(&timeout))?;
             return Ok(());

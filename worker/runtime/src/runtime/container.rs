@@ -375,12 +375,12 @@ impl Container {
 impl ExitWatcher {
     /// Waits for the exit and notifies all waiters.
     async fn keep(self, mut connection: Connection) {
-        let told = match connection.send(&Request::Wait).await {
+        let sent = match connection.send(&Request::Wait).await {
             Ok(()) => connection.receive().await,
             Err(error) => Err(error),
         };
         drop(connection);
-        let exit = match told {
+        let exit = match sent {
             Ok(Reply::Ended(exit)) => exit,
             _ => self.without_supervisor().await,
         };

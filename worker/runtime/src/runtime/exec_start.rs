@@ -83,10 +83,10 @@ impl Container {
             return Err(refused("no command specified"));
         }
         let (group, user) = (self.record.group.clone(), plan.user.clone());
-        let asked = user.clone().unwrap_or_else(|| base.uid.to_string());
+        let requested = user.clone().unwrap_or_else(|| base.uid.to_string());
         let looked = tokio::task::spawn_blocking(move || {
             let root = RootSource::Directory(format!("/proc/{pid}/root").into());
-            (group.is_frozen(), User::find(&root, &asked))
+            (group.is_frozen(), User::find(&root, &requested))
         });
         let (frozen, found) = looked
             .await

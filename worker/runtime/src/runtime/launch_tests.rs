@@ -26,9 +26,9 @@ fn build_it(bundle: &Bundle) -> Result<LaunchPlan, PlanError> {
     let group = groups
         .make("one", &crate::cgroup::Limits::default())
         .unwrap();
-    let place = ContainerPaths::new(Path::new("/exec"), Path::new("/state"), "one");
+    let paths = ContainerPaths::new(Path::new("/exec"), Path::new("/state"), "one");
     let around = PlanInputs {
-        place: &place,
+        place: &paths,
         group: &group,
         supervisor_files: Vec::new(),
         visible_hierarchies: &[],
@@ -88,7 +88,7 @@ fn only_the_containers_own_parameters_are_written() {
 }
 
 #[test]
-fn what_is_not_offered_is_refused_with_its_name() {
+fn unsupported_settings_are_refused_by_name() {
     let mut bundle = bundle();
     let mut linux = bundle.spec.linux().clone().unwrap();
     let mut user = LinuxNamespace::default();

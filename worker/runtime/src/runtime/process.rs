@@ -120,8 +120,8 @@ impl Process {
         connection: Connection,
     ) -> Self {
         let (signals, to_send) = mpsc::channel(SIGNAL_QUEUE);
-        let (tell, ended) = watch::channel(None);
-        tokio::spawn(keep(connection, to_send, tell));
+        let (sender, ended) = watch::channel(None);
+        tokio::spawn(keep(connection, to_send, sender));
         let control = ProcessControl {
             pid,
             terminal,
@@ -141,7 +141,7 @@ impl Process {
 async fn keep(
     mut connection: Connection,
     mut signals: mpsc::Receiver<i32>,
-    tell: watch::Sender<Option<ProcessExit>>,
+    sender: watch::Sender<Option<ProcessExit>>,
 ) {
     let unseen = ProcessExit {
         code: 255,
@@ -166,7 +166,7 @@ async fn keep(
             },
         }
     };
-    tell.send_replace(Some(end));
+    sender.send_replace(Some(end));
 }
 
 impl ProcessControl {

@@ -16,28 +16,28 @@ impl Inner {
         }
         let ids = ids.iter().filter(|id| check_id(id).is_ok());
         let found = ids.filter_map(|id| {
-            let place = ContainerPaths::new(&self.paths.exec_root, &self.paths.state_root, id);
-            Some((self.record(id, &place)?, place))
+            let paths = ContainerPaths::new(&self.paths.exec_root, &self.paths.state_root, id);
+            Some((self.record(id, &paths)?, paths))
         });
         Ok(found.collect())
     }
 
-    fn record(&self, id: &str, place: &ContainerPaths) -> Option<Record> {
-        let error = match place.read() {
+    fn record(&self, id: &str, paths: &ContainerPaths) -> Option<Record> {
+        let error = match paths.read() {
             Ok(record) => return Some(record),
             Err(error) => error,
         };
-        if place.was_created() {
-            let path = place.record();
+        if paths.was_created() {
+            let path = paths.record();
             tracing::warn!(container.id = id, path = %path.display(), %error, "cannot read a container's record; keeping the container");
-            return Some(place.read_spare().unwrap_or_else(|| self.bare_record(id)));
+            return Some(paths.read_spare().unwrap_or_else(|| self.bare_record(id)));
         }
         match error.kind() {
             // The daemon exited before it started a supervisor, or power was lost before the record reached the disk.
             // Either way there is no process.
             io::ErrorKind::NotFound | io::ErrorKind::UnexpectedEof => {
                 self.cgroups.discard(id);
-                if let Err(error) = place.clear() {
+                if let Err(error) = paths.clear() {
                     tracing::warn!(container.id = id, %error, "cannot remove a container's files; they remain until the next start");
                 }
             }

@@ -54,7 +54,7 @@ impl Checked {
 }
 
 #[test]
-fn default_policy_allows_work_and_refuses_power() {
+fn default_policy_allows_ordinary_calls_and_denies_privileged_ones() {
     let program = Checked::with(&[]);
     program.check(
         "read write openat execve clone fork futex socket mseal futex_wait",
@@ -113,7 +113,7 @@ fn capabilities_open_their_calls() {
 }
 
 #[test]
-fn the_other_sides_are_held_to_the_same_rules() {
+fn other_abis_follow_the_same_rules() {
     let Checked(program) = Checked::with(&[]);
     assert_eq!(run(&program, ARCH_X86, 3, [0; 6]), ALLOW, "x86 read");
     assert_eq!(run(&program, ARCH_X86, 21, [0; 6]), EPERM, "x86 mount");
@@ -210,7 +210,7 @@ fn arguments_join_and_repeated_ones_are_alternatives() {
 }
 
 #[test]
-fn what_is_not_known_is_refused_with_a_reason() {
+fn unknown_settings_are_refused_with_a_reason() {
     let mut policy = LinuxSeccomp::default();
     policy.set_default_action(LinuxSeccompAction::ScmpActNotify);
     assert!(matches!(compile(&policy), Err(SeccompError::Action(_))));

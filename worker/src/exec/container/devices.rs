@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_device_is_refused_with_path_and_node() {
+    fn a_non_device_is_refused_with_path_and_node() {
         for source in ["/dev/no-such", "/etc/hostname"] {
             let error = asked(source).unwrap_err().to_string();
             assert!(error.contains(source) && error.contains(&node()), "{error}");

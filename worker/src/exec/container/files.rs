@@ -211,7 +211,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_start_needs_no_room_where_nothing_changed() {
+    fn a_start_needs_no_disk_space_if_nothing_changed() {
         use std::os::unix::fs::MetadataExt;
         let files = tempfile::tempdir().unwrap();
         let init = files.path().join(INIT_FILE);

@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn capabilities_are_reckoned_as_docker_does() {
+    fn capabilities_are_computed_as_docker_does() {
         check(&[], &[], 14, &["NET_ADMIN"]);
         check(&["net_admin", "CAP_SYS_PTRACE"], &[], 16, &[]);
         check(&["NET_ADMIN"], &["ALL"], 1, &["CHOWN"]);

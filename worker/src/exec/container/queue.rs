@@ -41,7 +41,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_listens_says_how_many_wait_and_handshakes_count() {
+    fn listeners_report_their_queue_including_handshakes() {
         let table = "  sl  local_address rem_address   st tx_queue rx_queue tr tm->when retrnsmt   uid  timeout inode\n   \
              0: 00000000:0050 00000000:0000 0A 00000000:0000000B 00:00000000 00000000     0        0 11 1 0 100 0 0 10 0\n   \
              1: 0100007F:0CEA 00000000:0000 0A 00000000:00000000 00:00000000 00000000     0        0 12 1 0 100 0 0 10 0\n   \
@@ -53,7 +53,7 @@ mod tests {
     }
 
     #[test]
-    fn the_kernel_counts_who_was_not_accepted() {
+    fn the_kernel_counts_unaccepted_connections() {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap();
         let clients = [(); 3].map(|()| std::net::TcpStream::connect(address).unwrap());

@@ -34,14 +34,14 @@ pub(super) fn acquire(
     for (mount, target) in mounts::with_targets(&request.spec.mounts, image)? {
         let mut given = None;
         if let MountSource::Volume(wanted) = &mount.source {
-            let asked = VolumeRequest {
+            let req = VolumeRequest {
                 task: request.id,
                 task_name: &request.name,
                 wanted,
                 target: &target.resolved.to_string_lossy(),
                 layers: &image.layers,
             };
-            let volume = volumes.acquire(&asked);
+            let volume = volumes.acquire(&req);
             let volume = volume.map_err(|error| ExecError::from_chain(&error))?;
             notes.extend(note(wanted, &volume));
             acquired.volumes.push(volume.path.clone());
@@ -79,8 +79,8 @@ pub(super) fn acquire(
 }
 
 /// Returns a notice if a named volume was just created here, since the user may have expected another node's data.
-fn note(wanted: &VolumeUse, given: &AcquiredVolume) -> Option<String> {
-    wanted.name.as_ref()?;
+fn note(volume_use: &VolumeUse, given: &AcquiredVolume) -> Option<String> {
+    volume_use.name.as_ref()?;
     let name = &given.name;
     match given.made {
         VolumeOrigin::Before => None,

@@ -14,7 +14,7 @@ type Work = (&'static str, PathBuf);
 static IN_PROGRESS: Mutex<BTreeSet<Work>> = Mutex::new(BTreeSet::new());
 static FINISHED: Condvar = Condvar::new();
 
-/// Runs `work` for `place` and waits up to `time`. After a timeout it continues in the background, and stays the only
+/// Runs `work` for `path` and waits up to `time`. After a timeout it continues in the background, and stays the only
 /// operation of its kind on that path: later callers first wait for it, also up to `time`.
 ///
 /// # Errors
@@ -22,32 +22,32 @@ static FINISHED: Condvar = Condvar::new();
 pub(super) fn within<T: Send + 'static>(
     time: Duration,
     kind: &'static str,
-    place: &Path,
+    path: &Path,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, String> {
     let silent = || format!("its server has not responded for {time:?}");
-    let key = (kind, place.to_owned());
+    let key = (kind, path.to_owned());
     let waited = FINISHED.wait_timeout_while(in_progress(), time, |asked| asked.contains(&key));
     let (mut asked, _) = waited.unwrap_or_else(PoisonError::into_inner);
     if !asked.insert(key.clone()) {
         return Err(silent());
     }
     drop(asked);
-    let (under_way, (tell, told)) = (InProgressGuard(key), mpsc::channel());
+    let (in_flight, (tell, told)) = (InProgressGuard(key), mpsc::channel());
     let thread = thread::Builder::new().name(kind.to_owned());
-    let begun = thread.spawn(move || {
+    let spawned = thread.spawn(move || {
         let done = work();
-        drop(under_way);
+        drop(in_flight);
         // The caller may have timed out.
         drop(tell.send(done));
     });
-    begun.map_err(|error| format!("cannot start a thread to contact its server: {error}"))?;
+    spawned.map_err(|error| format!("cannot start a thread to contact its server: {error}"))?;
     told.recv_timeout(time).map_err(|_| silent())
 }
 
-/// Waits until work of this kind at `place` that was given up has ended. False if it goes on after `time`.
-pub(super) fn settled(time: Duration, kind: &'static str, place: &Path) -> bool {
-    let key = (kind, place.to_owned());
+/// Waits until work of this kind at `path` that was given up has ended. False if it goes on after `time`.
+pub(super) fn settled(time: Duration, kind: &'static str, path: &Path) -> bool {
+    let key = (kind, path.to_owned());
     let waited = FINISHED.wait_timeout_while(in_progress(), time, |asked| asked.contains(&key));
     let (_asked, timeout) = waited.unwrap_or_else(PoisonError::into_inner);
     !timeout.timed_out()
@@ -75,7 +75,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_thread_alone_waits_for_a_server_and_the_next_goes_on_after_it() {
+    fn one_thread_alone_waits_for_a_server_and_the_next_continues_after_it() {
         let (server, begun) = (Arc::new(Mutex::new(())), Arc::new(AtomicUsize::new(0)));
         let ask = |time| {
             let (server, begun) = (Arc::clone(&server), Arc::clone(&begun));

@@ -53,7 +53,7 @@ fn one_that_was_being_filled_when_the_daemon_ended_is_filled_again() {
 }
 
 #[test]
-fn a_whole_copy_is_put_around_what_came_since_the_daemon_ended() {
+fn a_complete_copy_is_merged_with_data_added_since_the_daemon_ended() {
     let rig = Rig::new();
     for name in ["rows", "more"] {
         fs::write(rig.lower().join(name), "of the image").unwrap();
@@ -81,17 +81,17 @@ fn where_others_wrote_during_a_copy_it_stays_away() {
 fn the_copy_of_another_node_stays_on_a_full_disk() {
     let rig = Rig::new();
     fs::write(rig.lower().join("rows"), vec![7; 5 << 20]).unwrap();
-    let wanted = VolumeUse {
+    let volume_use = VolumeUse {
         options: options(&[("type", "tmpfs"), ("device", "tmpfs"), ("o", "size=4m")]),
         ..named("small")
     };
     let empty = VolumeUse {
         no_copy: true,
-        ..wanted.clone()
+        ..volume_use.clone()
     };
     let content = rig.acquire(LATER, &empty).unwrap().path;
     fs::write(content.join(".skep-copy-others"), "half").unwrap();
-    let full = rig.acquire(TASK, &wanted).unwrap_err();
+    let full = rig.acquire(TASK, &volume_use).unwrap_err();
     assert!(matches!(full, VolumeError::Full { .. }), "{full}");
     assert_eq!(texts(&content), [text(".skep-copy-others", "half")]);
     for task in [TASK, LATER] {
@@ -130,11 +130,11 @@ fn a_huge_sparse_file_keeps_its_holes_and_link_loops_are_copied_as_links() {
     sparse.write_all_at(b"middle", 1 << 30).unwrap();
     sparse.set_len(1 << 40).unwrap();
     symlink("loop", rig.lower().join("loop")).unwrap();
-    let wanted = VolumeUse {
+    let volume_use = VolumeUse {
         options: options(&[("type", "tmpfs"), ("device", "tmpfs"), ("o", "size=4m")]),
         ..named("small")
     };
-    let content = rig.acquire(TASK, &wanted).unwrap().path;
+    let content = rig.acquire(TASK, &volume_use).unwrap().path;
     let (copy, mut read) = (fs::File::open(content.join("sparse")).unwrap(), [0; 6]);
     copy.read_exact_at(&mut read, 1 << 30).unwrap();
     assert_eq!(

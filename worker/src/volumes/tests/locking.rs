@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn what_was_let_go_of_during_a_turn_goes_with_its_end_or_the_next_start() {
+fn a_release_during_a_lock_takes_effect_at_unlock_or_the_next_start() {
     let rig = Rig::new();
     let memory = VolumeUse {
         options: options(&[("type", "tmpfs"), ("device", "tmpfs")]),

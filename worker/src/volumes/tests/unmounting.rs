@@ -41,12 +41,12 @@ fn until(what: &str, mut holds: impl FnMut() -> bool) {
 fn a_disk_is_released_by_its_last_user_and_reported_while_it_is_busy() {
     let rig = Rig::new();
     let disk = Disk::new(&rig);
-    let wanted = VolumeUse {
+    let volume_use = VolumeUse {
         options: options(&[("type", "ext4"), ("device", &disk.0)]),
         ..named("disk")
     };
-    let content = rig.acquire(TASK, &wanted).unwrap().path;
-    rig.acquire(LATER, &wanted).unwrap();
+    let content = rig.acquire(TASK, &volume_use).unwrap().path;
+    rig.acquire(LATER, &volume_use).unwrap();
     let volumes = rig.volumes();
     assert_eq!(volumes.on_block_devices(), [TASK, LATER].into());
     // As a container that binds the node's root has it.
@@ -72,7 +72,7 @@ fn a_disk_is_released_by_its_last_user_and_reported_while_it_is_busy() {
     until("the device is free", || !disk.is_mounted());
     let refused = volumes.remove("disk").unwrap_err();
     assert!(matches!(refused, VolumeError::InUse { .. }), "{refused}");
-    rig.acquire(TaskId::new(9), &wanted).unwrap();
+    rig.acquire(TaskId::new(9), &volume_use).unwrap();
     assert!(content.join("rows").exists());
     until("it is released", || volumes.release(TaskId::new(9)).is_ok());
 }

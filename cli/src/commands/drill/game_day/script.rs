@@ -170,11 +170,11 @@ fn build_step(all: &RawScript, step: &RawStep) -> anyhow::Result<Step> {
     let or = |own: Option<DurationValue>, of_all: Option<DurationValue>, default: Duration| {
         own.or(of_all).map_or(default, |span| span.0)
     };
-    let lasts = match kind.lasts() {
+    let duration = match kind.lasts() {
         true => or(step.lasts, all.lasts, FAULT_DURATION),
         false => Duration::ZERO,
     };
-    if kind.lasts() && !(Duration::from_secs(1)..=MAX_DURATION).contains(&lasts) {
+    if kind.lasts() && !(Duration::from_secs(1)..=MAX_DURATION).contains(&duration) {
         bail!(
             "for: the duration must be between 1 s and {} s",
             MAX_DURATION.as_secs()
@@ -191,7 +191,7 @@ fn build_step(all: &RawScript, step: &RawStep) -> anyhow::Result<Step> {
         wanted: DrillOptions {
             kind,
             target: step.target.clone(),
-            lasts,
+            lasts: duration,
             fill: (kind == DrillKind::Disk).then(|| Fill {
                 reserve: step.reserve.map_or(0, |size| size.0),
                 shared: step.allow_shared.unwrap_or_default(),
@@ -266,10 +266,10 @@ mod tests {
     "#;
 
     #[test]
-    fn what_is_said_of_all_counts_where_a_step_says_nothing() {
+    fn defaults_apply_where_a_step_sets_nothing() {
         let script = parse(WHOLE).unwrap();
         assert_eq!(script.name, "May");
-        let told = script.steps.iter().map(|step| {
+        let steps = script.steps.iter().map(|step| {
             let wanted = &step.wanted;
             let secs = |it: Duration| it.as_secs();
             (
@@ -282,7 +282,7 @@ mod tests {
             )
         });
         assert_eq!(
-            told.collect::<Vec<_>>(),
+            steps.collect::<Vec<_>>(),
             [
                 (DrillKind::Task, 0, 20, Some(0), 0, 0),
                 (DrillKind::Link, 30, 10, Some(0), 60, 1),
@@ -304,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_named_with_its_place_and_what_is_expected() {
+    fn errors_give_the_location_and_the_expected_value() {
         let step = "[[step]]\ndrill = \"link\"\n";
         for (text, why) in [
             ("", "it has no steps"),

@@ -69,7 +69,7 @@ impl PlacementArgs {
                 // As in Docker, 0 or no value runs all tasks at once.
                 max_concurrent: self
                     .max_concurrent
-                    .filter(|most| *most > 0)
+                    .filter(|max| *max > 0)
                     .unwrap_or(replicas.max(1)),
             },
         })

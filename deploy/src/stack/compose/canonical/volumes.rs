@@ -47,17 +47,17 @@ fn long(mut item: Node, path: &str, base: &PathBase) -> Result<Node, ComposeErro
 }
 
 fn short(item: &Node, text: &str, path: &str, base: &PathBase) -> Result<Node, ComposeError> {
-    let wrong =
+    let invalid =
         |reason: String| ComposeError::new(&item.at, format!("{path}: \"{text}\": {reason}"));
     let parts: Vec<&str> = text.split(':').collect();
     let (source, target, modes) = match parts[..] {
         [target] => (None, target, ""),
         [source, target] => (Some(source), target, ""),
         [source, target, modes] => (Some(source), target, modes),
-        _ => return Err(wrong("write SOURCE:TARGET or SOURCE:TARGET:ro".into())),
+        _ => return Err(invalid("write SOURCE:TARGET or SOURCE:TARGET:ro".into())),
     };
     if !target.starts_with('/') {
-        return Err(wrong(format!(
+        return Err(invalid(format!(
             "the target \"{target}\" must begin with /: a path inside the container"
         )));
     }
@@ -68,7 +68,7 @@ fn short(item: &Node, text: &str, path: &str, base: &PathBase) -> Result<Node, C
         ("target", node(target)),
     ];
     match source {
-        Some("") => return Err(wrong("the source is empty".into())),
+        Some("") => return Err(invalid("the source is empty".into())),
         Some(source) if bind => entries.push(("source", node(&base.absolute(source)))),
         Some(source) => entries.push(("source", node(source))),
         None => {}
@@ -86,7 +86,7 @@ fn short(item: &Node, text: &str, path: &str, base: &PathBase) -> Result<Node, C
                 entries.push(("bind", propagation));
             }
             other => {
-                return Err(wrong(format!(
+                return Err(invalid(format!(
                     "unknown mode \"{other}\"; expected ro, rw, nocopy or a bind propagation mode"
                 )));
             }

@@ -181,7 +181,7 @@ async fn recycled_segments_never_show_what_they_held() {
 }
 
 #[tokio::test]
-async fn wrong_or_absent_key_is_said_so() {
+async fn a_wrong_or_missing_key_is_reported() {
     let disk = five_entries().await;
     let refused = LogStore::open(disk.shared(), lock(&disk).unwrap(), keys(&[8]), SEGMENT)
         .err()

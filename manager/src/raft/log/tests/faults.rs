@@ -58,7 +58,7 @@ async fn full_disk_is_seen_before_anything_is_lost() {
     disk.set_capacity(Some(two + 1000));
     let mut next = 0;
     let refused = loop {
-        match log.has_room(1500) {
+        match log.has_space(1500) {
             Ok(()) => append_synced(&mut log, vec![entry(1, next, 1500)]).await,
             Err(NoSpace::Busy) => tokio::task::yield_now().await,
             Err(full @ NoSpace::DiskFull(_)) => break full,
@@ -71,7 +71,7 @@ async fn full_disk_is_seen_before_anything_is_lost() {
     // There is still space for votes, and for a purge, which frees space.
     log.save_vote(&Vote::new(9, 1)).await.unwrap();
     log.purge(LogId::new_term_index(1, next - 1)).await.unwrap();
-    wait_for("room after a purge", || log.has_room(1500).is_ok()).await;
+    wait_for("room after a purge", || log.has_space(1500).is_ok()).await;
     append_synced(&mut log, vec![entry(1, next, 1500)]).await;
     let crashed = disk.crash(1);
     drop(log);
@@ -80,22 +80,22 @@ async fn full_disk_is_seen_before_anything_is_lost() {
 }
 
 #[tokio::test]
-async fn room_returns_when_the_disk_has_some_again() {
+async fn writes_resume_when_the_disk_has_space_again() {
     let disk = SimDisk::default();
     let mut log = open_sim(&disk);
     let two = usize::try_from(SEGMENT).unwrap() * 2;
     wait_for("the first spare", || disk.used() == two).await;
     disk.set_capacity(Some(two));
     let mut next = 0;
-    while log.has_room(1500) != Err(NoSpace::DiskFull("no storage space".into())) {
-        if log.has_room(1500).is_ok() {
+    while log.has_space(1500) != Err(NoSpace::DiskFull("no storage space".into())) {
+        if log.has_space(1500).is_ok() {
             append_synced(&mut log, vec![entry(1, next, 1500)]).await;
             next += 1;
         }
         tokio::task::yield_now().await;
     }
     disk.set_capacity(None);
-    wait_for("room", || log.has_room(1500).is_ok()).await;
+    wait_for("room", || log.has_space(1500).is_ok()).await;
 }
 
 #[tokio::test]
@@ -112,7 +112,7 @@ async fn restart_on_a_full_disk_keeps_what_was_there() {
 }
 
 #[tokio::test]
-async fn failed_sync_is_final_and_told_to_all() {
+async fn a_failed_sync_is_final_and_fails_all_waiters() {
     let disk = SimDisk::default();
     let mut log = open_sim(&disk);
     let mut failed = log.failed();
@@ -140,11 +140,11 @@ async fn failed_sync_is_final_and_told_to_all() {
 
 #[tokio::test]
 async fn death_at_any_operation_loses_nothing_acknowledged() {
-    for fuse in 0..60 {
+    for fail_after in 0..60 {
         let disk = SimDisk::default();
         let mut log = open_sim(&disk);
         wait_for("the first spare", || disk.syncs() >= 2).await;
-        disk.die_after(fuse);
+        disk.die_after(fail_after);
         let mut acknowledged = None;
         for index in 0..25 {
             let flushed = append(&mut log, vec![entry(1, index, 3000)]).await;
@@ -158,7 +158,7 @@ async fn death_at_any_operation_loses_nothing_acknowledged() {
             let mut log = open_sim(&disk.crash(seed));
             assert!(
                 last(&mut log).await >= acknowledged,
-                "fuse {fuse} seed {seed}"
+                "fuse {fail_after} seed {seed}"
             );
         }
     }

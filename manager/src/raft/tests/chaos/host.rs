@@ -62,8 +62,8 @@ impl SimHost {
         F::Output: Send + 'static,
     {
         let manager = self.manager()?;
-        let answer = manager.0.threads.spawner().spawn(ask(manager)).await;
-        answer
+        let response = manager.0.threads.spawner().spawn(ask(manager)).await;
+        response
             .inspect_err(|error| assert!(!error.is_panic(), "{error}"))
             .ok()
     }
@@ -90,19 +90,19 @@ fn config(number: u64) -> Config {
 }
 
 /// A manager from its start to its death. The first one makes a cluster of all `managers`.
-pub(super) async fn live(seat: Rc<SimHost>, managers: u64) -> turmoil::Result {
-    let connect = |target: &Target, _lane: Lane| Ok(way_to(&target.address));
+pub(super) async fn live(host: Rc<SimHost>, managers: u64) -> turmoil::Result {
+    let connect = |target: &Target, _lane: Lane| Ok(channel_to(&target.address));
     let transport = Arc::new(GrpcTransport::new(connect));
-    let disk = seat.disk.borrow().shared();
-    let config = config(seat.number);
+    let disk = host.disk.borrow().shared();
+    let config = config(host.number);
     let manager = Consensus::open_on(config, disk, transport, Threads::borrowed()).await?;
     let listener = TcpListener::bind(("0.0.0.0", PORT)).await?;
     let service = RaftService::new(manager.inbound()).into_server();
     let serving = channel::server().add_service(service);
-    if seat.number == 1 && !manager.is_initialized() {
+    if host.number == 1 && !manager.is_initialized() {
         tokio::spawn(found(manager.clone(), managers));
     }
-    seat.manager.replace(Some(manager));
+    host.manager.replace(Some(manager));
     serving.serve_with_incoming(accepted(listener)).await?;
     Ok(())
 }
@@ -116,7 +116,7 @@ async fn found(first: Consensus<State>, managers: u64) {
     }
 }
 
-fn way_to(address: &str) -> Channel {
+fn channel_to(address: &str) -> Channel {
     let address = address.to_owned();
     let dial = service_fn(move |_: Uri| {
         let connecting = tokio::time::timeout(SILENCE, TcpStream::connect(address.clone()));

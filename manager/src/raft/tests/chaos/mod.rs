@@ -68,7 +68,7 @@ enum HostState {
 
 struct Chaos {
     sim: Sim<'static>,
-    seats: Vec<Rc<SimHost>>,
+    hosts: Vec<Rc<SimHost>>,
     fates: Vec<HostState>,
     users: Rc<Users>,
     rng: StdRng,
@@ -96,17 +96,17 @@ impl Chaos {
             .tcp_capacity(1 << 12)
             .enable_random_order()
             .build();
-        let seats: Vec<_> = (1..=managers).map(SimHost::new).collect();
-        for seat in &seats {
-            let seat = Rc::clone(seat);
-            sim.host(seat.name(), move || host::live(seat.clone(), managers));
+        let hosts: Vec<_> = (1..=managers).map(SimHost::new).collect();
+        for host in &hosts {
+            let host = Rc::clone(host);
+            sim.host(host.name(), move || host::live(host.clone(), managers));
         }
-        let users = Users::new(seats.clone());
+        let users = Users::new(hosts.clone());
         sim.client("users", users.clone().live(seed));
         Self {
             sim,
-            fates: seats.iter().map(|_| HostState::Up).collect(),
-            seats,
+            fates: hosts.iter().map(|_| HostState::Up).collect(),
+            hosts,
             users,
             rng,
             disks,
@@ -120,12 +120,12 @@ impl Chaos {
     /// are done.
     fn step(&mut self) -> Result<bool, String> {
         let done = self.sim.step().map_err(|error| error.to_string())?;
-        for (seat, fate) in self.seats.iter().zip(&self.fates) {
-            let Some(manager) = seat.manager() else {
+        for (host, fate) in self.hosts.iter().zip(&self.fates) {
+            let Some(manager) = host.manager() else {
                 continue;
             };
             wait_written(&manager)?;
-            let (number, leadership) = (seat.number, manager.leader().borrow().clone());
+            let (number, leadership) = (host.number, manager.leader().borrow().clone());
             let term = leadership.term;
             if leadership.own && *self.leaders.entry(term).or_insert(number) != number {
                 return Err(format!("term {term} has two leaders"));
@@ -141,8 +141,8 @@ impl Chaos {
 
     /// Does something to each link of the manager at `at`.
     fn each_link(&mut self, at: usize, act: impl Fn(&mut Sim<'static>, &str, &str)) {
-        let own = self.seats[at].name();
-        for other in self.seats.iter().map(|seat| seat.name()) {
+        let own = self.hosts[at].name();
+        for other in self.hosts.iter().map(|host| host.name()) {
             if other != own {
                 act(&mut self.sim, &own, &other);
             }
@@ -150,7 +150,7 @@ impl Chaos {
     }
 
     fn clear(&mut self) {
-        for at in 0..self.seats.len() {
+        for at in 0..self.hosts.len() {
             self.each_link(at, |sim, own, other| {
                 sim.release(own, other);
                 sim.set_link_fail_rate(own, other, 0.0);
@@ -159,11 +159,11 @@ impl Chaos {
     }
 
     fn is_founded(&self) -> bool {
-        let mut managers = self.seats.iter().filter_map(|seat| seat.manager());
+        let mut managers = self.hosts.iter().filter_map(|host| host.manager());
         managers.any(|manager| {
             let members = manager.members();
             let voters = members.iter().filter(|(_, it)| *it == Voting::Yes);
-            voters.count() == self.seats.len()
+            voters.count() == self.hosts.len()
         })
     }
 
@@ -171,13 +171,13 @@ impl Chaos {
     fn victim(&mut self) -> usize {
         let (leader, any) = (
             self.rng.random_bool(0.5),
-            self.rng.random_range(0..self.seats.len()),
+            self.rng.random_range(0..self.hosts.len()),
         );
-        let leads = |seat: &Rc<SimHost>| {
-            let leadership = seat.manager().map(|manager| manager.leader());
+        let leads = |host: &Rc<SimHost>| {
+            let leadership = host.manager().map(|manager| manager.leader());
             leadership.is_some_and(|it| it.borrow().own)
         };
-        let leading = self.seats.iter().position(leads);
+        let leading = self.hosts.iter().position(leads);
         leading.filter(|_| leader).unwrap_or(any)
     }
 
@@ -198,7 +198,7 @@ impl Chaos {
                 sim.set_link_fail_rate(own, other, LOSS);
             }),
             4 => self.cut_power(at),
-            5 => (0..self.seats.len()).for_each(|at| self.cut_power(at)),
+            5 => (0..self.hosts.len()).for_each(|at| self.cut_power(at)),
             _ => {}
         }
     }
@@ -206,10 +206,10 @@ impl Chaos {
     fn cut_power(&mut self, at: usize) {
         let (seed, writes) = (self.rng.random(), self.rng.random_range(0..4));
         // Who is about to start has no log yet that could be torn.
-        if self.seats[at].manager().is_none() || !matches!(self.fates[at], HostState::Up) {
+        if self.hosts[at].manager().is_none() || !matches!(self.fates[at], HostState::Up) {
             return;
         }
-        let disk = self.seats[at].disk.borrow().clone();
+        let disk = self.hosts[at].disk.borrow().clone();
         let left = (self.disks == Disks::Lie).then(|| disk.edited("id", |_| {}));
         if left.is_none() {
             disk.die_after(writes);
@@ -221,8 +221,8 @@ impl Chaos {
     /// Ends managers whose disk is dead, and starts those that were down for long enough.
     fn meet_fates(&mut self) {
         let now = self.sim.elapsed();
-        for at in 0..self.seats.len() {
-            let manager = self.seats[at].manager();
+        for at in 0..self.hosts.len() {
+            let manager = self.hosts[at].manager();
             let is_dead = manager.is_some_and(|it| it.0.log.failed().borrow().is_some());
             match &mut self.fates[at] {
                 HostState::Falls { by, seed, left } if is_dead || now >= *by => {
@@ -231,7 +231,7 @@ impl Chaos {
                 }
                 HostState::Down { until } if now >= *until => {
                     self.each_link(at, |sim, own, other| sim.release(own, other));
-                    self.sim.bounce(self.seats[at].name());
+                    self.sim.bounce(self.hosts[at].name());
                     self.fates[at] = HostState::Up;
                 }
                 _ => {}
@@ -240,15 +240,15 @@ impl Chaos {
     }
 
     fn fall(&mut self, at: usize, mut rng: StdRng, left: Option<SimDisk>) {
-        let seat = self.seats[at].clone();
-        let torn = seat.disk.borrow().crash(rng.random());
-        seat.disk.replace(left.unwrap_or(torn));
+        let host = self.hosts[at].clone();
+        let torn = host.disk.borrow().crash(rng.random());
+        host.disk.replace(left.unwrap_or(torn));
         // With the power the others hear nothing more; of a daemon alone the kernel closes the connections.
         if rng.random_bool(0.5) {
             self.each_link(at, |sim, own, other| sim.partition(own, other));
         }
-        let dead = seat.manager.take();
-        self.sim.crash(seat.name());
+        let dead = host.manager.take();
+        self.sim.crash(host.name());
         drop(dead);
         let until = self.sim.elapsed() + millis(&mut rng, 200..1_500);
         self.fates[at] = HostState::Down { until };
@@ -272,10 +272,10 @@ impl Chaos {
     fn agree(&mut self) -> Result<(), String> {
         let until = self.sim.elapsed() + CAUGHT_UP;
         loop {
-            let managers = self.seats.iter().filter_map(|seat| seat.manager());
+            let managers = self.hosts.iter().filter_map(|host| host.manager());
             let states: Vec<_> = managers.map(|it| it.state().borrow().clone()).collect();
             let applied: Vec<_> = states.iter().map(|it| it.applied).collect();
-            if applied.len() == self.seats.len() && applied.iter().all(|it| *it == applied[0]) {
+            if applied.len() == self.hosts.len() && applied.iter().all(|it| *it == applied[0]) {
                 if states.iter().any(|it| it.state != states[0].state) {
                     return Err("managers that applied the same log differ".to_owned());
                 }
@@ -312,21 +312,21 @@ struct RunStats {
 }
 
 fn run_seed(seed: u64, disks: Disks) -> Result<RunStats, String> {
-    let mut storm = Chaos::new(seed, disks);
-    while !storm.step()? {
-        if storm.sim.elapsed() < FAULT_PERIOD {
-            storm.rage();
+    let mut chaos = Chaos::new(seed, disks);
+    while !chaos.step()? {
+        if chaos.sim.elapsed() < FAULT_PERIOD {
+            chaos.rage();
         } else {
-            storm.calm();
+            chaos.calm();
         }
     }
-    storm.agree()?;
-    let (answered, repeated) = storm.users.count();
+    chaos.agree()?;
+    let (answered, repeated) = chaos.users.count();
     Ok(RunStats {
         answered,
         repeated,
-        falls: storm.falls,
-        terms: storm.leaders.len(),
+        falls: chaos.falls,
+        terms: chaos.leaders.len(),
     })
 }
 
@@ -339,14 +339,14 @@ fn users_lose_nothing_while_links_and_power_fail() {
     let (first, count) = (chosen("SKEP_SEED", 1), chosen("SKEP_SEEDS", SEEDS));
     let mut sum = RunStats::default();
     for seed in first..first + count {
-        let begun = Instant::now();
+        let started = Instant::now();
         let seen = run_seed(seed, Disks::Keep).unwrap_or_else(|why| {
             panic!(
                 "seed {seed}: {why}; try it again with:\n  SKEP_SEED={seed} SKEP_SEEDS=1 cargo test -p skep-manager \
                  raft::tests::storm::users -- --nocapture"
             )
         });
-        println!("seed {seed}: {seen:?} in {:?}", begun.elapsed());
+        println!("seed {seed}: {seen:?} in {:?}", started.elapsed());
         sum.answered += seen.answered;
         sum.repeated += seen.repeated;
         sum.falls += seen.falls;
@@ -360,7 +360,7 @@ fn users_lose_nothing_while_links_and_power_fail() {
 }
 
 #[test]
-fn disks_that_lie_are_found_out() {
+fn disks_that_lose_synced_writes_are_detected() {
     let lost = |seed| run_seed(seed, Disks::Lie).is_err_and(|why| why.contains("is lost"));
     let caught = (1..=CAUGHT_WITHIN).find(|seed| lost(*seed));
     println!("found out at seed {caught:?}");

@@ -20,13 +20,13 @@ use crate::state::{Change, Entry, State};
 
 const USERS: u64 = 3;
 /// A manager that has not answered by then is left, and another one asked.
-const PATIENCE: Duration = Duration::from_millis(700);
+const TIMEOUT: Duration = Duration::from_millis(700);
 const AGAIN: Duration = Duration::from_millis(20);
 
 /// All users, and what they were told.
 pub(super) struct Users {
-    seats: Vec<Rc<SimHost>>,
-    told: RefCell<Vec<Completed>>,
+    hosts: Vec<Rc<SimHost>>,
+    completed: RefCell<Vec<Completed>>,
     /// Climbs with all that happens to a user.
     moment: Cell<u64>,
     /// Each asks once more, then no more.
@@ -64,10 +64,10 @@ fn size(state: &State, user: u64) -> u64 {
 }
 
 impl Users {
-    pub(super) fn new(seats: Vec<Rc<SimHost>>) -> Rc<Self> {
+    pub(super) fn new(hosts: Vec<Rc<SimHost>>) -> Rc<Self> {
         Rc::new(Self {
-            seats,
-            told: RefCell::default(),
+            hosts,
+            completed: RefCell::default(),
             moment: Cell::default(),
             closing: Cell::default(),
         })
@@ -86,13 +86,13 @@ impl Users {
         let mut at = 0;
         for count in 1.. {
             let last = self.closing.get();
-            let told = self.ask(user, count, &mut at).await;
-            self.told.borrow_mut().push(told);
+            let completed = self.ask(user, count, &mut at).await;
+            self.completed.borrow_mut().push(completed);
             if last {
                 break;
             }
             if rng.random_bool(0.3) {
-                self.read(told, rng.random_range(0..self.seats.len()))
+                self.read(completed, rng.random_range(0..self.hosts.len()))
                     .await?;
             }
             sleep(Duration::from_millis(rng.random_range(50..300))).await;
@@ -121,8 +121,8 @@ impl Users {
         let begun = self.pass();
         loop {
             let entry = entry.clone();
-            let call = self.seats[*at].call(|manager| async move { manager.propose(&entry).await });
-            *at = match timeout(PATIENCE, call).await {
+            let call = self.hosts[*at].call(|manager| async move { manager.propose(&entry).await });
+            *at = match timeout(TIMEOUT, call).await {
                 Ok(Some(Ok(done))) => {
                     let first = done.outcome.repeated.is_none();
                     return Completed {
@@ -134,61 +134,66 @@ impl Users {
                     };
                 }
                 Ok(Some(Err(ProposeError::NotLeader { leader: Some(it) }))) => self
-                    .seats
+                    .hosts
                     .iter()
-                    .position(|seat| seat.number == it.id)
+                    .position(|host| host.number == it.id)
                     .unwrap(),
-                _ => (*at + 1) % self.seats.len(),
+                _ => (*at + 1) % self.hosts.len(),
             };
             sleep(AGAIN).await;
         }
     }
 
     /// Reads back what was just told, on the manager at `at`, if it answers.
-    async fn read(&self, told: Completed, at: usize) -> Result<(), String> {
-        let call = self.seats[at].call(|manager| async move { manager.read_index().await });
-        let Ok(Some(Ok(read))) = timeout(PATIENCE, call).await else {
+    async fn read(&self, completed: Completed, at: usize) -> Result<(), String> {
+        let call = self.hosts[at].call(|manager| async move { manager.read_index().await });
+        let Ok(Some(Ok(read))) = timeout(TIMEOUT, call).await else {
             return Ok(());
         };
-        match size(&read.state, told.user) {
-            found if found == told.count => Ok(()),
-            found => Err(format!("{told} is lost: {found} was read after it")),
+        match size(&read.state, completed.user) {
+            found if found == completed.count => Ok(()),
+            found => Err(format!("{completed} is lost: {found} was read after it")),
         }
     }
 
     /// How many requests were answered, and how many of them not by the first proposal that was applied.
     pub(super) fn count(&self) -> (usize, usize) {
-        let told = self.told.borrow();
-        let repeats = told.iter().filter(|it| it.index.is_none()).count();
-        (told.len(), repeats)
+        let completed = self.completed.borrow();
+        let repeats = completed.iter().filter(|it| it.index.is_none()).count();
+        (completed.len(), repeats)
     }
 
     /// Whether `state` has all that users were told, where they were told, in an order in which it can have happened.
     pub(super) fn check(&self, state: &State) -> Result<(), String> {
         let mut found = Vec::new();
-        for told in self.told.borrow().iter() {
-            let Some(answered) = state.answered(request(told.user, told.count)) else {
-                return Err(format!("{told} is lost"));
+        for completed in self.completed.borrow().iter() {
+            let Some(answered) = state.answered(request(completed.user, completed.count)) else {
+                return Err(format!("{completed} is lost"));
             };
             let index = answered.index;
-            if told.index.is_some_and(|said| said != index) {
-                return Err(format!("{told} stands at {index}, not at {:?}", told.index));
+            if completed.index.is_some_and(|said| said != index) {
+                return Err(format!(
+                    "{completed} stands at {index}, not at {:?}",
+                    completed.index
+                ));
             }
-            found.push((index, *told));
+            found.push((index, *completed));
         }
         found.sort_by_key(|(index, _)| *index);
         let (mut latest, mut last) = (0, BTreeMap::new());
-        for (_, told) in found {
-            if told.ended < latest {
+        for (_, completed) in found {
+            if completed.ended < latest {
                 return Err(format!(
-                    "{told} follows one that was asked after its answer"
+                    "{completed} follows one that was asked after its answer"
                 ));
             }
-            latest = latest.max(told.begun);
-            last.insert(told.user, told);
+            latest = latest.max(completed.begun);
+            last.insert(completed.user, completed);
         }
         let mut last = last.into_values();
-        let undone = last.find(|told| size(state, told.user) != told.count);
-        undone.map_or(Ok(()), |told| Err(format!("{told} was done over")))
+        let undone = last.find(|completed| size(state, completed.user) != completed.count);
+        undone.map_or(Ok(()), |completed| {
+            Err(format!("{completed} was done over"))
+        })
     }
 }

@@ -34,7 +34,7 @@ async fn run(container: &Container, plan: &ExecPlan) -> (i32, String) {
     (end.code.unwrap(), text)
 }
 
-async fn says(container: &Container, text: &str) -> String {
+async fn output_of(container: &Container, text: &str) -> String {
     run(container, &script(text)).await.1
 }
 
@@ -49,13 +49,13 @@ fn is_there(pid: i32) -> bool {
 }
 
 #[tokio::test]
-async fn a_further_program_has_the_containers_namespaces_groups_and_rights() {
+async fn an_exec_process_shares_namespaces_cgroups_and_privileges() {
     let rig = Rig::new("further");
     let container = sleeper(&rig, "further").await;
     let kinds = "mnt uts ipc net pid cgroup";
     let look = |of: &str| format!("for k in {kinds}; do readlink /proc/{of}/ns/$k; done");
-    let own = says(&container, &look("self")).await;
-    assert_eq!(own, says(&container, &look("1")).await);
+    let own = output_of(&container, &look("self")).await;
+    assert_eq!(own, output_of(&container, &look("1")).await);
     for kind in kinds.split(' ') {
         let ours = std::fs::read_link(format!("/proc/self/ns/{kind}")).unwrap();
         assert!(!own.contains(ours.to_str().unwrap()), "{kind}: {own}");
@@ -63,27 +63,27 @@ async fn a_further_program_has_the_containers_namespaces_groups_and_rights() {
     let status =
         "while read -r k v; do case $k in Cap*|Seccomp:|NoNewPrivs:) echo $k $v;; esac; done";
     let of = |pid: &str| format!("{status} < /proc/{pid}/status");
-    let first = says(&container, &of("1")).await;
+    let first = output_of(&container, &of("1")).await;
     assert!(first.contains("CapEff: 00000000a80425fb"), "{first}");
-    assert_eq!(says(&container, &of("self")).await, first);
+    assert_eq!(output_of(&container, &of("self")).await, first);
     assert_eq!(
-        says(&container, "cat /proc/self/cgroup").await,
-        says(&container, "cat /proc/1/cgroup").await
+        output_of(&container, "cat /proc/self/cgroup").await,
+        output_of(&container, "cat /proc/1/cgroup").await
     );
-    let open = says(&container, "ls /proc/self/fd").await;
+    let open = output_of(&container, "ls /proc/self/fd").await;
     assert_eq!(open, "0\n1\n2\n3\n", "nothing of the host is open");
     let score =
         std::fs::read_to_string(format!("/proc/{}/oom_score_adj", container.pid().unwrap()));
     assert_eq!(
-        says(&container, "cat /proc/self/oom_score_adj").await,
+        output_of(&container, "cat /proc/self/oom_score_adj").await,
         score.unwrap()
     );
     let mut all = script(&of("self"));
     all.privileges = Privileges::All;
     let (_, all) = run(&container, &all).await;
     let ours = std::fs::read_to_string("/proc/self/status").unwrap();
-    let most = ours.lines().find_map(|line| line.strip_prefix("CapPrm:\t"));
-    assert!(all.contains(&format!("CapEff: {}", most.unwrap())), "{all}");
+    let max = ours.lines().find_map(|line| line.strip_prefix("CapPrm:\t"));
+    assert!(all.contains(&format!("CapEff: {}", max.unwrap())), "{all}");
     assert!(all.contains("Seccomp: 2"), "{all}");
     remove(&rig, &container).await;
 }
@@ -103,23 +103,23 @@ async fn user_environment_and_directory_are_as_asked() {
     let container = started(&rig, &plan).await;
     let who = "while read -r k v; do case $k in Uid:|Gid:|Groups:) echo $k $v;; esac; done < /proc/self/status";
     assert_eq!(
-        says(&container, who).await,
+        output_of(&container, who).await,
         "Uid: 7 7 7 7\nGid: 8 8 8 8\nGroups: 9\n"
     );
     assert_eq!(
-        says(&container, "echo $PWD $COLOUR $SIZE").await,
+        output_of(&container, "echo $PWD $COLOUR $SIZE").await,
         "/srv red big\n"
     );
-    let mut asked = script(&format!("{who}; echo $PWD $COLOUR $SIZE $HOME $TERM"));
-    asked.user = Some("web".into());
-    asked.cwd = Some("/etc".into());
-    asked.env = vec!["COLOUR=blue".into(), "SIZE".into()];
+    let mut output = script(&format!("{who}; echo $PWD $COLOUR $SIZE $HOME $TERM"));
+    output.user = Some("web".into());
+    output.cwd = Some("/etc".into());
+    output.env = vec!["COLOUR=blue".into(), "SIZE".into()];
     assert_eq!(
-        run(&container, &asked).await.1,
+        run(&container, &output).await.1,
         "Uid: 33 33 33 33\nGid: 34 34 34 34\nGroups: 40\n/etc blue /srv\n"
     );
-    asked.user = Some("nobody-here".into());
-    let error = container.exec(&asked).await.unwrap_err();
+    output.user = Some("nobody-here".into());
+    let error = container.exec(&output).await.unwrap_err();
     assert!(
         error.to_string().contains("no user \"nobody-here\""),
         "{error}"
@@ -128,7 +128,7 @@ async fn user_environment_and_directory_are_as_asked() {
 }
 
 #[tokio::test]
-async fn exit_codes_of_further_programs_are_exact() {
+async fn exit_codes_of_exec_processes_are_exact() {
     let rig = Rig::new("further-codes");
     let container = sleeper(&rig, "codes").await;
     for (text, code) in [("exit 0", 0), ("exit 3", 3), ("kill -9 $$", 137)] {
@@ -239,7 +239,7 @@ async fn a_terminal_is_one_and_has_the_size_that_is_asked() {
 }
 
 #[tokio::test]
-async fn what_takes_too_long_is_killed_with_all_that_it_began() {
+async fn a_timed_out_process_is_killed_with_its_children() {
     let rig = Rig::new("further-late");
     let container = sleeper(&rig, "late").await;
     let text = "echo begun; sleep 500 & sleep 500";
@@ -247,7 +247,7 @@ async fn what_takes_too_long_is_killed_with_all_that_it_began() {
     let end = container.run(&script(text), soon, KEEP).await.unwrap();
     assert_eq!((end.code, end.output), (None, b"begun\n".to_vec()));
     let sleeps = "for p in /proc/[0-9]*; do read -r c < $p/comm; echo $c; done";
-    let left = async || says(&container, sleeps).await.matches("sleep").count();
+    let left = async || output_of(&container, sleeps).await.matches("sleep").count();
     let gone = async {
         while left().await > 1 {
             tokio::task::yield_now().await;
@@ -262,7 +262,7 @@ async fn what_takes_too_long_is_killed_with_all_that_it_began() {
 }
 
 #[tokio::test]
-async fn a_program_ends_with_whoever_asked_for_it_unless_it_is_detached() {
+async fn an_exec_process_ends_with_its_client_unless_detached() {
     let rig = Rig::new("further-drop");
     let container = sleeper(&rig, "drop").await;
     let process = container.exec(&script("exec sleep 500")).await.unwrap();
@@ -277,7 +277,7 @@ async fn a_program_ends_with_whoever_asked_for_it_unless_it_is_detached() {
     drop(detached);
     // The supervisor has seen the end of that connection once it answers on a later one.
     for _ in 0..3 {
-        assert_eq!(says(&container, "echo again").await, "again\n");
+        assert_eq!(output_of(&container, "echo again").await, "again\n");
     }
     assert!(is_there(pid));
     remove(&rig, &container).await;
@@ -325,7 +325,7 @@ async fn a_signal_reaches_what_the_program_waits_for_too() {
 }
 
 #[tokio::test]
-async fn a_container_that_ends_takes_its_further_programs_along() {
+async fn a_container_exit_ends_its_exec_processes() {
     let rig = Rig::new("further-ends");
     let container = sleeper(&rig, "ends").await;
     let process = container.exec(&script("exec sleep 500")).await.unwrap();
@@ -334,8 +334,8 @@ async fn a_container_that_ends_takes_its_further_programs_along() {
         .await
         .unwrap();
     assert_eq!((end.code, end.signal), (137, Some(9)));
-    let ended = tokio::time::timeout(SOON, container.wait()).await.unwrap();
-    assert_eq!(ended.code, 137);
+    let result = tokio::time::timeout(SOON, container.wait()).await.unwrap();
+    assert_eq!(result.code, 137);
     let error = container.exec(&script("exit 0")).await.unwrap_err();
     assert!(error.to_string().contains("it has ended"), "{error}");
     remove(&rig, &container).await;
@@ -391,7 +391,7 @@ async fn nobody_inside_changes_the_null_device_of_the_node() {
     }
     // It covers what is not to be read.
     let text = "echo lost > /proc/keys; cat /proc/keys /proc/self/mountinfo";
-    let mounts = says(&container, text).await;
+    let mounts = output_of(&container, text).await;
     let masks = mounts.lines().filter(|line| line.contains(" /null /proc/"));
     let masks: Vec<&str> = masks.collect();
     assert!(!masks.is_empty(), "{mounts}");

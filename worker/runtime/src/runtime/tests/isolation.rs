@@ -78,7 +78,7 @@ async fn another_user_has_no_capabilities_and_its_groups() {
 }
 
 #[tokio::test]
-async fn the_kernels_doors_are_masked_or_read_only() {
+async fn kernel_interfaces_are_masked_or_read_only() {
     let rig = Rig::new("masked");
     let script = "cat /proc/kcore | tail -c 1; cat /proc/timer_list /proc/keys; ls -A /sys/firmware; \
         echo 1 > /proc/sys/kernel/panic; echo x > /sys/fs/x; \
@@ -236,7 +236,7 @@ async fn more_processes_than_allowed_cannot_be_made() {
 }
 
 #[tokio::test]
-async fn memory_beyond_the_limit_is_death_and_says_so() {
+async fn exceeding_the_memory_limit_is_reported_as_an_oom_kill() {
     let rig = Rig::new("memory");
     let mut plan = rig.plan("memory", "tail /dev/zero");
     plan.args = ["tail", "/dev/zero"].map(str::to_owned).into();

@@ -8,13 +8,13 @@ use crate::bundle::{Attachment, Bind, LogLimits};
 async fn exit_codes_are_exact() {
     let rig = Rig::new("codes");
     let check = async |id: &str, script: &str, code: i32, signal: Option<i32>| {
-        let (ended, _) = rig.script(id, script).await;
+        let (result, _) = rig.script(id, script).await;
         assert_eq!(
-            (ended.code, ended.signal, ended.out_of_memory),
+            (result.code, result.signal, result.out_of_memory),
             (code, signal, false),
             "{id}"
         );
-        assert_eq!(ended.reason.is_none(), code == 0, "{id}");
+        assert_eq!(result.reason.is_none(), code == 0, "{id}");
     };
     check("zero", "exit 0", 0, None).await;
     check("three", "exit 3", 3, None).await;
@@ -26,9 +26,9 @@ async fn exit_codes_are_exact() {
         .unwrap();
     container.start().await.unwrap();
     container.kill(9).await.unwrap();
-    let ended = tokio::time::timeout(SOON, container.wait()).await.unwrap();
-    assert_eq!((ended.code, ended.signal), (137, Some(9)));
-    assert_eq!(ended.reason.as_deref(), Some("killed by signal 9"));
+    let result = tokio::time::timeout(SOON, container.wait()).await.unwrap();
+    assert_eq!((result.code, result.signal), (137, Some(9)));
+    assert_eq!(result.reason.as_deref(), Some("killed by signal 9"));
     container.delete().await.unwrap();
     rig.assert_nothing_left("nine");
 }
@@ -45,9 +45,9 @@ async fn programs_that_cannot_run_have_dockers_codes() {
             panic!("{error:?}")
         };
         assert_eq!(*code, expected, "{command}");
-        let ended = tokio::time::timeout(SOON, container.wait()).await.unwrap();
-        assert_eq!(ended.code, expected, "{command}");
-        let reason = ended.reason.unwrap();
+        let result = tokio::time::timeout(SOON, container.wait()).await.unwrap();
+        assert_eq!(result.code, expected, "{command}");
+        let reason = result.reason.unwrap();
         assert!(
             reason.contains(words) && reason.contains(command),
             "{reason}"
@@ -86,8 +86,8 @@ async fn a_terminal_of_its_own_controls_the_program_and_is_kept_in_the_log() {
     plan.user.uid = 1234;
     let container = rig.runtime.create(&plan.bundle()).await.unwrap();
     container.start().await.unwrap();
-    let ended = tokio::time::timeout(SOON, container.wait()).await.unwrap();
-    assert_eq!(ended.code, 3);
+    let result = tokio::time::timeout(SOON, container.wait()).await.unwrap();
+    assert_eq!(result.code, 3);
     let kept = output(&container);
     let lines: Vec<_> = kept.stdout.split("\r\n").collect();
     assert_eq!(
@@ -159,7 +159,7 @@ async fn the_stop_signal_is_honoured_and_then_not_waited_for() {
 }
 
 #[tokio::test]
-async fn what_ends_with_its_machine_is_not_done() {
+async fn a_container_killed_by_a_reboot_has_not_completed() {
     let rig = Rig::new("halt");
     let polite = "trap 'exit 0' TERM; echo ready; while :; do sleep 0.05; done";
     for (id, script, code) in [("done", "echo ready", 0), ("polite", polite, 255)] {
@@ -180,7 +180,7 @@ async fn what_ends_with_its_machine_is_not_done() {
 }
 
 #[tokio::test]
-async fn a_paused_program_goes_on_to_hear_that_it_is_to_end() {
+async fn a_paused_container_is_resumed_to_receive_its_stop_signal() {
     let rig = Rig::new("paused");
     let script = "trap 'exit 5' TERM; echo ready; while :; do sleep 0.05; done";
     for (id, signal, code) in [("term", libc::SIGTERM, 5), ("kill", libc::SIGKILL, 137)] {
@@ -192,8 +192,8 @@ async fn a_paused_program_goes_on_to_hear_that_it_is_to_end() {
         container.kill(libc::SIGWINCH).await.unwrap();
         assert!(container.group().is_frozen(), "another signal waits");
         container.kill(signal).await.unwrap();
-        let ended = tokio::time::timeout(SOON, container.wait()).await.unwrap();
-        assert_eq!(ended.code, code, "{id}");
+        let result = tokio::time::timeout(SOON, container.wait()).await.unwrap();
+        assert_eq!(result.code, code, "{id}");
         container.delete().await.unwrap();
     }
 }
@@ -220,7 +220,7 @@ async fn nothing_runs_before_the_start() {
 }
 
 #[tokio::test]
-async fn what_cannot_be_made_says_why_and_leaves_nothing() {
+async fn a_failed_create_reports_why_and_leaves_nothing() {
     let rig = Rig::new("broken");
     let mut plan = rig.plan("broken", "true");
     // A directory cannot be bound over a file.

@@ -105,7 +105,7 @@ async fn capabilities_and_calls_are_as_asked() {
 }
 
 #[tokio::test]
-async fn shared_memory_and_the_order_of_death() {
+async fn shm_size_and_oom_score_are_set() {
     let script = "cat /proc/self/oom_score_adj; cat /proc/self/mountinfo";
     let shown = shown("oom", script, |plan| {
         plan.oom_score_adj = 321;
@@ -121,7 +121,7 @@ async fn shared_memory_and_the_order_of_death() {
 }
 
 #[tokio::test]
-async fn what_programs_know_docker_by_is_there() {
+async fn the_dockerenv_marker_exists() {
     let script = "ls /.dockerenv; readlink /etc/mtab; cat /etc/mtab";
     let shown = shown("dockerenv", script, |_| {}).await;
     assert!(shown.starts_with("/.dockerenv\n/proc/mounts\n"), "{shown}");
@@ -235,11 +235,11 @@ async fn a_read_only_bind_is_read_only_all_the_way_down() {
     ];
     let container = rig.runtime.create(&plan.bundle()).await.unwrap();
     container.start().await.unwrap();
-    let ended = container.wait().await;
+    let exit = container.wait().await;
     let output = super::rig::output(&container);
     container.delete().await.unwrap();
     drop(nested);
-    assert_eq!(ended.code, 0, "{output:?}");
+    assert_eq!(exit.code, 0, "{output:?}");
     assert_eq!(output.stdout, "deep kept\nwritten\n", "{output:?}");
     rig.assert_nothing_left("recursive");
 }
@@ -268,12 +268,12 @@ async fn later_mounts_pass_on_as_far_as_asked() {
     std::fs::write(nested.0.join("late/file"), "x").unwrap();
     let pid = container.pid().unwrap();
     std::fs::write(format!("/proc/{pid}/root/go"), "x").unwrap();
-    let ended = container.wait().await;
+    let exit = container.wait().await;
     let output = super::rig::output(&container);
     container.delete().await.unwrap();
     drop(nested);
     assert_eq!(
-        (ended.code, output.stdout.as_str()),
+        (exit.code, output.stdout.as_str()),
         (0, "slave\nshared\nend\n"),
         "{output:?}"
     );

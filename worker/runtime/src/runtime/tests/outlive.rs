@@ -84,8 +84,8 @@ async fn a_container_never_notices_that_its_daemon_died() {
     assert_eq!(container.labels()["task"], "t1");
     assert_eq!(container.state().await.unwrap(), State::Running);
     std::fs::write(format!("/proc/{pid}/root/go"), "").unwrap();
-    let ended = tokio::time::timeout(SOON, container.wait()).await.unwrap();
-    assert_eq!((ended.code, ended.signal), (7, None));
+    let result = tokio::time::timeout(SOON, container.wait()).await.unwrap();
+    assert_eq!((result.code, result.signal), (7, None));
     let Output { stdout, .. } = output(container);
     assert_eq!(stdout, "before\nafter\n");
     container.delete().await.unwrap();
@@ -117,7 +117,7 @@ async fn an_end_that_no_daemon_saw_is_found() {
 }
 
 #[tokio::test]
-async fn an_end_that_the_disk_did_not_take_is_heard() {
+async fn an_exit_that_could_not_be_saved_is_still_reported() {
     let rig = Rig::new("untaken");
     let pid = run_daemon(&rig);
     // Stands where the note is to be, as long as the disk is full.
@@ -159,9 +159,9 @@ async fn a_container_dies_with_its_supervisor_and_counts_as_failed() {
     let pid = container.pid().unwrap();
     let supervisor = Pid::from_raw(supervisor_of(&rig, "orphan")).unwrap();
     rustix::process::kill_process(supervisor, rustix::process::Signal::KILL).unwrap();
-    let ended = tokio::time::timeout(SOON, container.wait()).await.unwrap();
-    assert_eq!(ended.code, 255);
-    assert!(ended.reason.unwrap().contains("supervisor was killed"));
+    let result = tokio::time::timeout(SOON, container.wait()).await.unwrap();
+    assert_eq!(result.code, 255);
+    assert!(result.reason.unwrap().contains("supervisor was killed"));
     until("it is dead", || !is_alive(pid)).await;
     container.delete().await.unwrap();
     rig.assert_nothing_left("orphan");
@@ -197,7 +197,7 @@ async fn a_container_whose_socket_is_gone_gets_its_stop_signal() {
 }
 
 #[tokio::test]
-async fn what_a_daemon_had_only_begun_is_removed() {
+async fn a_half_created_container_is_removed() {
     let rig = Rig::new("begun");
     for root in [&rig.paths.exec_root, &rig.paths.state_root] {
         std::fs::create_dir(root.join("begun")).unwrap();
@@ -211,7 +211,7 @@ async fn what_a_daemon_had_only_begun_is_removed() {
 }
 
 #[tokio::test]
-async fn what_a_power_cut_left_an_empty_record_of_is_removed() {
+async fn a_container_with_an_empty_record_after_power_loss_is_removed() {
     let rig = Rig::new("cut");
     let record = rig.paths.state_root.join("cut/record");
     std::fs::create_dir(record.parent().unwrap()).unwrap();

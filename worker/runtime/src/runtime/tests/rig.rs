@@ -65,11 +65,11 @@ impl Rig {
     pub async fn run(&self, plan: &ContainerPlan) -> (Ended, Output) {
         let container = self.runtime.create(&plan.bundle()).await.unwrap();
         container.start().await.unwrap();
-        let ended = tokio::time::timeout(SOON, container.wait()).await.unwrap();
+        let result = tokio::time::timeout(SOON, container.wait()).await.unwrap();
         let output = output(&container);
         container.delete().await.unwrap();
         self.assert_nothing_left(&plan.id);
-        (ended, output)
+        (result, output)
     }
 
     pub async fn script(&self, id: &str, script: &str) -> (Ended, Output) {

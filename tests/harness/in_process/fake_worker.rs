@@ -41,7 +41,7 @@ impl Drop for FakeWorker {
 }
 
 impl FakeWorker {
-    /// Joins through `manager`, which must be the leader, and follows its assignments. Sends a heartbeat every `beat`.
+    /// Joins through `manager`, which must be the leader, and follows its assignments. Sends a heartbeat every `heartbeat`.
     ///
     /// # Panics
     /// Panics if it is rejected.
@@ -49,7 +49,7 @@ impl FakeWorker {
         manager: SocketAddr,
         token: &JoinToken,
         hostname: &str,
-        beat: Duration,
+        heartbeat: Duration,
     ) -> Self {
         let request = csr::request().expect("a request");
         let channel = channel::connect_pinned(manager, token)
@@ -64,19 +64,19 @@ impl FakeWorker {
             request: super::request(),
             ..Default::default()
         };
-        let answer = CaClient::new(channel)
+        let response = CaClient::new(channel)
             .join(message)
             .await
             .expect("a place")
             .into_inner();
         let credentials = Credentials {
-            chain: answer.chain,
+            chain: response.chain,
             key: request.key,
-            root: answer.root,
+            root: response.root,
         };
         let identity = Identity::new(&credentials).expect("an identity");
-        let node = wire::id(&answer.node, "node").expect("an id");
-        Self::start(manager, identity, (node, hostname), beat).await
+        let node = wire::id(&response.node, "node").expect("an id");
+        Self::start(manager, identity, (node, hostname), heartbeat).await
     }
 
     /// Starts a worker for a node that has already joined.
@@ -87,7 +87,7 @@ impl FakeWorker {
         manager: SocketAddr,
         identity: Identity,
         (node, hostname): (NodeId, &str),
-        beat: Duration,
+        heartbeat: Duration,
     ) -> Self {
         let channel = channel::connect(manager, Some(Role::Manager), &identity)
             .await
@@ -114,11 +114,11 @@ impl FakeWorker {
             moved: false,
         };
         sender
-            .send(said(Said::Hello(hello)))
+            .send(worker_message(Said::Hello(hello)))
             .await
             .expect("a session");
         let mut client = DispatchClient::new(channel);
-        let told = client
+        let stream = client
             .session(ReceiverStream::new(receiver))
             .await
             .expect("a session")
@@ -126,7 +126,7 @@ impl FakeWorker {
         let (assignment, place) = (Arc::default(), Arc::default());
         let held = (Arc::clone(&assignment), Arc::clone(&place));
         let reach = (manager, identity.clone());
-        let running = tokio::spawn(obey(told, sender, held, (beat, reach)));
+        let running = tokio::spawn(run_worker(stream, sender, held, (heartbeat, reach)));
         Self {
             node,
             assignment,
@@ -137,24 +137,24 @@ impl FakeWorker {
     }
 }
 
-fn said(message: Said) -> v1::WorkerMessage {
+fn worker_message(message: Said) -> v1::WorkerMessage {
     v1::WorkerMessage {
         message: Some(message),
     }
 }
 
-async fn obey(
+async fn run_worker(
     mut told: tonic::Streaming<v1::ManagerMessage>,
     sender: mpsc::Sender<v1::WorkerMessage>,
     (held, place): (Arc<Mutex<Assignment>>, Arc<Mutex<Option<NodeMembership>>>),
-    (beat, (manager, identity)): (Duration, (SocketAddr, Identity)),
+    (ticker, (manager, identity)): (Duration, (SocketAddr, Identity)),
 ) {
-    let mut beat = tokio::time::interval(beat);
+    let mut ticker = tokio::time::interval(ticker);
     let mut reports = 0;
     loop {
         let message = tokio::select! {
-            _ = beat.tick() => {
-                if sender.send(said(Said::Beat(v1::Beat {}))).await.is_err() { return }
+            _ = ticker.tick() => {
+                if sender.send(worker_message(Said::Beat(v1::Beat {}))).await.is_err() { return }
                 continue;
             }
             message = told.message() => message,
@@ -183,7 +183,7 @@ async fn obey(
             Some(Told::Roots(wanted)) => {
                 let wanted = Roots::try_from(wanted).expect("digests");
                 if wanted != identity.roots() && renew(manager, &identity).await.is_ok() {
-                    let news = said(Said::Roots(identity.roots().into()));
+                    let news = worker_message(Said::Roots(identity.roots().into()));
                     if sender.send(news).await.is_err() {
                         return;
                     }
@@ -201,7 +201,7 @@ async fn obey(
             report: Some(report),
         });
         for message in [stored, news] {
-            if sender.send(said(message)).await.is_err() {
+            if sender.send(worker_message(message)).await.is_err() {
                 return;
             }
         }
@@ -213,13 +213,13 @@ async fn renew(manager: SocketAddr, identity: &Identity) -> Result<(), tonic::St
     let request = csr::request().expect("a request");
     let channel = channel::connect(manager, Some(Role::Manager), identity).await;
     let channel = channel.map_err(|error| tonic::Status::unavailable(error.to_string()))?;
-    let (csr, door) = (request.csr, None);
-    let asked = v1::RenewRequest { csr, door };
-    let answer = CaClient::new(channel).renew(asked).await?.into_inner();
+    let (csr, addr) = (request.csr, None);
+    let req = v1::RenewRequest { csr, door: addr };
+    let response = CaClient::new(channel).renew(req).await?.into_inner();
     let credentials = Credentials {
-        chain: answer.chain,
+        chain: response.chain,
         key: request.key,
-        root: answer.root,
+        root: response.root,
     };
     identity.replace(&credentials).expect("it fits");
     Ok(())

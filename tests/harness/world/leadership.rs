@@ -18,8 +18,8 @@ const IDLE_TIMEOUT: u64 = 2000;
 
 impl World {
     /// Everybody who leads has his turn. There may be several, and all but one are wrong.
-    pub(super) fn reign(&mut self) {
-        let asked = self.asked_now();
+    pub(super) fn run_leaders(&mut self) {
+        let pending = self.asked_now();
         for number in self.numbers() {
             let now = self.now;
             let manager = self.managers.get_mut(&number).filter(|it| it.runs(now));
@@ -31,7 +31,7 @@ impl World {
                 continue;
             };
             self.lead(number, &mut leader);
-            if asked == Some(number) {
+            if pending == Some(number) {
                 self.serve_user(number, &mut leader);
             }
             let manager = self.managers.get_mut(&number);
@@ -89,8 +89,8 @@ impl World {
     /// The leader that is asked now: whichever manager the user comes to passes him on to whom it takes for the leader.
     fn asked_now(&mut self) -> Option<u64> {
         let now = self.now;
-        let asked = self.user.asked.as_mut().filter(|it| it.send_at <= now)?;
-        asked.send_at = now + 200;
+        let pending = self.user.asked.as_mut().filter(|it| it.send_at <= now)?;
+        pending.send_at = now + 200;
         let numbers = self.numbers();
         let first = self.managers.get(self.rng.pick(&numbers)?);
         let first = first.filter(|it| it.runs(now))?;
@@ -110,22 +110,22 @@ impl World {
             return;
         }
         let (state, time) = (self.state(number), self.time(number));
-        if let Some(asked) = &mut self.user.asked {
-            asked.send_at = now + 1000;
+        if let Some(pending) = &mut self.user.asked {
+            pending.send_at = now + 1000;
         }
         let kept = check::acknowledged_is_kept(&state, &self.user.certain());
         self.note(13, kept);
-        let Some(asked) = &self.user.asked else {
+        let Some(pending) = &self.user.asked else {
             return;
         };
-        let request = asked.request;
+        let request = pending.request;
         if state.answered(request).is_some() {
             return self.user.answer(request);
         }
         if leader.proposed(Kind::Command(request)) || !self.has_room(number) {
             return;
         }
-        match user::entry(asked, &state, time) {
+        match user::entry(pending, &state, time) {
             Some(entry) => {
                 self.propose(number, leader, entry, Kind::Command(request));
                 if self.bug == Some(Bug::ToldTooEarly) {
@@ -177,9 +177,9 @@ impl World {
             return;
         };
         let answer_lost = self.faults && self.rng.in_thousand(200);
-        let misfit: Option<&ApplyError> = outcome.dropped.first().map(|dropped| &dropped.reason);
-        if misfit.is_some() {
-            self.user.refuse(request, misfit, self.now);
+        let rejection: Option<&ApplyError> = outcome.dropped.first().map(|dropped| &dropped.reason);
+        if rejection.is_some() {
+            self.user.refuse(request, rejection, self.now);
         } else if !answer_lost {
             self.user.answer(request);
         }

@@ -38,7 +38,7 @@ fn processes(cluster: &Cluster, on: &str) -> Vec<(String, String)> {
 }
 
 #[test]
-fn the_last_manager_of_three_goes_on_alone_and_containers_stay() {
+fn force_new_cluster_on_the_last_manager_keeps_containers() {
     let cluster = Cluster::up(SKEP, 3, 1);
     cluster.skep("node-1", &WEB);
     let before = processes(&cluster, "node-4");
@@ -52,8 +52,8 @@ fn the_last_manager_of_three_goes_on_alone_and_containers_stay() {
     );
     cluster.lab.kill("node-1").unwrap();
     cluster.lab.kill("node-2").unwrap();
-    let said = cluster.skep("node-3", &["swarm", "init", "--force-new-cluster"]);
-    assert!(said.contains("only manager"), "{said}");
+    let out = cluster.skep("node-3", &["swarm", "init", "--force-new-cluster"]);
+    assert!(out.contains("only manager"), "{out}");
     cluster.until("the worker is back and the lost are down", || {
         let nodes = cluster
             .try_list("node-3", &["node", "ls"])
@@ -95,8 +95,8 @@ fn the_last_manager_of_three_goes_on_alone_and_containers_stay() {
     // One that just comes back is a worker, and may be the only one to have what the others never got.
     cluster.start("node-1");
     cluster.until("node-1 is a worker", || {
-        let asked = cluster.attempt("node-1", &["node", "ls"]);
-        asked.err.contains("this node is a worker")
+        let output = cluster.attempt("node-1", &["node", "ls"]);
+        output.err.contains("this node is a worker")
     });
     let kept = format!("{DATA_ROOT}/manager.kept-1/id");
     cluster.until("what it had is kept", || {
@@ -131,12 +131,12 @@ fn backed_up_under_writes(cluster: &Cluster, file: &str) -> RangeInclusive<u32> 
         };
         some(2);
         let least = made.load(Ordering::Relaxed);
-        let said = cluster.skep("node-1", &["swarm", "backup", "-o", file]);
-        let most = made.load(Ordering::Relaxed) + 1;
-        assert!(said.contains("2 nodes, 1 services"), "{said}");
+        let output = cluster.skep("node-1", &["swarm", "backup", "-o", file]);
+        let max = made.load(Ordering::Relaxed) + 1;
+        assert!(output.contains("2 nodes, 1 services"), "{output}");
         some(1);
         drop(ends);
-        least..=most
+        least..=max
     })
 }
 
@@ -170,8 +170,8 @@ fn a_backup_brings_back_a_cluster_whose_managers_are_gone() {
     let refused = cluster.attempt("node-1", &["swarm", "restore", damaged.to_str().unwrap()]);
     assert!(refused.err.contains("damaged"), "{}", refused.err);
 
-    let said = cluster.skep("node-1", &["swarm", "restore", file]);
-    assert!(said.contains("only manager"), "{said}");
+    let output = cluster.skep("node-1", &["swarm", "restore", file]);
+    assert!(output.contains("only manager"), "{output}");
     cluster.until("the worker is back", || {
         let nodes = cluster
             .try_list("node-1", &["node", "ls"])
@@ -208,7 +208,7 @@ fn a_backup_brings_back_a_cluster_whose_managers_are_gone() {
 }
 
 #[test]
-fn a_node_is_told_where_its_cluster_was_restored() {
+fn a_node_can_be_pointed_at_its_restored_cluster() {
     let cluster = Cluster::bare(SKEP, 3);
     cluster.skep("node-1", &["swarm", "init"]);
     cluster.join("node-2", "worker");

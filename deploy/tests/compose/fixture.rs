@@ -22,9 +22,9 @@ pub struct Fixture {
 impl Fixture {
     /// With one compose file.
     pub fn new(compose: &str) -> Self {
-        let mut desk = Self::default();
-        desk.named.push("compose.yaml".into());
-        desk.file("compose.yaml", compose)
+        let mut fixture = Self::default();
+        fixture.named.push("compose.yaml".into());
+        fixture.file("compose.yaml", compose)
     }
 
     /// With one more file.
@@ -72,13 +72,13 @@ impl Fixture {
             env_files: self.env_files.clone(),
             profiles: self.profiles.clone(),
         };
-        self.with(|around| Project::load(&request, around).map_err(|trouble| trouble.to_string()))
+        self.with(|around| Project::load(&request, around).map_err(|problem| problem.to_string()))
     }
 
     /// What it asks of a cluster as stack `shop`.
     pub fn wanted(&self) -> Result<DesiredStack, String> {
         let project = self.project()?;
-        self.with(|around| convert("shop", &project, around).map_err(|trouble| trouble.to_string()))
+        self.with(|around| convert("shop", &project, around).map_err(|problem| problem.to_string()))
     }
 
     /// What `config` prints; it must be the same when it is read again.
@@ -105,8 +105,8 @@ pub fn service(lines: &str) -> DesiredService {
 
 /// As [`service`], or what is wrong.
 pub fn try_service(lines: &str) -> Result<DesiredService, String> {
-    let mut wanted = Fixture::new(&web(lines)).wanted()?;
-    Ok(wanted.services.remove(0))
+    let mut desired = Fixture::new(&web(lines)).wanted()?;
+    Ok(desired.services.remove(0))
 }
 
 /// A file with the service `web`, whose lines these are. The first of them is line 4, column 5.

@@ -55,17 +55,17 @@ fn swarm(cluster: &Cluster, folder: &Folder) -> Docker {
 }
 
 /// A command that the import told, as a shell on node-1 runs it.
-fn obey(cluster: &Cluster, told: &str, secret: &Path) {
-    let at = told.find("skep ").unwrap();
+fn run_printed(cluster: &Cluster, printed: &str, secret: &Path) {
+    let at = printed.find("skep ").unwrap();
     let name = Path::new(SKEP).file_name().unwrap().to_str().unwrap();
-    let line = told[at..].replacen("skep", name, 1);
+    let line = printed[at..].replacen("skep", name, 1);
     let line = line.replace("FILE", secret.to_str().unwrap());
-    let ended = cluster.run("node-1", &["sh", "-c", &line]);
-    assert_eq!(ended.code, 0, "{line}: {ended:?}");
+    let output = cluster.run("node-1", &["sh", "-c", &line]);
+    assert_eq!(output.code, 0, "{line}: {output:?}");
 }
 
 #[test]
-fn a_stack_of_a_live_swarm_runs_here_after_the_commands_that_were_told() {
+fn a_live_swarm_stack_runs_after_the_printed_import_commands() {
     let cluster = Cluster::up(SKEP, 1, 0);
     let folder = Folder::new(SHOP);
     let beside = |name: &str| folder.file().with_file_name(name);
@@ -98,19 +98,24 @@ fn a_stack_of_a_live_swarm_runs_here_after_the_commands_that_were_told() {
     let refused = cluster.attempt("node-1", &deploy);
     assert_eq!(refused.code, 15, "the secret is not there yet: {refused:?}");
 
-    let told = imported
+    let printed = imported
         .err
         .lines()
         .take_while(|line| *line != "Not imported:");
-    let told: Vec<&str> = told.filter(|line| line.contains("skep ")).collect();
-    assert_eq!(told.len(), 3, "a secret, a network, a label: {told:?}");
+    let printed: Vec<&str> = printed.filter(|line| line.contains("skep ")).collect();
+    assert_eq!(
+        printed.len(),
+        3,
+        "a secret, a network, a label: {printed:?}"
+    );
     let host = cluster.run("node-1", &["hostname"]).out;
     assert!(
-        told.iter().any(|line| line.ends_with(host.trim())),
-        "{told:?}"
+        printed.iter().any(|line| line.ends_with(host.trim())),
+        "{printed:?}"
     );
-    told.iter()
-        .for_each(|line| obey(&cluster, line, &beside("password")));
+    printed
+        .iter()
+        .for_each(|line| run_printed(&cluster, line, &beside("password")));
     let deployed = cluster.attempt("node-1", &deploy);
     assert_eq!(deployed.code, 0, "{deployed:?}\n{}", cluster.logs());
     assert_eq!(cluster.running("node-1", "shop_web").len(), 2);

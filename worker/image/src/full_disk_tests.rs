@@ -84,7 +84,7 @@ fn sample() -> Sample {
 }
 
 #[test]
-fn an_archive_that_finds_no_room_says_so_and_leaves_none_of_it() {
+fn an_archive_on_a_full_disk_fails_and_leaves_nothing() {
     let small = SmallDisk::new();
     let archive = sample().oci_archive(|blob| Some(blob.to_vec()));
     let load = || small.store().load(&mut archive.as_slice());
@@ -94,7 +94,7 @@ fn an_archive_that_finds_no_room_says_so_and_leaves_none_of_it() {
 }
 
 #[test]
-fn a_root_file_system_that_finds_no_room_says_so_and_leaves_none_of_it() {
+fn a_root_file_system_on_a_full_disk_fails_and_leaves_nothing() {
     let small = SmallDisk::new();
     let tar = Tar::new().file("file", &noise()).done();
     let import = || {
@@ -109,7 +109,7 @@ fn a_root_file_system_that_finds_no_room_says_so_and_leaves_none_of_it() {
 }
 
 #[tokio::test]
-async fn a_fetch_that_finds_no_room_says_what_it_needs_and_is_had_once_there_is() {
+async fn a_fetch_on_a_full_disk_reports_the_needed_space_and_succeeds_later() {
     let small = SmallDisk::new();
     let sample = sample();
     let peer = Peer::with(&sample);
