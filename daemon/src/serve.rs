@@ -20,7 +20,7 @@ use skep_proto::wire::v1::tokens_server::TokensServer;
 use skep_proto::wire::v1::volumes_server::VolumesServer;
 use skep_worker::resources::hostname;
 use tokio::net::UnixListener;
-use tokio::signal::unix::{SignalKind, signal};
+use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio_stream::wrappers::UnixListenerStream;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
@@ -72,11 +72,13 @@ pub async fn serve(config: Config) -> anyhow::Result<()> {
         let address = metrics::serve(address, node.clone(), stop.clone()).await?;
         tracing::info!(%address, "serving metrics");
     }
+    // Before the daemon is announced: without a handler, a signal would end it without a clean stop.
+    let signals = Signals::install()?;
     tracing::info!(socket = %path.display(), "the daemon is ready");
     let notifier = Notifier::from_environment();
     notifier.ready();
     let alive = tokio::spawn(notifier.clone().keep_alive());
-    let fatal = wait_for_shutdown(&node).await?;
+    let fatal = signals.wait_for_shutdown(&node).await;
     let stops = ShutdownScope::now().await;
     notifier.stopping();
     node.hand_over().await;
@@ -90,17 +92,38 @@ pub async fn serve(config: Config) -> anyhow::Result<()> {
     fatal.map_or(Ok(()), |reason| Err(anyhow::anyhow!(reason)))
 }
 
-/// Waits for SIGTERM, SIGINT or a fatal error, and returns the error if there is one.
-async fn wait_for_shutdown(node: &Arc<Node>) -> anyhow::Result<Option<String>> {
-    let mut terminate =
-        signal(SignalKind::terminate()).context("cannot install the SIGTERM handler")?;
-    let mut interrupt =
-        signal(SignalKind::interrupt()).context("cannot install the SIGINT handler")?;
-    Ok(tokio::select! {
-        _ = terminate.recv() => None,
-        _ = interrupt.recv() => None,
-        reason = node.fatal() => Some(reason),
-    })
+/// The signals that the daemon handles.
+struct Signals {
+    terminate: Signal,
+    interrupt: Signal,
+    hangup: Signal,
+}
+
+impl Signals {
+    fn install() -> anyhow::Result<Self> {
+        let handle = |kind: SignalKind| signal(kind).context("cannot install a signal handler");
+        Ok(Self {
+            terminate: handle(SignalKind::terminate())?,
+            interrupt: handle(SignalKind::interrupt())?,
+            hangup: handle(SignalKind::hangup())?,
+        })
+    }
+
+    /// Waits for SIGTERM, SIGINT or a fatal error, and returns the error if there is one.
+    async fn wait_for_shutdown(mut self, node: &Arc<Node>) -> Option<String> {
+        let mut fatal = std::pin::pin!(node.fatal());
+        loop {
+            tokio::select! {
+                _ = self.terminate.recv() => return None,
+                _ = self.interrupt.recv() => return None,
+                reason = &mut fatal => return Some(reason),
+                // Scripts for Docker send it to reload the configuration.
+                Some(()) = self.hangup.recv() => {
+                    tracing::warn!("ignoring SIGHUP: restart the daemon to apply a changed configuration");
+                }
+            }
+        }
+    }
 }
 
 /// Listens on the Unix socket, replacing a stale one left by a killed daemon. The data root lock excludes a daemon with

@@ -46,10 +46,12 @@ fn systemd_is_notified_from_start_to_stop() {
         .spawn()
         .unwrap();
     let mut daemon = Daemon(child);
-    assert_eq!(receive(&socket), "READY=1");
-    assert_eq!(receive(&socket), "WATCHDOG=1");
-    assert_eq!(receive(&socket), "WATCHDOG=1");
     let pid = Pid::from_raw(i32::try_from(daemon.0.id()).unwrap());
+    assert_eq!(receive(&socket), "READY=1");
+    // This would end the daemon if it had no handlers yet.
+    kill(pid, Signal::SIGHUP).unwrap();
+    assert_eq!(receive(&socket), "WATCHDOG=1");
+    assert_eq!(receive(&socket), "WATCHDOG=1");
     kill(pid, Signal::SIGTERM).unwrap();
     let last = std::iter::repeat_with(|| receive(&socket)).find(|message| message != "WATCHDOG=1");
     assert_eq!(last.unwrap(), "STOPPING=1");

@@ -125,6 +125,20 @@ pub fn sysctl(text: &str) -> Result<(String, String), String> {
     }
 }
 
+/// The value of `--cap-add` and `--cap-drop` that empties the list in an update.
+pub const RESET_CAPABILITIES: &str = "RESET";
+
+/// Parses a capability, or [`RESET_CAPABILITIES`].
+///
+/// # Errors
+/// Fails with a list of the known capabilities.
+pub fn capability_or_reset(text: &str) -> Result<String, String> {
+    if text.eq_ignore_ascii_case(RESET_CAPABILITIES) {
+        return Ok(RESET_CAPABILITIES.to_owned());
+    }
+    capability(text)
+}
+
 /// Parses a capability, ignoring case, with or without `CAP_`.
 ///
 /// # Errors

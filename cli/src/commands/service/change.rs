@@ -95,17 +95,22 @@ fn change_container(spec: &mut ContainerSpec, args: &UpdateArgs) -> anyhow::Resu
 
 fn change_env(env: &mut Vec<String>, args: &UpdateArgs) {
     let name = |entry: &str| entry.split('=').next().unwrap_or(entry).to_owned();
-    env.retain(|entry| !args.env_rm.contains(&name(entry)));
-    let typed = args
-        .env_add
-        .iter()
-        .cloned()
-        .filter_map(container::with_value);
-    for added in typed {
-        let place = env.iter().position(|entry| name(entry) == name(&added));
-        match place.and_then(|at| env.get_mut(at)) {
-            Some(entry) => *entry = added,
-            None => env.push(added),
+    let given = args.env_add.iter().cloned();
+    let added: Vec<String> = given.filter_map(container::with_value).collect();
+    // A variable that is removed and added again keeps its position, or an equal value would replace the tasks.
+    let is_added = |key: &String| added.iter().any(|entry| name(entry) == *key);
+    let removed: Vec<&String> = args.env_rm.iter().filter(|key| !is_added(key)).collect();
+    env.retain(|entry| !removed.contains(&&name(entry)));
+    for added in added {
+        // An env file and `--env` can both set a variable, and the last entry wins.
+        let mut same = env
+            .iter_mut()
+            .filter(|it| name(it) == name(&added))
+            .peekable();
+        if same.peek().is_some() {
+            same.for_each(|entry| entry.clone_from(&added));
+        } else {
+            env.push(added);
         }
     }
 }

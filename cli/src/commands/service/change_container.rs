@@ -4,6 +4,7 @@ use skep_proto::spec::{ContainerSpec, Privileges};
 
 use super::args::UpdateContainerArgs;
 use super::container::secure;
+use crate::args::read::container::RESET_CAPABILITIES;
 
 /// Applies the flags to `spec`.
 pub(super) fn change(spec: &mut ContainerSpec, args: &UpdateContainerArgs) {
@@ -48,8 +49,12 @@ pub(super) fn change(spec: &mut ContainerSpec, args: &UpdateContainerArgs) {
 }
 
 fn change_privileges(privileges: &mut Privileges, args: &UpdateContainerArgs) {
-    list(&mut privileges.cap_add, &args.cap_add, &args.cap_drop);
-    list(&mut privileges.cap_drop, &args.cap_drop, &args.cap_add);
+    let add = reset(&mut privileges.cap_add, &args.cap_add);
+    let mut drop = reset(&mut privileges.cap_drop, &args.cap_drop);
+    // As in Docker, adding takes precedence.
+    drop.retain(|name| !add.contains(name));
+    list(&mut privileges.cap_add, &add, &drop);
+    list(&mut privileges.cap_drop, &drop, &add);
     privileges.privileged = args.privileged.unwrap_or(privileges.privileged);
     secure(privileges, &args.security_opt);
     privileges.devices.retain(|device| {
@@ -57,6 +62,16 @@ fn change_privileges(privileges: &mut Privileges, args: &UpdateContainerArgs) {
         !anew && !args.device_rm.contains(&device.target)
     });
     privileges.devices.extend(args.device_add.iter().cloned());
+}
+
+/// Empties `had` if `given` contains `RESET`, and returns the other names.
+fn reset(had: &mut Vec<String>, given: &[String]) -> Vec<String> {
+    let names = given.iter().filter(|name| *name != RESET_CAPABILITIES);
+    let names: Vec<String> = names.cloned().collect();
+    if names.len() < given.len() {
+        had.clear();
+    }
+    names
 }
 
 fn list<T: Clone + PartialEq>(had: &mut Vec<T>, add: &[T], remove: &[T]) {

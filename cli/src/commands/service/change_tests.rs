@@ -198,3 +198,36 @@ fn publish_rm_removes_only_the_ports_that_it_names() {
         assert_eq!(ports, left, "{text}");
     }
 }
+
+#[test]
+fn env_add_replaces_every_entry_and_keeps_the_order() {
+    let mut twice = spec();
+    twice.task.container.env.push("A=3".into());
+    let new = changed(&twice, &typed(&["--env-add=A=4"]), Networks::default());
+    assert_eq!(new.unwrap().task.container.env, ["A=4", "B=2", "A=4"]);
+    assert_eq!(after(&["--env-rm=A", "--env-add=A=1"]), spec());
+}
+
+#[test]
+fn reset_clears_a_capability_list_and_adding_takes_precedence() {
+    let had = after(&[
+        "--cap-add=NET_RAW",
+        "--cap-drop=NET_RAW",
+        "--cap-drop=CHOWN",
+    ]);
+    let lists = |words: &[&str]| {
+        let new = changed(&had, &typed(words), Networks::default()).unwrap();
+        let privileges = new.task.container.privileges;
+        format!(
+            "+{} -{}",
+            privileges.cap_add.concat(),
+            privileges.cap_drop.concat()
+        )
+    };
+    assert_eq!(lists(&[]), "+NET_RAW -CHOWN");
+    assert_eq!(lists(&["--cap-drop=RESET"]), "+NET_RAW -");
+    assert_eq!(
+        lists(&["--cap-add=reset", "--cap-add=KILL"]),
+        "+KILL -CHOWN"
+    );
+}

@@ -96,14 +96,9 @@ fn options_have_dockers_names_and_reach_the_spec() {
 }
 
 #[test]
-fn empty_values_are_stored_as_given() {
+fn empty_values_mean_the_default() {
     let spec = typed(&["--user=", "--shm-size=0", "--health-cmd="]);
-    assert_eq!((spec.user.as_deref(), spec.shm_size), (Some(""), Some(0)));
-    let test = spec.health.unwrap().test;
-    assert_eq!(
-        test,
-        Some(skep_proto::spec::HealthTest::Shell(String::new()))
-    );
+    assert_eq!(spec, typed(&[]));
 }
 
 #[test]

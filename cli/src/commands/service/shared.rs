@@ -11,15 +11,6 @@ use crate::commands::container::args::LogDriverArgs;
 use crate::commands::image::args::OriginArgs;
 use crate::commands::image::origin::policy;
 
-/// What a value of `0` or `""` does to an optional setting.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Zero {
-    /// It is stored as given.
-    Literal,
-    /// It restores the default.
-    Resets,
-}
-
 /// The shared options of one command line.
 pub(super) struct SharedOptions<'a> {
     placement: &'a SharedPlacementArgs,
@@ -29,8 +20,6 @@ pub(super) struct SharedOptions<'a> {
     origin: &'a OriginArgs,
     log: &'a LogDriverArgs,
     rollout: &'a RolloutArgs,
-    /// For the settings on which the two commands differ.
-    zero: Zero,
 }
 
 impl<'a> SharedOptions<'a> {
@@ -43,7 +32,6 @@ impl<'a> SharedOptions<'a> {
             origin: &args.origin,
             log: &args.log,
             rollout: &args.rollout,
-            zero: Zero::Literal,
         }
     }
 
@@ -56,7 +44,6 @@ impl<'a> SharedOptions<'a> {
             origin: &args.origin,
             log: &args.log,
             rollout: &args.rollout,
-            zero: Zero::Resets,
         }
     }
 
@@ -66,13 +53,9 @@ impl<'a> SharedOptions<'a> {
     /// Fails if a log option is invalid, or `--no-healthcheck` is combined with a `--health` option.
     pub(super) fn apply(&self, spec: &mut ServiceSpec) -> anyhow::Result<()> {
         let args = self.placement;
-        set_optional(&mut spec.lost_after, args.lost_after, self.zero);
+        set_optional(&mut spec.lost_after, args.lost_after);
         set(&mut spec.endpoint, args.endpoint_mode.map(Into::into));
-        set_optional(
-            &mut spec.task.max_per_node,
-            args.replicas_max_per_node,
-            Zero::Resets,
-        );
+        set_optional(&mut spec.task.max_per_node, args.replicas_max_per_node);
         self.rollout.fill(&mut spec.update, &mut spec.rollback);
         spec.task.log = self.log.driver(spec.task.log.take())?;
         self.apply_task(&mut spec.task);
@@ -81,10 +64,10 @@ impl<'a> SharedOptions<'a> {
     }
 
     fn apply_task(&self, task: &mut TaskSpec) {
-        let (args, zero) = (self.task, self.zero);
-        set_optional(&mut task.limits.nano_cpus, args.limit_cpu, zero);
-        set_optional(&mut task.limits.memory, args.limit_memory, zero);
-        set_optional(&mut task.limits.pids, args.limit_pids, zero);
+        let args = self.task;
+        set_optional(&mut task.limits.nano_cpus, args.limit_cpu);
+        set_optional(&mut task.limits.memory, args.limit_memory);
+        set_optional(&mut task.limits.pids, args.limit_pids);
         set(&mut task.reservations.nano_cpus, args.reserve_cpu);
         set(&mut task.reservations.memory, args.reserve_memory);
         let restart = &mut task.restart;
@@ -94,22 +77,18 @@ impl<'a> SharedOptions<'a> {
         );
         set(&mut restart.delay, args.restart_delay);
         set(&mut restart.window, args.restart_window);
-        set_optional(
-            &mut restart.max_attempts,
-            args.restart_max_attempts,
-            Zero::Resets,
-        );
-        set_optional(&mut task.container.hostname, args.hostname.clone(), zero);
+        set_optional(&mut restart.max_attempts, args.restart_max_attempts);
+        set_optional(&mut task.container.hostname, args.hostname.clone());
     }
 
     fn apply_container(&self, spec: &mut ContainerSpec) {
-        let (args, zero) = (self.container, self.zero);
+        let args = self.container;
         set(&mut spec.pull, self.origin.pull.map(|it| policy(Some(it))));
         set(&mut spec.entrypoint, args.entrypoint.clone().map(|it| it.0));
-        set_optional(&mut spec.user, args.user.clone(), zero);
-        set_optional(&mut spec.workdir, args.workdir.clone(), zero);
+        set_optional(&mut spec.user, args.user.clone());
+        set_optional(&mut spec.workdir, args.workdir.clone());
         set(&mut spec.oom_score_adj, args.oom_score_adj);
-        set_optional(&mut spec.shm_size, args.shm_size, zero);
+        set_optional(&mut spec.shm_size, args.shm_size);
     }
 
     fn apply_health(&self, health: &mut Option<HealthCheck>) -> anyhow::Result<()> {
@@ -117,15 +96,13 @@ impl<'a> SharedOptions<'a> {
         let had = health.clone().unwrap_or_default();
         let mut new = had.clone();
         // As in Docker, zero restores the image's value.
-        let zero = Zero::Resets;
-        set_optional(&mut new.interval, args.health_interval, zero);
-        set_optional(&mut new.timeout, args.health_timeout, zero);
-        set_optional(&mut new.retries, args.health_retries, zero);
-        set_optional(&mut new.start_period, args.health_start_period, zero);
-        set_optional(&mut new.start_interval, args.health_start_interval, zero);
+        set_optional(&mut new.interval, args.health_interval);
+        set_optional(&mut new.timeout, args.health_timeout);
+        set_optional(&mut new.retries, args.health_retries);
+        set_optional(&mut new.start_period, args.health_start_period);
+        set_optional(&mut new.start_interval, args.health_start_interval);
         if let Some(line) = &args.health_cmd {
-            let resets = line.is_empty() && self.zero == Zero::Resets;
-            new.test = (!resets).then(|| HealthTest::Shell(line.clone()));
+            new.test = (!line.is_empty()).then(|| HealthTest::Shell(line.clone()));
         } else if had.test == Some(HealthTest::None) && new != had {
             new.test = None;
         }
@@ -150,8 +127,9 @@ fn set<T>(field: &mut T, given: Option<T>) {
     }
 }
 
-fn set_optional<T: Default + PartialEq>(field: &mut Option<T>, given: Option<T>, zero: Zero) {
+/// As in Docker, `0` or `""` means the default.
+fn set_optional<T: Default + PartialEq>(field: &mut Option<T>, given: Option<T>) {
     if let Some(value) = given {
-        *field = Some(value).filter(|it| zero == Zero::Literal || *it != T::default());
+        *field = Some(value).filter(|it| *it != T::default());
     }
 }

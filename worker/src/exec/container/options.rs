@@ -10,14 +10,15 @@ use super::super::ExecError;
 use skep_runtime::bundle::{ContainerPlan, Seccomp};
 
 /// Computes the capabilities as Docker does. If `ALL` is added: all except the dropped ones. If `ALL` is dropped: only
-/// the added ones. Otherwise: Docker's defaults plus the added ones, minus the dropped ones.
+/// the added ones. Otherwise: Docker's defaults minus the dropped ones, plus the added ones.
 pub(super) fn capabilities(privileges: &Privileges) -> HashSet<Capability> {
     let named = |names: &[String]| -> Vec<&'static str> {
         let known = names.iter().filter_map(|name| validate::capability(name));
         known.collect()
     };
     let (added, dropped) = (named(&privileges.cap_add), named(&privileges.cap_drop));
-    let mut kept: HashSet<Capability> = if privileges.privileged || added.contains(&"ALL") {
+    let all = privileges.privileged || added.contains(&"ALL");
+    let mut kept: HashSet<Capability> = if all {
         CAPABILITIES
             .iter()
             .filter_map(|name| capability(name))
@@ -27,9 +28,11 @@ pub(super) fn capabilities(privileges: &Privileges) -> HashSet<Capability> {
     } else {
         ContainerPlan::default().capabilities
     };
-    kept.extend(added.iter().filter_map(|name| capability(name)));
     for gone in dropped.iter().filter_map(|name| capability(name)) {
         kept.remove(&gone);
+    }
+    if !all {
+        kept.extend(added.iter().filter_map(|name| capability(name)));
     }
     kept
 }
@@ -116,6 +119,7 @@ mod tests {
         check(&["net_admin", "CAP_SYS_PTRACE"], &[], 16, &[]);
         check(&["NET_ADMIN"], &["ALL"], 1, &["CHOWN"]);
         check(&["ALL"], &["CHOWN"], 40, &["CHOWN"]);
+        check(&["NET_RAW"], &["NET_RAW"], 14, &[]);
         check(&[], &["CHOWN", "NET_ADMIN"], 13, &["CHOWN"]);
     }
 

@@ -67,11 +67,11 @@ pub struct UpdateContainerArgs {
     /// Remove a sysctl.
     #[arg(long, value_name = "NAME", value_parser = read::remove::name)]
     pub sysctl_rm: Vec<String>,
-    /// Add a capability, or undo a --cap-drop.
-    #[arg(long, value_name = "CAPABILITY", value_parser = read::container::capability)]
+    /// Add a capability, or undo a --cap-drop; RESET clears the added ones.
+    #[arg(long, value_name = "CAPABILITY", value_parser = read::container::capability_or_reset)]
     pub cap_add: Vec<String>,
-    /// Drop a capability, or undo a --cap-add.
-    #[arg(long, value_name = "CAPABILITY", value_parser = read::container::capability)]
+    /// Drop a capability, or undo a --cap-add; RESET clears the dropped ones.
+    #[arg(long, value_name = "CAPABILITY", value_parser = read::container::capability_or_reset)]
     pub cap_drop: Vec<String>,
     /// Grant all capabilities and devices.
     #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true", require_equals = true)]
