@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn users_have_names_and_others_their_number() {
+    fn callers_are_identified_by_user_name_or_uid() {
         assert_eq!(user(0), "root");
         assert_eq!(user(4_000_000_000), "4000000000");
     }

@@ -17,7 +17,7 @@ fn with_file(text: &str) -> (tempfile::TempDir, DaemonArgs) {
 }
 
 #[test]
-fn the_command_line_wins_over_the_file() {
+fn the_command_line_overrides_the_file() {
     let (_dir, mut args) =
         with_file("data-root = \"/a\"\nexec-root = \"/b\"\n[labels]\ndisk = \"hdd\"\n");
     args.data_root = Some("/c".into());
@@ -39,7 +39,7 @@ fn an_invalid_file_is_refused_with_the_location() {
 }
 
 #[test]
-fn a_named_file_must_be_there() {
+fn an_explicit_config_file_must_exist() {
     let error = read(args(Some("/nowhere/skep.toml".into())), None).unwrap_err();
     assert!(format!("{error:#}").contains("/nowhere/skep.toml"));
 }
@@ -52,7 +52,7 @@ fn an_address_must_be_a_socket() {
 }
 
 #[test]
-fn registries_are_reached_as_the_file_and_the_command_line_say() {
+fn registry_settings_come_from_the_file_and_the_command_line() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("skep.toml");
     std::fs::write(

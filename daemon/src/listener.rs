@@ -134,7 +134,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_node_listens_again_before_its_machine_has_the_address() {
+    async fn a_node_can_listen_before_its_address_is_assigned() {
         let address: SocketAddr = "192.0.2.1:0".parse().unwrap();
         assert!(listen(address).await.is_err());
         let listener = listen_again(address).unwrap();

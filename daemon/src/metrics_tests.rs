@@ -31,7 +31,7 @@ async fn node(root: &Path) -> Arc<Node> {
 }
 
 #[tokio::test]
-async fn metrics_are_at_their_path_and_nothing_else_is() {
+async fn only_the_metrics_path_is_served() {
     let directory = tempfile::tempdir().expect("a directory");
     let node = node(directory.path()).await;
     let (stop, any) = (

@@ -31,7 +31,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_program_that_runs_is_found() {
+    fn the_running_executable_is_found() {
         assert!(program().exists());
     }
 }

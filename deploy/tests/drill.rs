@@ -115,7 +115,7 @@ fn back(watch: &mut Watch, at: u64) {
 }
 
 #[test]
-fn a_lost_node_is_measured_from_its_failure_on() {
+fn node_loss_is_timed_from_the_failure() {
     let mut watch = node_lost(DrillKind::Node);
     assert_eq!(watch.stage(), Stage::Recovered);
     back(&mut watch, 27_000);
@@ -144,7 +144,7 @@ fn the_node_reports_the_exact_failure_time() {
 }
 
 #[test]
-fn another_leaders_clock_is_read_again() {
+fn the_clock_is_read_again_after_a_leader_change() {
     let mut watch = node_lost(DrillKind::Leader);
     // There is no new leader yet, so recovery is incomplete.
     assert_eq!(watch.stage(), Stage::Detected);
@@ -167,7 +167,7 @@ fn another_leaders_clock_is_read_again() {
 }
 
 #[test]
-fn a_leader_that_was_seen_by_another_way_counts_from_then() {
+fn a_leader_observed_indirectly_counts_from_that_time() {
     let mut watch = Watch::new(DrillKind::Leader, START_DELAY, "n1");
     watch.led_by("n1", 100);
     watch.led_by("n2", 700);
@@ -180,7 +180,7 @@ fn a_leader_that_was_seen_by_another_way_counts_from_then() {
 }
 
 #[test]
-fn a_task_is_seen_when_it_has_ended_and_a_daemon_when_it_is_away_or_back() {
+fn task_exits_and_daemon_restarts_are_detected() {
     let mut task = Watch::new(DrillKind::Task, START_DELAY, "n1");
     let mut ended = well(1_600);
     ended.obeyed = Some(undone(1_000, START_DELAY, 0, ""));

@@ -16,7 +16,7 @@ fn newest(held: &[PastDrill]) -> (Option<u64>, Option<Pace>) {
 }
 
 #[test]
-fn the_median_is_of_its_own_kind_and_of_those_that_recovered() {
+fn the_median_covers_recovered_drills_of_the_same_kind() {
     let mut held = vec![past("node", 5_000)];
     assert_eq!(newest(&held), (None, None), "it is the first");
     held.push(past("task", 10));
@@ -37,7 +37,7 @@ fn the_median_is_of_its_own_kind_and_of_those_that_recovered() {
 }
 
 #[test]
-fn a_little_more_or_less_is_as_usual() {
+fn a_small_deviation_counts_as_usual() {
     let of = |took: u64, usual: u64| {
         let mut held = vec![past("link", took)];
         held.extend([usual; 3].map(|usual| past("link", usual)));

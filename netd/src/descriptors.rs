@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn the_reserve_is_not_spare() {
+    fn reserved_descriptors_do_not_count_as_available() {
         assert!(has_spare(1 << 20));
         // The three standard streams are open.
         assert!(!has_spare(6));

@@ -98,7 +98,7 @@ fn plan(view: &View, snapshot: &NamespaceSnapshot) -> Vec<Step> {
 }
 
 #[test]
-fn a_plan_that_was_run_leaves_nothing_to_do() {
+fn an_applied_plan_leaves_nothing_to_do() {
     let view = view();
     let done = after(
         plan(&view, &NamespaceSnapshot::default()),
@@ -111,7 +111,7 @@ fn a_plan_that_was_run_leaves_nothing_to_do() {
 }
 
 #[test]
-fn an_address_that_moved_is_dropped_before_it_is_put() {
+fn a_moved_address_is_deleted_before_it_is_added() {
     let mut view = view();
     let done = after(
         plan(&view, &NamespaceSnapshot::default()),
@@ -132,7 +132,7 @@ fn an_address_that_moved_is_dropped_before_it_is_put() {
 }
 
 #[test]
-fn a_tunnel_of_another_number_or_half_made_is_made_again() {
+fn a_mismatched_or_incomplete_tunnel_is_recreated() {
     let view = view();
     let done = after(
         plan(&view, &NamespaceSnapshot::default()),
@@ -162,7 +162,7 @@ fn a_tunnel_of_another_number_or_half_made_is_made_again() {
 }
 
 #[test]
-fn a_changed_size_is_set_and_nothing_else() {
+fn a_changed_mtu_is_the_only_step() {
     let mut view = view();
     let done = after(
         plan(&view, &NamespaceSnapshot::default()),
@@ -177,7 +177,7 @@ fn a_changed_size_is_set_and_nothing_else() {
 }
 
 #[test]
-fn a_node_that_the_view_does_not_know_has_no_goal() {
+fn a_node_missing_from_the_view_has_no_desired_state() {
     let view = view();
     assert_eq!(network_goal(&view, &view.networks[0], NodeId::new(7)), None);
 }

@@ -78,7 +78,7 @@ fn attachment() -> AssignedAttachment {
 }
 
 #[tokio::test]
-async fn a_settled_view_costs_no_step_and_a_change_only_its_own() {
+async fn an_unchanged_view_needs_no_step_and_a_change_only_its_own() {
     let dir = tempfile::tempdir().unwrap();
     let kernel = Arc::new(FakeKernel::new());
     let netd = netd(&kernel, dir.path()).await;
@@ -122,7 +122,7 @@ async fn a_new_daemon_adopts_and_removes_nothing_without_a_view() {
 }
 
 #[tokio::test]
-async fn tasks_are_attached_side_by_side_from_any_thread() {
+async fn tasks_are_attached_concurrently_from_any_thread() {
     let dir = tempfile::tempdir().unwrap();
     let kernel = Arc::new(FakeKernel::new());
     let netd = Arc::new(netd(&kernel, dir.path()).await);

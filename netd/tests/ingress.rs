@@ -112,7 +112,7 @@ fn loopback_requests_from_many_ports_are_all_answered() {
 }
 
 #[test]
-fn tasks_on_ingress_reach_the_world_but_not_each_other() {
+fn tasks_on_ingress_reach_external_hosts_but_not_each_other() {
     run(|place| async {
         let world = published(place, &[(1, 0), (2, 1), (3, 0)]).await;
         let client = client_ns();
@@ -165,7 +165,7 @@ fn no_container_can_be_its_nodes_router() {
 }
 
 #[test]
-fn a_client_whose_address_another_network_of_the_task_has_too_is_answered() {
+fn a_client_whose_address_overlaps_a_task_network_is_served() {
     run(|place| async {
         let mut world = published(place, &[]).await;
         world.add_network(NET, 1, false);
@@ -292,7 +292,7 @@ fn a_task_on_an_overlay_reaches_what_its_own_node_publishes() {
 }
 
 #[test]
-fn a_port_that_another_program_has_is_named_and_left_to_it() {
+fn a_port_in_use_by_another_program_is_reported_and_left_alone() {
     run(|place| async {
         let world = published(place, &[(1, 0)]).await;
         let node = &world.nodes[0];
@@ -369,7 +369,7 @@ fn a_port_published_on_one_node_is_open_there_alone() {
 }
 
 #[test]
-fn no_container_takes_what_is_sent_to_another() {
+fn no_container_can_intercept_traffic_of_another() {
     run(|place| async {
         let mut world = World::of(1, place).await;
         world.machine("client", CLIENT).await;

@@ -217,7 +217,7 @@ fn datagrams_without_a_backend_are_dropped_silently_and_answered_later() {
 }
 
 #[test]
-fn a_task_that_comes_later_is_found() {
+fn a_task_added_later_is_reachable() {
     run(|place| async {
         let mut world = web_on_two_nodes(place).await;
         world.add_endpoint(NET, 3, WEB, 1);
@@ -236,7 +236,7 @@ fn a_task_that_comes_later_is_found() {
 }
 
 #[test]
-fn a_table_that_someone_removed_is_written_again() {
+fn a_deleted_table_is_restored() {
     run(|place| async {
         let mut world = web_on_two_nodes(place).await;
         let table = Table {
@@ -272,7 +272,7 @@ async fn resolve(world: &World, name: &str, kind: RecordType) -> Message {
 }
 
 #[test]
-fn names_are_answered_inside_the_container() {
+fn names_resolve_inside_the_container() {
     run(|place| async {
         let world = web_on_two_nodes(place).await;
         let web = resolve(&world, "web.", RecordType::A).await;
@@ -342,7 +342,7 @@ fn other_names_are_forwarded_to_the_node_resolvers() {
 }
 
 #[test]
-fn a_container_reaches_the_world_as_its_node() {
+fn egress_traffic_uses_the_node_address() {
     run(|place| async {
         let world = web_on_two_nodes(place).await;
         let hub = Ns::Named("hub".into());
@@ -356,7 +356,7 @@ fn a_container_reaches_the_world_as_its_node() {
 }
 
 #[test]
-fn a_container_sends_out_no_larger_packets_than_its_node() {
+fn egress_packets_respect_the_node_mtu() {
     run(|place| async {
         let mut world = World::of(1, place).await;
         let (name, mtu) = ("up0".to_owned(), 1420);
@@ -409,7 +409,7 @@ fn a_restarted_daemon_adopts_existing_state() {
 }
 
 #[test]
-fn datagrams_find_a_live_task_after_one_went_while_the_daemon_was_away() {
+fn datagrams_reach_a_live_task_after_one_exits_while_the_daemon_is_down() {
     run(|place| async {
         let mut world = web_on_two_nodes(place).await;
         let ns = task_ns(&task_id(9).to_string());
@@ -423,7 +423,7 @@ fn datagrams_find_a_live_task_after_one_went_while_the_daemon_was_away() {
 }
 
 #[test]
-fn a_removed_network_leaves_nothing_and_its_number_can_be_given_again() {
+fn a_removed_network_leaves_nothing_and_its_number_is_reusable() {
     run(|place| async {
         let mut world = web_on_two_nodes(place).await;
         let full = world.view.clone();

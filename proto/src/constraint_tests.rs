@@ -9,7 +9,7 @@ use crate::node::{Availability, NodeDescription, NodeSpec, NodeState, NodeStatus
 use crate::time::{ClusterTime, WallTime};
 
 #[test]
-fn what_is_written_reads_back() {
+fn constraints_round_trip() {
     for text in [
         "node.role==manager",
         "node.labels.disk!=ssd",
@@ -96,7 +96,7 @@ fn node() -> Node {
 }
 
 #[test]
-fn every_key_is_looked_at_with_every_operator() {
+fn every_key_works_with_every_operator() {
     let node = node();
     let id = node.id.to_string();
     for (key, value) in [
@@ -147,7 +147,7 @@ fn numbers_are_compared_as_numbers_and_absent_labels_are_equal_to_nothing() {
 }
 
 #[test]
-fn an_address_is_equal_to_a_range_that_it_is_in() {
+fn an_address_matches_a_subnet_that_contains_it() {
     let node = Node {
         address: [10, 0, 3, 7].into(),
         ..node()

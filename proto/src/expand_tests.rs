@@ -25,7 +25,7 @@ fn env(text: &str) -> Result<String, String> {
 }
 
 #[test]
-fn each_name_of_docker_is_filled() {
+fn every_docker_placeholder_is_expanded() {
     let (task, one) = (TaskId::new(1), NodeId::new(1));
     for (template, expected) in [
         ("{{.Service.ID}}", ServiceId::new(1).to_string()),
@@ -52,7 +52,7 @@ fn each_name_of_docker_is_filled() {
 }
 
 #[test]
-fn host_name_and_mounts_are_filled_and_nothing_else() {
+fn only_host_name_and_mounts_are_expanded() {
     let slot = "{{.Task.Slot}}";
     let spec = filled(|container| {
         container.hostname = Some(format!("web-{slot}"));
@@ -133,7 +133,7 @@ fn file(template: &str) -> Result<String, String> {
 }
 
 #[test]
-fn files_ask_for_variables_secrets_and_configs() {
+fn file_templates_read_variables_secrets_and_configs() {
     for (template, expected) in [
         ("{{env \"MODE\"}}{{env \"NONE\"}}\\n", "new\\n"),
         ("{{secret \"key\"}}{{secret \"db-key\"}}", "secret!secret!"),
@@ -202,7 +202,7 @@ fn unbounded_template_output_is_stopped() {
 }
 
 #[test]
-fn a_file_is_checked_whoever_will_use_it() {
+fn a_file_template_is_validated_without_a_service() {
     let check = |text: &[u8]| {
         check_file_template(&Content::new(text.to_vec())).map_err(|it| it.to_string())
     };

@@ -36,7 +36,7 @@ fn a_reference_follows_in_place_revisions_but_not_rolling_ones() {
 }
 
 #[test]
-fn a_use_of_a_content_that_is_gone_has_the_newest() {
+fn a_reference_to_removed_content_resolves_to_the_newest() {
     let file = file(&[PLACE, Rotation::Rolling, Rotation::Rolling]);
     assert_eq!(file.resolve(Some(1), |number| number == 3), 3);
     assert_eq!(file.resolve(Some(1), |number| number == 1), 1);

@@ -155,7 +155,7 @@ mod tests {
     use super::familiar;
 
     #[test]
-    fn names_become_familiar() {
+    fn image_names_shorten_to_the_familiar_form() {
         for (name, expected) in [
             ("nginx", "nginx:latest"),
             ("docker.io/library/nginx:1.25", "nginx:1.25"),

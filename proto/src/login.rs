@@ -85,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn a_login_is_shown_to_its_own_registry_alone() {
+    fn a_login_is_sent_only_to_its_own_registry() {
         let mut logins = Logins::default();
         logins.give("a.lan/app:1", auth("one"));
         assert_eq!(shown(&logins, "a.lan/other:2"), Some("one"));
@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn the_login_before_is_kept_to_go_back_to() {
+    fn the_previous_login_is_kept_for_rollback() {
         let mut logins = Logins::default();
         assert!(!logins.turn_back("a.lan/app"));
         logins.give("a.lan/app", auth("one"));

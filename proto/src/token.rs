@@ -137,7 +137,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_range_has_both_its_ends() {
+    fn a_range_is_inclusive() {
         let range = ReplicaRange { least: 2, most: 4 };
         let within: Vec<u32> = (0..=6).filter(|number| range.has(*number)).collect();
         assert_eq!(within, [2, 3, 4]);

@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn a_share_lies_between_nothing_and_all() {
+    fn a_share_is_between_zero_and_one() {
         assert_eq!(share("0.25"), Ok(250_000));
         assert_eq!(share("1"), Ok(1_000_000));
         assert!(share("1.1").is_err() && share("-1").is_err() && share("x").is_err());

@@ -421,7 +421,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_network_takes_the_options_that_work() {
+    fn a_network_accepts_only_supported_options() {
         let read = |option: &str, value: &str| {
             network_options(&BTreeMap::from([(option.to_owned(), value.to_owned())]))
         };
@@ -438,7 +438,7 @@ mod tests {
     }
 
     #[test]
-    fn no_overlay_has_the_name_of_a_network_that_docker_has_on_each_machine() {
+    fn docker_predefined_network_names_are_reserved() {
         let named = |name: &str| NetworkSpec {
             name: name.to_owned(),
             labels: BTreeMap::new(),

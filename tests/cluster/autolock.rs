@@ -229,7 +229,7 @@ fn a_locked_manager_whose_log_is_gone_starts_and_can_leave() {
 }
 
 #[test]
-fn keys_change_on_all_managers_and_one_that_was_off_needs_the_old_one() {
+fn unlock_key_rotation_reaches_all_managers_and_an_offline_one_needs_the_old_key() {
     let cluster = Cluster::bare(SKEP, 3);
     let output = cluster.skep("node-1", &["swarm", "init", "--autolock"]);
     let first = key(&cluster, "node-1");

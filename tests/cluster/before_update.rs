@@ -93,7 +93,7 @@ fn an_update_continues_only_after_its_job_succeeds() {
 }
 
 #[test]
-fn a_leader_that_dies_while_the_job_runs_leaves_it_to_the_next() {
+fn a_pre_update_job_survives_leader_loss() {
     let cluster = Cluster::up(SKEP, 3, 0);
     // A job that is lost with its node is not started again, so it must not run on the leader.
     let leader = cluster.leader("node-1").expect("a leader");
@@ -169,7 +169,7 @@ fn a_deploy_token_runs_jobs_only_if_allowed_and_only_in_its_images() {
 
 /// Migrations read a password as their service does.
 #[test]
-fn a_secret_that_is_rotated_runs_no_job_again_that_none_waits_for() {
+fn a_secret_rotation_does_not_rerun_a_job_that_no_update_waits_for() {
     let cluster = Cluster::up(SKEP, 1, 1);
     create(&cluster, "secret", "key", "one");
     web(&cluster);
@@ -223,7 +223,7 @@ volumes:
 "#;
 
 #[test]
-fn a_stack_waits_for_a_job_that_fails_as_long_as_it_is_tried_again() {
+fn a_stack_waits_while_a_failed_job_is_retried() {
     let cluster = Cluster::up(SKEP, 1, 0);
     let import = ["image", "import", "-", "sh:1"];
     let output = given(&cluster, "node-1", &import, &shell_root("sh"));

@@ -45,7 +45,7 @@ fn run(cluster: &Cluster, on: &str) -> (usize, usize) {
 }
 
 #[test]
-fn a_canary_holds_and_is_promoted_or_goes_back() {
+fn a_canary_holds_and_is_promoted_or_rolled_back() {
     let cluster = Cluster::up(SKEP, 1, 1);
     web(&cluster);
     let held = canary(&cluster, "node-1", "1", "2");
@@ -91,7 +91,7 @@ fn a_canary_holds_and_is_promoted_or_goes_back() {
 }
 
 #[test]
-fn a_canary_that_breaks_goes_back_by_itself_and_one_that_holds_outlives_the_leader() {
+fn a_failed_canary_rolls_back_and_a_held_one_survives_leader_loss() {
     let cluster = Cluster::up(SKEP, 3, 0);
     web(&cluster);
     let bad = [

@@ -141,7 +141,7 @@ fn backed_up_under_writes(cluster: &Cluster, file: &str) -> RangeInclusive<u32> 
 }
 
 #[test]
-fn a_backup_brings_back_a_cluster_whose_managers_are_gone() {
+fn a_backup_restores_a_cluster_that_lost_all_managers() {
     let cluster = Cluster::up(SKEP, 1, 1);
     cluster.skep("node-1", &WEB);
     let before = processes(&cluster, "node-2");

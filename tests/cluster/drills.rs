@@ -285,7 +285,7 @@ fn killed(cluster: &Cluster, on: &str, mut driver: std::process::Child) {
 }
 
 #[test]
-fn a_drill_ends_by_itself_when_its_driver_or_the_daemon_dies() {
+fn a_drill_ends_when_its_driver_or_the_daemon_dies() {
     let cluster = Cluster::up(SKEP, 1, 2);
     web(&cluster, "3");
     let driver = start_drill(&cluster, "node-1", "node-3", "15s");
@@ -405,7 +405,7 @@ fn unsafe_drills_are_refused_up_front() {
 }
 
 #[test]
-fn a_plan_changes_nothing_and_a_budget_that_is_not_kept_fails_the_drill() {
+fn a_plan_changes_nothing_and_an_exceeded_budget_fails_the_drill() {
     let cluster = Cluster::up(SKEP, 1, 1);
     service(
         &cluster,

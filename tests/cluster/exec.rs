@@ -60,7 +60,7 @@ fn exec(
 }
 
 #[test]
-fn any_manager_runs_a_program_in_any_task() {
+fn exec_reaches_any_task_through_any_manager() {
     let cluster = boxes(2, 1);
     let script = "echo $COLOUR; pwd; echo oops >&2; exit 7";
     for (task, node) in tasks(&cluster) {

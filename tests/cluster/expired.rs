@@ -75,7 +75,7 @@ fn come_back(cluster: &Cluster, node: &str) {
 }
 
 #[test]
-fn nodes_that_were_off_for_longer_than_their_certificates_come_back_without_a_wipe() {
+fn nodes_with_expired_certificates_rejoin_without_a_wipe() {
     let cluster = Cluster::up(SKEP, 3, 1);
     let before = global(&cluster, 4);
     let scratch = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
@@ -117,7 +117,7 @@ fn nodes_that_were_off_for_longer_than_their_certificates_come_back_without_a_wi
 }
 
 #[test]
-fn managers_that_were_all_off_for_longer_than_their_certificates_find_each_other() {
+fn managers_reconnect_after_all_their_certificates_expired() {
     let cluster = Cluster::up(SKEP, 3, 0);
     let before = global(&cluster, 3);
     let scratch = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
@@ -159,7 +159,7 @@ fn signed_at(signed: SystemTime) -> Cluster {
 }
 
 #[test]
-fn an_old_certificate_is_renewed_while_the_session_stands() {
+fn an_old_certificate_is_renewed_during_the_session() {
     let cluster = signed_at(SystemTime::now() - 80 * DAY);
     cluster.until("it is renewed", || {
         cluster.logged("node-2", "certificate renewed") > 0
@@ -169,7 +169,7 @@ fn an_old_certificate_is_renewed_while_the_session_stands() {
 }
 
 #[test]
-fn certificates_of_a_clock_that_was_ahead_are_named_as_such_and_replaced() {
+fn certificates_from_a_fast_clock_are_reported_and_replaced() {
     let cluster = signed_at(SystemTime::now() + 365 * DAY);
     cluster.until("its log names the clocks", || {
         cluster.logged("node-2", "compare the clocks") > 0

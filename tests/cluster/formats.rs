@@ -94,7 +94,7 @@ fn filled() -> Cluster {
 }
 
 #[test]
-fn every_placeholder_that_docker_documents_is_there() {
+fn every_documented_docker_placeholder_exists() {
     let cluster = filled();
     for (command, fields) in LISTS {
         let command: Vec<&str> = command.split(' ').collect();
@@ -132,7 +132,7 @@ fn every_placeholder_that_docker_documents_is_there() {
 }
 
 #[test]
-fn people_read_the_names_of_networks_and_programs_their_ids() {
+fn tables_show_network_names_and_json_shows_ids() {
     let cluster = Cluster::up(SKEP, 1, 0);
     let tried = |line: &str| cluster.attempt("node-1", &line.split(' ').collect::<Vec<_>>());
     let front = tried("network create front").out;

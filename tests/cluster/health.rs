@@ -65,7 +65,7 @@ fn shell_image(cluster: &Cluster) {
 }
 
 #[test]
-fn a_task_is_starting_until_its_check_succeeds_and_only_then_has_its_name() {
+fn a_task_runs_and_resolves_only_after_its_health_check_succeeds() {
     let cluster = Cluster::up(SKEP, 1, 0);
     shell_image(&cluster);
     cluster.skep("node-1", &["network", "create", "front"]);
@@ -179,7 +179,7 @@ fn an_unhealthy_task_is_replaced_with_the_reason() {
 }
 
 #[test]
-fn a_check_that_hangs_has_failed() {
+fn a_hanging_health_check_fails() {
     let cluster = Cluster::up(SKEP, 1, 0);
     shell_image(&cluster);
     let create = [

@@ -21,7 +21,7 @@ fn names(cluster: &Cluster) -> Vec<String> {
 }
 
 #[test]
-fn images_are_shown_named_saved_and_removed() {
+fn images_are_listed_tagged_saved_and_removed() {
     let cluster = Cluster::up(SKEP, 1, 0);
     let image = |args: &str| {
         let args: Vec<&str> = args.split_whitespace().collect();
@@ -88,7 +88,7 @@ fn says(cluster: &Cluster, service: &str, state: &str, words: &str) -> bool {
 }
 
 #[test]
-fn a_policy_says_when_the_registry_is_asked() {
+fn the_pull_policy_decides_when_the_registry_is_contacted() {
     let plain = "--insecure-registry=outside:5000";
     let cluster = Cluster::up_with(SKEP, 1, 0, &[plain]);
     let mut registry = Registry::new(5000, Kind::Plain);
@@ -152,7 +152,7 @@ fn a_pull_shows_each_layer(cluster: &Cluster, app: &OciImage, other: &OciImage) 
 }
 
 #[test]
-fn a_task_starts_whole_while_its_image_is_pruned_again_and_again() {
+fn a_task_starts_intact_during_repeated_image_prunes() {
     let plain = "--insecure-registry=outside:5000";
     let cluster = Cluster::up_with(SKEP, 1, 0, &[plain]);
     let mut registry = Registry::new(5000, Kind::Plain);

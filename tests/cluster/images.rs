@@ -57,7 +57,7 @@ fn holding(cluster: &Cluster, name: &str) -> Option<u64> {
 }
 
 #[test]
-fn an_image_that_one_worker_was_given_runs_everywhere_and_outlives_that_worker() {
+fn an_image_loaded_on_one_worker_runs_everywhere_and_outlives_that_worker() {
     let cluster = Cluster::up(SKEP, 1, 2);
     import(&cluster, "node-3", "app:1");
     assert_eq!(holding(&cluster, "app:1"), Some(1));
@@ -108,7 +108,7 @@ fn an_image_whose_only_holder_is_down_is_waited_for() {
 }
 
 #[test]
-fn archives_of_both_kinds_are_loaded_and_a_wrong_one_leaves_nothing() {
+fn both_archive_formats_load_and_an_invalid_one_leaves_nothing() {
     let cluster = Cluster::up(SKEP, 1, 1);
     let layer = root("layout");
     let load = |on: &str, bytes: &[u8]| given(&cluster, on, &["image", "load"], bytes);

@@ -150,7 +150,7 @@ fn a_cloned_node_is_refused_without_harm() {
 }
 
 #[test]
-fn a_copy_of_a_manager_that_starts_first_neither_leads_nor_takes_its_place() {
+fn a_cloned_manager_that_starts_first_neither_leads_nor_replaces_the_original() {
     let cluster = Cluster::bare(SKEP, 3).founded(2, 0);
     let both = || managers(&cluster).matches("Reachable").count() == 1;
     cluster.until("both vote", both);

@@ -205,7 +205,7 @@ fn keeper(registry: &Registry) {
 }
 
 #[test]
-fn a_program_that_keeps_logins_serves_pulls_and_services() {
+fn a_credential_helper_serves_pulls_and_services() {
     let (cluster, registry) = private(1);
     keeper(&registry);
     let file = registry.path(".docker/config.json");

@@ -187,7 +187,7 @@ fn a_follower_sees_each_line_once_over_rotations_restarts_and_replacements() {
 }
 
 #[test]
-fn a_follower_of_a_task_ends_with_it_though_nothing_else_happens() {
+fn following_a_task_ends_when_the_task_exits() {
     let cluster = cluster(1, 0);
     // It writes more than all that lies between holds: it is known to have ended long before its log is read.
     let script = "echo begun; while [ ! -e /go ]; do sleep 0.05; done; x=0123456789abcdef; \
@@ -242,7 +242,7 @@ fn a_log_follower_reports_a_dead_node_and_continues_with_the_others() {
 }
 
 #[test]
-fn a_follower_continues_with_a_task_that_outlived_its_nodes_silence() {
+fn following_resumes_after_a_node_reconnects() {
     let cluster = cluster(1, 1);
     let script = "i=0; while :; do echo line $i; i=$((i+1)); sleep 0.05; done";
     create(&cluster, &["--mode", "global"], script);

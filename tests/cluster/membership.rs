@@ -28,7 +28,7 @@ fn left(cluster: &Cluster, on: &str) -> String {
 }
 
 #[test]
-fn a_worker_that_leaves_takes_its_tasks_away_and_can_join_again() {
+fn a_leaving_worker_stops_its_tasks_and_can_rejoin() {
     let cluster = Cluster::up(SKEP, 1, 1);
     cluster.skep("node-1", &["network", "create", "web"]);
     hello(&cluster, "node-1", "web", "4");
@@ -55,7 +55,7 @@ fn a_worker_that_leaves_takes_its_tasks_away_and_can_join_again() {
 }
 
 #[test]
-fn a_node_that_is_removed_while_it_is_cut_off_ends_its_containers_when_it_is_back() {
+fn a_node_removed_during_a_partition_stops_its_containers_on_reconnect() {
     let cluster = Cluster::up(SKEP, 1, 2);
     let create = ["service", "create", "--name", "web", "--replicas", "3"];
     let mount = "type=volume,source=rows,target=/rows";
@@ -113,7 +113,7 @@ fn a_worker_learns_of_managers_that_joined_later() {
 }
 
 #[test]
-fn a_manager_that_the_leader_does_not_reach_has_joined_and_remembers_it() {
+fn a_manager_unreachable_from_the_leader_still_records_its_join() {
     let cluster = Cluster::bare(SKEP, 2);
     cluster.skep("node-1", &["swarm", "init"]);
     let token = cluster.skep("node-1", &["swarm", "join-token", "-q", "manager"]);
@@ -164,7 +164,7 @@ fn nodes_can_join_with_availability_drain() {
 }
 
 #[test]
-fn managers_leave_down_to_the_last_which_is_refused() {
+fn all_managers_but_the_last_can_leave() {
     let cluster = Cluster::up(SKEP, 3, 0);
     let first = cluster.leader("node-1").expect("a leader");
     cluster.skep(&first, &["swarm", "leave"]);

@@ -116,7 +116,7 @@ fn job(cluster: &Cluster, name: &str, more: &[&str], code: &str) {
 }
 
 #[test]
-fn jobs_run_to_their_end_on_nodes_that_come_later_too() {
+fn jobs_run_to_completion_including_on_new_nodes() {
     let cluster = Cluster::bare(SKEP, 3);
     cluster.skep("node-1", &["swarm", "init"]);
     cluster.join("node-2", "worker");
@@ -244,7 +244,7 @@ fn well_on_node_2(cluster: &Cluster, more: &[&str]) {
 }
 
 #[test]
-fn a_drain_ends_a_task_only_when_its_replacement_is_healthy() {
+fn a_drain_stops_a_task_only_when_its_replacement_is_healthy() {
     let cluster = crate::secrets::cluster(1, 1);
     well_on_node_2(&cluster, &[]);
     std::thread::scope(|scope| {

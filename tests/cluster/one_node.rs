@@ -6,7 +6,7 @@ use skep_harness::cluster::Cluster;
 use crate::SKEP;
 
 #[test]
-fn a_service_runs_scales_and_goes() {
+fn a_service_runs_scales_and_is_removed() {
     let cluster = Cluster::up(SKEP, 1, 0);
     cluster.skep(
         "node-1",
@@ -35,7 +35,7 @@ fn a_service_runs_scales_and_goes() {
 }
 
 #[test]
-fn a_killed_daemon_loses_nothing_and_no_container_notices() {
+fn killing_the_daemon_affects_neither_state_nor_containers() {
     let cluster = Cluster::up(SKEP, 1, 0);
     cluster.skep(
         "node-1",
@@ -78,7 +78,7 @@ fn a_killed_daemon_loses_nothing_and_no_container_notices() {
 }
 
 #[test]
-fn a_task_that_ends_is_started_again_after_its_delay_and_its_service_has_not_converged() {
+fn an_exited_task_restarts_after_its_delay_and_its_service_has_not_converged() {
     let cluster = Cluster::up(SKEP, 1, 0);
     let create = |name: &str, how: &str, program: &[&str]| {
         let args = ["service", "create", "--name", name, how];

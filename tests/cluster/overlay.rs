@@ -66,7 +66,7 @@ fn ask_often(cluster: &Cluster, client: &Value, name: &str) -> BTreeSet<String> 
 }
 
 #[test]
-fn three_containers_on_three_nodes_answer_to_one_name() {
+fn one_name_resolves_to_three_containers_on_three_nodes() {
     let cluster = Cluster::up(SKEP, 3, 0);
     let client = web_and_client(&cluster);
     assert_eq!(ask_often(&cluster, &client, "web").len(), 3);
@@ -84,7 +84,7 @@ fn three_containers_on_three_nodes_answer_to_one_name() {
 }
 
 #[test]
-fn a_name_continues_answering_when_a_node_dies() {
+fn a_service_name_survives_node_loss() {
     let cluster = Cluster::up(SKEP, 3, 0);
     let client = web_and_client(&cluster);
     let home = client["node"].as_str().unwrap().to_owned();
@@ -185,7 +185,7 @@ fn a_network_has_the_requested_mtu() {
 }
 
 #[test]
-fn a_network_that_comes_back_at_once_takes_its_tasks() {
+fn a_network_recreated_at_once_accepts_tasks() {
     let cluster = Cluster::up(SKEP, 1, 0);
     cluster.skep("node-1", &["network", "create", "front"]);
     for round in 0..12 {
@@ -207,7 +207,7 @@ fn a_network_that_comes_back_at_once_takes_its_tasks() {
 }
 
 #[test]
-fn a_container_reaches_the_world_through_its_host() {
+fn a_container_has_egress_through_its_host() {
     let cluster = Cluster::up(SKEP, 1, 0);
     let client = web_and_client(&cluster);
     let listener = cluster

@@ -73,7 +73,7 @@ fn digest_of(cluster: &Cluster, service: &str) -> String {
 }
 
 #[test]
-fn three_nodes_run_the_digest_that_the_tag_meant() {
+fn three_nodes_run_the_digest_that_the_tag_resolved_to() {
     let mirror = "--registry-mirror=outside:5000=http://outside:5999";
     let plain = "--insecure-registry=outside:5000";
     let cluster = Cluster::up_with(SKEP, 1, 2, &[plain, mirror]);
@@ -148,7 +148,7 @@ fn refusals(cluster: &Cluster) {
 }
 
 #[test]
-fn a_private_image_runs_with_the_login_that_its_service_brought() {
+fn a_private_image_is_pulled_with_the_login_of_its_service() {
     let mut registry = with_images(5443, Kind::Private);
     let config = format!("--config={}", registry.config().display());
     let cluster = Cluster::up_with(SKEP, 1, 2, &[&config]);

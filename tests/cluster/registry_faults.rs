@@ -74,7 +74,7 @@ impl Drop for CloseOnDrop<'_> {
 }
 
 #[test]
-fn a_pull_continues_where_its_registry_went_away() {
+fn a_pull_resumes_after_a_registry_outage() {
     let plain = "--insecure-registry=outside:5000";
     let cluster = Cluster::up_with(SKEP, 1, 1, &[plain]);
     let mut registry = Registry::new(5001, Kind::Plain);

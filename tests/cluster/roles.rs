@@ -65,7 +65,7 @@ fn write(cluster: &Cluster, on: &str, name: &str) {
 }
 
 #[test]
-fn promoted_workers_take_over_and_containers_never_notice() {
+fn promoted_workers_take_over_without_affecting_containers() {
     let cluster = Cluster::up(SKEP, 1, 2);
     global_service(&cluster);
     cluster.until("it runs on all", || {
@@ -168,7 +168,7 @@ fn managers_come_and_go_in_any_order_from_one_to_five() {
 }
 
 #[test]
-fn a_voter_that_was_off_elects_one_it_does_not_know() {
+fn a_voter_that_was_offline_votes_for_an_unknown_member() {
     let cluster = Cluster::up(SKEP, 3, 2);
     until_managers(&cluster, "node-1", &[1, 2, 3]);
     let leads = cluster.leader("node-1").expect("a leader");
@@ -250,7 +250,7 @@ fn a_departure_that_would_cost_the_quorum_is_refused() {
 }
 
 #[test]
-fn a_leader_that_dies_in_the_middle_leaves_it_to_the_next() {
+fn a_role_change_survives_leader_loss() {
     let cluster = Cluster::up(SKEP, 4, 1);
     until_managers(&cluster, "node-1", &[1, 2, 3, 4]);
     let leads = cluster.leader("node-1").expect("a leader");
@@ -282,7 +282,7 @@ fn a_leader_that_dies_in_the_middle_leaves_it_to_the_next() {
 }
 
 #[test]
-fn leaders_that_are_gone_for_good_are_replaced_one_after_another() {
+fn permanently_lost_leaders_are_replaced_one_after_another() {
     let cluster = Cluster::up(SKEP, 3, 2);
     let mut there = vec![1, 2, 3];
     for joiner in [4, 5] {

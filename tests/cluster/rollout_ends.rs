@@ -25,7 +25,7 @@ fn revision(cluster: &Cluster) -> i64 {
 }
 
 #[test]
-fn a_rollout_whose_command_was_killed_is_seen_to_its_end_by_the_next() {
+fn a_second_command_completes_an_interrupted_rollout() {
     let cluster = Cluster::up(SKEP, 1, 0);
     create(&cluster, &["--update-delay", "2s"]);
     let program = Path::new(SKEP).file_name().unwrap().to_str().unwrap();

@@ -51,7 +51,7 @@ pub(crate) fn web(cluster: &Cluster) {
 }
 
 #[test]
-fn good_bad_and_competing_rollouts_under_load_end_with_their_codes_and_lose_no_request() {
+fn good_bad_and_competing_rollouts_exit_with_their_codes_and_lose_no_request() {
     let cluster = Cluster::alone(SKEP, 3, 0);
     web(&cluster);
     let token = ["--role", "deploy", "--service", "web"];

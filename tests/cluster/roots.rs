@@ -67,7 +67,7 @@ fn rotate(cluster: &Cluster, leader: &str, on: &str) {
 }
 
 #[test]
-fn a_root_is_rotated_under_load_with_a_dead_leader_and_a_node_that_was_off() {
+fn root_rotation_survives_load_leader_loss_and_an_offline_node() {
     let cluster = Cluster::up(SKEP, 3, 2);
     let create = ["service", "create", "-q", "--name", "web"];
     let how = ["--mode", "global", "--publish", "8080:80", "skep/hello"];

@@ -85,7 +85,7 @@ fn holders(cluster: &Cluster, node: &str, text: &str) -> String {
 }
 
 #[test]
-fn a_task_sees_its_files_as_asked_and_only_its_node_holds_them() {
+fn a_task_sees_its_files_as_specified_and_only_its_node_holds_them() {
     let cluster = cluster(1, 2);
     create(&cluster, "secret", "key", "open-sesame-77");
     create(&cluster, "config", "page", "welcome-to-page-88");
@@ -179,7 +179,7 @@ fn a_rotation_replaces_the_file_and_signals_the_process() {
 }
 
 #[test]
-fn a_rolling_rotation_makes_new_tasks_and_revokes_the_old_content_at_the_end() {
+fn a_rolling_rotation_replaces_tasks_then_revokes_the_old_content() {
     let cluster = cluster(1, 1);
     create(&cluster, "config", "page", "one");
     run(
@@ -204,7 +204,7 @@ fn a_rolling_rotation_makes_new_tasks_and_revokes_the_old_content_at_the_end() {
 }
 
 #[test]
-fn a_killed_daemon_leaves_containers_their_secret_and_a_new_task_gets_it_again() {
+fn secrets_survive_a_killed_daemon_and_reach_new_tasks() {
     let cluster = cluster(1, 1);
     create(&cluster, "secret", "key", "kept-in-memory");
     let options = ["--secret", "key", "--constraint", "node.hostname==node-2"];
@@ -314,7 +314,7 @@ fn folder() -> tempfile::TempDir {
 }
 
 #[test]
-fn a_stack_brings_its_secrets_and_configs_rotates_and_removes_them() {
+fn a_stack_creates_rotates_and_removes_its_secrets_and_configs() {
     let cluster = cluster(1, 0);
     let folder = folder();
     let file: PathBuf = folder.path().join("compose.yaml");
@@ -373,7 +373,7 @@ configs: {page: {content: hello-1}}
 }
 
 #[test]
-fn a_rotation_resumes_no_update_and_names_whom_it_does_not_reach() {
+fn a_rotation_resumes_no_update_and_reports_what_it_does_not_reach() {
     let cluster = cluster(1, 0);
     create(&cluster, "secret", "key", "one");
     let options = [

@@ -53,7 +53,7 @@ fn unnoticed(act: impl FnOnce(&Cluster, &dyn Fn(u64))) {
 }
 
 #[test]
-fn a_node_that_was_silent_is_replaced_and_comes_back_and_no_request_is_lost() {
+fn an_unresponsive_node_is_replaced_and_rejoins_without_losing_requests() {
     unnoticed(|cluster, more| {
         let leader = cluster.leader("node-1").unwrap();
         let followers = [1, 2, 3].map(node).into_iter();

@@ -9,7 +9,7 @@ use crate::SKEP;
 const CONFIGS: usize = 220;
 
 #[test]
-fn hundreds_of_megabytes_reach_a_slow_new_manager_while_the_leader_stays_and_takes_changes() {
+fn a_large_snapshot_reaches_a_slow_manager_while_the_leader_accepts_writes() {
     let tools = packages::tree(&["iproute2"]);
     let cluster = Cluster::alone(SKEP, 2, 1);
     for number in 0..CONFIGS {

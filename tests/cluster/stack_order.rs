@@ -110,7 +110,7 @@ fn services_wait_for_healthy_dependencies() {
 }
 
 #[test]
-fn a_terminal_shows_a_bar_for_each_service_and_for_each_task_that_is_waited_for() {
+fn a_terminal_shows_progress_bars_for_services_and_pending_tasks() {
     let (cluster, folder) = shop();
     let shown = |command: &str, sum: &str| {
         let command = format!("TERM=xterm {} {command}", skep());

@@ -77,7 +77,7 @@ fn versions(cluster: &Cluster) -> Vec<(Value, Value)> {
 }
 
 #[test]
-fn a_stack_is_made_changed_and_removed() {
+fn a_stack_is_created_updated_and_removed() {
     let cluster = Cluster::up(SKEP, 1, 0);
     let folder = Folder::new(SHOP);
 
@@ -328,7 +328,7 @@ fn a_failed_version_is_rolled_back_or_paused_with_its_exit_code() {
 }
 
 #[test]
-fn a_service_that_exits_after_its_start_is_not_called_running() {
+fn a_service_that_exits_after_its_start_is_not_reported_running() {
     let cluster = Cluster::up(SKEP, 1, 0);
     let folder = Folder::new(&versions_of("[sleep, \"1\"]", "pause"));
     let made = folder.stack(&cluster, &["deploy"]);
@@ -351,7 +351,7 @@ fn slowly(greeting: &str, delay: &str) -> String {
 }
 
 #[test]
-fn a_deploy_whose_command_was_killed_is_seen_to_its_end_by_the_next() {
+fn a_second_deploy_completes_an_interrupted_one() {
     let cluster = Cluster::up(SKEP, 1, 0);
     let slow = |greeting: &str| slowly(greeting, "delay: 3s");
     let folder = Folder::new(&slow("hello"));

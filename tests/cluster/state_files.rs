@@ -53,7 +53,7 @@ fn stop(cluster: &Cluster) {
 }
 
 #[test]
-fn no_missing_or_damaged_file_costs_the_cluster() {
+fn the_cluster_survives_any_missing_or_damaged_file() {
     let cluster = Cluster::up(SKEP, 1, 0);
     cluster.typed("node-1", "service create --name web skep/hello");
     // So that there is a snapshot, with the secret in the log behind it.

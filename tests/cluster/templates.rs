@@ -4,7 +4,7 @@ use crate::secrets::{cluster, create, filed, inside_each, run};
 use crate::stacks::Folder;
 
 #[test]
-fn templates_are_filled_for_each_task_and_wrong_ones_refused() {
+fn templates_are_expanded_per_task_and_invalid_ones_refused() {
     let cluster = cluster(1, 0);
     create(&cluster, "secret", "key", "sesame");
     for (kind, name, template) in [

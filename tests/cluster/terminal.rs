@@ -181,7 +181,7 @@ fn a_terminal_follows_resizes_and_is_restored_on_every_exit() {
 }
 
 #[test]
-fn a_service_may_have_a_terminal_of_its_own() {
+fn a_service_can_allocate_a_tty() {
     let cluster = boxes(1, 0);
     let script =
         "echo $TERM; ls -l /proc/self/fd/0; echo oops >&2; echo seen > /dev/console; read line";

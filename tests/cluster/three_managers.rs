@@ -34,7 +34,7 @@ fn three_replicas(cluster: &Cluster) {
 }
 
 #[test]
-fn three_replicas_run_on_three_nodes_whichever_manager_is_asked() {
+fn three_replicas_run_on_three_nodes_through_any_manager() {
     let cluster = Cluster::up(SKEP, 3, 0);
     three_replicas(&cluster);
     for number in 1..=3 {
@@ -43,7 +43,7 @@ fn three_replicas_run_on_three_nodes_whichever_manager_is_asked() {
 }
 
 #[test]
-fn a_killed_worker_loses_its_tasks_to_others() {
+fn tasks_of_a_killed_worker_are_rescheduled() {
     let cluster = Cluster::up(SKEP, 1, 2);
     three_replicas(&cluster);
     assert_eq!(spread(&cluster, "node-1", "web").len(), 3);
@@ -77,7 +77,7 @@ fn a_killed_leader_is_replaced_and_nothing_acknowledged_is_lost() {
 }
 
 #[test]
-fn a_leader_that_is_stopped_hands_over_and_no_user_of_another_manager_notices() {
+fn a_stopping_leader_hands_over_without_disturbing_clients() {
     let cluster = Cluster::up(SKEP, 3, 0);
     for round in 0..3 {
         let old = cluster.leader("node-1").expect("a leader");
@@ -113,7 +113,7 @@ fn a_leader_that_is_stopped_hands_over_and_no_user_of_another_manager_notices() 
 }
 
 #[test]
-fn a_leader_that_stops_in_order_to_start_again_keeps_its_tasks() {
+fn a_restarting_leader_keeps_its_tasks() {
     let cluster = Cluster::up(SKEP, 3, 0);
     three_replicas(&cluster);
     let old = cluster.leader("node-1").expect("a leader");
@@ -132,7 +132,7 @@ fn a_leader_that_stops_in_order_to_start_again_keeps_its_tasks() {
 }
 
 #[test]
-fn all_killed_and_started_in_any_order_come_back() {
+fn the_cluster_recovers_when_all_nodes_restart_in_any_order() {
     let cluster = Cluster::up(SKEP, 3, 0);
     three_replicas(&cluster);
     for order in [[1, 2, 3], [3, 1, 2], [2, 3, 1]] {

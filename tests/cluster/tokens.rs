@@ -192,7 +192,7 @@ fn beyond() -> [(String, &'static str); 5] {
 }
 
 #[test]
-fn a_job_with_a_deploy_token_rolls_out_the_services_of_a_stack_within_its_bounds() {
+fn a_job_with_a_deploy_token_rolls_out_a_stack_within_its_scope() {
     let cluster = Cluster::up(SKEP, 1, 0);
     for name in ["r.example/web:1", "r.example/web:2", "r.example/other:1"] {
         import(&cluster, name, &root(name));

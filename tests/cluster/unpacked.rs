@@ -198,7 +198,7 @@ fn mounted(layers: &[PathBuf]) -> BTreeMap<PathBuf, String> {
 }
 
 #[test]
-fn an_unpacked_image_is_file_by_file_what_umoci_makes_of_it() {
+fn an_unpacked_image_matches_umoci_file_by_file() {
     let layout = programs::Layout::new(&[
         "nginx",
         "nginx-common",

@@ -153,7 +153,7 @@ fn a_rollback_restores_the_previous_spec() {
 }
 
 #[test]
-fn every_other_end_has_its_code() {
+fn every_other_outcome_has_its_exit_code() {
     let cluster = Cluster::up(SKEP, 1, 1);
     create(&cluster, "2", &[]);
     let nowhere = ["--constraint-add", "node.hostname==mars"];

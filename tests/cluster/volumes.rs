@@ -106,7 +106,7 @@ fn new_volume_is_reported(cluster: &Cluster) {
 }
 
 #[test]
-fn a_volume_without_a_name_goes_with_its_task() {
+fn an_anonymous_volume_is_removed_with_its_task() {
     let cluster = Cluster::up(SKEP, 1, 0);
     create(&cluster, "app", &["--mount", "target=/scratch"], &[]);
     runs(&cluster, "app");
@@ -166,7 +166,7 @@ fn a_task_reports_that_it_waits_for_a_sticky_volume() {
 }
 
 #[test]
-fn commands_of_volumes_refuse_with_a_reason() {
+fn volume_commands_refuse_with_a_reason() {
     let cluster = Cluster::bare(SKEP, 1);
     let refused = |args: &[&str], words: &str| {
         let output = cluster.attempt("node-1", args);

@@ -37,7 +37,7 @@ fn value(metrics: &str, name: &str) -> Option<f64> {
 }
 
 #[test]
-fn every_node_serves_metrics_that_follow_what_happens() {
+fn every_node_serves_current_metrics() {
     let args = ["--metrics-addr", "{address}:9323"];
     let cluster = Cluster::up_with(SKEP, 1, 1, &args);
     let create = ["service", "create", "--name", "web", "--replicas", "4"];

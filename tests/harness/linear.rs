@@ -288,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn those_side_by_side_may_be_in_any_order_and_those_without_an_answer_at_any_time() {
+    fn concurrent_calls_may_reorder_and_unanswered_ones_apply_at_any_time() {
         for (what, calls) in [
             (
                 "either write is last",

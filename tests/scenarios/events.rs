@@ -319,7 +319,7 @@ fn long_labels_reduce_the_number_of_buffered_events() {
 }
 
 #[test]
-fn events_that_are_too_old_go_when_another_comes() {
+fn expired_events_are_dropped_on_the_next_event() {
     let mut told = EventRecorder::default();
     told.apply("", vec![put_node(up_node(1))]);
     told.time = ClusterTime::ZERO.after(EVENTS_AGE);
@@ -410,7 +410,7 @@ async fn command_events_name_the_actor_and_the_effects() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn events_up_to_a_revision_end_there() {
+async fn an_event_stream_stops_at_the_until_revision() {
     let alone = SingleManager::found().await;
     let _worker = alone.worker("one").await;
     let mut user = alone.user();

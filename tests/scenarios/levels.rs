@@ -119,7 +119,7 @@ async fn deploy_token(manager: &SingleManager, name: &str, jobs: bool) -> Result
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_token_has_no_right_that_some_managers_would_not_keep() {
+async fn token_permissions_require_support_from_all_managers() {
     let manager = SingleManager::found_at(Feature::JobsBefore.level() - 1).await;
     deploy_token(&manager, "ci", false).await.expect("a token");
     let refused = deploy_token(&manager, "jobs", true).await;

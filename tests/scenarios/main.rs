@@ -79,7 +79,7 @@ async fn a_service_is_placed_on_workers_and_reported_running() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_repeated_request_gets_the_first_answer() {
+async fn a_repeated_request_gets_the_first_response() {
     let manager = SingleManager::found().await;
     let mut user = manager.user();
     let message = creation(&service("web", 1));
@@ -150,7 +150,7 @@ async fn host_networking_is_refused_as_unsupported() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_silent_worker_loses_its_tasks() {
+async fn tasks_of_an_unresponsive_worker_are_rescheduled() {
     let manager = SingleManager::found().await;
     let (one, two) = (manager.worker("one").await, manager.worker("two").await);
     let mut user = manager.user();
@@ -224,7 +224,7 @@ async fn a_removed_service_is_gone_with_its_tasks() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_is_removed_while_it_is_up_ends_its_tasks() {
+async fn a_node_removed_while_up_stops_its_tasks() {
     let manager = SingleManager::found().await;
     let worker = manager.worker("one").await;
     let mut user = manager.user();

@@ -126,7 +126,7 @@ async fn a_manager_opens_the_data_of_each_release() {
 }
 
 #[tokio::test]
-async fn a_worker_knows_what_each_release_was_assigned() {
+async fn a_worker_reads_the_stored_assignment_of_each_release() {
     for release in releases() {
         let root = unpacked(&release, "worker");
         let db = Db::open(root.path()).expect("a database");

@@ -121,7 +121,7 @@ async fn a_removed_node_is_notified_and_an_unknown_one_is_not() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_promoted_node_gets_one_number_and_none_once_it_is_demoted() {
+async fn a_promoted_node_gets_one_raft_id_and_none_after_demotion() {
     let manager = SingleManager::found().await;
     let worker = manager.worker("one").await;
     let mut user = manager.user();
@@ -218,7 +218,7 @@ async fn from_elsewhere(manager: &SingleManager) -> Identity {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_worker_whose_machine_got_another_address_is_reached_there() {
+async fn a_worker_is_reached_at_its_new_address() {
     let single = SingleManager::found().await;
     let identity = from_elsewhere(&single).await;
     let channel = channel::connect(single.address, Some(Role::Manager), &identity);

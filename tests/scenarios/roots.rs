@@ -156,7 +156,7 @@ fn signed(manager: &SingleManager, held: &Identity, ago: Duration) -> Credential
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_was_off_longer_than_its_certificate_comes_back_as_itself() {
+async fn a_node_with_an_expired_certificate_rejoins_with_its_identity() {
     let manager = SingleManager::found().await;
     let _home = manager.at_home().await;
     let one = manager.worker("one").await;
@@ -242,7 +242,7 @@ async fn refuses(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_manager_whose_certificate_ran_out_signs_the_next_one_itself() {
+async fn a_manager_renews_its_own_expired_certificate() {
     let manager = SingleManager::found().await;
     let worker = manager.worker("one").await;
     let held = run_out(&manager, &manager.identity);

@@ -58,7 +58,7 @@ async fn state(user: &mut User) -> Option<UpdateState> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn twenty_replicas_are_replaced_and_it_is_known_by_whom() {
+async fn twenty_replicas_are_replaced_and_the_actor_is_recorded() {
     let manager = SingleManager::found().await;
     let _workers = [manager.worker("one").await, manager.worker("two").await];
     let mut user = web(&manager, 20).await;
@@ -97,7 +97,7 @@ async fn an_update_from_a_stale_revision_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_update_is_paused_resumed_and_taken_back() {
+async fn an_update_is_paused_resumed_and_rolled_back() {
     let manager = SingleManager::found().await;
     let _worker = manager.worker("one").await;
     let mut user = web(&manager, 2).await;
@@ -195,7 +195,7 @@ async fn a_canary_holds_until_it_is_promoted_or_aborted() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_mistyped_job_before_an_update_is_replaced_by_the_next_one() {
+async fn a_mistyped_pre_update_job_is_replaced_by_the_next_one() {
     let manager = SingleManager::found().await;
     let _worker = manager.worker("one").await;
     let mut user = web(&manager, 1).await;
@@ -281,7 +281,7 @@ async fn a_secret_that_is_rotated_promotes_no_canary() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_service_of_a_stack_follows_every_rolling_rotation_of_a_secret_made_elsewhere() {
+async fn a_stack_service_follows_every_rolling_rotation_of_an_external_secret() {
     let manager = SingleManager::found().await;
     let _worker = manager.worker("one").await;
     let mut user = web(&manager, 1).await;

@@ -64,7 +64,7 @@ fn a_chosen_port_is_free_and_stays_with_its_target() {
 }
 
 #[test]
-fn numbers_of_nodes_continue_behind_the_last_one() {
+fn node_numbers_continue_after_the_highest() {
     let mut bench = running(3, 0, plain);
     bench.refuses(
         Change::PutNode(edited(&bench.node(1), |it| it.number = 2)),
@@ -103,7 +103,7 @@ fn a_released_address_is_not_reused_at_once() {
 }
 
 #[test]
-fn a_task_without_an_address_says_on_which_network() {
+fn a_task_without_an_address_reports_the_network() {
     let mut bench = two();
     bench.small_network();
     let mut task = builders::task_spec();
@@ -137,7 +137,7 @@ fn a_released_range_is_not_reused_at_once_and_a_used_one_is_refused() {
 }
 
 #[test]
-fn ingress_keeps_away_from_nodes_and_what_they_need() {
+fn the_ingress_subnet_avoids_node_addresses_and_routes() {
     for (address, routes, expected) in [
         ("192.168.0.1", &[][..], "10.0.0.0/20"),
         ("10.0.200.1", &[], "10.1.0.0/20"),
@@ -163,7 +163,7 @@ fn ingress_keeps_away_from_nodes_and_what_they_need() {
 }
 
 #[test]
-fn ids_are_mixed_as_splitmix64_does_it() {
+fn ids_are_mixed_with_splitmix64() {
     // The lower half comes to 0, and the upper one is that generator's first number for the seed 0.
     let seed = 0xd1b5_4a32_d192_ed03_u64.wrapping_neg();
     assert_eq!(

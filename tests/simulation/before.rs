@@ -136,7 +136,7 @@ fn no_task_is_replaced_before_the_job_succeeds() {
 }
 
 #[test]
-fn a_job_that_fails_leaves_everything_as_it_is_and_can_be_run_again() {
+fn a_failed_job_changes_nothing_and_can_be_rerun() {
     for action in [FailureAction::Pause, FailureAction::Continue] {
         let mut bench = Bench::serving(3, 3, failing(action));
         let before = bench.all();
@@ -221,7 +221,7 @@ fn an_update_whose_failed_job_was_removed_waits_for_another() {
 }
 
 #[test]
-fn a_network_goes_that_only_a_finished_job_and_ended_tasks_were_on() {
+fn a_network_used_only_by_finished_jobs_and_tasks_can_be_removed() {
     let mut bench = Bench::serving(3, 2, config());
     let spec = builders::network_spec("front");
     let network = new_network(&bench.state, NET, spec, WallTime::default()).unwrap();
@@ -250,7 +250,7 @@ fn a_network_goes_that_only_a_finished_job_and_ended_tasks_were_on() {
 }
 
 #[test]
-fn there_is_no_job_where_no_task_is_replaced() {
+fn no_job_runs_if_no_task_is_replaced() {
     let bench = Bench::serving(3, 3, config());
     let old = bench.service();
     let check = |change: &dyn Fn(&mut ServiceSpec)| {

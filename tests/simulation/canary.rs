@@ -140,7 +140,7 @@ fn a_canary_that_lost_a_slot_takes_another_and_holds_again() {
 }
 
 #[test]
-fn a_node_that_is_lost_takes_no_version_with_it() {
+fn node_loss_does_not_lose_a_version() {
     let mut bench = Bench::held(3, 6, 2, config());
     let canary = bench.tasks(|task| task.slot == Slot::Replica(1))[0].clone();
     let node = canary.node.expect("a node");
@@ -232,7 +232,7 @@ fn a_paused_canary_holds_again_when_it_is_resumed() {
 }
 
 #[test]
-fn a_global_service_has_its_canary_on_so_many_nodes() {
+fn a_global_canary_runs_on_the_requested_number_of_nodes() {
     let mut spec = builders::service_spec("web", 1, builders::task_spec());
     (spec.mode, spec.update) = (Mode::Global, config());
     let mut bench = Bench::with((1..=4).map(builders::up_node).collect(), spec);
@@ -310,7 +310,7 @@ fn a_canary_that_covers_all_slots_is_refused() {
 }
 
 #[test]
-fn a_slot_that_was_scaled_away_and_comes_again_is_not_among_the_first_for_that() {
+fn a_slot_scaled_down_and_up_does_not_become_a_canary() {
     let replicas =
         |replicas| move |spec: &mut ServiceSpec| spec.mode = Mode::Replicated { replicas };
     let mut bench = Bench::serving(3, 4, at_once());
@@ -334,7 +334,7 @@ fn at_once() -> UpdateConfig {
 }
 
 #[test]
-fn a_node_that_is_back_finds_that_another_came_first_in_its_place() {
+fn a_returning_node_finds_its_canary_replaced() {
     let mut bench = crate::bench::running(3, 0, |it| it.mode = Mode::Global);
     bench.take(bench.canary(1).unwrap());
     for availability in [Availability::Drain, Availability::Active] {
@@ -346,7 +346,7 @@ fn a_node_that_is_back_finds_that_another_came_first_in_its_place() {
 }
 
 #[test]
-fn new_slots_get_the_last_version_that_was_whole_though_no_task_of_it_is_left() {
+fn new_slots_get_the_last_complete_version_even_without_tasks_of_it() {
     let mut bench = Bench::serving(2, 2, config());
     bench.edit_cluster(|it| it.spec.task_history = 0);
     bench.new_version();

@@ -36,7 +36,7 @@ fn put(bench: &Bench, bytes: Option<usize>, how: impl FnOnce(&mut File)) -> Chan
 }
 
 #[test]
-fn revisions_come_one_at_a_time_each_with_its_content() {
+fn revisions_are_added_one_at_a_time_with_their_content() {
     let mut bench = using();
     for (numbers, bytes, words) in [
         (&[1, 1][..], None, "the order"),
@@ -64,7 +64,7 @@ fn revisions_come_one_at_a_time_each_with_its_content() {
 }
 
 #[test]
-fn an_old_content_stays_while_an_update_may_go_back_to_it() {
+fn old_content_is_retained_while_an_update_may_roll_back() {
     let mut bench = using();
     bench.put(files::rotated(&bench.state, FILE, Rotation::Rolling).unwrap());
     let have = |bench: &Bench| [1, 2].map(|revision| bench.state.tasks_with(FILE, revision));

@@ -149,7 +149,7 @@ fn a_plan_lists_the_impact_and_has_no_objections() {
 }
 
 #[test]
-fn a_target_is_chosen_that_can_be_spared() {
+fn an_expendable_target_is_chosen() {
     let mut bench = world(3, 2);
     // Neither the leader, through which it is asked, nor one that is labelled.
     bench.label(4, "drill", "never");
@@ -170,7 +170,7 @@ fn a_target_is_chosen_that_can_be_spared() {
 }
 
 #[test]
-fn a_majority_of_managers_has_to_be_left() {
+fn a_drill_must_preserve_quorum() {
     let mut bench = world(3, 1);
     let other = Some(NodeId::new(4));
     let ask = |bench: &Bench, number, reachable: &[u128]| {
@@ -213,7 +213,7 @@ fn a_majority_of_managers_has_to_be_left() {
 }
 
 #[test]
-fn the_leader_is_taken_and_not_from_its_own_socket() {
+fn the_leader_drill_is_refused_when_connected_through_the_leader() {
     let bench = world(3, 0);
     refused(
         &bench,
@@ -414,7 +414,7 @@ fn only_running_requested_tasks_are_targeted() {
 }
 
 #[test]
-fn the_leader_comes_last_and_half_of_the_managers_are_too_few() {
+fn the_leader_is_chosen_last_and_half_of_the_managers_are_no_quorum() {
     let bench = world(3, 0);
     let from_outside = DrillOptions {
         asked_on: None,

@@ -65,7 +65,7 @@ fn cluster_events_name_changed_settings_but_not_values() {
 }
 
 #[test]
-fn a_network_is_made_changed_and_removed() {
+fn a_network_is_created_updated_and_removed() {
     let mut bench = two();
     bench.network();
     check(&bench, "network create", ("subnet", "10.0.0.0/24"));
@@ -83,7 +83,7 @@ fn a_network_is_made_changed_and_removed() {
 }
 
 #[test]
-fn an_image_is_tagged_when_its_name_means_another() {
+fn a_tag_event_is_emitted_when_a_name_changes_its_image() {
     let (mut bench, name) = (two(), "app:1".to_owned());
     let image = |byte| {
         Change::PutImage(Arc::new(Image {
@@ -108,7 +108,7 @@ fn an_image_is_tagged_when_its_name_means_another() {
 }
 
 #[test]
-fn a_secret_is_made_rotated_and_removed() {
+fn a_secret_is_created_rotated_and_removed() {
     let (mut bench, file) = (two(), files::FILES[0]);
     let name = format!("f{file}");
     bench.put(files::at_first().next().unwrap());
@@ -128,7 +128,7 @@ fn a_secret_is_made_rotated_and_removed() {
 }
 
 #[test]
-fn a_token_is_made_once_and_removed() {
+fn a_token_is_created_once_and_removed() {
     let (mut bench, id) = (two(), TokenId::new(1));
     let spec = TokenSpec {
         name: "ci".into(),

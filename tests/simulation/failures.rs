@@ -55,7 +55,7 @@ fn a_ratio_of_failures_is_tolerated() {
 }
 
 #[test]
-fn a_failed_update_that_cannot_go_back_pauses_and_reports_why() {
+fn a_failed_update_that_cannot_roll_back_pauses_and_reports_why() {
     let published = |port| vec![builders::publish(Some(port), PublishMode::Ingress)];
     let spec = ServiceSpec {
         ports: published(8080),

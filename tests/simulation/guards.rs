@@ -23,7 +23,7 @@ fn beside(task: &Arc<Task>, how: impl FnOnce(&mut Task)) -> Change {
 }
 
 #[test]
-fn a_change_fits_only_the_version_that_it_was_made_from() {
+fn a_change_applies_only_to_its_base_version() {
     let mut bench = running(1, 1, plain);
     let (node, task) = (bench.node(1), bench.only());
     let from = |version| Change::PutNode(edited(&node, |it| it.version = version));
@@ -43,7 +43,7 @@ fn a_change_fits_only_the_version_that_it_was_made_from() {
 }
 
 #[test]
-fn a_network_keeps_what_it_is_and_shares_nothing_with_another() {
+fn a_network_keeps_its_identity_and_overlaps_no_other() {
     let mut bench = two();
     bench.small_network();
     let front = bench.state.network(NET).unwrap().clone();
@@ -71,7 +71,7 @@ fn a_network_keeps_what_it_is_and_shares_nothing_with_another() {
 }
 
 #[test]
-fn an_address_is_one_of_its_network_that_nobody_holds() {
+fn an_address_must_be_free_and_in_its_subnet() {
     let mut bench = running(1, 1, attached);
     let (task, gateway) = (bench.only(), bench.state.network(NET).unwrap().gateway);
     for address in [task.attachments[0].address, gateway, [172, 16, 0, 1].into()] {
@@ -83,7 +83,7 @@ fn an_address_is_one_of_its_network_that_nobody_holds() {
 }
 
 #[test]
-fn only_specs_of_the_past_outlive_their_network() {
+fn only_historical_specs_may_reference_a_removed_network() {
     let mut bench = running(1, 0, attached);
     bench.refuses(bench.no_network(), "in use by service");
     let next = |it: &mut Service| {
@@ -114,7 +114,7 @@ fn a_service_keeps_the_specs_of_its_tasks_and_stays_removed() {
 }
 
 #[test]
-fn only_ports_of_single_nodes_are_shared() {
+fn only_host_mode_ports_are_shared() {
     let mut bench = running(1, 0, published(PublishMode::Host));
     bench.refuses(
         other(0, published(PublishMode::Ingress)),
@@ -124,7 +124,7 @@ fn only_ports_of_single_nodes_are_shared() {
 }
 
 #[test]
-fn a_task_goes_neither_back_nor_on_from_its_end() {
+fn task_state_is_monotonic_and_terminal_states_are_final() {
     let mut bench = running(1, 1, plain);
     let task = bench.only();
     assert_eq!(bench.state.times(task.id).ended, None);
@@ -143,7 +143,7 @@ fn a_task_goes_neither_back_nor_on_from_its_end() {
 }
 
 #[test]
-fn an_update_that_stops_first_touches_no_slot_before_its_turn() {
+fn a_stop_first_update_touches_no_slot_before_its_turn() {
     let mut bench = running(1, 2, plain);
     bench.new_version();
     let waits = bench.wanted().remove(1);
@@ -161,7 +161,7 @@ fn an_update_that_stops_first_touches_no_slot_before_its_turn() {
 }
 
 #[test]
-fn a_task_that_is_held_starts_beside_one_that_is_to_run_where_tasks_start_first() {
+fn start_first_lets_a_held_task_start_beside_a_running_one() {
     let mut bench = running(1, 2, |it| it.update.order = UpdateOrder::StartFirst);
     bench.new_version();
     let waits = bench.wanted().pop().unwrap();
@@ -176,7 +176,7 @@ fn a_task_that_is_held_starts_beside_one_that_is_to_run_where_tasks_start_first(
 }
 
 #[test]
-fn failures_and_attempts_go_with_their_own_node_and_service_alone() {
+fn failures_and_attempts_are_removed_only_with_their_node_or_service() {
     let mut bench = running(2, 1, plain);
     bench.see(&bench.only(), TaskState::Failed);
     bench.other(0, plain);
@@ -191,7 +191,7 @@ fn failures_and_attempts_go_with_their_own_node_and_service_alone() {
 }
 
 #[test]
-fn only_so_many_attempts_are_remembered() {
+fn attempt_history_is_bounded() {
     let mut bench = running(1, 1, plain);
     let attempt = beside(&bench.only(), |it| {
         (it.desired, it.start_at) = (TaskState::Shutdown, Some(ClusterTime::ZERO))
@@ -213,7 +213,7 @@ fn only_so_many_attempts_are_remembered() {
 }
 
 #[test]
-fn a_service_is_found_by_what_it_has_now() {
+fn a_service_is_indexed_by_its_current_spec() {
     let mut bench = running(1, 0, plain);
     bench.revise(|it| it.name = "app".into());
     assert!(

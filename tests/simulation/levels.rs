@@ -93,7 +93,7 @@ fn put_secret(bench: &mut Bench) {
 }
 
 #[test]
-fn the_level_rises_when_the_last_manager_knows_it_and_stays() {
+fn the_level_rises_when_all_managers_support_it_and_never_falls() {
     let new = |number| manager(builders::up_node(number));
     let mut bench = of_before(vec![
         new(1),
@@ -131,7 +131,7 @@ fn the_level_rises_when_the_last_manager_knows_it_and_stays() {
 }
 
 #[test]
-fn a_level_that_all_managers_know_and_this_release_does_not_is_not_begun() {
+fn a_level_unknown_to_this_release_is_not_activated() {
     let mut later = manager(builders::up_node(1));
     later.description.level = KNOWN + 1;
     let mut bench = of_before(vec![later]);
@@ -140,7 +140,7 @@ fn a_level_that_all_managers_know_and_this_release_does_not_is_not_begun() {
 }
 
 #[test]
-fn a_task_with_a_secret_is_kept_off_a_release_that_knows_none() {
+fn a_task_with_a_secret_avoids_nodes_without_secret_support() {
     let mut bench = Bench::new(vec![of_old(1)]);
     put_secret(&mut bench);
     bench.create(1, with_secret());
@@ -168,7 +168,7 @@ fn a_task_with_a_secret_is_kept_off_a_release_that_knows_none() {
 }
 
 #[test]
-fn a_task_with_a_template_is_kept_off_a_release_that_would_not_fill_it() {
+fn a_task_with_a_template_avoids_nodes_without_template_support() {
     let mut before = builders::up_node(1);
     before.description.level = Feature::Templates.level() - 1;
     let mut bench = Bench::new(vec![before]);

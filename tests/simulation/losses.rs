@@ -44,7 +44,7 @@ fn mass_loss(workers: u8) -> Bench {
 }
 
 #[test]
-fn managers_do_not_hide_that_all_workers_fell_silent() {
+fn managers_do_not_mask_the_loss_of_all_workers() {
     assert_eq!(mass_loss(3).places()[4..], [5, 6]);
 }
 
@@ -86,7 +86,7 @@ fn half_of_the_workers_are_no_mass_node_loss() {
 }
 
 #[test]
-fn a_silent_node_that_is_drained_gives_up_even_what_has_no_other_place() {
+fn draining_an_unresponsive_node_evicts_even_unschedulable_tasks() {
     let mut bench = running(1, 1, plain);
     // One that waits for its delay.
     bench.see(&bench.only(), TaskState::Failed);
@@ -120,7 +120,7 @@ fn a_node_that_shrinks_keeps_what_still_fits() {
 }
 
 #[test]
-fn an_address_stays_taken_until_its_node_reports_or_is_given_up() {
+fn an_address_stays_allocated_until_its_node_reports_or_is_orphaned() {
     let mut bench = running(2, 1, attached);
     let address = bench.only().attachments[0].address;
     bench.session(1, SessionState::Silent);
@@ -227,7 +227,7 @@ fn five_failures_rank_a_node_last_for_five_minutes() {
 }
 
 #[test]
-fn tasks_that_are_there_count_for_their_zone() {
+fn existing_tasks_count_for_their_zone() {
     let mut bench = running(3, 1, |it| {
         it.task.spread = vec!["node.labels.zone".parse().unwrap()]
     });
@@ -238,7 +238,7 @@ fn tasks_that_are_there_count_for_their_zone() {
 }
 
 #[test]
-fn a_drain_answers_only_for_what_is_to_run_on_its_node() {
+fn drain_status_covers_only_desired_tasks_on_its_node() {
     let mut bench = running(1, 1, plain);
     bench.change(only_on("node.hostname==mars"));
     assert_eq!(
@@ -248,7 +248,7 @@ fn a_drain_answers_only_for_what_is_to_run_on_its_node() {
 }
 
 #[test]
-fn scaling_down_takes_what_waits_first_and_leaves_the_rest_spread() {
+fn scaling_down_removes_pending_tasks_first_and_keeps_the_spread() {
     let mut bench = running(4, 12, |it| it.task.max_per_node = Some(2));
     let placed = bench.tasks(|it| it.node.is_some());
     bench.scale(8);

@@ -105,7 +105,7 @@ fn a_global_task_stays_with_a_node_that_is_down_and_runs_on_when_it_returns() {
 }
 
 #[test]
-fn a_drained_node_has_no_global_task_and_a_paused_one_keeps_its() {
+fn a_global_task_leaves_a_drained_node_and_stays_on_a_paused_one() {
     let mut bench = two();
     bench.create_as(Mode::Global, builders::task_spec());
     bench.settle();
@@ -121,7 +121,7 @@ fn a_drained_node_has_no_global_task_and_a_paused_one_keeps_its() {
 }
 
 #[test]
-fn a_global_service_is_as_asked_for_though_a_paused_node_keeps_what_it_had() {
+fn a_global_service_converges_though_a_paused_node_keeps_its_old_task() {
     let mut bench = two();
     bench.create_as(Mode::Global, builders::task_spec());
     bench.settle();
@@ -159,7 +159,7 @@ fn a_global_task_without_capacity_waits_for_its_own_node() {
 }
 
 #[test]
-fn a_node_that_is_removed_takes_its_global_task_with_it() {
+fn removing_a_node_removes_its_global_task() {
     let mut bench = two();
     bench.create_as(Mode::Global, builders::task_spec());
     bench.settle();
@@ -198,7 +198,7 @@ fn a_job_limits_concurrency_and_stops_after_enough_successes() {
 }
 
 #[test]
-fn a_job_tries_again_what_failed_and_gives_up_when_the_policy_does() {
+fn a_job_retries_failed_tasks_as_its_restart_policy_allows() {
     let mut bench = two();
     let mode = Mode::ReplicatedJob {
         total: 2,
@@ -224,7 +224,7 @@ fn a_job_tries_again_what_failed_and_gives_up_when_the_policy_does() {
 }
 
 #[test]
-fn a_job_whose_spec_is_forced_begins_again() {
+fn a_forced_update_reruns_a_job() {
     for mode in [
         Mode::ReplicatedJob {
             total: 3,
@@ -281,7 +281,7 @@ fn a_task_of_a_job_that_is_lost_with_its_node_runs_elsewhere() {
 }
 
 #[test]
-fn attempts_wait_longer_after_failures_in_a_row_and_begin_again_after_a_steady_run() {
+fn restart_backoff_grows_and_resets_after_a_steady_run() {
     let mut bench = two();
     let mut task = builders::task_spec();
     task.restart.delay = Duration::from_secs(1);

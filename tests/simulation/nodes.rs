@@ -36,7 +36,7 @@ fn wanted_on(bench: &Bench, node: NodeId) -> Vec<Arc<Task>> {
 }
 
 #[test]
-fn a_drain_that_surges_ends_a_task_only_when_its_replacement_runs() {
+fn a_surge_drain_stops_a_task_only_when_its_replacement_runs() {
     let mut bench = two();
     bench.create(2, builders::task_spec());
     bench.settle();
@@ -73,7 +73,7 @@ fn a_surge_whose_replacement_fails_keeps_the_old_task_and_tries_again() {
 }
 
 #[test]
-fn a_surge_whose_replacement_cannot_begin_waits_before_the_next_attempt() {
+fn a_surge_whose_replacement_cannot_start_backs_off() {
     // The policy says when there is one after a task that ran, and the old one does.
     for (condition, attempts) in [
         (RestartCondition::Any, None),
@@ -99,7 +99,7 @@ fn a_surge_whose_replacement_cannot_begin_waits_before_the_next_attempt() {
 }
 
 #[test]
-fn nodes_give_up_their_tasks_in_one_order_whichever_pass_looks() {
+fn eviction_order_is_the_same_in_every_pass() {
     let mut bench = many(3);
     let patient = ServiceSpec {
         lost_after: Some(Duration::from_secs(10)),
@@ -120,7 +120,7 @@ fn nodes_give_up_their_tasks_in_one_order_whichever_pass_looks() {
 }
 
 #[test]
-fn a_surge_is_seen_in_a_service_that_changed_at_the_same_time() {
+fn a_surge_works_during_a_concurrent_service_change() {
     let mut bench = two();
     bench.create(1, builders::task_spec());
     bench.settle();
@@ -163,7 +163,7 @@ fn a_surge_stops_non_running_and_node_bound_tasks_at_once() {
 }
 
 #[test]
-fn a_node_that_surges_and_is_lost_is_lost() {
+fn a_node_lost_during_a_surge_is_treated_as_lost() {
     let mut bench = two();
     bench.create(1, builders::task_spec());
     bench.settle();
@@ -223,7 +223,7 @@ fn lost_after_keeps_tasks_on_a_silent_node_for_longer() {
 }
 
 #[test]
-fn when_most_nodes_fall_silent_at_once_they_are_replaced_one_at_a_time() {
+fn mass_node_loss_is_rescheduled_one_node_at_a_time() {
     let mut bench = many(5);
     bench.create(5, builders::task_spec());
     bench.settle();
@@ -259,7 +259,7 @@ fn when_most_nodes_fall_silent_at_once_they_are_replaced_one_at_a_time() {
 }
 
 #[test]
-fn drained_nodes_do_not_hide_that_most_of_the_others_fell_silent() {
+fn drained_nodes_do_not_mask_mass_node_loss() {
     let mut bench = many(7);
     for manager in 1..=3 {
         bench.set(manager, Availability::Drain);
@@ -293,7 +293,7 @@ fn may_stop(bench: &Bench, task: &Task) -> bool {
 }
 
 #[test]
-fn a_task_that_came_back_runs_on_until_its_replacement_runs() {
+fn a_returned_task_runs_until_its_replacement_runs() {
     let mut bench = two();
     bench.create(1, builders::task_spec());
     bench.settle();
@@ -364,7 +364,7 @@ fn a_returned_task_serves_until_replaced_and_may_overlap_without_volumes() {
 }
 
 #[test]
-fn nothing_is_lost_while_no_other_node_could_take_it() {
+fn a_task_is_not_marked_lost_while_no_other_node_fits() {
     let mut bench = many(3);
     bench.set(1, Availability::Drain);
     bench.create(2, builders::task_spec());
@@ -392,7 +392,7 @@ fn nothing_is_lost_while_no_other_node_could_take_it() {
 }
 
 #[test]
-fn a_task_that_came_back_and_holds_what_its_replacement_needs_ends_first() {
+fn a_returned_task_that_blocks_its_replacement_stops_first() {
     let mut bench = two();
     bench.create(1, with_volume());
     bench.settle();
@@ -416,7 +416,7 @@ fn a_task_that_came_back_and_holds_what_its_replacement_needs_ends_first() {
 }
 
 #[test]
-fn a_place_that_one_task_cannot_have_yet_is_still_there_for_the_others() {
+fn capacity_that_one_task_cannot_use_yet_stays_available_to_others() {
     let mut bench = two();
     let mut task = with_volume();
     task.spread = vec![Key::Label("zone".into())];
@@ -444,7 +444,7 @@ fn nodes_that_fall_silent_one_by_one_are_no_mass_node_loss() {
 }
 
 #[test]
-fn a_drain_moves_what_is_attached_and_reserved_too() {
+fn a_drain_moves_tasks_with_networks_and_reservations() {
     let mut bench = two();
     let task = TaskSpec {
         max_per_node: Some(1),

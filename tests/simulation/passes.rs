@@ -65,7 +65,7 @@ fn steady_tasks_are_in_no_per_pass_index() {
 }
 
 #[test]
-fn an_update_is_written_in_facts_that_fit_beside_a_report() {
+fn update_changes_apply_beside_a_concurrent_report() {
     let mut bench = running(1, 1, attached);
     let mut first = bench.clone();
     bench.revise(|it| it.task.force += 1);
@@ -88,7 +88,7 @@ fn a_plan_carries_its_time() {
 }
 
 #[test]
-fn a_pass_is_cut_after_so_many_objects_and_finishes_those() {
+fn a_pass_stops_at_the_object_limit_and_finishes_those_objects() {
     let mut bench = running(1, 0, plain);
     bench.scale(5000);
     let pass = bench.pass();
@@ -131,7 +131,7 @@ fn long_reasons_and_large_services_take_several_entries() {
 }
 
 #[test]
-fn specs_that_no_task_names_go_with_their_addresses() {
+fn unreferenced_specs_are_removed_with_their_addresses() {
     let mut bench = running(1, 0, attached);
     bench.change(|it| it.task.networks.clear());
     assert!(bench.service().templates.keys().eq([&2]) && bench.service().vips.is_empty());
@@ -139,7 +139,7 @@ fn specs_that_no_task_names_go_with_their_addresses() {
 }
 
 #[test]
-fn a_release_manages_only_clusters_that_it_knows_all_of() {
+fn a_release_manages_only_clusters_at_a_supported_level() {
     let cluster = Cluster {
         feature_level: 3,
         ..builders::cluster()

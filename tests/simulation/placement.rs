@@ -75,7 +75,7 @@ fn preferences_nest() {
 }
 
 #[test]
-fn a_preference_counts_what_runs_already_and_continues_where_a_part_is_full() {
+fn a_preference_counts_running_tasks_and_skips_full_groups() {
     let mut bench = in_zones(&[("a", ""), ("b", "")]);
     let task = TaskSpec {
         spread: vec![label("zone")],
@@ -93,7 +93,7 @@ fn a_preference_counts_what_runs_already_and_continues_where_a_part_is_full() {
 }
 
 #[test]
-fn tasks_that_start_first_are_spread_as_if_the_old_ones_had_gone() {
+fn start_first_tasks_are_spread_ignoring_the_old_ones() {
     let update = UpdateConfig {
         order: UpdateOrder::StartFirst,
         delay: Duration::from_secs(10),
@@ -113,7 +113,7 @@ fn tasks_that_start_first_are_spread_as_if_the_old_ones_had_gone() {
 }
 
 #[test]
-fn a_node_has_no_more_tasks_of_a_service_than_it_may() {
+fn max_replicas_per_node_is_enforced() {
     let mut bench = two();
     let task = TaskSpec {
         max_per_node: Some(2),
@@ -130,7 +130,7 @@ fn a_node_has_no_more_tasks_of_a_service_than_it_may() {
 }
 
 #[test]
-fn other_things_are_reserved_as_memory_is() {
+fn generic_resources_are_reserved_like_memory() {
     let mut bench = Bench::new(vec![with_gpus(1, 3), with_gpus(2, 1), builders::up_node(3)]);
     let task = TaskSpec {
         generic: BTreeMap::from([("gpu".to_owned(), 2)]),
@@ -153,7 +153,7 @@ fn other_things_are_reserved_as_memory_is() {
 }
 
 #[test]
-fn an_image_runs_only_where_its_platform_is() {
+fn an_image_runs_only_on_its_platform() {
     let mut arm = builders::up_node(2);
     arm.description.arch = "aarch64".into();
     let mut bench = Bench::new(vec![builders::up_node(1), arm]);
@@ -211,7 +211,7 @@ fn a_task_leaves_a_node_that_no_longer_meets_its_constraint() {
 }
 
 #[test]
-fn the_youngest_tasks_leave_a_node_that_has_less_than_they_reserve() {
+fn the_newest_tasks_leave_an_overcommitted_node() {
     let mut bench = two();
     bench.set(2, Availability::Pause);
     bench.create(2, reserving(400 * MIB));
@@ -228,7 +228,7 @@ fn the_youngest_tasks_leave_a_node_that_has_less_than_they_reserve() {
 }
 
 #[test]
-fn a_pending_task_is_placed_in_the_plan_after_whatever_frees_its_place() {
+fn a_pending_task_is_placed_in_the_plan_after_capacity_is_freed() {
     type Free = fn(&mut Bench);
     let frees: [(&str, TaskSpec, Free); 4] = [
         (
@@ -380,7 +380,7 @@ impl Bench {
 }
 
 #[test]
-fn a_task_that_does_not_wait_for_a_node_says_what_it_waits_for() {
+fn a_task_not_waiting_for_a_node_reports_its_reason() {
     let mut bench = two();
     bench.create(1, builders::task_spec());
     bench.settle();

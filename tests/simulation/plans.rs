@@ -85,7 +85,7 @@ fn a_pending_task_names_every_filter_with_its_nodes() {
 }
 
 #[test]
-fn tasks_of_a_silent_node_are_replaced_at_once_and_given_up_on_its_return() {
+fn tasks_of_a_down_node_are_replaced_at_once_and_stopped_on_its_return() {
     let mut bench = two();
     bench.create(2, builders::task_spec());
     bench.settle();
@@ -114,7 +114,7 @@ fn tasks_of_a_silent_node_are_replaced_at_once_and_given_up_on_its_return() {
 }
 
 #[test]
-fn a_drained_node_gives_its_tasks_away() {
+fn tasks_of_a_drained_node_are_rescheduled() {
     let mut bench = two();
     bench.create(2, builders::task_spec());
     bench.settle();
@@ -132,7 +132,7 @@ fn a_drained_node_gives_its_tasks_away() {
 }
 
 #[test]
-fn a_task_that_ended_by_itself_is_tried_again_after_its_delay() {
+fn an_exited_task_is_restarted_after_its_delay() {
     let mut bench = two();
     bench.create(1, builders::task_spec());
     bench.settle();
@@ -153,7 +153,7 @@ fn a_task_that_ended_by_itself_is_tried_again_after_its_delay() {
 }
 
 #[test]
-fn an_attempt_that_fails_before_its_time_is_followed_no_sooner() {
+fn an_early_failure_does_not_shorten_the_restart_delay() {
     let mut bench = two();
     bench.create(1, builders::task_spec());
     bench.settle();
@@ -175,7 +175,7 @@ fn an_attempt_that_fails_before_its_time_is_followed_no_sooner() {
 }
 
 #[test]
-fn a_policy_ends_the_attempts() {
+fn the_restart_policy_limits_attempts() {
     for (condition, attempts, ended, made) in [
         (RestartCondition::None, None, TaskState::Failed, 1),
         (RestartCondition::OnFailure, None, TaskState::Complete, 1),
@@ -205,7 +205,7 @@ fn a_policy_ends_the_attempts() {
 }
 
 #[test]
-fn scaling_down_takes_the_highest_slots_and_leaves_nothing_of_them() {
+fn scaling_down_removes_the_highest_slots_completely() {
     let mut bench = two();
     bench.create(3, builders::task_spec());
     bench.settle();
@@ -245,7 +245,7 @@ fn a_backend_drains_before_it_is_stopped() {
 }
 
 #[test]
-fn a_backend_waits_ten_seconds_for_a_laggard_at_most() {
+fn a_backend_waits_at_most_ten_seconds_for_a_slow_node() {
     let mut bench = two();
     bench.network();
     bench.create(2, attached());
@@ -288,7 +288,7 @@ fn an_address_is_free_only_when_its_removal_is_acknowledged() {
 }
 
 #[test]
-fn failed_tasks_are_kept_up_to_the_history() {
+fn failed_tasks_are_kept_up_to_the_history_limit() {
     let mut bench = two();
     let mut task = builders::task_spec();
     task.restart.delay = Duration::ZERO;
@@ -306,7 +306,7 @@ fn failed_tasks_are_kept_up_to_the_history() {
 }
 
 #[test]
-fn a_node_where_the_service_failed_five_times_is_taken_last() {
+fn a_node_where_the_service_failed_five_times_is_chosen_last() {
     let mut bench = Bench::new(vec![builders::up_node(1)]);
     let mut task = builders::task_spec();
     task.restart.delay = Duration::ZERO;
@@ -351,7 +351,7 @@ fn an_ingress_port_is_chosen_and_reaches_every_node() {
 }
 
 #[test]
-fn a_full_network_leaves_no_marks() {
+fn a_full_network_leaves_no_dirty_marks() {
     let mut bench = two();
     bench.small_network();
     bench.create(4, attached());
@@ -378,7 +378,7 @@ fn a_full_network_leaves_no_marks() {
 }
 
 #[test]
-fn the_pool_skips_what_nodes_route() {
+fn the_pool_skips_subnets_that_nodes_route() {
     let mut node = builders::up_node(1);
     node.description.routes = vec!["10.0.0.0/16".parse().unwrap(), "0.0.0.0/0".parse().unwrap()];
     let mut bench = Bench::new(vec![node]);
@@ -406,7 +406,7 @@ fn two_halves_of_a_default_route_use_no_range() {
 }
 
 #[test]
-fn published_ports_take_no_node_its_way_to_the_others() {
+fn ingress_does_not_shadow_routes_between_nodes() {
     let range = |address: &str, routes: &str| {
         let mut node = builders::up_node(1);
         node.address = address.parse().unwrap();
@@ -457,7 +457,7 @@ fn a_large_service_is_planned_in_several_entries() {
 }
 
 #[test]
-fn a_pass_that_just_reaches_its_limit_is_the_same_pass_everywhere() {
+fn a_pass_exactly_at_its_limit_is_deterministic() {
     let mut bench = two();
     bench.create(3, builders::task_spec());
     bench.settle();

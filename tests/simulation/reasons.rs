@@ -102,7 +102,7 @@ fn a_port_conflict_names_the_holder_and_ends_when_it_is_freed() {
 }
 
 #[test]
-fn a_sticky_volume_is_waited_for_where_it_is() {
+fn a_task_waits_for_the_node_of_its_sticky_volume() {
     let volume = VolumeUse {
         name: Some("files".into()),
         sticky: true,
@@ -159,7 +159,7 @@ fn a_global_task_considers_only_its_own_node() {
 }
 
 #[test]
-fn a_task_that_has_ended_says_what_comes_next() {
+fn a_finished_task_reports_what_happens_next() {
     let job = Mode::ReplicatedJob {
         total: 1,
         max_concurrent: 1,
@@ -199,7 +199,7 @@ fn a_task_that_has_ended_says_what_comes_next() {
 }
 
 #[test]
-fn a_task_with_a_node_says_what_it_waits_for() {
+fn an_assigned_task_reports_what_it_waits_for() {
     let mut bench = running(1, 1, plain);
     bench.new_version();
     let next = bench.only();
@@ -218,7 +218,7 @@ fn a_task_with_a_node_says_what_it_waits_for() {
 }
 
 #[test]
-fn a_task_that_is_to_end_waits_for_no_node() {
+fn a_stopping_task_waits_for_no_node() {
     let mut bench = running(0, 1, plain);
     let task = bench.only();
     bench.put(Change::SetDesired {

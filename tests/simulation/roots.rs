@@ -68,7 +68,7 @@ fn is_over(bench: &Bench) -> bool {
 }
 
 #[test]
-fn a_rotation_is_over_when_the_last_node_has_what_the_next_root_signed() {
+fn a_rotation_completes_when_every_node_has_a_new_certificate() {
     let down = Node {
         status: skep_proto::node::NodeStatus {
             state: NodeState::Down,

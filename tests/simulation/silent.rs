@@ -46,7 +46,7 @@ fn state_by(bench: &Bench, number: u128, task: TaskId) -> Option<EndpointState> 
 }
 
 #[test]
-fn clients_of_a_silent_node_stay_connected_until_its_task_is_replaced() {
+fn clients_of_an_unresponsive_node_stay_connected_until_its_task_is_replaced() {
     let mut bench = running(Mode::Replicated { replicas: 2 });
     let (lost, before) = (task_of(&bench, 1), bench.state.revision(NET));
     bench.session(1, SessionState::Silent);
@@ -79,7 +79,7 @@ fn a_node_keeps_routing_to_its_own_tasks_while_it_is_not_up() {
 }
 
 #[test]
-fn a_change_of_a_silent_nodes_task_gives_its_network_a_revision_to_acknowledge() {
+fn a_task_change_on_an_unresponsive_node_bumps_its_network_revision() {
     let mut bench = running(Mode::Replicated { replicas: 2 });
     bench.session(1, SessionState::Silent);
     bench.settle();
@@ -103,7 +103,7 @@ fn backends_of_a_silent_node_are_removed_from_all_others() {
 }
 
 #[test]
-fn a_node_that_was_away_for_long_is_waited_for_like_any_other() {
+fn a_long_absent_node_is_awaited_like_any_other() {
     let mut bench = running(Mode::Replicated { replicas: 2 });
     let lost = task_of(&bench, 1);
     bench.session(1, SessionState::Silent);

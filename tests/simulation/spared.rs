@@ -203,7 +203,7 @@ fn a_started_task_without_restarts_is_never_started_again() {
 }
 
 #[test]
-fn a_task_without_restarts_finishes_through_a_short_cut_and_is_replaced_if_it_never_began() {
+fn a_task_without_restarts_survives_a_short_partition_and_is_replaced_if_it_never_started() {
     let once = |it: &mut ServiceSpec| it.task.restart.condition = RestartCondition::None;
     let mut bench = running(2, 1, once);
     bench.session(1, SessionState::Silent);
@@ -223,7 +223,7 @@ fn a_task_without_restarts_finishes_through_a_short_cut_and_is_replaced_if_it_ne
 }
 
 #[test]
-fn a_place_that_another_service_is_giving_up_is_waited_for() {
+fn a_task_waits_for_capacity_that_another_service_is_releasing() {
     let port = published(PublishMode::Host);
     let mut bench = running(1, 0, &port);
     let bound = bench.service().ports.clone();

@@ -68,7 +68,7 @@ fn resume(bench: &mut Bench) {
 }
 
 #[test]
-fn slots_in_which_nothing_is_lost_do_not_wait_for_their_turn() {
+fn slots_with_nothing_to_lose_are_updated_out_of_turn() {
     let at_once = |bench: &Bench| {
         let mut bench = bench.clone();
         bench.new_version();
@@ -89,7 +89,7 @@ fn slots_in_which_nothing_is_lost_do_not_wait_for_their_turn() {
 }
 
 #[test]
-fn a_place_that_is_given_up_goes_to_the_same_slot() {
+fn released_capacity_goes_to_the_same_slot() {
     let mut bench = running(3, 3, |it| {
         first(it);
         it.task.max_per_node = Some(1);
@@ -103,7 +103,7 @@ fn a_place_that_is_given_up_goes_to_the_same_slot() {
 }
 
 #[test]
-fn a_task_that_starts_first_goes_where_the_old_one_leaves_and_takes_its_time() {
+fn a_start_first_task_is_placed_on_the_old_node_and_may_start_slowly() {
     let mut bench = running(3, 3, first);
     bench.new_version();
     for number in 1..=3 {
@@ -127,7 +127,7 @@ fn a_task_that_never_ran_stops_before_the_next_one_starts() {
 }
 
 #[test]
-fn an_update_continues_when_the_task_that_it_waits_for_goes_with_its_node() {
+fn an_update_continues_when_the_awaited_task_is_lost_with_its_node() {
     let mut bench = running(3, 3, plain);
     let home = bench.wanted()[0].node.unwrap();
     bench.new_version();
@@ -145,7 +145,7 @@ fn a_slot_that_is_scaled_away_is_not_waited_for() {
 }
 
 #[test]
-fn an_update_waits_where_no_node_takes_tasks_and_for_its_last_delay() {
+fn an_update_waits_for_an_available_node_and_for_its_last_delay() {
     let mut bench = running(1, 0, |it| (it.mode, it.update.delay) = (Mode::Global, HOUR));
     bench.set(1, Availability::Pause);
     bench.new_version();
@@ -157,7 +157,7 @@ fn an_update_waits_where_no_node_takes_tasks_and_for_its_last_delay() {
 }
 
 #[test]
-fn a_task_fails_an_update_by_its_own_end() {
+fn a_task_that_exits_fails_the_update() {
     for (state, error, code, expected) in [
         (TaskState::Rejected, "no image", None, "rejected: no image"),
         (TaskState::Complete, "", Some(0), "ended with exit code 0"),
@@ -193,7 +193,7 @@ fn a_task_fails_an_update_by_its_own_end() {
 }
 
 #[test]
-fn a_task_that_runs_has_no_deadline_and_is_watched_for_the_monitor_time_or_the_delay() {
+fn a_running_task_has_no_deadline_and_is_monitored_for_the_monitor_time_or_the_delay() {
     for (delay, now, pauses) in [
         (Duration::ZERO, 4999, true),
         (Duration::ZERO, 5000, false),
@@ -214,7 +214,7 @@ fn a_task_that_runs_has_no_deadline_and_is_watched_for_the_monitor_time_or_the_d
 }
 
 #[test]
-fn the_delay_after_a_failure_counts_from_it() {
+fn the_delay_starts_at_the_failure() {
     let (mut bench, _) = start_update(|it| {
         (it.update.delay, it.update.failure_action) = (HOUR, FailureAction::Continue)
     });
@@ -227,7 +227,7 @@ fn the_delay_after_a_failure_counts_from_it() {
 }
 
 #[test]
-fn beside_an_old_task_a_failed_one_is_not_tried_again_until_the_update_continues() {
+fn a_failed_task_beside_an_old_one_is_not_retried_until_the_update_resumes() {
     let mut bench = running(1, 1, first);
     bench.new_version();
     bench.fail_new();
@@ -258,7 +258,7 @@ fn a_resumed_update_has_its_whole_deadline_again_and_still_stops_first() {
 }
 
 #[test]
-fn a_resumed_update_tries_again_what_no_policy_would() {
+fn a_resumed_update_retries_regardless_of_the_restart_policy() {
     let (mut bench, _) = start_update(|it| it.task.restart.condition = RestartCondition::None);
     bench.fail_new();
     resume(&mut bench);
@@ -267,7 +267,7 @@ fn a_resumed_update_tries_again_what_no_policy_would() {
 }
 
 #[test]
-fn a_drain_in_an_update_holds_nothing_back() {
+fn a_drain_does_not_block_an_update() {
     let (mut bench, new) = start_update(|it| it.update.delay = HOUR);
     bench.run();
     bench.join(builders::up_node(3));
@@ -302,7 +302,7 @@ fn a_rollback_has_its_own_settings_which_can_be_changed() {
 }
 
 #[test]
-fn a_failed_update_takes_back_its_own_replicas_at_once_and_only_once() {
+fn a_failed_update_rolls_back_its_own_replicas_at_once_and_only_once() {
     let mut bench = running(1, 1, |it| {
         (it.update.failure_action, it.rollback.failure_action) =
             (FailureAction::Rollback, FailureAction::Rollback);
@@ -328,7 +328,7 @@ fn a_failed_update_takes_back_its_own_replicas_at_once_and_only_once() {
 }
 
 #[test]
-fn the_revision_before_is_one_that_differs() {
+fn the_previous_revision_is_the_last_one_that_differs() {
     let mut bench = running(1, 0, plain);
     bench.new_version();
     bench.change(plain);
@@ -350,7 +350,7 @@ fn a_drain_that_is_cancelled_in_a_pause_leaves_one_task_of_the_old_version() {
 }
 
 #[test]
-fn a_job_with_a_new_spec_has_done_nothing_yet() {
+fn a_new_spec_resets_job_progress() {
     let mut bench = running(1, 0, |it| it.mode = Mode::GlobalJob);
     bench.see(&bench.only(), TaskState::Complete);
     bench.revise(|it| it.task.force += 1);

@@ -41,7 +41,7 @@ fn with_port(name: &str, id: ServiceId, task: TaskSpec) -> Change {
 }
 
 #[test]
-fn the_time_of_the_next_attempt_comes() {
+fn a_restart_delay_expires() {
     let mut bench = two();
     let mut task = builders::task_spec();
     task.restart.delay = Duration::from_secs(5);
@@ -63,7 +63,7 @@ fn the_time_of_the_next_attempt_comes() {
 }
 
 #[test]
-fn a_node_comes_back_to_a_task_that_found_none() {
+fn a_node_returns_while_a_task_is_pending() {
     let mut bench = Bench::new(vec![builders::up_node(1)]);
     bench.session(1, SessionState::Silent);
     bench.settle();
@@ -77,7 +77,7 @@ fn a_node_comes_back_to_a_task_that_found_none() {
 }
 
 #[test]
-fn a_node_comes_back_with_a_task_that_was_replaced() {
+fn a_node_returns_with_a_replaced_task() {
     let mut bench = two();
     bench.create(1, builders::task_spec());
     bench.settle();
@@ -97,7 +97,7 @@ fn a_node_comes_back_with_a_task_that_was_replaced() {
 }
 
 #[test]
-fn a_node_is_down_for_so_long_that_its_tasks_are_given_up() {
+fn a_node_is_down_until_its_tasks_are_orphaned() {
     let mut bench = two();
     bench.create(1, builders::task_spec());
     bench.settle();
@@ -141,7 +141,7 @@ fn a_node_has_more_of_a_generic_resource() {
 }
 
 #[test]
-fn an_update_was_watched_for_long_enough() {
+fn the_monitor_period_of_an_update_expires() {
     let mut bench = two();
     bench.create(1, builders::task_spec());
     bench.settle();

@@ -140,7 +140,7 @@ pub(super) fn start_first() -> UpdateConfig {
 }
 
 #[test]
-fn replicas_are_replaced_one_by_one_and_watched() {
+fn replicas_are_replaced_one_by_one_and_monitored() {
     let mut bench = Bench::serving(3, 3, config());
     bench.new_version();
     let mut least = 3;
@@ -165,7 +165,7 @@ fn replicas_are_replaced_one_by_one_and_watched() {
 }
 
 #[test]
-fn a_new_task_is_made_ready_while_the_old_one_ends() {
+fn a_new_task_is_prepared_while_the_old_one_stops() {
     let mut bench = Bench::serving(2, 2, config());
     bench.new_version();
     let new = bench.tasks(|task| task.template == 2);
@@ -235,7 +235,7 @@ fn start_first_stops_the_old_one_once_the_new_one_runs() {
 }
 
 #[test]
-fn start_first_with_a_host_port_takes_the_place_of_the_old_one() {
+fn start_first_with_a_host_port_replaces_the_old_task_in_place() {
     let spec = ServiceSpec {
         ports: vec![builders::publish(Some(8080), PublishMode::Host)],
         update: start_first(),
@@ -258,7 +258,7 @@ fn an_unschedulable_start_first_update_leaves_the_service_as_it_was() {
 }
 
 #[test]
-fn a_new_task_that_ends_pauses_the_update_and_the_others_stay() {
+fn a_new_task_that_exits_pauses_the_update_and_the_others_stay() {
     let mut bench = Bench::serving(3, 3, config());
     bench.new_version();
     let old = bench.tasks(|task| task.desired == TaskState::Shutdown);
@@ -278,7 +278,7 @@ fn a_new_task_that_ends_pauses_the_update_and_the_others_stay() {
 }
 
 #[test]
-fn a_failed_update_goes_back_and_keeps_what_was_scaled_meanwhile() {
+fn a_failed_update_rolls_back_and_keeps_concurrent_scaling() {
     let update = UpdateConfig {
         failure_action: FailureAction::Rollback,
         ..config()
@@ -370,7 +370,7 @@ fn a_task_lost_with_its_node_is_no_failure_and_keeps_its_version() {
 }
 
 #[test]
-fn a_change_in_the_middle_continues_from_where_it_is() {
+fn a_change_during_an_update_continues_from_the_current_state() {
     let mut bench = Bench::serving(3, 3, config());
     bench.new_version();
     bench.new_version();
@@ -422,7 +422,7 @@ fn a_paused_update_replaces_nothing_more() {
 }
 
 #[test]
-fn only_so_many_revisions_are_kept_and_any_of_them_can_be_had_again() {
+fn revision_history_is_bounded_and_any_revision_can_be_restored() {
     let mut bench = Bench::serving(2, 1, config());
     for _ in 0..30 {
         bench.new_version();

@@ -44,7 +44,7 @@ fn make_manager(node: &mut Node) {
 }
 
 #[test]
-fn a_node_concerns_others_as_a_manager_or_by_its_tasks() {
+fn a_node_change_affects_others_only_as_a_manager_or_through_its_tasks() {
     let bench = running(2, 1, attached);
     let renamed = |node: &mut Node| node.description.hostname = "new".into();
     check(&bench, &|it| it.label(1, "a", "b"), "1");
@@ -100,7 +100,7 @@ fn a_service_affects_the_nodes_of_its_tasks_through_their_assignments() {
 }
 
 #[test]
-fn a_task_concerns_its_network_when_it_shows_otherwise() {
+fn a_task_change_affects_its_network_only_if_the_view_changes() {
     let mut bench = running(2, 0, attached);
     bench.scale(1);
     bench.settle();
@@ -131,7 +131,7 @@ fn a_lost_task_leaves_its_network_when_its_replacement_runs_on_another() {
 }
 
 #[test]
-fn a_task_that_is_forgotten_concerns_all_only_while_its_slot_has_another() {
+fn a_deleted_task_affects_all_only_while_its_slot_has_another() {
     let mut bench = running(2, 1, plain);
     let task = bench.only();
     let forget = |it: &mut Bench| {
@@ -169,7 +169,7 @@ fn ingress_is_on_all_nodes_from_the_first_port_to_the_last_address() {
 }
 
 #[test]
-fn a_service_is_found_on_a_network_while_it_is_to_be_there_or_has_a_task_there() {
+fn a_service_is_on_a_network_while_its_spec_or_a_task_uses_it() {
     let mut bench = running(1, 1, attached);
     bench.other(0, |it| {
         attached(it);
@@ -182,7 +182,7 @@ fn a_service_is_found_on_a_network_while_it_is_to_be_there_or_has_a_task_there()
 }
 
 #[test]
-fn a_node_keeps_a_task_until_it_has_ended_and_is_to_be_removed() {
+fn a_task_stays_assigned_until_it_has_finished_and_is_marked_for_removal() {
     let bench = running(1, 1, plain);
     let task = bench.only();
     for (state, desired, kept) in [
@@ -210,7 +210,7 @@ fn a_node_keeps_a_task_until_it_has_ended_and_is_to_be_removed() {
 }
 
 #[test]
-fn a_task_of_an_earlier_spec_is_filled_with_the_labels_of_then() {
+fn a_task_of_an_earlier_spec_expands_the_labels_of_that_spec() {
     let version = |number: &str, spec: &mut ServiceSpec| {
         spec.labels = [("version".into(), number.into())].into();
         spec.task.container.env = vec![format!("V{number}={{{{.Service.Name}}}}")];

@@ -38,7 +38,7 @@ fn next(bench: &Bench) -> Arc<Task> {
 }
 
 #[test]
-fn a_drained_task_that_writes_has_ended_before_the_next_one_starts() {
+fn a_drained_writer_stops_before_its_replacement_starts() {
     for availability in [Availability::Drain, Availability::Surge] {
         let (mut bench, old, home) = writer(Some("rows"));
         bench.set(home, availability);

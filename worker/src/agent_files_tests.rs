@@ -68,7 +68,7 @@ impl Node {
 }
 
 #[tokio::test]
-async fn a_task_that_is_only_to_be_ready_waits() {
+async fn a_task_with_desired_state_ready_waits() {
     let node = Node::new().await;
     node.assign(1, vec![task(TaskState::Ready)]).await;
     node.reported(TASK, TaskState::Ready).await;
@@ -121,7 +121,7 @@ async fn a_task_that_cannot_be_given_its_secret_leaves_no_process() {
 }
 
 #[tokio::test]
-async fn a_rotated_secret_is_replaced_and_then_comes_its_signal() {
+async fn a_rotated_secret_is_replaced_before_the_signal() {
     let node = Node::new().await;
     node.send_content(1, "one").await;
     node.assign(1, vec![given(1, None)]).await;
@@ -140,7 +140,7 @@ async fn a_rotated_secret_is_replaced_and_then_comes_its_signal() {
 }
 
 #[tokio::test]
-async fn the_end_of_a_program_is_seen_though_a_rotated_secret_cannot_be_shown() {
+async fn an_exit_is_detected_though_a_rotated_secret_cannot_be_mounted() {
     let node = Node::new().await;
     node.send_content(1, "one").await;
     node.assign(1, vec![given(1, None)]).await;
@@ -154,7 +154,7 @@ async fn the_end_of_a_program_is_seen_though_a_rotated_secret_cannot_be_shown() 
 }
 
 #[tokio::test]
-async fn a_later_daemon_knows_what_is_shown_and_the_disk_holds_no_content() {
+async fn a_restarted_daemon_knows_the_mounted_revisions_and_stores_no_content() {
     let mut node = Node::new().await;
     node.send_content(1, "open-sesame").await;
     node.assign(1, vec![given(1, Some((1, 1)))]).await;

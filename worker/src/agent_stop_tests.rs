@@ -195,7 +195,7 @@ fn accepting() -> View {
 }
 
 #[tokio::test]
-async fn a_node_without_tasks_that_leaves_accepts_nothing_for_its_cluster_any_more() {
+async fn an_idle_node_that_leaves_stops_accepting_cluster_traffic() {
     let node = Node::new().await;
     let accepting = Assignment {
         view: Arc::new(accepting()),

@@ -184,7 +184,7 @@ async fn a_task_advances_to_running_and_is_removed() {
 }
 
 #[tokio::test]
-async fn an_end_is_reported_with_its_code() {
+async fn an_exit_is_reported_with_its_code() {
     for (code, state) in [(0, TaskState::Complete), (3, TaskState::Failed)] {
         let node = Node::new().await;
         node.assign(1, vec![task(TaskState::Running)]).await;
@@ -205,7 +205,7 @@ async fn a_missing_image_rejects_with_its_reason() {
 }
 
 #[tokio::test]
-async fn a_fetch_is_given_up_when_the_task_is_to_end() {
+async fn a_fetch_is_cancelled_when_the_task_is_stopped() {
     let node = Node::new().await;
     node.exec.no_image.store(true, Ordering::SeqCst);
     node.assign(1, vec![task(TaskState::Running)]).await;
@@ -267,7 +267,7 @@ async fn a_restart_adopts_running_containers() {
 }
 
 #[tokio::test]
-async fn an_end_that_nobody_saw_is_reported_after_the_restart() {
+async fn an_exit_while_the_daemon_is_down_is_reported_after_the_restart() {
     let mut node = Node::new().await;
     node.assign(1, vec![task(TaskState::Running)]).await;
     node.reported(TASK, TaskState::Running).await;

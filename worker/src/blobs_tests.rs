@@ -121,7 +121,7 @@ fn holder(addr: Option<SocketAddr>, state: v1::HolderState) -> v1::Holder {
 }
 
 #[tokio::test]
-async fn the_node_that_the_leader_names_gives_it() {
+async fn a_blob_is_fetched_from_the_holder_that_the_leader_names() {
     let (one, two) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let from = Store::open(one.path()).unwrap();
     let taker = Store::open(two.path()).unwrap();
@@ -133,7 +133,7 @@ async fn the_node_that_the_leader_names_gives_it() {
 }
 
 #[tokio::test]
-async fn one_connection_gives_one_part_after_the_other() {
+async fn one_connection_serves_consecutive_blobs() {
     let (one, two) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let from = Store::open(one.path()).unwrap();
     let taker = Store::open(two.path()).unwrap();
@@ -152,7 +152,7 @@ async fn one_connection_gives_one_part_after_the_other() {
 }
 
 #[tokio::test]
-async fn the_only_holder_that_is_down_is_named() {
+async fn the_only_holder_is_reported_when_it_is_down() {
     let directory = tempfile::tempdir().unwrap();
     let store = Store::open(directory.path()).unwrap();
     let peers = led_by(vec![holder(None, v1::HolderState::Down)]).await;
@@ -178,7 +178,7 @@ async fn a_caller_without_a_certificate_gets_nothing() {
 }
 
 #[tokio::test]
-async fn a_removed_node_gets_nothing_whatever_its_certificate_says() {
+async fn a_removed_node_is_refused_despite_a_valid_certificate() {
     let (_leaves, leader) = watch::channel(Some(leader(Vec::new()).await));
     let members = Members::new(plain_dial(), leader);
     let from = |node| {
@@ -195,7 +195,7 @@ async fn a_removed_node_gets_nothing_whatever_its_certificate_says() {
 }
 
 #[tokio::test]
-async fn an_image_goes_from_node_to_node() {
+async fn an_image_is_transferred_between_nodes() {
     let (one, two) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let (holder, taker) = (
         Store::open(one.path()).unwrap(),
@@ -216,7 +216,7 @@ async fn an_image_goes_from_node_to_node() {
 }
 
 #[tokio::test]
-async fn slow_readers_leave_the_daemon_its_threads() {
+async fn slow_readers_do_not_exhaust_daemon_threads() {
     let directory = tempfile::tempdir().unwrap();
     let store = Store::open(directory.path()).unwrap();
     let digest = Digest([5; 32]);

@@ -17,7 +17,7 @@ fn reopened(directory: &tempfile::TempDir, db: Db) -> Db {
 }
 
 #[tokio::test]
-async fn the_assignment_and_the_managers_are_there_again() {
+async fn the_assignment_and_the_managers_are_persisted() {
     let directory = tempfile::tempdir().unwrap();
     let db = Db::open(directory.path()).unwrap();
     assert_eq!(db.assignment().unwrap(), None);
@@ -80,7 +80,7 @@ async fn task_exits_persist_until_they_are_removed() {
 }
 
 #[tokio::test]
-async fn a_record_of_a_later_release_is_not_guessed_at() {
+async fn a_record_of_a_later_release_is_refused() {
     let directory = tempfile::tempdir().unwrap();
     let db = Db::open(directory.path()).unwrap();
     let later = |writing: &redb::WriteTransaction| {

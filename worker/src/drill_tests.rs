@@ -143,7 +143,7 @@ async fn a_repeated_fault_kills_a_task_once() {
 }
 
 #[tokio::test]
-async fn a_cut_ends_by_itself_and_when_it_is_cancelled() {
+async fn a_partition_ends_on_expiry_or_cancellation() {
     let (node, machine) = (with_a_task().await, Machine::default());
     let drills = machine.drills(&node).await;
     let link = || FaultTarget::Link(PartitionPorts::default());
@@ -172,7 +172,7 @@ async fn a_cut_ends_by_itself_and_when_it_is_cancelled() {
 }
 
 #[tokio::test]
-async fn a_node_that_is_down_is_cut_off_and_its_containers_are_killed() {
+async fn a_node_drill_partitions_the_node_and_kills_its_containers() {
     let (node, machine) = (with_a_task().await, Machine::default());
     let drills = machine.drills(&node).await;
     let down = FaultTarget::Node(PartitionPorts::default());
@@ -210,7 +210,7 @@ async fn a_failed_partition_is_reported_and_kills_nothing() {
 }
 
 #[tokio::test]
-async fn a_daemon_starts_again_once() {
+async fn a_daemon_drill_restarts_the_daemon_once() {
     let (node, machine) = (with_a_task().await, Machine::default());
     let drills = machine.drills(&node).await;
     let order = Fault {
@@ -233,7 +233,7 @@ async fn a_daemon_starts_again_once() {
 }
 
 #[tokio::test]
-async fn a_cut_goes_with_the_daemon_and_does_not_come_back() {
+async fn a_partition_ends_with_the_daemon_and_is_not_reapplied() {
     let (node, machine) = (with_a_task().await, Machine::default());
     let drills = machine.drills(&node).await;
     let order = fault(1, FaultTarget::Link(PartitionPorts::default()), LONG);
@@ -249,7 +249,7 @@ async fn a_cut_goes_with_the_daemon_and_does_not_come_back() {
 }
 
 #[tokio::test]
-async fn one_that_is_not_understood_is_refused_and_ends_the_one_before() {
+async fn an_unknown_fault_is_refused_and_ends_the_previous_one() {
     let (node, machine) = (with_a_task().await, Machine::default());
     let drills = machine.drills(&node).await;
     let link = FaultTarget::Link(PartitionPorts::default());
@@ -270,7 +270,7 @@ async fn one_that_is_not_understood_is_refused_and_ends_the_one_before() {
 }
 
 #[tokio::test]
-async fn a_disk_is_full_until_it_is_over_and_a_daemon_that_dies_takes_that_along() {
+async fn a_disk_fill_ends_with_the_drill_or_the_daemon() {
     let home = tempfile::tempdir().unwrap();
     let machine = Machine {
         data_root: home.path().to_owned(),

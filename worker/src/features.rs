@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn a_machine_on_which_the_tests_of_networks_run_has_all() {
+    fn the_test_machine_has_all_network_features() {
         let missing = features();
         let missing: Vec<_> = missing
             .iter()

@@ -88,7 +88,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_last_tests_are_kept_until_the_task_is_forgotten() {
+    fn recent_checks_are_kept_until_the_task_is_removed() {
         let (healths, task) = (HealthLog::default(), TaskId::new(7));
         assert_eq!(healths.of(task), None);
         healths.record(task, Condition::Starting, 0, None);

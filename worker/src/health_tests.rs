@@ -73,7 +73,7 @@ fn healthy_from_the_first_success_until_enough_consecutive_failures() {
 }
 
 #[test]
-fn failures_in_the_start_period_do_not_count_and_tests_are_more_often() {
+fn the_start_period_ignores_failures_and_checks_more_often() {
     let mut health = Health::begin(check(), at(0), PriorHealth::Nothing);
     assert_eq!(health.next(), at(2));
     for seconds in (2..30).step_by(2) {

@@ -180,7 +180,7 @@ impl KeySeal for FakeSeal {
 }
 
 #[test]
-fn a_sealed_key_is_read_back_with_its_seal_alone() {
+fn a_sealed_key_opens_only_with_its_seal() {
     let directory = tempfile::tempdir().unwrap();
     let store = IdentityStore::new(directory.path());
     let credentials = Authority::new().credentials(NodeId::new(2), Role::Manager);
@@ -230,7 +230,7 @@ async fn a_node_joins_and_renews() {
 }
 
 #[tokio::test]
-async fn a_certificate_that_does_not_hold_yet_replaces_none_that_does() {
+async fn a_not_yet_valid_certificate_does_not_replace_a_valid_one() {
     let authority = Arc::new(Authority::new());
     let address = serve(&authority).await;
     let credentials = authority.credentials(NodeId::new(2), Role::Worker);

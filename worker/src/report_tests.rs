@@ -13,7 +13,7 @@ fn task(number: u128) -> TaskId {
 }
 
 #[test]
-fn only_the_last_status_goes_out_and_only_once() {
+fn only_the_last_status_is_sent_and_only_once() {
     let outbox = Outbox::default();
     outbox.begin(Vec::new());
     outbox.task(task(1), status(TaskState::Preparing));
@@ -65,7 +65,7 @@ fn networks_are_resent_in_each_session_and_images_in_hello() {
 }
 
 #[test]
-fn a_forgotten_task_is_not_remembered() {
+fn a_removed_task_leaves_no_status() {
     let outbox = Outbox::default();
     outbox.begin(Vec::new());
     outbox.task(task(1), status(TaskState::Failed));
@@ -77,7 +77,7 @@ fn a_forgotten_task_is_not_remembered() {
 }
 
 #[test]
-fn causes_are_named_once() {
+fn error_causes_appear_once() {
     let inner = std::io::Error::other("no space");
     let outer = skep_image::ImageError::Read {
         what: "the archive".to_owned(),

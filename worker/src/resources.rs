@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn routes_are_read_in_the_machines_order_of_bytes() {
+    fn routes_are_read_in_native_byte_order() {
         let table = "Iface\tDestination\tGateway\tFlags\tRefCnt\tUse\tMetric\tMask\tMTU\n\
                      eth0\t00000000\t0100000A\t0003\t0\t0\t0\t00000000\t0\n\
                      eth0\t0000000A\t00000000\t0001\t0\t0\t0\t00FFFFFF\t0\n\

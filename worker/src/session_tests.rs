@@ -369,7 +369,7 @@ async fn a_previously_unknown_leader_is_found() {
 }
 
 #[tokio::test]
-async fn a_manager_whose_machine_lost_its_address_is_found_by_its_own_node() {
+async fn a_manager_that_lost_its_address_is_reached_by_its_own_worker() {
     let (node, mut manager) = (Node::new().await, Manager::new().await);
     let joined = SocketAddr::from(([192, 0, 2, 1], manager.address.port()));
     let _held = listen_behind(joined, &node, &[joined]);
@@ -417,7 +417,7 @@ fn tasks(node: &Node) -> usize {
 }
 
 #[tokio::test]
-async fn a_node_that_was_removed_ends_its_tasks_until_a_cluster_has_it_again() {
+async fn a_removed_node_stops_its_tasks_until_it_rejoins() {
     let node = busy().await;
     let manager = Manager::refusing(channel::REMOVED, 1).await;
     let mut restored = Manager::new().await;
@@ -438,7 +438,7 @@ async fn a_node_that_was_removed_ends_its_tasks_until_a_cluster_has_it_again() {
 }
 
 #[tokio::test]
-async fn a_node_that_is_only_refused_ends_nothing() {
+async fn a_refused_node_keeps_its_tasks() {
     // A manager that does not know the node, and one from before the node's cluster was restored.
     for (key, value) in [("skep-unknown", 1), (channel::REMOVED, 0)] {
         let node = busy().await;

@@ -12,7 +12,7 @@ fn status_text(task: &AssignedTask, local: &Local) -> String {
 }
 
 #[test]
-fn a_task_that_runs_says_what_is_going_on() {
+fn a_running_task_reports_its_progress() {
     let (run, now) = (task(TaskState::Running, false), Moment::default());
     let mut health = Health::begin(check_every(1), now, PriorHealth::Nothing);
     assert_eq!(
@@ -62,7 +62,7 @@ fn an_unrequested_exit_has_a_reason() {
 }
 
 #[test]
-fn a_secret_that_is_waited_for_is_named_and_signals_once() {
+fn a_pending_secret_is_reported_and_signals_once() {
     let mut run = filed(TaskState::Running, &[(KEY, 3, Some((2, 1)))]);
     Arc::make_mut(&mut run.spec).container.secrets = vec![FileUse {
         id: SecretId::new(1),
@@ -83,7 +83,7 @@ fn a_secret_that_is_waited_for_is_named_and_signals_once() {
 }
 
 #[test]
-fn an_image_is_asked_for_at_the_moment_that_was_named_and_for_ten_minutes() {
+fn an_image_is_retried_at_the_given_time_for_ten_minutes() {
     let (error, run) = (
         ExecError::passing("nobody has it"),
         task(TaskState::Running, false),

@@ -178,7 +178,7 @@ fn task_exits_are_distinguished() {
 }
 
 #[test]
-fn a_task_that_never_began_is_cancelled() {
+fn a_task_that_never_started_is_cancelled() {
     let stop = task(TaskState::Shutdown, false);
     check(
         &stop,
@@ -239,7 +239,7 @@ fn a_task_waits_for_a_missing_image_and_reports_why() {
 }
 
 #[test]
-fn waiting_for_an_image_slows_down_and_ends() {
+fn image_retries_back_off_and_time_out() {
     let mut now = Moment(Duration::from_secs(100));
     let mut lacking = None;
     let mut attempts = 0;
@@ -254,7 +254,7 @@ fn waiting_for_an_image_slows_down_and_ends() {
 }
 
 #[test]
-fn a_refused_login_is_waited_for_and_a_newer_one_tried_at_once() {
+fn a_refused_login_waits_and_a_newer_one_is_tried_at_once() {
     let now = Moment(Duration::from_secs(100));
     let auth = |password: &str| {
         Some(Arc::new(RegistryAuth {
@@ -373,7 +373,7 @@ fn an_unhealthy_task_is_stopped_and_fails_whatever_its_code() {
 }
 
 #[test]
-fn a_task_that_is_to_end_is_tested_no_more() {
+fn a_stopping_task_is_not_health_checked() {
     let then = Moment(Duration::from_secs(1));
     let health = Health::begin(check_every(5), then, PriorHealth::Well);
     let stopping = task(TaskState::Shutdown, false);
@@ -400,7 +400,7 @@ fn filed(desired: TaskState, files: &[Wanted]) -> AssignedTask {
 }
 
 #[test]
-fn files_are_given_before_the_start_and_only_when_all_are_here() {
+fn files_are_injected_before_the_start_once_all_have_arrived() {
     let run = filed(TaskState::Running, &[(KEY, 1, None), (PAGE, 2, None)]);
     let mut made = local(Stage::Created);
     check(&run, &made, Action::Rest, TaskState::Preparing);
@@ -462,7 +462,7 @@ fn a_running_task_is_supervised_while_new_content_cannot_be_written() {
 }
 
 #[test]
-fn a_signal_comes_once_for_all_that_was_missed_and_not_with_the_first_content() {
+fn missed_rotations_signal_once_and_the_first_content_does_not() {
     let run = filed(
         TaskState::Running,
         &[(KEY, 5, Some((3, 1))), (PAGE, 2, Some((2, 1)))],

@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn moments_are_times_seconds_or_durations_ago() {
+    fn timestamps_are_dates_seconds_or_durations_ago() {
         let check = |text: &str, expected: u64| {
             let found = moment_at(text, Duration::from_secs(10_000));
             assert_eq!(found, Ok(expected * 1_000_000_000), "{text}");
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_are_what_a_terminal_sends() {
+    fn detach_keys_parse_to_terminal_bytes() {
         assert_eq!(keys("ctrl-p,ctrl-q"), Ok(Keys(vec![16, 17])));
         assert_eq!(keys("a,ctrl-["), Ok(Keys(vec![b'a', 27])));
         assert_eq!(keys(""), Ok(Keys(Vec::new())));

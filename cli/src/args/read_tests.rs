@@ -70,7 +70,7 @@ fn ports_are_read_in_both_forms() {
 }
 
 #[test]
-fn a_range_is_as_many_ports_and_an_address_is_refused_as_one() {
+fn a_port_range_expands_and_a_host_address_is_refused() {
     let pairs = |text: &str| -> Vec<_> {
         let ports = ports(text).unwrap();
         let pairs = ports.iter().map(|port| (port.published, port.target));

@@ -149,7 +149,7 @@ fn a_missing_file_system_fails_the_check_and_leaves_nothing() {
 }
 
 #[test]
-fn calls_that_a_kernel_does_not_have_are_named() {
+fn missing_system_calls_are_reported() {
     let unknown = || io::Error::from_raw_os_error(libc::ENOSYS);
     let found = [
         syscalls::seccomp(Err(unknown())),
@@ -166,7 +166,7 @@ fn calls_that_a_kernel_does_not_have_are_named() {
 }
 
 #[test]
-fn controllers_that_are_not_there_are_named() {
+fn missing_cgroup_controllers_are_reported() {
     let found = cgroups::of(&Hierarchies {
         unified: None,
         unified_controllers: vec!["cpu".into(), "pids".into(), "cpuset".into()],
@@ -293,7 +293,7 @@ fn names(port: u16) -> Vec<Expr> {
 }
 
 #[test]
-fn a_chain_that_drops_what_other_nodes_send_is_found_in_the_kernel() {
+fn a_chain_that_drops_cluster_traffic_is_detected() {
     let incoming = |batches| found_with(batches).swap_remove(1);
     let drops = |rule| chain_at(Hook::Input, "INPUT", "filter", Policy::Drop, rule);
     let open = chain_at(Hook::Input, "INPUT", "filter", Policy::Accept, None);
@@ -355,7 +355,7 @@ fn ufw_and_firewalld_get_their_own_fix_commands() {
 }
 
 #[test]
-fn a_chain_that_drops_what_is_forwarded_is_found_in_the_kernel() {
+fn a_chain_that_drops_forwarded_traffic_is_detected() {
     assert_eq!(forwarding(Vec::new()).state, State::Ok);
     let open = chain("FORWARD", "filter", Policy::Accept, None);
     assert_eq!(forwarding(vec![open]).state, State::Ok);
@@ -399,7 +399,7 @@ fn a_chain_that_drops_what_is_forwarded_is_found_in_the_kernel() {
 }
 
 #[test]
-fn other_firewalls_are_known() {
+fn other_firewalls_are_recognised() {
     let rules = |table: &str, name: &str, drops| firewall::Rules {
         chains: vec![firewall::Chain {
             family: "inet",

@@ -276,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn pieces_of_a_line_stay_together_and_apart_from_others() {
+    fn partial_lines_are_joined_per_source() {
         let args = args(&["--no-task-ids"]);
         let front = LinePrefix::new(&source(), &args).unwrap();
         let (mut out, mut lines) = (Vec::new(), Lines::default());

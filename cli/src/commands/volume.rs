@@ -260,7 +260,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_shown_whole_since_a_part_of_one_is_another() {
+    fn volume_names_are_not_truncated() {
         let row = VolumeRow::of(v1::Volume {
             name: "shop_postgres_rows".into(),
             ..Default::default()

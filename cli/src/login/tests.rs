@@ -143,7 +143,7 @@ fn credential_program_errors_are_shown_and_calls_time_out() {
 }
 
 #[test]
-fn registries_are_the_same_however_they_are_typed() {
+fn registry_names_are_normalised() {
     for (typed, expected) in [
         (None, "docker.io"),
         (Some("index.docker.io"), "docker.io"),

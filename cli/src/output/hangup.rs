@@ -34,7 +34,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_pipe_is_unread_once_its_reader_has_gone() {
+    fn a_pipe_hangup_is_detected() {
         let (reader, writer) = rustix::pipe::pipe().expect("a pipe");
         assert!(!is_closed(&writer));
         drop(reader);
@@ -42,7 +42,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_is_always_read() {
+    fn a_file_never_hangs_up() {
         assert!(!is_closed(&tempfile::tempfile().expect("a file")));
     }
 }

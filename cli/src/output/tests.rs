@@ -19,7 +19,7 @@ const COLUMNS: &[Column<Row>] = &[
 ];
 
 #[test]
-fn a_table_is_cut_and_has_no_lines() {
+fn a_table_is_truncated_and_has_no_borders() {
     let text = table(&rows(), COLUMNS, Width::Short);
     let mut lines = text.lines();
     assert_eq!(lines.next(), Some("ID             ERROR"));
@@ -47,7 +47,7 @@ fn a_reason_is_truncated_to_fit_its_row() {
 }
 
 #[test]
-fn an_outline_shows_what_is_there() {
+fn an_outline_shows_present_fields() {
     let value = serde_json::json!({"name": "web", "empty": null, "silent": "", "spec": {"ports": [80], "none": []}});
     let mut text = String::new();
     outline(&value, 0, &mut text);
@@ -102,7 +102,7 @@ fn passes(filter: &[&str], expected: &[&str]) {
 }
 
 #[test]
-fn filters_of_one_key_are_alternatives_and_all_keys_hold() {
+fn filters_are_ored_within_a_key_and_anded_across_keys() {
     passes(&[], &["web-1", "web-2", "db"]);
     passes(&["name=web"], &["web-1", "web-2"]);
     passes(&["name=web-1", "name=db"], &["web-1", "db"]);
@@ -136,7 +136,7 @@ fn name_and_dangling_filters_match_docker() {
 }
 
 #[test]
-fn images_are_found_by_repository_and_tag_and_not_by_how_they_begin() {
+fn image_filters_match_repository_and_tag_not_prefixes() {
     let names = ["app:1", "app:2", "apple:1", "host:5000/app:1", "<none>"];
     let images = names.map(|name| serde_json::json!({ "name": name, "here": true }));
     for (filter, expected) in [
@@ -172,7 +172,7 @@ fn an_unknown_filter_is_refused_with_the_valid_ones() {
 }
 
 #[test]
-fn a_key_of_one_list_is_none_of_another_whose_rows_have_a_field_of_that_name() {
+fn filter_keys_are_specific_to_their_list() {
     let labels = serde_json::json!({"x": "y"});
     let service =
         serde_json::json!({"name": "web", "mode": "global", "desired": 3, "labels": labels});
@@ -239,7 +239,7 @@ fn a_table_of_a_template_has_headings_and_columns() {
 }
 
 #[test]
-fn a_label_is_got_by_its_name_and_other_fields_stand_in_for_columns() {
+fn templates_read_labels_by_name_and_fields_as_columns() {
     let layout = ListLayout {
         columns: NODES,
         fields: &[
@@ -296,7 +296,7 @@ fn a_format_is_read() {
 }
 
 #[test]
-fn docker_fields_stand_beside_our_own() {
+fn docker_fields_are_available_beside_native_ones() {
     #[derive(Serialize)]
     struct Details {
         id: &'static str,

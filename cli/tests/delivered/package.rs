@@ -134,7 +134,7 @@ fn all_packaged_files_exist() {
 }
 
 #[test]
-fn the_scripts_are_shell_and_leave_their_place_for_the_unit() {
+fn maintainer_scripts_are_shell_with_a_placeholder_for_the_unit() {
     let metadata = metadata();
     let directory = root()
         .join("cli")
@@ -167,7 +167,7 @@ fn the_scripts_are_shell_and_leave_their_place_for_the_unit() {
 }
 
 #[test]
-fn the_unit_keeps_containers_and_takes_nothing_from_them() {
+fn the_unit_keeps_containers_running_and_unrestricted() {
     let unit = packed("skep.service");
     let settings: Vec<&str> = unit.lines().filter(|line| !line.starts_with('#')).collect();
     for needed in [

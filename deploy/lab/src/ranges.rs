@@ -66,13 +66,13 @@ mod tests {
     }
 
     #[test]
-    fn a_wide_route_takes_all_of_it() {
+    fn a_wide_route_occupies_every_range() {
         let text = format!("{HEAD}tun0 0000A8C0 00000000 0001 0 0 0 0000FFFF 0 0 0\n");
         assert_eq!(choose(&routes(&text), &[]), None);
     }
 
     #[test]
-    fn a_host_route_inside_a_range_takes_it() {
+    fn a_host_route_occupies_its_range() {
         let text = format!("{HEAD}tun0 05C8A8C0 00000000 0001 0 0 0 FFFFFFFF 0 0 0\n");
         assert_eq!(choose(&routes(&text), &[]), Some(201));
     }

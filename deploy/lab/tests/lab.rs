@@ -22,41 +22,38 @@ use std::panic::catch_unwind;
 use std::process::ExitCode;
 
 const TESTS: [(&str, fn()); 9] = [
+    ("nodes_are_isolated", whole::nodes_are_isolated),
     (
-        "nodes_have_names_addresses_and_processes_of_their_own",
-        whole::nodes_are_apart,
+        "a_cut_node_is_unreachable",
+        whole::a_cut_node_is_unreachable,
     ),
     (
-        "nodes_hear_each_other_until_one_is_cut",
-        whole::a_cut_is_silence,
+        "a_killed_node_keeps_its_store",
+        whole::a_killed_node_keeps_its_store,
     ),
     (
-        "a_killed_node_comes_back_with_its_store",
-        whole::a_killed_node_comes_back,
-    ),
-    (
-        "a_killed_daemon_takes_nothing_else_along",
-        whole::a_killed_daemon_is_alone,
+        "killing_a_daemon_kills_nothing_else",
+        whole::killing_a_daemon_kills_nothing_else,
     ),
     (
         "a_node_sees_only_its_own_cgroups",
-        whole::cgroups_begin_at_the_node,
+        whole::a_node_sees_only_its_own_cgroups,
     ),
     (
-        "a_command_in_a_node_ends_as_it_should",
-        whole::commands_end_as_they_should,
+        "commands_report_their_exit_status",
+        whole::commands_report_their_exit_status,
     ),
     (
-        "two_labs_stand_side_by_side_and_leave_nothing",
-        leftovers::two_labs_leave_nothing,
+        "two_labs_coexist_and_leave_nothing",
+        leftovers::two_labs_coexist_and_leave_nothing,
     ),
     (
-        "an_up_that_was_killed_is_named_and_cleaned",
-        leftovers::an_interrupted_up_is_cleaned,
+        "an_interrupted_up_is_reported_and_cleaned",
+        leftovers::an_interrupted_up_is_reported_and_cleaned,
     ),
     (
-        "a_wrong_request_changes_nothing",
-        leftovers::wrong_requests_change_nothing,
+        "invalid_requests_change_nothing",
+        leftovers::invalid_requests_change_nothing,
     ),
 ];
 

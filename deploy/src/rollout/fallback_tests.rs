@@ -151,7 +151,7 @@ fn an_abort_reports_the_rollback_and_a_later_request_does_not() {
 }
 
 #[test]
-fn tasks_decide_where_no_update_does() {
+fn task_states_decide_the_result_without_an_update() {
     use TaskState::{Complete, Failed, Pending, Ready, Running, Starting};
     let (web, mut job, mut once) = (
         service(1, "ann", None),

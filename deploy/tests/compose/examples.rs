@@ -58,7 +58,7 @@ const POPULAR: [(&str, usize); 5] = [
 ];
 
 #[test]
-fn popular_stacks_are_read_and_printed_the_same_again() {
+fn popular_stacks_round_trip() {
     for (text, services) in POPULAR {
         let fixture = Fixture::new(text).file("db.env", "MYSQL_PASSWORD=x\n");
         let desired = fixture
@@ -109,7 +109,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(256))]
 
     #[test]
-    fn config_of_config_is_the_same(
+    fn config_output_is_idempotent(
         texts in prop::collection::vec(odd_text(), 1..6),
         replicas in 0u32..50,
         port in 1u16..,

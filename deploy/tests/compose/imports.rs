@@ -182,7 +182,7 @@ fn shared_objects_are_imported_or_noted_with_their_command() {
 }
 
 #[test]
-fn a_whole_swarm_is_one_file_in_which_things_keep_their_names() {
+fn a_swarm_imports_as_one_file_with_names_preserved() {
     let imported = recorded().import(None).unwrap();
     let desired = wanted(&imported);
     let names: Vec<&str> = desired
@@ -234,7 +234,7 @@ fn a_whole_swarm_is_one_file_in_which_things_keep_their_names() {
 }
 
 #[test]
-fn one_refused_value_leaves_the_others_where_they_are() {
+fn a_refused_value_does_not_affect_the_others() {
     let limits =
         json!([{"Name": "nofile", "Soft": 1, "Hard": 2}, {"Name": "wrong", "Soft": 1, "Hard": 2}]);
     let mounts = json!([{"Type": "npipe", "Source": "x", "Target": "y"}, {"Type": "tmpfs", "Target": "/tmp",
@@ -310,7 +310,7 @@ fn a_zero_duration_stays_zero() {
 }
 
 #[test]
-fn a_volume_of_the_stack_and_one_with_its_short_name_stay_two() {
+fn a_stack_volume_and_one_with_its_short_name_stay_distinct() {
     let mounts = json!([{"Type": "volume", "Source": "shop_data", "Target": "/own"},
         {"Type": "volume", "Source": "data", "Target": "/other"}]);
     let imported = of_shop(json!({"Image": "a", "Mounts": mounts})).import(Some("shop"));

@@ -112,7 +112,7 @@ fn a_later_file_overrides_an_earlier_one() {
 }
 
 #[test]
-fn a_later_file_puts_another_config_where_the_first_one_showed() {
+fn a_later_file_replaces_a_config_with_the_same_target() {
     let base = "services: {a: {image: x, configs: [{source: one, target: /etc/a.conf}], secrets: [key]}}\nconfigs: {one: {external: true}}\nsecrets: {key: {external: true}}";
     let over = "services: {a: {configs: [{source: two, target: /etc/a.conf}], secrets: [{source: other, target: key}]}}\nconfigs: {two: {external: true}}\nsecrets: {other: {external: true}}";
     let desired = Fixture::new(base).over("over.yaml", over).wanted().unwrap();
@@ -190,7 +190,7 @@ fn documents_of_one_file_are_merged() {
 }
 
 #[test]
-fn config_keeps_what_yaml_would_take_for_something_else() {
+fn config_quotes_ambiguous_yaml_scalars() {
     let text = Fixture::new(
         "services:\n  a:\n    image: x\n    command: ['true', '1', 22:22, 'a: b', ' lead', '', '#x', '- y', \"tab\\t\", 'q\"', 'null', '$$HOME', \"two\\nlines\", 'ä', '*', '1e3', '0x1f']\n",
     )

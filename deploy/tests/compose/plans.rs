@@ -147,7 +147,7 @@ fn manual_force_and_scale_changes_are_handled() {
 }
 
 #[test]
-fn services_that_files_no_longer_name_are_left_over() {
+fn services_missing_from_the_files_are_orphans() {
     let present = deployed(FILES);
     let plan = planned("services: {b: {image: 'y:1'}}", &present);
     let names: Vec<&str> = plan
@@ -200,7 +200,7 @@ fn stored(kind: FileKind, number: u128, name: &str, stack: Option<&str>) -> File
 }
 
 #[test]
-fn secrets_and_configs_are_made_first_and_services_keep_the_revision_they_have() {
+fn secrets_and_configs_are_created_first_and_services_keep_their_revision() {
     let mut plan = planned(FILED, &ExistingObjects::default());
     let names: Vec<_> = plan
         .files
@@ -235,7 +235,7 @@ fn secrets_and_configs_are_made_first_and_services_keep_the_revision_they_have()
 }
 
 #[test]
-fn a_secret_of_that_name_must_be_the_stacks_own_or_external() {
+fn an_existing_secret_must_belong_to_the_stack_or_be_external() {
     let with = |stack: Option<&str>| ExistingObjects {
         files: vec![
             stored(FileKind::Secret, 1, "shop_s", stack),

@@ -41,7 +41,7 @@ fn names_and_labels_are_those_of_a_stack() {
 }
 
 #[test]
-fn a_command_is_a_list_or_words_of_a_shell() {
+fn a_command_is_a_list_or_a_shell_string() {
     container(
         r#"command: sh -c "echo 'a b' && true""#,
         &[r#"args: ["sh", "-c", "echo 'a b' && true"]"#],
@@ -72,7 +72,7 @@ fn an_environment_is_a_map_or_a_list() {
 }
 
 #[test]
-fn files_of_variables_come_before_the_environment() {
+fn env_files_are_applied_before_the_environment() {
     let fixture = Fixture::new(&web(
         "env_file: [one.env, {path: gone.env, required: false}, {path: raw.env, format: raw}]\nenvironment: {C: own}",
     ))

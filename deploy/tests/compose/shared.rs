@@ -5,7 +5,7 @@ use skep_deploy::stack::NAMESPACE;
 use crate::fixture::{Fixture, service};
 
 #[test]
-fn a_service_without_networks_is_on_the_stack_s_own() {
+fn a_service_without_networks_uses_the_default_network() {
     let desired = Fixture::new("services: {a: {image: x}}").wanted().unwrap();
     assert_eq!(desired.networks.len(), 1);
     assert_eq!(desired.networks[0].spec.name, "shop_default");
@@ -104,7 +104,7 @@ fn secrets_and_configs_carry_their_content() {
 }
 
 #[test]
-fn a_secret_comes_from_a_variable_of_the_file_beside_too_and_is_not_shown() {
+fn a_secret_can_come_from_the_env_file_and_is_redacted() {
     let text = "services: {a: {image: x, secrets: [s, t]}}\nsecrets: {s: {environment: S}, t: {environment: T}}";
     let fixture = Fixture::new(text)
         .file(".env", "S=from-file\nT=from-file\n")

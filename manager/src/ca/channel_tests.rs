@@ -151,7 +151,7 @@ async fn the_handler_reads_the_caller_and_its_role() {
 }
 
 #[tokio::test]
-async fn a_server_of_another_authority_is_not_spoken_to() {
+async fn a_server_of_another_ca_is_rejected() {
     let running = serve(&identity(&root(), node(1, Role::Manager))).await;
     let ours = identity(&root(), node(2, Role::Worker));
     let error = connect(running.address, None, &ours).await.unwrap_err();
@@ -166,7 +166,7 @@ async fn a_server_of_another_authority_is_not_spoken_to() {
 }
 
 #[tokio::test]
-async fn a_server_in_another_role_is_not_spoken_to() {
+async fn a_server_with_the_wrong_role_is_rejected() {
     let authority = root();
     let running = serve(&identity(&authority, node(1, Role::Worker))).await;
     let ours = identity(&authority, node(2, Role::Worker));
@@ -232,7 +232,7 @@ async fn a_certificate_is_replaced_without_a_restart() {
 }
 
 #[tokio::test]
-async fn a_replacement_that_does_not_fit_changes_nothing() {
+async fn a_mismatched_replacement_changes_nothing() {
     let authority = root();
     let ours = identity(&authority, node(2, Role::Worker));
     let mut wrong = credentials(&root(), node(2, Role::Manager), SystemTime::now());
@@ -257,7 +257,7 @@ async fn a_caller_without_a_certificate_reaches_only_anonymous_services() {
 }
 
 #[tokio::test]
-async fn a_token_of_another_cluster_meets_no_server() {
+async fn a_token_of_another_cluster_fails_to_connect() {
     let running = serve(&identity(&root(), node(1, Role::Manager))).await;
     let token = JoinToken::new(&root().certificate, [0; 16]);
     let error = connect_pinned(running.address, &token).await.unwrap_err();
@@ -270,7 +270,7 @@ async fn a_token_of_another_cluster_meets_no_server() {
 }
 
 #[tokio::test]
-async fn a_worker_cannot_take_a_join_for_the_cluster() {
+async fn a_worker_cannot_accept_a_join() {
     let authority = root();
     let running = serve(&identity(&authority, node(1, Role::Worker))).await;
     let token = JoinToken::new(&authority.certificate, [0; 16]);
@@ -282,7 +282,7 @@ async fn a_worker_cannot_take_a_join_for_the_cluster() {
 }
 
 #[tokio::test]
-async fn silent_callers_do_not_keep_others_out() {
+async fn idle_connections_do_not_block_others() {
     let authority = root();
     let running = serve(&identity(&authority, node(1, Role::Manager))).await;
     let mut silent = Vec::new();
@@ -307,7 +307,7 @@ async fn a_refused_connection_names_the_reason() {
 }
 
 #[tokio::test]
-async fn a_channel_finds_a_server_that_came_back() {
+async fn a_channel_reconnects_to_a_restarted_server() {
     let authority = root();
     let host = identity(&authority, node(1, Role::Manager));
     let running = serve(&host).await;
@@ -393,7 +393,7 @@ impl NextRoot {
 }
 
 #[tokio::test]
-async fn every_pair_of_nodes_meets_at_every_point_of_a_rotation() {
+async fn all_nodes_can_connect_at_every_stage_of_a_rotation() {
     let old = root();
     let next = NextRoot::after(&old);
     let points = |id, role| {

@@ -53,7 +53,7 @@ fn cluster(authority: Authority) -> Cluster {
 }
 
 #[test]
-fn a_signed_request_makes_an_identity() {
+fn a_signed_request_yields_an_identity() {
     let authority = root();
     let request = csr::request().unwrap();
     let certificate = sign(&authority, &request.csr, (&PEER, None), DAY, now()).unwrap();
@@ -67,7 +67,7 @@ fn a_signed_request_makes_an_identity() {
 }
 
 #[test]
-fn names_in_a_request_are_not_taken_over() {
+fn names_in_a_request_are_ignored() {
     let authority = root();
     let pair = KeyPair::generate().unwrap();
     let mut params = CertificateParams::new(vec!["manager".to_owned()]).unwrap();
@@ -97,7 +97,7 @@ fn a_request_that_its_key_did_not_sign_is_refused() {
 }
 
 #[test]
-fn a_certificate_of_another_root_is_no_identity() {
+fn a_certificate_of_another_root_is_rejected() {
     let (ours, theirs) = (root(), root());
     let request = csr::request().unwrap();
     let certificate = sign(&theirs, &request.csr, (&PEER, None), DAY, now()).unwrap();
@@ -114,7 +114,7 @@ fn a_certificate_of_another_root_is_no_identity() {
 }
 
 #[test]
-fn a_key_of_another_certificate_is_no_identity() {
+fn a_key_of_another_certificate_is_rejected() {
     let authority = root();
     let (mine, other) = (csr::request().unwrap(), csr::request().unwrap());
     let certificate = sign(&authority, &mine.csr, (&PEER, None), DAY, now()).unwrap();
@@ -127,7 +127,7 @@ fn a_key_of_another_certificate_is_no_identity() {
 }
 
 #[test]
-fn a_secret_gives_its_role_and_nothing_else_does() {
+fn only_a_join_secret_grants_its_role() {
     let cluster = cluster(root());
     let node = NodeId::new(9);
     for role in [Role::Worker, Role::Manager] {
@@ -149,7 +149,7 @@ fn a_secret_gives_its_role_and_nothing_else_does() {
 }
 
 #[test]
-fn renewal_is_between_half_and_four_fifths_of_a_life() {
+fn renewal_is_between_half_and_four_fifths_of_the_lifetime() {
     let signed = now();
     let ends = signed + 100 * DAY;
     let tolerance = Duration::from_secs(1);

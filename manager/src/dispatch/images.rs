@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn a_worker_gives_new_names_and_not_too_many() {
+    fn a_worker_adds_only_new_image_names_up_to_a_limit() {
         let mut state = State::default();
         let mut fits = |name: &str, worker| {
             let image = Arc::new(image(name, IMAGE, worker));

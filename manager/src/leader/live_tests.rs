@@ -27,7 +27,7 @@ fn a_follower_opens_no_session() {
 }
 
 #[test]
-fn a_node_is_silent_after_its_deadline() {
+fn a_node_times_out_after_its_heartbeat_deadline() {
     let (live, _, now) = led();
     let session = live.open((node(), None), now, FULL).unwrap();
     assert_ne!(
@@ -72,7 +72,7 @@ fn a_closed_session_keeps_its_deadline_and_a_stopping_one_gets_more() {
 }
 
 #[test]
-fn an_older_session_of_a_node_ends_and_is_not_listened_to() {
+fn a_superseded_session_is_closed_and_ignored() {
     let (live, _, now) = led();
     let older = live.open((node(), None), now, FULL).unwrap();
     let newer = live.open((node(), None), now, FULL).unwrap();

@@ -201,7 +201,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn delays_double_after_failures_in_a_row() {
+    fn delays_double_after_consecutive_failures() {
         let seconds = |policy: u64, failed| {
             let policy = RestartPolicy {
                 delay: Duration::from_secs(policy),

@@ -288,7 +288,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_commit_index_goes_with_the_entries_that_come_next() {
+    async fn a_commit_index_is_sent_with_the_next_entries() {
         let followed = vec![request(1, 2, 1), request(2, 2, 2), request(2, 4, 2)];
         assert_eq!(sent(followed).await, [(1, 1), (2, 2)]);
         let last = vec![request(1, 2, 1), request(2, 2, 2)];
@@ -298,7 +298,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_commit_index_goes_alone_when_nothing_comes() {
+    async fn a_commit_index_is_sent_alone_when_idle() {
         let requests = stream::iter(vec![request(1, 2, 1), request(2, 2, 2)]);
         let mut sent = piggybacked(requests.chain(stream::pending()));
         sent.next().await.unwrap();

@@ -52,7 +52,7 @@ fn a_locked_file_opens_only_with_its_key_and_leaks_nothing() {
 }
 
 #[test]
-fn a_key_file_that_was_never_locked_is_the_one_of_older_releases() {
+fn a_never_locked_key_file_keeps_the_old_format() {
     let (disk, vault) = new_vault(None);
     let text = String::from_utf8(disk.read(KEY_FILE)).unwrap();
     let hex = HEXLOWER.encode(&log_key(&vault));
@@ -61,7 +61,7 @@ fn a_key_file_that_was_never_locked_is_the_one_of_older_releases() {
 }
 
 #[test]
-fn the_lock_follows_the_newest_version_and_none_before() {
+fn the_lock_ignores_older_versions() {
     let (disk, vault) = new_vault(None);
     vault.follow(&lock(Some(1), 5)).unwrap();
     vault.follow(&lock(Some(2), 9)).unwrap();
@@ -79,7 +79,7 @@ fn the_lock_follows_the_newest_version_and_none_before() {
 }
 
 #[test]
-fn death_at_any_operation_leaves_a_file_that_one_of_both_keys_opens() {
+fn crash_at_any_operation_leaves_a_file_that_the_old_or_new_key_opens() {
     for (from, to) in [
         (None, Some(1)),
         (Some(1), Some(2)),
@@ -114,7 +114,7 @@ fn death_at_any_operation_leaves_a_file_that_one_of_both_keys_opens() {
 }
 
 #[test]
-fn another_unlock_key_brings_another_log_key_beside_the_one_before() {
+fn a_new_unlock_key_adds_a_log_key_and_keeps_the_previous_one() {
     let (disk, vault) = new_vault(None);
     let first = log_key(&vault);
     vault.follow(&lock(Some(1), 2)).unwrap();
@@ -134,7 +134,7 @@ fn another_unlock_key_brings_another_log_key_beside_the_one_before() {
 }
 
 #[test]
-fn no_key_is_given_up_for_another_one_while_it_is_needed() {
+fn a_key_in_use_is_never_replaced() {
     let (disk, vault) = new_vault(None);
     let followed = (1..).take_while(|at| vault.follow(&lock(Some(*at), (*at).into())).is_ok());
     let last = followed.last().unwrap();
@@ -149,7 +149,7 @@ fn no_key_is_given_up_for_another_one_while_it_is_needed() {
 }
 
 #[test]
-fn a_nodes_own_key_is_sealed_while_the_file_is_and_opens_afterwards() {
+fn the_node_key_is_sealed_while_the_key_file_is_locked() {
     let (disk, vault) = new_vault(None);
     assert_eq!(vault.seal_identity(b"private").unwrap(), None);
     vault.follow(&lock(Some(1), 2)).unwrap();

@@ -432,7 +432,7 @@ fn every_object() -> Vec<Object> {
 }
 
 #[test]
-fn every_change_and_answer_reads_back() {
+fn every_change_and_response_round_trips() {
     let answers = [
         Answer::Done,
         Answer::Cluster(ClusterId::new(1)),

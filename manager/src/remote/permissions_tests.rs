@@ -21,7 +21,7 @@ const INSIDE: &[&str] = &[
 ];
 
 #[test]
-fn every_call_of_the_schema_is_decided_on() {
+fn every_rpc_has_a_permission_rule() {
     for call in wire::CALLS {
         let inside = INSIDE.iter().any(|service| call.starts_with(service));
         assert!(
@@ -39,7 +39,7 @@ fn every_call_of_the_schema_is_decided_on() {
 }
 
 #[test]
-fn each_role_may_make_these_calls_and_no_others() {
+fn each_role_is_limited_to_its_rpcs() {
     let of = |role: &TokenRole| -> BTreeSet<&str> {
         let name = |call: &&'static str| call.rsplit('/').next().unwrap_or_default();
         let let_in = wire::CALLS.iter().filter(|call| may(role, call));

@@ -33,7 +33,7 @@ fn canary_from(from: u64) -> State {
 }
 
 #[test]
-fn a_canary_is_decided_on_by_a_token_where_all_that_it_changes_is_within_the_bounds() {
+fn a_token_may_promote_or_abort_a_canary_only_within_its_scope() {
     use v1::RolloutAction::{Abort, Pause, Promote, Resume};
     let decide = |from, reference: &str, action: v1::RolloutAction| {
         let (state, bounds) = (canary_from(from), bounds());

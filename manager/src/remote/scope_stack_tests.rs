@@ -33,7 +33,7 @@ fn the_stack_image_label_changes_with_the_image() {
 }
 
 #[test]
-fn the_networks_of_its_services_are_shown_and_no_others() {
+fn a_token_sees_only_the_networks_of_its_services() {
     let network = |id: u8, name: &str| {
         let gateway = Ipv4Addr::new(10, 0, id, 1);
         Change::PutNetwork(Arc::new(Network {

@@ -178,7 +178,7 @@ fn image(spec: &mut ServiceSpec, name: &str) {
 }
 
 #[test]
-fn an_image_that_fits_and_replicas_in_the_range_are_let_through_as_they_were_looked_at() {
+fn an_allowed_image_and_replica_count_pass_as_checked() {
     let sent = update_of(|spec| {
         image(spec, "r.io/web:7");
         spec.mode = Mode::Replicated { replicas: 5 };
@@ -268,7 +268,7 @@ fn fields_outside_the_token_scope_stay_unchanged() {
 }
 
 #[test]
-fn a_digest_does_not_bring_in_another_image() {
+fn a_digest_cannot_select_another_image() {
     let with = |digest, no_resolve| {
         let mut message = update_of(|it| {
             it.task.container.image.name = "r.io/web:3".into();
@@ -303,7 +303,7 @@ fn a_digest_does_not_bring_in_another_image() {
 }
 
 #[test]
-fn the_login_of_a_service_stays_and_an_old_revision_is_not_gone_on_from() {
+fn a_service_keeps_its_login_and_a_stale_revision_is_refused() {
     let mut sent = update_of(|it| image(it, "r.io/web:7"));
     sent.registry_auth = Some((&auth("kept")).into());
     assert!(updated(sent.clone()).is_ok(), "it is the one that is kept");
@@ -321,7 +321,7 @@ fn the_login_of_a_service_stays_and_an_old_revision_is_not_gone_on_from() {
 }
 
 #[test]
-fn a_repeat_gets_the_first_answer_whatever_was_changed_since() {
+fn a_retry_gets_the_first_response_despite_later_changes() {
     let mut sent = update_of(|it| *it = with_mount(it.clone()));
     sent.request = RequestId::new(77).to_bytes();
     // A leader that has forgotten the request meanwhile must not make what was not looked at.
@@ -434,7 +434,7 @@ fn out_of_scope_services_and_tasks_are_hidden() {
 }
 
 #[tokio::test]
-async fn a_call_is_read_whole_or_not_at_all() {
+async fn a_request_is_read_completely_or_refused() {
     let state = state();
     let bounds = bounds();
     let bearer = Bearer {

@@ -126,7 +126,7 @@ fn token_errors_are_distinguished() {
 }
 
 #[test]
-fn a_token_is_made_once_and_its_name_is_its_own() {
+fn a_token_is_created_once_with_a_unique_name() {
     let mut state = state(None);
     let Change::PutToken(stored) = token(None) else {
         panic!("it is one");
@@ -171,7 +171,7 @@ fn a_token_is_made_once_and_its_name_is_its_own() {
 }
 
 #[test]
-fn a_token_is_taken_out_of_the_call() {
+fn the_token_is_stripped_from_the_request() {
     let text = show(ID, ROOT, SECRET).to_string();
     let with = |text: &str| {
         let mut headers = HeaderMap::new();

@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_ones_are_kept_and_the_node_must_be_there() {
+    fn recent_drills_are_retained_and_the_node_must_exist() {
         let mut state = world();
         for number in 0..DRILLS_KEPT as u64 + 5 {
             let started = 1 + number * 100_000;

@@ -236,7 +236,7 @@ fn a_file_in_use_is_not_removed_and_its_service_is_named() {
 
 /// The last job before an update of a service stays, to be looked at, and holds nothing.
 #[test]
-fn a_job_that_no_update_waits_for_has_no_content() {
+fn a_job_that_no_update_waits_for_retains_no_content() {
     let mut world = World::new();
     let of = |name: &str, id: u128, version| {
         let Change::PutService(service) = service(version, &[(1, 1)]) else {
@@ -285,14 +285,14 @@ fn a_job_that_no_update_waits_for_has_no_content() {
 }
 
 #[test]
-fn a_service_cannot_name_what_is_not_there() {
+fn a_service_cannot_reference_a_missing_file() {
     let mut world = World(State::default());
     let error = world.apply(service(0, &[(1, 1)])).unwrap_err();
     assert!(matches!(error, ApplyError::Missing { .. }), "{error}");
 }
 
 #[test]
-fn a_revision_is_made_once_with_its_content() {
+fn a_revision_is_created_once_with_its_content() {
     let mut world = World::new();
     let Change::PutFile { file, content } = file(&world.0, PLACE, "two") else {
         unreachable!()
@@ -323,7 +323,7 @@ fn a_revision_is_made_once_with_its_content() {
 }
 
 #[test]
-fn a_state_with_files_comes_back_from_its_pieces() {
+fn a_state_with_files_is_restored_from_its_objects() {
     let mut world = World::new();
     world.apply(service(0, &[(1, 1)])).unwrap();
     world.apply(task(1, 1)).unwrap();

@@ -101,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_ones_are_kept() {
+    fn recent_removals_are_retained() {
         let mut state = at_level(KNOWN);
         let last = REMOVALS_KEPT as u128 + 3;
         // The highest number goes first: it is the order of the removals that counts.

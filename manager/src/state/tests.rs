@@ -109,7 +109,7 @@ fn base(more: Vec<Change>) -> (State, Vec<ApplyError>) {
 }
 
 #[test]
-fn observed_state_never_moves_back() {
+fn observed_state_is_monotonic() {
     let (state, last) = base(vec![
         put_task(task(1, 1, Some(NODE))),
         seen(1, TaskState::Running),
@@ -135,7 +135,7 @@ fn a_task_keeps_its_node() {
 }
 
 #[test]
-fn a_node_is_not_filled_above_what_it_has() {
+fn a_node_is_not_overcommitted() {
     let (_, last) = base(vec![
         put_task(task(1, 1, Some(NODE))),
         put_task(task(2, 2, Some(NODE))),
@@ -153,7 +153,7 @@ fn a_node_is_not_filled_above_what_it_has() {
 }
 
 #[test]
-fn a_slot_has_one_task_that_is_to_run() {
+fn a_slot_has_one_task_desired_running() {
     let (_, last) = base(vec![put_task(task(1, 1, None)), put_task(task(2, 1, None))]);
     assert!(
         matches!(last.as_slice(), [ApplyError::SlotTaken { .. }]),
@@ -162,7 +162,7 @@ fn a_slot_has_one_task_that_is_to_run() {
 }
 
 #[test]
-fn names_and_ports_have_one_holder() {
+fn names_and_ports_are_unique() {
     let (_, last) = base(vec![put(service(ServiceId::new(2), "web", None))]);
     assert!(
         matches!(last.as_slice(), [ApplyError::NameTaken { .. }]),
@@ -184,7 +184,7 @@ fn names_and_ports_have_one_holder() {
 }
 
 #[test]
-fn a_revision_written_alone_joins_those_that_stay() {
+fn a_separately_written_revision_joins_the_retained_ones() {
     let revision = |number: u64, why: &str| Revision {
         number,
         spec: Arc::new(ServiceSpec::new(
@@ -229,7 +229,7 @@ fn a_revision_written_alone_joins_those_that_stay() {
 }
 
 #[test]
-fn a_command_is_applied_whole_or_not_at_all_and_once() {
+fn a_command_is_atomic_and_applied_once() {
     let (mut state, _) = base(Vec::new());
     let mut entry = Entry {
         request: Some(RequestId::new(5)),
@@ -267,7 +267,7 @@ fn a_command_is_applied_whole_or_not_at_all_and_once() {
 }
 
 #[test]
-fn the_last_manager_stays_one() {
+fn the_last_manager_cannot_be_demoted() {
     let to_be_worker = |version| {
         let mut node = manager(NODE);
         (node.version, node.spec.role) = (version, Role::Worker);
@@ -298,7 +298,7 @@ fn the_last_manager_stays_one() {
 }
 
 #[test]
-fn marks_go_when_a_plan_has_looked() {
+fn a_plan_clears_dirty_marks() {
     let (mut state, _) = base(Vec::new());
     assert_eq!(state.marks().count(), 3);
     state.apply(

@@ -82,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_come_in_the_order_of_their_times_and_wait_for_the_slowest() {
+    fn lines_merge_by_timestamp_and_wait_for_the_slowest_source() {
         let mut merge = Merge::of([0, 1]);
         merge.push(0, lines(0, &[1, 5, 9]));
         assert_eq!((merge.wanted(), merge.take(10)), (Some(1), vec![]));
@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn equal_times_go_by_the_source_and_each_keeps_its_order() {
+    fn equal_timestamps_are_ordered_by_source_and_stable() {
         let mut merge = Merge::of([0, 1]);
         merge.push(1, lines(1, &[4, 3]));
         merge.push(0, lines(0, &[4]));

@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn where_there_are_too_many_the_oldest_that_ended_are_left_out() {
+    fn the_oldest_finished_tasks_are_dropped_above_the_limit() {
         let check = |max: usize, left_out: &[u128], stay: &[u128]| {
             let states = [
                 (4, TaskState::Running),

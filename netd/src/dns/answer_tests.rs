@@ -155,7 +155,7 @@ fn reverse_lookup_returns_the_name() {
 }
 
 #[test]
-fn a_task_on_another_network_does_not_know_the_name() {
+fn a_name_does_not_resolve_on_another_network() {
     let verdict = judge(
         &dns_query("web.", RecordType::A),
         Transport::Udp,

@@ -207,7 +207,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_closed_connection_is_known_by_its_bytes() {
+    fn a_closed_connection_is_recognised_in_a_raw_message() {
         let is_closed = |state: Option<u8>| {
             let tcp = state.map(|it| ProtoInfo::TCP(vec![ProtoInfoTCP::State(it)]));
             let mut shown = message(ConntrackMessage::New(vec![

@@ -68,7 +68,7 @@ proptest! {
 }
 
 #[test]
-fn a_task_that_comes_changes_elements_of_its_service_only() {
+fn a_new_task_changes_only_the_elements_of_its_service() {
     let before = BTreeMap::from([(1, vec![1, 2, 3]), (2, vec![4])]);
     let after = BTreeMap::from([(1, vec![1, 2, 3]), (2, vec![4, 5, 6])]);
     let programmed = ProgrammedTable::whole(balanced(&before));

@@ -65,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn both_ways_and_both_ports_are_dropped_and_nothing_else() {
+    fn only_both_ports_are_dropped_in_both_directions() {
         let edits = partition(&[2377], &[4789]);
         assert_eq!(edits.first(), Some(&Edit::HoldTable(PARTITION_TABLE)));
         let rules = edits.iter().filter_map(|edit| match edit {

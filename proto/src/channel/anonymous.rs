@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn neighbours_of_ipv6_count_as_one_address_and_those_of_ipv4_do_not() {
+    fn ipv6_addresses_are_limited_per_prefix_and_ipv4_per_address() {
         let check = |one: &str, other: &str, expected: bool| {
             let [one, other] = [one, other].map(|text| limit_key(text.parse().unwrap()));
             assert_eq!(one == other, expected, "{one} {other}");

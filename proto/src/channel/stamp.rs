@@ -72,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_stamp_is_read_as_it_was_written() {
+    fn a_stamp_round_trips() {
         for raft in [None, Some(RaftId(0)), Some(RaftId(u64::MAX))] {
             for number in [0, 7, u64::MAX] {
                 let stamp = Stamp {
@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn an_incarnation_counts_before_an_index() {
+    fn stamps_order_by_incarnation_then_index() {
         let stamp = Stamp {
             incarnation: 2,
             index: 10,

@@ -101,7 +101,7 @@ fn a_subject_reads_back() {
 }
 
 #[test]
-fn a_subject_of_no_node_is_refused() {
+fn a_subject_that_is_not_a_node_is_refused() {
     let peer = Peer {
         node: NodeId::new(1),
         role: Role::Worker,

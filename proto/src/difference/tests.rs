@@ -30,7 +30,7 @@ proptest! {
     }
 
     #[test]
-    fn a_difference_that_does_not_fit_changes_nothing(seed: u64) {
+    fn a_mismatched_difference_changes_nothing(seed: u64) {
         let mut draw = Generator::new(seed);
         let (old, new, mut other) = (draw.assignment(), draw.assignment(), draw.assignment());
         other.generation.index = old.generation.index + 1;
@@ -52,7 +52,7 @@ proptest! {
 }
 
 #[test]
-fn removing_what_is_not_held_is_refused() {
+fn removing_an_absent_entry_is_refused() {
     let mut held = Assignment::default();
     let step = Difference {
         removed_tasks: vec![TaskId::new(9)],

@@ -99,7 +99,7 @@ fn pipelines_pass_the_last_argument_on() {
 }
 
 #[test]
-fn printf_shapes_what_it_shows() {
+fn printf_formats_its_arguments() {
     check(
         r#"{{printf "%5s|%-5s|%05d|%+d|%.2f|%q|%t|%x|%v|%%" "a" "b" 42 7 1.005 "q" true 255 .Ports}}"#,
         "    a|b    |00042|+7|1.00|\"q\"|true|ff|[80 443]|%",
@@ -107,7 +107,7 @@ fn printf_shapes_what_it_shows() {
 }
 
 #[test]
-fn conditions_choose() {
+fn conditionals_select_a_branch() {
     check("{{if .Up}}up{{else}}down{{end}}", "up");
     check(
         "{{if .Empty}}some{{else if eq .Replicas 3}}three{{else}}none{{end}}",
@@ -134,7 +134,7 @@ fn conditions_choose() {
 }
 
 #[test]
-fn ranges_go_over_lists_and_maps() {
+fn range_iterates_over_lists_and_maps() {
     check(
         "{{range .Tasks}}{{.Slot}}={{.State}};{{end}}",
         "1=running;2=failed;",

@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn a_repository_lets_its_tags_in_and_no_other_repository() {
+    fn a_repository_pattern_matches_only_its_own_tags() {
         for name in ["host:5000/app", "host:5000/app:1", "host:5000/app:v1.2-rc"] {
             assert!(fits("host:5000/app", name), "{name}");
         }
@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn a_tag_counts_where_it_is_named() {
+    fn a_pattern_with_a_tag_requires_that_tag() {
         assert!(fits("app:1.*", "app:1.2"));
         assert!(!fits("app:1.*", "app:2.1"));
         assert!(!fits("app:1.*", "app"));
@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn the_default_registry_is_one_however_it_is_written() {
+    fn all_spellings_of_the_default_registry_match() {
         assert!(fits("docker.io/library/nginx", "nginx:1"));
         assert!(fits("nginx", "docker.io/library/nginx:1"));
         assert!(fits("docker.io/me/app:1", "me/app:1"));

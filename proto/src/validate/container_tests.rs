@@ -165,7 +165,7 @@ fn devices_and_resolver() {
 }
 
 #[test]
-fn health_checks_make_sense() {
+fn health_checks_are_validated() {
     let with = |check: HealthCheck| move |spec: &mut ContainerSpec| spec.health = Some(check);
     let test = |test| HealthCheck {
         test: Some(test),

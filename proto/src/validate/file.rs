@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn sizes_are_named() {
+    fn size_errors_name_the_limit() {
         let big = content(FileKind::Secret, "s", 512_001)
             .unwrap_err()
             .to_string();

@@ -35,7 +35,7 @@ fn refused(mounts: &[Mount], words: &str) {
 }
 
 #[test]
-fn targets_are_absolute_and_differ() {
+fn mount_targets_are_absolute_and_unique() {
     refused(&[bind("/a", "b")], "\"b\" is not an absolute path");
     refused(&[bind("/a", "/./")], "root");
     refused(&[bind("/a", "/b/../c")], "..");
@@ -45,7 +45,7 @@ fn targets_are_absolute_and_differ() {
 }
 
 #[test]
-fn volumes_have_names_and_options_that_are_known() {
+fn volume_names_and_options_are_validated() {
     refused(&[volume(|one| one.name = Some("a/b".into()))], "type=bind");
     refused(&[volume(|one| one.name = Some("x".into()))], "2 to 255");
     refused(

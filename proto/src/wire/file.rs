@@ -208,7 +208,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_message_prints_a_content() {
+    fn debug_output_omits_file_content() {
         let bytes = b"sesame".to_vec();
         let file = FileId::new(FileKind::Secret, 1);
         let message = content_message(file, 3, &Content::new(bytes.clone()));

@@ -124,7 +124,7 @@ fn a_cluster_at_a_later_level_is_not_read() {
 }
 
 #[test]
-fn the_change_of_a_task_takes_little_more_memory_than_the_task() {
+fn a_task_change_is_barely_larger_than_a_task() {
     assert!(size_of::<v1::Change>() <= 2 * size_of::<v1::Task>());
 }
 

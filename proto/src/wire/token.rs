@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn a_role_that_is_not_known_is_none() {
+    fn an_unknown_role_is_refused() {
         let message = v1::TokenSpec {
             name: "ci".into(),
             role: None,

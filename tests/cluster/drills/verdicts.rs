@@ -48,7 +48,7 @@ fn an_image_volume_comes_back_empty(cluster: &Cluster) {
 }
 
 #[test]
-fn each_kind_fails_when_the_cluster_is_not_as_before() {
+fn each_drill_kind_fails_when_the_cluster_does_not_recover() {
     let cluster = Cluster::up(SKEP, 3, 1);
     disks::apart(&cluster, "node-4");
     service(

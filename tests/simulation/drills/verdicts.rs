@@ -253,7 +253,7 @@ impl World {
 }
 
 #[test]
-fn a_drill_passes_exactly_when_the_cluster_is_as_before() {
+fn a_drill_passes_exactly_when_the_cluster_recovers() {
     let mut met = BTreeSet::new();
     for seed in 0..120 {
         let case = draw(seed);

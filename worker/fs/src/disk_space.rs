@@ -42,7 +42,7 @@ mod tests {
     use super::HumanBytes;
 
     #[test]
-    fn bytes_are_short() {
+    fn byte_counts_are_abbreviated() {
         for (bytes, expected) in [
             (0, "0 B"),
             (999, "999 B"),

@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn silent_connections_block_no_others() {
+    fn idle_connections_block_no_others() {
         let address = start();
         let silent: Vec<_> = (0..50)
             .map(|_| TcpStream::connect(address).unwrap())

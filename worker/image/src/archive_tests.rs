@@ -51,7 +51,7 @@ fn docker_archive(sample: &Sample, config_name: &str) -> Vec<u8> {
 }
 
 #[test]
-fn what_docker_saved_is_loaded_with_a_digest_that_stays() {
+fn a_docker_archive_is_loaded_with_a_stable_digest() {
     let sample = Sample::new(&[layer(), layer()]);
     let archive = docker_archive(
         &sample,
@@ -110,7 +110,7 @@ fn a_forged_configuration_is_refused() {
 }
 
 #[test]
-fn a_blob_with_another_content_is_refused() {
+fn a_blob_with_the_wrong_content_is_refused() {
     let sample = Sample::new(&[layer()]);
     for spoiled in 0..3 {
         let fixture = TestStore::new();
@@ -131,7 +131,7 @@ fn a_blob_with_another_content_is_refused() {
 }
 
 #[test]
-fn a_missing_blob_is_named() {
+fn a_missing_blob_is_reported() {
     let sample = Sample::new(&[layer()]);
     let archive = sample.oci_archive(|blob| (blob != sample.layers[0]).then(|| blob.to_vec()));
     let refused = load(&TestStore::new(), &archive).unwrap_err().to_string();
@@ -189,7 +189,7 @@ fn an_archive_without_an_image_is_refused_with_a_hint() {
 }
 
 #[test]
-fn an_image_for_other_machines_says_for_which() {
+fn an_image_for_other_platforms_lists_them() {
     let sample = Sample::new(&[layer()]);
     let index = json!({"schemaVersion": 2, "manifests": [{
         "mediaType": "application/vnd.oci.image.manifest.v1+json",

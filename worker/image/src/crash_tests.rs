@@ -114,7 +114,7 @@ fn a_crash_in_a_fetch_leaves_resumable_data() {
 
 /// The same layers, compressed otherwise: only blobs are new, and no layer's sync makes them durable.
 #[test]
-fn a_crash_after_known_layers_came_again_loses_nothing() {
+fn a_crash_after_reloading_known_layers_loses_nothing() {
     let [first, other] = samples();
     let plain = [&first.layers[0], &first.layers[1]].map(|layer| {
         let mut plain = Vec::new();
@@ -137,7 +137,7 @@ fn a_crash_after_known_layers_came_again_loses_nothing() {
 }
 
 #[test]
-fn a_crash_in_a_load_leaves_nothing_half_made() {
+fn a_crash_in_a_load_leaves_no_partial_image() {
     let samples = samples();
     let watch = WatchedStore::blank();
     let archive = samples[0].oci_archive(|blob| Some(blob.to_vec()));
@@ -147,7 +147,7 @@ fn a_crash_in_a_load_leaves_nothing_half_made() {
 }
 
 #[test]
-fn a_crash_in_an_import_leaves_nothing_half_made() {
+fn a_crash_in_an_import_leaves_no_partial_image() {
     let watch = WatchedStore::new(TestStore::new());
     let import = |fixture: &TestStore| fixture.store.make_built_in(&[3; 4000]).unwrap().digest;
     let image = import(&watch.place);
@@ -211,7 +211,7 @@ fn a_task_that_starts_and_a_removal_never_both_win() {
 }
 
 #[test]
-fn a_collection_beside_fetches_takes_nothing_of_theirs() {
+fn garbage_collection_spares_concurrent_fetches() {
     let samples = samples();
     let fixture = TestStore::new();
     let done = std::sync::atomic::AtomicBool::new(false);
@@ -236,7 +236,7 @@ fn a_collection_beside_fetches_takes_nothing_of_theirs() {
 }
 
 #[test]
-fn tasks_that_start_while_images_are_removed_have_all_of_their_root() {
+fn tasks_that_start_during_image_removal_have_a_complete_rootfs() {
     let samples = samples();
     let fixture = TestStore::new();
     let done = std::sync::atomic::AtomicBool::new(false);

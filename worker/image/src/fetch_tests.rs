@@ -167,7 +167,7 @@ async fn waiting_for_the_disk_does_not_block_the_runtime() {
 }
 
 #[tokio::test]
-async fn a_broken_stream_continues_where_it_broke() {
+async fn a_broken_stream_is_resumed() {
     let (place, sample) = (TestStore::new(), sample());
     let mut peer = Peer::with(&sample);
     (peer.break_after, peer.breaks) = (5000, Mutex::new(3));
@@ -240,7 +240,7 @@ async fn a_slow_registry_blocks_no_other_fetch() {
 }
 
 #[tokio::test]
-async fn a_fetch_that_was_given_up_continues_after_a_restart() {
+async fn a_cancelled_fetch_resumes_after_a_restart() {
     let (place, sample) = (TestStore::new(), sample());
     let mut peer = Peer::with(&sample);
     (peer.break_after, peer.breaks) = (5000, Mutex::new(100));
@@ -297,7 +297,7 @@ async fn more_bytes_than_announced_are_refused() {
 }
 
 #[tokio::test]
-async fn a_leftover_that_is_wrong_is_fetched_again() {
+async fn a_corrupt_partial_download_is_fetched_again() {
     let (place, sample) = (TestStore::new(), sample());
     let first = digest_of(&sample.layers[0]);
     std::fs::write(place.store.partial_path(&first), b"not its beginning").unwrap();
@@ -332,7 +332,7 @@ async fn refused(sample: &Sample) -> String {
 }
 
 #[tokio::test]
-async fn a_document_of_two_kinds_is_refused() {
+async fn an_ambiguous_manifest_is_refused() {
     let index = "application/vnd.oci.image.index.v1+json";
     let both = forged(|manifest| manifest["manifests"] = json!([]));
     let named = forged(|manifest| manifest["mediaType"] = index.into());
@@ -355,7 +355,7 @@ async fn a_document_of_two_kinds_is_refused() {
 }
 
 #[tokio::test]
-async fn a_size_that_is_not_the_contents_is_refused() {
+async fn a_size_mismatch_is_refused() {
     let size = |value: &mut Value, change: i64| {
         *value = (value.as_i64().unwrap() + change).into();
     };

@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn pauses_double_and_end() {
+    fn retry_delays_double_and_attempts_are_limited() {
         let expected = [250, 500, 1000, 2000, 4000].map(Duration::from_millis);
         assert_eq!(pauses(RetryHint::Soon), expected);
         assert!(pauses(RetryHint::Never).is_empty());
@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn no_attempt_begins_too_late() {
+    fn no_attempt_starts_after_the_deadline() {
         let (mut budget, now) = (RetryBudget::new(), Instant::now());
         assert_eq!(
             budget.pause(RetryHint::Soon, now + RETRY_TIMEOUT, 0.5),
@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn a_source_says_when_to_ask_again() {
+    fn a_source_can_set_the_retry_delay() {
         let later = RetryHint::After(Duration::from_secs(3));
         let busy = failed(io::ErrorKind::Other, "busy".into(), later);
         assert_eq!((again(&busy), busy.to_string().as_str()), (later, "busy"));

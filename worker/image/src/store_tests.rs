@@ -31,7 +31,7 @@ fn load(fixture: &TestStore, sample: &Sample) -> Loaded {
 }
 
 #[test]
-fn an_image_is_there_again_after_a_restart() {
+fn an_image_survives_a_restart() {
     let place = TestStore::new();
     let loaded = load(&place, &two_layers());
     let place = place.reopen();
@@ -57,7 +57,7 @@ fn an_unremovable_leftover_does_not_block_startup() {
 }
 
 #[test]
-fn an_image_that_lost_a_part_is_not_held() {
+fn an_incomplete_image_counts_as_absent() {
     for part in ["layers", "blobs/sha256"] {
         let place = TestStore::new();
         let loaded = load(&place, &two_layers());
@@ -115,7 +115,7 @@ fn a_second_daemon_is_refused() {
 }
 
 #[test]
-fn layers_lie_over_each_other() {
+fn layers_are_stacked_in_order() {
     let fixture = TestStore::new();
     let [low, high] = low_and_high();
     // Of steps that changed nothing, as many images have them.

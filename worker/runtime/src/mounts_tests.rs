@@ -37,7 +37,7 @@ fn options_are_split_by_their_consumer() {
 }
 
 #[test]
-fn bind_is_private_unless_asked_otherwise() {
+fn bind_is_private_by_default() {
     let check = |options: &str, expected: (bool, u64, u64)| {
         let steps = steps(&mount("bind", "/tmp", "/there", options), &[]).unwrap();
         let [
@@ -65,7 +65,7 @@ fn bind_is_private_unless_asked_otherwise() {
 }
 
 #[test]
-fn missing_source_is_named() {
+fn missing_source_is_reported() {
     let error = steps(&mount("bind", "/no/such", "/there", "bind"), &[]).unwrap_err();
     assert!(error.to_string().contains("/no/such"), "{error}");
 }
@@ -77,7 +77,7 @@ fn relative_target_is_refused() {
 }
 
 #[test]
-fn cgroups_are_shown_as_the_machine_has_them() {
+fn cgroup_mounts_match_the_host_layout() {
     let wanted = mount("cgroup", "cgroup", "/sys/fs/cgroup", "ro,nosuid");
     assert!(matches!(
         &steps(&wanted, &[]).unwrap()[..],

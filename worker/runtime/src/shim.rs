@@ -329,7 +329,7 @@ mod tests {
     use rustix::pipe::SpliceFlags;
 
     #[test]
-    fn a_program_whose_pages_are_held_for_a_moment_is_sealed_all_the_same() {
+    fn sealing_succeeds_when_pages_are_briefly_pinned() {
         let flags = MemfdFlags::CLOEXEC | MemfdFlags::ALLOW_SEALING;
         let mut file = File::from(rustix::fs::memfd_create("held", flags).unwrap());
         file.write_all(&[1; 8192]).unwrap();

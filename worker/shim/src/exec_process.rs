@@ -219,7 +219,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn groups_inside_are_found_by_the_containers_id() {
+    fn nested_cgroups_are_found_by_container_id() {
         let check = |about: &str, expected: Option<&CStr>| {
             let found = below(c"/sys/fs/cgroup/skep/t1", about);
             assert_eq!(found.as_deref(), expected, "{about}");

@@ -39,7 +39,7 @@ impl Drop for LogDir {
 }
 
 #[test]
-fn lines_are_whole_whatever_the_reads() {
+fn lines_are_reassembled_across_reads() {
     let place = LogDir::new("whole");
     let mut log = Log::open(Some(&place.bounds(1 << 20, 1))).unwrap();
     log.take(Stream::Output, b"one\ntw");
@@ -56,7 +56,7 @@ fn lines_are_whole_whatever_the_reads() {
 }
 
 #[test]
-fn special_bytes_are_found_wherever_they_stand() {
+fn special_bytes_are_found_at_any_position() {
     for special in [b'"', b'\\', b'\n', 0, 0x1f] {
         for length in 1..40 {
             for at in 0..length {
@@ -112,7 +112,7 @@ fn files_are_bounded_in_size_and_number() {
 }
 
 #[test]
-fn a_log_continues_where_no_file_can_be_made_and_is_bounded_again_once_one_can() {
+fn logging_continues_when_rotation_fails_and_rotation_resumes_later() {
     // A file system that takes three files besides its root.
     let context = mount::begin(c"tmpfs").unwrap();
     mount::configure(context.as_fd(), c"nr_inodes", Some(c"4")).unwrap();
@@ -141,7 +141,7 @@ fn a_log_continues_where_no_file_can_be_made_and_is_bounded_again_once_one_can()
 }
 
 #[test]
-fn dates_are_those_of_the_calendar() {
+fn dates_match_the_calendar() {
     let check = |seconds, expected: &str| {
         assert_eq!(
             rfc3339(Duration::new(seconds, 7)),

@@ -59,7 +59,7 @@ fn released_bytes_never_change() {
 }
 
 #[test]
-fn half_a_frame_is_waited_for() {
+fn a_partial_frame_is_held_until_complete() {
     let frame = bytes(&Request::Kill(15));
     for cut in 0..frame.len() {
         assert!(

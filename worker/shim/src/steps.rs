@@ -390,7 +390,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn old_kernels_are_given_as_many_layers_as_an_image_may_have() {
+    fn old_kernels_mount_the_maximum_number_of_layers() {
         // As long as a layer's below /var/lib/skep.
         let path = CString::new("/.".repeat(46)).expect("a path");
         let lower = vec![path.clone(); MAX_LAYERS];

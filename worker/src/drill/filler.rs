@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_system_of_its_own_is_filled_down_to_the_reserve_and_released() {
+    fn a_dedicated_file_system_is_filled_to_the_reserve_and_released() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().to_owned();
         // In a mount namespace of its own, which goes with the thread.

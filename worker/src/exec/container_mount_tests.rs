@@ -102,7 +102,7 @@ async fn targets_are_compared_ordered_and_filled_through_links_of_the_image() {
 }
 
 #[tokio::test]
-async fn own_files_lie_on_top_of_mounts_and_leave_nothing_in_them() {
+async fn injected_files_overlay_mounts_and_leave_nothing_in_them() {
     let rig = Rig::new("on-top");
     let exec = rig.exec();
     let dev = rig.directory.path().join("dev");

@@ -29,7 +29,7 @@ fn make_old(rig: &Rig) {
 }
 
 #[tokio::test]
-async fn a_damaged_file_costs_a_container_neither_its_life_nor_its_data() {
+async fn a_container_and_its_data_survive_a_damaged_file() {
     let rig = Rig::new("damaged");
     let mut exec = rig.exec();
     let root = run(&rig, &exec, &with(vec![volume(None, "/scratch")])).await;
@@ -117,7 +117,7 @@ async fn a_container_whose_directories_were_replaced_by_copies_is_to_be_stopped(
 }
 
 #[tokio::test]
-async fn an_unstarted_container_gives_up_its_mounts() {
+async fn an_unstarted_container_releases_its_mounts() {
     let rig = Rig::new("unstarted");
     let exec = rig.exec();
     let task = with(vec![volume(Some("rows"), "/rows")]);

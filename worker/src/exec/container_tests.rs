@@ -174,7 +174,7 @@ async fn a_container_that_counts_as_not_started_does_not_run() {
 }
 
 #[tokio::test]
-async fn the_built_in_image_of_another_release_is_that_of_this_one() {
+async fn the_built_in_image_of_another_release_maps_to_the_current_one() {
     let rig = Rig::new("release");
     let exec = rig.exec();
     let mut task = hello(&[]);
@@ -197,7 +197,7 @@ fn shown(target: &str, text: &str, kind: FileKind) -> InjectedFile {
 }
 
 #[tokio::test]
-async fn secrets_and_configs_show_in_memory_and_are_replaced_at_once() {
+async fn secrets_and_configs_are_in_memory_and_replaced_at_once() {
     let rig = Rig::new("given");
     let exec = rig.exec();
     let mut task = hello(&[]);
@@ -268,7 +268,7 @@ fn used<I>(id: I, target: &str) -> FileUse<I> {
 }
 
 #[tokio::test]
-async fn a_server_is_found_again_and_ends_at_once_when_asked() {
+async fn a_server_is_recovered_and_stops_promptly() {
     let rig = Rig::new("again");
     let exec = rig.exec();
     let task = hello(&[]);
@@ -318,7 +318,7 @@ async fn a_failed_create_leaves_nothing() {
 }
 
 #[tokio::test]
-async fn files_of_no_container_are_swept_as_far_as_they_can_go() {
+async fn orphaned_files_are_removed_where_possible() {
     use nix::mount::{MntFlags, MsFlags, mount, umount2};
     let rig = Rig::new("sweep");
     let exec = rig.exec();
@@ -350,7 +350,7 @@ fn takes_sigterm(pid: i32) -> bool {
 }
 
 #[tokio::test]
-async fn an_init_passes_signals_on_and_ends_as_its_program_does() {
+async fn the_init_forwards_signals_and_the_exit_status() {
     let rig = Rig::new("init");
     let exec = rig.exec();
     let with_init = |args: &[&str]| {
@@ -385,7 +385,7 @@ async fn an_init_passes_signals_on_and_ends_as_its_program_does() {
 }
 
 #[tokio::test]
-async fn a_mount_source_that_is_missing_is_named_with_the_node() {
+async fn a_missing_mount_source_is_reported_with_the_node() {
     let rig = Rig::new("missing");
     let exec = rig.exec();
     let mut task = hello(&[]);

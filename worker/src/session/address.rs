@@ -32,7 +32,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_machine_that_gets_its_address_back_is_found_there() {
+    async fn a_restored_address_is_used_again() {
         let directory = tempfile::tempdir().unwrap();
         let db = Db::open(directory.path()).unwrap();
         let (here, gone): (IpAddr, IpAddr) = ([127, 0, 0, 1].into(), [192, 0, 2, 1].into());

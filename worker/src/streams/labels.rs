@@ -32,7 +32,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_container_has_the_labels_by_which_docker_users_find_it() {
+    fn a_container_has_the_docker_labels() {
         let own = [
             ("tier", "front"),
             ("skep.service", "s1"),

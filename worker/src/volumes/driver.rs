@@ -298,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn a_server_that_is_silent_is_named_and_not_waited_for() {
+    fn an_unresponsive_server_times_out_and_is_reported() {
         let directory = tempfile::tempdir().unwrap();
         let server = silent(directory.path());
         let wanted = BackingMount {
@@ -358,7 +358,7 @@ mod tests {
     }
 
     #[test]
-    fn servers_become_addresses() {
+    fn server_names_resolve_to_addresses() {
         assert_eq!(
             with_addresses("addr=10.0.0.1,rw"),
             Ok("addr=10.0.0.1,rw".to_owned())

@@ -67,7 +67,7 @@ fn options(list: &[(&str, &str)]) -> BTreeMap<String, String> {
 }
 
 #[test]
-fn a_new_volume_takes_what_the_image_has_with_all_its_attributes() {
+fn a_new_volume_is_populated_from_the_image_with_all_attributes() {
     let rig = Rig::new();
     let lower = rig.lower();
     fs::write(lower.join("rows"), "1 2 3").unwrap();
@@ -138,7 +138,7 @@ fn volume_data_persists_for_the_next_task() {
 }
 
 #[test]
-fn a_volume_is_left_empty_where_that_is_asked() {
+fn nocopy_leaves_a_volume_empty() {
     let rig = Rig::new();
     fs::write(rig.lower().join("rows"), "x").unwrap();
     let volume_use = VolumeUse {
@@ -171,7 +171,7 @@ fn data_written_to_a_half_filled_volume_is_not_overwritten() {
 }
 
 #[test]
-fn a_volume_in_use_cannot_be_removed_and_says_by_whom() {
+fn a_volume_in_use_cannot_be_removed_and_names_its_users() {
     let rig = Rig::new();
     rig.acquire(TASK, &named("data1")).unwrap();
     let refused = rig.volumes().remove("data1").unwrap_err().to_string();
@@ -187,7 +187,7 @@ fn a_volume_in_use_cannot_be_removed_and_says_by_whom() {
 }
 
 #[test]
-fn a_task_releases_a_volume_whose_server_is_silent() {
+fn a_task_releases_a_volume_whose_server_is_unresponsive() {
     let rig = Rig::new();
     rig.acquire(TASK, &named("data1")).unwrap();
     let volumes = rig.volumes();
@@ -203,7 +203,7 @@ fn a_task_releases_a_volume_whose_server_is_silent() {
 }
 
 #[test]
-fn one_without_a_name_goes_with_its_task_and_no_other() {
+fn an_anonymous_volume_is_removed_only_with_its_task() {
     let rig = Rig::new();
     let given = rig.acquire(TASK, &VolumeUse::default()).unwrap();
     let same = rig.acquire(TASK, &VolumeUse::default()).unwrap();
@@ -230,7 +230,7 @@ fn half_created_and_half_removed_volumes_are_swept() {
 }
 
 #[test]
-fn options_name_what_is_mounted_while_it_is_used() {
+fn driver_options_are_mounted_while_the_volume_is_in_use() {
     let rig = Rig::new();
     let memory = options(&[
         ("type", "tmpfs"),
@@ -371,7 +371,7 @@ fn a_failed_mount_reports_what_was_tried() {
 }
 
 #[test]
-fn a_part_of_a_volume_must_be_there_and_in_it() {
+fn a_subpath_must_exist_inside_the_volume() {
     let rig = Rig::new();
     let given = rig.acquire(TASK, &named("data1")).unwrap();
     fs::create_dir(given.path.join("part")).unwrap();
@@ -388,7 +388,7 @@ fn a_part_of_a_volume_must_be_there_and_in_it() {
 }
 
 #[test]
-fn made_by_hand_it_has_its_labels_and_a_bad_name_is_refused() {
+fn a_created_volume_has_its_labels_and_an_invalid_name_is_refused() {
     let rig = Rig::new();
     let labels = options(&[("team", "a")]);
     let made = rig

@@ -77,7 +77,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn old_kernels_show_an_image_of_many_layers() {
+    fn old_kernels_mount_an_image_of_many_layers() {
         let directory = tempfile::tempdir().unwrap();
         let layer = |number: usize| {
             // As long as a layer's name.

@@ -16,7 +16,7 @@ fn commands_are_split_as_a_shell_does() {
 }
 
 #[test]
-fn hosts_have_addresses_of_both_versions() {
+fn hosts_accept_ipv4_and_ipv6_addresses() {
     let check = |text: &str, address: &str| {
         assert_eq!(host(text), Ok(("db".to_owned(), address.parse().unwrap())));
     };
@@ -30,7 +30,7 @@ fn hosts_have_addresses_of_both_versions() {
 }
 
 #[test]
-fn hosts_go_by_name_or_line_by_line() {
+fn hosts_are_removed_by_name_or_by_entry() {
     assert_eq!(host_to_remove("db"), Ok(("db".to_owned(), None)));
     let line = ("db".to_owned(), Some("10.0.0.9".parse().unwrap()));
     assert_eq!(host_to_remove("db:10.0.0.9"), Ok(line));
@@ -59,7 +59,7 @@ fn limits_are_soft_and_hard() {
 }
 
 #[test]
-fn devices_are_paths_and_letters() {
+fn devices_parse_paths_and_permissions() {
     let check = |text: &str, target: &str, access: &str| {
         let device = device(text).unwrap();
         assert_eq!(
@@ -77,7 +77,7 @@ fn devices_are_paths_and_letters() {
 }
 
 #[test]
-fn security_and_capabilities_have_known_words() {
+fn security_options_and_capabilities_are_validated() {
     assert_eq!(capability("cap_net_admin").as_deref(), Ok("NET_ADMIN"));
     assert!(capability("NET").unwrap_err().contains("NET_ADMIN"));
     assert_eq!(

@@ -67,7 +67,7 @@ mod tests {
     }
 
     #[test]
-    fn docker_names_mean_what_the_long_ones_do() {
+    fn docker_short_forms_equal_the_long_commands() {
         for (short, long) in [
             ("skep exec -it web.1 sh", "skep container exec -it web.1 sh"),
             ("skep images -aq nginx", "skep image ls -aq nginx"),

@@ -33,7 +33,7 @@ fn omitted_options_keep_their_values() {
 }
 
 #[test]
-fn lists_are_added_to_and_taken_from() {
+fn list_options_add_and_remove_entries() {
     let new = after(&["--env-add", "B=3", "--env-add", "C=4", "--env-rm", "A"]);
     assert_eq!(new.task.container.env, ["B=3", "C=4"]);
     let new = after(&["--label-rm", "x", "--label-add", "a=b"]);
@@ -92,7 +92,7 @@ fn a_limit_of_zero_is_no_limit() {
 }
 
 #[test]
-fn a_terminal_and_the_log_driver_change_and_go_back() {
+fn tty_and_log_driver_can_be_set_and_reset() {
     let new = after(&["-t", "--log-driver", "local", "--log-opt", "max-size=1m"]);
     assert!(new.task.container.tty);
     let log = new.task.log.clone().unwrap();

@@ -107,7 +107,7 @@ fn empty_values_are_stored_as_given() {
 }
 
 #[test]
-fn an_environment_file_is_below_the_command_line() {
+fn env_flags_override_an_environment_file() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("env");
     std::fs::write(&path, "A=file\nB=file\nNO_SUCH_VARIABLE_HERE\n").unwrap();
@@ -116,7 +116,7 @@ fn an_environment_file_is_below_the_command_line() {
 }
 
 #[test]
-fn the_daemons_address_and_a_line_of_hosts_share_a_name() {
+fn host_flag_takes_a_daemon_address_or_a_hosts_entry() {
     let line = [
         "skep",
         "--host",

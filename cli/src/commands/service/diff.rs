@@ -51,7 +51,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_differs_is_shown_as_it_is_typed() {
+    fn only_differences_are_shown_in_flag_syntax() {
         let mut container = ContainerSpec::new("nginx:1.27");
         container.env = vec!["A=1".into(), "B=1".into()];
         let old = ServiceSpec::new("web", TaskSpec::new(container));

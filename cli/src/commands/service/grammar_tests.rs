@@ -290,7 +290,7 @@ fn removing_an_absent_item_changes_nothing() {
 }
 
 #[test]
-fn a_check_is_turned_off_whole_and_on_again_by_any_of_its_options() {
+fn a_health_check_is_disabled_and_any_of_its_options_enables_it() {
     let words = |line: &str| command(line).unwrap().0;
     let checked = created(&words("--health-cmd=true --health-retries=9"));
     let off = updated(&checked, &words("--no-healthcheck"));
@@ -315,7 +315,7 @@ fn arguments_after_the_image_go_to_the_program() {
 }
 
 #[test]
-fn another_mode_is_typed_only_to_be_refused() {
+fn a_mode_change_is_parsed_but_refused() {
     let words = |line: &str| command(line).unwrap().0;
     let base = created(&words("--replicas=4"));
     assert_eq!(updated(&base, &words("--mode=replicated")), base);

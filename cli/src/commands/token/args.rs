@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn ranges_go_up() {
+    fn ranges_must_ascend() {
         assert_eq!(range("2..4"), Ok(ReplicaRange { least: 2, most: 4 }));
         assert_eq!(range("0..0"), Ok(ReplicaRange { least: 0, most: 0 }));
         for text in ["", "3", "4..2", "..", "1..", "a..b", "-1..2", "1...2"] {

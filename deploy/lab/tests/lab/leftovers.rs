@@ -88,7 +88,7 @@ fn running_with(dir: &Path) -> Vec<String> {
     lines.filter(|line| line.contains(word)).collect()
 }
 
-pub fn two_labs_leave_nothing() {
+pub fn two_labs_coexist_and_leave_nothing() {
     let machine = Machine::now();
     let (one, two) = (LabFixture::new(2), LabFixture::new(1));
     let two_options = skep_lab::LabOptions {
@@ -139,7 +139,7 @@ pub fn interrupted_up(args: &[String]) -> ExitCode {
     ExitCode::SUCCESS
 }
 
-pub fn an_interrupted_up_is_cleaned() {
+pub fn an_interrupted_up_is_reported_and_cleaned() {
     for sign in [
         "lab.json",
         "switch",
@@ -174,7 +174,7 @@ pub fn an_interrupted_up_is_cleaned() {
     }
 }
 
-pub fn wrong_requests_change_nothing() {
+pub fn invalid_requests_change_nothing() {
     let machine = Machine::now();
     let fixture = LabFixture::new(1);
     let with = |change: fn(&mut skep_lab::LabOptions)| {

@@ -27,7 +27,7 @@ fn processes(lab: &Lab, node: &str) -> String {
     )
 }
 
-pub fn nodes_are_apart() {
+pub fn nodes_are_isolated() {
     let fixture = LabFixture::new(3);
     let lab = fixture.up();
     let names: Vec<String> = lab.nodes().unwrap().into_iter().map(|n| n.name).collect();
@@ -68,7 +68,7 @@ pub fn nodes_are_apart() {
     lab.down().unwrap();
 }
 
-pub fn a_cut_is_silence() {
+pub fn a_cut_node_is_unreachable() {
     let fixture = LabFixture::new(2);
     let lab = fixture.up();
     eventually("node-2 answers node-1", || {
@@ -92,7 +92,7 @@ pub fn a_cut_is_silence() {
     });
 }
 
-pub fn a_killed_node_comes_back() {
+pub fn a_killed_node_keeps_its_store() {
     let fixture = LabFixture::new(2);
     let lab = fixture.up();
     eventually("node-2 answers", || {
@@ -138,7 +138,7 @@ pub fn a_killed_node_comes_back() {
     assert!(lab.start("node-2").is_err());
 }
 
-pub fn a_killed_daemon_is_alone() {
+pub fn killing_a_daemon_kills_nothing_else() {
     let fixture = LabFixture::new(1);
     let lab = fixture.up();
     eventually("node-1 answers", || {
@@ -188,7 +188,7 @@ pub fn a_killed_daemon_is_alone() {
     assert_eq!(lab.nodes().unwrap()[0].daemon, ended);
 }
 
-pub fn cgroups_begin_at_the_node() {
+pub fn a_node_sees_only_its_own_cgroups() {
     let fixture = LabFixture::new(1);
     let lab = fixture.up();
     let host = std::fs::read_to_string("/proc/self/mountinfo").unwrap();
@@ -212,7 +212,7 @@ pub fn cgroups_begin_at_the_node() {
     lab.down().unwrap();
 }
 
-pub fn commands_end_as_they_should() {
+pub fn commands_report_their_exit_status() {
     let fixture = LabFixture::new(1);
     let lab = fixture.up();
     let code = |argv: &[&str]| lab.exec("node-1", argv).unwrap().status.code();

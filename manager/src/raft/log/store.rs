@@ -240,7 +240,7 @@ mod tests {
     use crate::raft::log::tests::entry;
 
     #[test]
-    fn the_newest_stay_by_number_and_by_bytes() {
+    fn the_newest_entries_are_retained_by_count_and_size() {
         let log = Memory::new(
             Tip::default(),
             (1..=10).map(|at| entry(1, at, 1_000)).collect(),

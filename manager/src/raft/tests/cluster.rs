@@ -58,7 +58,7 @@ async fn nothing_acknowledged_is_lost_when_leaders_die_and_all_restart() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn cut_leader_is_replaced_and_takes_back_nothing() {
+async fn partitioned_leader_is_replaced_without_losing_commits() {
     let world = World::new(3, plain).await;
     world.write("before", 1).await;
     let old = world.leader().await;
@@ -115,7 +115,7 @@ async fn an_isolated_leader_stops_leading_until_the_others_return() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_that_was_just_acknowledged_reads_without_asking() {
+async fn a_recently_acknowledged_leader_reads_locally() {
     let world = World::new(3, long_timeouts).await;
     // On a busy machine a read may come too late, and then it has to ask.
     for number in 0..50 {
@@ -188,7 +188,7 @@ async fn a_new_manager_gets_a_snapshot_and_restarts_from_it() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn leadership_is_handed_over_at_once() {
+async fn leadership_transfer_is_immediate() {
     let world = World::new(3, plain).await;
     world.write("before", 1).await;
     for _ in 0..3 {
@@ -206,7 +206,7 @@ async fn leadership_is_handed_over_at_once() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn leadership_is_handed_over_to_one_that_is_there() {
+async fn leadership_is_transferred_to_a_reachable_manager() {
     let mut world = World::new(3, plain).await;
     world.write("before", 1).await;
     let leader = world.leader().await;
@@ -246,7 +246,7 @@ async fn followers_report_the_leader_and_read_committed_writes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn members_leave_only_while_the_rest_can_continue() {
+async fn members_leave_only_if_quorum_remains() {
     let mut world = World::new(3, plain).await;
     let leader = world.leader().await;
     let others: Vec<usize> = (0..3).filter(|at| *at != leader).collect();
@@ -291,7 +291,7 @@ async fn members_leave_only_while_the_rest_can_continue() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn entry_that_is_too_large_is_refused_and_second_cluster_too() {
+async fn oversized_entry_and_second_initialisation_are_refused() {
     let world = World::new(1, plain).await;
     let only = &world.manager(0).consensus;
     let refused = only
@@ -306,7 +306,7 @@ async fn entry_that_is_too_large_is_refused_and_second_cluster_too() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn entry_that_is_not_understood_stops_the_manager() {
+async fn unknown_entry_stops_the_manager() {
     let world = World::new(1, plain).await;
     let only = world.manager(0).consensus.clone();
     let mut fatal = only.fatal();
@@ -375,7 +375,7 @@ async fn late_answers_never_block_replication() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_entry_of_the_largest_size_gets_over_a_slow_line() {
+async fn a_maximum_size_entry_replicates_over_a_slow_link() {
     let world = World::new(2, long_timeouts).await;
     world.switch.rate(600_000);
     world.write(&"x".repeat(1_000_000), 1).await;
@@ -452,7 +452,7 @@ async fn a_manager_that_is_down_blocks_no_snapshot() {
 
 /// Of a disk that was put back to an earlier day: what it lacks is sent again, by a leader that goes on.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_log_that_went_back_costs_no_leader() {
+async fn a_reverted_follower_log_does_not_stop_the_leader() {
     let mut world = World::new(3, plain).await;
     for number in 0..50 {
         world.write(&format!("n{number}"), number).await;

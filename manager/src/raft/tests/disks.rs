@@ -60,7 +60,7 @@ fn long_timeouts(config: Config) -> Config {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_that_lost_what_the_others_acknowledged_does_not_continue_as_one() {
+async fn a_leader_that_lost_acknowledged_entries_stops_leading() {
     let disk = SimDisk::default();
     let mut world = World::new_on(Some(disk.clone()), 3, long_timeouts).await;
     if !world.manager(0).leads() {
@@ -185,7 +185,7 @@ async fn a_failing_disk_stops_only_its_own_manager() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn data_root_is_for_its_owner_and_for_one_daemon() {
+async fn data_root_is_private_and_locked() {
     let world = World::new(1, |config| config).await;
     let dir = world.manager(0).dir.path().join("raft");
     let mode = |path: &std::path::Path| path.metadata().unwrap().permissions().mode() & 0o777;

@@ -65,7 +65,7 @@ async fn single_manager(disk: &SimDisk, vault: &Vault) -> World {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn after_another_unlock_key_the_former_log_key_opens_nothing() {
+async fn unlock_key_rotation_retires_the_old_log_key() {
     let disk = SimDisk::default();
     let vault = Vault::open_on(disk.shared(), true, &Autolock::default()).unwrap();
     let world = single_manager(&disk, &vault).await;
@@ -167,7 +167,7 @@ impl Stores {
 }
 
 #[tokio::test]
-async fn death_at_any_operation_of_a_renewal_loses_nothing() {
+async fn crash_at_any_operation_of_a_renewal_loses_nothing() {
     for fail_after in 0..400 {
         let disk = SimDisk::default();
         let vault = Vault::open_on(disk.shared(), true, &Autolock::default()).unwrap();

@@ -27,7 +27,7 @@ async fn write_until(world: &World, what: &str, met: impl Fn() -> bool) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_few_large_entries_leave_every_managers_memory() {
+async fn large_entries_are_evicted_from_memory_on_every_manager() {
     let world = World::new(3, few_bytes).await;
     let large = "x".repeat(LARGE);
     for number in 0..40 {

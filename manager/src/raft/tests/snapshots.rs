@@ -43,7 +43,7 @@ fn open(disk: &SimDisk) -> Arc<SnapshotStore> {
 }
 
 #[test]
-fn death_at_any_operation_leaves_one_whole_snapshot() {
+fn crash_at_any_operation_leaves_one_complete_snapshot() {
     for fail_after in 0..10 {
         let disk = SimDisk::default();
         write(&open(&disk), 1).unwrap();
@@ -78,7 +78,7 @@ fn older_snapshot_never_replaces_a_newer_one() {
 }
 
 #[test]
-fn damaged_or_cut_snapshot_is_refused() {
+fn damaged_or_truncated_snapshot_is_refused() {
     let disk = SimDisk::default();
     write(&open(&disk), 1).unwrap();
     let len = disk.read("snapshot").len();

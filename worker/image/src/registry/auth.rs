@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_without_text_is_none_and_an_old_one_is_forgotten() {
+    fn an_empty_token_is_refused_and_an_expired_one_is_dropped() {
         let granted = |text: &str| serde_json::from_str::<TokenResponse>(text).unwrap().token();
         assert!(granted("{}").is_none());
         assert!(granted("{\"token\":\"\"}").is_none());

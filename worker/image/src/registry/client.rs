@@ -261,7 +261,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn no_proxy_is_asked_for_what_is_on_this_machine() {
+    async fn local_registries_bypass_the_proxy() {
         skep_proto::channel::install_provider();
         let proxy = Fake::start(|_| FakeResponse::new(502, "")).await;
         let registry = Fake::start(|_| FakeResponse::new(200, "")).await;
@@ -307,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn certificates_count_from_when_they_are_there() {
+    fn certificates_added_later_are_used() {
         skep_proto::channel::install_provider();
         let directory = tempfile::tempdir().unwrap();
         let (clients, directories) = (Clients::default(), [directory.path().to_owned()]);

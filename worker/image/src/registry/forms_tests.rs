@@ -58,7 +58,7 @@ fn list(sample: &Sample) -> Vec<u8> {
 }
 
 #[tokio::test]
-async fn documents_of_docker_and_layers_of_every_compression_are_pulled() {
+async fn docker_manifests_and_layers_of_every_compression_are_pulled() {
     let (place, sample) = (TestStore::new(), dockers());
     let list = list(&sample);
     let digest = digest_of(&list);
@@ -98,7 +98,7 @@ async fn documents_of_docker_and_layers_of_every_compression_are_pulled() {
 }
 
 #[tokio::test]
-async fn an_index_without_this_machine_says_for_which_it_is() {
+async fn an_index_without_this_platform_lists_its_platforms() {
     let (place, sample) = (TestStore::new(), dockers());
     let mut list: Value = serde_json::from_slice(&list(&sample)).unwrap();
     list["manifests"].as_array_mut().unwrap().remove(1);
@@ -115,7 +115,7 @@ async fn an_index_without_this_machine_says_for_which_it_is() {
 }
 
 #[tokio::test]
-async fn a_login_asks_for_a_token_to_keep_and_that_is_shown_in_place_of_the_password() {
+async fn a_login_requests_a_refresh_token_that_replaces_the_password() {
     let sample = dockers();
     let answer = serving(sample.digest(), sample.blobs());
     let realm: Arc<Mutex<String>> = Arc::default();

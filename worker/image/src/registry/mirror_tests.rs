@@ -93,7 +93,7 @@ async fn content_missing_from_a_mirror_comes_from_the_registry() {
 }
 
 #[tokio::test]
-async fn a_mirror_that_is_down_or_busy_is_passed_by() {
+async fn a_mirror_that_is_down_or_busy_is_skipped() {
     let sample = sample();
     let busy = Fake::start(|_| FakeResponse::new(503, "")).await;
     let silent = Fake::start(|_| FakeResponse::none()).await;

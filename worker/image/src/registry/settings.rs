@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn plain_http_is_for_those_that_are_named_and_for_this_machine() {
+    fn plain_http_is_only_for_insecure_and_local_registries() {
         let settings = RegistrySettings {
             insecure: vec!["reg.lan:5000".into(), "10.1.0.0/16".into()],
             ..RegistrySettings::default()
@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn settings_that_make_no_sense_are_named() {
+    fn invalid_settings_are_reported() {
         let insecure = RegistrySettings {
             insecure: vec!["http://reg".into()],
             ..RegistrySettings::default()

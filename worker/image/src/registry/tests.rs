@@ -114,7 +114,7 @@ async fn an_image_is_pulled_by_tag_and_runs_by_digest() {
 }
 
 #[tokio::test]
-async fn a_stream_that_breaks_continues_where_it_broke() {
+async fn a_broken_stream_is_resumed() {
     let (place, sample) = (TestStore::new(), sample());
     let (answer, broken) = (honest(&sample), Arc::new(AtomicUsize::new(0)));
     let count = broken.clone();
@@ -140,7 +140,7 @@ async fn a_stream_that_breaks_continues_where_it_broke() {
 }
 
 #[tokio::test]
-async fn a_registry_without_ranges_is_resumed_all_the_same() {
+async fn a_pull_resumes_without_range_support() {
     let (place, sample) = (TestStore::new(), sample());
     let (answer, times) = (honest(&sample), AtomicUsize::new(0));
     let fake = Fake::start(move |request| {
@@ -226,7 +226,7 @@ pub(super) fn wanting_tokens(
 }
 
 #[tokio::test]
-async fn a_token_is_asked_for_once_and_a_wrong_login_says_what_to_do() {
+async fn a_token_is_requested_once_and_a_wrong_login_suggests_a_fix() {
     let sample = sample();
     let realm: Arc<Mutex<String>> = Arc::default();
     let fake = Fake::start(wanting_tokens(&sample, realm.clone())).await;
@@ -331,7 +331,7 @@ async fn an_unreachable_registry_names_the_invalid_proxy_variable() {
 }
 
 #[tokio::test]
-async fn an_answer_that_is_another_image_is_not_believed() {
+async fn a_response_with_another_image_is_refused() {
     let (sample, wrong) = (sample(), FakeResponse::new(200, "{\"schemaVersion\":2}"));
     let fake = Fake::start(move |_| wrong.clone()).await;
     let asked = image(&fake).at(sample.digest());

@@ -153,7 +153,7 @@ fn odd_names_are_kept_as_bytes_or_refused() {
 }
 
 #[test]
-fn absolute_names_land_inside() {
+fn absolute_paths_stay_inside_the_root() {
     let guarded = Guarded::new();
     let outside = guarded.directory.path().join("sentinels/secret");
     let stream = named(outside.as_os_str().as_bytes());
@@ -387,7 +387,7 @@ fn malformed_extensions_are_refused() {
 }
 
 #[test]
-fn nodes_are_replaced_and_never_opened() {
+fn special_files_are_replaced_and_never_opened() {
     // A pipe that was opened would block for ever, a device would be written.
     let null = |header: &mut tar::Header| {
         header.set_device_major(1).unwrap();
@@ -406,7 +406,7 @@ fn nodes_are_replaced_and_never_opened() {
 }
 
 #[test]
-fn links_in_circles_end() {
+fn link_cycles_terminate() {
     let stream = Tar::new()
         .link(EntryType::Symlink, "a", "b")
         .link(EntryType::Symlink, "b", "a")

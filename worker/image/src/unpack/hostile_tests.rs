@@ -64,7 +64,7 @@ fn absolute_names_stay_inside() {
 }
 
 #[test]
-fn links_in_parents_lead_nowhere_but_inside() {
+fn links_in_parent_directories_cannot_escape() {
     for target in ["..", "/", "../..", "/proc/self/root", "/../../.."] {
         let guarded = Guarded::new();
         let stream = Tar::new()
@@ -140,7 +140,7 @@ fn a_link_already_in_the_target_is_not_followed_out() {
 }
 
 #[test]
-fn bounds_hold() {
+fn limits_are_enforced() {
     let target = tempfile::tempdir().unwrap();
     let limits = Limits {
         entries: 2,

@@ -58,13 +58,13 @@ fn check_file(compress: impl Fn(&[u8]) -> Vec<u8>) {
 }
 
 #[test]
-fn a_layer_of_a_gibibyte_takes_no_more_than_a_small_one() {
+fn memory_use_is_independent_of_layer_size() {
     check_file(gzip);
     check_file(zstd);
 }
 
 #[test]
-fn many_directories_take_no_more_than_few() {
+fn memory_use_is_independent_of_directory_count() {
     let of = |number: usize| {
         let mut tar = Tar::new();
         let mut name = String::new();
@@ -81,7 +81,7 @@ fn many_directories_take_no_more_than_few() {
 }
 
 #[test]
-fn a_wide_window_is_given_only_on_request() {
+fn a_wide_window_is_allowed_only_on_request() {
     let content = noise(12 * MIB);
     let stream = Tar::new().file("file", &content).done();
     let target = tempfile::tempdir().unwrap();

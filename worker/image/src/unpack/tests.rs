@@ -136,7 +136,7 @@ fn owners_modes_and_times_are_kept() {
 }
 
 #[test]
-fn a_directory_keeps_its_time_whatever_is_made_in_it() {
+fn a_directory_keeps_its_mtime_when_entries_are_added() {
     let at = |time| move |header: &mut tar::Header| header.set_mtime(time);
     let named = |tar: Tar, path: &str, time| tar.raw(EntryType::Directory, path, "", at(time), b"");
     let mut tar = Tar::new();
@@ -168,7 +168,7 @@ fn a_directory_keeps_its_time_whatever_is_made_in_it() {
 }
 
 #[test]
-fn devices_pipes_and_hard_links_are_made() {
+fn devices_pipes_and_hard_links_are_created() {
     let device = |header: &mut tar::Header| {
         header.set_device_major(1).unwrap();
         header.set_device_minor(3).unwrap();
@@ -197,7 +197,7 @@ fn devices_pipes_and_hard_links_are_made() {
 }
 
 #[test]
-fn extended_attributes_of_any_bytes_are_kept_and_those_of_the_machine_are_not() {
+fn binary_xattrs_are_kept_and_host_specific_ones_are_dropped() {
     // cap_net_bind_service, version 2, with a newline byte in it.
     let capability = [1, 0, 0, 2, 0, 10, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];
     let stream = Tar::new()
@@ -225,7 +225,7 @@ fn extended_attributes_of_any_bytes_are_kept_and_those_of_the_machine_are_not() 
 }
 
 #[test]
-fn whiteouts_become_what_overlayfs_knows() {
+fn whiteouts_are_converted_to_overlayfs_format() {
     let stream = Tar::new()
         .file("etc/.wh.gone", b"")
         .directory("opaque/")
@@ -305,7 +305,7 @@ fn sparse_files_keep_their_holes() {
 }
 
 #[test]
-fn an_archive_keeps_files_and_links_alone() {
+fn an_archive_keeps_only_files_and_links() {
     let stream = Tar::new()
         .raw(
             EntryType::Regular,

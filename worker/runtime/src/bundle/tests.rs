@@ -48,7 +48,7 @@ fn defaults_match_docker() {
 }
 
 #[test]
-fn limits_and_reservations_are_what_the_kernel_counts_in() {
+fn limits_and_reservations_convert_to_kernel_units() {
     let mut plan = plan();
     plan.limits = Resources {
         memory_bytes: Some(64 << 20),
@@ -69,7 +69,7 @@ fn limits_and_reservations_are_what_the_kernel_counts_in() {
 }
 
 #[test]
-fn hosts_network_keeps_its_parameters() {
+fn host_network_sysctls_are_left_unchanged() {
     let mut plan = plan();
     plan.network = Network::Host;
     let linux = plan.bundle().spec.linux().clone().unwrap();

@@ -202,7 +202,7 @@ mod tests {
     const USUAL: (u64, u64) = (100, 1_024);
 
     #[test]
-    fn a_reservation_never_leaves_a_container_behind_those_without() {
+    fn a_reservation_never_weighs_less_than_no_reservation() {
         for (nano_cpus, expected) in [
             (1, 100),
             (250_000_000, 100),

@@ -115,7 +115,7 @@ fn a_limit_without_its_controller_is_refused() {
 }
 
 #[test]
-fn supervisors_leave_only_what_would_take_them_along() {
+fn supervisors_leave_only_cgroups_that_would_kill_them() {
     let groups = Cgroups {
         hierarchies: Hierarchies::parse(HYBRID),
         parent: "skep".into(),
@@ -215,7 +215,7 @@ fn inside(group: &Group, script: &str) -> Command {
 }
 
 #[tokio::test]
-async fn killing_ends_every_process_and_the_groups_can_go() {
+async fn killing_stops_every_process_and_the_cgroups_can_be_removed() {
     let real = Real::new("kill");
     let group = real.groups.make("one", &Limits::default()).unwrap();
     let mut child = inside(&group, "sleep 100 & sleep 100").spawn().unwrap();
@@ -231,7 +231,7 @@ async fn killing_ends_every_process_and_the_groups_can_go() {
 }
 
 #[tokio::test]
-async fn groups_that_a_container_made_below_its_own_go_with_it() {
+async fn nested_cgroups_are_removed_with_their_container() {
     let real = Real::new("nested");
     let group = real.groups.make("one", &Limits::default()).unwrap();
     for path in group.paths() {
@@ -243,7 +243,7 @@ async fn groups_that_a_container_made_below_its_own_go_with_it() {
 }
 
 #[tokio::test]
-async fn a_group_in_use_is_not_removed_and_named() {
+async fn a_cgroup_in_use_is_reported_and_kept() {
     let real = Real::new("busy");
     let group = real.groups.make("one", &Limits::default()).unwrap();
     let mut shell = inside(&group, "echo in; read line");

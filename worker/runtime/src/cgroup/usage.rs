@@ -100,7 +100,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn block_figures_of_both_versions_are_summed_over_devices() {
+    fn block_io_is_summed_over_devices_in_both_versions() {
         let new = "8:0 rbytes=10 wbytes=20 rios=1 wios=1\n8:16 rbytes=5 wbytes=0\n";
         assert_eq!(pairs(Some(new.into())), (15, 20));
         let old = "8:0 Read 10\n8:0 Write 20\n8:0 Total 30\n8:16 Read 5\nTotal 35\n";

@@ -86,7 +86,7 @@ fn files_are_read_from_the_oldest_on() {
 }
 
 #[test]
-fn a_follower_loses_nothing_and_doubles_nothing_over_rotations() {
+fn following_loses_and_duplicates_nothing_across_rotations() {
     let mut log = Log::new();
     let mut reader = log.reader(Range::default());
     let mut seen = drain(&mut reader);
@@ -118,7 +118,7 @@ fn lines_written_just_before_a_rotation_are_read() {
 }
 
 #[test]
-fn half_a_line_is_waited_for() {
+fn a_partial_line_is_held_until_complete() {
     let log = Log::new();
     let line = "{\"log\":\"7\\n\",\"stream\":\"stderr\",\"time\":\"2026-03-01T12:00:00Z\"}\n";
     let (first, rest) = line.split_at(20);
@@ -131,7 +131,7 @@ fn half_a_line_is_waited_for() {
 }
 
 #[test]
-fn the_tail_reaches_over_files() {
+fn tail_spans_rotated_files() {
     let mut log = Log::new();
     log.write(10);
     log.rotate(9);
@@ -148,7 +148,7 @@ fn the_tail_reaches_over_files() {
 }
 
 #[test]
-fn times_bound_what_is_read() {
+fn since_and_until_limit_the_output() {
     let mut log = Log::new();
     log.write(30);
     log.rotate(9);
@@ -192,7 +192,7 @@ fn a_follower_is_woken() {
 }
 
 #[test]
-fn a_follower_looks_by_itself_where_nothing_can_be_watched() {
+fn a_follower_polls_when_it_cannot_watch() {
     // As where others hold all watchers: what is not there cannot be watched either.
     let path = Log::new().path();
     let mut reader = Reader::open(path, Range::default()).unwrap();

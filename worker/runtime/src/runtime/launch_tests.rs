@@ -54,7 +54,7 @@ fn commands_are_looked_for_as_a_shell_would() {
 }
 
 #[test]
-fn masks_come_after_what_they_mask() {
+fn masks_are_mounted_after_their_targets() {
     let steps = build_it(&bundle()).unwrap().steps;
     let at = |wanted: &str| {
         let found = steps
@@ -68,7 +68,7 @@ fn masks_come_after_what_they_mask() {
 }
 
 #[test]
-fn only_the_containers_own_parameters_are_written() {
+fn only_namespaced_sysctls_are_written() {
     let check = |name: &str, network: Network, allowed: bool| {
         let plan = ContainerPlan {
             id: "one".into(),

@@ -73,7 +73,7 @@ fn default_policy_allows_ordinary_calls_and_denies_privileged_ones() {
 }
 
 #[test]
-fn arguments_decide_where_the_policy_says_so() {
+fn argument_filters_follow_the_policy() {
     let program = Checked::with(&[]);
     let first = |name: &str, value: u64| program.call(name, [value, 0, 0, 0, 0, 0]);
     assert_eq!(first("clone", 0x11), ALLOW);
@@ -89,7 +89,7 @@ fn arguments_decide_where_the_policy_says_so() {
 }
 
 #[test]
-fn no_socket_reaches_the_kernels_cryptography_or_the_hypervisor() {
+fn af_alg_and_af_vsock_sockets_are_denied() {
     let program = Checked::with(&[]);
     let socket = |family: u64| program.call("socket", [family, 0, 0, 0, 0, 0]);
     for family in [1, 2, 10, 16, 17, 37, 39, 41, 45] {
@@ -103,7 +103,7 @@ fn no_socket_reaches_the_kernels_cryptography_or_the_hypervisor() {
 }
 
 #[test]
-fn capabilities_open_their_calls() {
+fn capabilities_allow_their_system_calls() {
     let admin = Checked::with(&[Capability::SysAdmin]);
     admin.check("mount unshare setns clone3 bpf", ALLOW);
     assert_eq!(admin.call("clone", [0x0002_0000, 0, 0, 0, 0, 0]), ALLOW);
@@ -135,7 +135,7 @@ fn other_abis_follow_the_same_rules() {
 }
 
 #[test]
-fn calls_newer_than_the_table_are_not_there() {
+fn system_calls_newer_than_the_table_return_enosys() {
     let Checked(program) = Checked::with(&[]);
     let unknown = RET_ERRNO | ENOSYS;
     assert_eq!(run(&program, ARCH_X86_64, 999, [0; 6]), unknown);
@@ -195,7 +195,7 @@ fn comparisons_see_all_64_bits() {
 }
 
 #[test]
-fn arguments_join_and_repeated_ones_are_alternatives() {
+fn argument_conditions_are_anded_and_repeated_ones_ored() {
     let equal = LinuxSeccompOperator::ScmpCmpEq;
     let both = one_rule(&[(0, equal, 1), (1, equal, 2)]);
     let either = one_rule(&[(0, equal, 1), (0, equal, 2)]);

@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn devices_have_the_nodes_numbers() {
+    fn devices_have_the_host_device_numbers() {
         let found = asked("/dev/null").unwrap();
         assert_eq!(found.len(), 1);
         assert_eq!(

@@ -260,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn hosts_are_the_services_and_its_own_name() {
+    fn the_hosts_file_has_the_service_entries_and_the_host_name() {
         let spec = ContainerSpec {
             hosts: vec![
                 ("db".to_owned(), "10.0.0.9".parse().unwrap()),

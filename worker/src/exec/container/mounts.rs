@@ -209,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn a_missing_source_is_named_with_its_node() {
+    fn a_missing_source_is_reported_with_its_node() {
         let error = exists("/no/such").unwrap_err().to_string();
         assert!(
             error.contains("/no/such") && error.contains(&node()),

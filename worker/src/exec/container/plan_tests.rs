@@ -17,7 +17,7 @@ fn image() -> ImageConfig {
 }
 
 #[test]
-fn arguments_follow_the_image_unless_the_service_has_its_own() {
+fn service_arguments_override_the_image() {
     let check = |entrypoint: &[&str], args: &[&str], expected: &[&str]| {
         let spec = ContainerSpec {
             entrypoint: texts(entrypoint),
@@ -34,7 +34,7 @@ fn arguments_follow_the_image_unless_the_service_has_its_own() {
 }
 
 #[test]
-fn environment_is_the_images_and_then_the_services() {
+fn service_environment_overrides_the_image() {
     let mut spec = ContainerSpec {
         env: texts(&["A=mine", "HOME"]),
         ..ContainerSpec::new("x")
@@ -50,7 +50,7 @@ fn environment_is_the_images_and_then_the_services() {
 }
 
 #[test]
-fn workdir_is_the_services_then_the_images() {
+fn service_workdir_overrides_the_image() {
     let mut spec = ContainerSpec::new("x");
     assert_eq!(workdir(&image(), &spec), Path::new("/srv"));
     assert_eq!(workdir(&ImageConfig::default(), &spec), Path::new("/"));

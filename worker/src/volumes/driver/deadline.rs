@@ -75,7 +75,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_thread_alone_waits_for_a_server_and_the_next_continues_after_it() {
+    fn only_one_thread_waits_for_a_server_at_a_time() {
         let (server, begun) = (Arc::new(Mutex::new(())), Arc::new(AtomicUsize::new(0)));
         let ask = |time| {
             let (server, begun) = (Arc::clone(&server), Arc::clone(&begun));

@@ -40,7 +40,7 @@ fn text(name: &str, text: &str) -> (String, String) {
 }
 
 #[test]
-fn one_that_was_being_filled_when_the_daemon_ended_is_filled_again() {
+fn an_interrupted_copy_is_repeated() {
     let rig = Rig::new();
     fs::write(rig.lower().join("rows"), "whole").unwrap();
     let content = cut_off(&rig);
@@ -67,7 +67,7 @@ fn a_complete_copy_is_merged_with_data_added_since_the_daemon_ended() {
 }
 
 #[test]
-fn where_others_wrote_during_a_copy_it_stays_away() {
+fn a_copy_is_discarded_if_others_wrote_meanwhile() {
     let rig = Rig::new();
     fs::write(rig.lower().join("more"), "of the image").unwrap();
     let content = cut_off(&rig);
@@ -100,7 +100,7 @@ fn the_copy_of_another_node_stays_on_a_full_disk() {
 }
 
 #[test]
-fn file_systems_that_cannot_move_without_replacing_replace_nothing_either() {
+fn a_copy_overwrites_nothing_without_rename_noreplace() {
     let directory = tempfile::tempdir().unwrap();
     let [from, to] = ["from", "to"].map(|name| directory.path().join(name));
     for name in ["both", "new"] {

@@ -143,7 +143,7 @@ async fn a_lost_or_truncated_last_segment_refuses_the_start() {
 }
 
 #[tokio::test]
-async fn recycled_segments_never_show_what_they_held() {
+async fn recycled_segments_never_expose_old_records() {
     let mut disk = SimDisk::default();
     let mut log = open_sim(&disk);
     let mut next = 0;

@@ -50,7 +50,7 @@ async fn second_daemon_on_one_data_root_is_refused() {
 }
 
 #[tokio::test]
-async fn full_disk_is_seen_before_anything_is_lost() {
+async fn full_disk_is_detected_before_data_is_lost() {
     let disk = SimDisk::default();
     let mut log = open_sim(&disk);
     let two = usize::try_from(SEGMENT).unwrap() * 2;
@@ -99,7 +99,7 @@ async fn writes_resume_when_the_disk_has_space_again() {
 }
 
 #[tokio::test]
-async fn restart_on_a_full_disk_keeps_what_was_there() {
+async fn restart_on_a_full_disk_keeps_existing_entries() {
     let disk = SimDisk::default();
     let mut log = open_sim(&disk);
     append_synced(&mut log, vec![entry(1, 0, 100)]).await;
@@ -139,7 +139,7 @@ async fn a_failed_sync_is_final_and_fails_all_waiters() {
 }
 
 #[tokio::test]
-async fn death_at_any_operation_loses_nothing_acknowledged() {
+async fn crash_at_any_operation_loses_nothing_acknowledged() {
     for fail_after in 0..60 {
         let disk = SimDisk::default();
         let mut log = open_sim(&disk);

@@ -162,7 +162,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 150, ..ProptestConfig::default() })]
 
     #[test]
-    fn log_is_never_older_than_acknowledged_nor_anything_that_never_was(
+    fn recovered_log_has_all_acknowledged_and_only_written_entries(
         acts in proptest::collection::vec(act(), 1..60)
     ) {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();

@@ -10,7 +10,7 @@ fn open_with(disk: &SimDisk, keys: Keys) -> LogStore {
 }
 
 #[tokio::test]
-async fn a_renewed_log_leaves_nothing_that_the_former_key_opens() {
+async fn the_old_key_decrypts_nothing_in_a_renewed_log() {
     let disk = SimDisk::default();
     let (known, of_log) = watch::channel(vec![Key::new([7; 32])]);
     let mut log = open_with(&disk, of_log.clone());
@@ -46,7 +46,7 @@ async fn a_renewed_log_leaves_nothing_that_the_former_key_opens() {
 }
 
 #[tokio::test]
-async fn a_renewal_that_is_cut_short_again_and_again_uses_up_one_segment() {
+async fn a_repeatedly_interrupted_renewal_uses_one_segment() {
     const LEN: u64 = 512 << 10;
     let mut disk = SimDisk::default();
     let segments = |disk: &SimDisk| {

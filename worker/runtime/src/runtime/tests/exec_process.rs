@@ -89,7 +89,7 @@ async fn an_exec_process_shares_namespaces_cgroups_and_privileges() {
 }
 
 #[tokio::test]
-async fn user_environment_and_directory_are_as_asked() {
+async fn user_environment_and_directory_are_applied() {
     let rig = Rig::new("further-env");
     let mut plan = rig.plan("env", "sleep 1000");
     plan.env.push("COLOUR=red".into());
@@ -160,7 +160,7 @@ async fn exit_codes_of_exec_processes_are_exact() {
 }
 
 #[tokio::test]
-async fn output_and_errors_are_apart_and_input_reaches_its_end() {
+async fn stdout_and_stderr_are_separate_and_stdin_reaches_eof() {
     let rig = Rig::new("further-streams");
     let container = sleeper(&rig, "streams").await;
     let mut plan = script("cat; echo done >&2; exit 4");
@@ -188,7 +188,7 @@ async fn output_and_errors_are_apart_and_input_reaches_its_end() {
 }
 
 #[tokio::test]
-async fn a_terminal_is_one_and_has_the_size_that_is_asked() {
+async fn a_tty_is_allocated_with_the_requested_size() {
     let rig = Rig::new("further-tty");
     let container = sleeper(&rig, "tty").await;
     let text = "readlink /proc/self/fd/0; : < /dev/tty && echo controls; echo $TERM; \
@@ -307,7 +307,7 @@ async fn signals_reach_the_program() {
 }
 
 #[tokio::test]
-async fn a_signal_reaches_what_the_program_waits_for_too() {
+async fn a_signal_reaches_child_processes_too() {
     let rig = Rig::new("further-group");
     let container = sleeper(&rig, "group").await;
     // A shell looks at its own signals only when what it waits for has ended.
@@ -378,7 +378,7 @@ async fn many_programs_run_at_once_and_one_too_many_is_refused() {
 }
 
 #[tokio::test]
-async fn nobody_inside_changes_the_null_device_of_the_node() {
+async fn a_container_cannot_change_the_null_device_of_the_node() {
     use std::os::unix::fs::MetadataExt;
     let rig = Rig::new("further-null");
     let container = sleeper(&rig, "null").await;
@@ -401,7 +401,7 @@ async fn nobody_inside_changes_the_null_device_of_the_node() {
 }
 
 #[tokio::test]
-async fn a_later_daemon_runs_programs_in_what_it_finds() {
+async fn a_restarted_daemon_can_exec_in_recovered_containers() {
     let rig = Rig::new("further-later");
     let container = sleeper(&rig, "later").await;
     let later = Runtime::open(rig.paths.clone()).unwrap();
@@ -414,7 +414,7 @@ async fn a_later_daemon_runs_programs_in_what_it_finds() {
 }
 
 #[tokio::test]
-async fn the_file_that_runs_until_exec_cannot_be_written_from_inside() {
+async fn the_shim_binary_cannot_be_written_from_inside() {
     let rig = Rig::new("further-sealed");
     let container = sleeper(&rig, "sealed").await;
     // A script whose interpreter is whatever runs it: as the first step of CVE-2019-5736.

@@ -17,7 +17,7 @@ fn field<'t>(text: &'t str, name: &str) -> &'t str {
 }
 
 #[tokio::test]
-async fn every_namespace_is_its_own() {
+async fn every_namespace_is_isolated() {
     let rig = Rig::new("namespaces");
     let names = ["mnt", "uts", "ipc", "pid", "net", "cgroup"];
     let script = "for n in mnt uts ipc pid net cgroup; do readlink /proc/self/ns/$n; done; \
@@ -96,7 +96,7 @@ async fn kernel_interfaces_are_masked_or_read_only() {
 }
 
 #[tokio::test]
-async fn devices_are_the_harmless_ones() {
+async fn only_safe_devices_are_available() {
     let rig = Rig::new("devices");
     let script =
         "ls /dev; echo gone > /dev/null; cat /etc/passwd > /dev/full; readlink /dev/stdout";
@@ -109,7 +109,7 @@ async fn devices_are_the_harmless_ones() {
 }
 
 #[tokio::test]
-async fn mounts_are_there_and_bounded() {
+async fn mounts_are_applied_and_restricted() {
     let rig = Rig::new("mounts");
     let given = rig.path().join("given");
     std::fs::create_dir(&given).unwrap();
@@ -160,7 +160,7 @@ async fn mounts_are_there_and_bounded() {
 }
 
 #[tokio::test]
-async fn links_of_the_image_do_not_lead_out() {
+async fn image_links_cannot_escape_the_root() {
     let rig = Rig::new("links");
     let outside = rig.path().join("outside");
     std::fs::create_dir(&outside).unwrap();
@@ -205,7 +205,7 @@ async fn a_link_in_place_of_proc_leaves_nothing_of_the_kernel_unmasked() {
 }
 
 #[tokio::test]
-async fn a_link_of_a_volume_leads_no_parameter_elsewhere() {
+async fn a_volume_link_cannot_redirect_a_sysctl() {
     let rig = Rig::new("sysctl-link");
     let volume = rig.path().join("volume");
     std::fs::create_dir(&volume).unwrap();
@@ -220,7 +220,7 @@ async fn a_link_of_a_volume_leads_no_parameter_elsewhere() {
 }
 
 #[tokio::test]
-async fn more_processes_than_allowed_cannot_be_made() {
+async fn the_pids_limit_is_enforced() {
     let rig = Rig::new("pids");
     let mut plan = rig.plan(
         "pids",
@@ -258,7 +258,7 @@ async fn exceeding_the_memory_limit_is_reported_as_an_oom_kill() {
 }
 
 #[tokio::test]
-async fn processor_time_is_counted_and_limited() {
+async fn cpu_time_is_accounted_and_limited() {
     let rig = Rig::new("cpu");
     let mut plan = rig.plan("cpu", "while :; do :; done");
     plan.limits = Resources {

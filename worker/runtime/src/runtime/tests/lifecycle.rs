@@ -75,7 +75,7 @@ async fn both_streams_are_kept_whole() {
 }
 
 #[tokio::test]
-async fn a_terminal_of_its_own_controls_the_program_and_is_kept_in_the_log() {
+async fn a_tty_is_the_controlling_terminal_and_is_logged() {
     let rig = Rig::new("tty");
     let mut plan = rig.plan(
         "tty",
@@ -257,7 +257,7 @@ async fn a_network_namespace_can_be_joined() {
 }
 
 #[tokio::test]
-async fn many_containers_live_side_by_side() {
+async fn many_containers_run_concurrently() {
     let rig = Rig::new("many");
     let ids: Vec<_> = (0..20).map(|number| format!("many-{number}")).collect();
     let runs = ids.iter().map(|id| rig.script(id, "echo $0; exit 4"));

@@ -18,7 +18,7 @@ async fn shown(name: &str, script: &str, change: impl FnOnce(&mut ContainerPlan)
 }
 
 #[tokio::test]
-async fn limits_of_processes_are_soft_and_hard() {
+async fn ulimits_are_soft_and_hard() {
     let limit = PosixRlimitBuilder::default()
         .typ(PosixRlimitType::RlimitNofile)
         .soft(17_u64)
@@ -31,7 +31,7 @@ async fn limits_of_processes_are_soft_and_hard() {
 }
 
 #[tokio::test]
-async fn kernel_parameters_are_the_containers_own() {
+async fn sysctls_are_per_container() {
     let script =
         "cat /proc/sys/net/core/somaxconn /proc/sys/kernel/msgmax /proc/sys/fs/mqueue/msg_max";
     let outside = std::fs::read_to_string("/proc/sys/kernel/msgmax").unwrap();
@@ -53,7 +53,7 @@ async fn kernel_parameters_are_the_containers_own() {
 }
 
 #[tokio::test]
-async fn a_file_is_shown_where_the_image_has_a_link_that_leads_nowhere() {
+async fn a_file_is_mounted_over_a_dangling_image_link() {
     let shown = shown("dangling", "cat /etc/resolv.conf", |plan| {
         let RootSource::Overlay { upper, .. } = &plan.root else {
             panic!("no layers");
@@ -71,7 +71,7 @@ async fn a_file_is_shown_where_the_image_has_a_link_that_leads_nowhere() {
 }
 
 #[tokio::test]
-async fn parameters_of_the_node_are_refused() {
+async fn host_wide_sysctls_are_refused() {
     let rig = Rig::new("sysctl-node");
     let mut plan = rig.plan("sysctl-node", "true");
     plan.sysctls = [("vm.swappiness".to_owned(), "1".to_owned())].into();
@@ -84,7 +84,7 @@ async fn parameters_of_the_node_are_refused() {
 }
 
 #[tokio::test]
-async fn capabilities_and_calls_are_as_asked() {
+async fn capabilities_and_seccomp_options_are_applied() {
     let status = "cat /proc/self/status";
     let shown = shown("caps", status, |plan| {
         plan.capabilities = [Capability::NetAdmin].into();
@@ -129,7 +129,7 @@ async fn the_dockerenv_marker_exists() {
 }
 
 #[tokio::test]
-async fn a_device_of_the_node_can_be_used_as_far_as_asked() {
+async fn a_host_device_has_the_requested_permissions() {
     let device = |path: &str, minor: u32, access: &str| Device {
         path: path.into(),
         block: false,
@@ -155,7 +155,7 @@ async fn a_device_of_the_node_can_be_used_as_far_as_asked() {
 }
 
 #[tokio::test]
-async fn a_privileged_container_is_kept_from_nothing() {
+async fn a_privileged_container_is_unrestricted() {
     let script = "cat /proc/self/status; cat /proc/self/mountinfo; echo 0 > /dev/null";
     let shown = shown("privileged", script, |plan| {
         plan.privileged = true;
@@ -215,7 +215,7 @@ impl Drop for Nested {
 }
 
 #[tokio::test]
-async fn a_read_only_bind_is_read_only_all_the_way_down() {
+async fn a_read_only_bind_is_recursively_read_only() {
     let rig = Rig::new("recursive");
     let nested = Nested::new(&rig);
     std::fs::write(nested.0.join("inner/file"), "deep").unwrap();
@@ -245,7 +245,7 @@ async fn a_read_only_bind_is_read_only_all_the_way_down() {
 }
 
 #[tokio::test]
-async fn later_mounts_pass_on_as_far_as_asked() {
+async fn later_mounts_propagate_as_requested() {
     let rig = Rig::new("propagation");
     let nested = Nested::new(&rig);
     let script = "until [ -e /go ]; do sleep 0.05; done; \
@@ -285,7 +285,7 @@ async fn later_mounts_pass_on_as_far_as_asked() {
 }
 
 #[tokio::test]
-async fn part_of_a_directory_is_bound_and_no_link_leads_out_of_it() {
+async fn a_subpath_is_bound_and_no_link_escapes_it() {
     let rig = Rig::new("below");
     let volume = rig.path().join("volume");
     std::fs::create_dir_all(volume.join("a/b")).unwrap();

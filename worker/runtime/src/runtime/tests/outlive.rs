@@ -72,7 +72,7 @@ fn run_daemon(rig: &Rig) -> i32 {
 }
 
 #[tokio::test]
-async fn a_container_never_notices_that_its_daemon_died() {
+async fn a_container_survives_daemon_death() {
     let rig = Rig::new("outlive");
     let pid = run_daemon(&rig);
     assert!(is_alive(pid));
@@ -93,7 +93,7 @@ async fn a_container_never_notices_that_its_daemon_died() {
 }
 
 #[tokio::test]
-async fn an_end_that_no_daemon_saw_is_found() {
+async fn an_exit_while_the_daemon_is_down_is_recovered() {
     let rig = Rig::new("unseen");
     let pid = run_daemon(&rig);
     std::fs::write(format!("/proc/{pid}/root/go"), "").unwrap();
@@ -231,7 +231,7 @@ async fn a_record_of_another_release_is_left_alone() {
 }
 
 #[tokio::test]
-async fn a_creation_that_nobody_waits_for_leaves_nothing() {
+async fn a_cancelled_creation_leaves_nothing() {
     let rig = Rig::new("unwanted");
     let bundle = rig.plan("unwanted", "true").bundle();
     // Polled once: it has begun, and is then dropped.
