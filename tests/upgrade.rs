@@ -82,9 +82,9 @@ fn works(cluster: &Cluster) {
         cluster.typed(&on, "service logs stays");
     }
     // Each tells them from its own state.
-    let told =
+    let view =
         |on: usize| cluster.typed(&node(on), "events --since rev:0 --until 0s -f type=service");
-    assert_eq!([told(2), told(3)], [told(1), told(1)]);
+    assert_eq!([view(2), view(3)], [view(1), view(1)]);
 }
 
 #[test]

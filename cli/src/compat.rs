@@ -77,7 +77,7 @@ pub mod in_args_read_container {
 }
 
 pub mod in_args_read_file {
-    pub use crate::args::read::file::FileOptions as Wish;
+    pub use crate::args::read::file::{FileOptions as Wish, file_options as wish};
 }
 
 pub mod in_check {

@@ -68,19 +68,19 @@ async fn one_of<F>(
 where
     F: Future<Output = Result<Joined, IdentityFault>>,
 {
-    let mut said = Vec::new();
+    let mut errors = Vec::new();
     for manager in managers {
         match asking(*manager).await {
             Ok(joined) => return Ok(joined),
             Err(IdentityFault::Refused(status)) if status.code() == Code::PermissionDenied => {
                 bail!("{}", status.message())
             }
-            Err(error) => said.push(format!("{manager}: {:#}", anyhow::Error::new(error))),
+            Err(error) => errors.push(format!("{manager}: {:#}", anyhow::Error::new(error))),
         }
     }
     bail!(
         "no manager let this node join with this token: {}",
-        said.join("; ")
+        errors.join("; ")
     )
 }
 

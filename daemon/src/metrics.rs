@@ -92,19 +92,19 @@ async fn handle_connection(stream: TcpStream, node: Arc<Node>) {
 }
 
 async fn answer(request: &Request<Incoming>, node: &Node) -> Response<Full<Bytes>> {
-    let said = |status, text: String| {
+    let respond = |status, text: String| {
         let mut response = Response::new(Full::new(Bytes::from(text)));
         *response.status_mut() = status;
         response
     };
     if request.uri().path() != "/metrics" {
-        return said(
+        return respond(
             StatusCode::NOT_FOUND,
             "the metrics are at /metrics\n".into(),
         );
     }
     if request.method() != Method::GET && request.method() != Method::HEAD {
-        let mut response = said(
+        let mut response = respond(
             StatusCode::METHOD_NOT_ALLOWED,
             "only GET and HEAD are allowed\n".into(),
         );
@@ -115,11 +115,11 @@ async fn answer(request: &Request<Incoming>, node: &Node) -> Response<Full<Bytes
     }
     match text(node).await {
         Ok(text) => {
-            let mut response = said(StatusCode::OK, text);
+            let mut response = respond(StatusCode::OK, text);
             response.headers_mut().insert(CONTENT_TYPE, OPENMETRICS);
             response
         }
-        Err(error) => said(StatusCode::INTERNAL_SERVER_ERROR, format!("{error}\n")),
+        Err(error) => respond(StatusCode::INTERNAL_SERVER_ERROR, format!("{error}\n")),
     }
 }
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use skep_proto::wire::v1;
-use skep_proto::wire::v1::volumes_server::Volumes as Door;
+use skep_proto::wire::v1::volumes_server::Volumes as VolumesRpc;
 use skep_worker::volumes::{Volume, VolumeError, Volumes};
 use tonic::{Request, Response, Status};
 
@@ -55,7 +55,7 @@ fn shown(volume: Volume) -> v1::Volume {
 }
 
 #[tonic::async_trait]
-impl Door for VolumesService {
+impl VolumesRpc for VolumesService {
     async fn create_volume(
         &self,
         request: Request<v1::CreateVolumeRequest>,

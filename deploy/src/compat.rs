@@ -167,3 +167,10 @@ pub mod in_stack {
         ExistingService as ServicePresent, ProjectEnv as Surroundings, SourceLocation as Place,
     };
 }
+
+impl crate::drill::StepReport {
+    #[doc(hidden)]
+    pub fn told(&self) -> String {
+        self.summary()
+    }
+}

@@ -75,11 +75,11 @@ mod tests {
         let claimed = || author("root@node-1".to_owned());
         let mut headers = HeaderMap::new();
         headers.insert(HEADER, HeaderValue::from_static("anna@host"));
-        let said = with_actor(&headers, async { claimed() }).await;
-        assert_eq!(said, "anna@host");
+        let actor = with_actor(&headers, async { claimed() }).await;
+        assert_eq!(actor, "anna@host");
         let token = HeaderValue::from_str(&of_token("ci", "10.0.0.9")).expect("a header");
         headers.insert(HEADER, token);
-        let said = with_actor(&headers, async { claimed() }).await;
-        assert_eq!(said, "token:ci@10.0.0.9");
+        let actor = with_actor(&headers, async { claimed() }).await;
+        assert_eq!(actor, "token:ci@10.0.0.9");
     }
 }

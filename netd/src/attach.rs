@@ -170,9 +170,9 @@ impl<K: Kernel> Netd<K> {
         // Write the record first, so that a partial attachment is found after a crash.
         record::store(&self.config.records, task, &record)?;
         for (endpoint, (_, network)) in record.plugs.iter().zip(&networks) {
-            let plugged = self.add_endpoint(task, endpoint, network, &current).await;
+            let added = self.add_endpoint(task, endpoint, network, &current).await;
             let network = || network.name.clone();
-            plugged.map_err(|source| NetError::Attach {
+            added.map_err(|source| NetError::Attach {
                 task,
                 network: network(),
                 source,

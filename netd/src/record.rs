@@ -18,6 +18,7 @@ use crate::error::NetError;
 pub(crate) struct Record {
     /// The format version. A daemon ignores records with a newer one.
     version: u32,
+    /// Its network endpoints. The field name is a stored key.
     pub(crate) plugs: Vec<EndpointRecord>,
     /// Its address on the egress bridge.
     pub(crate) way_out: Option<Ipv4Addr>,

@@ -99,3 +99,17 @@ impl crate::node::Node {
         self.listen_addr()
     }
 }
+
+impl crate::drill::Drill {
+    #[doc(hidden)]
+    pub fn told(&self, now: crate::time::ClusterTime) -> bool {
+        self.should_send(now)
+    }
+}
+
+impl crate::event::Attributes {
+    #[doc(hidden)]
+    pub fn with_room() -> Self {
+        Self::preallocated()
+    }
+}

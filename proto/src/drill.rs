@@ -133,7 +133,7 @@ impl Drill {
     }
 
     /// Returns whether to send it to its node at `now`. It is withheld once a late acceptance would outlast the lease.
-    pub fn told(&self, now: ClusterTime) -> bool {
+    pub fn should_send(&self, now: ClusterTime) -> bool {
         let over = now.after(self.fuse).after(self.lasts);
         let in_time = self.obeyed.is_some() || over <= self.begun_at.after(self.lease);
         self.runs(now) && !self.undone() && in_time

@@ -292,8 +292,8 @@ impl TemplateContext {
                 _ => return Ok(variable(container, of)),
             };
             // A name computed by the template may come from a secret, so it is not shown.
-            let told = template.text().contains(of);
-            found.map_err(|why| match told {
+            let is_literal = template.text().contains(of);
+            found.map_err(|why| match is_literal {
                 true => why,
                 false => format!("the service has no such {function}"),
             })

@@ -51,9 +51,9 @@ impl Node {
     /// Returns the address of its cluster listener, if known. A manager's is the one it joined with; a worker's is
     /// reported when its session opens.
     pub fn listen_addr(&self) -> Option<SocketAddr> {
-        let said = |port| SocketAddr::new(self.address, port);
+        let with_port = |port| SocketAddr::new(self.address, port);
         let manager = self.manager.as_ref().map(|manager| manager.address);
-        manager.or_else(|| self.description.door.map(said))
+        manager.or_else(|| self.description.door.map(with_port))
     }
 }
 

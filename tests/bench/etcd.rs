@@ -65,7 +65,7 @@ pub fn measure() -> anyhow::Result<(Times, f64)> {
         );
         cluster.shell(name, &start);
     }
-    let said = |name: &str, words| {
+    let logged = |name: &str, words| {
         cluster
             .run(name, &["grep", "-q", words, "/tmp/etcd.log"])
             .code
@@ -74,7 +74,7 @@ pub fn measure() -> anyhow::Result<(Times, f64)> {
     let leader = || {
         (1..=3)
             .map(node)
-            .find(|it| said(it, "became leader") && said(it, "serving"))
+            .find(|it| logged(it, "became leader") && logged(it, "serving"))
     };
     cluster.until("a member of etcd leads", || leader().is_some());
     cluster

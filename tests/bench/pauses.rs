@@ -64,7 +64,7 @@ pub async fn measure() -> anyhow::Result<Line> {
     let all = before.len() == usize::try_from(REPLICAS)? && places.len() == MANAGERS + WORKERS;
     ensure!(all, "{} containers run, on {places:?}", before.len());
     let earlier = turns(&cluster)?.len();
-    let mut told = Vec::new();
+    let mut recorded = Vec::new();
     let (mut pauses, mut random) = (Pauses::default(), SmallRng::seed_from_u64(1));
     let begin = Instant::now();
     while begin.elapsed() < Duration::from_secs(60 * minutes) {
@@ -75,15 +75,15 @@ pub async fn measure() -> anyhow::Result<Line> {
         whole.with_context(|| format!("no answer after {} stood still", still.name))??;
         tokio::time::sleep(Duration::from_millis(random.random_range(BETWEEN))).await;
         let all = turns(&cluster)?;
-        for turn in all.into_iter().skip(earlier + told.len()) {
+        for turn in all.into_iter().skip(earlier + recorded.len()) {
             eprintln!("{} stood still, and then: {turn}", still.name);
-            told.push(turn);
+            recorded.push(turn);
         }
     }
     let after = containers(&cluster, &mut user).await?;
     let same = before.iter().filter(|(id, it)| after.get(id) == Some(it));
     let others = before.len() - same.count();
-    Ok(pauses.line(&told, others, minutes))
+    Ok(pauses.line(&recorded, others, minutes))
 }
 
 fn minutes() -> anyhow::Result<u64> {

@@ -60,7 +60,7 @@ fn over(cluster: &Cluster, link: &str, image: Digest, layers: &[Digest]) -> anyh
     let identity = Identity::new(&credentials.context("node-2 has no identity")?)?;
     let (mut ours, mut floor, mut bytes) = (Vec::new(), Vec::new(), 0);
     for _ in 0..TIMES {
-        let (_told, leader) = watch::channel(Some(addr));
+        let (_sender, leader) = watch::channel(Some(addr));
         let peers = Peers::new(dial::by_identity(identity.clone()), leader);
         // Threads that a thread begins are in its network.
         let taken = cluster.lab.in_network("node-2", || {

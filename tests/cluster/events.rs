@@ -30,10 +30,10 @@ fn every_manager_reports_the_same_events_with_the_actor() {
     create(&cluster, "node-2", "web");
     cluster.until("it runs", || cluster.running("node-1", "web").len() == 1);
     let until = newest(&cluster, "node-1");
-    let told = |on: &str| events(&cluster, on, &["--since", "rev:0", "--until", &until]);
-    let all = told("node-1");
-    assert_eq!(told("node-2"), all);
-    assert_eq!(told("node-3"), all);
+    let events_on = |on: &str| events(&cluster, on, &["--since", "rev:0", "--until", &until]);
+    let all = events_on("node-1");
+    assert_eq!(events_on("node-2"), all);
+    assert_eq!(events_on("node-3"), all);
     let created: Vec<&Value> = all
         .iter()
         .filter(|event| event["Type"] == "service" && event["Action"] == "create")
@@ -137,13 +137,13 @@ fn event_stream_resumes_after_a_daemon_restart() {
     let follow =
         "skep-tested events --since rev:0 -f type=secret --format '{{.Actor.Attributes.name}}'";
     cluster.shell("node-2", &format!("{follow} </dev/null >/tmp/told 2>&1 &"));
-    let told = || cluster.run("node-2", &["cat", "/tmp/told"]).out;
+    let output = || cluster.run("node-2", &["cat", "/tmp/told"]).out;
     crate::secrets::create(&cluster, "secret", "before", "x");
-    cluster.until("it follows", || told() == "before\n");
+    cluster.until("it follows", || output() == "before\n");
     cluster.lab.kill_daemon("node-2").unwrap();
     crate::secrets::create(&cluster, "secret", "during", "x");
     cluster.start("node-2");
     crate::secrets::create(&cluster, "secret", "after", "x");
-    cluster.until("it goes on", || told().contains("after"));
-    assert_eq!(told(), "before\nduring\nafter\n");
+    cluster.until("it goes on", || output().contains("after"));
+    assert_eq!(output(), "before\nduring\nafter\n");
 }

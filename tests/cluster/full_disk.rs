@@ -148,8 +148,8 @@ fn uploads_to_a_full_disk_are_refused_and_leave_nothing() {
         cluster.until("nothing of it is left", || used() < before + 1024);
         assert!(!skep(&cluster, "image ls").out.contains("big"), "{act}");
     }
-    let room = format!("mount -o remount,size=100m {STORE}");
-    assert_eq!(on(&cluster, &room).code, 0);
+    let grow = format!("mount -o remount,size=100m {STORE}");
+    assert_eq!(on(&cluster, &grow).code, 0);
     let loaded = skep(&cluster, &load);
     assert_eq!(loaded.code, 0, "{}", loaded.err);
 

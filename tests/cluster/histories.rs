@@ -29,8 +29,8 @@ impl History {
     fn answers(&self) -> usize {
         let answered = |calls: &Mutex<Vec<Call>>| {
             let calls = calls.lock().unwrap();
-            let told = |call: &&Call| call.outcome != Outcome::Unknown;
-            calls.iter().filter(told).count()
+            let is_known = |call: &&Call| call.outcome != Outcome::Unknown;
+            calls.iter().filter(is_known).count()
         };
         self.calls.iter().map(answered).sum()
     }

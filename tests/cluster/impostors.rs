@@ -74,7 +74,7 @@ fn a_manager_with_a_wiped_log_stays_out_until_promoted_again() {
     assert_eq!(processes(&cluster), before);
 }
 
-/// How often node-5 said that it is a copy.
+/// How often node-5 logged that it is a copy.
 fn stops(cluster: &Cluster) -> usize {
     let output = logs(cluster, "node-5");
     output.matches("this machine stops taking part").count()
@@ -110,7 +110,7 @@ fn a_cloned_node_is_refused_without_harm() {
     cluster.skep("node-1", &[&["swarm", "update"], &slow[..]].concat());
     let before = global(&cluster, 4);
     for origin in ["node-4", "node-3"] {
-        let said = stops(&cluster);
+        let stops_before = stops(&cluster);
         clone(&cluster, origin, "node-5");
         cluster.start(origin);
         cluster.until("all are ready", || cluster.ready() == 4);
@@ -121,7 +121,9 @@ fn a_cloned_node_is_refused_without_harm() {
             logs(&cluster, "node-5").contains(&says)
         });
         takes_changes(&cluster, &format!("beside-{origin}"));
-        cluster.until("the copy takes no part", || stops(&cluster) == said + 1);
+        cluster.until("the copy takes no part", || {
+            stops(&cluster) == stops_before + 1
+        });
         assert_eq!(processes(&cluster), before, "nothing was started anew");
         // The place of a node that is off for a while stays its own, also when both start again.
         cluster.lab.kill_daemon(origin).unwrap();
@@ -129,7 +131,7 @@ fn a_cloned_node_is_refused_without_harm() {
         cluster.until("the node is down", || cluster.ready() == 3);
         cluster.start("node-5");
         cluster.until("the copy knows that it is one", || {
-            stops(&cluster) == said + 2
+            stops(&cluster) == stops_before + 2
         });
         cluster.start(origin);
         cluster.until("the node is back", || cluster.ready() == 4);

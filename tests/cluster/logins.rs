@@ -147,7 +147,7 @@ fn an_expired_login_is_replaced_without_a_new_task() {
     assert!(!text.contains("sesame") && !text.contains("swordfish"));
 }
 
-/// That there is another login can be told before it is given.
+/// A changed login is visible before it is applied.
 fn planned(user: &User<'_>) {
     let plan = ["service", "update", "--plan", "--with-registry-auth", "app"];
     let plan = user.try_skep(&plan);

@@ -216,17 +216,17 @@ fn a_log_follower_reports_a_dead_node_and_continues_with_the_others() {
     let directory = tempfile::tempdir().unwrap();
     let (lines, errors) = (directory.path().join("out"), directory.path().join("err"));
     let follow = ["service", "logs", "-f", "web"];
-    let told = std::fs::File::create(&errors).unwrap();
-    let mut child = begin_with(&cluster, "node-1", &follow, &lines, told.into());
+    let error_file = std::fs::File::create(&errors).unwrap();
+    let mut child = begin_with(&cluster, "node-1", &follow, &lines, error_file.into());
     let seen = || numbers(&std::fs::read_to_string(&lines).unwrap());
-    let said = || std::fs::read_to_string(&errors).unwrap();
+    let stderr = || std::fs::read_to_string(&errors).unwrap();
     cluster.until("both are followed", || {
         let all = seen();
         all.len() == 2 && all.values().all(|lines| lines.len() > 20)
     });
-    assert_eq!(said(), "");
+    assert_eq!(stderr(), "");
     cluster.lab.kill("node-3").unwrap();
-    cluster.until("the node is named", || said().contains("node-3"));
+    cluster.until("the node is named", || stderr().contains("node-3"));
     let other = |all: &BTreeMap<String, Vec<u32>>| {
         let other = all.iter().find(|(front, _)| front.ends_with("@node-2"));
         other.map_or(0, |(_, lines)| lines.len())
@@ -236,7 +236,7 @@ fn a_log_follower_reports_a_dead_node_and_continues_with_the_others() {
     cluster.until("what took the lost one's place is followed", || {
         seen().len() == 3
     });
-    assert!(child.try_wait().unwrap().is_none(), "{}", said());
+    assert!(child.try_wait().unwrap().is_none(), "{}", stderr());
     child.kill().unwrap();
     child.wait().unwrap();
 }

@@ -129,7 +129,7 @@ fn three_nodes_run_the_digest_that_the_tag_resolved_to() {
     refusals(&cluster);
 }
 
-/// What cannot be had is said, with what there is instead; what is used stays.
+/// Unavailable images are reported with the alternatives; images in use are kept.
 fn refusals(cluster: &Cluster) {
     let refused = |image: &str, words: &str| {
         let ended = cluster.attempt("node-1", &["service", "create", "-d", image]);
@@ -236,7 +236,7 @@ fn private_stack(
     assert_eq!(digest_of(cluster, "shop_one"), image("3").digest());
 }
 
-/// Registries outside, each at its port. Of the second one nodes are told a mirror, which is down.
+/// External registries, each on its own port. The second has a mirror that is down.
 const EVERY_KIND: [(u16, Kind); 6] = [
     (5000, Kind::Plain),
     (5001, Kind::Plain),

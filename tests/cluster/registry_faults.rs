@@ -135,10 +135,10 @@ fn a_pull_on_a_full_disk_leaves_nothing_and_succeeds_later() {
         says(&cluster, "app", "rejected", "there is no room for image")
     });
     let tasks = cluster.list("node-1", &["service", "ps", "app"]);
-    let said = Value::from(tasks).to_string();
+    let text = Value::from(tasks).to_string();
     assert!(
-        said.contains("No space left") && said.contains("image prune"),
-        "{said}"
+        text.contains("No space left") && text.contains("image prune"),
+        "{text}"
     );
     // Between two attempts nothing half-made stands in anybody's way.
     cluster.until("what was half there is gone", || {

@@ -67,11 +67,11 @@ pub(crate) fn inside_each(
         cluster.running("node-1", service).len() == tasks
     });
     let tasks = cluster.running("node-1", service).into_iter();
-    let said = tasks.map(|task| {
+    let outputs = tasks.map(|task| {
         let id = task["id"].as_str().unwrap();
         cluster.skep("node-1", &["task", "exec", id, "sh", "-c", script])
     });
-    said.collect()
+    outputs.collect()
 }
 
 fn logs(cluster: &Cluster, service: &str) -> String {

@@ -254,8 +254,8 @@ fn unschedulable_and_slow_services_have_their_exit_codes() {
     let other = one.replace("services:\n  a:", "  c:");
     folder.write(&format!("{}{other}", one.replace("  a:", "  b:")));
     let both = folder.stack(&cluster, &["deploy", "--output", "tty"]);
-    let told = |name: &str| both.err.contains(name);
-    assert!(told("shop_b: ") && told("shop_c: "), "{both:?}");
+    let mentions = |name: &str| both.err.contains(name);
+    assert!(mentions("shop_b: ") && mentions("shop_c: "), "{both:?}");
     folder.write("services: {d: {image: skep/hello}}\n");
     let late = folder.stack(&cluster, &["deploy", "--timeout", "1ms"]);
     assert_eq!(late.code, 12, "{late:?}");
@@ -318,7 +318,7 @@ fn a_failed_version_is_rolled_back_or_paused_with_its_exit_code() {
     let paused = folder.stack(&cluster, &["deploy"]);
     assert_eq!(paused.code, 11, "{paused:?}\n{}", cluster.logs());
     assert!(paused.err.contains("paused: shop_web: "), "{paused:?}");
-    // Nothing differs from the files now; that it is paused is told all the same.
+    // Nothing differs from the files now; the pause is still reported.
     let still = folder.stack(&cluster, &["deploy"]);
     assert_eq!(still.code, 11, "{still:?}");
     assert!(

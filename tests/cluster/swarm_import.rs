@@ -54,7 +54,7 @@ fn swarm(cluster: &Cluster, folder: &Folder) -> Docker {
     docker
 }
 
-/// A command that the import told, as a shell on node-1 runs it.
+/// A command that the import printed, as a shell on node-1 runs it.
 fn run_printed(cluster: &Cluster, printed: &str, secret: &Path) {
     let at = printed.find("skep ").unwrap();
     let name = Path::new(SKEP).file_name().unwrap().to_str().unwrap();

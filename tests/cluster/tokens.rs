@@ -26,7 +26,7 @@ fn create(cluster: &Cluster, name: &str, replicas: &str, more: &[&str]) {
     cluster.skep("node-1", &[&args[..], &QUICK, more, &after].concat());
 }
 
-/// A token for a job that rolls `web` out, with more said of it.
+/// A token for a job that rolls `web` out, with extra options.
 fn deploy(more: &str) -> Vec<&str> {
     let made = [
         "--role",
@@ -39,7 +39,7 @@ fn deploy(more: &str) -> Vec<&str> {
     made.into_iter().chain(more.split(' ')).collect()
 }
 
-/// What the job must not do, and what it is told.
+/// What the job must not do, and the errors it gets.
 const REFUSED: [(&str, &str); 23] = [
     (
         "service update --image r.example/other:1 web",
@@ -123,7 +123,7 @@ fn a_job_with_a_deploy_token_rolls_out_its_service_and_can_do_nothing_else() {
         tasks.err
     );
 
-    // Who did it, wherever that is told.
+    // The actor, wherever it is shown.
     let history = || cluster.list("node-1", &["rollout", "history", "web"]);
     let (before, outside) = (history(), cluster.lab.address("outside").unwrap());
     assert_eq!(before[1]["by"], format!("token:ci@{outside}"));
@@ -162,7 +162,7 @@ secrets: {{key: {{content: one}}}}
     )
 }
 
-/// Stacks that ask for more than the token is for, and what is said.
+/// Stacks that ask for more than the token is for, and their errors.
 fn beyond() -> [(String, &'static str); 5] {
     let wanted = shop("r.example/web:1", "");
     [
@@ -298,10 +298,11 @@ fn expired_revoked_and_foreign_tokens_are_reported() {
     brief.ends("service update --force web", 15, "has expired");
 
     let reader = RemoteClient::new(&cluster, &[1], &["watcher"]);
-    let told = reader.home.path().join("told");
-    let mut following = reader.follow("events --since 1h", &told);
+    let events_file = reader.home.path().join("told");
+    let mut following = reader.follow("events --since 1h", &events_file);
     cluster.until("the present is told", || {
-        std::fs::read_to_string(&told).is_ok_and(|told| told.contains("token create"))
+        std::fs::read_to_string(&events_file)
+            .is_ok_and(|events_file| events_file.contains("token create"))
     });
     cluster.skep("node-1", &["token", "rm", "watcher"]);
     cluster.until("what goes on is ended", || {

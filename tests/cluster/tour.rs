@@ -18,7 +18,7 @@ const STACK: &str = "services:
     image: outside:5443/app:1
 ";
 
-/// The lines of the tour that begins so, without what is said of them.
+/// The lines of the tour with this beginning, without their comments.
 fn lines(first: &str) -> Vec<&'static str> {
     let pages = [
         include_str!("../../docs/getting-started.md"),
@@ -69,7 +69,7 @@ fn the_tour_with_a_registry_works_as_it_is_typed() {
     let home = registries[0].path("");
     std::fs::write(home.join("compose.yaml"), STACK).unwrap();
     let mut task = String::new();
-    let mut said = Vec::new();
+    let mut outputs = Vec::new();
     for line in lines("skep login ") {
         if line.contains("TASK") {
             task = cluster.running("node-1", "shop_web")[0]["id"]
@@ -80,10 +80,10 @@ fn the_tour_with_a_registry_works_as_it_is_typed() {
         let script = format!("cd {0} && HOME={0} {1}", home.display(), here(line, &task));
         let output = cluster.run("node-1", &["sh", "-c", &script]);
         assert_eq!(output.code, 0, "{line}: {}{}", output.out, output.err);
-        said.push(output.out);
+        outputs.push(output.out);
     }
-    assert_eq!(said.len(), 7, "a tour of another length");
-    let [.., logs, inside] = &said[..] else {
+    assert_eq!(outputs.len(), 7, "a tour of another length");
+    let [.., logs, inside] = &outputs[..] else {
         panic!()
     };
     assert!(logs.contains("library/nginx 1.28"), "{logs}");

@@ -166,7 +166,7 @@ impl Cluster {
     /// which takes 5 s by default: a test of that uses [`Self::attempt`].
     ///
     /// # Panics
-    /// When it fails, with what it said.
+    /// When it fails, with its output.
     pub fn skep(&self, on: &str, args: &[&str]) -> String {
         let (verb, rest) = match args {
             ["service", verb @ ("create" | "scale"), rest @ ..] => (*verb, rest),
@@ -196,7 +196,7 @@ impl Cluster {
     /// Runs a script in a node. Gives what it printed.
     ///
     /// # Panics
-    /// When it fails, with what it said.
+    /// When it fails, with its output.
     pub fn shell(&self, on: &str, script: &str) -> String {
         let ended = self.run(on, &["sh", "-ec", script]);
         assert_eq!(ended.code, 0, "{script}: {}\n{}", ended.err, self.logs());
@@ -211,7 +211,7 @@ impl Cluster {
 
     fn succeed(&self, on: &str, args: &[&str]) -> String {
         let ended = self.attempt(on, args);
-        let said = || {
+        let details = || {
             format!(
                 "skep {args:?} on {on}: {}{}\n{}",
                 ended.out,
@@ -219,7 +219,7 @@ impl Cluster {
                 self.logs()
             )
         };
-        assert_eq!(ended.code, 0, "{}", said());
+        assert_eq!(ended.code, 0, "{}", details());
         ended.out
     }
 

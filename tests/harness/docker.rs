@@ -35,7 +35,7 @@ impl Docker {
     /// arguments. It has no network of its own there.
     ///
     /// # Errors
-    /// It does not listen; with the end of what it said.
+    /// It does not listen; with the end of its output.
     pub fn start(cluster: &Cluster, node: &'static str, extra: &[&str]) -> anyhow::Result<Self> {
         let alone = ["--bridge=none", "--iptables=false", "--ip6tables=false"];
         Self::start_in(environment(), cluster, node, &[&alone, extra].concat())
@@ -112,7 +112,7 @@ impl Docker {
     /// Runs `docker ARGS` and gives what it printed.
     ///
     /// # Errors
-    /// What it said when it failed.
+    /// Its output when it failed.
     pub fn call(&self, cluster: &Cluster, args: &[&str]) -> anyhow::Result<String> {
         self.run(cluster, &[&["docker"], args].concat())
     }
@@ -120,7 +120,7 @@ impl Docker {
     /// Runs a script that finds its programs, and gives what that printed.
     ///
     /// # Errors
-    /// What it said when it failed.
+    /// Its output when it failed.
     pub fn shell(&self, cluster: &Cluster, script: &str) -> anyhow::Result<String> {
         self.run(cluster, &["sh", "-c", script])
     }

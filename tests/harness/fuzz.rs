@@ -72,7 +72,7 @@ pub fn options(bytes: &[u8]) {
     container.ulimits.extend(read::container::ulimit(&text));
     container.hosts.extend(read::container::host(&text));
     drop(validate::container(&container));
-    drop(read::file::wish(&text));
+    drop(read::file::file_options(&text));
     drop(read::network(&text));
     drop(read::container::command(&text));
     drop((

@@ -271,7 +271,7 @@ fn umoci(args: &[&str]) {
 /// Runs a program of the package of its name, with that package's libraries.
 ///
 /// # Panics
-/// When it fails, with what it said.
+/// When it fails, with its output.
 pub fn run(package: &str, args: &[&str]) {
     let tree = packages::tree(&[package]);
     let machine = std::env::consts::ARCH.replace('_', "-");
@@ -286,8 +286,8 @@ pub fn run(package: &str, args: &[&str]) {
     command.arg(format!("{}:{}", text(&libraries[0]), text(&libraries[1])));
     command.arg(tree.join("usr/bin").join(package)).args(args);
     let output = command.output().expect("a program of Debian's starts");
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{package} {args:?}: {said}");
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{package} {args:?}: {stderr}");
 }
 
 fn text(path: &Path) -> &str {

@@ -29,7 +29,7 @@ struct EventRecorder {
 }
 
 impl EventRecorder {
-    /// Applies an entry; gives what it told, as `kind action name`.
+    /// Applies an entry; returns its events as `kind action name`.
     fn apply(&mut self, by: &str, changes: Vec<Change>) -> Vec<String> {
         let before = self.state.applied();
         let entry = Entry {
@@ -41,7 +41,7 @@ impl EventRecorder {
         };
         let outcome = self.state.apply(before + 1, &entry);
         assert!(outcome.fits(), "{outcome:?}");
-        self.events(before).iter().map(said).collect()
+        self.events(before).iter().map(describe).collect()
     }
 
     fn events(&self, after: u64) -> Vec<Event> {
@@ -59,7 +59,7 @@ impl EventRecorder {
     }
 }
 
-fn said(event: &Event) -> String {
+fn describe(event: &Event) -> String {
     format!(
         "{} {} {}",
         event.kind, event.action, &event.attributes["name"]
@@ -104,10 +104,10 @@ fn seen(id: u128, state: TaskState, exit_code: Option<i32>) -> Change {
 
 #[test]
 fn events_of_one_entry_follow_the_order_of_its_changes() {
-    let mut told = EventRecorder::default();
-    let said = told.apply("anna@n1", vec![put_node(up_node(1)), web()]);
-    assert_eq!(said, ["node join node-1", "service create web"]);
-    let events = told.events(0);
+    let mut log = EventRecorder::default();
+    let lines = log.apply("anna@n1", vec![put_node(up_node(1)), web()]);
+    assert_eq!(lines, ["node join node-1", "service create web"]);
+    let events = log.events(0);
     assert_eq!(
         events
             .iter()
@@ -121,22 +121,22 @@ fn events_of_one_entry_follow_the_order_of_its_changes() {
             .all(|it| it.by == "anna@n1" && it.at == WallTime::from_unix_millis(5))
     );
     assert_eq!(&events[1].labels["tier"], "front");
-    let rest: Vec<_> = told.state.events_after((1, 0)).collect();
+    let rest: Vec<_> = log.state.events_after((1, 0)).collect();
     assert_eq!(rest.len(), 1, "the second alone comes after the first");
 }
 
 #[test]
 fn node_events_have_old_and_new_values() {
-    let mut told = EventRecorder::default();
-    told.apply("", vec![put_node(up_node(1))]);
-    let mut node = told.node(1);
+    let mut log = EventRecorder::default();
+    log.apply("", vec![put_node(up_node(1))]);
+    let mut node = log.node(1);
     node.spec.availability = Availability::Drain;
     node.spec.labels.insert("disk".into(), "ssd".into());
     assert_eq!(
-        told.apply("anna@n1", vec![put_node(node)]),
+        log.apply("anna@n1", vec![put_node(node)]),
         ["node update node-1"]
     );
-    let event = told.last();
+    let event = log.last();
     for (name, value) in [
         ("availability.old", "active"),
         ("availability.new", "drain"),
@@ -144,39 +144,36 @@ fn node_events_have_old_and_new_values() {
     ] {
         assert_eq!(&event.attributes[name], value, "{event:?}");
     }
-    let mut status = told.node(1).status;
+    let mut status = log.node(1).status;
     status.state = skep_proto::node::NodeState::Down;
     status.message = "silent for 3s".into();
     let turned = Change::Turned {
         node: NodeId::new(1),
         status,
     };
-    assert_eq!(told.apply("", vec![turned]), ["node down node-1"]);
-    assert_eq!(&told.last().attributes["reason"], "silent for 3s");
-    let mut node = told.node(1);
+    assert_eq!(log.apply("", vec![turned]), ["node down node-1"]);
+    assert_eq!(&log.last().attributes["reason"], "silent for 3s");
+    let mut node = log.node(1);
     node.description.volumes = vec!["cache".into(), "rows".into()];
     assert_eq!(
-        told.apply("", vec![put_node(node)]),
+        log.apply("", vec![put_node(node)]),
         ["volume create cache", "volume create rows"]
     );
-    assert_eq!(&told.last().attributes["node"], "node-1");
-    let mut node = told.node(1);
+    assert_eq!(&log.last().attributes["node"], "node-1");
+    let mut node = log.node(1);
     node.description.volumes = vec!["rows".into()];
-    assert_eq!(
-        told.apply("", vec![put_node(node)]),
-        ["volume remove cache"]
-    );
+    assert_eq!(log.apply("", vec![put_node(node)]), ["volume remove cache"]);
     // What changed is nothing that people ask about.
-    let mut node = told.node(1);
+    let mut node = log.node(1);
     node.number = 9;
-    assert_eq!(told.apply("", vec![put_node(node)]), Vec::<String>::new());
+    assert_eq!(log.apply("", vec![put_node(node)]), Vec::<String>::new());
 }
 
 #[test]
 fn update_state_changes_emit_events_and_steps_do_not() {
-    let mut told = EventRecorder::default();
-    told.apply("", vec![web()]);
-    let service = told.state.services().next().expect("a service").id;
+    let mut log = EventRecorder::default();
+    log.apply("", vec![web()]);
+    let service = log.state.services().next().expect("a service").id;
     let update = |state, message: &str, replacing: &[u32]| Update {
         state,
         from: 1,
@@ -192,8 +189,8 @@ fn update_state_changes_emit_events_and_steps_do_not() {
         before: None,
     };
     let mut step = |update: Update| {
-        let version = told.state.service(service).expect("it is there").version;
-        let events = told.apply(
+        let version = log.state.service(service).expect("it is there").version;
+        let events = log.apply(
             "",
             vec![Change::Progressed {
                 service,
@@ -201,37 +198,37 @@ fn update_state_changes_emit_events_and_steps_do_not() {
                 update: Arc::new(update),
             }],
         );
-        let attributes = told.last().attributes;
+        let attributes = log.last().attributes;
         let of = |name: &str| attributes[name].to_owned();
         let turned = (of("updatestate.old"), of("updatestate.new"), of("reason"));
         assert!(events.iter().all(|one| one == "service update web"));
         (events.len(), turned.0, turned.1, turned.2)
     };
-    let told = |old: &str, new: &str, reason: &str| (1, old.into(), new.into(), reason.into());
+    let one = |old: &str, new: &str, reason: &str| (1, old.into(), new.into(), reason.into());
     use UpdateState::{Paused, RollbackCompleted, RollbackStarted, Updating};
-    assert_eq!(step(update(Updating, "", &[1])), told("", "updating", ""));
+    assert_eq!(step(update(Updating, "", &[1])), one("", "updating", ""));
     assert_eq!(step(update(Updating, "1 of 3", &[2])).0, 0);
     assert_eq!(
         step(update(Paused, "task web.2 failed", &[])),
-        told("updating", "paused", "task web.2 failed")
+        one("updating", "paused", "task web.2 failed")
     );
     assert_eq!(
         step(update(RollbackStarted, "task web.2 failed", &[2])),
-        told("paused", "rollback_started", "task web.2 failed")
+        one("paused", "rollback_started", "task web.2 failed")
     );
     assert_eq!(
         step(update(RollbackCompleted, "done", &[])),
-        told("rollback_started", "rollback_completed", "")
+        one("rollback_started", "rollback_completed", "")
     );
 }
 
 #[test]
 fn notable_task_states_emit_events() {
-    let mut told = EventRecorder::default();
-    told.apply("", vec![put_node(up_node(1)), web()]);
+    let mut log = EventRecorder::default();
+    log.apply("", vec![put_node(up_node(1)), web()]);
     let placed = vec![Change::PutTask(Arc::new(task(7, Some(1))))];
     assert_eq!(
-        told.apply("", placed),
+        log.apply("", placed),
         ["task new web.1", "task assigned web.1"]
     );
     let mut rungs = Vec::new();
@@ -241,12 +238,12 @@ fn notable_task_states_emit_events() {
         (TaskState::Running, None),
         (TaskState::Running, None),
     ] {
-        rungs.extend(told.apply("", vec![seen(7, state, code)]));
+        rungs.extend(log.apply("", vec![seen(7, state, code)]));
     }
-    assert_eq!(&told.last().attributes["note"], "it said so");
-    rungs.extend(told.apply("", vec![seen(7, TaskState::Failed, Some(137))]));
+    assert_eq!(&log.last().attributes["note"], "it said so");
+    rungs.extend(log.apply("", vec![seen(7, TaskState::Failed, Some(137))]));
     assert_eq!(rungs, ["task running web.1", "task failed web.1"]);
-    let event = told.last();
+    let event = log.last();
     for (name, value) in [
         ("service", "web"),
         ("node", "node-1"),
@@ -265,16 +262,16 @@ fn notable_task_states_emit_events() {
 
 #[test]
 fn refused_and_planned_changes_emit_nothing() {
-    let mut told = EventRecorder::default();
-    told.apply("", vec![put_node(up_node(1))]);
+    let mut log = EventRecorder::default();
+    log.apply("", vec![put_node(up_node(1))]);
     let entry = Entry {
         atomic: true,
         changes: vec![web(), Change::PutTask(Arc::new(task(7, Some(9))))],
         ..Entry::default()
     };
-    assert!(!told.state.apply(2, &entry).fits());
-    assert_eq!(told.events(1), []);
-    let mut draft = told.state.draft();
+    assert!(!log.state.apply(2, &entry).fits());
+    assert_eq!(log.events(1), []);
+    let mut draft = log.state.draft();
     let entry = Entry {
         changes: vec![web()],
         ..Entry::default()
@@ -285,49 +282,49 @@ fn refused_and_planned_changes_emit_nothing() {
 
 #[test]
 fn the_event_buffer_is_bounded_by_count_and_reports_gaps() {
-    let mut told = EventRecorder::default();
-    told.apply("", vec![put_node(up_node(1))]);
+    let mut log = EventRecorder::default();
+    log.apply("", vec![put_node(up_node(1))]);
     for turn in 0..EVENTS_KEPT + 9 {
-        let mut node = told.node(1);
+        let mut node = log.node(1);
         node.spec.availability = if turn % 2 == 0 {
             Availability::Drain
         } else {
             Availability::Active
         };
-        told.apply("", vec![put_node(node)]);
+        log.apply("", vec![put_node(node)]);
     }
-    assert_eq!(told.state.events_after((0, 0)).count(), EVENTS_KEPT);
+    assert_eq!(log.state.events_after((0, 0)).count(), EVENTS_KEPT);
     // The join and nine of the turns.
-    assert_eq!(told.state.events_gone(), 10);
+    assert_eq!(log.state.events_gone(), 10);
     assert_eq!(
-        State::from_objects(told.state.objects()),
-        told.state,
+        State::from_objects(log.state.objects()),
+        log.state,
         "snapshots hold them"
     );
 }
 
 #[test]
 fn long_labels_reduce_the_number_of_buffered_events() {
-    let mut told = EventRecorder::default();
+    let mut log = EventRecorder::default();
     for turn in 0..40 {
         let mut node = up_node(turn + 1);
         node.spec.labels = BTreeMap::from([(String::new(), "x".repeat(EVENTS_BYTES / 8))]);
-        told.apply("", vec![put_node(node)]);
+        log.apply("", vec![put_node(node)]);
     }
-    let kept = told.state.events_after((0, 0)).count();
+    let kept = log.state.events_after((0, 0)).count();
     assert!((1..8).contains(&kept), "{kept}");
 }
 
 #[test]
 fn expired_events_are_dropped_on_the_next_event() {
-    let mut told = EventRecorder::default();
-    told.apply("", vec![put_node(up_node(1))]);
-    told.time = ClusterTime::ZERO.after(EVENTS_AGE);
-    told.apply("", vec![put_node(up_node(2))]);
-    assert_eq!((told.events(0).len(), told.state.events_gone()), (2, 0));
-    told.time = told.time.after(Duration::from_millis(1));
-    told.apply("", vec![web()]);
-    assert_eq!((told.events(0).len(), told.state.events_gone()), (2, 1));
+    let mut log = EventRecorder::default();
+    log.apply("", vec![put_node(up_node(1))]);
+    log.time = ClusterTime::ZERO.after(EVENTS_AGE);
+    log.apply("", vec![put_node(up_node(2))]);
+    assert_eq!((log.events(0).len(), log.state.events_gone()), (2, 0));
+    log.time = log.time.after(Duration::from_millis(1));
+    log.apply("", vec![web()]);
+    assert_eq!((log.events(0).len(), log.state.events_gone()), (2, 1));
 }
 
 fn since(revision: u64, filters: &[(&str, &str)]) -> v1::EventsRequest {
@@ -381,9 +378,9 @@ async fn command_events_name_the_actor_and_the_effects() {
     user.create_service(asked).await.expect("a service");
     let wanted = [("service", "web")];
     let events = first(&mut user, since(0, &wanted), 4).await;
-    let said: Vec<String> = events.iter().map(said).collect();
+    let lines: Vec<String> = events.iter().map(describe).collect();
     assert_eq!(
-        said,
+        lines,
         [
             "service create web",
             "task new web.1",
@@ -427,13 +424,13 @@ async fn an_event_stream_stops_at_the_until_revision() {
         ..since(0, &[("service", "web")])
     };
     let mut stream = user.events(asked).await.expect("events").into_inner();
-    let mut told = 0;
+    let mut count = 0;
     while let Some(answer) = stream.message().await.expect("an answer") {
         if let Some(v1::events_answer::Answer::Batch(batch)) = answer.answer {
-            told += batch.events.len();
+            count += batch.events.len();
         }
     }
-    assert_eq!(told, 1, "the creation, and not what the cluster did then");
+    assert_eq!(count, 1, "the creation, and not what the cluster did then");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -444,10 +441,10 @@ async fn a_client_disconnected_before_any_event_misses_nothing() {
     asked.since = None;
     let stream = user.events(asked.clone()).await.expect("events");
     let mut stream = stream.into_inner();
-    let told = tokio::time::timeout(Duration::from_secs(10), stream.message()).await;
-    let told = told.expect("at once").expect("an answer").expect("no end");
+    let next = tokio::time::timeout(Duration::from_secs(10), stream.message()).await;
+    let next = next.expect("at once").expect("an answer").expect("no end");
     drop(stream);
-    let batch = match told.answer {
+    let batch = match next.answer {
         Some(v1::events_answer::Answer::Batch(batch)) => batch,
         other => panic!("{other:?}"),
     };
@@ -456,7 +453,7 @@ async fn a_client_disconnected_before_any_event_misses_nothing() {
     let moment = batch.looked.map(v1::moment::Moment::Revision);
     asked.since = Some(v1::Moment { moment });
     let events = first(&mut user, asked, 1).await;
-    assert_eq!(said(&events[0]), "service create web");
+    assert_eq!(describe(&events[0]), "service create web");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -480,7 +477,7 @@ async fn invalid_event_requests_are_refused() {
         assert_eq!(refused.code(), code);
         assert!(refused.message().contains(words), "{refused}");
     }
-    // A request id that was used is told once.
+    // A repeated request ID emits its event once.
     let message = creation(&service("web", 0));
     user.create_service(message.clone())
         .await
@@ -494,6 +491,6 @@ async fn invalid_event_requests_are_refused() {
     .await
     .expect("a service");
     let events = first(&mut user, since(0, &[("type", "service")]), 2).await;
-    let said: Vec<String> = events.iter().map(said).collect();
-    assert_eq!(said, ["service create web", "service create other"]);
+    let lines: Vec<String> = events.iter().map(describe).collect();
+    assert_eq!(lines, ["service create web", "service create other"]);
 }

@@ -7,7 +7,7 @@ use skep_proto::channel::{self, Identity};
 use skep_proto::node::{NodeDescription, Role};
 use skep_proto::wire::v1;
 use skep_proto::wire::v1::dispatch_client::DispatchClient;
-use skep_proto::wire::v1::worker_message::Message as Said;
+use skep_proto::wire::v1::worker_message::Message as ToManager;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
@@ -16,7 +16,7 @@ const SOON: Duration = Duration::from_secs(10);
 
 type Sender = mpsc::Sender<v1::WorkerMessage>;
 
-async fn send_message(sender: &Sender, message: Said) {
+async fn send_message(sender: &Sender, message: ToManager) {
     let message = v1::WorkerMessage {
         message: Some(message),
     };
@@ -39,7 +39,7 @@ async fn session(
         description: Some(v1::NodeDescription::from(&description)),
         ..Default::default()
     };
-    send_message(&sender, Said::Hello(hello)).await;
+    send_message(&sender, ToManager::Hello(hello)).await;
     let channel = channel::connect(manager.address, Some(Role::Manager), identity);
     let mut leader = DispatchClient::new(channel.await.expect("a connection"));
     let inbound = leader.session(ReceiverStream::new(receiver)).await;
@@ -63,14 +63,14 @@ async fn a_worker_reconnects_when_its_report_is_not_committed() {
         number: 1,
         report: Some(report),
     };
-    send_message(&sender, Said::Report(report)).await;
+    send_message(&sender, ToManager::Report(report)).await;
     let ended = async {
         let mut ticker = tokio::time::interval(HEARTBEAT);
         loop {
             tokio::select! {
                 message = inbound.message() => if !matches!(message, Ok(Some(_))) { return },
                 _ = ticker.tick() => drop(sender.try_send(v1::WorkerMessage {
-                    message: Some(Said::Beat(v1::Beat {})),
+                    message: Some(ToManager::Beat(v1::Beat {})),
                 })),
             }
         }
@@ -90,7 +90,7 @@ async fn a_volume_list_past_the_limit_does_not_block_reports() {
         ..Default::default()
     });
     let report = v1::NumberedReport { number: 1, report };
-    send_message(&sender, Said::Report(report)).await;
+    send_message(&sender, ToManager::Report(report)).await;
     loop {
         let next = responses.message().await.expect("a session");
         let next = next.expect("the session stays open").message;

@@ -81,7 +81,7 @@ async fn the_last_manager_is_not_demoted_and_no_manager_is_removed() {
     assert_eq!((after.spec, after.manager), (before.spec, before.manager));
 }
 
-/// What a node is told that asks for a session and is refused: whether it was removed.
+/// Whether the refusal of a session says that the node was removed.
 async fn refused_as_removed(manager: &SingleManager, identity: &Identity) -> bool {
     let channel = channel::connect(manager.address, Some(Role::Manager), identity).await;
     let mut client = DispatchClient::new(channel.expect("a connection"));

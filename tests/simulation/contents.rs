@@ -86,14 +86,14 @@ fn old_content_is_retained_while_an_update_may_roll_back() {
 #[test]
 fn a_task_gets_template_inputs_if_a_file_is_a_template() {
     let mut bench = using();
-    let told = |bench: &Bench| {
+    let warned = |bench: &Bench| {
         assign(&bench.state, NodeId::new(1), 1).tasks[&bench.only().id]
             .surroundings
             .is_some()
     };
-    assert!(!told(&bench));
+    assert!(!warned(&bench));
     bench.put(put(&bench, None, |it| it.spec.template = true));
-    assert!(told(&bench));
+    assert!(warned(&bench));
 }
 
 #[test]

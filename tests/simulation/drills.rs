@@ -119,32 +119,32 @@ fn a_plan_lists_the_impact_and_has_no_objections() {
         "{found:?}"
     );
     let options = drill_options(DrillKind::Node, of_node(4));
-    let told = steps(
+    let text = steps(
         &bench.state,
         &options,
         &look(&bench, DrillKind::Node, of_node(4)),
     );
-    let told = told.join("\n");
+    let text = text.join("\n");
     assert!(
-        told.contains("TCP 2377 and UDP 4789") && told.contains("after 15s"),
-        "{told}"
+        text.contains("TCP 2377 and UDP 4789") && text.contains("after 15s"),
+        "{text}"
     );
     assert_eq!(cluster_ports(&bench.state).tcp, [2377]);
     let disk = DrillOptions {
         kind: DrillKind::Disk,
         ..options
     };
-    let told = steps(
+    let text = steps(
         &bench.state,
         &disk,
         &look(&bench, DrillKind::Disk, of_node(4)),
     );
-    let told = told.join("\n");
+    let text = text.join("\n");
     assert!(
-        told.contains("leaving 0 bytes")
-            && told.contains("refuses the drill")
-            && !told.contains("2377"),
-        "{told}"
+        text.contains("leaving 0 bytes")
+            && text.contains("refuses the drill")
+            && !text.contains("2377"),
+        "{text}"
     );
 }
 

@@ -16,18 +16,18 @@ use skep_proto::unlock::UnlockKey;
 
 use crate::bench::{Bench, NET, WEB, edited, plain, running, two};
 
-/// The last entry told these events, and the last of them has this attribute.
+/// The last entry emitted these events, and the last of them has this attribute.
 #[track_caller]
 fn check(bench: &Bench, expected: &str, (name, value): (&str, &str)) {
     let last: Vec<_> = bench
         .state
         .events_after((bench.state.applied() - 1, u32::MAX))
         .collect();
-    let said: Vec<String> = last
+    let actual: Vec<String> = last
         .iter()
         .map(|it| format!("{} {}", it.kind, it.action))
         .collect();
-    assert_eq!(said.join(", "), expected);
+    assert_eq!(actual.join(", "), expected);
     assert!(
         last.iter()
             .zip(0..)

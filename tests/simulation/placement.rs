@@ -384,21 +384,21 @@ fn a_task_not_waiting_for_a_node_reports_its_reason() {
     let mut bench = two();
     bench.create(1, builders::task_spec());
     bench.settle();
-    let said = |bench: &Bench| {
+    let reason = |bench: &Bench| {
         let now = ClusterTime::from_millis(bench.now);
         why(&bench.state, &bench.wanted()[0], now).reason
     };
     assert_eq!(
-        said(&bench),
+        reason(&bench),
         "its node node-1 is working on it, the task is assigned"
     );
     bench.run();
-    assert_eq!(said(&bench), "it is running");
+    assert_eq!(reason(&bench), "it is running");
     let task = bench.wanted().remove(0);
     bench.see(&task, TaskState::Failed);
     bench.settle();
     assert_eq!(
-        said(&bench),
+        reason(&bench),
         "it starts in 5s: the delay after 1 failure in a row"
     );
 }

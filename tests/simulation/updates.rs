@@ -15,7 +15,7 @@ use skep_proto::time::{ClusterTime, WallTime};
 
 use crate::bench::{Bench, WEB};
 
-/// Helpers for one service, whose workers follow their assignments when `obey` is called.
+/// Helpers for one service, whose workers follow their assignments when `step_workers` is called.
 impl Bench {
     pub(super) fn serving(nodes: u8, replicas: u32, update: UpdateConfig) -> Self {
         let spec = ServiceSpec {

@@ -40,7 +40,7 @@ fn conforming_samples_pass() {
     }
 }
 
-/// A path, a file's text, and what is said against it.
+/// A path, a file's text, and the expected violation.
 const WRONG: &[(&str, &str, &str)] = &[
     ("cli/src/a.rs", "fn go() {}\n", "does not open"),
     (

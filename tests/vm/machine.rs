@@ -216,7 +216,7 @@ impl Machine {
         self.writes.load(Ordering::Relaxed)
     }
 
-    /// What it and its daemon said last, for a test that fails.
+    /// The last output of the machine and its daemon, for a test that fails.
     fn journal(&self) -> String {
         let mut message = format!("\n== node-{}\n", self.number);
         self.ask("journalctl -u skep -n 60 --no-pager -o cat", |line| {
@@ -239,12 +239,12 @@ impl Machine {
             format!("{{ {command}\n}} </dev/null 2>&1; code=$?; echo; echo {printed} $code\n");
         shell.get_mut().write_all(asked.as_bytes()).ok()?;
         println!("node-{}: {command}", self.number);
-        for said in shell.lines() {
-            let said = said.ok()?;
-            if let Some((_, code)) = said.split_once(&mark) {
+        for text in shell.lines() {
+            let text = text.ok()?;
+            if let Some((_, code)) = text.split_once(&mark) {
                 return code.trim().parse().ok();
             }
-            line(&said);
+            line(&text);
         }
         None
     }
@@ -259,12 +259,12 @@ impl Machine {
             let (mark, printed) = mark();
             let asked = format!("\necho {printed}\n");
             (&port).write_all(asked.as_bytes()).ok()?;
-            let (mut shell, mut said) = (BufReader::new(port), String::new());
-            while shell.read_line(&mut said).is_ok_and(|length| length > 0) {
-                if said.contains(&mark) {
+            let (mut shell, mut text) = (BufReader::new(port), String::new());
+            while shell.read_line(&mut text).is_ok_and(|length| length > 0) {
+                if text.contains(&mark) {
                     return Some(shell);
                 }
-                said.clear();
+                text.clear();
             }
         }
         None

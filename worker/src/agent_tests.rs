@@ -303,12 +303,12 @@ async fn a_stopping_task_is_shut_down_even_if_the_daemon_died_meanwhile() {
     node.assign(1, vec![deaf(TaskState::Running)]).await;
     node.reported(TASK, TaskState::Running).await;
     node.assign(2, vec![deaf(TaskState::Shutdown)]).await;
-    let told = async {
+    let reported = async {
         while !node.exec.acts().contains(&"signal".to_owned()) {
             tokio::task::yield_now().await;
         }
     };
-    tokio::time::timeout(Duration::from_secs(10), told)
+    tokio::time::timeout(Duration::from_secs(10), reported)
         .await
         .unwrap();
     node.agent.take().unwrap().stop().await;

@@ -111,9 +111,9 @@ impl<E: Exec, K: Kernel> Drills<E, K> {
             });
             db.keep_drill(record).await?;
         }
-        let said = kept.map(|record| drill_status(&record));
+        let status = kept.map(|record| drill_status(&record));
         let (agent, db) = (Arc::clone(agent), db.clone());
-        Ok(Arc::new(Self::new(agent, db, means, said)))
+        Ok(Arc::new(Self::new(agent, db, means, status)))
     }
 
     fn new(
@@ -170,8 +170,8 @@ impl<E: Exec, K: Kernel> Drills<E, K> {
         tracing::warn!(drill.id = %fault.id, what = ?fault.what, "a drill begins");
         self.publish(&fault, None);
         let stop = CancellationToken::new();
-        let obeying = tokio::spawn(Arc::clone(self).execute(fault, record, stop.clone()));
-        running.present = Some((stop, obeying));
+        let execution = tokio::spawn(Arc::clone(self).execute(fault, record, stop.clone()));
+        running.present = Some((stop, execution));
     }
 
     /// Reports that this node cannot run a drill.
@@ -340,10 +340,10 @@ async fn off_runtime<T: Send + 'static>(
 }
 
 async fn end(running: &mut Running) {
-    if let Some((stop, obeying)) = running.present.take() {
+    if let Some((stop, execution)) = running.present.take() {
         stop.cancel();
         // This fails only if the task was aborted, and then there is nothing to wait for.
-        let _ = obeying.await;
+        let _ = execution.await;
     }
 }
 

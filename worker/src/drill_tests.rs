@@ -57,7 +57,7 @@ impl Machine {
     }
 }
 
-/// One that was never told anything.
+/// One that has never received a drill.
 pub(crate) fn idle(node: &Node) -> FakeDrills {
     let (agent, db) = (node.agent.clone().unwrap(), node.db.clone().unwrap());
     let again = || io::Error::other("it is a test");
@@ -108,9 +108,9 @@ async fn with_a_task() -> Node {
 /// The daemon dies: nothing of it goes on, and nothing more is written down.
 async fn dies(drills: FakeDrills) {
     let present = drills.running.lock().await.present.take();
-    let (_, obeying) = present.unwrap();
-    obeying.abort();
-    let _ = obeying.await;
+    let (_, execution) = present.unwrap();
+    execution.abort();
+    let _ = execution.await;
 }
 
 #[tokio::test]

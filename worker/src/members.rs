@@ -73,15 +73,15 @@ impl Members {
 
     async fn belongs(&self, node: NodeId) -> bool {
         let before = self.lock().get(&node).copied();
-        if let Some(said) = before.filter(|said| said.at.elapsed() < CACHE_TTL) {
-            return said.belongs;
+        if let Some(cached) = before.filter(|cached| cached.at.elapsed() < CACHE_TTL) {
+            return cached.belongs;
         }
         let Some(belongs) = self.ask(node).await else {
-            return before.is_none_or(|said| said.belongs);
+            return before.is_none_or(|cached| cached.belongs);
         };
         let mut all = self.lock();
         if all.len() >= MAX_CACHED {
-            all.retain(|_, said| said.at.elapsed() < CACHE_TTL);
+            all.retain(|_, cached| cached.at.elapsed() < CACHE_TTL);
         }
         let at = Instant::now();
         all.insert(node, CachedMembership { at, belongs });

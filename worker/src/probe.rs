@@ -100,14 +100,14 @@ fn millis_since(begin: &Instant) -> u64 {
 #[derive(Debug)]
 enum ProbeError {
     Io(std::io::Error),
-    Said(String),
+    Response(String),
 }
 
 impl fmt::Display for ProbeError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Io(error) => error.fmt(f),
-            Self::Said(text) => f.write_str(text),
+            Self::Response(text) => f.write_str(text),
         }
     }
 }
@@ -169,7 +169,7 @@ fn whole(response: &[u8]) -> bool {
 
 fn check_response(response: &[u8]) -> Result<(), ProbeError> {
     let Some((head, body)) = head(response) else {
-        return Err(ProbeError::Said(match response.is_empty() {
+        return Err(ProbeError::Response(match response.is_empty() {
             true => "the connection was closed without an answer".to_owned(),
             false => "the response is not HTTP, or was cut short".to_owned(),
         }));
@@ -177,15 +177,17 @@ fn check_response(response: &[u8]) -> Result<(), ProbeError> {
     let first = head.lines().next().unwrap_or_default();
     let status: Option<u16> = first.split(' ').nth(1).and_then(|code| code.parse().ok());
     match status {
-        None => Err(ProbeError::Said("the response is not HTTP".to_owned())),
-        Some(status) if status >= 500 => {
-            Err(ProbeError::Said(format!("the response status is {status}")))
-        }
+        None => Err(ProbeError::Response("the response is not HTTP".to_owned())),
+        Some(status) if status >= 500 => Err(ProbeError::Response(format!(
+            "the response status is {status}"
+        ))),
         Some(_) => match length(&head) {
             Some(length)
                 if length <= MAX_RESPONSE && response.len().saturating_sub(body) < length =>
             {
-                Err(ProbeError::Said("the response was cut short".to_owned()))
+                Err(ProbeError::Response(
+                    "the response was cut short".to_owned(),
+                ))
             }
             _ => Ok(()),
         },

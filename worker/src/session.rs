@@ -114,7 +114,7 @@ pub(crate) struct Session<E, K> {
     pub(crate) labels: BTreeMap<String, String>,
     pub(crate) generic: BTreeMap<String, u64>,
     /// The address that this node advertised when it joined.
-    pub(crate) door: SocketAddr,
+    pub(crate) advertise: SocketAddr,
     pub(crate) managers: Vec<SocketAddr>,
     /// A manager address supplied by a user.
     pub(crate) pointed: watch::Receiver<Option<SocketAddr>>,
@@ -189,7 +189,7 @@ impl<E: Exec, K: Kernel> Session<E, K> {
         self.peers.set(self.managers.clone());
         while !*self.stopping.borrow() {
             if self.info.borrow().rival {
-                // Stay alive until shutdown, so that watchers of `told` keep running.
+                // Stay alive until shutdown, so that watchers of `info` keep running.
                 return wait_for_stop(&mut self.stopping).await;
             }
             if self.pointed.has_changed().is_ok_and(|changed| changed) {
@@ -226,7 +226,7 @@ impl<E: Exec, K: Kernel> Session<E, K> {
     async fn one(&mut self, managers: Vec<SocketAddr>) -> SessionOutcome {
         let managers = managers
             .into_iter()
-            .chain(connect::loopback_fallback(self.door));
+            .chain(connect::loopback_fallback(self.advertise));
         let reached = connect::first(&self.dial, managers, CONNECT_TIMEOUT).await;
         let (manager, channel) = match reached {
             Ok(reached) => reached,
@@ -282,7 +282,7 @@ impl<E: Exec, K: Kernel> Session<E, K> {
         let (sender, receiver) = mpsc::channel(QUEUE);
         let images = self.exec.images();
         let description = NodeDescription {
-            door: Some(self.door.port()),
+            door: Some(self.advertise.port()),
             generic: self.generic.clone(),
             roots: (self.worn)(),
             ..resources::describe(&self.labels)
@@ -292,7 +292,7 @@ impl<E: Exec, K: Kernel> Session<E, K> {
             description: Some((&description).into()),
             held: self.agent.held().await.map(Into::into),
             images: Some(images.as_slice().into()),
-            moved: address::has_moved(self.door.ip(), &self.db).await,
+            moved: address::has_moved(self.advertise.ip(), &self.db).await,
         };
         send(&sender, v1::worker_message::Message::Hello(hello))?;
         let greeted = async {
@@ -325,7 +325,7 @@ impl<E: Exec, K: Kernel> Session<E, K> {
         let mut drills = self.drills.subscribe();
         let first = drills.borrow_and_update().clone();
         send_drill_status(sender, first)?;
-        let mut said = None;
+        let mut sent_roots = None;
         loop {
             tokio::select! {
                 _ = drills.changed() => {
@@ -345,7 +345,7 @@ impl<E: Exec, K: Kernel> Session<E, K> {
                 () = outbox.wait() => {}
                 _ = ticker.tick() => {
                     send(sender, v1::worker_message::Message::Beat(v1::Beat {}))?;
-                    said = send_roots(sender, (self.worn)(), said)?;
+                    sent_roots = send_roots(sender, (self.worn)(), sent_roots)?;
                     // Managers learn the name when a session opens.
                     if resources::hostname() != hostname {
                         return Err(SessionError::Renamed);

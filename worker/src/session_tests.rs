@@ -12,8 +12,8 @@ use tokio::net::TcpListener;
 use tokio_stream::wrappers::TcpListenerStream;
 use tonic::transport::{Endpoint, Server};
 use tonic::{Request, Response};
-use v1::manager_message::Message as Says;
-use v1::worker_message::Message as Hears;
+use v1::manager_message::Message as ToWorker;
+use v1::worker_message::Message as ToManager;
 
 use super::*;
 use crate::agent::tests::{FakeExec, Node, TASK, assignment, task};
@@ -116,10 +116,10 @@ impl Manager {
     pub(crate) async fn greet(&mut self, managers: &[SocketAddr]) -> (FakeSession, v1::Hello) {
         let session = tokio::time::timeout(SOON, self.sessions.recv());
         let mut conn = session.await.unwrap().unwrap();
-        let Hears::Hello(hello) = conn.hear().await else {
+        let ToManager::Hello(hello) = conn.hear().await else {
             panic!("the first message was no hello");
         };
-        conn.send(Says::Welcome(v1::Welcome {
+        conn.send(ToWorker::Welcome(v1::Welcome {
             session: 1,
             heartbeat_ms: 50,
             down_after_ms: 1000,
@@ -135,7 +135,7 @@ impl Manager {
 }
 
 impl FakeSession {
-    async fn send(&self, message: Says) {
+    async fn send(&self, message: ToWorker) {
         let message = Some(message);
         self.outbound
             .send(Ok(v1::ManagerMessage { message }))
@@ -143,7 +143,7 @@ impl FakeSession {
             .unwrap();
     }
 
-    async fn hear(&mut self) -> Hears {
+    async fn hear(&mut self) -> ToManager {
         let message = tokio::time::timeout(SOON, self.inbound.message())
             .await
             .unwrap();
@@ -151,7 +151,7 @@ impl FakeSession {
     }
 
     /// The next message that `pick` wants.
-    async fn hear_until<T>(&mut self, pick: impl Fn(Hears) -> Option<T>) -> T {
+    async fn hear_until<T>(&mut self, pick: impl Fn(ToManager) -> Option<T>) -> T {
         let heard = async {
             loop {
                 if let Some(found) = pick(self.hear().await) {
@@ -167,12 +167,12 @@ impl FakeSession {
             sequence,
             assignment: Some(assignment.into()),
         };
-        self.send(Says::Whole(whole)).await;
+        self.send(ToWorker::Whole(whole)).await;
         let acknowledged = async {
             loop {
                 match self.hear().await {
-                    Hears::Acknowledgement(response) => return response,
-                    Hears::Report(report) => self.early.push_back(report),
+                    ToManager::Acknowledgement(response) => return response,
+                    ToManager::Report(report) => self.early.push_back(report),
                     _ => {}
                 }
             }
@@ -186,7 +186,7 @@ impl FakeSession {
     pub(crate) async fn reported(&mut self, state: TaskState) -> u64 {
         loop {
             let heard = |message| match message {
-                Hears::Report(report) => Some(report),
+                ToManager::Report(report) => Some(report),
                 _ => None,
             };
             let report = match self.early.pop_front() {
@@ -207,7 +207,7 @@ impl FakeSession {
     }
 
     pub(crate) async fn commit(&mut self, number: u64) {
-        self.send(Says::ReportCommitted(v1::ReportCommitted { number }))
+        self.send(ToWorker::ReportCommitted(v1::ReportCommitted { number }))
             .await;
     }
 }
@@ -228,7 +228,7 @@ fn start(node: &Node, managers: &[SocketAddr]) -> watch::Sender<bool> {
     listen(node, managers).0
 }
 
-/// A session, and what it is told besides its work.
+/// A session, and the cluster information that it receives.
 fn listen(
     node: &Node,
     managers: &[SocketAddr],
@@ -256,7 +256,7 @@ fn listen_behind(
         worn: Arc::new(|| None),
         labels: BTreeMap::new(),
         generic: BTreeMap::new(),
-        door: addr,
+        advertise: addr,
         managers: managers.to_vec(),
         stopping,
         connected: watch::channel(None).0,
@@ -319,7 +319,7 @@ async fn heartbeats_are_sent_when_idle() {
     let (mut session, _) = manager.greet(&[]).await;
     for _ in 0..3 {
         session
-            .hear_until(|message| matches!(message, Hears::Beat(_)).then_some(()))
+            .hear_until(|message| matches!(message, ToManager::Beat(_)).then_some(()))
             .await;
     }
 }
@@ -353,7 +353,7 @@ async fn a_previously_unknown_leader_is_found() {
     let _stop = start(&node, &[follower.address]);
     let (session, _) = leader.greet(&[follower.address]).await;
     session
-        .send(Says::Managers(v1::Managers {
+        .send(ToWorker::Managers(v1::Managers {
             feature_level: 0,
             addresses: vec![leader.address.into(), follower.address.into()],
             ..Default::default()
@@ -388,17 +388,17 @@ async fn a_node_learns_the_managers_and_its_own_membership() {
         raft: None,
     };
     session
-        .send(Says::Managers(v1::Managers {
+        .send(ToWorker::Managers(v1::Managers {
             feature_level: 0,
             addresses: vec![manager.address.into()],
             nodes: vec![wire::WireId::to_bytes(one)],
         }))
         .await;
-    session.send(Says::Place(place.into())).await;
-    let told = updates.wait_for(|told| told.place.is_some());
-    let told = tokio::time::timeout(SOON, told).await.unwrap().unwrap();
-    assert_eq!((told.place, &told.nodes[..]), (Some(place), &[one][..]));
-    assert!(told.manages(one) && !told.manages(two));
+    session.send(ToWorker::Place(place.into())).await;
+    let info = updates.wait_for(|info| info.place.is_some());
+    let info = tokio::time::timeout(SOON, info).await.unwrap().unwrap();
+    assert_eq!((info.place, &info.nodes[..]), (Some(place), &[one][..]));
+    assert!(info.manages(one) && !info.manages(two));
 }
 
 /// A node with a task that runs.
@@ -458,7 +458,7 @@ async fn a_stopping_daemon_notifies_the_manager() {
     let (mut session, _) = manager.greet(&[]).await;
     stop.send_replace(true);
     session
-        .hear_until(|message| matches!(message, Hears::Stopping(_)).then_some(()))
+        .hear_until(|message| matches!(message, ToManager::Stopping(_)).then_some(()))
         .await;
 }
 

@@ -195,7 +195,7 @@ impl Worker {
             peers,
             labels: config.labels,
             generic: config.generic,
-            door: config.door,
+            advertise: config.door,
             managers,
             pointed,
             stopping: stop,

@@ -139,8 +139,8 @@ pub(super) fn clock() -> Finding {
     clock_of(kernel::is_synchronised())
 }
 
-pub(super) fn clock_of(told: io::Result<bool>) -> Finding {
-    match told {
+pub(super) fn clock_of(synced: io::Result<bool>) -> Finding {
+    match synced {
         Ok(true) => Finding::ok("clock", "synchronised"),
         Ok(false) => Finding::degraded(
             "clock",

@@ -126,8 +126,8 @@ fn all_attributes(event: &Event) -> BTreeMap<String, String> {
 
 /// Formats an event as Docker does: `TIME TYPE ACTION ID (name=value, …)`.
 fn line(event: &Event) -> String {
-    let told = all_attributes(event);
-    let told: Vec<String> = told
+    let attributes = all_attributes(event);
+    let attributes: Vec<String> = attributes
         .iter()
         .map(|(name, value)| format!("{name}={value}"))
         .collect();
@@ -137,7 +137,7 @@ fn line(event: &Event) -> String {
         event.kind,
         event.action,
         event.id,
-        told.join(", ")
+        attributes.join(", ")
     )
 }
 

@@ -3,7 +3,7 @@
 pub mod args;
 
 use std::collections::BTreeMap;
-use std::fs::File as Opened;
+use std::fs::File as StdFile;
 use std::io;
 use std::path::Path;
 use std::process::ExitCode;
@@ -165,7 +165,7 @@ fn content(kind: FileKind, name: &str, path: &Path) -> anyhow::Result<Vec<u8>> {
         read.with_context(|| format!("{kind} \"{name}\": cannot read the standard input"))?;
     } else {
         let cannot = || format!("cannot read {}", path.display());
-        let file = Opened::open(path).with_context(cannot)?;
+        let file = StdFile::open(path).with_context(cannot)?;
         let size = file.metadata().with_context(cannot)?.len();
         let size = usize::try_from(size).unwrap_or(usize::MAX);
         if size > limit.max {

@@ -53,16 +53,19 @@ fn addresses_have_a_port_each() {
 
 #[test]
 fn flags_override_the_environment_and_a_host_overrides_a_context() {
-    let said = |context: Option<&str>, host: Option<&str>, usual: Option<&str>| TargetOptions {
+    let options = |context: Option<&str>, host: Option<&str>, usual: Option<&str>| TargetOptions {
         context: context.map(str::to_owned),
         host: host.map(str::to_owned),
         token: None,
         usual: usual.map(str::to_owned),
     };
-    let of = |said: TargetOptions| said.context().unwrap();
-    assert_eq!(of(said(Some("a"), Some("h"), Some("b"))), Some("a".into()));
-    assert_eq!(of(said(None, Some("h"), Some("b"))), None);
-    assert_eq!(of(said(None, None, Some("b"))), Some("b".into()));
+    let of = |options: TargetOptions| options.context().unwrap();
+    assert_eq!(
+        of(options(Some("a"), Some("h"), Some("b"))),
+        Some("a".into())
+    );
+    assert_eq!(of(options(None, Some("h"), Some("b"))), None);
+    assert_eq!(of(options(None, None, Some("b"))), Some("b".into()));
 }
 
 #[test]

@@ -113,13 +113,13 @@ impl CredentialHelper {
         if status.success() {
             return Ok(Some(out));
         }
-        let said = [out, err].concat();
-        let said = String::from_utf8_lossy(&said);
-        if said.contains(NOT_FOUND) {
+        let message = [out, err].concat();
+        let message = String::from_utf8_lossy(&message);
+        if message.contains(NOT_FOUND) {
             return Ok(None);
         }
         let printable = |it: &char| !it.is_control() || *it == '\n';
-        let said: String = said
+        let message: String = message
             .trim()
             .chars()
             .filter(printable)
@@ -127,10 +127,10 @@ impl CredentialHelper {
             .collect();
         bail!(
             "{name} {verb}: {}",
-            if said.is_empty() {
+            if message.is_empty() {
                 status.to_string()
             } else {
-                said
+                message
             }
         )
     }
@@ -142,18 +142,18 @@ impl CredentialHelper {
         input: &str,
     ) -> anyhow::Result<(ExitStatus, ProcessOutput)> {
         let begin = Instant::now();
-        let (sender, said) = mpsc::channel();
+        let (sender, output) = mpsc::channel();
         let streams = (child.stdin.take(), child.stdout.take(), child.stderr.take());
         let input = input.to_owned();
         thread::spawn(move || sender.send(communicate(streams, &input)));
         let late = || anyhow::anyhow!("it did not exit within {:?} and was killed", self.timeout);
-        let said = said
+        let output = output
             .recv_timeout(self.timeout)
             .unwrap_or_else(|_| Err(late()));
-        let ended = said.and_then(|said| {
+        let ended = output.and_then(|output| {
             loop {
                 if let Some(status) = child.try_wait()? {
-                    return Ok((status, said));
+                    return Ok((status, output));
                 }
                 if begin.elapsed() > self.timeout {
                     return Err(late());

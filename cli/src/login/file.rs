@@ -207,11 +207,11 @@ pub(super) fn directory(
     named: Option<OsString>,
     home: Option<OsString>,
 ) -> anyhow::Result<PathBuf> {
-    let said = |text: &OsString| !text.is_empty();
-    if let Some(named) = named.filter(said) {
+    let is_set = |text: &OsString| !text.is_empty();
+    if let Some(named) = named.filter(is_set) {
         return Ok(named.into());
     }
-    let home = home.filter(said).context(
+    let home = home.filter(is_set).context(
         "HOME is not set: set DOCKER_CONFIG to the directory that stores registry credentials",
     )?;
     Ok(Path::new(&home).join(".docker"))

@@ -10,7 +10,7 @@ use std::process::{Command, Output};
 use clap::Parser;
 use granit_parser::{Event, Parser as Yaml};
 use skep_cli::commands::grammar::Cli;
-use skep_cli::commands::grammar::Command as Typed;
+use skep_cli::commands::grammar::Command as CliCommand;
 use skep_cli::commands::service::args::ServiceCommand;
 use skep_deploy::rollout::RolloutResult;
 
@@ -171,7 +171,7 @@ fn check(words: &[String]) -> bool {
     let parsed =
         Cli::try_parse_from(std::iter::once("skep".to_owned()).chain(words.iter().cloned()));
     let cli = parsed.unwrap_or_else(|error| panic!("{words:?}: {error}"));
-    let Typed::Service(ServiceCommand::Update(update)) = cli.command else {
+    let CliCommand::Service(ServiceCommand::Update(update)) = cli.command else {
         panic!("{words:?} updates nothing");
     };
     assert_eq!(update.service, "web");

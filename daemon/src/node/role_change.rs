@@ -51,11 +51,11 @@ fn missed_recovery(active: &Active, incarnation: u64) -> bool {
 
 impl Node {
     /// Applies the role changes that managers report, for as long as the worker runs.
-    pub(super) async fn keep_place(self: Arc<Self>, mut told: watch::Receiver<ClusterInfo>) {
+    pub(super) async fn keep_place(self: Arc<Self>, mut info: watch::Receiver<ClusterInfo>) {
         loop {
             let (place, rival) = {
-                let told = told.borrow_and_update();
-                (told.place, told.rival)
+                let info = info.borrow_and_update();
+                (info.place, info.rival)
             };
             let followed = match rival {
                 true => self.step_aside().await,
@@ -70,7 +70,7 @@ impl Node {
                 }
             };
             tokio::select! {
-                changed = told.changed() => if changed.is_err() { return },
+                changed = info.changed() => if changed.is_err() { return },
                 () = tokio::time::sleep(again.unwrap_or_default()), if again.is_some() => {}
             }
         }

@@ -42,10 +42,10 @@ pub(crate) fn create_switch(switch: Proc) -> Result<(), LabError> {
 }
 
 /// Connects a machine to the switch: creates `eth0` in its namespace, assigns the address and brings it up.
-pub(crate) fn attach(switch: Proc, machine: Proc, plug: &LinkSpec<'_>) -> Result<(), LabError> {
-    let act = format!("create the link of {}", plug.name);
+pub(crate) fn attach(switch: Proc, machine: Proc, spec: &LinkSpec<'_>) -> Result<(), LabError> {
+    let act = format!("create the link of {}", spec.name);
     let target = namespace(machine, &act)?;
-    let mac = mac(plug.address);
+    let mac = mac(spec.address);
     within(switch, &act, async move |net: Net| {
         let bridge = net.index(BRIDGE).await?;
         let peer = LinkMessageBuilder::<LinkUnspec>::new()
@@ -53,14 +53,14 @@ pub(crate) fn attach(switch: Proc, machine: Proc, plug: &LinkSpec<'_>) -> Result
             .address(mac)
             .setns_by_fd(target.as_raw_fd())
             .build();
-        let link = LinkMessageBuilder::<LinkVeth>::new(plug.name, PORT)
+        let link = LinkMessageBuilder::<LinkVeth>::new(spec.name, PORT)
             .set_info_data(InfoData::Veth(InfoVeth::Peer(peer)))
             .controller(bridge)
             .up()
             .build();
         net.0.link().add(link).execute().await
     })?;
-    let (address, gateway) = (plug.address, plug.gateway);
+    let (address, gateway) = (spec.address, spec.gateway);
     within(machine, &act, async move |net: Net| {
         net.up("lo").await?;
         let port = net.index(PORT).await?;

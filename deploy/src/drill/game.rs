@@ -62,7 +62,7 @@ impl StepReport {
     }
 
     /// Returns a short summary of the outcome.
-    pub fn told(&self) -> String {
+    pub fn summary(&self) -> String {
         let Some(report) = &self.report else {
             return self.refused.clone().unwrap_or_default();
         };
@@ -128,7 +128,10 @@ impl GameDay {
         let wide = longest.unwrap_or_default();
         parts.extend(self.steps.iter().map(|step| {
             let (number, title, end) = (step.number, step.title(), step.end.word());
-            format!("  {number:>2}  {title:<wide$}  {end:<7}  {}", step.told())
+            format!(
+                "  {number:>2}  {title:<wide$}  {end:<7}  {}",
+                step.summary()
+            )
         }));
         for report in self.steps.iter().filter_map(|step| step.report.as_ref()) {
             parts.push(String::new());

@@ -37,7 +37,7 @@ pub fn game_html(day: &GameDay) -> String {
             let number = step.number.to_string();
             row(
                 out,
-                &[&number, &step.title(), step.end.word(), &step.told()],
+                &[&number, &step.title(), step.end.word(), &step.summary()],
             )?;
         }
         writeln!(out, "</table>")?;

@@ -23,7 +23,7 @@ pub struct RequestSample {
 /// Statistics of all requests.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Requests {
-    doors: Vec<EndpointReport>,
+    endpoints: Vec<EndpointReport>,
     /// Per endpoint: the start time of the first request in the current run of losses.
     since: Vec<Option<u64>>,
     spans: Vec<(u64, u32, u32)>,
@@ -94,7 +94,7 @@ impl Requests {
         Self {
             since: vec![None; targets.len()],
             latest: vec![EndpointProgress::default(); targets.len()],
-            doors: targets,
+            endpoints: targets,
             spans: Vec::new(),
         }
     }
@@ -102,7 +102,7 @@ impl Requests {
     /// Records a request. An endpoint's requests arrive roughly in the order in which they started.
     pub fn take(&mut self, sample: &RequestSample) {
         let (Some(target), Some(since)) = (
-            self.doors.get_mut(sample.door),
+            self.endpoints.get_mut(sample.door),
             self.since.get_mut(sample.door),
         ) else {
             return;
@@ -157,14 +157,14 @@ impl Requests {
 
     /// The places that have answered at some time, each with the time at which its last lost request was sent.
     pub(super) fn last_losses(&self) -> impl Iterator<Item = (&str, u64)> {
-        let all = self.doors.iter().zip(&self.latest);
+        let all = self.endpoints.iter().zip(&self.latest);
         let answered = all.filter(|(target, latest)| target.lost < target.sent && !latest.stopped);
         answered.filter_map(|(target, latest)| Some((target.name.as_str(), latest.lost?)))
     }
 
     /// The places that never answered.
     pub(super) fn silent(&self) -> impl Iterator<Item = &str> {
-        let all = self.doors.iter().zip(&self.latest);
+        let all = self.endpoints.iter().zip(&self.latest);
         let silent = all.filter(|(target, latest)| target.lost == target.sent && !latest.stopped);
         silent.map(|(target, _)| target.name.as_str())
     }
@@ -186,7 +186,7 @@ impl Requests {
 
     /// Returns the number of lost requests.
     pub fn lost(&self) -> u64 {
-        self.doors.iter().map(|target| target.lost).sum()
+        self.endpoints.iter().map(|target| target.lost).sum()
     }
 
     /// Returns the summary, with times relative to `zero`.
@@ -202,9 +202,9 @@ impl Requests {
             .collect();
         spans.sort_by_key(|span| span.at_ms);
         RequestReport {
-            sent: self.doors.iter().map(|target| target.sent).sum(),
+            sent: self.endpoints.iter().map(|target| target.sent).sum(),
             lost: self.lost(),
-            doors: self.doors.clone(),
+            doors: self.endpoints.clone(),
             spans,
         }
     }

@@ -66,26 +66,26 @@ fn write(out: &mut String, report: &Report) -> std::fmt::Result {
 
 /// Returns the label and formatted value of each measurement.
 pub(super) fn rows(report: &Report) -> Vec<(&'static str, String)> {
-    let told = |value: Option<u64>| value.map_or_else(|| "not observed".to_owned(), seconds);
+    let duration = |value: Option<u64>| value.map_or_else(|| "not observed".to_owned(), seconds);
     let measured = &report.measured;
-    let mut rows = vec![("detected by a manager", told(measured.detected_ms))];
+    let mut rows = vec![("detected by a manager", duration(measured.detected_ms))];
     if measured.leader_ms.is_some() || report.drill.kind == "leader" {
-        rows.push(("another manager elected", told(measured.leader_ms)));
+        rows.push(("another manager elected", duration(measured.leader_ms)));
     }
-    rows.push(("all tasks running again", told(measured.replaced_ms)));
-    rows.push(("DNS updated on all nodes", told(measured.names_ms)));
+    rows.push(("all tasks running again", duration(measured.replaced_ms)));
+    rows.push(("DNS updated on all nodes", duration(measured.names_ms)));
     rows.push((
         "recovered",
         format!(
             "{} (allowed {})",
-            told(measured.recovered_ms),
+            duration(measured.recovered_ms),
             seconds(report.budget.max_recovery_ms)
         ),
     ));
     if measured.lasted_ms.is_some_and(|elapsed| elapsed > 0) {
-        rows.push(("the failure lasted", told(measured.lasted_ms)));
+        rows.push(("the failure lasted", duration(measured.lasted_ms)));
     }
-    rows.push(("cluster fully restored", told(measured.returned_ms)));
+    rows.push(("cluster fully restored", duration(measured.returned_ms)));
     let requests = &report.requests;
     rows.push((
         "requests lost",

@@ -38,18 +38,18 @@ fn bind(draft: &mut Draft<'_>, mount: &mut DockerFields) -> Vec<(&'static str, N
     let Some(mut options) = mount.object("BindOptions") else {
         return entries;
     };
-    let mut said = Vec::new();
+    let mut fields = Vec::new();
     if let Some(propagation) = options.text("Propagation") {
-        said.push(("propagation", draft.text(propagation)));
+        fields.push(("propagation", draft.text(propagation)));
     }
     if options.flag("NonRecursive") {
-        said.push(("recursive", draft.text("disabled")));
+        fields.push(("recursive", draft.text("disabled")));
     }
     // A node always creates a missing directory.
     options.forget(&["CreateMountpoint"]);
     draft.lose_rest("BindOptions.", options);
-    if !said.is_empty() {
-        entries.push(("bind", draft.map(said)));
+    if !fields.is_empty() {
+        entries.push(("bind", draft.map(fields)));
     }
     entries
 }
@@ -61,40 +61,40 @@ fn volume(
 ) -> Vec<(&'static str, Node)> {
     let mut entries = Vec::new();
     let mut options = mount.below("VolumeOptions");
-    let mut said = Vec::new();
+    let mut fields = Vec::new();
     if options.flag("NoCopy") {
-        said.push(("nocopy", draft.plain(true)));
+        fields.push(("nocopy", draft.plain(true)));
     }
     if let Some(subpath) = options.text("Subpath") {
-        said.push(("subpath", draft.text(subpath)));
+        fields.push(("subpath", draft.text(subpath)));
     }
     if let Some(name) = mount.text("Source") {
         let key = shared.volume(&name, &mut options, draft.notes);
         entries.push(("source", draft.text(key)));
     }
     draft.lose_rest("VolumeOptions.", options);
-    if !said.is_empty() {
-        entries.push(("volume", draft.map(said)));
+    if !fields.is_empty() {
+        entries.push(("volume", draft.map(fields)));
     }
     entries
 }
 
 fn tmpfs(draft: &mut Draft<'_>, mount: &mut DockerFields) -> Vec<(&'static str, Node)> {
     let mut options = mount.below("TmpfsOptions");
-    let mut said = Vec::new();
+    let mut fields = Vec::new();
     if let Some(size) = options.positive("SizeBytes") {
-        said.push(("size", draft.plain(size)));
+        fields.push(("size", draft.plain(size)));
     }
     if let Some(mode) = options.positive("Mode") {
-        said.push(("mode", draft.plain(format!("{mode:04o}"))));
+        fields.push(("mode", draft.plain(format!("{mode:04o}"))));
     }
     let extra = options.joined("Options", "=");
     if !extra.is_empty() {
-        said.push(("options", draft.texts(extra)));
+        fields.push(("options", draft.texts(extra)));
     }
     draft.lose_rest("TmpfsOptions.", options);
-    match said.is_empty() {
+    match fields.is_empty() {
         true => Vec::new(),
-        false => vec![("tmpfs", draft.map(said))],
+        false => vec![("tmpfs", draft.map(fields))],
     }
 }

@@ -41,7 +41,7 @@ fn refused(lines: &str, expected: &str) {
     );
 }
 
-/// Lines of a service, and what is said about them.
+/// Lines of a service, and the errors they cause.
 const VALUES: &[(&str, &str)] = &[
     (
         "stop_grace_period: 10",

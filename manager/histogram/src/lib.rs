@@ -10,7 +10,7 @@ use std::marker::PhantomData;
 
 /// Values below this have a bucket each; above, each power of two has [`SHARES`].
 const EXACT: u64 = 8;
-/// Buckets of each power of two: a value is told within a quarter.
+/// Buckets of each power of two: a value is reported to within a quarter.
 const SHARES: u64 = 4;
 /// Buckets for all values of 64 bits.
 const BUCKETS: usize = 252;
@@ -188,10 +188,10 @@ mod tests {
     #[test]
     fn a_value_is_accurate_within_a_quarter() {
         for value in (0..200).chain([1 << 20, (1 << 40) + 12_345, u64::MAX]) {
-            let told = least(bucket(value) as u64);
+            let reported = least(bucket(value) as u64);
             assert!(
-                told <= value && value - told <= value / 4,
-                "{value}: {told}"
+                reported <= value && value - reported <= value / 4,
+                "{value}: {reported}"
             );
         }
         assert_eq!(bucket(u64::MAX), BUCKETS - 1);

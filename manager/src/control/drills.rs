@@ -220,7 +220,7 @@ impl Control {
 }
 
 /// Returns a drill's state as one word.
-pub(super) fn standing(drill: &Drill, now: ClusterTime) -> &'static str {
+pub(super) fn state_name(drill: &Drill, now: ClusterTime) -> &'static str {
     match &drill.end {
         Some(_) => "ended",
         None if drill.runs(now) => "running",

@@ -18,7 +18,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
-use super::drills::{DrillArgs, standing as word};
+use super::drills::{DrillArgs, state_name};
 use super::{Control, errors, forward};
 use crate::plan::drill::{AffectedService, DrillImpact, DrillOptions, behind, steps};
 use crate::plan::{ServiceSummary, service_summary};
@@ -115,7 +115,7 @@ impl v1::drills_server::Drills for Control {
         let now = self.store.now();
         let entries = drills.iter().map(|drill| v1::DrillEntry {
             drill: Some((&**drill).into()),
-            state: word(drill, now).to_owned(),
+            state: state_name(drill, now).to_owned(),
             node_name: name(&state, drill.node),
         });
         Ok(Response::new(v1::ListDrillsAnswer {
@@ -148,7 +148,7 @@ impl Control {
         sender: &mpsc::Sender<Result<v1::DrillPicture, Status>>,
     ) -> Option<Status> {
         let (mut changes, mut live) = (self.store.watch(), self.live.watch());
-        let mut told = newest(&changes.borrow().state).map(|it| it.0);
+        let mut last_sent = newest(&changes.borrow().state).map(|it| it.0);
         loop {
             let state = changes.borrow_and_update().state.clone();
             live.borrow_and_update();
@@ -159,8 +159,8 @@ impl Control {
             };
             let mut snapshot = self.drill_snapshot(&state, drill);
             // Timestamp the snapshot with the time of the new event, not the time it was observed.
-            if let Some((place, at)) = newest(&state).filter(|it| Some(it.0) > told) {
-                told = Some(place);
+            if let Some((place, at)) = newest(&state).filter(|it| Some(it.0) > last_sent) {
+                last_sent = Some(place);
                 snapshot.at_ms = at.unix_millis();
             }
             sender.send(Ok(snapshot)).await.ok()?;

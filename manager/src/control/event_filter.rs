@@ -54,14 +54,14 @@ impl EventFilter {
 }
 
 fn fits(event: &Event, key: &str, value: &str) -> bool {
-    let told = |name: &str| &event.attributes[name];
+    let attribute = |name: &str| &event.attributes[name];
     // Events of the object's own kind match by id or name; other events match by their attributes.
     let named = |kind: EventKind, name: &str| {
         if event.kind == kind {
-            return event.id.starts_with(value) || told("name") == value;
+            return event.id.starts_with(value) || attribute("name") == value;
         }
-        let id = told(&format!("{name}.id"));
-        told(name) == value || (!id.is_empty() && id.starts_with(value))
+        let id = attribute(&format!("{name}.id"));
+        attribute(name) == value || (!id.is_empty() && id.starts_with(value))
     };
     match key {
         "type" => event.kind.to_string() == value,
@@ -74,7 +74,7 @@ fn fits(event: &Event, key: &str, value: &str) -> bool {
         "secret" => named(EventKind::Secret, "secret"),
         "config" => named(EventKind::Config, "config"),
         "image" => {
-            let of = ["image", "image.new"].map(told);
+            let of = ["image", "image.new"].map(attribute);
             let tagged = of
                 .iter()
                 .any(|image| *image == value || image.split(['@', ':']).next() == Some(value));
@@ -108,7 +108,7 @@ mod tests {
 
     use super::*;
 
-    fn event(kind: EventKind, action: Action, told: &[(&str, &str)]) -> Event {
+    fn event(kind: EventKind, action: Action, pairs: &[(&str, &str)]) -> Event {
         Event {
             revision: 1,
             position: 0,
@@ -118,7 +118,7 @@ mod tests {
             kind,
             action,
             id: "abcdef".into(),
-            attributes: told.iter().copied().collect(),
+            attributes: pairs.iter().copied().collect(),
             labels: [("tier", "front")].into_iter().collect(),
         }
     }

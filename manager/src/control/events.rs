@@ -45,7 +45,7 @@ struct Reader {
     /// Events up to this position have been scanned.
     place: EventPosition,
     /// The last position reported to the reader; `None` before the first response.
-    said: Option<EventPosition>,
+    reported: Option<EventPosition>,
     /// Skips events older than this time, among those that existed when the reader connected.
     not_before: Option<(WallTime, EventPosition)>,
     until: Option<Moment>,
@@ -117,7 +117,7 @@ impl Control {
         let gone = missed(&state, since, place);
         let reader = Reader {
             place,
-            said: None,
+            reported: None,
             not_before,
             until,
             filter,
@@ -218,10 +218,10 @@ impl Reader {
         let events: Vec<v1::Event> = wanted.map(|event| v1::Event::from(&**event)).collect();
         // Report the position periodically even if no event matches, or the ring buffer would overtake the reader.
         // Report it at the start too: a reader disconnected before the first event would otherwise resume too late.
-        let far = |said: EventPosition| self.place.0.saturating_sub(said.0) > BATCH as u64;
-        let far = self.said.is_none_or(far);
+        let far = |reported: EventPosition| self.place.0.saturating_sub(reported.0) > BATCH as u64;
+        let far = self.reported.is_none_or(far);
         if !events.is_empty() || far || more {
-            self.said = Some(self.place);
+            self.reported = Some(self.place);
             let (revision, position) = self.place;
             let looked = v1::moment::Revision {
                 revision,

@@ -252,11 +252,11 @@ mod tests {
                 Some("--cert-expiry"),
             ),
         ] {
-            let said = checked(&changed(&ClusterSpec::default(), &settings));
-            let said = said.err().map(|status| status.message().to_owned());
+            let error = checked(&changed(&ClusterSpec::default(), &settings));
+            let error = error.err().map(|status| status.message().to_owned());
             assert_eq!(
                 field,
-                said.as_deref().and_then(|it| it.split(':').next()),
+                error.as_deref().and_then(|it| it.split(':').next()),
                 "{settings:?}"
             );
         }

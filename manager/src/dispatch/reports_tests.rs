@@ -58,8 +58,8 @@ fn an_oversized_report_is_split_across_entries() {
     let mut state = State::default();
     state.apply(1, &of(vec![node(), service()]));
     state.apply(2, &of((1..=1200).map(task).collect()));
-    let (many, mut many_told) = report(1..1001);
-    let (few, mut few_told) = report(1001..1201);
+    let (many, mut many_done) = report(1..1001);
+    let (few, mut few_done) = report(1001..1201);
     let (mut left, mut index) = (vec![many, few], 2);
     while !left.is_empty() {
         index += 1;
@@ -71,7 +71,7 @@ fn an_oversized_report_is_split_across_entries() {
             teller.send(()).unwrap();
         }
     }
-    assert!(many_told.try_recv().is_ok() && few_told.try_recv().is_ok());
+    assert!(many_done.try_recv().is_ok() && few_done.try_recv().is_ok());
     let rejected = |task: &&Arc<Task>| task.status.state == TaskState::Rejected;
     assert_eq!(state.tasks_on(NODE).filter(rejected).count(), 1200);
 }

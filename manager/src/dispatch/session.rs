@@ -326,23 +326,23 @@ impl<'a> SessionSender<'a> {
         let place = node.ok_or("the node was removed")?.place();
         if self.place != Some(place) {
             self.place = Some(place);
-            let told = self.sender.send(ToWorker::Place(place)).await;
-            told.map_err(|_| "the connection closed")?;
+            let result = self.sender.send(ToWorker::Place(place)).await;
+            result.map_err(|_| "the connection closed")?;
         }
         let cluster = state.cluster();
         if let Some(cluster) = cluster.filter(|it| self.cluster != Some(it.version)) {
             self.cluster = Some(cluster.version);
             let roots = cluster.roots();
             if self.roots.replace(roots) != Some(roots) {
-                let told = self.sender.send(ToWorker::Roots(roots)).await;
-                told.map_err(|_| "the connection closed")?;
+                let result = self.sender.send(ToWorker::Roots(roots)).await;
+                result.map_err(|_| "the connection closed")?;
             }
         }
         let managers = managers(state);
         if managers != self.managers && !managers.nodes.is_empty() {
             self.managers.clone_from(&managers);
-            let told = self.sender.send(ToWorker::Managers(managers)).await;
-            told.map_err(|_| "the connection closed")?;
+            let result = self.sender.send(ToWorker::Managers(managers)).await;
+            result.map_err(|_| "the connection closed")?;
         }
         self.send_drill(state, now).await?;
         if self.sent.as_ref().is_some_and(|sent| !sent.acknowledged) || self.waits() {
@@ -403,9 +403,9 @@ impl<'a> SessionSender<'a> {
             let Some(content) = state.content(*id, *revision) else {
                 continue;
             };
-            let told = ToWorker::Content(*id, *revision, content.clone());
-            let told = self.sender.send(told).await;
-            told.map_err(|_| "the connection closed")?;
+            let message = ToWorker::Content(*id, *revision, content.clone());
+            let result = self.sender.send(message).await;
+            result.map_err(|_| "the connection closed")?;
         }
         self.contents = needed;
         Ok(())

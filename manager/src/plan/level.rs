@@ -83,8 +83,8 @@ pub(super) fn raise(draft: &mut Draft<'_>) {
     if cluster.feature_level >= KNOWN {
         return;
     }
-    let said = |node: &Arc<Node>| node.description.level.max(FIRST);
-    let all = draft.state.voices().map(said).min();
+    let level_of = |node: &Arc<Node>| node.description.level.max(FIRST);
+    let all = draft.state.voices().map(level_of).min();
     let level = all.unwrap_or(FIRST).min(KNOWN);
     if level > cluster.feature_level {
         draft.change(Change::PutCluster(Arc::new(Cluster {

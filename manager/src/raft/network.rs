@@ -281,10 +281,10 @@ mod tests {
     /// How many entries each message has that is sent for `requests`, and the commit index in it.
     async fn sent(requests: Vec<AppendEntriesRequest<Types>>) -> Vec<(usize, u64)> {
         let sent = piggybacked(stream::iter(requests));
-        let told = |it: AppendEntriesRequest<Types>| {
+        let summarize = |it: AppendEntriesRequest<Types>| {
             (it.entries.len(), it.leader_commit.map_or(0, |id| id.index))
         };
-        sent.map(told).collect().await
+        sent.map(summarize).collect().await
     }
 
     #[tokio::test]

@@ -34,15 +34,15 @@ impl DenialLog {
 
     /// Returns the number of denials suppressed before this one, or `None` if this one is suppressed too.
     fn turn(&self, code: Code, now: Instant) -> Option<u64> {
-        let mut told = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        match told.get_mut(&code) {
+        let mut logged = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        match logged.get_mut(&code) {
             Some((last, passed_over)) if now.duration_since(*last) < LOG_INTERVAL => {
                 *passed_over += 1;
                 None
             }
             last => {
                 let passed_over = last.map_or(0, |(_, passed_over)| *passed_over);
-                told.insert(code, (now, 0));
+                logged.insert(code, (now, 0));
                 Some(passed_over)
             }
         }

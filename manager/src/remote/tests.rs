@@ -158,7 +158,7 @@ fn a_token_is_created_once_with_a_unique_name() {
     assert!(!applied(&mut state, 7, stale));
     let pieces: Vec<_> = state.objects().collect();
     assert_eq!(State::from_objects(pieces), state);
-    let told: Vec<String> = state
+    let events: Vec<String> = state
         .events_after((0, 0))
         .map(|event| {
             format!(
@@ -167,7 +167,7 @@ fn a_token_is_created_once_with_a_unique_name() {
             )
         })
         .collect();
-    assert_eq!(told[1..], ["token create ci", "token create other"]);
+    assert_eq!(events[1..], ["token create ci", "token create other"]);
 }
 
 #[test]

@@ -55,7 +55,7 @@ impl State {
     /// Returns the drill that `node` must carry out at `now`.
     pub fn drill_of(&self, node: NodeId, now: ClusterTime) -> Option<&Arc<Drill>> {
         self.drill_at(now)
-            .filter(|drill| drill.node == node && drill.told(now))
+            .filter(|drill| drill.node == node && drill.should_send(now))
     }
 }
 
@@ -145,8 +145,8 @@ mod tests {
     }
 
     fn drill_sent(state: &State, at: u64) -> Option<DrillId> {
-        let told = state.drill_of(NODE, ClusterTime::from_millis(at));
-        told.map(|drill| drill.id)
+        let sent = state.drill_of(NODE, ClusterTime::from_millis(at));
+        sent.map(|drill| drill.id)
     }
 
     fn acknowledge(state: &State, id: u128, undone: Option<UndoReport>) -> Drill {

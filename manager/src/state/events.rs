@@ -93,7 +93,7 @@ impl PendingEvent {
             kind,
             action,
             id: id.to_string(),
-            attributes: Attributes::with_room(),
+            attributes: Attributes::preallocated(),
             labels: Attributes::default(),
         };
         note.with("name", name)

@@ -67,8 +67,8 @@ impl State {
 
     /// Returns whether `is` holds for any spec of `service` that has active tasks or may get new ones.
     pub(super) fn may_run(&self, service: &Service, is: impl Fn(&TaskSpec) -> bool) -> bool {
-        let standing = service.templates.get(&service.template);
-        let to_come = standing.map(AsRef::as_ref).into_iter();
+        let current = service.templates.get(&service.template);
+        let to_come = current.map(AsRef::as_ref).into_iter();
         // A pre-update job runs again only for an update, which supplies its own spec.
         let waited_for = |of: &Arc<Service>| {
             let job = of.unfinished().and_then(Update::waits_for);

@@ -6,7 +6,7 @@ use proptest::prelude::*;
 use super::{BalanceKey, BalanceTargets, ProgrammedTable, chain_of};
 use crate::nft::{Datum, Edit};
 
-/// What the kernel holds, obeying its rules: no element twice, no verdict to a chain that is not there.
+/// What the kernel holds, with its constraints: no element twice, no verdict to a chain that is not there.
 #[derive(Default)]
 struct Maps {
     elements: BTreeMap<(&'static str, Vec<u8>), Datum>,

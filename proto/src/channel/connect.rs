@@ -274,18 +274,18 @@ fn refusal(alert: AlertDescription) -> String {
 }
 
 fn foreign(address: &impl fmt::Display, error: &rustls::Error) -> ConnectError {
-    use CertificateError as Wrong;
+    use CertificateError as CertError;
     let reason = match error {
-        rustls::Error::InvalidCertificate(Wrong::UnknownIssuer | Wrong::BadSignature) => {
+        rustls::Error::InvalidCertificate(CertError::UnknownIssuer | CertError::BadSignature) => {
             "its certificate was signed by another cluster's authority".to_owned()
         }
         rustls::Error::InvalidCertificate(
-            Wrong::Expired
-            | Wrong::ExpiredContext { .. }
-            | Wrong::NotValidYet
-            | Wrong::NotValidYetContext { .. },
+            CertError::Expired
+            | CertError::ExpiredContext { .. }
+            | CertError::NotValidYet
+            | CertError::NotValidYetContext { .. },
         ) => format!("{error}; compare the clocks of both machines"),
-        rustls::Error::InvalidCertificate(Wrong::Other(reason)) => reason.0.to_string(),
+        rustls::Error::InvalidCertificate(CertError::Other(reason)) => reason.0.to_string(),
         _ => error.to_string(),
     };
     ConnectError::Foreign {

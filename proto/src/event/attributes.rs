@@ -21,7 +21,7 @@ pub struct Attributes {
 
 impl Attributes {
     /// Creates an empty map with capacity for a typical event.
-    pub fn with_room() -> Self {
+    pub fn preallocated() -> Self {
         Self {
             text: String::with_capacity(TYPICAL_SIZE.0),
             spans: Vec::with_capacity(TYPICAL_SIZE.1),

@@ -68,7 +68,7 @@ impl Observations {
         seen.unwrap_or_else(|| panic!("{name} was not seen to close and open: {self:?}"))
     }
 
-    /// What is said happened when it was seen to happen.
+    /// Checks a reported time against the observed one.
     #[expect(clippy::print_stdout, reason = "how near it was is a figure to keep")]
     pub fn agrees(&self, what: &str, reported: i64, (from, to): TimeRange) {
         let off = reported - reported.clamp(from, to.max(from));

@@ -15,19 +15,19 @@ use skep_proto::task::{TaskState, TaskStatus};
 use skep_proto::time::WallTime;
 use skep_proto::wire::v1::ca_client::CaClient;
 use skep_proto::wire::v1::dispatch_client::DispatchClient;
-use skep_proto::wire::v1::manager_message::Message as Told;
-use skep_proto::wire::v1::worker_message::Message as Said;
+use skep_proto::wire::v1::manager_message::Message as ToWorker;
+use skep_proto::wire::v1::worker_message::Message as ToManager;
 use skep_proto::wire::{self, v1};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
-/// A worker that says of every task that it has done what it was told, and runs nothing.
+/// A worker that reports every task in its desired state and runs nothing.
 pub struct FakeWorker {
     /// Its node.
     pub node: NodeId,
-    /// What it was told last.
+    /// Its latest assignment.
     pub assignment: Arc<Mutex<Assignment>>,
-    /// What it is in the cluster, as it was told.
+    /// Its membership, as the manager reported it.
     pub place: Arc<Mutex<Option<NodeMembership>>>,
     /// Its identity.
     pub identity: Identity,
@@ -114,7 +114,7 @@ impl FakeWorker {
             moved: false,
         };
         sender
-            .send(worker_message(Said::Hello(hello)))
+            .send(worker_message(ToManager::Hello(hello)))
             .await
             .expect("a session");
         let mut client = DispatchClient::new(channel);
@@ -137,14 +137,14 @@ impl FakeWorker {
     }
 }
 
-fn worker_message(message: Said) -> v1::WorkerMessage {
+fn worker_message(message: ToManager) -> v1::WorkerMessage {
     v1::WorkerMessage {
         message: Some(message),
     }
 }
 
 async fn run_worker(
-    mut told: tonic::Streaming<v1::ManagerMessage>,
+    mut inbound: tonic::Streaming<v1::ManagerMessage>,
     sender: mpsc::Sender<v1::WorkerMessage>,
     (held, place): (Arc<Mutex<Assignment>>, Arc<Mutex<Option<NodeMembership>>>),
     (ticker, (manager, identity)): (Duration, (SocketAddr, Identity)),
@@ -154,36 +154,36 @@ async fn run_worker(
     loop {
         let message = tokio::select! {
             _ = ticker.tick() => {
-                if sender.send(worker_message(Said::Beat(v1::Beat {}))).await.is_err() { return }
+                if sender.send(worker_message(ToManager::Beat(v1::Beat {}))).await.is_err() { return }
                 continue;
             }
-            message = told.message() => message,
+            message = inbound.message() => message,
         };
         let Ok(Some(message)) = message else { return };
         let (sequence, changed) = match message.message {
-            Some(Told::Whole(whole)) => {
+            Some(ToWorker::Whole(whole)) => {
                 let new: Assignment =
                     wire::message(whole.assignment, "assignment").expect("an assignment");
                 let all = new.tasks.values().cloned().collect();
                 *held.lock().expect("not poisoned") = new;
                 (whole.sequence, all)
             }
-            Some(Told::Difference(step)) => {
+            Some(ToWorker::Difference(step)) => {
                 let new: Difference =
                     wire::message(step.difference, "difference").expect("a difference");
                 let changed = new.put_tasks.clone();
                 apply_difference(&mut held.lock().expect("not poisoned"), new).expect("it fits");
                 (step.sequence, changed)
             }
-            Some(Told::Place(told)) => {
-                let told = NodeMembership::try_from(told).expect("a place");
-                *place.lock().expect("not poisoned") = Some(told);
+            Some(ToWorker::Place(membership)) => {
+                let membership = NodeMembership::try_from(membership).expect("a place");
+                *place.lock().expect("not poisoned") = Some(membership);
                 continue;
             }
-            Some(Told::Roots(wanted)) => {
+            Some(ToWorker::Roots(wanted)) => {
                 let wanted = Roots::try_from(wanted).expect("digests");
                 if wanted != identity.roots() && renew(manager, &identity).await.is_ok() {
-                    let news = worker_message(Said::Roots(identity.roots().into()));
+                    let news = worker_message(ToManager::Roots(identity.roots().into()));
                     if sender.send(news).await.is_err() {
                         return;
                     }
@@ -193,10 +193,10 @@ async fn run_worker(
             _ => continue,
         };
         let refused = String::new();
-        let stored = Said::Acknowledgement(v1::Acknowledgement { sequence, refused });
+        let stored = ToManager::Acknowledgement(v1::Acknowledgement { sequence, refused });
         reports += 1;
         let report = report(&held.lock().expect("not poisoned"), &changed);
-        let news = Said::Report(v1::NumberedReport {
+        let news = ToManager::Report(v1::NumberedReport {
             number: reports,
             report: Some(report),
         });

@@ -22,7 +22,7 @@ impl World {
             let state = known.map(|it| it.state.clone()).unwrap_or_default();
             self.user.ask(&state, &mut self.rng, now);
         }
-        self.links.mend(now);
+        self.links.heal_expired(now);
         let blackout = self.rng.in_thousand(1);
         if blackout {
             self.summary.faults.count(Fault::Blackout);
@@ -70,7 +70,7 @@ impl World {
         } else if pause && manager.runs(now) {
             manager.still_until = until;
             self.summary.faults.count(Fault::ManagerPaused);
-        } else if fill && manager.has_room(now) {
+        } else if fill && manager.has_space(now) {
             manager.full_until = until;
             self.summary.faults.count(Fault::ManagerDiskFull);
         } else if step {
@@ -196,7 +196,7 @@ impl World {
     pub(super) fn heal(&mut self) {
         self.faults = false;
         let now = self.now;
-        self.links.mend(u64::MAX);
+        self.links.heal_expired(u64::MAX);
         for machine in self.machines.values_mut() {
             if !machine.alive {
                 machine.start(now);
@@ -283,7 +283,7 @@ impl World {
             }
             InFlight::ToMachine(node, assignment, contents) => {
                 if let Some(machine) = self.machines.get_mut(&node) {
-                    machine.obey(assignment, contents, now);
+                    machine.accept_assignment(assignment, contents, now);
                 }
             }
         }

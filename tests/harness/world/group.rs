@@ -178,7 +178,7 @@ impl World {
         let Some(leader) = self.managers.get_mut(&number) else {
             return;
         };
-        if !leader.may_change_members() || !leader.has_room(self.now) {
+        if !leader.may_change_members() || !leader.has_space(self.now) {
             return;
         }
         let mut members = leader.members().clone();
@@ -210,7 +210,7 @@ impl World {
         leader.write(Payload::Members(members.into()));
     }
 
-    /// Who is no manager any more is told so, and ends.
+    /// Stops the managers that learn that they were removed.
     pub(super) fn retire(&mut self) {
         let now = self.now;
         let leading = self.managers.values().filter(|it| it.is_confirmed(now));
@@ -223,8 +223,8 @@ impl World {
         let (here, members) = (Host::Manager(leader.number), leader.members().clone());
         let links = &self.links;
         self.managers.retain(|number, manager| {
-            let told = manager.listens(now) && links.converse(here, Host::Manager(*number));
-            members.all().any(|it| it == *number) || !told || self.wanted.contains(number)
+            let reachable = manager.listens(now) && links.converse(here, Host::Manager(*number));
+            members.all().any(|it| it == *number) || !reachable || self.wanted.contains(number)
         });
     }
 

@@ -47,7 +47,7 @@ pub struct Leader {
     reports: BTreeMap<TaskId, TaskStatus>,
 }
 
-/// A session and what was told in it.
+/// A session and what was sent in it.
 struct WorkerSession {
     session: Session,
     connection: u64,
@@ -146,7 +146,7 @@ impl Leader {
     pub fn hear(&mut self, heartbeat: Heartbeat, state: &State, now: u64, may: impl Fn() -> bool) {
         let at = self.moments.at(now);
         let known = self.sessions.get(&heartbeat.node);
-        let connection = known.map_or(0, |told| told.connection);
+        let connection = known.map_or(0, |worker| worker.connection);
         if state.node(heartbeat.node).is_none() || heartbeat.connection < connection {
             return;
         }
@@ -155,7 +155,7 @@ impl Leader {
             let Some(session) = opened.flatten() else {
                 return;
             };
-            let told = WorkerSession {
+            let worker = WorkerSession {
                 session,
                 connection: heartbeat.connection,
                 opened_at: state.applied(),
@@ -163,17 +163,17 @@ impl Leader {
                 looked: State::default(),
                 acknowledged: 0,
             };
-            self.sessions.insert(heartbeat.node, told);
+            self.sessions.insert(heartbeat.node, worker);
         }
-        let Some(told) = self.sessions.get_mut(&heartbeat.node) else {
+        let Some(worker) = self.sessions.get_mut(&heartbeat.node) else {
             return;
         };
-        self.live.heard(&told.session, at, DOWN_AFTER);
+        self.live.heard(&worker.session, at, DOWN_AFTER);
         let generation = heartbeat.generation.filter(|it| it.term == self.term);
-        told.acknowledged = generation.map_or(0, |it| it.index);
-        if generation.is_some_and(|it| it.index >= told.opened_at) {
-            self.live.ready(&told.session);
-            self.live.acknowledged(&told.session, &heartbeat.networks);
+        worker.acknowledged = generation.map_or(0, |it| it.index);
+        if generation.is_some_and(|it| it.index >= worker.opened_at) {
+            self.live.ready(&worker.session);
+            self.live.acknowledged(&worker.session, &heartbeat.networks);
         }
         for (task, status) in heartbeat.statuses {
             let known = state.task(task).map(|task| &task.status);

@@ -67,7 +67,7 @@ impl World {
             held.is_some_and(|it| it.number == connection)
         });
         let time = self.time(number);
-        if self.has_room(number)
+        if self.has_space(number)
             && let Some(entry) = leader.gather(time)
         {
             self.propose(number, leader, entry, Kind::Report);
@@ -81,7 +81,7 @@ impl World {
             self.post(Host::Manager(number), Host::Machine(node), mail);
         }
         self.keep_members(number);
-        if !self.has_room(number) && now.is_multiple_of(HAND_OVER_INTERVAL) {
+        if !self.has_space(number) && now.is_multiple_of(HAND_OVER_INTERVAL) {
             self.hand_over(number);
         }
     }
@@ -122,7 +122,7 @@ impl World {
         if state.answered(request).is_some() {
             return self.user.answer(request);
         }
-        if leader.proposed(Kind::Command(request)) || !self.has_room(number) {
+        if leader.proposed(Kind::Command(request)) || !self.has_space(number) {
             return;
         }
         match user::entry(pending, &state, time) {
@@ -138,7 +138,7 @@ impl World {
 
     fn plan(&mut self, number: u64, leader: &mut Leader) {
         let now = self.now;
-        if leader.proposed(Kind::Plan) || !self.has_room(number) || !leader.wakes(now) {
+        if leader.proposed(Kind::Plan) || !self.has_space(number) || !leader.wakes(now) {
             return;
         }
         let (state, seen) = (self.state(number), leader.seen(now));
@@ -158,9 +158,9 @@ impl World {
         self.note(9, same);
     }
 
-    fn has_room(&self, number: u64) -> bool {
+    fn has_space(&self, number: u64) -> bool {
         let manager = self.managers.get(&number);
-        manager.is_some_and(|it| it.has_room(self.now))
+        manager.is_some_and(|it| it.has_space(self.now))
     }
 
     fn propose(&mut self, number: u64, leader: &mut Leader, entry: Entry, kind: Kind) {

@@ -56,7 +56,7 @@ impl Links {
     }
 
     /// Heals the partitions that have expired.
-    pub fn mend(&mut self, now: u64) {
+    pub fn heal_expired(&mut self, now: u64) {
         self.0.retain(|cut| cut.until > now);
     }
 

@@ -163,7 +163,12 @@ impl Machine {
     }
 
     /// Takes an assignment, unless it has a newer one or cannot write it down.
-    pub fn obey(&mut self, new: Assignment, contents: BTreeSet<(FileId, u64)>, now: u64) {
+    pub fn accept_assignment(
+        &mut self,
+        new: Assignment,
+        contents: BTreeSet<(FileId, u64)>,
+        now: u64,
+    ) {
         let held = self.assignment.as_ref().map(|old| old.generation);
         let newer = held.is_none_or(|held| held <= new.generation);
         let full = now < self.full_until;

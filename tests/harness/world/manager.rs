@@ -191,7 +191,7 @@ impl Manager {
     }
 
     /// Whether something can be written.
-    pub fn has_room(&self, now: u64) -> bool {
+    pub fn has_space(&self, now: u64) -> bool {
         now >= self.full_until
     }
 
@@ -260,7 +260,7 @@ impl Manager {
         }
         self.receiving = None;
         let mut known = common;
-        if self.has_room(now) {
+        if self.has_space(now) {
             if common < self.records.len().min(from.records.len()) {
                 if common < self.commit {
                     return AppendResult::Replaces(common + 1);
@@ -292,7 +292,7 @@ impl Manager {
     }
 
     fn take_snapshot(&mut self, from: &Self, now: u64) {
-        let has_space = self.has_room(now);
+        let has_space = self.has_space(now);
         match &mut self.receiving {
             None => self.receiving = Some((from.snapshot.clone(), SNAPSHOT_CHUNKS)),
             Some((_, pieces)) if *pieces > 0 => *pieces -= 1,

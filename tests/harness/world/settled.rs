@@ -89,7 +89,10 @@ impl World {
             (12, check::every_update_comes_to_an_end(&state)),
             (15, check::what_runs_has_its_files(&state, &shown)),
             (15, check::old_contents_are_gone(&state)),
-            (13, check::acknowledged_is_kept(&state, &self.user.told)),
+            (
+                13,
+                check::acknowledged_is_kept(&state, &self.user.confirmed),
+            ),
         ];
         named(checks).collect()
     }

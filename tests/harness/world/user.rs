@@ -87,8 +87,8 @@ pub struct User {
     pub files: bool,
     /// Asked and not answered.
     pub asked: Option<PendingCommand>,
-    /// What it was told: mode of each service by name, `None` for one that was removed.
-    pub told: BTreeMap<String, Option<Mode>>,
+    /// Confirmed changes: the mode of each service by name, `None` for one that was removed.
+    pub confirmed: BTreeMap<String, Option<Mode>>,
     /// How many commands were answered.
     pub answered: u64,
 }
@@ -127,9 +127,9 @@ impl User {
         });
     }
 
-    /// What it was told and is not changing just now.
+    /// The confirmed changes that no pending command affects.
     pub fn certain(&self) -> BTreeMap<String, Option<Mode>> {
-        let mut certain = self.told.clone();
+        let mut certain = self.confirmed.clone();
         if let Some(name) = self.asked.as_ref().and_then(|it| it.command.service()) {
             certain.remove(name);
         }
@@ -144,18 +144,18 @@ impl User {
         self.answered += 1;
         match pending.command {
             Command::Create(service) => {
-                self.told
+                self.confirmed
                     .insert(service.spec.name.clone(), Some(service.spec.mode));
             }
             Command::Scale(name, mode) => {
-                self.told.insert(name, Some(mode));
+                self.confirmed.insert(name, Some(mode));
             }
             Command::Remove(name) => {
-                self.told.insert(name, None);
+                self.confirmed.insert(name, None);
             }
             // Goes back to some number of replicas or other.
             Command::Rollback(name) => {
-                self.told.remove(&name);
+                self.confirmed.remove(&name);
             }
             _ => {}
         }

@@ -340,15 +340,18 @@ impl WatchedStore {
                 let bytes = fs::read(place.store.root().join("blobs/sha256").join(&blob));
                 assert_eq!(digest_of(&bytes.unwrap()).hex(), blob, "{step}");
             }
-            let mut told = BTreeMap::new();
+            let mut reported = BTreeMap::new();
             for (from, image, is_here) in &disk.recorded {
                 if *from <= step.number {
-                    told.insert(*image, *is_here);
+                    reported.insert(*image, *is_here);
                 }
             }
-            for (image, is_here) in told {
+            for (image, is_here) in reported {
                 let is = place.store.image(&image).is_some();
-                assert!(is_here.is_none_or(|told| told == is), "{step}: {image}");
+                assert!(
+                    is_here.is_none_or(|reported| reported == is),
+                    "{step}: {image}"
+                );
             }
             check(&place, &step.to_string());
         }

@@ -150,15 +150,15 @@ async fn concurrent_requests_fetch_once() {
 async fn waiting_for_the_disk_does_not_block_the_runtime() {
     let (place, sample) = (TestStore::new(), sample());
     let peer = Peer::with(&sample);
-    let (store, (tell, told)) = (place.store.clone(), mpsc::channel());
+    let (store, (sender, receiver)) = (place.store.clone(), mpsc::channel());
     let (let_go, until) = mpsc::channel();
     // As one who writes down a lease or a record on a disk that is busy.
     let writing = thread::spawn(move || {
         let _keep = store.keep();
-        tell.send(()).unwrap();
+        sender.send(()).unwrap();
         until.recv_timeout(Duration::from_secs(10))
     });
-    told.recv().unwrap();
+    receiver.recv().unwrap();
     let mut fetched = std::pin::pin!(place.store.fetch(&peer, sample.digest()));
     assert!(fetched.as_mut().now_or_never().is_none());
     let_go.send(()).expect("it came back before the disk did");

@@ -50,7 +50,7 @@ struct Supervisor {
     starting: bool,
     failure: Option<Failure>,
     /// True once a daemon has received the exit status.
-    told: bool,
+    delivered: bool,
     /// True once SIGKILL was sent on request: then the memory limit is not what ended the container.
     killed: bool,
     chunk: Vec<u8>,
@@ -80,7 +80,7 @@ pub fn serve(container: Container, mut first: UnixStream) -> ExitCode {
         stage: Stage::Created { pid },
         starting: false,
         failure: None,
-        told: false,
+        delivered: false,
         killed: false,
         chunk: vec![0; CHUNK],
     };
@@ -461,11 +461,11 @@ impl Supervisor {
         let ended = Reply::Ended(exit.clone());
         for connection in &mut self.connections {
             if connection.waits {
-                self.told |= send(&mut connection.stream, &ended);
+                self.delivered |= send(&mut connection.stream, &ended);
             }
         }
         self.connections.retain(|connection| !connection.waits);
-        while noted.is_err() && !self.told {
+        while noted.is_err() && !self.delivered {
             self.linger(&ended);
         }
         let _ = std::fs::remove_file(&self.container.plan.notes.socket);
@@ -476,14 +476,14 @@ impl Supervisor {
     fn linger(&mut self, ended: &Reply) {
         let mut watches = [wait::watch(self.container.listener.as_fd())];
         if wait::poll(&mut watches, -1).is_err() {
-            self.told = true;
+            self.delivered = true;
             return;
         }
         let Ok((mut stream, _)) = self.container.listener.accept() else {
             return;
         };
         if stream.set_nonblocking(false).is_ok() {
-            self.told = send(&mut stream, ended);
+            self.delivered = send(&mut stream, ended);
         }
     }
 }

@@ -161,7 +161,7 @@ async fn copy(
     let Some(mut from) = from else { return };
     let mut chunk = vec![0; CHUNK];
     let mut lingers = std::pin::pin!(lingers);
-    let (mut over, mut held, mut patience) = (false, MAX_PIPE_BYTES, DRAIN_TIMEOUT);
+    let (mut over, mut held, mut time_left) = (false, MAX_PIPE_BYTES, DRAIN_TIMEOUT);
     while held > 0 {
         let begin = Instant::now();
         let count = tokio::select! {
@@ -171,14 +171,14 @@ async fn copy(
                 continue;
             }
             count = from.read(&mut chunk) => count.unwrap_or(0),
-            () = tokio::time::sleep(patience), if over => 0,
+            () = tokio::time::sleep(time_left), if over => 0,
         };
         if count == 0 {
             return;
         }
         if over {
             held = held.saturating_sub(count);
-            patience = patience.saturating_sub(begin.elapsed());
+            time_left = time_left.saturating_sub(begin.elapsed());
         }
         let bytes = chunk.get(..count).unwrap_or_default().to_vec();
         send_output(sender, what(bytes)).await;

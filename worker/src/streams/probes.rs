@@ -51,13 +51,13 @@ impl Probes {
                 "a node probes at most {MAX_TARGETS} targets at once"
             ))
         })?;
-        let (told, answers) = mpsc::channel(QUEUE_LEN);
+        let (sender, answers) = mpsc::channel(QUEUE_LEN);
         std::thread::Builder::new()
             .name("probe".to_owned())
             .spawn(move || {
-                if let Err(error) = ask(place, pace, inside.as_ref(), &told) {
+                if let Err(error) = ask(place, pace, inside.as_ref(), &sender) {
                     // If the queue is full, the client just sees the stream end.
-                    drop(told.try_send(Err(Status::aborted(error.to_string()))));
+                    drop(sender.try_send(Err(Status::aborted(error.to_string()))));
                 }
                 drop(turn);
             })?;

@@ -26,7 +26,7 @@ pub struct FileOptions {
 ///
 /// # Errors
 /// Fails with the invalid key and what it accepts.
-pub fn wish(text: &str) -> Result<FileOptions, String> {
+pub fn file_options(text: &str) -> Result<FileOptions, String> {
     let mut options = FileOptions {
         source: String::new(),
         target: None,
@@ -85,19 +85,19 @@ mod tests {
 
     #[test]
     fn short_and_long_forms_match_docker() {
-        let short = wish("key").unwrap();
+        let short = file_options("key").unwrap();
         assert_eq!((short.source.as_str(), short.target), ("key", None));
         assert_eq!((short.uid, short.gid, short.mode), (0, 0, 0o444));
-        let long = wish("src=key,target=/etc/key,uid=103,gid=104,mode=0440").unwrap();
+        let long = file_options("src=key,target=/etc/key,uid=103,gid=104,mode=0440").unwrap();
         assert_eq!(long.target.as_deref(), Some("/etc/key"));
         assert_eq!((long.uid, long.gid, long.mode), (103, 104, 0o440));
-        assert_eq!(wish("source=key,mode=640").unwrap().mode, 0o640);
+        assert_eq!(file_options("source=key,mode=640").unwrap().mode, 0o640);
     }
 
     #[test]
     fn errors_name_the_invalid_key() {
         let check = |text: &str, part: &str| {
-            let error = wish(text).unwrap_err();
+            let error = file_options(text).unwrap_err();
             assert!(error.contains(part), "{text}: {error}");
         };
         check("", "has no source");

@@ -103,5 +103,5 @@ pub fn device(text: &str) -> Result<String, String> {
 /// # Errors
 /// Says what is not understood.
 pub fn stored(text: &str) -> Result<String, String> {
-    file::wish(text).map(|_| text.to_owned())
+    file::file_options(text).map(|_| text.to_owned())
 }

@@ -6,7 +6,7 @@ use skep_proto::ids::{ConfigId, SecretId};
 use skep_proto::spec::{ContainerSpec, FileUse};
 
 use super::args::UpdateContainerArgs;
-use crate::args::read::file::{FileOptions, wish};
+use crate::args::read::file::{FileOptions, file_options};
 use crate::commands::client::Client;
 use crate::commands::file;
 
@@ -88,7 +88,10 @@ fn exchange<I: ToString>(
     removed: &[String],
     added: Vec<FileUse<I>>,
 ) {
-    let removed: Vec<FileOptions> = removed.iter().filter_map(|it| wish(it).ok()).collect();
+    let removed: Vec<FileOptions> = removed
+        .iter()
+        .filter_map(|it| file_options(it).ok())
+        .collect();
     held.retain(|used| {
         let anew = added.iter().any(|it| it.target == used.target);
         let named = |it: &FileOptions| {

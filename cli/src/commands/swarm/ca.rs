@@ -45,12 +45,12 @@ pub async fn rotate(client: &Client, args: &CaArgs) -> anyhow::Result<ExitCode> 
     if args.detach {
         return Ok(ExitCode::SUCCESS);
     }
-    let mut said = Vec::new();
+    let mut printed = Vec::new();
     loop {
         let now = progress_lines(&state);
-        if now != said && !args.quiet {
+        if now != printed && !args.quiet {
             now.iter().for_each(|line| output::notice(line));
-            said = now;
+            printed = now;
         }
         if state.settled {
             break;

@@ -1,7 +1,7 @@
 //! The durable Raft log: votes, entries, and the commit and purge positions.
 //!
 //! All unpurged entries are also kept in memory, where Raft reads them; the disk is written by one thread and read only
-//! at startup. The content of entries is not interpreted here. `has_room` detects a full disk before Raft is asked to
+//! at startup. The content of entries is not interpreted here. `has_space` detects a full disk before Raft is asked to
 //! write; a disk failure stops the log.
 
 mod frame;

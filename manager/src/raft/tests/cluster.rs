@@ -240,7 +240,7 @@ async fn followers_report_the_leader_and_read_committed_writes() {
         .find(|m| !m.leads())
         .unwrap();
     match follower.consensus.propose(&("x".to_owned(), 1)).await {
-        Err(ProposeError::NotLeader { leader: Some(told) }) => assert_eq!(told, leader),
+        Err(ProposeError::NotLeader { leader: Some(hint) }) => assert_eq!(hint, leader),
         other => panic!("{other:?}"),
     }
 }

@@ -63,9 +63,9 @@ impl State {
             return set_once("the order of revisions");
         }
         let size = content.map(|content| content.bytes().len());
-        let told = file.revisions.last().map(|it| it.size);
+        let recorded = file.revisions.last().map(|it| it.size);
         if grown != content.is_some()
-            || (grown && size.and_then(|size| u64::try_from(size).ok()) != told)
+            || (grown && size.and_then(|size| u64::try_from(size).ok()) != recorded)
         {
             return set_once("the content of a revision");
         }

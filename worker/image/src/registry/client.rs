@@ -117,12 +117,12 @@ fn files(host: &str, directories: &[PathBuf]) -> Vec<FileStamp> {
 /// Returns the proxies set in the environment. As in Docker, loopback addresses bypass them regardless of NO_PROXY: a
 /// registry published on every node is `127.0.0.1:5000` on each.
 fn proxies(variable: impl Fn(&str) -> Option<String>) -> Vec<Proxy> {
-    let said = |names: &[&'static str]| named(&variable, names).map(|(_, text)| text);
-    let but = said(&["NO_PROXY", "no_proxy"]).unwrap_or_default();
+    let value_of = |names: &[&'static str]| named(&variable, names).map(|(_, text)| text);
+    let but = value_of(&["NO_PROXY", "no_proxy"]).unwrap_or_default();
     let but = NoProxy::from_string(&format!("{LOOPBACK_HOSTS},{but}"));
     let found = [
-        said(&HTTP_PROXY_VARS).map(Proxy::http),
-        said(&HTTPS_PROXY_VARS).map(Proxy::https),
+        value_of(&HTTP_PROXY_VARS).map(Proxy::http),
+        value_of(&HTTPS_PROXY_VARS).map(Proxy::https),
     ];
     // An invalid proxy is reported when a request that needed it fails.
     let found = found.into_iter().flatten().filter_map(Result::ok);
@@ -134,10 +134,10 @@ fn named(
     variable: impl Fn(&str) -> Option<String>,
     names: &[&'static str],
 ) -> Option<(&'static str, String)> {
-    let mut said = names
+    let mut values = names
         .iter()
         .filter_map(|name| Some((*name, variable(name)?)));
-    said.find(|(_, text)| !text.is_empty())
+    values.find(|(_, text)| !text.is_empty())
 }
 
 /// Returns whether `text` is a valid proxy address: http (the default scheme) or https.
@@ -295,14 +295,14 @@ mod tests {
             "all_proxy" => Some("http://me:sesame@proxy.lan:port".to_owned()),
             _ => None,
         });
-        let told = |to: &str| clients.proxy_error(&to.parse().unwrap());
+        let error = |to: &str| clients.proxy_error(&to.parse().unwrap());
         for none in ["http://reg.lan/v2/", "https://[::1]:5000/v2/"] {
-            assert_eq!(told(none), None, "{none}");
+            assert_eq!(error(none), None, "{none}");
         }
-        let told = told("https://reg.lan/v2/").unwrap();
+        let error = error("https://reg.lan/v2/").unwrap();
         assert!(
-            told.contains("all_proxy") && !told.contains("sesame"),
-            "{told}"
+            error.contains("all_proxy") && !error.contains("sesame"),
+            "{error}"
         );
     }
 

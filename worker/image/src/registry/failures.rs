@@ -62,8 +62,8 @@ impl Failures {
     }
 
     pub(super) fn into_error(self, registry: &str) -> RegistryError {
-        let said = |failure: Failure| failure.error;
-        match (self.own.map(said), self.mirror.map(said)) {
+        let error_of = |failure: Failure| failure.error;
+        match (self.own.map(error_of), self.mirror.map(error_of)) {
             // Behind a firewall only the mirror is reachable. Otherwise prefer the registry's error: a mirror may lack
             // content.
             (Some(own), Some(mirror)) if own.is_cut_off() => mirror,

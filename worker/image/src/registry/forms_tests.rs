@@ -82,9 +82,9 @@ async fn docker_manifests_and_layers_of_every_compression_are_pulled() {
     for (layer, name) in held.layers.iter().zip(["zstd", "gzip", "plain"]) {
         assert_eq!(std::fs::read(layer.join(name)).unwrap(), [1; 5000]);
     }
-    // Each layer is told of with its size, until it is done.
-    let mut told: Vec<_> = progress.layers();
-    told.sort_by_key(|(_, size, _)| *size);
+    // Each layer is reported with its size, until it is done.
+    let mut reported: Vec<_> = progress.layers();
+    reported.sort_by_key(|(_, size, _)| *size);
     let mut expected: Vec<_> = sample
         .layers
         .iter()
@@ -94,7 +94,7 @@ async fn docker_manifests_and_layers_of_every_compression_are_pulled() {
         })
         .collect();
     expected.sort_by_key(|(_, size, _)| *size);
-    assert_eq!(told, expected);
+    assert_eq!(reported, expected);
 }
 
 #[tokio::test]
@@ -119,7 +119,7 @@ async fn a_login_requests_a_refresh_token_that_replaces_the_password() {
     let sample = dockers();
     let answer = serving(sample.digest(), sample.blobs());
     let realm: Arc<Mutex<String>> = Arc::default();
-    let told = realm.clone();
+    let shared_realm = realm.clone();
     let fake = Fake::start(move |request| {
         let shown = request.headers.get("authorization").map(String::as_str);
         if request.line.starts_with("GET /token") {
@@ -151,7 +151,7 @@ async fn a_login_requests_a_refresh_token_that_replaces_the_password() {
         }
     })
     .await;
-    *told.lock().unwrap() = format!("http://{}/token", fake.address);
+    *shared_realm.lock().unwrap() = format!("http://{}/token", fake.address);
     let (registries, image, host) = (registries(), image(&fake), fake.address.to_string());
     let typed = RegistryAuth {
         username: "me".to_owned(),

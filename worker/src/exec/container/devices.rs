@@ -86,11 +86,11 @@ fn walk(source: &Path, target: &Path, access: &str, found: &mut Vec<Device>) -> 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use skep_proto::spec::Device as Asked;
+    use skep_proto::spec::Device as DeviceSpec;
 
     fn asked(source: &str) -> Result<Vec<Device>, ExecError> {
         find(&Privileges {
-            devices: vec![Asked {
+            devices: vec![DeviceSpec {
                 source: source.to_owned(),
                 target: "/dev/mine".to_owned(),
                 permissions: "r".to_owned(),

@@ -3,7 +3,7 @@
 use std::collections::HashSet;
 
 use oci_spec::runtime::{Capability, PosixRlimit, PosixRlimitBuilder, PosixRlimitType};
-use skep_proto::spec::{Privileges, Seccomp as Asked, Ulimit};
+use skep_proto::spec::{Privileges, Seccomp as SeccompSpec, Ulimit};
 use skep_proto::validate::{self, CAPABILITIES};
 
 use super::super::ExecError;
@@ -42,8 +42,8 @@ fn capability(name: &str) -> Option<Capability> {
 pub(super) fn seccomp(privileges: &Privileges) -> Seccomp {
     match privileges.seccomp {
         _ if privileges.privileged => Seccomp::Unconfined,
-        Asked::Unconfined => Seccomp::Unconfined,
-        Asked::Docker => Seccomp::Default,
+        SeccompSpec::Unconfined => Seccomp::Unconfined,
+        SeccompSpec::Docker => Seccomp::Default,
     }
 }
 

@@ -33,16 +33,16 @@ pub(super) fn within<T: Send + 'static>(
         return Err(silent());
     }
     drop(asked);
-    let (in_flight, (tell, told)) = (InProgressGuard(key), mpsc::channel());
+    let (in_flight, (sender, receiver)) = (InProgressGuard(key), mpsc::channel());
     let thread = thread::Builder::new().name(kind.to_owned());
     let spawned = thread.spawn(move || {
         let done = work();
         drop(in_flight);
         // The caller may have timed out.
-        drop(tell.send(done));
+        drop(sender.send(done));
     });
     spawned.map_err(|error| format!("cannot start a thread to contact its server: {error}"))?;
-    told.recv_timeout(time).map_err(|_| silent())
+    receiver.recv_timeout(time).map_err(|_| silent())
 }
 
 /// Waits until work of this kind at `path` that was given up has ended. False if it goes on after `time`.

@@ -68,10 +68,10 @@ pub struct ContainerArgs {
     #[arg(long, short, value_name = "VOLUME", value_parser = read::mount::short)]
     pub volume: Vec<Mount>,
     /// Add a secret: NAME, or `source=…[,target=…][,uid=…][,gid=…][,mode=…]` [default target: /run/secrets/NAME].
-    #[arg(long, value_name = "SECRET", value_parser = read::file::wish)]
+    #[arg(long, value_name = "SECRET", value_parser = read::file::file_options)]
     pub secret: Vec<read::file::FileOptions>,
     /// Add a config: NAME, or `source=…[,target=…][,uid=…][,gid=…][,mode=…]` [default target: /NAME].
-    #[arg(long, value_name = "CONFIG", value_parser = read::file::wish)]
+    #[arg(long, value_name = "CONFIG", value_parser = read::file::file_options)]
     pub config: Vec<read::file::FileOptions>,
 }
 

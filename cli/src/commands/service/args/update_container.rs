@@ -92,13 +92,13 @@ pub struct UpdateContainerArgs {
     #[arg(long, value_name = "TARGET", value_parser = read::remove::mount)]
     pub mount_rm: Vec<String>,
     /// Add or replace a secret; same forms as --secret.
-    #[arg(long, value_name = "SECRET", value_parser = read::file::wish)]
+    #[arg(long, value_name = "SECRET", value_parser = read::file::file_options)]
     pub secret_add: Vec<read::file::FileOptions>,
     /// Remove a secret.
     #[arg(long, value_name = "NAME", value_parser = read::remove::stored)]
     pub secret_rm: Vec<String>,
     /// Add or replace a config; same forms as --config.
-    #[arg(long, value_name = "CONFIG", value_parser = read::file::wish)]
+    #[arg(long, value_name = "CONFIG", value_parser = read::file::file_options)]
     pub config_add: Vec<read::file::FileOptions>,
     /// Remove a config.
     #[arg(long, value_name = "NAME", value_parser = read::remove::stored)]

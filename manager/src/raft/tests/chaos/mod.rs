@@ -268,7 +268,7 @@ impl Chaos {
         }
     }
 
-    /// Waits until all managers have applied the same, and holds that against what users were told.
+    /// Waits until all managers have applied the same, and compares that with the responses to users.
     fn agree(&mut self) -> Result<(), String> {
         let until = self.sim.elapsed() + CAUGHT_UP;
         loop {

@@ -41,7 +41,7 @@ struct Completed {
     /// The moments at which it was first asked, and answered.
     begun: u64,
     ended: u64,
-    /// Where it was said to stand in the log; a repeat is not told.
+    /// Its reported log index; a repeated request reports none.
     index: Option<u64>,
 }
 
@@ -144,7 +144,7 @@ impl Users {
         }
     }
 
-    /// Reads back what was just told, on the manager at `at`, if it answers.
+    /// Reads back what was just acknowledged, on the manager at `at`, if it answers.
     async fn read(&self, completed: Completed, at: usize) -> Result<(), String> {
         let call = self.hosts[at].call(|manager| async move { manager.read_index().await });
         let Ok(Some(Ok(read))) = timeout(TIMEOUT, call).await else {
@@ -171,7 +171,7 @@ impl Users {
                 return Err(format!("{completed} is lost"));
             };
             let index = answered.index;
-            if completed.index.is_some_and(|said| said != index) {
+            if completed.index.is_some_and(|reported| reported != index) {
                 return Err(format!(
                     "{completed} stands at {index}, not at {:?}",
                     completed.index

@@ -368,12 +368,12 @@ async fn many_programs_run_at_once_and_one_too_many_is_refused() {
     let error = container.exec(&script("exit 0")).await.unwrap_err();
     assert!(error.to_string().contains("64 exec processes"), "{error}");
     drop(held.pop());
-    let room = async {
+    let free_slot = async {
         while container.exec(&script("exit 0")).await.is_err() {
             tokio::task::yield_now().await;
         }
     };
-    tokio::time::timeout(SOON, room).await.unwrap();
+    tokio::time::timeout(SOON, free_slot).await.unwrap();
     remove(&rig, &container).await;
 }
 
