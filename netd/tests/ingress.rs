@@ -307,7 +307,7 @@ fn a_port_in_use_by_another_program_is_reported_and_left_alone() {
         ));
         let to = SocketAddr::from((node.address, 8081));
         let result = open_from(&world.router, &client_ns(), to).await.unwrap();
-        until("its client comes to it", async || other.accept().is_ok()).await;
+        until("its client reaches it", async || other.accept().is_ok()).await;
         drop((result, other));
         let acks = node.netd.apply(node.id, view.into()).await;
         assert!(acks.failures.is_empty(), "{:?}", acks.failures);

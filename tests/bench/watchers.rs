@@ -69,7 +69,7 @@ async fn watchers(cluster: &Cluster, leader: &str) -> anyhow::Result<JoinSet<()>
             reference: SERVICE.into(),
         };
         let mut snapshots = user.watch_service(message).await?.into_inner();
-        snapshots.message().await?.context("no picture")?;
+        snapshots.message().await?.context("no snapshot")?;
         watchers.spawn(async move {
             while let Ok(Some(_)) = snapshots.message().await {}
             drop(user);

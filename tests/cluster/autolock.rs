@@ -178,7 +178,7 @@ fn a_leader_that_starts_again_is_locked(cluster: &Cluster, key: &str) {
         "node-1"
     };
     restart(cluster, &leader);
-    cluster.until("another leads", || {
+    cluster.until("another manager is the leader", || {
         cluster.leader(follower).is_some_and(|now| now != leader)
     });
     assert_eq!(unlock(cluster, &leader, key).code, 0);
@@ -290,7 +290,7 @@ fn unlock_key_rotation_reaches_all_managers_and_an_offline_one_needs_the_old_key
     }
     cluster.lab.kill_daemon("node-2").unwrap();
     cluster.start("node-2");
-    cluster.until("it takes part without a key", || cluster.ready() == 3);
+    cluster.until("it participates without a key", || cluster.ready() == 3);
 }
 
 #[test]

@@ -80,14 +80,14 @@ fn an_update_continues_only_after_its_job_succeeds() {
     // Neither the finished job nor tasks that have ended hold a network.
     let leave = ["service", "update", "web", "--network-rm", "front"];
     cluster.skep("node-1", &leave);
-    cluster.until("the network can go", || {
+    cluster.until("the network can be removed", || {
         cluster.attempt("node-1", &["network", "rm", "front"]).code == 0
     });
 
     let all = cluster.skep("node-1", &["service", "ls", "--quiet"]);
     let rm = ["service", "rm"].into_iter().chain(all.split_whitespace());
     cluster.skep("node-1", &rm.collect::<Vec<_>>());
-    cluster.until("the job goes with its service", || {
+    cluster.until("the job is removed with its service", || {
         cluster.list("node-1", &["service", "ls"]).is_empty()
     });
 }
@@ -117,7 +117,7 @@ fn a_pre_update_job_survives_leader_loss() {
     let runs = cluster.skep(other, &[&shown[..], &[command]].concat());
     assert!(runs.contains("sleep 7"), "{runs}");
     cluster.lab.kill_daemon(&leader).unwrap();
-    cluster.until("somebody leads", || {
+    cluster.until("a leader is elected", || {
         let now = cluster.leader(other);
         now.is_some_and(|now| now != leader)
     });

@@ -78,7 +78,7 @@ fn a_node_beside_docker_takes_other_ports_and_touches_none_of_its_rules() {
     let create =
         "service create --name web --constraint node.hostname==node-1 --publish 8080:80 skep/hello";
     cluster.skep("node-1", &words(create));
-    cluster.until("the overlay leads to its task", || {
+    cluster.until("the overlay routes to its task", || {
         answers(&cluster, "node-2", 8080)
     });
     assert!(!answers(&cluster, "node-1", 8080), "Docker's policy drops");

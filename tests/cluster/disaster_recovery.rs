@@ -125,7 +125,7 @@ fn backed_up_under_writes(cluster: &Cluster, file: &str) -> RangeInclusive<u32> 
         });
         let some = |more| {
             let so_far = made.load(Ordering::Relaxed);
-            cluster.until("networks are made", || {
+            cluster.until("networks are created", || {
                 made.load(Ordering::Relaxed) >= so_far + more
             });
         };

@@ -255,11 +255,11 @@ fn start_drill_as(
     let program = std::path::Path::new(SKEP).file_name().unwrap();
     let program = program.to_str().unwrap();
     let line = format!("echo $$ > /tmp/driver; exec {program} drill {drill} --max-recovery 10m");
-    cluster.until("nothing speaks against the drill", || {
+    cluster.until("no guard refuses the drill", || {
         may_begin(cluster, on, drill)
     });
     let child = cluster.lab.spawn(on, &["sh", "-c", &line]).unwrap();
-    cluster.until("the failure is there", failed);
+    cluster.until("the fault is active", failed);
     child
 }
 
@@ -291,7 +291,7 @@ fn a_drill_ends_when_its_driver_or_the_daemon_dies() {
     let driver = start_drill(&cluster, "node-1", "node-3", "15s");
     killed(&cluster, "node-1", driver);
     let back = || open(&cluster, "node-3");
-    cluster.until("the node lets everything pass again", back);
+    cluster.until("the partition is healed", back);
     whole(&cluster, "node-1", 3);
     // Its lease is still valid, so that no other drill disturbs the measurement; an operator can stop it explicitly.
     let running = cluster.list("node-1", &["drill", "ls"]);
@@ -308,7 +308,7 @@ fn a_drill_ends_when_its_driver_or_the_daemon_dies() {
     let driver = start_drill(&cluster, "node-1", "node-3", "300s");
     cluster.lab.kill_daemon("node-3").unwrap();
     cluster.start("node-3");
-    cluster.until("the node lets everything pass again", back);
+    cluster.until("the partition is healed", back);
     whole(&cluster, "node-1", 3);
     killed(&cluster, "node-1", driver);
     let stopped = cluster.attempt("node-1", &["drill", "stop"]);

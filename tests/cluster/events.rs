@@ -39,7 +39,7 @@ fn every_manager_reports_the_same_events_with_the_actor() {
         .filter(|event| event["Type"] == "service" && event["Action"] == "create")
         .collect();
     assert_eq!(created.len(), 1, "{all:?}");
-    let by = created[0]["by"].as_str().expect("who asked");
+    let by = created[0]["by"].as_str().expect("the requester");
     assert!(by.contains("root") && by.contains("@node-2"), "{by}");
     let nodes = all
         .iter()
@@ -97,7 +97,7 @@ fn event_stream_survives_leader_loss() {
     let at = first.last().expect("events");
     let at = format!("rev:{}.{}", at["revision"], at["position"]);
     cluster.lab.kill(&led).unwrap();
-    cluster.until("another leads", || {
+    cluster.until("another manager is the leader", || {
         cluster.leader(&others[0]).is_some_and(|now| now != led)
     });
     create(&cluster, &others[0], "after");
@@ -128,7 +128,7 @@ fn event_stream_survives_leader_loss() {
     let died = |event: &Value| {
         event["Action"] == "down" && event["Actor"]["Attributes"]["name"] == led.as_str()
     };
-    assert!(both.iter().any(died), "its death is told");
+    assert!(both.iter().any(died), "its death is reported");
 }
 
 #[test]
@@ -144,6 +144,6 @@ fn event_stream_resumes_after_a_daemon_restart() {
     crate::secrets::create(&cluster, "secret", "during", "x");
     cluster.start("node-2");
     crate::secrets::create(&cluster, "secret", "after", "x");
-    cluster.until("it goes on", || output().contains("after"));
+    cluster.until("it continues", || output().contains("after"));
     assert_eq!(output(), "before\nduring\nafter\n");
 }

@@ -210,7 +210,7 @@ fn a_node_lists_and_controls_its_own_containers() {
     cluster.skep("node-1", &["container", "unpause", &name]);
 
     cluster.skep("node-1", &["container", "kill", &name]);
-    cluster.until("it has ended and another took its place", || {
+    cluster.until("it has exited and is replaced", || {
         let all = cluster
             .try_list("node-1", &["container", "ls", "-a"])
             .unwrap_or_default();

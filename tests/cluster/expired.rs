@@ -104,10 +104,10 @@ fn nodes_with_expired_certificates_rejoin_without_a_wipe() {
 
     come_back(&cluster, "node-4");
     cluster.until("all are ready", || cluster.ready() == 4);
-    cluster.until("nothing was started anew", || tasks(&cluster) == before);
+    cluster.until("nothing was restarted", || tasks(&cluster) == before);
     // The manager takes part again: with it, the cluster does without another one.
     cluster.lab.kill_daemon("node-2").unwrap();
-    cluster.until("two of three managers take a change", || {
+    cluster.until("two of three managers accept a change", || {
         let made = cluster.attempt("node-3", &["network", "create", "after"]);
         made.code == 0
     });
@@ -131,7 +131,7 @@ fn managers_reconnect_after_all_their_certificates_expired() {
         cluster.start(node);
     }
     cluster.until("all are ready", || cluster.ready() == 3);
-    cluster.until("nothing was started anew", || tasks(&cluster) == before);
+    cluster.until("nothing was restarted", || tasks(&cluster) == before);
 
     // A single manager that can reach no other: here it continues without them.
     for node in managers {

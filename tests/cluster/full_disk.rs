@@ -78,11 +78,11 @@ fn a_full_disk_refuses_writes_keeps_data_and_recovers() {
     // A start on a full disk neither fails nor forgets.
     cluster.lab.kill_daemon("node-1").expect("a kill");
     cluster.start("node-1");
-    cluster.until("all is there that was acknowledged", || {
+    cluster.until("all acknowledged changes are there", || {
         services(&cluster) == made + 1
     });
     shell(&cluster, &format!("rm {STORE}/ballast"));
-    cluster.until("it takes orders again", || {
+    cluster.until("it accepts commands again", || {
         create(&cluster, "after").is_ok()
     });
     cluster.lab.kill_daemon("node-1").expect("a kill");
@@ -174,7 +174,7 @@ fn filled(cluster: &Cluster) {
                   type=volume,source=small,target=/srv,volume-opt=type=tmpfs,volume-opt=device=tmpfs,volume-opt=o=size=4m \
                   big:1 /bin/true";
     cluster.skep("node-1", &create.split_whitespace().collect::<Vec<_>>());
-    cluster.until("the task says what there is no room for", || {
+    cluster.until("the task reports the lack of space", || {
         let tasks = cluster.try_list("node-1", &["service", "ps", "filled"]);
         let status_text = |task: &serde_json::Value| {
             let text = task.to_string();
@@ -184,7 +184,7 @@ fn filled(cluster: &Cluster) {
         tasks.is_some_and(|tasks| tasks.iter().any(status_text))
     });
     cluster.skep("node-1", &["service", "rm", "filled"]);
-    cluster.until("the volume can go", || {
+    cluster.until("the volume can be removed", || {
         skep(cluster, "volume rm small").code == 0
     });
 }

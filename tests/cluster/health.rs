@@ -98,7 +98,7 @@ fn a_task_runs_and_resolves_only_after_its_health_check_succeeds() {
         "skep/hello",
     ];
     cluster.skep("node-1", &client);
-    cluster.until("it starts and says what its check said", || {
+    cluster.until("it is starting and shows its health check output", || {
         let starting = |task: &Value| {
             task["state"] == "starting" && status_text(task).contains("No such file")
         };
@@ -134,8 +134,8 @@ fn a_task_runs_and_resolves_only_after_its_health_check_succeeds() {
     );
     assert_eq!(made.code, 0, "{made:?}");
     cluster.until("it runs", || cluster.running("node-1", "app").len() == 1);
-    cluster.until("it has its name", addresses);
-    cluster.until("its service leads to it", || reaches(vip));
+    cluster.until("its name resolves", addresses);
+    cluster.until("its service routes to it", || reaches(vip));
     drop(listener);
 }
 

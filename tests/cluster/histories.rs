@@ -143,7 +143,7 @@ fn histories_are_linearizable_while_leaders_fail() {
         further("clients are answered");
         for (what, begin, end) in FAULTS {
             let mut leader = None;
-            cluster.until("somebody leads", || {
+            cluster.until("a leader is elected", || {
                 leader = (1..=3).find_map(|number| cluster.leader(&node(number)));
                 leader.is_some()
             });

@@ -110,7 +110,7 @@ fn the_pull_policy_decides_when_the_registry_is_contacted() {
     cluster.until("it is pulled", || runs("missing"));
     cluster.until("it is here now", || runs("never"));
     create("always", "always");
-    cluster.until("it is asked for and here", || runs("always"));
+    cluster.until("it is pulled and present", || runs("always"));
     // Who is to ask waits for the registry; who needs not does not notice.
     registry.stop();
     for service in ["missing", "always"] {
@@ -133,7 +133,7 @@ fn the_pull_policy_decides_when_the_registry_is_contacted() {
         says(&cluster, "always", "preparing", "cannot be reached")
     });
     registry.start(&cluster);
-    cluster.until("it goes on", || runs("always"));
+    cluster.until("it continues", || runs("always"));
 }
 
 /// Two images that have their first layer in common.

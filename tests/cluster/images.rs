@@ -99,7 +99,7 @@ fn an_image_whose_only_holder_is_down_is_waited_for() {
     );
     let waiting = cluster.list("node-1", &["service", "ps", "app"]);
     cluster.start("node-2");
-    cluster.until("it goes on by itself", || {
+    cluster.until("it continues by itself", || {
         cluster.running("node-1", "app").len() == 1
     });
     let running = cluster.running("node-1", "app");

@@ -39,7 +39,7 @@ fn managers(cluster: &Cluster) -> String {
 }
 
 fn takes_changes(cluster: &Cluster, name: &str) {
-    cluster.until("a change is taken", || {
+    cluster.until("a change is accepted", || {
         let made = cluster.attempt("node-1", &["network", "create", name]);
         made.code == 0
     });
@@ -136,7 +136,7 @@ fn a_cloned_node_is_refused_without_harm() {
         cluster.start(origin);
         cluster.until("the node is back", || cluster.ready() == 4);
         assert!(!logs(&cluster, origin).contains("too, and is up"));
-        cluster.until("nothing was started anew", || processes(&cluster) == before);
+        cluster.until("nothing was restarted", || processes(&cluster) == before);
         // The fix that the error message suggests.
         cluster.until("the copy leaves", || {
             cluster

@@ -158,7 +158,7 @@ fn a_follower_sees_each_line_once_over_rotations_restarts_and_replacements() {
     cluster.lab.kill_daemon("node-2").unwrap();
     cluster.start("node-2");
     let before = last(&seen());
-    cluster.until("it goes on after the restart", || {
+    cluster.until("it continues after the restart", || {
         last(&seen()) > before.map(|before| before + 3_000)
     });
     let first = cluster.running("node-1", "web")[0]["id"]
@@ -232,10 +232,8 @@ fn a_log_follower_reports_a_dead_node_and_continues_with_the_others() {
         other.map_or(0, |(_, lines)| lines.len())
     };
     let before = other(&seen());
-    cluster.until("the other goes on", || other(&seen()) > before + 20);
-    cluster.until("what took the lost one's place is followed", || {
-        seen().len() == 3
-    });
+    cluster.until("the other continues", || other(&seen()) > before + 20);
+    cluster.until("the replacement is followed", || seen().len() == 3);
     assert!(child.try_wait().unwrap().is_none(), "{}", stderr());
     child.kill().unwrap();
     child.wait().unwrap();

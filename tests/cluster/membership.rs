@@ -69,9 +69,9 @@ fn a_node_removed_during_a_partition_stops_its_containers_on_reconnect() {
         tasks.len() == 3 && tasks.iter().all(|task| task["node"] != "node-3")
     });
     cluster.skep("node-1", &["node", "rm", "--force", "node-3"]);
-    assert_eq!(containers(), 1, "nobody has told it");
+    assert_eq!(containers(), 1, "it has not been notified");
     cluster.lab.heal("node-3").expect("a link");
-    cluster.until("its container ends", || containers() == 0);
+    cluster.until("its container stops", || containers() == 0);
     assert_eq!(cluster.running("node-1", "web").len(), 3);
     let volumes = cluster.skep("node-3", &["volume", "ls"]);
     assert!(volumes.contains("rows"), "{volumes}");
@@ -169,7 +169,7 @@ fn all_managers_but_the_last_can_leave() {
     let first = cluster.leader("node-1").expect("a leader");
     cluster.skep(&first, &["swarm", "leave"]);
     let others: Vec<String> = (1..=3).map(node).filter(|name| *name != first).collect();
-    cluster.until("two managers go on", || {
+    cluster.until("two managers continue", || {
         let nodes = cluster.try_list(&others[0], &["node", "ls"]);
         let there = nodes.unwrap_or_default();
         let managers = there.iter().filter(|node| node["role"] == "manager");

@@ -68,9 +68,7 @@ fn a_pending_task_suggests_a_fix_that_works() {
         "node-1",
         &["node", "update", "--label-add", "disk=ssd", "node-2"],
     );
-    cluster.until("it has its place", || {
-        places(&cluster, "fast") == ["node-2"]
-    });
+    cluster.until("it is placed", || places(&cluster, "fast") == ["node-2"]);
 }
 
 #[test]
@@ -130,14 +128,14 @@ fn jobs_run_to_completion_including_on_new_nodes() {
     ];
     job(&cluster, "some", &some, "0");
     job(&cluster, "each", &["--mode", "global-job"], "0");
-    cluster.until("five tasks have ended well", || {
+    cluster.until("five tasks have succeeded", || {
         nodes_in(&cluster, "some", "complete").len() == 5
     });
-    cluster.until("one has on each node", || {
+    cluster.until("one has succeeded on each node", || {
         nodes_in(&cluster, "each", "complete") == ["node-1", "node-2"]
     });
     cluster.join("node-3", "worker");
-    cluster.until("one has on the node that came later", || {
+    cluster.until("one has succeeded on the new node", || {
         nodes_in(&cluster, "each", "complete") == ["node-1", "node-2", "node-3"]
     });
     assert_eq!(
@@ -193,7 +191,7 @@ fn a_service_with_a_long_lost_after_waits_for_a_down_node() {
     );
     let sooner = ["service", "update", "-d", "--lost-after", "5s", "patient"];
     cluster.skep("node-1", &sooner);
-    cluster.until("so is the other", || elsewhere("patient"));
+    cluster.until("the other is replaced", || elsewhere("patient"));
 }
 
 #[test]
@@ -337,6 +335,6 @@ fn a_global_update_pauses_without_capacity_and_can_be_resumed() {
     // The deadline restarts, and capacity that frees up before it is used.
     cluster.typed("node-1", "rollout resume -d all");
     cluster.typed("node-1", "service rm hog");
-    cluster.until("it is through", || shown("update completed"));
+    cluster.until("it has completed", || shown("update completed"));
     assert_eq!(places(&cluster, "all").len(), 2);
 }

@@ -98,26 +98,23 @@ fn a_service_name_survives_node_loss() {
         let tasks = cluster.running(on, "web");
         tasks.len() == 3 && tasks.iter().all(|task| task["node"] != victim)
     });
-    cluster.until(
-        "the name leads to the three that live, and to none that died",
-        || {
-            let output = inside(&cluster, &client, || {
-                let address = client::resolve("web")?;
-                let at = SocketAddr::from((address, 80));
-                (0..30)
-                    .map(|_| client::get(at))
-                    .collect::<anyhow::Result<Vec<_>>>()
-            });
-            output.is_ok_and(|bodies| {
-                bodies
-                    .iter()
-                    .map(|body| hostname(body))
-                    .collect::<BTreeSet<_>>()
-                    .len()
-                    == 3
-            })
-        },
-    );
+    cluster.until("the name resolves to the three live tasks only", || {
+        let output = inside(&cluster, &client, || {
+            let address = client::resolve("web")?;
+            let at = SocketAddr::from((address, 80));
+            (0..30)
+                .map(|_| client::get(at))
+                .collect::<anyhow::Result<Vec<_>>>()
+        });
+        output.is_ok_and(|bodies| {
+            bodies
+                .iter()
+                .map(|body| hostname(body))
+                .collect::<BTreeSet<_>>()
+                .len()
+                == 3
+        })
+    });
 }
 
 #[test]

@@ -289,7 +289,7 @@ fn on_storage_that_nodes_share(cluster: &Cluster, storage: &Path) {
     assert_ne!(second, first);
     assert_eq!(sql(cluster, "select count(*) from kept"), "1000");
     // Never two at once: each says that it found the files closed.
-    cluster.until("both have begun after a shutdown", || {
+    cluster.until("both have started after a shutdown", || {
         let log = cluster.attempt("node-1", &["service", "logs", "db"]).out;
         log.matches("database system was shut down at").count() == 2
     });

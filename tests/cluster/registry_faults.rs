@@ -131,7 +131,7 @@ fn a_pull_on_a_full_disk_leaves_nothing_and_succeeds_later() {
     let before = used();
 
     create(&cluster, "app", "outside:5000/app:1");
-    cluster.until("it is refused in words", || {
+    cluster.until("it is refused with a reason", || {
         says(&cluster, "app", "rejected", "there is no room for image")
     });
     let tasks = cluster.list("node-1", &["service", "ps", "app"]);
@@ -141,7 +141,7 @@ fn a_pull_on_a_full_disk_leaves_nothing_and_succeeds_later() {
         "{text}"
     );
     // Between two attempts nothing half-made stands in anybody's way.
-    cluster.until("what was half there is gone", || {
+    cluster.until("the partial download is removed", || {
         let images = format!("{STORE}/images");
         let halves = shell(
             &cluster,

@@ -201,7 +201,7 @@ fn a_voter_that_was_offline_votes_for_an_unknown_member() {
     };
     cluster.lab.kill(&leads).unwrap();
     cluster.start(&off);
-    cluster.until("the two that are there decide", || {
+    cluster.until("the two live managers have a quorum", || {
         cluster.leader(left).as_deref() == Some(left)
     });
     write(&cluster, &off, "by-the-two");
@@ -269,7 +269,7 @@ fn a_role_change_survives_leader_loss() {
     cluster.skep(asked, &["node", "promote", "node-5"]);
     let stays = node(others[2].trim_start_matches("node-").parse().unwrap());
     let wanted: BTreeSet<String> = [asked.clone(), stays, node(5)].into();
-    cluster.until("both have become what they are to be", || {
+    cluster.until("both have their desired roles", || {
         managers(&cluster, asked) == wanted
     });
     cluster.skep(asked, &["node", "demote", &leads]);
@@ -293,7 +293,7 @@ fn permanently_lost_leaders_are_replaced_one_after_another() {
         let on = node(there[0]);
         // It counts until somebody says that it does not come back.
         cluster.skep(&on, &["node", "demote", &led]);
-        cluster.until("the next one is taken", || {
+        cluster.until("the next one is accepted", || {
             cluster
                 .attempt(&on, &["node", "promote", &node(joiner)])
                 .code

@@ -34,7 +34,7 @@ fn a_second_command_completes_an_interrupted_rollout() {
     let mut first = cluster.lab.command("node-1", &line).unwrap();
     let first = first.stdout(Stdio::null()).stderr(Stdio::null());
     let mut first = first.spawn().unwrap();
-    cluster.until("the update has begun", || revision(&cluster) == 2);
+    cluster.until("the update has started", || revision(&cluster) == 2);
     first.kill().unwrap();
     first.wait().unwrap();
     let next = update(&cluster, "node-1", &change);

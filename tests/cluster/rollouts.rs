@@ -65,7 +65,7 @@ fn good_bad_and_competing_rollouts_exit_with_their_codes_and_lose_no_request() {
     let counted = |page: &str| load.seen().answers.get(page).copied().unwrap_or_default();
     let still = |page: &str| {
         let seen = counted(page);
-        cluster.until("it goes on serving", || counted(page) > seen + 500);
+        cluster.until("it keeps serving", || counted(page) > seen + 500);
     };
     std::thread::scope(|scope| {
         let sending = scope.spawn(|| cluster.lab.in_network("outside", || load.run()));

@@ -91,7 +91,7 @@ fn root_rotation_survives_load_leader_loss_and_an_offline_node() {
         // All trust the new root alone before another one may begin; this one is waited for.
         let asked = ["swarm", "ca", "--rotate", "--cert-expiry", "720h"];
         let mut last = None;
-        cluster.until("another rotation begins, and ends", || {
+        cluster.until("another rotation starts and completes", || {
             let output = cluster.attempt(&on, &asked);
             let started = output.code == 0;
             last = started.then_some(output);
@@ -102,7 +102,9 @@ fn root_rotation_survives_load_leader_loss_and_an_offline_node() {
         let whole = "rotated CA certificates:   5/5 nodes";
         assert!(last.err.contains(whole), "{}", last.err);
         let so_far = made.load(Ordering::Relaxed);
-        cluster.until("changes go on", || made.load(Ordering::Relaxed) > so_far);
+        cluster.until("changes are still accepted", || {
+            made.load(Ordering::Relaxed) > so_far
+        });
         drop((ends_load, ends_changes));
         sending.join().unwrap().unwrap();
         changing.join().unwrap();

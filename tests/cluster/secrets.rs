@@ -152,19 +152,19 @@ fn a_rotation_replaces_the_file_and_signals_the_process() {
     let rotate = ["secret", "rotate", "--signal", "SIGHUP", "key"];
     let ended = filed(&cluster, &rotate, "second");
     assert_eq!(ended.code, 0, "{ended:?}");
-    cluster.until("the signal comes behind the new content", || {
+    cluster.until("the signal follows the new content", || {
         logs(&cluster, "app").contains("heard second")
     });
     assert!(!logs(&cluster, "app").contains("heard first"));
     // Without a signal: the file alone.
     let ended = filed(&cluster, &["secret", "rotate", "key"], "third");
     assert_eq!(ended.code, 0, "{ended:?}");
-    cluster.until("the file is another", || {
+    cluster.until("the file has changed", || {
         inside(&cluster, "app", "cat /run/secrets/key") == "third"
     });
     assert_eq!(only(&cluster, "app")["id"], before["id"], "the same task");
     assert!(!logs(&cluster, "app").contains("heard third"));
-    cluster.until("what was before is revoked", || {
+    cluster.until("the previous content is revoked", || {
         let shown = &cluster.list("node-1", &["secret", "inspect", "key"])[0];
         let revoked: Vec<_> = shown["revisions"]
             .as_array()
@@ -219,7 +219,7 @@ fn secrets_survive_a_killed_daemon_and_reach_new_tasks() {
     assert_eq!(only(&cluster, "app")["id"], before["id"]);
     let rotate = ["secret", "rotate", "--signal", "HUP", "key"];
     assert_eq!(filed(&cluster, &rotate, "after-the-kill").code, 0);
-    cluster.until("it hears of a rotation after that too", || {
+    cluster.until("it receives a later rotation too", || {
         logs(&cluster, "app").contains("heard after-the-kill")
     });
     cluster.skep("node-1", &["service", "update", "-d", "--force", "app"]);

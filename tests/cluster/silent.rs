@@ -20,7 +20,7 @@ fn unnoticed(act: impl FnOnce(&Cluster, &dyn Fn(u64))) {
     let answers = || load.seen().answers.get(PAGE).copied().unwrap_or_default();
     let more = |count: u64| {
         let seen = answers();
-        cluster.until("it goes on answering", || answers() > seen + count);
+        cluster.until("it keeps responding", || answers() > seen + count);
     };
     std::thread::scope(|scope| {
         let sending = scope.spawn(|| cluster.lab.in_network("outside", || load.run()));
@@ -29,7 +29,7 @@ fn unnoticed(act: impl FnOnce(&Cluster, &dyn Fn(u64))) {
         more(500);
         act(&cluster, &more);
         cluster.until("all nodes are ready", || cluster.ready() == 3);
-        cluster.until("all run and nothing is in the way", || {
+        cluster.until("all run and nothing blocks", || {
             let tasks = cluster.try_list("node-1", &["service", "ps", "web"]);
             let tasks = tasks.unwrap_or_default();
             let running = tasks.iter().filter(|task| task["state"] == "running");

@@ -367,7 +367,7 @@ fn a_second_deploy_completes_an_interrupted_one() {
         .stderr(Stdio::null())
         .spawn()
         .unwrap();
-    cluster.until("the update has begun", || {
+    cluster.until("the update has started", || {
         let web = cluster.try_list("node-1", &["service", "inspect", "shop_web"]);
         web.is_some_and(|web| web[0]["revision"] == 2)
     });
@@ -398,7 +398,7 @@ fn a_deploy_survives_leader_loss_and_ends_when_no_manager_responds() {
     let leader = || cluster.leader("node-1");
     if leader().as_deref() == Some("node-1") {
         cluster.lab.kill_daemon("node-1").unwrap();
-        cluster.until("another leads", || {
+        cluster.until("another manager is the leader", || {
             cluster
                 .leader("node-2")
                 .is_some_and(|name| name != "node-1")
@@ -410,7 +410,7 @@ fn a_deploy_survives_leader_loss_and_ends_when_no_manager_responds() {
     });
     let leader = leader().unwrap();
     let started = |revision: u64| {
-        cluster.until("the update has begun", || {
+        cluster.until("the update has started", || {
             let web = cluster.try_list("node-1", &["service", "inspect", "shop_web"]);
             web.is_some_and(|web| web[0]["revision"] == revision)
         });
@@ -453,7 +453,7 @@ fn a_deploy_reports_a_concurrent_change_in_json_too() {
     folder.write(&slow("again"));
     std::thread::scope(|scope| {
         let watching = scope.spawn(|| folder.stack(&cluster, &["deploy", "--output", "json"]));
-        cluster.until("the update has begun", || {
+        cluster.until("the update has started", || {
             let web = cluster.try_list("node-1", &["service", "inspect", "shop_web"]);
             web.is_some_and(|web| web[0]["revision"] == 2)
         });

@@ -182,7 +182,7 @@ fn a_node_stops_replaced_tasks_after_a_long_partition() {
         cluster.running("node-1", "web").len() == 3 && !nodes.contains("node-3")
     });
     cluster.lab.heal("node-3").unwrap();
-    cluster.until("the node is back and no double is left", || {
+    cluster.until("the node is back and no duplicate is left", || {
         let tasks = cluster.list("node-1", &["service", "ps", "web"]);
         let live = |task: &&Value| task["state"] == "running";
         cluster.ready() == 3 && tasks.iter().filter(live).count() == 3

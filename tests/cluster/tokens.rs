@@ -293,19 +293,19 @@ fn readers_can_read_and_admins_can_write() {
 fn expired_revoked_and_foreign_tokens_are_reported() {
     let cluster = Cluster::up(SKEP, 1, 0);
     let brief = RemoteClient::new(&cluster, &[1], &["--expires", "1s", "brief"]);
-    cluster.until("the token is over", || brief.skep("node ls").code == 15);
+    cluster.until("the token has expired", || brief.skep("node ls").code == 15);
     brief.ends("node ls", 15, "token \"brief\" has expired");
     brief.ends("service update --force web", 15, "has expired");
 
     let reader = RemoteClient::new(&cluster, &[1], &["watcher"]);
     let events_file = reader.home.path().join("told");
     let mut following = reader.follow("events --since 1h", &events_file);
-    cluster.until("the present is told", || {
+    cluster.until("existing events are printed", || {
         std::fs::read_to_string(&events_file)
             .is_ok_and(|events_file| events_file.contains("token create"))
     });
     cluster.skep("node-1", &["token", "rm", "watcher"]);
-    cluster.until("what goes on is ended", || {
+    cluster.until("the open stream is closed", || {
         following.try_wait().unwrap().is_some()
     });
     let ended = following.wait_with_output().unwrap();

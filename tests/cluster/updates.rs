@@ -96,7 +96,7 @@ fn a_crashing_version_pauses_or_rolls_back_with_its_exit_code() {
     let on = ["-d", "--update-failure-action", "continue"];
     let started = update(&cluster, "node-1", &[&missing[..2], &on].concat());
     assert_eq!(started.code, 0, "{}", started.err);
-    cluster.until("it goes through all the same", || {
+    cluster.until("it completes anyway", || {
         let rows = cluster.try_list("node-1", &["rollout", "history", "web"]);
         rows.is_some_and(|rows| rows.last().unwrap()["state"] == "completed")
     });
@@ -193,7 +193,7 @@ fn every_other_outcome_has_its_exit_code() {
                 &["--env-add", "V=2", "--update-delay", "60s"],
             )
         });
-        cluster.until("it has begun", || {
+        cluster.until("it has started", || {
             running_with(&cluster, "node-1", "V=2") >= 1
         });
         assert_eq!(

@@ -126,7 +126,7 @@ impl SingleManager {
                 named_by: None,
             }],
         };
-        manager.found(bootstrap).await.expect("the cluster begins");
+        manager.found(bootstrap).await.expect("the cluster starts");
         let alone = Self {
             manager,
             address,
@@ -141,7 +141,7 @@ impl SingleManager {
     }
 
     fn serve(&self, listener: tokio::net::TcpListener) {
-        let incoming = channel::accept(listener, &self.identity).expect("a door");
+        let incoming = channel::accept(listener, &self.identity).expect("a listener");
         let routes = self.manager.node_routes(tonic::service::Routes::default());
         tokio::spawn(
             channel::server()

@@ -94,7 +94,7 @@ async fn new_features_are_refused_until_all_managers_support_them() {
     );
     old_joins(&manager, false)
         .await
-        .expect("a worker of before");
+        .expect("an existing worker");
 }
 
 async fn deploy_token(manager: &SingleManager, name: &str, jobs: bool) -> Result<(), Status> {

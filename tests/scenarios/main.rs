@@ -238,7 +238,7 @@ async fn a_node_removed_while_up_stops_its_tasks() {
         force: true,
     };
     user.remove_node(message).await.unwrap();
-    until("it is told to have none", async || {
+    until("its assignment is empty", async || {
         worker.assignment.lock().unwrap().tasks.is_empty()
     })
     .await;

@@ -111,7 +111,7 @@ async fn a_manager_opens_the_data_of_each_release() {
         });
         let manager = manager.await.expect("it starts");
         let mut user = ControlClient::new(manager.user_service());
-        until("it leads and takes a change", async || {
+        until("it leads and accepts a change", async || {
             let spec = v1::NetworkSpec::from(&skep_harness::builders::network_spec("later"));
             let message = v1::CreateNetworkRequest {
                 request: request(),

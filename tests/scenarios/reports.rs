@@ -76,7 +76,7 @@ async fn a_worker_reconnects_when_its_report_is_not_committed() {
         }
     };
     let ended = tokio::time::timeout(SOON, ended).await;
-    ended.expect("the worker is told that it has to begin anew");
+    ended.expect("the worker is told to reconnect");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -126,7 +126,7 @@ async fn a_promoted_node_gets_one_raft_id_and_none_after_demotion() {
     let worker = manager.worker("one").await;
     let mut user = manager.user();
     let place = |role, raft| Some(NodeMembership { role, raft });
-    until("it knows what it is", async || {
+    until("it knows its role", async || {
         membership_of(&worker) == place(Role::Worker, None)
     })
     .await;
@@ -134,7 +134,7 @@ async fn a_promoted_node_gets_one_raft_id_and_none_after_demotion() {
     assert_eq!((response.role(), response.raft), (v1::Role::Worker, None));
 
     assign(&mut user, "one", Role::Manager).await.unwrap();
-    until("it is told", async || {
+    until("it is notified", async || {
         membership_of(&worker) == place(Role::Manager, None)
     })
     .await;
@@ -154,7 +154,7 @@ async fn a_promoted_node_gets_one_raft_id_and_none_after_demotion() {
     assert!(refused.message().contains("last manager"), "{refused}");
 
     assign(&mut user, "one", Role::Worker).await.unwrap();
-    until("its number is gone", async || {
+    until("its Raft ID is removed", async || {
         membership_of(&worker) == place(Role::Worker, None)
     })
     .await;
@@ -208,7 +208,11 @@ async fn from_elsewhere(manager: &SingleManager) -> Identity {
     };
     let channel = channel::connect_pinned(manager.address, &token).await;
     let mut ca = CaClient::new(channel.expect("a connection"));
-    let response = ca.join(message).await.expect("a place").into_inner();
+    let response = ca
+        .join(message)
+        .await
+        .expect("a join response")
+        .into_inner();
     let credentials = Credentials {
         chain: response.chain,
         key: key.key,

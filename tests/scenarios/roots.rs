@@ -67,7 +67,7 @@ async fn a_rotation_waits_for_an_offline_node() {
     let manager = SingleManager::found().await;
     let home = manager.at_home().await;
     let (one, two) = (manager.worker("one").await, manager.worker("two").await);
-    until("all said what they have", async || {
+    until("all have reported their roots", async || {
         progress(&manager).await == (3, 3, 3)
     })
     .await;
@@ -75,10 +75,10 @@ async fn a_rotation_waits_for_an_offline_node() {
     drop(two);
     let old = token(&manager).await;
 
-    let started = root(&manager, true).await.expect("it begins");
-    let next = started.next.expect("a root to come");
+    let started = root(&manager, true).await.expect("it starts");
+    let next = started.next.expect("a next root");
     assert_ne!(started.root, next);
-    until("who is there has new certificates", async || {
+    until("connected nodes have new certificates", async || {
         progress(&manager).await == (3, 2, 0)
     })
     .await;
@@ -118,7 +118,7 @@ async fn a_rotation_waits_for_an_offline_node() {
         progress(&manager).await == (5, 5, 5)
     })
     .await;
-    root(&manager, true).await.expect("another one begins");
+    root(&manager, true).await.expect("another one starts");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -127,7 +127,7 @@ async fn a_rotation_is_refused_while_a_node_has_not_reported() {
     let _home = manager.at_home().await;
     // A join whose answer was lost: it is of the cluster, and says no level.
     let token = token(&manager).await;
-    join(&manager, &token).await.expect("a place");
+    join(&manager, &token).await.expect("a join response");
     let message = root(&manager, true).await.expect_err("it might not follow");
     assert_eq!(message.code(), Code::FailedPrecondition);
     assert!(message.message().contains("late"), "{message}");

@@ -307,7 +307,7 @@ async fn a_stack_service_follows_every_rolling_rotation_of_an_external_secret() 
         let pinned = now.spec.task.container.secrets[0].revision;
         assert_eq!(pinned, Some(revision));
         // From then on an older revision of the service says nothing of what it had.
-        until("the content before is gone", async || {
+        until("the previous content is removed", async || {
             let get = v1::GetFileRequest {
                 kind: v1::FileKind::Secret.into(),
                 reference: "key".into(),

@@ -57,7 +57,7 @@ impl Bench {
 
     fn abort(&mut self) {
         let back = aborted(&self.state, &self.service(), Author::default());
-        self.take(back.unwrap().expect("it goes forth"));
+        self.take(back.unwrap().expect("it proceeds"));
     }
 }
 

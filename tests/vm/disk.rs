@@ -71,7 +71,7 @@ pub fn debian() -> Base {
     let mut mke2fs = Command::new("mke2fs");
     mke2fs.args(["-q", "-F", "-t", "ext4", "-d"]).arg(&root);
     run(mke2fs.arg(&made.disk).arg("4G"), "e2fsprogs");
-    fs::remove_dir_all(&root).expect("a tree that may go");
+    fs::remove_dir_all(&root).expect("a removable tree");
     fs::rename(fresh.keep(), &place).expect("a name for the disk");
     base(&place)
 }

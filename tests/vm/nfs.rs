@@ -29,7 +29,7 @@ pub fn rows_follow_their_task(machines: &[Machine]) {
     }
     create("wrong", "/srv/other", "nfsvers=4");
     server.until(
-        "its task names what is not there",
+        "its task reports what is missing",
         "skep service ps --no-trunc wrong | grep /srv/other",
     );
     server.run("skep service rm wrong && systemctl stop nfs-server");

@@ -22,7 +22,7 @@ fn only_the_last_status_is_sent_and_only_once() {
     assert_eq!(report.tasks, [(task(1), status(TaskState::Running))]);
     assert_eq!(outbox.next(), None, "one is under way");
     outbox.committed();
-    assert_eq!(outbox.next(), None, "all is told");
+    assert_eq!(outbox.next(), None, "everything was sent");
     outbox.task(task(1), status(TaskState::Running));
     assert_eq!(outbox.next(), None, "nothing new");
 }

@@ -51,7 +51,7 @@ fn a_token_may_promote_or_abort_a_canary_only_within_its_scope() {
         response.map_err(|status| status.message().to_owned())
     };
     for action in [Promote, Abort] {
-        let passed = decide(2, "web", action).expect("let through");
+        let passed = decide(2, "web", action).expect("allowed");
         assert_eq!(passed.revision, Some(3), "no other change comes between");
         let refused = decide(1, "web", action).expect_err("a mount went or came with it");
         assert!(refused.contains("--mount"), "{refused}");

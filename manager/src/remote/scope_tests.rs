@@ -183,7 +183,7 @@ fn an_allowed_image_and_replica_count_pass_as_checked() {
         image(spec, "r.io/web:7");
         spec.mode = Mode::Replicated { replicas: 5 };
     });
-    let passed = updated(sent.clone()).expect("let through");
+    let passed = updated(sent.clone()).expect("allowed");
     assert_eq!(passed.reference, WEB.to_string());
     assert_eq!(passed.revision, Some(3), "no other change comes between");
     assert_eq!(passed.spec, sent.spec);
@@ -327,7 +327,7 @@ fn a_retry_gets_the_first_response_despite_later_changes() {
     // A leader that has forgotten the request meanwhile must not make what was not looked at.
     for (requested, sent_on) in [(Some(1), 1), (Some(2), 2), (Some(3), 2), (None, 2)] {
         sent.revision = requested;
-        let passed = updated(sent.clone()).expect("let through");
+        let passed = updated(sent.clone()).expect("allowed");
         assert_eq!(passed.revision, Some(sent_on), "{requested:?}");
     }
 }
@@ -349,7 +349,7 @@ fn a_rollback_stays_within_the_token_scope() {
             ..Default::default()
         })
     };
-    let passed = back(None).expect("let through");
+    let passed = back(None).expect("allowed");
     assert_eq!((passed.to, passed.revision), (Some(2), Some(3)));
     let refused = back(Some(1))
         .expect_err("a mount comes back")
@@ -453,7 +453,7 @@ async fn a_request_is_read_completely_or_refused() {
         bearer.looked_at(request)
     };
     let path = "/skep.v1.Control/GetService";
-    let passed = call(path, whole.clone()).await.expect("let through");
+    let passed = call(path, whole.clone()).await.expect("allowed");
     let bytes = passed
         .into_body()
         .collect()

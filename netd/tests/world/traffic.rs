@@ -155,7 +155,7 @@ pub async fn socket_led_to(
 ) -> tokio::net::UdpSocket {
     let any = SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0));
     let mut led = None;
-    until("a socket is led to the task", async || {
+    until("a socket is routed to the task", async || {
         let socket = kernel.udp(ns, any).await.unwrap().unwrap();
         let socket = tokio::net::UdpSocket::from_std(socket).unwrap();
         let response = first_answer(&socket, to).await;

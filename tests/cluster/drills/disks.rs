@@ -67,12 +67,14 @@ fn a_disk_drill_frees_the_space_on_expiry_or_daemon_death() {
     // The command that started it dies.
     let driver = begin("20s");
     killed(&cluster, "node-1", driver);
-    cluster.until("there is room again", || has_space(&cluster, "node-3"));
+    cluster.until("there is free space again", || {
+        has_space(&cluster, "node-3")
+    });
     cluster.attempt("node-1", &["drill", "stop"]);
     // The daemon dies.
     let driver = begin("300s");
     cluster.lab.kill_daemon("node-3").unwrap();
-    cluster.until("the kernel has given it back", || {
+    cluster.until("the kernel has freed the space", || {
         has_space(&cluster, "node-3")
     });
     cluster.start("node-3");

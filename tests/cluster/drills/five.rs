@@ -59,7 +59,7 @@ fn settled(cluster: &Cluster) -> String {
         cluster.until(&format!("{node} lets everything pass"), passes);
     }
     let led = || there(cluster, only(cluster, ""));
-    cluster.until("all nodes lead to the only task", led);
+    cluster.until("all nodes route to the only task", led);
     let on_disk = || there(cluster, space(cluster, OWN_DISK));
     cluster.until("there is space", on_disk);
     whole(cluster, "node-1", 3);
@@ -198,7 +198,7 @@ fn put_back(cluster: &Cluster, on: &str) {
     settled(cluster);
     // Its lease is still valid, so it has to be stopped explicitly.
     cluster.skep(on, &["drill", "stop"]);
-    cluster.until("another drill may begin", || {
+    cluster.until("another drill may start", || {
         may_begin(cluster, on, "task only")
     });
 }
@@ -236,9 +236,7 @@ fn each_kind_is_undone_when_its_client_is_killed() {
     let mut ready = written(&cluster, &[&target], "the daemon is ready");
     let drill = format!("restart-daemon {target}");
     abandoned(&cluster, first, &drill, || accepted() == ProbeResult::There);
-    cluster.until("the daemon is there again", || {
-        ready() == ProbeResult::There
-    });
+    cluster.until("the daemon is back", || ready() == ProbeResult::There);
     put_back(&cluster, first);
     assert_eq!(containers(&cluster), before, "containers stay");
 }

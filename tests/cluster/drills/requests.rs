@@ -82,7 +82,7 @@ fn probes_from_several_nodes_match_an_external_client() {
         endpoints_of(&report, "node-3").is_empty(),
         "who fails does not ask"
     );
-    cluster.until("nobody asks any more", || {
+    cluster.until("all probes have stopped", || {
         let threads = cluster
             .run("node-2", &["sh", "-c", "cat /proc/*/task/*/comm"])
             .out;

@@ -67,7 +67,7 @@ impl FakeWorker {
         let response = CaClient::new(channel)
             .join(message)
             .await
-            .expect("a place")
+            .expect("a join response")
             .into_inner();
         let credentials = Credentials {
             chain: response.chain,
@@ -176,7 +176,7 @@ async fn run_worker(
                 (step.sequence, changed)
             }
             Some(ToWorker::Place(membership)) => {
-                let membership = NodeMembership::try_from(membership).expect("a place");
+                let membership = NodeMembership::try_from(membership).expect("a node membership");
                 *place.lock().expect("not poisoned") = Some(membership);
                 continue;
             }

@@ -234,7 +234,7 @@ async fn a_slow_registry_blocks_no_other_fetch() {
     tokio::select! {
         ended = dripping => panic!("{ended:?}"),
         arrived = tokio::time::timeout(Duration::from_secs(20), third) => {
-            arrived.expect("it waits for those that drip").unwrap();
+            arrived.expect("it waits for slow clients").unwrap();
         }
     }
 }

@@ -106,7 +106,7 @@ async fn an_isolated_leader_stops_leading_until_the_others_return() {
     for other in world.managers.iter().flatten() {
         world.switch.cut(other.consensus.id());
     }
-    crate::raft::log::tests::wait_for("it to step back", || !leads()).await;
+    crate::raft::log::tests::wait_for("it to step down", || !leads()).await;
     assert_eq!(leader.leader().borrow().leader, None);
     for other in world.managers.iter().flatten() {
         world.switch.heal(other.consensus.id());

@@ -94,17 +94,20 @@ async fn a_snapshot_waits_for_free_space() {
             .is_ok_and(|names| names.iter().filter(|it| it.ends_with(".seg")).count() == 2)
     };
     wait_for("a spare segment", spare).await;
-    wait_for("it is whole", || only.has_space(0).is_ok()).await;
+    wait_for("it is complete", || only.has_space(0).is_ok()).await;
     disk.set_capacity(Some(0));
     for number in 0..30 {
         world.write("n", number).await;
     }
-    wait_for("there is no room for a snapshot", || disk.refusals() > 0).await;
+    wait_for("a snapshot fails for lack of space", || disk.refusals() > 0).await;
     // It goes on with what it has.
     world.write("during", 1).await;
     assert_eq!(covered(&only), 0);
     disk.set_capacity(None);
-    wait_for("it is taken when there is room", || covered(&only) > 0).await;
+    wait_for("the snapshot is taken once there is space", || {
+        covered(&only) > 0
+    })
+    .await;
     world.write("after", 1).await;
     assert!(only.fatal().borrow().is_none(), "a full disk reached raft");
 }
@@ -174,7 +177,7 @@ async fn a_failing_disk_stops_only_its_own_manager() {
     };
     tokio::time::timeout(Duration::from_secs(15), write)
         .await
-        .expect("the others went on");
+        .expect("the others continued");
     let why = tokio::time::timeout(Duration::from_secs(15), fatal.wait_for(Option::is_some));
     let why = why.await.unwrap().unwrap().clone().unwrap();
     assert!(why.contains("sync failed"), "{why}");

@@ -71,7 +71,7 @@ async fn full_disk_is_detected_before_data_is_lost() {
     // There is still space for votes, and for a purge, which frees space.
     log.save_vote(&Vote::new(9, 1)).await.unwrap();
     log.purge(LogId::new_term_index(1, next - 1)).await.unwrap();
-    wait_for("room after a purge", || log.has_space(1500).is_ok()).await;
+    wait_for("free space after a purge", || log.has_space(1500).is_ok()).await;
     append_synced(&mut log, vec![entry(1, next, 1500)]).await;
     let crashed = disk.crash(1);
     drop(log);
@@ -95,7 +95,7 @@ async fn writes_resume_when_the_disk_has_space_again() {
         tokio::task::yield_now().await;
     }
     disk.set_capacity(None);
-    wait_for("room", || log.has_space(1500).is_ok()).await;
+    wait_for("free space", || log.has_space(1500).is_ok()).await;
 }
 
 #[tokio::test]

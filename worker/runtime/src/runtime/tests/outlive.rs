@@ -97,8 +97,8 @@ async fn an_exit_while_the_daemon_is_down_is_recovered() {
     let rig = Rig::new("unseen");
     let pid = run_daemon(&rig);
     std::fs::write(format!("/proc/{pid}/root/go"), "").unwrap();
-    until("it ends", || !is_alive(pid)).await;
-    until("the end is noted", || {
+    until("it exits", || !is_alive(pid)).await;
+    until("the exit is recorded", || {
         rig.paths.state_root.join("long/ended").exists()
     })
     .await;
@@ -124,7 +124,7 @@ async fn an_exit_that_could_not_be_saved_is_still_reported() {
     let note = rig.paths.state_root.join("long/ended");
     std::fs::create_dir(&note).unwrap();
     std::fs::write(format!("/proc/{pid}/root/go"), "").unwrap();
-    until("the note is refused", || {
+    until("the record is refused", || {
         note.with_extension("new").exists()
     })
     .await;
@@ -238,7 +238,7 @@ async fn a_cancelled_creation_leaves_nothing() {
     assert!(futures_util::FutureExt::now_or_never(rig.runtime.create(&bundle)).is_none());
     // Mount points are made in its own layer, which the runtime never removes.
     let trace = rig.path().join("layers/unwanted/upper/proc");
-    until("it was made", || trace.exists()).await;
+    until("it was created", || trace.exists()).await;
     let record = rig.paths.state_root.join("unwanted");
     until("it is removed", || !record.exists()).await;
     rig.assert_nothing_left("unwanted");
