@@ -25,7 +25,7 @@ use skep_cli::args::network::{
     CreateArgs as _, ForeignArgs as _, NetworkCommand as _, PruneArgs as _, RmArgs as _,
 };
 use skep_cli::args::read::container::host_gone as _;
-use skep_cli::args::read::file::Wish as _;
+use skep_cli::args::read::file::{Wish as _, wish as _};
 use skep_cli::args::service::{
     ConditionArg as _, ContainerArgs as _, CreateArgs as _, EXIT_CODES as _, EndpointArg as _,
     HealthArgs as _, ModeArg as _, OutputArg as _, PlacementArgs as _, PsArgs as _,
@@ -35,6 +35,7 @@ use skep_cli::args::service::{
     UpdatePlacementArgs as _, WaitArgs as _, WhyArgs as _,
 };
 use skep_cli::args::shell::{CompletionArgs as _, ManArgs as _, Shell as _};
+use skep_cli::args::short::{SHORT_FORMS as _, ShortForm as _};
 use skep_cli::args::stack::{
     ConfigArgs as _, DeployArgs as _, DiffArgs as _, FileArgs as _, NamedArgs as _,
     OriginArgs as _, ResolveArg as _, RmArgs as _, StackCommand as _,
@@ -49,25 +50,30 @@ use skep_cli::args::swarm::{
     NodePsArgs as _, NodeRmArgs as _, NodeUpdateArgs as _, RestoreArgs as _, RoleArg as _,
     RoleArgs as _, SwarmCommand as _, UnlockKeyArgs as _,
 };
+use skep_cli::args::switch::read as _;
 use skep_cli::args::system::{AboutArgs as _, DfArgs as _, PruneArgs as _, SystemCommand as _};
 use skep_cli::args::token::{CreateArgs as _, Lasts as _, RoleWord as _, TokenCommand as _};
 use skep_cli::args::volume::{CreateArgs as _, PruneArgs as _, RmArgs as _, VolumeCommand as _};
 use skep_cli::args::{
-    DaemonArgs as _, InspectArgs as _, ListArgs as _, RemoveArgs as _, check as _, context as _,
-    door as _, drill as _, events as _, file as _, foreign as _, image as _, import as _,
-    network as _, service as _, shell as _, stack as _, streams as _, swarm as _, system as _,
-    token as _, volume as _,
+    Cli as _, Command as _, DaemonArgs as _, DemoArgs as _, InspectArgs as _, ListArgs as _,
+    RemoveArgs as _, check as _, context as _, door as _, drill as _, events as _, file as _,
+    foreign as _, image as _, import as _, network as _, service as _, shell as _, short as _,
+    stack as _, streams as _, swarm as _, switch as _, system as _, token as _, volume as _,
 };
 use skep_cli::check::ALONE as _;
 use skep_cli::commands::client::{
     Refusal as _, Shown as _, all_know as _, cluster_knows as _, persist as _, reaches_nobody as _,
+    said as _,
 };
 use skep_cli::commands::docker::word as _;
+use skep_cli::commands::drill::probe::Probe as _;
 use skep_cli::commands::exec::Place as _;
 use skep_cli::commands::logs::Of as _;
+use skep_cli::commands::machine as _;
+use skep_cli::commands::machine::{about as _, prune as _, stored as _};
 use skep_cli::commands::rows::ServiceSheet as _;
-use skep_cli::commands::service::me as _;
-use skep_cli::commands::watch::tell as _;
+use skep_cli::commands::service::{me as _, read as _};
+use skep_cli::commands::watch::{end_of as _, tell as _, with_last_words as _};
 use skep_cli::daemon::address::{
     Candidate as _, candidates as _, choose as _, heard as _, of_interface as _, outward as _,
 };
@@ -76,6 +82,7 @@ use skep_cli::daemon::membership::Membership as _;
 use skep_cli::daemon::{address as _, config as _, membership as _, run as _};
 use skep_cli::demo::ask as _;
 use skep_cli::demo::ask::{get as _, resolve as _};
+use skep_cli::login::{for_image as _, log_in as _, log_out as _, policy as _};
 use skep_cli::output::unread::unread as _;
 use skep_cli::output::{Shown as _, unread as _};
 use skep_cli::reach::{DEFAULT as _, Kept as _, Reach as _, Said as _, Store as _, addresses as _};
@@ -220,4 +227,19 @@ use skep_worker::step::{Checked as _, Lacking as _, ungiven as _};
 use skep_worker::volumes::{Asked as _, Given as _, Made as _};
 use skep_worker::{
     Again as _, HIDDEN_WORD as _, Refused as _, Told as _, Worn as _, measures as _,
+};
+
+// Methods cannot be imported, so they are named instead.
+const _: () = {
+    let _ = skep_cli::args::service::PlacementArgs::endpoint;
+    let _ = skep_deploy::drill::StepReport::told;
+    let _ = skep_manager::Manager::node_door;
+    let _ = skep_manager::Manager::standing;
+    let _ = skep_manager::Manager::user_door;
+    let _ = skep_manager::raft::Consensus::<skep_manager::state::State>::has_room;
+    let _ = skep_proto::drill::Drill::told;
+    let _ = skep_proto::event::Attributes::with_room;
+    let _ = skep_proto::file::FileKind::most;
+    let _ = skep_proto::node::Node::door;
+    let _ = skep_worker::Worker::told;
 };
