@@ -178,7 +178,7 @@ fn a_leader_that_starts_again_is_locked(cluster: &Cluster, key: &str) {
         "node-1"
     };
     restart(cluster, &leader);
-    cluster.until("another leads", || {
+    cluster.until("another manager is the leader", || {
         cluster.leader(follower).is_some_and(|now| now != leader)
     });
     assert_eq!(unlock(cluster, &leader, key).code, 0);
@@ -229,7 +229,7 @@ fn a_locked_manager_whose_log_is_gone_starts_and_can_leave() {
 }
 
 #[test]
-fn keys_change_on_all_managers_and_one_that_was_off_needs_the_old_one() {
+fn unlock_key_rotation_reaches_all_managers_and_an_offline_one_needs_the_old_key() {
     let cluster = Cluster::bare(SKEP, 3);
     let output = cluster.skep("node-1", &["swarm", "init", "--autolock"]);
     let first = key(&cluster, "node-1");
@@ -290,7 +290,7 @@ fn keys_change_on_all_managers_and_one_that_was_off_needs_the_old_one() {
     }
     cluster.lab.kill_daemon("node-2").unwrap();
     cluster.start("node-2");
-    cluster.until("it takes part without a key", || cluster.ready() == 3);
+    cluster.until("it participates without a key", || cluster.ready() == 3);
 }
 
 #[test]

@@ -30,16 +30,16 @@ fn every_manager_reports_the_same_events_with_the_actor() {
     create(&cluster, "node-2", "web");
     cluster.until("it runs", || cluster.running("node-1", "web").len() == 1);
     let until = newest(&cluster, "node-1");
-    let told = |on: &str| events(&cluster, on, &["--since", "rev:0", "--until", &until]);
-    let all = told("node-1");
-    assert_eq!(told("node-2"), all);
-    assert_eq!(told("node-3"), all);
+    let events_on = |on: &str| events(&cluster, on, &["--since", "rev:0", "--until", &until]);
+    let all = events_on("node-1");
+    assert_eq!(events_on("node-2"), all);
+    assert_eq!(events_on("node-3"), all);
     let created: Vec<&Value> = all
         .iter()
         .filter(|event| event["Type"] == "service" && event["Action"] == "create")
         .collect();
     assert_eq!(created.len(), 1, "{all:?}");
-    let by = created[0]["by"].as_str().expect("who asked");
+    let by = created[0]["by"].as_str().expect("the requester");
     assert!(by.contains("root") && by.contains("@node-2"), "{by}");
     let nodes = all
         .iter()
@@ -97,7 +97,7 @@ fn event_stream_survives_leader_loss() {
     let at = first.last().expect("events");
     let at = format!("rev:{}.{}", at["revision"], at["position"]);
     cluster.lab.kill(&led).unwrap();
-    cluster.until("another leads", || {
+    cluster.until("another manager is the leader", || {
         cluster.leader(&others[0]).is_some_and(|now| now != led)
     });
     create(&cluster, &others[0], "after");
@@ -128,7 +128,7 @@ fn event_stream_survives_leader_loss() {
     let died = |event: &Value| {
         event["Action"] == "down" && event["Actor"]["Attributes"]["name"] == led.as_str()
     };
-    assert!(both.iter().any(died), "its death is told");
+    assert!(both.iter().any(died), "its death is reported");
 }
 
 #[test]
@@ -137,13 +137,13 @@ fn event_stream_resumes_after_a_daemon_restart() {
     let follow =
         "skep-tested events --since rev:0 -f type=secret --format '{{.Actor.Attributes.name}}'";
     cluster.shell("node-2", &format!("{follow} </dev/null >/tmp/told 2>&1 &"));
-    let told = || cluster.run("node-2", &["cat", "/tmp/told"]).out;
+    let output = || cluster.run("node-2", &["cat", "/tmp/told"]).out;
     crate::secrets::create(&cluster, "secret", "before", "x");
-    cluster.until("it follows", || told() == "before\n");
+    cluster.until("it follows", || output() == "before\n");
     cluster.lab.kill_daemon("node-2").unwrap();
     crate::secrets::create(&cluster, "secret", "during", "x");
     cluster.start("node-2");
     crate::secrets::create(&cluster, "secret", "after", "x");
-    cluster.until("it goes on", || told().contains("after"));
-    assert_eq!(told(), "before\nduring\nafter\n");
+    cluster.until("it continues", || output().contains("after"));
+    assert_eq!(output(), "before\nduring\nafter\n");
 }

@@ -60,7 +60,7 @@ fn exec(
 }
 
 #[test]
-fn any_manager_runs_a_program_in_any_task() {
+fn exec_reaches_any_task_through_any_manager() {
     let cluster = boxes(2, 1);
     let script = "echo $COLOUR; pwd; echo oops >&2; exit 7";
     for (task, node) in tasks(&cluster) {
@@ -210,7 +210,7 @@ fn a_node_lists_and_controls_its_own_containers() {
     cluster.skep("node-1", &["container", "unpause", &name]);
 
     cluster.skep("node-1", &["container", "kill", &name]);
-    cluster.until("it has ended and another took its place", || {
+    cluster.until("it has exited and is replaced", || {
         let all = cluster
             .try_list("node-1", &["container", "ls", "-a"])
             .unwrap_or_default();

@@ -65,7 +65,7 @@ fn shell_image(cluster: &Cluster) {
 }
 
 #[test]
-fn a_task_is_starting_until_its_check_succeeds_and_only_then_has_its_name() {
+fn a_task_runs_and_resolves_only_after_its_health_check_succeeds() {
     let cluster = Cluster::up(SKEP, 1, 0);
     shell_image(&cluster);
     cluster.skep("node-1", &["network", "create", "front"]);
@@ -98,7 +98,7 @@ fn a_task_is_starting_until_its_check_succeeds_and_only_then_has_its_name() {
         "skep/hello",
     ];
     cluster.skep("node-1", &client);
-    cluster.until("it starts and says what its check said", || {
+    cluster.until("it is starting and shows its health check output", || {
         let starting = |task: &Value| {
             task["state"] == "starting" && status_text(task).contains("No such file")
         };
@@ -134,8 +134,8 @@ fn a_task_is_starting_until_its_check_succeeds_and_only_then_has_its_name() {
     );
     assert_eq!(made.code, 0, "{made:?}");
     cluster.until("it runs", || cluster.running("node-1", "app").len() == 1);
-    cluster.until("it has its name", addresses);
-    cluster.until("its service leads to it", || reaches(vip));
+    cluster.until("its name resolves", addresses);
+    cluster.until("its service routes to it", || reaches(vip));
     drop(listener);
 }
 
@@ -179,7 +179,7 @@ fn an_unhealthy_task_is_replaced_with_the_reason() {
 }
 
 #[test]
-fn a_check_that_hangs_has_failed() {
+fn a_hanging_health_check_fails() {
     let cluster = Cluster::up(SKEP, 1, 0);
     shell_image(&cluster);
     let create = [

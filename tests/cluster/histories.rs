@@ -29,8 +29,8 @@ impl History {
     fn answers(&self) -> usize {
         let answered = |calls: &Mutex<Vec<Call>>| {
             let calls = calls.lock().unwrap();
-            let told = |call: &&Call| call.outcome != Outcome::Unknown;
-            calls.iter().filter(told).count()
+            let is_known = |call: &&Call| call.outcome != Outcome::Unknown;
+            calls.iter().filter(is_known).count()
         };
         self.calls.iter().map(answered).sum()
     }
@@ -143,7 +143,7 @@ fn histories_are_linearizable_while_leaders_fail() {
         further("clients are answered");
         for (what, begin, end) in FAULTS {
             let mut leader = None;
-            cluster.until("somebody leads", || {
+            cluster.until("a leader is elected", || {
                 leader = (1..=3).find_map(|number| cluster.leader(&node(number)));
                 leader.is_some()
             });

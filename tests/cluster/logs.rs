@@ -158,7 +158,7 @@ fn a_follower_sees_each_line_once_over_rotations_restarts_and_replacements() {
     cluster.lab.kill_daemon("node-2").unwrap();
     cluster.start("node-2");
     let before = last(&seen());
-    cluster.until("it goes on after the restart", || {
+    cluster.until("it continues after the restart", || {
         last(&seen()) > before.map(|before| before + 3_000)
     });
     let first = cluster.running("node-1", "web")[0]["id"]
@@ -187,7 +187,7 @@ fn a_follower_sees_each_line_once_over_rotations_restarts_and_replacements() {
 }
 
 #[test]
-fn a_follower_of_a_task_ends_with_it_though_nothing_else_happens() {
+fn following_a_task_ends_when_the_task_exits() {
     let cluster = cluster(1, 0);
     // It writes more than all that lies between holds: it is known to have ended long before its log is read.
     let script = "echo begun; while [ ! -e /go ]; do sleep 0.05; done; x=0123456789abcdef; \
@@ -216,33 +216,31 @@ fn a_log_follower_reports_a_dead_node_and_continues_with_the_others() {
     let directory = tempfile::tempdir().unwrap();
     let (lines, errors) = (directory.path().join("out"), directory.path().join("err"));
     let follow = ["service", "logs", "-f", "web"];
-    let told = std::fs::File::create(&errors).unwrap();
-    let mut child = begin_with(&cluster, "node-1", &follow, &lines, told.into());
+    let error_file = std::fs::File::create(&errors).unwrap();
+    let mut child = begin_with(&cluster, "node-1", &follow, &lines, error_file.into());
     let seen = || numbers(&std::fs::read_to_string(&lines).unwrap());
-    let said = || std::fs::read_to_string(&errors).unwrap();
+    let stderr = || std::fs::read_to_string(&errors).unwrap();
     cluster.until("both are followed", || {
         let all = seen();
         all.len() == 2 && all.values().all(|lines| lines.len() > 20)
     });
-    assert_eq!(said(), "");
+    assert_eq!(stderr(), "");
     cluster.lab.kill("node-3").unwrap();
-    cluster.until("the node is named", || said().contains("node-3"));
+    cluster.until("the node is named", || stderr().contains("node-3"));
     let other = |all: &BTreeMap<String, Vec<u32>>| {
         let other = all.iter().find(|(front, _)| front.ends_with("@node-2"));
         other.map_or(0, |(_, lines)| lines.len())
     };
     let before = other(&seen());
-    cluster.until("the other goes on", || other(&seen()) > before + 20);
-    cluster.until("what took the lost one's place is followed", || {
-        seen().len() == 3
-    });
-    assert!(child.try_wait().unwrap().is_none(), "{}", said());
+    cluster.until("the other continues", || other(&seen()) > before + 20);
+    cluster.until("the replacement is followed", || seen().len() == 3);
+    assert!(child.try_wait().unwrap().is_none(), "{}", stderr());
     child.kill().unwrap();
     child.wait().unwrap();
 }
 
 #[test]
-fn a_follower_continues_with_a_task_that_outlived_its_nodes_silence() {
+fn following_resumes_after_a_node_reconnects() {
     let cluster = cluster(1, 1);
     let script = "i=0; while :; do echo line $i; i=$((i+1)); sleep 0.05; done";
     create(&cluster, &["--mode", "global"], script);

@@ -28,7 +28,7 @@ fn left(cluster: &Cluster, on: &str) -> String {
 }
 
 #[test]
-fn a_worker_that_leaves_takes_its_tasks_away_and_can_join_again() {
+fn a_leaving_worker_stops_its_tasks_and_can_rejoin() {
     let cluster = Cluster::up(SKEP, 1, 1);
     cluster.skep("node-1", &["network", "create", "web"]);
     hello(&cluster, "node-1", "web", "4");
@@ -55,7 +55,7 @@ fn a_worker_that_leaves_takes_its_tasks_away_and_can_join_again() {
 }
 
 #[test]
-fn a_node_that_is_removed_while_it_is_cut_off_ends_its_containers_when_it_is_back() {
+fn a_node_removed_during_a_partition_stops_its_containers_on_reconnect() {
     let cluster = Cluster::up(SKEP, 1, 2);
     let create = ["service", "create", "--name", "web", "--replicas", "3"];
     let mount = "type=volume,source=rows,target=/rows";
@@ -69,9 +69,9 @@ fn a_node_that_is_removed_while_it_is_cut_off_ends_its_containers_when_it_is_bac
         tasks.len() == 3 && tasks.iter().all(|task| task["node"] != "node-3")
     });
     cluster.skep("node-1", &["node", "rm", "--force", "node-3"]);
-    assert_eq!(containers(), 1, "nobody has told it");
+    assert_eq!(containers(), 1, "it has not been notified");
     cluster.lab.heal("node-3").expect("a link");
-    cluster.until("its container ends", || containers() == 0);
+    cluster.until("its container stops", || containers() == 0);
     assert_eq!(cluster.running("node-1", "web").len(), 3);
     let volumes = cluster.skep("node-3", &["volume", "ls"]);
     assert!(volumes.contains("rows"), "{volumes}");
@@ -113,7 +113,7 @@ fn a_worker_learns_of_managers_that_joined_later() {
 }
 
 #[test]
-fn a_manager_that_the_leader_does_not_reach_has_joined_and_remembers_it() {
+fn a_manager_unreachable_from_the_leader_still_records_its_join() {
     let cluster = Cluster::bare(SKEP, 2);
     cluster.skep("node-1", &["swarm", "init"]);
     let token = cluster.skep("node-1", &["swarm", "join-token", "-q", "manager"]);
@@ -164,12 +164,12 @@ fn nodes_can_join_with_availability_drain() {
 }
 
 #[test]
-fn managers_leave_down_to_the_last_which_is_refused() {
+fn all_managers_but_the_last_can_leave() {
     let cluster = Cluster::up(SKEP, 3, 0);
     let first = cluster.leader("node-1").expect("a leader");
     cluster.skep(&first, &["swarm", "leave"]);
     let others: Vec<String> = (1..=3).map(node).filter(|name| *name != first).collect();
-    cluster.until("two managers go on", || {
+    cluster.until("two managers continue", || {
         let nodes = cluster.try_list(&others[0], &["node", "ls"]);
         let there = nodes.unwrap_or_default();
         let managers = there.iter().filter(|node| node["role"] == "manager");

@@ -73,7 +73,7 @@ fn digest_of(cluster: &Cluster, service: &str) -> String {
 }
 
 #[test]
-fn three_nodes_run_the_digest_that_the_tag_meant() {
+fn three_nodes_run_the_digest_that_the_tag_resolved_to() {
     let mirror = "--registry-mirror=outside:5000=http://outside:5999";
     let plain = "--insecure-registry=outside:5000";
     let cluster = Cluster::up_with(SKEP, 1, 2, &[plain, mirror]);
@@ -129,7 +129,7 @@ fn three_nodes_run_the_digest_that_the_tag_meant() {
     refusals(&cluster);
 }
 
-/// What cannot be had is said, with what there is instead; what is used stays.
+/// Unavailable images are reported with the alternatives; images in use are kept.
 fn refusals(cluster: &Cluster) {
     let refused = |image: &str, words: &str| {
         let ended = cluster.attempt("node-1", &["service", "create", "-d", image]);
@@ -148,7 +148,7 @@ fn refusals(cluster: &Cluster) {
 }
 
 #[test]
-fn a_private_image_runs_with_the_login_that_its_service_brought() {
+fn a_private_image_is_pulled_with_the_login_of_its_service() {
     let mut registry = with_images(5443, Kind::Private);
     let config = format!("--config={}", registry.config().display());
     let cluster = Cluster::up_with(SKEP, 1, 2, &[&config]);
@@ -236,7 +236,7 @@ fn private_stack(
     assert_eq!(digest_of(cluster, "shop_one"), image("3").digest());
 }
 
-/// Registries outside, each at its port. Of the second one nodes are told a mirror, which is down.
+/// External registries, each on its own port. The second has a mirror that is down.
 const EVERY_KIND: [(u16, Kind); 6] = [
     (5000, Kind::Plain),
     (5001, Kind::Plain),

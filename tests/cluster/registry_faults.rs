@@ -74,7 +74,7 @@ impl Drop for CloseOnDrop<'_> {
 }
 
 #[test]
-fn a_pull_continues_where_its_registry_went_away() {
+fn a_pull_resumes_after_a_registry_outage() {
     let plain = "--insecure-registry=outside:5000";
     let cluster = Cluster::up_with(SKEP, 1, 1, &[plain]);
     let mut registry = Registry::new(5001, Kind::Plain);
@@ -131,17 +131,17 @@ fn a_pull_on_a_full_disk_leaves_nothing_and_succeeds_later() {
     let before = used();
 
     create(&cluster, "app", "outside:5000/app:1");
-    cluster.until("it is refused in words", || {
+    cluster.until("it is refused with a reason", || {
         says(&cluster, "app", "rejected", "there is no room for image")
     });
     let tasks = cluster.list("node-1", &["service", "ps", "app"]);
-    let said = Value::from(tasks).to_string();
+    let text = Value::from(tasks).to_string();
     assert!(
-        said.contains("No space left") && said.contains("image prune"),
-        "{said}"
+        text.contains("No space left") && text.contains("image prune"),
+        "{text}"
     );
     // Between two attempts nothing half-made stands in anybody's way.
-    cluster.until("what was half there is gone", || {
+    cluster.until("the partial download is removed", || {
         let images = format!("{STORE}/images");
         let halves = shell(
             &cluster,

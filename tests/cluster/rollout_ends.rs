@@ -25,7 +25,7 @@ fn revision(cluster: &Cluster) -> i64 {
 }
 
 #[test]
-fn a_rollout_whose_command_was_killed_is_seen_to_its_end_by_the_next() {
+fn a_second_command_completes_an_interrupted_rollout() {
     let cluster = Cluster::up(SKEP, 1, 0);
     create(&cluster, &["--update-delay", "2s"]);
     let program = Path::new(SKEP).file_name().unwrap().to_str().unwrap();
@@ -34,7 +34,7 @@ fn a_rollout_whose_command_was_killed_is_seen_to_its_end_by_the_next() {
     let mut first = cluster.lab.command("node-1", &line).unwrap();
     let first = first.stdout(Stdio::null()).stderr(Stdio::null());
     let mut first = first.spawn().unwrap();
-    cluster.until("the update has begun", || revision(&cluster) == 2);
+    cluster.until("the update has started", || revision(&cluster) == 2);
     first.kill().unwrap();
     first.wait().unwrap();
     let next = update(&cluster, "node-1", &change);

@@ -67,7 +67,7 @@ fn rotate(cluster: &Cluster, leader: &str, on: &str) {
 }
 
 #[test]
-fn a_root_is_rotated_under_load_with_a_dead_leader_and_a_node_that_was_off() {
+fn root_rotation_survives_load_leader_loss_and_an_offline_node() {
     let cluster = Cluster::up(SKEP, 3, 2);
     let create = ["service", "create", "-q", "--name", "web"];
     let how = ["--mode", "global", "--publish", "8080:80", "skep/hello"];
@@ -91,7 +91,7 @@ fn a_root_is_rotated_under_load_with_a_dead_leader_and_a_node_that_was_off() {
         // All trust the new root alone before another one may begin; this one is waited for.
         let asked = ["swarm", "ca", "--rotate", "--cert-expiry", "720h"];
         let mut last = None;
-        cluster.until("another rotation begins, and ends", || {
+        cluster.until("another rotation starts and completes", || {
             let output = cluster.attempt(&on, &asked);
             let started = output.code == 0;
             last = started.then_some(output);
@@ -102,7 +102,9 @@ fn a_root_is_rotated_under_load_with_a_dead_leader_and_a_node_that_was_off() {
         let whole = "rotated CA certificates:   5/5 nodes";
         assert!(last.err.contains(whole), "{}", last.err);
         let so_far = made.load(Ordering::Relaxed);
-        cluster.until("changes go on", || made.load(Ordering::Relaxed) > so_far);
+        cluster.until("changes are still accepted", || {
+            made.load(Ordering::Relaxed) > so_far
+        });
         drop((ends_load, ends_changes));
         sending.join().unwrap().unwrap();
         changing.join().unwrap();

@@ -67,11 +67,11 @@ pub(crate) fn inside_each(
         cluster.running("node-1", service).len() == tasks
     });
     let tasks = cluster.running("node-1", service).into_iter();
-    let said = tasks.map(|task| {
+    let outputs = tasks.map(|task| {
         let id = task["id"].as_str().unwrap();
         cluster.skep("node-1", &["task", "exec", id, "sh", "-c", script])
     });
-    said.collect()
+    outputs.collect()
 }
 
 fn logs(cluster: &Cluster, service: &str) -> String {
@@ -85,7 +85,7 @@ fn holders(cluster: &Cluster, node: &str, text: &str) -> String {
 }
 
 #[test]
-fn a_task_sees_its_files_as_asked_and_only_its_node_holds_them() {
+fn a_task_sees_its_files_as_specified_and_only_its_node_holds_them() {
     let cluster = cluster(1, 2);
     create(&cluster, "secret", "key", "open-sesame-77");
     create(&cluster, "config", "page", "welcome-to-page-88");
@@ -152,19 +152,19 @@ fn a_rotation_replaces_the_file_and_signals_the_process() {
     let rotate = ["secret", "rotate", "--signal", "SIGHUP", "key"];
     let ended = filed(&cluster, &rotate, "second");
     assert_eq!(ended.code, 0, "{ended:?}");
-    cluster.until("the signal comes behind the new content", || {
+    cluster.until("the signal follows the new content", || {
         logs(&cluster, "app").contains("heard second")
     });
     assert!(!logs(&cluster, "app").contains("heard first"));
     // Without a signal: the file alone.
     let ended = filed(&cluster, &["secret", "rotate", "key"], "third");
     assert_eq!(ended.code, 0, "{ended:?}");
-    cluster.until("the file is another", || {
+    cluster.until("the file has changed", || {
         inside(&cluster, "app", "cat /run/secrets/key") == "third"
     });
     assert_eq!(only(&cluster, "app")["id"], before["id"], "the same task");
     assert!(!logs(&cluster, "app").contains("heard third"));
-    cluster.until("what was before is revoked", || {
+    cluster.until("the previous content is revoked", || {
         let shown = &cluster.list("node-1", &["secret", "inspect", "key"])[0];
         let revoked: Vec<_> = shown["revisions"]
             .as_array()
@@ -179,7 +179,7 @@ fn a_rotation_replaces_the_file_and_signals_the_process() {
 }
 
 #[test]
-fn a_rolling_rotation_makes_new_tasks_and_revokes_the_old_content_at_the_end() {
+fn a_rolling_rotation_replaces_tasks_then_revokes_the_old_content() {
     let cluster = cluster(1, 1);
     create(&cluster, "config", "page", "one");
     run(
@@ -204,7 +204,7 @@ fn a_rolling_rotation_makes_new_tasks_and_revokes_the_old_content_at_the_end() {
 }
 
 #[test]
-fn a_killed_daemon_leaves_containers_their_secret_and_a_new_task_gets_it_again() {
+fn secrets_survive_a_killed_daemon_and_reach_new_tasks() {
     let cluster = cluster(1, 1);
     create(&cluster, "secret", "key", "kept-in-memory");
     let options = ["--secret", "key", "--constraint", "node.hostname==node-2"];
@@ -219,7 +219,7 @@ fn a_killed_daemon_leaves_containers_their_secret_and_a_new_task_gets_it_again()
     assert_eq!(only(&cluster, "app")["id"], before["id"]);
     let rotate = ["secret", "rotate", "--signal", "HUP", "key"];
     assert_eq!(filed(&cluster, &rotate, "after-the-kill").code, 0);
-    cluster.until("it hears of a rotation after that too", || {
+    cluster.until("it receives a later rotation too", || {
         logs(&cluster, "app").contains("heard after-the-kill")
     });
     cluster.skep("node-1", &["service", "update", "-d", "--force", "app"]);
@@ -314,7 +314,7 @@ fn folder() -> tempfile::TempDir {
 }
 
 #[test]
-fn a_stack_brings_its_secrets_and_configs_rotates_and_removes_them() {
+fn a_stack_creates_rotates_and_removes_its_secrets_and_configs() {
     let cluster = cluster(1, 0);
     let folder = folder();
     let file: PathBuf = folder.path().join("compose.yaml");
@@ -373,7 +373,7 @@ configs: {page: {content: hello-1}}
 }
 
 #[test]
-fn a_rotation_resumes_no_update_and_names_whom_it_does_not_reach() {
+fn a_rotation_resumes_no_update_and_reports_what_it_does_not_reach() {
     let cluster = cluster(1, 0);
     create(&cluster, "secret", "key", "one");
     let options = [

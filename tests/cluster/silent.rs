@@ -20,7 +20,7 @@ fn unnoticed(act: impl FnOnce(&Cluster, &dyn Fn(u64))) {
     let answers = || load.seen().answers.get(PAGE).copied().unwrap_or_default();
     let more = |count: u64| {
         let seen = answers();
-        cluster.until("it goes on answering", || answers() > seen + count);
+        cluster.until("it keeps responding", || answers() > seen + count);
     };
     std::thread::scope(|scope| {
         let sending = scope.spawn(|| cluster.lab.in_network("outside", || load.run()));
@@ -29,7 +29,7 @@ fn unnoticed(act: impl FnOnce(&Cluster, &dyn Fn(u64))) {
         more(500);
         act(&cluster, &more);
         cluster.until("all nodes are ready", || cluster.ready() == 3);
-        cluster.until("all run and nothing is in the way", || {
+        cluster.until("all run and nothing blocks", || {
             let tasks = cluster.try_list("node-1", &["service", "ps", "web"]);
             let tasks = tasks.unwrap_or_default();
             let running = tasks.iter().filter(|task| task["state"] == "running");
@@ -53,7 +53,7 @@ fn unnoticed(act: impl FnOnce(&Cluster, &dyn Fn(u64))) {
 }
 
 #[test]
-fn a_node_that_was_silent_is_replaced_and_comes_back_and_no_request_is_lost() {
+fn an_unresponsive_node_is_replaced_and_rejoins_without_losing_requests() {
     unnoticed(|cluster, more| {
         let leader = cluster.leader("node-1").unwrap();
         let followers = [1, 2, 3].map(node).into_iter();

@@ -77,7 +77,7 @@ fn versions(cluster: &Cluster) -> Vec<(Value, Value)> {
 }
 
 #[test]
-fn a_stack_is_made_changed_and_removed() {
+fn a_stack_is_created_updated_and_removed() {
     let cluster = Cluster::up(SKEP, 1, 0);
     let folder = Folder::new(SHOP);
 
@@ -254,8 +254,8 @@ fn unschedulable_and_slow_services_have_their_exit_codes() {
     let other = one.replace("services:\n  a:", "  c:");
     folder.write(&format!("{}{other}", one.replace("  a:", "  b:")));
     let both = folder.stack(&cluster, &["deploy", "--output", "tty"]);
-    let told = |name: &str| both.err.contains(name);
-    assert!(told("shop_b: ") && told("shop_c: "), "{both:?}");
+    let mentions = |name: &str| both.err.contains(name);
+    assert!(mentions("shop_b: ") && mentions("shop_c: "), "{both:?}");
     folder.write("services: {d: {image: skep/hello}}\n");
     let late = folder.stack(&cluster, &["deploy", "--timeout", "1ms"]);
     assert_eq!(late.code, 12, "{late:?}");
@@ -318,7 +318,7 @@ fn a_failed_version_is_rolled_back_or_paused_with_its_exit_code() {
     let paused = folder.stack(&cluster, &["deploy"]);
     assert_eq!(paused.code, 11, "{paused:?}\n{}", cluster.logs());
     assert!(paused.err.contains("paused: shop_web: "), "{paused:?}");
-    // Nothing differs from the files now; that it is paused is told all the same.
+    // Nothing differs from the files now; the pause is still reported.
     let still = folder.stack(&cluster, &["deploy"]);
     assert_eq!(still.code, 11, "{still:?}");
     assert!(
@@ -328,7 +328,7 @@ fn a_failed_version_is_rolled_back_or_paused_with_its_exit_code() {
 }
 
 #[test]
-fn a_service_that_exits_after_its_start_is_not_called_running() {
+fn a_service_that_exits_after_its_start_is_not_reported_running() {
     let cluster = Cluster::up(SKEP, 1, 0);
     let folder = Folder::new(&versions_of("[sleep, \"1\"]", "pause"));
     let made = folder.stack(&cluster, &["deploy"]);
@@ -351,7 +351,7 @@ fn slowly(greeting: &str, delay: &str) -> String {
 }
 
 #[test]
-fn a_deploy_whose_command_was_killed_is_seen_to_its_end_by_the_next() {
+fn a_second_deploy_completes_an_interrupted_one() {
     let cluster = Cluster::up(SKEP, 1, 0);
     let slow = |greeting: &str| slowly(greeting, "delay: 3s");
     let folder = Folder::new(&slow("hello"));
@@ -367,7 +367,7 @@ fn a_deploy_whose_command_was_killed_is_seen_to_its_end_by_the_next() {
         .stderr(Stdio::null())
         .spawn()
         .unwrap();
-    cluster.until("the update has begun", || {
+    cluster.until("the update has started", || {
         let web = cluster.try_list("node-1", &["service", "inspect", "shop_web"]);
         web.is_some_and(|web| web[0]["revision"] == 2)
     });
@@ -398,7 +398,7 @@ fn a_deploy_survives_leader_loss_and_ends_when_no_manager_responds() {
     let leader = || cluster.leader("node-1");
     if leader().as_deref() == Some("node-1") {
         cluster.lab.kill_daemon("node-1").unwrap();
-        cluster.until("another leads", || {
+        cluster.until("another manager is the leader", || {
             cluster
                 .leader("node-2")
                 .is_some_and(|name| name != "node-1")
@@ -410,7 +410,7 @@ fn a_deploy_survives_leader_loss_and_ends_when_no_manager_responds() {
     });
     let leader = leader().unwrap();
     let started = |revision: u64| {
-        cluster.until("the update has begun", || {
+        cluster.until("the update has started", || {
             let web = cluster.try_list("node-1", &["service", "inspect", "shop_web"]);
             web.is_some_and(|web| web[0]["revision"] == revision)
         });
@@ -453,7 +453,7 @@ fn a_deploy_reports_a_concurrent_change_in_json_too() {
     folder.write(&slow("again"));
     std::thread::scope(|scope| {
         let watching = scope.spawn(|| folder.stack(&cluster, &["deploy", "--output", "json"]));
-        cluster.until("the update has begun", || {
+        cluster.until("the update has started", || {
             let web = cluster.try_list("node-1", &["service", "inspect", "shop_web"]);
             web.is_some_and(|web| web[0]["revision"] == 2)
         });

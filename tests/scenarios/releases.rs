@@ -111,7 +111,7 @@ async fn a_manager_opens_the_data_of_each_release() {
         });
         let manager = manager.await.expect("it starts");
         let mut user = ControlClient::new(manager.user_service());
-        until("it leads and takes a change", async || {
+        until("it leads and accepts a change", async || {
             let spec = v1::NetworkSpec::from(&skep_harness::builders::network_spec("later"));
             let message = v1::CreateNetworkRequest {
                 request: request(),
@@ -126,7 +126,7 @@ async fn a_manager_opens_the_data_of_each_release() {
 }
 
 #[tokio::test]
-async fn a_worker_knows_what_each_release_was_assigned() {
+async fn a_worker_reads_the_stored_assignment_of_each_release() {
     for release in releases() {
         let root = unpacked(&release, "worker");
         let db = Db::open(root.path()).expect("a database");

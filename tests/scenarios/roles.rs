@@ -81,7 +81,7 @@ async fn the_last_manager_is_not_demoted_and_no_manager_is_removed() {
     assert_eq!((after.spec, after.manager), (before.spec, before.manager));
 }
 
-/// What a node is told that asks for a session and is refused: whether it was removed.
+/// Whether the refusal of a session says that the node was removed.
 async fn refused_as_removed(manager: &SingleManager, identity: &Identity) -> bool {
     let channel = channel::connect(manager.address, Some(Role::Manager), identity).await;
     let mut client = DispatchClient::new(channel.expect("a connection"));
@@ -121,12 +121,12 @@ async fn a_removed_node_is_notified_and_an_unknown_one_is_not() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_promoted_node_gets_one_number_and_none_once_it_is_demoted() {
+async fn a_promoted_node_gets_one_raft_id_and_none_after_demotion() {
     let manager = SingleManager::found().await;
     let worker = manager.worker("one").await;
     let mut user = manager.user();
     let place = |role, raft| Some(NodeMembership { role, raft });
-    until("it knows what it is", async || {
+    until("it knows its role", async || {
         membership_of(&worker) == place(Role::Worker, None)
     })
     .await;
@@ -134,7 +134,7 @@ async fn a_promoted_node_gets_one_number_and_none_once_it_is_demoted() {
     assert_eq!((response.role(), response.raft), (v1::Role::Worker, None));
 
     assign(&mut user, "one", Role::Manager).await.unwrap();
-    until("it is told", async || {
+    until("it is notified", async || {
         membership_of(&worker) == place(Role::Manager, None)
     })
     .await;
@@ -154,7 +154,7 @@ async fn a_promoted_node_gets_one_number_and_none_once_it_is_demoted() {
     assert!(refused.message().contains("last manager"), "{refused}");
 
     assign(&mut user, "one", Role::Worker).await.unwrap();
-    until("its number is gone", async || {
+    until("its Raft ID is removed", async || {
         membership_of(&worker) == place(Role::Worker, None)
     })
     .await;
@@ -208,7 +208,11 @@ async fn from_elsewhere(manager: &SingleManager) -> Identity {
     };
     let channel = channel::connect_pinned(manager.address, &token).await;
     let mut ca = CaClient::new(channel.expect("a connection"));
-    let response = ca.join(message).await.expect("a place").into_inner();
+    let response = ca
+        .join(message)
+        .await
+        .expect("a join response")
+        .into_inner();
     let credentials = Credentials {
         chain: response.chain,
         key: key.key,
@@ -218,7 +222,7 @@ async fn from_elsewhere(manager: &SingleManager) -> Identity {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_worker_whose_machine_got_another_address_is_reached_there() {
+async fn a_worker_is_reached_at_its_new_address() {
     let single = SingleManager::found().await;
     let identity = from_elsewhere(&single).await;
     let channel = channel::connect(single.address, Some(Role::Manager), &identity);

@@ -281,14 +281,14 @@ mod tests {
     /// How many entries each message has that is sent for `requests`, and the commit index in it.
     async fn sent(requests: Vec<AppendEntriesRequest<Types>>) -> Vec<(usize, u64)> {
         let sent = piggybacked(stream::iter(requests));
-        let told = |it: AppendEntriesRequest<Types>| {
+        let summarize = |it: AppendEntriesRequest<Types>| {
             (it.entries.len(), it.leader_commit.map_or(0, |id| id.index))
         };
-        sent.map(told).collect().await
+        sent.map(summarize).collect().await
     }
 
     #[tokio::test]
-    async fn a_commit_index_goes_with_the_entries_that_come_next() {
+    async fn a_commit_index_is_sent_with_the_next_entries() {
         let followed = vec![request(1, 2, 1), request(2, 2, 2), request(2, 4, 2)];
         assert_eq!(sent(followed).await, [(1, 1), (2, 2)]);
         let last = vec![request(1, 2, 1), request(2, 2, 2)];
@@ -298,7 +298,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_commit_index_goes_alone_when_nothing_comes() {
+    async fn a_commit_index_is_sent_alone_when_idle() {
         let requests = stream::iter(vec![request(1, 2, 1), request(2, 2, 2)]);
         let mut sent = piggybacked(requests.chain(stream::pending()));
         sent.next().await.unwrap();

@@ -50,7 +50,7 @@ async fn second_daemon_on_one_data_root_is_refused() {
 }
 
 #[tokio::test]
-async fn full_disk_is_seen_before_anything_is_lost() {
+async fn full_disk_is_detected_before_data_is_lost() {
     let disk = SimDisk::default();
     let mut log = open_sim(&disk);
     let two = usize::try_from(SEGMENT).unwrap() * 2;
@@ -71,7 +71,7 @@ async fn full_disk_is_seen_before_anything_is_lost() {
     // There is still space for votes, and for a purge, which frees space.
     log.save_vote(&Vote::new(9, 1)).await.unwrap();
     log.purge(LogId::new_term_index(1, next - 1)).await.unwrap();
-    wait_for("room after a purge", || log.has_space(1500).is_ok()).await;
+    wait_for("free space after a purge", || log.has_space(1500).is_ok()).await;
     append_synced(&mut log, vec![entry(1, next, 1500)]).await;
     let crashed = disk.crash(1);
     drop(log);
@@ -95,11 +95,11 @@ async fn writes_resume_when_the_disk_has_space_again() {
         tokio::task::yield_now().await;
     }
     disk.set_capacity(None);
-    wait_for("room", || log.has_space(1500).is_ok()).await;
+    wait_for("free space", || log.has_space(1500).is_ok()).await;
 }
 
 #[tokio::test]
-async fn restart_on_a_full_disk_keeps_what_was_there() {
+async fn restart_on_a_full_disk_keeps_existing_entries() {
     let disk = SimDisk::default();
     let mut log = open_sim(&disk);
     append_synced(&mut log, vec![entry(1, 0, 100)]).await;
@@ -139,7 +139,7 @@ async fn a_failed_sync_is_final_and_fails_all_waiters() {
 }
 
 #[tokio::test]
-async fn death_at_any_operation_loses_nothing_acknowledged() {
+async fn crash_at_any_operation_loses_nothing_acknowledged() {
     for fail_after in 0..60 {
         let disk = SimDisk::default();
         let mut log = open_sim(&disk);

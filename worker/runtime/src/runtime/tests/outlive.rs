@@ -72,7 +72,7 @@ fn run_daemon(rig: &Rig) -> i32 {
 }
 
 #[tokio::test]
-async fn a_container_never_notices_that_its_daemon_died() {
+async fn a_container_survives_daemon_death() {
     let rig = Rig::new("outlive");
     let pid = run_daemon(&rig);
     assert!(is_alive(pid));
@@ -93,12 +93,12 @@ async fn a_container_never_notices_that_its_daemon_died() {
 }
 
 #[tokio::test]
-async fn an_end_that_no_daemon_saw_is_found() {
+async fn an_exit_while_the_daemon_is_down_is_recovered() {
     let rig = Rig::new("unseen");
     let pid = run_daemon(&rig);
     std::fs::write(format!("/proc/{pid}/root/go"), "").unwrap();
-    until("it ends", || !is_alive(pid)).await;
-    until("the end is noted", || {
+    until("it exits", || !is_alive(pid)).await;
+    until("the exit is recorded", || {
         rig.paths.state_root.join("long/ended").exists()
     })
     .await;
@@ -124,7 +124,7 @@ async fn an_exit_that_could_not_be_saved_is_still_reported() {
     let note = rig.paths.state_root.join("long/ended");
     std::fs::create_dir(&note).unwrap();
     std::fs::write(format!("/proc/{pid}/root/go"), "").unwrap();
-    until("the note is refused", || {
+    until("the record is refused", || {
         note.with_extension("new").exists()
     })
     .await;
@@ -231,14 +231,14 @@ async fn a_record_of_another_release_is_left_alone() {
 }
 
 #[tokio::test]
-async fn a_creation_that_nobody_waits_for_leaves_nothing() {
+async fn a_cancelled_creation_leaves_nothing() {
     let rig = Rig::new("unwanted");
     let bundle = rig.plan("unwanted", "true").bundle();
     // Polled once: it has begun, and is then dropped.
     assert!(futures_util::FutureExt::now_or_never(rig.runtime.create(&bundle)).is_none());
     // Mount points are made in its own layer, which the runtime never removes.
     let trace = rig.path().join("layers/unwanted/upper/proc");
-    until("it was made", || trace.exists()).await;
+    until("it was created", || trace.exists()).await;
     let record = rig.paths.state_root.join("unwanted");
     until("it is removed", || !record.exists()).await;
     rig.assert_nothing_left("unwanted");
