@@ -61,7 +61,7 @@ pub async fn run(
             break;
         }
         let term = leader_state.borrow_and_update().clone();
-        tracing::info!(standing = ?term, "this manager leads");
+        tracing::info!(?term, "this manager leads");
         let scope = stop.child_token();
         // Apply everything committed earlier before the scope reads the state.
         if store.read().await.is_ok() {

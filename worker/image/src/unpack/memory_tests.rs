@@ -12,7 +12,8 @@ const SPREAD_KIB: u64 = 4 << 10;
 
 /// The most that the child had in memory when it had taken nearly all of what is written, in KiB.
 fn peak<'a>(window: Window, parts: impl IntoIterator<Item = &'a [u8]>) -> u64 {
-    let target = tempfile::tempdir().unwrap();
+    // In memory: on a disk, 60,000 directories can take minutes.
+    let target = tempfile::tempdir_in("/dev/shm").unwrap();
     let limits = Limits::within(window);
     let mut unpacking = Unpacking::start(target.path(), Kind::Layer, limits).unwrap();
     for part in parts {
