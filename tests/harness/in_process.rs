@@ -71,6 +71,17 @@ impl SingleManager {
     /// # Panics
     /// When it does not begin.
     pub async fn found_with(feature_level: u32, resolver: SharedResolver) -> Self {
+        Self::found_edited(resolver, &|it| it.cluster.feature_level = feature_level).await
+    }
+
+    /// Founds a cluster with a first state that `edit` has changed, also in ways that the API would refuse.
+    ///
+    /// # Panics
+    /// When it does not start.
+    pub async fn found_edited(
+        resolver: SharedResolver,
+        edit: &(dyn Fn(&mut Bootstrap) + Sync),
+    ) -> Self {
         channel::install_provider();
         let directory = tempfile::tempdir().expect("a directory");
         let cluster = ClusterId::new(rand::random());
@@ -104,7 +115,7 @@ impl SingleManager {
         let listener = listener.expect("a port");
         let address = listener.local_addr().expect("an address");
         let manager = start(&directory, (node, raft), &identity, &resolver).await;
-        let bootstrap = Bootstrap {
+        let mut bootstrap = Bootstrap {
             cluster: Cluster {
                 id: cluster,
                 version: 0,
@@ -112,7 +123,7 @@ impl SingleManager {
                 spec,
                 authority,
                 tokens: ca::new_secrets(rand::random()),
-                feature_level,
+                feature_level: level::KNOWN,
                 incarnation: 1,
                 unlock: None,
                 rotation: None,
@@ -126,6 +137,7 @@ impl SingleManager {
                 named_by: None,
             }],
         };
+        edit(&mut bootstrap);
         manager.found(bootstrap).await.expect("the cluster starts");
         let alone = Self {
             manager,

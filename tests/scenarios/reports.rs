@@ -1,8 +1,12 @@
 //! What happens to a worker whose report cannot be committed.
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use skep_harness::in_process::{HEARTBEAT, SingleManager};
+use skep_manager::Bootstrap;
+use skep_manager::control::NoRegistry;
 use skep_proto::channel::{self, Identity};
 use skep_proto::node::{NodeDescription, Role};
 use skep_proto::wire::v1;
@@ -27,11 +31,12 @@ async fn send_message(sender: &Sender, message: ToManager) {
 async fn session(
     manager: &SingleManager,
     identity: &Identity,
+    generic: BTreeMap<String, u64>,
 ) -> (Sender, tonic::Streaming<v1::ManagerMessage>) {
     let (sender, receiver) = mpsc::channel(64);
     let description = NodeDescription {
         hostname: "one".into(),
-        generic: (0..150).map(|it| (format!("{it:04000}"), 1)).collect(),
+        generic,
         ..NodeDescription::default()
     };
     let hello = v1::Hello {
@@ -48,9 +53,11 @@ async fn session(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_worker_reconnects_when_its_report_is_not_committed() {
-    let manager = SingleManager::found().await;
-    let identity = manager.worker("one").await.identity.clone();
-    let (sender, mut inbound) = session(&manager, &identity).await;
+    // Above the limit, as an earlier release could store it.
+    let generic: BTreeMap<_, _> = (0..150).map(|it| (format!("{it:04000}"), 1)).collect();
+    let stored = |it: &mut Bootstrap| it.node.description.generic = generic.clone();
+    let manager = SingleManager::found_edited(Arc::new(NoRegistry), &stored).await;
+    let (sender, mut inbound) = session(&manager, &manager.identity, generic).await;
     let volumes = v1::VolumeNames {
         // With the node's description, more than an entry may hold.
         names: vec!["v".repeat(1000); 500],
@@ -83,7 +90,7 @@ async fn a_worker_reconnects_when_its_report_is_not_committed() {
 async fn a_volume_list_past_the_limit_does_not_block_reports() {
     let manager = SingleManager::found().await;
     let identity = manager.worker("one").await.identity.clone();
-    let (sender, mut responses) = session(&manager, &identity).await;
+    let (sender, mut responses) = session(&manager, &identity, BTreeMap::new()).await;
     let names = vec!["v".repeat(1000); 1500];
     let report = Some(v1::Report {
         volumes: Some(v1::VolumeNames { names }),
