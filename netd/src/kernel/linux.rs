@@ -354,7 +354,7 @@ impl Kernel for LinuxKernel {
     }
 
     async fn udp(&self, ns: &Ns, at: SocketAddr) -> Result<Option<UdpSocket>, KernelError> {
-        let made = netns::inside(Arc::clone(&self.handle(ns)?.ns), move || {
+        let made = netns::inside_nonblocking(Arc::clone(&self.handle(ns)?.ns), move || {
             let socket = UdpSocket::bind(at)?;
             socket.set_nonblocking(true)?;
             Ok(socket)
@@ -365,7 +365,7 @@ impl Kernel for LinuxKernel {
     }
 
     async fn tcp(&self, ns: &Ns, at: SocketAddr) -> Result<Option<TcpListener>, KernelError> {
-        let made = netns::inside(Arc::clone(&self.handle(ns)?.ns), move || {
+        let made = netns::inside_nonblocking(Arc::clone(&self.handle(ns)?.ns), move || {
             let socket = TcpListener::bind(at)?;
             socket.set_nonblocking(true)?;
             Ok(socket)

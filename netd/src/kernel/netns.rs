@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sched::{CloneFlags, setns, unshare};
+use nix::sys::stat::{fstat, stat};
 use tokio::sync::oneshot;
 
 /// The network namespace of the thread that opens this path.
@@ -37,6 +38,21 @@ where
         work()
     })
     .await
+}
+
+/// Like [`inside`] for work that never blocks, but without a thread if the caller is in the namespace already. A thread
+/// for each port of a large range would delay the node's other tasks by seconds.
+pub(super) async fn inside_nonblocking<T, F>(ns: Arc<OwnedFd>, work: F) -> io::Result<T>
+where
+    T: Send + 'static,
+    F: FnOnce() -> io::Result<T> + Send + 'static,
+{
+    tokio::task::coop::consume_budget().await;
+    let (own, wanted) = (stat(OWN)?, fstat(ns.as_fd())?);
+    if (own.st_dev, own.st_ino) == (wanted.st_dev, wanted.st_ino) {
+        return work();
+    }
+    inside(ns, work).await
 }
 
 /// Creates a namespace and pins it at `path`, reusing an unpinned file left there by a crash.
@@ -102,4 +118,16 @@ where
     receiver
         .await
         .map_err(|_| io::Error::other("the thread inside the namespace ended early"))?
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn nonblocking_work_in_the_current_namespace_starts_no_thread() {
+        let ns = Arc::new(current().unwrap());
+        let thread = inside_nonblocking(ns, || Ok(std::thread::current().id()));
+        assert_eq!(thread.await.unwrap(), std::thread::current().id());
+    }
 }
