@@ -22,8 +22,6 @@ use crate::{counts, creation, service};
 
 const SEED: u64 = 18;
 const UPDATES: u64 = 20;
-/// Thousands of ports take a second for each update in a debug build. This many fill the history of the largest range.
-const UPDATES_OF_RANGES: u64 = 6;
 
 /// Makes a spec measure so much. It may use the networks, which exist.
 type Build = fn(&mut ServiceSpec, usize, &[NetworkId]);
@@ -232,14 +230,7 @@ async fn a_spec_near_a_limit_is_refused_or_keeps_working() {
         assert_refused(&over.expect_err(limit.what), field, limit);
         let under = of(limit.max - random.random_range(1..4));
         life_cycle(&manager, under, 1, &mut other).await;
-        let at = of(limit.max);
-        let many_ports = at.ports.len() > limits::DYNAMIC_PORTS.max;
-        let updates = if many_ports {
-            UPDATES_OF_RANGES
-        } else {
-            UPDATES
-        };
-        life_cycle(&manager, at, updates, &mut other).await;
+        life_cycle(&manager, of(limit.max), UPDATES, &mut other).await;
     }
 }
 
