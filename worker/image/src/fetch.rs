@@ -272,16 +272,16 @@ impl Store {
             blocking("unpack a layer", unpack).await?;
             return Ok(LayerState::Present);
         }
-        let mut pour = StreamingUnpack::start(store, layer, guard).await?;
+        let mut sink = StreamingUnpack::start(store, layer, guard).await?;
         let mut budget = RetryBudget::new();
         loop {
-            let before = pour.offset();
-            match download_once(source, image, layer.blob, &mut pour, &mut turn, progress).await {
+            let before = sink.offset();
+            match download_once(source, image, layer.blob, &mut sink, &mut turn, progress).await {
                 Ok(()) | Err(TransferStop::Here) => break,
                 Err(TransferStop::Over) => return Ok(LayerState::Waiting),
                 Err(TransferStop::There(error)) => {
                     // Any progress resets the retry budget.
-                    if pour.offset() > before {
+                    if sink.offset() > before {
                         budget = RetryBudget::new();
                     }
                     wait_to_retry(blob, &mut budget, error).await?;
@@ -289,7 +289,7 @@ impl Store {
             }
         }
         progress.set(blob, LayerState::Unpacking);
-        pour.finish().await?;
+        sink.finish().await?;
         Ok(LayerState::Done)
     }
 }
