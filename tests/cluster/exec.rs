@@ -243,7 +243,9 @@ fn inspected(cluster: &Cluster) {
     };
     assert_eq!(shown("{{.State.Pid}}"), task["pid"].to_string());
     assert_eq!(shown("{{.State.Status}} {{.State.ExitCode}}"), "running 0");
-    assert!(shown("{{.State.StartedAt}}") >= shown("{{.Created}}"));
+    // Times drop trailing zeros, so they do not sort as text.
+    let time = |template: &str| shown(template).parse::<jiff::Timestamp>().unwrap();
+    assert!(time("{{.State.StartedAt}}") >= time("{{.Created}}"));
     let mounts: Vec<Value> = serde_json::from_str(&shown("{{json .Mounts}}")).unwrap();
     let mut mounts: Vec<String> = mounts
         .iter()

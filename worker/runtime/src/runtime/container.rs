@@ -224,10 +224,14 @@ impl Container {
     /// # Errors
     /// [`RuntimeError::Start`] if the program cannot be run, with Docker's exit code.
     pub async fn start(&self) -> Result<(), RuntimeError> {
+        // Taken before the request, so that it precedes the exit of even the shortest program.
+        let now = SystemTime::now();
         match self.ask("start", &Request::Start).await {
             Ok(Reply::Done) => {
                 // The file is in memory, so this takes microseconds. A failure only loses the displayed start time.
-                let _ = std::fs::write(self.place.started(), "");
+                // The kernel's own timestamp lags by up to a tick, which could put it before the creation time.
+                let file = std::fs::File::create(self.place.started());
+                let _ = file.and_then(|file| file.set_modified(now));
                 Ok(())
             }
             Ok(Reply::Failed(failure)) => Err(RuntimeError::start(self.id(), failure)),
