@@ -4,8 +4,8 @@
 //! comparisons: about ten steps per call, and few instructions for the kernel to verify and JIT at installation. It
 //! never decides what is allowed; [`policy`] or the bundle does.
 //!
-//! Only x86_64 with its x86 and x32 ABIs is supported. A call newer than the table returns ENOSYS regardless of the
-//! policy's default, so that libraries fall back.
+//! x86_64 and aarch64 are supported, each with its 32-bit ABIs. A call newer than the table returns ENOSYS regardless of
+//! the policy's default, so that libraries fall back.
 
 mod bpf;
 pub mod policy;
@@ -24,8 +24,6 @@ use thiserror::Error;
 
 const RET_ERRNO: u32 = 0x0005_0000;
 const ENOSYS: u32 = 38;
-const ARCH_X86_64: u32 = 0xc000_003e;
-const ARCH_X86: u32 = 0x4000_0003;
 const RET_KILL_PROCESS: u32 = 0x8000_0000;
 
 /// Why a policy cannot be compiled.
@@ -59,7 +57,12 @@ pub struct Filter {
 /// # Errors
 /// [`SeccompError`] for unsupported features. Unknown system call names are ignored, as the OCI specification requires.
 pub fn compile(policy: &LinuxSeccomp) -> Result<Filter, SeccompError> {
-    let instructions = program(policy)?;
+    compile_for(policy, table::OF_HOST)
+}
+
+/// Compiles a policy for a kernel that has the ABIs `host`.
+fn compile_for(policy: &LinuxSeccomp, host: &[Abi]) -> Result<Filter, SeccompError> {
+    let instructions = program(policy, host)?;
     if instructions.len() > 4096 {
         return Err(SeccompError::TooLong(instructions.len()));
     }
@@ -70,31 +73,34 @@ pub fn compile(policy: &LinuxSeccomp) -> Result<Filter, SeccompError> {
     })
 }
 
-fn program(policy: &LinuxSeccomp) -> Result<Vec<Instruction>, SeccompError> {
-    let sides = sides(policy)?;
+fn program(policy: &LinuxSeccomp, host: &[Abi]) -> Result<Vec<Instruction>, SeccompError> {
+    // A filter without a table would kill every process.
+    let unsupported = SeccompError::Architecture(Arch::ScmpArchNative);
+    let native = host.first().ok_or(unsupported)?;
+    // The native ABI is always included. Portable policies also list those of other machines.
+    let listed = policy.architectures().as_deref().unwrap_or_default();
+    let is_allowed = |abi: &&Abi| *abi == native || listed.contains(&abi.oci());
     let default = action(policy.default_action(), policy.default_errno_ret())?;
-    let of = |wanted: &[Abi]| -> Vec<Abi> {
-        sides
-            .iter()
-            .copied()
-            .filter(|side| wanted.contains(side))
-            .collect()
-    };
-    let native = tree(policy, &of(&[Abi::X86_64, Abi::X32]), default)?;
-    let x86 = tree(policy, &of(&[Abi::X86]), default)?;
-    Ok(bpf::by_architecture(
-        &[(ARCH_X86_64, native), (ARCH_X86, x86)],
-        RET_KILL_PROCESS,
-    ))
+    let mut trees = Vec::new();
+    for audit in host
+        .iter()
+        .filter(|abi| **abi != Abi::X32)
+        .map(|abi| abi.audit())
+    {
+        let abis = host.iter().filter(is_allowed).copied();
+        let abis: Vec<Abi> = abis.filter(|abi| abi.audit() == audit).collect();
+        trees.push((audit, tree(policy, &abis, default)?));
+    }
+    Ok(bpf::by_architecture(&trees, RET_KILL_PROCESS))
 }
 
 /// Emits the code for one architecture value; empty if none of its ABIs is allowed.
 fn tree(
     policy: &LinuxSeccomp,
-    sides: &[Abi],
+    abis: &[Abi],
     default: u32,
 ) -> Result<Vec<Instruction>, SeccompError> {
-    if sides.is_empty() {
+    if abis.is_empty() {
         return Ok(Vec::new());
     }
     let mut leaves = BTreeMap::<u32, Leaf>::new();
@@ -104,17 +110,17 @@ fn tree(
         for number in rule
             .names()
             .iter()
-            .flat_map(|name| table::numbers(name, sides))
+            .flat_map(|name| table::numbers(name, abis))
         {
             let leaf = leaves.entry(number).or_insert_with(|| Leaf::of(default));
             leaf.add(&conditions, ret);
         }
     }
-    Ok(bpf::search(&ranges(&leaves, sides, default)))
+    Ok(bpf::search(&ranges(&leaves, abis, default)))
 }
 
 /// Returns the first number and the action of each range, starting at zero.
-fn ranges(leaves: &BTreeMap<u32, Leaf>, sides: &[Abi], default: u32) -> Vec<(u32, Leaf)> {
+fn ranges(leaves: &BTreeMap<u32, Leaf>, abis: &[Abi], default: u32) -> Vec<(u32, Leaf)> {
     let unknown = Leaf::of(RET_ERRNO | ENOSYS);
     let ordinary = Leaf::of(default);
     let mut ranges: Vec<(u32, Leaf)> = Vec::new();
@@ -123,39 +129,16 @@ fn ranges(leaves: &BTreeMap<u32, Leaf>, sides: &[Abi], default: u32) -> Vec<(u32
             ranges.push((from, leaf.clone()));
         }
     };
-    for side in [Abi::X86, Abi::X86_64, Abi::X32] {
-        let base = if side == Abi::X32 { X32_BIT } else { 0 };
-        if !sides.contains(&side) {
-            if side == Abi::X32 {
-                push(X32_BIT, &Leaf::of(RET_KILL_PROCESS));
-            }
-            continue;
-        }
-        let end = base + table::first_unknown(side);
-        for number in base..end {
+    for known in abis.iter().flat_map(|abi| table::known(*abi)) {
+        for number in known.clone() {
             push(number, leaves.get(&number).unwrap_or(&ordinary));
         }
-        push(end, &unknown);
+        push(known.end, &unknown);
+    }
+    if abis == [Abi::X86_64] {
+        push(X32_BIT, &Leaf::of(RET_KILL_PROCESS));
     }
     ranges
-}
-
-fn sides(policy: &LinuxSeccomp) -> Result<Vec<Abi>, SeccompError> {
-    // The native architecture is always included.
-    let mut sides = vec![Abi::X86_64];
-    for arch in policy.architectures().iter().flatten() {
-        let side = match arch {
-            Arch::ScmpArchNative | Arch::ScmpArchX86_64 => continue,
-            Arch::ScmpArchX86 => Abi::X86,
-            Arch::ScmpArchX32 => Abi::X32,
-            // Portable policies also list other architectures.
-            _ => continue,
-        };
-        if !sides.contains(&side) {
-            sides.push(side);
-        }
-    }
-    Ok(sides)
 }
 
 fn action(action: LinuxSeccompAction, errno: Option<u32>) -> Result<u32, SeccompError> {

@@ -54,16 +54,18 @@ const ALWAYS_ALLOWED: &str = "accept accept4 access adjtimex alarm bind brk cach
     timerfd_gettime64 timerfd_settime timerfd_settime64 times tkill truncate truncate64 ugetrlimit \
     umask uname unlink unlinkat uretprobe utime utimensat utimensat_time64 utimes vfork vmsplice \
     wait4 waitid waitpid write writev process_vm_readv process_vm_writev ptrace arch_prctl \
-    modify_ldt";
+    modify_ldt listmount statmount send recv arm_fadvise64_64 arm_sync_file_range sync_file_range2 \
+    breakpoint cacheflush set_tls";
 
 /// Allowed with one of these capabilities.
 const ALLOWED_BY_CAPABILITY: &[(&[Capability], &str)] = &[
     (&[Capability::DacReadSearch], "open_by_handle_at"),
     (
         &[Capability::SysAdmin],
-        "bpf clone clone3 fanotify_init fsconfig fsmount fsopen fspick listmount lookup_dcookie \
+        "bpf clone clone3 fanotify_init fsconfig fsmount fsopen fspick lookup_dcookie \
+         lsm_get_self_attr lsm_list_modules lsm_set_self_attr \
          mount mount_setattr move_mount open_tree perf_event_open quotactl quotactl_fd \
-         setdomainname sethostname setns statmount syslog umount umount2 unshare",
+         setdomainname sethostname setns syslog umount umount2 unshare",
     ),
     (&[Capability::SysBoot], "reboot"),
     (&[Capability::SysChroot], "chroot"),
@@ -143,6 +145,8 @@ pub fn default_policy(capabilities: &HashSet<Capability>) -> LinuxSeccomp {
             Arch::ScmpArchX86_64,
             Arch::ScmpArchX86,
             Arch::ScmpArchX32,
+            Arch::ScmpArchAarch64,
+            Arch::ScmpArchArm,
         ]))
         .set_syscalls(Some(rules));
     policy

@@ -4,6 +4,7 @@ use super::*;
 use bpf::{AND, JUMP, JUMP_EQUAL, JUMP_GREATER, JUMP_GREATER_OR_EQUAL, LOAD, RETURN};
 use oci_spec::runtime::Capability;
 use std::collections::HashSet;
+use table::{ARCH_AARCH64, ARCH_ARM, ARCH_X86, ARCH_X86_64, OF_AARCH64, OF_X86_64};
 
 const ALLOW: u32 = 0x7fff_0000;
 const EPERM: u32 = RET_ERRNO | 1;
@@ -38,7 +39,11 @@ struct Checked(Vec<u8>);
 impl Checked {
     fn with(capabilities: &[Capability]) -> Self {
         let set: HashSet<_> = capabilities.iter().copied().collect();
-        Self(compile(&policy::default_policy(&set)).unwrap().program)
+        Self(
+            compile_for(&policy::default_policy(&set), OF_X86_64)
+                .unwrap()
+                .program,
+        )
     }
 
     fn call(&self, name: &str, args: [u64; 6]) -> u32 {
@@ -57,7 +62,7 @@ impl Checked {
 fn default_policy_allows_ordinary_calls_and_denies_privileged_ones() {
     let program = Checked::with(&[]);
     program.check(
-        "read write openat execve clone fork futex socket mseal futex_wait",
+        "read write openat execve clone fork futex socket mseal futex_wait statmount listmount",
         ALLOW,
     );
     program.check(
@@ -128,10 +133,69 @@ fn other_abis_follow_the_same_rules() {
         "x32 mount"
     );
     assert_eq!(
-        run(&program, 0xc000_00b7, 0, [0; 6]),
+        run(&program, ARCH_AARCH64, 0, [0; 6]),
         RET_KILL_PROCESS,
         "aarch64"
     );
+}
+
+#[test]
+fn an_aarch64_kernel_gets_the_same_rules_under_its_own_numbers() {
+    let policy = policy::default_policy(&HashSet::new());
+    let program = compile_for(&policy, OF_AARCH64).unwrap().program;
+    let unknown = RET_ERRNO | ENOSYS;
+    for (what, arch, number, first, expected) in [
+        ("read", ARCH_AARCH64, 63, 0, ALLOW),
+        ("execve", ARCH_AARCH64, 221, 0, ALLOW),
+        ("mount", ARCH_AARCH64, 40, 0, EPERM),
+        ("clone", ARCH_AARCH64, 220, 0x11, ALLOW),
+        ("clone a namespace", ARCH_AARCH64, 220, 0x1000_0000, EPERM),
+        ("a future call", ARCH_AARCH64, 999, 0, unknown),
+        ("read", ARCH_ARM, 3, 0, ALLOW),
+        ("mount", ARCH_ARM, 21, 0, EPERM),
+        ("a future call", ARCH_ARM, 999, 0, unknown),
+        ("set_tls", ARCH_ARM, 0xf_0005, 0, ALLOW),
+        ("usr26", ARCH_ARM, 0xf_0003, 0, EPERM),
+        ("read", ARCH_X86_64, 0, 0, RET_KILL_PROCESS),
+    ] {
+        let found = run(&program, arch, number, [first, 0, 0, 0, 0, 0]);
+        assert_eq!(found, expected, "{what} on {arch:#x}");
+    }
+    let refused = compile_for(&policy, &[]);
+    assert!(matches!(refused, Err(SeccompError::Architecture(_))));
+}
+
+/// Needs Debian's package `seccomp`. Its library may be older than the table.
+#[test]
+fn the_table_agrees_with_libseccomp() {
+    let script = r#"arch=$1; shift; for it; do scmp_sys_resolver -a "$arch" "$it"; done"#;
+    for (abi, arch) in [
+        (Abi::X86_64, "x86_64"),
+        (Abi::X86, "x86"),
+        (Abi::X32, "x32"),
+        (Abi::Aarch64, "aarch64"),
+        (Abi::Arm, "arm"),
+    ] {
+        // By number, because libseccomp maps some x86 names to socketcall and ipc.
+        let numbers: Vec<u32> = table::known(abi).into_iter().flatten().collect();
+        let mut shell = std::process::Command::new("sh");
+        shell.args(["-c", script, "sh", arch]);
+        let output = shell.args(numbers.iter().map(u32::to_string)).output();
+        let output = output.unwrap();
+        let names = String::from_utf8(output.stdout).unwrap();
+        let errors = String::from_utf8_lossy(&output.stderr);
+        assert_eq!(names.lines().count(), numbers.len(), "{errors}");
+        let known = names.lines().zip(numbers).filter(|it| it.0 != "UNKNOWN");
+        let known: Vec<(&str, u32)> = known.collect();
+        assert!(known.len() > 290, "{arch}: {}", known.len());
+        for (name, number) in known {
+            assert_eq!(
+                table::numbers(name, &[abi]).next(),
+                Some(number),
+                "{name} on {arch}"
+            );
+        }
+    }
 }
 
 #[test]
@@ -152,7 +216,7 @@ fn every_name_of_the_policy_is_in_the_table() {
         Capability::SysTime,
         Capability::SysNice,
     ]));
-    let sides = [Abi::X86_64, Abi::X86, Abi::X32];
+    let sides = [OF_X86_64, OF_AARCH64].concat();
     let rules = all.syscalls().clone().unwrap();
     let names = rules.iter().flat_map(|rule| rule.names().clone());
     let unknown: Vec<_> = names
@@ -245,5 +309,5 @@ fn rule_policy(args: &[(usize, LinuxSeccompOperator, u64)]) -> LinuxSeccomp {
 }
 
 fn one_rule(args: &[(usize, LinuxSeccompOperator, u64)]) -> Vec<u8> {
-    compile(&rule_policy(args)).unwrap().program
+    compile_for(&rule_policy(args), OF_X86_64).unwrap().program
 }
