@@ -5,6 +5,8 @@ use std::time::Duration;
 
 /// Number of heartbeats per minimum election timeout.
 const HEARTBEATS_PER_TIMEOUT: u32 = 3;
+/// How long a live manager may take to respond: three syncs of a second each, and a round trip.
+pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// The minimum election timeout. A follower waits this long, on top of a leader lease of the maximum timeout, before it
 /// starts an election.
@@ -48,7 +50,7 @@ impl ElectionTimeout {
         self.0 * 5 / 3
     }
 
-    /// Returns the heartbeat interval. A response may take three quarters of it.
+    /// Returns the heartbeat interval.
     pub(super) fn heartbeat(self) -> Duration {
         self.0 / HEARTBEATS_PER_TIMEOUT
     }

@@ -17,6 +17,7 @@ use super::log::{LogStore, NoSpace};
 use super::machine::{Machine, Replicated, blocking};
 use super::message::{ReadAt, SnapshotHead, Wire};
 use super::snapshot::{SnapshotStore, meta_of};
+use super::timers::Timers;
 use super::transport::{Call, ChunkStream, Inbound, TransportError};
 use super::types::{Types, Vote};
 
@@ -31,6 +32,7 @@ struct Parts<S: Replicated> {
     raft: Raft<Types, Machine<S>>,
     log: LogStore,
     snapshots: Arc<SnapshotStore>,
+    timers: Arc<Timers>,
     threads: Handle,
 }
 
@@ -40,6 +42,7 @@ impl<S: Replicated> Local<S> {
         raft: Raft<Types, Machine<S>>,
         log: LogStore,
         snapshots: Arc<SnapshotStore>,
+        timers: Arc<Timers>,
         threads: Handle,
     ) -> Self {
         Self(Arc::new(Parts {
@@ -47,6 +50,7 @@ impl<S: Replicated> Local<S> {
             raft,
             log,
             snapshots,
+            timers,
             threads,
         }))
     }
@@ -71,6 +75,7 @@ impl<S: Replicated> Parts<S> {
         match call {
             Call::Append => {
                 let request = AppendEntriesRequest::<Types>::decode(body).map_err(refused)?;
+                self.timers.hear(&self.raft, &request.vote).await;
                 self.check_space(&request)?;
                 Ok(self
                     .raft
@@ -81,11 +86,13 @@ impl<S: Replicated> Parts<S> {
             }
             Call::Vote => {
                 let request = VoteRequest::decode(body).map_err(refused)?;
-                Ok(self.raft.vote(request).await.map_err(refused)?.encode())
+                let response = self.timers.vote(&self.raft, request).await;
+                Ok(response.map_err(refused)?.encode())
             }
             Call::PreVote => {
                 let request = VoteRequest::decode(body).map_err(refused)?;
-                Ok(self.raft.pre_vote(request).await.map_err(refused)?.encode())
+                let response = self.timers.pre_vote(&self.raft, &request).await;
+                Ok(response.map_err(refused)?.encode())
             }
             Call::TransferLeader => {
                 let request = TransferLeaderRequest::decode(body).map_err(refused)?;
@@ -133,6 +140,7 @@ impl<S: Replicated> Parts<S> {
         }
         let snapshot = blocking(move || writer.finish()).await.map_err(refused)?;
         let snapshot = Snapshot { meta, snapshot };
+        self.timers.hear(&self.raft, &vote).await;
         let response = self
             .raft
             .install_full_snapshot(vote, snapshot)

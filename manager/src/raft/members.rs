@@ -23,9 +23,6 @@ const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for a newly added learner to appear in the membership.
 const LEARNER_TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY: Duration = Duration::from_millis(10);
-/// A manager is reachable if it acknowledged a heartbeat within this time, or within the minimum election timeout if
-/// that is longer.
-const ALIVE_WINDOW: Duration = Duration::from_secs(1);
 
 /// Why a membership change failed.
 #[derive(Debug, thiserror::Error)]
@@ -80,10 +77,10 @@ pub enum MembershipError {
 pub(super) fn most_advanced<S: Replicated>(
     own: u64,
     raft: &Raft<Types, Machine<S>>,
+    within: Duration,
 ) -> Option<u64> {
     let metrics = raft.metrics();
     let metrics = metrics.borrow_watched();
-    let within = alive_window(raft);
     let replication = metrics.replication.as_ref()?;
     let voters: BTreeSet<u64> = metrics.membership_config.voter_ids().collect();
     replication
@@ -94,11 +91,15 @@ pub(super) fn most_advanced<S: Replicated>(
 }
 
 /// Whether the leader `own` reaches a majority of the voters, counting itself.
-pub(super) fn majority_answers<S: Replicated>(own: u64, raft: &Raft<Types, Machine<S>>) -> bool {
+pub(super) fn majority_answers<S: Replicated>(
+    own: u64,
+    raft: &Raft<Types, Machine<S>>,
+    within: Duration,
+) -> bool {
     let metrics = raft.metrics();
     let metrics = metrics.borrow_watched();
     let voters: BTreeSet<u64> = metrics.membership_config.voter_ids().collect();
-    alive(own, &voters, &metrics, alive_window(raft)) > voters.len() / 2
+    alive(own, &voters, &metrics, within) > voters.len() / 2
 }
 
 /// Counts the `voters` that the leader `own` reaches, including itself.
@@ -117,11 +118,6 @@ fn answers(id: u64, metrics: &RaftMetrics<Types>, within: Duration) -> bool {
     let heartbeat = metrics.heartbeat.as_ref().and_then(|it| it.get(&id));
     let acknowledged = heartbeat.copied().flatten();
     acknowledged.is_some_and(|at| (*at).elapsed() < within)
-}
-
-/// Returns the time within which a reachable manager acknowledges a heartbeat.
-fn alive_window<S: Replicated>(raft: &Raft<Types, Machine<S>>) -> Duration {
-    ALIVE_WINDOW.max(Duration::from_millis(raft.config().election_timeout_min))
 }
 
 impl<S: Replicated> Consensus<S> {
@@ -175,14 +171,14 @@ impl<S: Replicated> Consensus<S> {
         let metrics = self.0.raft.metrics();
         let metrics = metrics.borrow_watched();
         let voters = metrics.membership_config.voter_ids().collect();
-        alive(self.0.id, &voters, &metrics, alive_window(&self.0.raft))
+        alive(self.0.id, &voters, &metrics, self.0.timers.alive_window())
     }
 
     /// Whether the leader reaches a manager. A follower knows only about itself.
     pub fn answers(&self, id: u64) -> bool {
         let metrics = self.0.raft.metrics();
         let metrics = metrics.borrow_watched();
-        id == self.0.id || answers(id, &metrics, alive_window(&self.0.raft))
+        id == self.0.id || answers(id, &metrics, self.0.timers.alive_window())
     }
 
     /// Adds a manager as a learner, or updates its address if it is already a member.
@@ -288,7 +284,7 @@ impl<S: Replicated> Consensus<S> {
         if !now.own {
             return Err(MembershipError::NotLeader { leader: now.leader });
         }
-        let best = most_advanced(self.0.id, &self.0.raft);
+        let best = most_advanced(self.0.id, &self.0.raft, self.0.timers.alive_window());
         let to = to.or(best).ok_or(MembershipError::LosesQuorum {
             voters: 0,
             alive: 0,
@@ -308,7 +304,15 @@ impl<S: Replicated> Consensus<S> {
 
     /// Whether a majority of the voters is reachable. Meaningful only on the leader.
     pub fn majority_answers(&self) -> bool {
-        majority_answers(self.0.id, &self.0.raft)
+        majority_answers(self.0.id, &self.0.raft, self.0.timers.alive_window())
+    }
+
+    /// Whether this manager is the leader but has not heard from a majority just now. It must then write nothing: the entry
+    /// could be committed long after its request has failed.
+    pub(super) fn leads_without_lease(&self) -> bool {
+        let (id, raft) = (self.0.id, &self.0.raft);
+        let leads = raft.server_metrics().borrow_watched().state.is_leader();
+        leads && !majority_answers(id, raft, self.0.timers.write_lease())
     }
 
     /// Waits until a majority of the voters, as modified by `edit`, has acknowledged a message sent after this call.
@@ -339,7 +343,7 @@ impl<S: Replicated> Consensus<S> {
             if alive > voters / 2 {
                 return Ok(());
             }
-            if started.elapsed() > 2 * alive_window(&self.0.raft) {
+            if started.elapsed() > 2 * self.0.timers.alive_window() {
                 return Err(MembershipError::LosesQuorum { voters, alive });
             }
             tokio::time::sleep(RETRY).await;
@@ -379,6 +383,10 @@ impl<S: Replicated> Consensus<S> {
     async fn change(&self, change: ChangeMembers<u64, Peer>) -> Result<(), MembershipError> {
         let started = Instant::now();
         while started.elapsed() < CHANGE_TIMEOUT {
+            if self.leads_without_lease() {
+                tokio::time::sleep(RETRY).await;
+                continue;
+            }
             let left = CHANGE_TIMEOUT.saturating_sub(started.elapsed());
             // The change has two steps, and the caller's future performs the second. Spawn it: if it were dropped in
             // between, the group would stay in joint consensus.

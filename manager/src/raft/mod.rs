@@ -12,6 +12,7 @@ mod election_timeout;
 mod grpc;
 mod inbound;
 mod key_rotation;
+mod latency;
 mod log;
 mod machine;
 mod members;
@@ -29,6 +30,7 @@ mod sim_disk;
 mod snapshot;
 #[cfg(test)]
 mod tests;
+mod timers;
 mod transport;
 mod types;
 mod vault;
@@ -88,6 +90,7 @@ struct Parts<S: Replicated> {
     log: LogStore,
     snapshots: Arc<snapshot::SnapshotStore>,
     transport: Arc<dyn Transport>,
+    timers: Arc<timers::Timers>,
     published: watch::Receiver<Published<S>>,
     leadership: watch::Receiver<Leadership>,
     fatal: watch::Receiver<Option<Arc<str>>>,
@@ -168,7 +171,8 @@ impl<S: Replicated> Consensus<S> {
             parts.log.clone(),
             parts.snapshots.clone(),
         );
-        Arc::new(Local::new(parts.id, raft, log, store, threads))
+        let timers = parts.timers.clone();
+        Arc::new(Local::new(parts.id, raft, log, store, timers, threads))
     }
 
     /// Checks that `bytes` more can be written to this manager's log.

@@ -14,6 +14,7 @@ use super::compaction::Compactor;
 use super::log::{LogStore, NoSpace};
 use super::machine::{Machine, Replicated};
 use super::members::{majority_answers, most_advanced};
+use super::timers::Timers;
 use super::transport::Target;
 use super::types::Types;
 
@@ -31,6 +32,7 @@ const CHECKS_PER_TRANSFER: u32 = 20;
 pub(crate) async fn watch_leader<S: Replicated>(
     id: u64,
     raft: Raft<Types, Machine<S>>,
+    timers: Arc<Timers>,
     sender: watch::Sender<Leadership>,
 ) {
     let mut metrics = raft.server_metrics();
@@ -75,8 +77,9 @@ pub(crate) async fn watch_leader<S: Replicated>(
             _ = look.tick() => {
                 heard = match leads(id, &raft) {
                     // A newly elected leader has not contacted its followers yet.
-                    true => since.elapsed() < leader_timeout(&raft) || majority_answers(id, &raft),
-                    false => hears(&raft).await,
+                    true => since.elapsed() < leader_timeout(&timers)
+                        || majority_answers(id, &raft, timers.alive_window()),
+                    false => hears(&raft, leader_timeout(&timers)).await,
                 }
             }
         }
@@ -93,15 +96,15 @@ fn leads<S: Replicated>(id: u64, raft: &Raft<Types, Machine<S>>) -> bool {
 
 /// Whether the leader has been heard from recently. Raft reports a dead leader until there is a new one, which without
 /// a quorum is forever.
-async fn hears<S: Replicated>(raft: &Raft<Types, Machine<S>>) -> bool {
+async fn hears<S: Replicated>(raft: &Raft<Types, Machine<S>>, within: Duration) -> bool {
     let last = raft.with_raft_state(|state| state.vote_last_modified());
     let last = last.await.ok().flatten();
-    last.is_some_and(|at| at.elapsed() < leader_timeout(raft))
+    last.is_some_and(|at| at.elapsed() < within)
 }
 
 /// Returns how long a leader may be silent before it is considered lost.
-fn leader_timeout<S: Replicated>(raft: &Raft<Types, Machine<S>>) -> Duration {
-    LEADER_TIMEOUT.max(Duration::from_millis(raft.config().election_timeout_max) * 2)
+fn leader_timeout(timers: &Timers) -> Duration {
+    LEADER_TIMEOUT.max(timers.timeout.maximum() * 2) + timers.latency.allowance()
 }
 
 /// Runs the remaining checks until Raft stops.
@@ -109,6 +112,7 @@ pub(crate) async fn supervise<S: Replicated>(
     id: u64,
     raft: Raft<Types, Machine<S>>,
     log: LogStore,
+    timers: Arc<Timers>,
     mut trim: Compactor,
     fatal: watch::Sender<Option<Arc<str>>>,
 ) {
@@ -141,7 +145,7 @@ pub(crate) async fn supervise<S: Replicated>(
             _ = look.tick() => {
                 rounds = rounds.wrapping_add(1);
                 if rounds.is_multiple_of(CHECKS_PER_TRANSFER) && matches!(log.has_space(0), Err(NoSpace::DiskFull(_))) {
-                    hand_over(id, &raft).await;
+                    hand_over(id, &raft, &timers).await;
                 }
             }
         }
@@ -156,8 +160,8 @@ async fn broken(failed: &mut watch::Receiver<Option<Arc<str>>>) -> Option<Arc<st
     failed.wait_for(Option::is_some).await.ok()?.clone()
 }
 
-async fn hand_over<S: Replicated>(id: u64, raft: &Raft<Types, Machine<S>>) {
-    let to = most_advanced(id, raft);
+async fn hand_over<S: Replicated>(id: u64, raft: &Raft<Types, Machine<S>>, timers: &Timers) {
+    let to = most_advanced(id, raft, timers.alive_window());
     if let Some(to) = to {
         tracing::warn!(to, "the disk is full: transferring leadership");
         if let Err(error) = raft.trigger().transfer_leader(to).await {

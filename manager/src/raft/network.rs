@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::stream;
+use futures_util::stream::{self, FuturesUnordered};
 use futures_util::{Stream, StreamExt};
 use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{
@@ -19,15 +19,17 @@ use openraft::raft::{
 use openraft::{OptionalSend, RPCTypes, RaftNetworkFactory, RaftNetworkV2};
 use prost::Message;
 
+use super::latency::Operation;
 use super::machine::blocking;
 use super::message::{SnapshotHead, Wire};
 use super::sending::{SnapshotTransfers, TransferGuard};
 use super::snapshot::{MetaBytes, SnapshotFile, SnapshotReader};
+use super::timers::Timers;
 use super::transport::{Call, ChunkStream, Lane, Target, Transport, TransportError};
 use super::types::{Peer, Types, Vote};
 
-/// Time added to the heartbeat timeout for a message with entries, to allow for the follower's disk.
-const DISK_GRACE: Duration = Duration::from_millis(200);
+/// Larger messages are not sampled: their time depends on the link's throughput.
+const MAX_SAMPLED_BYTES: usize = 64 << 10;
 /// Minimum throughput, in bytes per second, at which the largest entries still arrive in time: each follower's share
 /// when a leader sends to four over 16 Mbit/s. On a slower link, the connection's 3 s keepalive queues too long behind
 /// an entry.
@@ -43,6 +45,7 @@ pub(crate) struct Factory {
     pub id: u64,
     pub transport: Arc<dyn Transport>,
     pub sending: SnapshotTransfers,
+    pub timers: Arc<Timers>,
 }
 
 impl Factory {
@@ -57,6 +60,7 @@ impl Factory {
             lane,
             transport: self.transport.clone(),
             sending: self.sending.clone(),
+            timers: self.timers.clone(),
         }
     }
 }
@@ -84,6 +88,7 @@ pub(crate) struct Client {
     lane: Lane,
     transport: Arc<dyn Transport>,
     sending: SnapshotTransfers,
+    timers: Arc<Timers>,
 }
 
 impl Client {
@@ -101,6 +106,39 @@ impl Client {
             Err(_) => return Err(self.failed(call, TransportError::Late(within))),
         };
         A::decode(response).map_err(|error| NetworkError::new(&error).into())
+    }
+
+    /// Like `ask`, and records how long a response took.
+    async fn ask_timed<A: Wire>(
+        &self,
+        (call, operation): (Call, Operation),
+        body: Bytes,
+        within: Duration,
+    ) -> Result<A, RPCError<Types>> {
+        let (sent, is_small) = (tokio::time::Instant::now(), body.len() <= MAX_SAMPLED_BYTES);
+        let response = self.ask(call, body, within).await?;
+        if is_small {
+            self.timers.latency.record(operation, sent.elapsed());
+        }
+        Ok(response)
+    }
+
+    /// Repeats a heartbeat until one copy is answered. A follower answers only after its pending writes, and Raft sends
+    /// the next heartbeat only then, so a follower with a slow disk would otherwise take the leader for dead.
+    async fn heartbeat(
+        &self,
+        body: Bytes,
+        within: Duration,
+    ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
+        let kind = (Call::Append, Operation::Heartbeat(self.target.id));
+        let mut copies = FuturesUnordered::new();
+        loop {
+            copies.push(self.ask_timed(kind, body.clone(), within));
+            let first = tokio::time::timeout(self.timers.timeout.heartbeat() * 2, copies.next());
+            if let Ok(Some(response)) = first.await {
+                return response;
+            }
+        }
     }
 
     fn failed(&self, call: Call, error: TransportError) -> RPCError<Types> {
@@ -146,12 +184,16 @@ impl RaftNetworkV2<Types> for Client {
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
         let body = request.encode();
-        let mut within = option.soft_ttl();
-        if !request.entries.is_empty() {
-            let len = u32::try_from(body.len()).unwrap_or(u32::MAX);
-            within += DISK_GRACE + Duration::from_secs(1) * len / MIN_THROUGHPUT;
+        if self.lane == Lane::Heartbeat {
+            return self.heartbeat(body, option.soft_ttl()).await;
         }
-        self.ask(Call::Append, body, within).await
+        let len = u32::try_from(body.len()).unwrap_or(u32::MAX);
+        let within = option.soft_ttl() + Duration::from_secs(1) * len / MIN_THROUGHPUT;
+        if request.entries.is_empty() {
+            return self.ask(Call::Append, body, within).await;
+        }
+        let kind = (Call::Append, Operation::Write(self.target.id));
+        self.ask_timed(kind, body, within).await
     }
 
     async fn vote(
@@ -159,7 +201,8 @@ impl RaftNetworkV2<Types> for Client {
         request: VoteRequest<Types>,
         option: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        self.ask(Call::Vote, request.encode(), option.soft_ttl())
+        let kind = (Call::Vote, Operation::Write(self.target.id));
+        self.ask_timed(kind, request.encode(), option.soft_ttl())
             .await
     }
 

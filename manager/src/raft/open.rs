@@ -12,13 +12,14 @@ use tokio::sync::watch;
 
 use super::compaction::Compactor;
 use super::disk::{Disk, RealDisk, replace};
-use super::election_timeout::ElectionTimeout;
+use super::election_timeout::{ElectionTimeout, RESPONSE_TIMEOUT};
 use super::log::{self, LogError, LogStore, SEGMENT_LEN};
 use super::machine::{Machine, Published, Replicated, blocking};
 use super::network::Factory;
 use super::seal::random;
 use super::sending::SnapshotTransfers;
 use super::snapshot::{CURRENT, SnapshotStore};
+use super::timers::{self, Timers};
 use super::transport::Transport;
 use super::vault::{Vault, VaultError};
 use super::{Consensus, Leadership, Parts, Threads, key_rotation, monitor};
@@ -89,9 +90,11 @@ impl Config {
         let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
         let config = openraft::Config {
             cluster_name: "skep".to_owned(),
-            heartbeat_interval: millis(self.election_timeout.heartbeat()),
-            election_timeout_min: millis(self.election_timeout.least()),
-            election_timeout_max: millis(self.election_timeout.maximum()),
+            // `timers` sends the heartbeats and starts the elections. These values limit how long openraft waits for a
+            // response, and must ascend.
+            heartbeat_interval: millis(RESPONSE_TIMEOUT),
+            election_timeout_min: millis(RESPONSE_TIMEOUT * 3 / 2),
+            election_timeout_max: millis(RESPONSE_TIMEOUT * 2),
             install_snapshot_timeout: millis(self.snapshot_bound),
             // The monitor task triggers snapshots and purges the log, because Raft counts only entries, not bytes.
             snapshot_policy: SnapshotPolicy::Never,
@@ -179,11 +182,20 @@ impl<S: Replicated> Consensus<S> {
         transport: Arc<dyn Transport>,
         threads: Threads,
     ) -> Result<Self, OpenError> {
-        let raft_config = config.raft()?;
         let settings = config.clone();
         let found = tokio::task::spawn_blocking(move || open_stores::<S>(&settings, disk))
             .await
             .map_err(|e| OpenError::Raft(e.to_string()))??;
+        Self::start(&config, found, transport, threads).await
+    }
+
+    async fn start(
+        config: &Config,
+        found: OpenedStores<S>,
+        transport: Arc<dyn Transport>,
+        threads: Threads,
+    ) -> Result<Self, OpenError> {
+        let raft_config = config.raft()?;
         let spawner = threads.spawner();
         let OpenedStores {
             id,
@@ -194,10 +206,12 @@ impl<S: Replicated> Consensus<S> {
             vault,
         } = found;
         let sending = SnapshotTransfers::default();
+        let timers = Arc::new(Timers::new(config.election_timeout, log.latency()));
         let factory = Factory {
             id,
             transport: transport.clone(),
             sending: sending.clone(),
+            timers: timers.clone(),
         };
         let store = log.clone();
         let raft = spawner
@@ -209,19 +223,27 @@ impl<S: Replicated> Consensus<S> {
             watch::Sender::new(Leadership::default()),
             watch::Sender::new(None),
         );
+        let elections = timers::run(id, raft.clone(), timers.clone(), transport.clone());
+        spawner.spawn(elections);
         let parts = Parts {
             id,
             raft: raft.clone(),
             log: log.clone(),
             snapshots,
             transport,
+            timers: timers.clone(),
             published,
             leadership: leadership.subscribe(),
             fatal: fatal.subscribe(),
             closed: AtomicBool::new(false),
             threads,
         };
-        spawner.spawn(monitor::watch_leader(id, raft.clone(), leadership));
+        spawner.spawn(monitor::watch_leader(
+            id,
+            raft.clone(),
+            timers.clone(),
+            leadership,
+        ));
         let stores = (log.clone(), parts.snapshots.clone());
         spawner.spawn(key_rotation::renew(
             raft.clone(),
@@ -229,8 +251,8 @@ impl<S: Replicated> Consensus<S> {
             vault,
             sending.clone(),
         ));
-        let trim = Compactor::new(&config, sending);
-        spawner.spawn(monitor::supervise(id, raft, log, trim, fatal));
+        let trim = Compactor::new(config, sending);
+        spawner.spawn(monitor::supervise(id, raft, log, timers, trim, fatal));
         Ok(Self(Arc::new(parts)))
     }
 }

@@ -79,16 +79,21 @@ impl<S: Replicated> Consensus<S> {
             return Err(ProposeError::TooLarge(bytes.len()));
         }
         let started = Instant::now();
-        let written = tokio::time::timeout(PROPOSE_TIMEOUT, async {
+        let allowance = self.0.timers.latency.allowance();
+        let written = tokio::time::timeout(PROPOSE_TIMEOUT + allowance, async {
             loop {
                 self.wait_for_space(bytes.len(), started).await?;
-                match self.0.raft.client_write(Command(bytes.clone())).await {
-                    Ok(response) => return Ok(response),
-                    Err(error) => match self.refusal(error) {
-                        Refusal::Soon if started.elapsed() < LEASE_TIMEOUT => {}
-                        Refusal::Soon => return Err(ProposeError::NotLeader { leader: None }),
-                        Refusal::Final(error) => return Err(error),
+                let refusal = match self.leads_without_lease() {
+                    true => Refusal::Soon,
+                    false => match self.0.raft.client_write(Command(bytes.clone())).await {
+                        Ok(response) => return Ok(response),
+                        Err(error) => self.refusal(error),
                     },
+                };
+                match refusal {
+                    Refusal::Soon if started.elapsed() < LEASE_TIMEOUT + allowance => {}
+                    Refusal::Soon => return Err(ProposeError::NotLeader { leader: None }),
+                    Refusal::Final(error) => return Err(error),
                 }
                 tokio::time::sleep(RETRY).await;
             }

@@ -13,7 +13,7 @@ use super::message::{ReadAt, Wire};
 use super::propose::Refusal;
 use super::transport::{Call, Lane, Target};
 
-/// Timeout for one read index request to the leader, unless the election timeout is longer.
+/// Timeout for the first read index request to the leader, unless the election timeout is longer.
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(500);
 /// A read may take this many request timeouts in total.
 const MAX_REQUESTS: u32 = 6;
@@ -41,14 +41,27 @@ impl<S: Replicated> Consensus<S> {
     /// Fails if no leader with a quorum responds, or Raft has stopped on this manager.
     pub async fn read_index(&self) -> Result<Published<S>, ReadError> {
         let started = Instant::now();
-        let within = self.request_timeout();
-        let bound = within * MAX_REQUESTS;
+        let timers = &self.0.timers;
+        // A long election timeout indicates distant or slow managers, and so slow responses.
+        let mut within = REQUEST_TIMEOUT.max(timers.timeout.least());
+        let bound = within * MAX_REQUESTS + timers.latency.allowance() * 2;
+        within += timers.latency.allowance();
+        let mut leadership = self.0.leadership.clone();
         let index = loop {
-            if let Some(index) = self.ask_index(within).await? {
-                break index;
+            let asked = Instant::now();
+            leadership.mark_unchanged();
+            tokio::select! {
+                index = self.ask_index(within) => if let Some(index) = index? {
+                    break index;
+                },
+                Ok(()) = leadership.changed() => {}
             }
-            if started.elapsed() > bound {
+            let Some(left) = bound.checked_sub(started.elapsed()) else {
                 return Err(ReadError::NoQuorum(bound));
+            };
+            // A follower cannot measure how slow the leader is.
+            if asked.elapsed() >= within {
+                within = (within * 2).min(left.max(REQUEST_TIMEOUT));
             }
             tokio::time::sleep(RETRY).await;
         };
@@ -59,12 +72,6 @@ impl<S: Replicated> Consensus<S> {
             Ok(Err(_)) => Err(ReadError::Ended("the state machine has stopped".into())),
             Err(_) => Err(ReadError::NoQuorum(bound)),
         }
-    }
-
-    /// Returns the request timeout. A long election timeout indicates distant or slow managers, and so slow responses.
-    fn request_timeout(&self) -> Duration {
-        let election = self.0.raft.config().election_timeout_min;
-        REQUEST_TIMEOUT.max(Duration::from_millis(election))
     }
 
     /// Makes one attempt to get the read index; `None` means retry.

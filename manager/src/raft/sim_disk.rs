@@ -29,6 +29,8 @@ struct Contents {
     names: BTreeMap<String, usize>,
     capacity: Option<usize>,
     fail_sync: bool,
+    /// How long the sync of a file takes.
+    sync_time: std::time::Duration,
     /// Writes block until the disk dies.
     held: bool,
     /// Number of writes and syncs that succeed before the disk dies.
@@ -68,6 +70,10 @@ impl SimDisk {
 
     pub(crate) fn fail_syncs(&self, fail: bool) {
         self.contents().fail_sync = fail;
+    }
+
+    pub(crate) fn slow_syncs(&self, time: std::time::Duration) {
+        self.contents().sync_time = time;
     }
 
     /// Makes later writes block until the disk dies.
@@ -337,6 +343,8 @@ impl DiskFile for SimFile {
     }
 
     fn sync(&self) -> io::Result<()> {
+        let time = self.disk.contents().sync_time;
+        std::thread::sleep(time);
         let mut contents = self.disk.contents();
         contents.burn()?;
         if contents.fail_sync {

@@ -12,6 +12,7 @@ use tokio::sync::{Notify, oneshot, watch};
 
 use super::frame::frame_len;
 use super::record::Record;
+use crate::raft::latency::Latency;
 use crate::raft::types::Types;
 
 /// Maximum number of queued bytes before appends wait.
@@ -72,6 +73,8 @@ pub(crate) struct Queue {
     pending: AtomicU64,
     free: AtomicU64,
     failed: watch::Sender<Option<Arc<str>>>,
+    /// Where the writer records how long its syncs take.
+    pub latency: Latency,
 }
 
 impl Queue {
@@ -84,6 +87,7 @@ impl Queue {
             pending: AtomicU64::new(0),
             free: AtomicU64::new(0),
             failed: watch::Sender::new(None),
+            latency: Latency::default(),
         }
     }
 

@@ -152,6 +152,11 @@ impl LogStore {
         lock(&self.memory).tip.purged.is_some()
     }
 
+    /// Returns the samples that include this log's syncs.
+    pub(crate) fn latency(&self) -> crate::raft::latency::Latency {
+        self.queue.latency.clone()
+    }
+
     /// Bytes of all entries in memory.
     pub(crate) fn bytes(&self) -> usize {
         lock(&self.memory).bytes

@@ -18,6 +18,7 @@ use super::record::{RECORD_HEAD, RECORD_MARGIN, Record, Tip};
 use super::recover::{LiveSegment, PURPOSE, RunEnd};
 use crate::metrics::{metrics, seconds_since};
 use crate::raft::disk::Disk;
+use crate::raft::latency::Operation;
 use crate::raft::seal::{Keys, Sealer, random};
 
 /// A batch is written once it reaches this size, even if more is queued.
@@ -226,6 +227,7 @@ impl Writer {
         active.segment.file.write_at(active.at, &frame)?;
         active.segment.file.sync()?;
         metrics().syncs.observe(seconds_since(begin));
+        self.queue.latency.record(Operation::Sync, begin.elapsed());
         active.at += frame.len() as u64;
         active.count += 1;
         // A full disk must not stop the log: the previous record stays a valid lower bound.

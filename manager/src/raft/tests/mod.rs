@@ -8,6 +8,7 @@ mod grpc;
 mod key_rotation;
 mod retention;
 mod seeds;
+mod slow;
 mod snapshots;
 mod suite;
 
@@ -91,6 +92,8 @@ struct SwitchState {
     cut: HashSet<u64>,
     /// Answers take up to so long.
     lag: Duration,
+    /// Each way takes so long.
+    distance: Duration,
     /// Between two pieces of a snapshot.
     pace: Duration,
     /// Bytes a second that a line takes, where it is slow.
@@ -173,16 +176,19 @@ impl Transport for SwitchPort {
             let from = *port.from.get().unwrap_or(&0);
             match port.switch.route(from, target.id) {
                 Ok(inbound) => {
-                    let (max, rate) = {
+                    let (max, rate, distance) = {
                         let ports = port.switch.0.lock().unwrap();
-                        (ports.lag, ports.rate)
+                        (ports.lag, ports.rate, ports.distance)
                     };
+                    if !distance.is_zero() {
+                        tokio::time::sleep(distance).await;
+                    }
                     if let Some(rate) = rate {
                         let len = u32::try_from(body.len()).unwrap();
                         tokio::time::sleep(Duration::from_secs(1) * len / rate).await;
                     }
                     let response = inbound.answer(target.id, call, body).await;
-                    tokio::time::sleep(max.mul_f64(rand::random())).await;
+                    tokio::time::sleep(distance + max.mul_f64(rand::random())).await;
                     response
                 }
                 Err(TransportError::Late(_)) => {

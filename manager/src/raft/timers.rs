@@ -1,0 +1,235 @@
+//! Heartbeats, elections and leader leases.
+//!
+//! openraft has one set of fixed timeouts, both for noticing a dead leader and for waiting on a live manager. Short
+//! ones never elect a leader on slow disks, and long ones make failover slow. So openraft gets long ones, and this module
+//! decides when to send heartbeats, when to campaign, and when a lease has ended.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use openraft::async_runtime::WatchReceiver;
+use openraft::errors::Fatal;
+use openraft::raft::{VoteRequest, VoteResponse};
+use openraft::{Instant as _, Raft, ServerState};
+use tokio::sync::Mutex;
+use tokio::time::Instant;
+
+use super::election_timeout::{ElectionTimeout, RESPONSE_TIMEOUT};
+use super::latency::Latency;
+use super::machine::{Machine, Replicated};
+use super::members::majority_answers;
+use super::message::Wire;
+use super::transport::{Call, Lane, Target, Transport};
+use super::types::{LogId, Membership, Types, Vote};
+
+/// A manager is reachable if it acknowledged a heartbeat within this time, or within the minimum election timeout if
+/// that is longer.
+const ALIVE_WINDOW: Duration = Duration::from_secs(1);
+/// Number of elections in a row that get the usual time: a split vote says nothing about the machines.
+const PROMPT_ELECTIONS: u32 = 2;
+/// Later ones get twice as long each, up to this.
+const MAX_BACKOFF: Duration = Duration::from_secs(4);
+
+/// The timeouts of one manager, and its last contact with a leader.
+pub(crate) struct Timers {
+    pub timeout: ElectionTimeout,
+    pub latency: Latency,
+    /// When a leader's message last arrived. It stays locked from checking a lease until the vote is cast: a heartbeat
+    /// acknowledged in between would let the old leader read without a quorum.
+    contact: Mutex<Instant>,
+}
+
+/// Raft's view of the current term.
+struct View {
+    vote: Vote,
+    /// Time since the vote was cast, or its leader was last heard from.
+    age: Duration,
+    last_log_id: Option<LogId>,
+    state: ServerState,
+}
+
+async fn view<S: Replicated>(raft: &Raft<Types, Machine<S>>) -> Result<View, Fatal<Types>> {
+    raft.with_raft_state(|state| View {
+        vote: *state.vote_ref(),
+        age: (state.vote_last_modified()).map_or(Duration::MAX, |at| at.elapsed()),
+        last_log_id: state.log_ids.last().copied(),
+        state: state.server_state,
+    })
+    .await
+}
+
+impl Timers {
+    pub(crate) fn new(timeout: ElectionTimeout, latency: Latency) -> Self {
+        Self {
+            timeout,
+            latency,
+            // It may have acknowledged a heartbeat just before it restarted.
+            contact: Mutex::new(Instant::now()),
+        }
+    }
+
+    /// Returns the time within which a reachable manager acknowledges a heartbeat.
+    pub(crate) fn alive_window(&self) -> Duration {
+        ALIVE_WINDOW.max(self.timeout.least()) + self.latency.allowance()
+    }
+
+    /// Returns how recently a majority must have acknowledged a leader for it to accept a change.
+    pub(crate) fn write_lease(&self) -> Duration {
+        self.timeout.maximum() + self.latency.allowance()
+    }
+
+    /// Renews the lease of the leader that sent a message, unless its term is over. Call it before Raft gets the message.
+    pub(crate) async fn hear<S: Replicated>(&self, raft: &Raft<Types, Machine<S>>, from: &Vote) {
+        let term = raft.server_metrics().borrow_watched().vote.leader_id.term;
+        if from.leader_id.term >= term {
+            *self.contact.lock().await = Instant::now();
+        }
+    }
+
+    fn has_leader<S: Replicated>(&self, raft: &Raft<Types, Machine<S>>, contact: Instant) -> bool {
+        let (id, state) = {
+            let metrics = raft.server_metrics();
+            let metrics = metrics.borrow_watched();
+            (metrics.id, metrics.state)
+        };
+        contact.elapsed() < self.timeout.maximum()
+            || (state == ServerState::Leader && majority_answers(id, raft, self.alive_window()))
+    }
+
+    /// Answers a vote request.
+    pub(crate) async fn vote<S: Replicated>(
+        &self,
+        raft: &Raft<Types, Machine<S>>,
+        mut request: VoteRequest<Types>,
+    ) -> Result<VoteResponse<Types>, openraft::errors::RaftError<Types>> {
+        let contact = self.contact.lock().await;
+        // The only effect of this flag is that openraft ignores its own, longer lease.
+        request.leadership_transfer |= !self.has_leader(raft, *contact);
+        raft.vote(request).await
+    }
+
+    /// Answers a pre-vote request. It ignores the term: a candidate learns a higher one from the vote that follows.
+    pub(crate) async fn pre_vote<S: Replicated>(
+        &self,
+        raft: &Raft<Types, Machine<S>>,
+        request: &VoteRequest<Types>,
+    ) -> Result<VoteResponse<Types>, Fatal<Types>> {
+        let own = view(raft).await?;
+        // On slow disks an election takes so long that a second candidate would otherwise split most votes.
+        let is_recent = own.age < self.timeout.least() / 2 + self.latency.allowance();
+        let in_election = is_recent && (!own.vote.committed || own.state == ServerState::Leader);
+        let has_leader = self.has_leader(raft, *self.contact.lock().await);
+        let granted = !has_leader && !in_election && request.last_log_id >= own.last_log_id;
+        Ok(VoteResponse::new(own.vote, own.last_log_id, granted))
+    }
+
+    /// Returns the time left before a manager that is not the leader campaigns. `jitter` is from 0 to 1.
+    async fn until_campaign(&self, own: &View, elections: u32, jitter: f64) -> Duration {
+        let (least, maximum) = (self.timeout.least(), self.timeout.maximum());
+        let timeout = least + (maximum - least).mul_f64(jitter);
+        let silence = self.contact.lock().await.elapsed().min(own.age);
+        if own.vote.committed {
+            return (maximum + timeout).saturating_sub(silence);
+        }
+        // A manager with a fast disk cannot measure those of the others before an election succeeds.
+        let doublings = elections.saturating_sub(PROMPT_ELECTIONS).min(8);
+        let backoff = (least * (1 << doublings)).min(MAX_BACKOFF);
+        let wait = backoff + self.latency.allowance();
+        (wait.mul_f64(timeout.div_duration_f64(least))).saturating_sub(silence)
+    }
+}
+
+/// Sends heartbeats as the leader, and otherwise campaigns when no leader is heard from. Runs until Raft stops.
+pub(crate) async fn run<S: Replicated>(
+    id: u64,
+    raft: Raft<Types, Machine<S>>,
+    timers: Arc<Timers>,
+    transport: Arc<dyn Transport>,
+) -> Result<(), Fatal<Types>> {
+    let tick = timers.timeout.heartbeat();
+    // The last term that was seen without a leader, and how many there were in a row.
+    let (mut term, mut elections) = (0, 0_u32);
+    let mut jitter: f64 = rand::random();
+    loop {
+        let own = view(&raft).await?;
+        if own.vote.committed {
+            elections = 0;
+        } else if term != own.vote.leader_id.term {
+            (term, elections) = (own.vote.leader_id.term, elections.saturating_add(1));
+            if elections > PROMPT_ELECTIONS + 2 && elections.is_power_of_two() {
+                tracing::warn!(
+                    elections,
+                    "no leader was elected: check the disks of the managers and the network between them"
+                );
+            }
+        }
+        let membership = raft
+            .server_metrics()
+            .borrow_watched()
+            .membership_config
+            .clone();
+        let membership = membership.membership();
+        let mut wait = tick;
+        if own.state == ServerState::Leader {
+            raft.trigger().heartbeat().await?;
+        } else if membership.voter_ids().eq([id]) {
+            if own.state != ServerState::Candidate {
+                raft.trigger().elect(false).await?;
+            }
+        } else if membership.voter_ids().any(|voter| voter == id) {
+            wait = wait.min(timers.until_campaign(&own, elections, jitter).await);
+        }
+        if wait.is_zero() {
+            jitter = rand::random();
+            let limit = timers.timeout.maximum() * 2 + timers.latency.allowance();
+            let asked = has_support(id, &own, membership, &*transport);
+            let supported = tokio::time::timeout(limit, asked).await.unwrap_or(false);
+            // A leader or another candidate may have appeared meanwhile.
+            let now = view(&raft).await?;
+            let contact = *timers.contact.lock().await;
+            if supported && now.vote == own.vote && !timers.has_leader(&raft, contact) {
+                raft.trigger().elect(false).await?;
+                continue;
+            }
+            wait = tick + tick.mul_f64(2.0 * jitter);
+        }
+        tokio::time::sleep(wait).await;
+    }
+}
+
+/// Runs a pre-vote: returns whether a majority would vote for this manager. It changes no term, so a manager that is cut
+/// off disturbs nobody.
+async fn has_support(
+    id: u64,
+    own: &View,
+    membership: &Membership,
+    transport: &dyn Transport,
+) -> bool {
+    let vote = Vote::new(own.vote.leader_id.term.saturating_add(1), id);
+    let request = VoteRequest::<Types>::new(vote, own.last_log_id).encode();
+    let ask = |id: u64| {
+        let address = membership.get_node(&id)?.address.clone();
+        let (target, request) = (Target { id, address }, request.clone());
+        let asked = transport.call(&target, Lane::Log, Call::PreVote, request, RESPONSE_TIMEOUT);
+        Some(async move {
+            let response = VoteResponse::<Types>::decode(asked.await.ok()?).ok()?;
+            response.vote_granted.then_some(id)
+        })
+    };
+    let others = membership.voter_ids().filter(|voter| *voter != id);
+    let mut responses: FuturesUnordered<_> = others.filter_map(ask).collect();
+    let mut supporters = vec![id];
+    while let Some(response) = responses.next().await {
+        supporters.extend(response);
+        let mut groups = membership.get_joint_config().iter();
+        let count = |voters: &std::collections::BTreeSet<u64>| {
+            supporters.iter().filter(|it| voters.contains(it)).count()
+        };
+        if groups.all(|voters| count(voters) > voters.len() / 2) {
+            return true;
+        }
+    }
+    false
+}
