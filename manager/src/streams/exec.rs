@@ -44,7 +44,8 @@ impl Relay {
         let state = self.state().await;
         let task = resolve::task(&state, &start.reference)?;
         let name = tasks::name(&state, &task);
-        if task.status.state != TaskState::Running {
+        // A task that waits for its health check is still starting, but its container runs.
+        if !matches!(task.status.state, TaskState::Starting | TaskState::Running) {
             let is = format!("{:?}", task.status.state).to_lowercase();
             return Err(Status::failed_precondition(format!(
                 "task {name} is not running: its state is {is}; list tasks with: skep task ls"

@@ -4,6 +4,7 @@
 //! root directories. It fetches no images, attaches no networks and knows nothing of tasks.
 
 mod container;
+mod descendants;
 mod ended;
 mod error;
 mod exec_start;

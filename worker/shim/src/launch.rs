@@ -207,9 +207,11 @@ fn streams(plan: &LaunchPlan) -> Result<(Streams, Output), SetupError> {
     let ((output, child_output), (errors, child_errors)) = (pipe()?, pipe()?);
     for end in [&child_output, &child_errors] {
         kernel::set_pipe_size(end.as_fd(), OUTPUT_PIPE_SIZE);
-        // So that /dev/stdout can be opened by a program that does not run as root.
+        // Opening /dev/stdout checks the pipe's mode, and an entrypoint may switch to any user. A pipe has no path, so
+        // only a process that may trace one of its holders can open it.
         kernel::chown(end.as_fd(), plan.program.uid, plan.program.gid)
-            .map_err(during("change the owner of the output pipes"))?;
+            .and_then(|()| kernel::chmod(end.as_fd(), 0o666))
+            .map_err(during("set the permissions of the output pipes"))?;
     }
     let input =
         kernel::open(c"/dev/null", libc::O_RDONLY).map_err(during("open the null device"))?;

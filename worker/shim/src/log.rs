@@ -1,7 +1,7 @@
 //! Writes the container's output as JSON lines to files of limited size and number.
 //!
 //! A full or failing disk never stops the container: what cannot be written is dropped. A line longer than
-//! [`LINE_LIMIT`] is split into pieces, of which only the last ends in a newline.
+//! [`LINE_LIMIT`] is split into pieces between characters, and only the last ends in a newline.
 
 use memchr::memchr;
 use skep_shim::plan;
@@ -10,7 +10,7 @@ use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// Maximum number of bytes of a line in one log record.
+/// Maximum number of bytes of a line in one log record, not counting the rest of a character from the previous one.
 const LINE_LIMIT: usize = 16 << 10;
 
 /// The stream that output came from.
@@ -64,8 +64,11 @@ impl Log {
             rest = after;
             for part in piece.chunks(LINE_LIMIT) {
                 if pending.len() + part.len() > LINE_LIMIT {
-                    push_line(&mut self.lines, pending, &end);
-                    pending.clear();
+                    let whole = whole_characters(pending);
+                    if whole > 0 {
+                        push_line(&mut self.lines, &pending[..whole], &end);
+                        pending.drain(..whole);
+                    }
                 }
                 if !part.ends_with(b"\n") {
                     pending.extend_from_slice(part);
@@ -181,6 +184,16 @@ fn line_end(stream: Stream, at: Duration) -> Vec<u8> {
     };
     let time = rfc3339(at);
     format!("\",\"stream\":\"{name}\",\"time\":\"{time}\"}}\n").into_bytes()
+}
+
+/// Returns the length of `text` without an unfinished UTF-8 sequence at its end.
+fn whole_characters(text: &[u8]) -> usize {
+    let is_unfinished = |start: &usize| {
+        let error = std::str::from_utf8(&text[*start..]).err();
+        error.is_some_and(|error| error.valid_up_to() == 0 && error.error_len().is_none())
+    };
+    let mut starts = text.len().saturating_sub(3)..text.len();
+    starts.find(is_unfinished).unwrap_or(text.len())
 }
 
 fn push_line(to: &mut Vec<u8>, line: &[u8], end: &[u8]) {

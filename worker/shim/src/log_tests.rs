@@ -95,6 +95,23 @@ fn endless_line_is_kept_in_pieces() {
 }
 
 #[test]
+fn a_long_line_is_split_between_characters() {
+    for character in ["é", "€", "😀"] {
+        for read in [1_000, 4_096, LINE_LIMIT - 1, 64 << 10] {
+            let place = LogDir::new("characters");
+            let mut log = Log::open(Some(&place.bounds(1 << 20, 1))).unwrap();
+            let line = format!("x{}\n", character.repeat(20_000));
+            for bytes in line.as_bytes().chunks(read) {
+                log.take(Stream::Output, bytes);
+            }
+            let text = place.lines("log").concat();
+            assert_eq!(text.matches(character).count(), 20_000, "{read}");
+            assert!(!text.contains('\u{fffd}'), "{character} {read}");
+        }
+    }
+}
+
+#[test]
 fn files_are_bounded_in_size_and_number() {
     let place = LogDir::new("bounded");
     let mut log = Log::open(Some(&place.bounds(200, 3))).unwrap();

@@ -47,6 +47,8 @@ pub fn connect(streams: &Streams, uid: u32, whose: ProcessKind) -> Result<(), Fa
             kernel::chown(peer.as_fd(), uid, u32::MAX).during(Operation::Terminal)?;
             pass::send(master_to.as_fd(), master.as_fd()).during(Operation::Terminal)?;
             if whose == ProcessKind::First {
+                // This terminal is the log, and an entrypoint may switch to any user.
+                kernel::chmod(peer.as_fd(), 0o622).during(Operation::Terminal)?;
                 show_console(peer.as_fd())?;
             }
             for number in 0..3 {

@@ -180,7 +180,7 @@ fn ends(streams: Streams) -> io::Result<StdioEnds> {
         return Ok(ends);
     }
     if streams == Streams::All {
-        let (sender, receiver) = pipe::pipe()?;
+        let (sender, receiver) = stdio_pipe()?;
         ends.input = Some(Box::new(sender));
         ends.given.push(receiver.into_blocking_fd()?);
     } else {
@@ -191,11 +191,18 @@ fn ends(streams: Streams) -> io::Result<StdioEnds> {
             ends.given.push(null()?);
             continue;
         }
-        let (sender, receiver) = pipe::pipe()?;
+        let (sender, receiver) = stdio_pipe()?;
         *end = Some(Box::new(receiver));
         ends.given.push(sender.into_blocking_fd()?);
     }
     Ok(ends)
+}
+
+/// Creates a pipe that any user of the container can open again as /dev/stdin, /dev/stdout or /dev/stderr.
+fn stdio_pipe() -> io::Result<(pipe::Sender, pipe::Receiver)> {
+    let (sender, receiver) = pipe::pipe()?;
+    rustix::fs::fchmod(&sender, rustix::fs::Mode::from_raw_mode(0o666))?;
+    Ok((sender, receiver))
 }
 
 impl StdioEnds {

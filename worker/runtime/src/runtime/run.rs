@@ -1,7 +1,7 @@
 //! Runs an exec process to completion, as health checks need.
 
 use super::process::{ExecPlan, Process, Reader};
-use super::{Container, RuntimeError};
+use super::{Container, RuntimeError, descendants};
 use std::time::Duration;
 
 /// Bytes read at a time.
@@ -18,7 +18,7 @@ pub struct RunOutcome {
 
 impl Container {
     /// Runs an exec process to completion and keeps the last `keep` bytes of its output. A process that takes longer
-    /// than `within` is killed.
+    /// than `within` is killed with its descendants.
     ///
     /// # Errors
     /// As [`Self::exec`].
@@ -35,6 +35,9 @@ impl Container {
             process.control.wait().await
         };
         let code = tokio::time::timeout(within, finished).await.ok();
+        if code.is_none() {
+            descendants::kill(self.group(), process.control.pid()).await;
+        }
         Ok(RunOutcome {
             code: code.map(|end| end.code),
             output: tail.kept(),

@@ -1,6 +1,7 @@
 //! Tests with real containers. They need root and leave nothing behind.
 
 mod exec_process;
+mod exec_timeout;
 mod isolation;
 mod lifecycle;
 mod options;

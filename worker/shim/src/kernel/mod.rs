@@ -143,6 +143,12 @@ pub fn chown(fd: BorrowedFd<'_>, uid: u32, gid: u32) -> Result<()> {
     done(i64::from(unsafe { libc::fchown(fd.as_raw_fd(), uid, gid) }))
 }
 
+/// Changes the mode of an open file.
+pub fn chmod(fd: BorrowedFd<'_>, mode: libc::mode_t) -> Result<()> {
+    // SAFETY: no memory is involved.
+    done(i64::from(unsafe { libc::fchmod(fd.as_raw_fd(), mode) }))
+}
+
 /// Runs the program at `path`. Returns only on failure.
 ///
 /// The arrays end with a null pointer; see [`pointers`].

@@ -5,19 +5,19 @@ use super::rig::{Rig, SOON, until};
 use crate::bundle::User;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-const KEEP: usize = 64 << 10;
+pub(super) const KEEP: usize = 64 << 10;
 
-async fn sleeper(rig: &Rig, id: &str) -> Container {
+pub(super) async fn sleeper(rig: &Rig, id: &str) -> Container {
     started(rig, &rig.plan(id, "trap 'exit 0' TERM; sleep 1000 & wait")).await
 }
 
-async fn started(rig: &Rig, plan: &crate::bundle::ContainerPlan) -> Container {
+pub(super) async fn started(rig: &Rig, plan: &crate::bundle::ContainerPlan) -> Container {
     let container = rig.runtime.create(&plan.bundle()).await.unwrap();
     container.start().await.unwrap();
     container
 }
 
-fn script(text: &str) -> ExecPlan {
+pub(super) fn script(text: &str) -> ExecPlan {
     ExecPlan {
         args: ["sh", "-c", text].map(str::to_owned).into(),
         env: Vec::new(),
@@ -34,11 +34,11 @@ async fn run(container: &Container, plan: &ExecPlan) -> (i32, String) {
     (end.code.unwrap(), text)
 }
 
-async fn output_of(container: &Container, text: &str) -> String {
+pub(super) async fn output_of(container: &Container, text: &str) -> String {
     run(container, &script(text)).await.1
 }
 
-async fn remove(rig: &Rig, container: &Container) {
+pub(super) async fn remove(rig: &Rig, container: &Container) {
     container.delete().await.unwrap();
     rig.assert_nothing_left(container.id());
 }
@@ -116,7 +116,7 @@ async fn user_environment_and_directory_are_applied() {
     output.env = vec!["COLOUR=blue".into(), "SIZE".into()];
     assert_eq!(
         run(&container, &output).await.1,
-        "Uid: 33 33 33 33\nGid: 34 34 34 34\nGroups: 40\n/etc blue /srv\n"
+        "Uid: 33 33 33 33\nGid: 34 34 34 34\nGroups: 34 40\n/etc blue /srv\n"
     );
     output.user = Some("nobody-here".into());
     let error = container.exec(&output).await.unwrap_err();
@@ -239,25 +239,21 @@ async fn a_tty_is_allocated_with_the_requested_size() {
 }
 
 #[tokio::test]
-async fn a_timed_out_process_is_killed_with_its_children() {
-    let rig = Rig::new("further-late");
-    let container = sleeper(&rig, "late").await;
-    let text = "echo begun; sleep 500 & sleep 500";
-    let soon = Duration::from_millis(300);
-    let end = container.run(&script(text), soon, KEEP).await.unwrap();
-    assert_eq!((end.code, end.output), (None, b"begun\n".to_vec()));
-    let sleeps = "for p in /proc/[0-9]*; do read -r c < $p/comm; echo $c; done";
-    let left = async || output_of(&container, sleeps).await.matches("sleep").count();
-    let gone = async {
-        while left().await > 1 {
-            tokio::task::yield_now().await;
-        }
-    };
-    tokio::time::timeout(SOON, gone).await.unwrap();
-    let flood = script("while :; do echo 0123456789; done");
-    let end = container.run(&flood, soon, 100).await.unwrap();
-    assert_eq!((end.code, end.output.len()), (None, 100));
-    assert_eq!(container.state().await.unwrap(), State::Running);
+async fn any_user_can_open_its_standard_streams_by_name() {
+    let rig = Rig::new("further-stdio");
+    let container = sleeper(&rig, "stdio").await;
+    let mut plan = script("echo out >/dev/stdout && echo err >/dev/stderr");
+    plan.user = Some("web".into());
+    let (code, output) = run(&container, &plan).await;
+    assert_eq!((code, output.len()), (0, 8), "{output}");
+    // A program that the entrypoint starts as another user inherits these pipes.
+    let pid = container.pid().unwrap();
+    for stream in [1, 2] {
+        let pipe = std::fs::metadata(format!("/proc/{pid}/fd/{stream}")).unwrap();
+        assert_eq!(std::os::unix::fs::MetadataExt::mode(&pipe) & 0o777, 0o666);
+    }
+    let created = std::time::UNIX_EPOCH + Duration::from_millis(container.created_ms());
+    assert!(container.started().unwrap() >= created);
     remove(&rig, &container).await;
 }
 
