@@ -90,6 +90,17 @@ async fn a_worker_tag_is_used_when_no_registry_has_the_image() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_rate_limit_leaves_the_name_to_the_nodes_with_a_warning() {
+    let (manager, _worker) = cluster(Err(Unresolved::RateLimited("429".into()))).await;
+    // Not the worker's tag either.
+    assert_eq!(runs(&manager).await.unwrap(), None);
+    let spec = ServiceSpec::new("other", TaskSpec::new(ContainerSpec::new(NAME)));
+    let created = manager.user().create_service(creation(&spec)).await;
+    let warnings = created.unwrap().into_inner().warnings.concat();
+    assert!(warnings.contains("429; each node resolves"), "{warnings}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn an_image_loaded_on_a_manager_takes_precedence() {
     let withheld = Unresolved::Withheld("it wants a login".into());
     let (manager, _worker) = cluster(Err(withheld)).await;

@@ -23,9 +23,14 @@ impl ImageResolver for Resolver {
             let reference = Reference::parse(image);
             let reference = reference.map_err(|error| Unresolved::Withheld(error.to_string()))?;
             let found = self.0.resolve(&reference, auth).await;
-            let found = found.map_err(|error| match is_unavailable(&reference, auth, &error) {
-                true => Unresolved::Nowhere(error.to_string()),
-                false => Unresolved::Withheld(error.to_string()),
+            let found = found.map_err(|error| match &error {
+                RegistryError::Busy { status: 429, .. } => {
+                    Unresolved::RateLimited(error.to_string())
+                }
+                _ if is_unavailable(&reference, auth, &error) => {
+                    Unresolved::Nowhere(error.to_string())
+                }
+                _ => Unresolved::Withheld(error.to_string()),
             })?;
             Ok(ResolvedImage {
                 digest: found.digest,

@@ -37,6 +37,33 @@ pub enum Unresolved {
     /// The image may exist, but the registry requires other credentials or is busy.
     #[error("{0}")]
     Withheld(String),
+    /// The registry still limits the request rate after retries. Nodes have their own limits, or may have the image.
+    #[error("{0}")]
+    RateLimited(String),
+}
+
+/// How an image was resolved.
+pub(super) enum Resolution {
+    /// Without a registry.
+    Local,
+    /// By a query, which can be slow.
+    Registry,
+    /// Not at all, for this reason: the spec leaves it to each node.
+    RateLimited(String),
+}
+
+impl Resolution {
+    /// Returns whether a registry was queried. Fails if the image is unresolved: an update could not tell whether it
+    /// changes anything, and a node might run an old image of the same name.
+    pub(super) fn required(self) -> Result<bool, Status> {
+        match self {
+            Self::Local => Ok(false),
+            Self::Registry => Ok(true),
+            Self::RateLimited(reason) => Err(Status::failed_precondition(format!(
+                "{reason}; try again later, or let each node resolve the name with: --no-resolve-image"
+            ))),
+        }
+    }
 }
 
 /// Queries registries. The manager has no registry client of its own: its caller supplies one.
@@ -98,13 +125,13 @@ pub enum ResolvedBy {
 impl Control {
     /// Resolves the image of a spec to a digest. An image loaded on a manager takes precedence over the registry, which
     /// is the point of loading it. A name reported by a worker comes last: otherwise a compromised worker could define
-    /// `postgres:17` for the whole cluster. Returns whether a registry was queried, which can be slow.
+    /// `postgres:17` for the whole cluster.
     pub(super) async fn resolve_image(
         &self,
         state: &State,
         spec: &mut ServiceSpec,
         options: &ImageOptions,
-    ) -> Result<bool, Status> {
+    ) -> Result<Resolution, Status> {
         // The platforms of the previous image do not apply to this one.
         spec.task.platforms.clear();
         let container = &mut spec.task.container;
@@ -120,7 +147,7 @@ impl Control {
                 name,
                 digest: Some(digest),
             };
-            return Ok(false);
+            return Ok(Resolution::Local);
         }
         if options.by == ResolvedBy::Nodes || container.pull == PullPolicy::Never {
             // A node may have the image under a local name.
@@ -128,18 +155,29 @@ impl Control {
                 name,
                 digest: named,
             };
-            return Ok(false);
+            return Ok(Resolution::Local);
         }
         // An explicit digest is resolved by the registry only.
         let tagged = state.image(&name).filter(|_| named.is_none());
         let text = named.map_or_else(|| name.clone(), |digest| format!("{name}@{digest}"));
-        let found = self.ask(&text, options, tagged).await?;
+        let found = match self.ask(&text, options, tagged).await {
+            Ok(found) => found,
+            Err(Unresolved::RateLimited(reason)) => {
+                container.image = ImageRef {
+                    name,
+                    digest: named,
+                };
+                let reason = format!("cannot resolve image \"{text}\": {reason}");
+                return Ok(Resolution::RateLimited(reason));
+            }
+            Err(reason) => return Err(unknown(&text, tagged.is_some(), &reason)),
+        };
         container.image = ImageRef {
             name,
             digest: Some(found.digest),
         };
         spec.task.platforms = found.platforms;
-        Ok(true)
+        Ok(Resolution::Registry)
     }
 
     /// Resolves an image at its registry. Falls back to `tagged`, a worker's report, if the registry is unreachable or
@@ -149,7 +187,7 @@ impl Control {
         image: &str,
         options: &ImageOptions,
         tagged: Option<&Arc<Image>>,
-    ) -> Result<ResolvedImage, Status> {
+    ) -> Result<ResolvedImage, Unresolved> {
         let timeout = if tagged.is_some() {
             SHORT_RESOLVE_TIMEOUT
         } else {
@@ -159,7 +197,7 @@ impl Control {
         let found = tokio::time::timeout(timeout, resolving).await;
         let silence = || format!("no answer within {timeout:?}");
         let found = found.unwrap_or_else(|_| Err(Unresolved::Nowhere(silence())));
-        let known = match (&found, tagged) {
+        match (&found, tagged) {
             (Err(Unresolved::Nowhere(reason)), Some(tagged)) => {
                 let node = tagged.named_by.map(tracing::field::display);
                 tracing::warn!(
@@ -168,20 +206,13 @@ impl Control {
                     reason,
                     "cannot resolve the image at its registry; using the digest reported by a worker"
                 );
-                return Ok(ResolvedImage {
+                Ok(ResolvedImage {
                     digest: tagged.digest,
                     platforms: Vec::new(),
-                });
+                })
             }
-            (_, Some(_)) => "is known from a worker alone",
-            (_, None) => "is not known in the cluster (see skep image ls)",
-        };
-        found.map_err(|reason| {
-            Status::failed_precondition(format!(
-                "image \"{image}\" {known}, and {reason}; load an archive of it on a manager with: skep image \
-                 load, or let each node resolve the name with: --no-resolve-image"
-            ))
-        })
+            _ => found,
+        }
     }
 
     /// Removes an image name from the cluster. Returns whether it was known.
@@ -201,6 +232,17 @@ impl Control {
             .await?;
         Ok(true)
     }
+}
+
+fn unknown(image: &str, tagged: bool, reason: &Unresolved) -> Status {
+    let known = match tagged {
+        true => "is known from a worker alone",
+        false => "is not known in the cluster (see skep image ls)",
+    };
+    Status::failed_precondition(format!(
+        "image \"{image}\" {known}, and {reason}; load an archive of it on a manager with: skep image \
+         load, or let each node resolve the name with: --no-resolve-image"
+    ))
 }
 
 /// Splits a reference into the familiar name with its tag, and the digest if one was given.

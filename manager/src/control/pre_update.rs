@@ -69,7 +69,8 @@ impl Control {
         let mut container = ContainerSpec::new(job.image.name.clone());
         container.pull = spec.task.container.pull;
         let mut found = ServiceSpec::new(spec.name.clone(), TaskSpec::new(container));
-        self.resolve_image(state, &mut found, image).await?;
+        let resolution = self.resolve_image(state, &mut found, image).await?;
+        resolution.required()?;
         job.image = found.task.container.image;
         job.platforms = found.task.platforms;
         Ok(())

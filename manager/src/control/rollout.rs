@@ -195,7 +195,8 @@ impl Control {
         }
         let options = options(&spec.task.container.image.name);
         // Clients that drop digests send the current image as a new reference with every update.
-        let registry = self.resolve_image(&state, spec, &options).await?;
+        let resolution = self.resolve_image(&state, spec, &options).await?;
+        let registry = resolution.required()?;
         Ok((how.job.is_none() && !registry).then_some(state))
     }
 

@@ -97,8 +97,9 @@ impl v1::control_server::Control for Control {
         let image = image_options(message.registry_auth, from, message.no_resolve_image)?;
         let author = author(message.by, message.why)?;
         let request = request_id(&message.request)?;
-        let warnings = super::warnings::of_new(&spec);
-        let id = self.create(request, spec, image, author).await?;
+        let mut warnings = super::warnings::of_new(&spec);
+        let (id, unresolved) = self.create(request, spec, image, author).await?;
+        warnings.extend(unresolved);
         Ok(Response::new(v1::CreateServiceAnswer {
             id: id.to_bytes(),
             warnings,

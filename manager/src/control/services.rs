@@ -21,23 +21,28 @@ use crate::plan::{Author, first_revision, templated};
 use crate::state::{Answer, Change, State};
 
 impl Control {
-    /// Creates a service. A repeated request returns the same id.
+    /// Creates a service, and returns its id with a warning if its image is unresolved. A repeated request returns the same id.
     pub(super) async fn create(
         &self,
         request: RequestId,
         mut spec: ServiceSpec,
         image: ImageOptions,
         author: Author,
-    ) -> Result<ServiceId, Status> {
+    ) -> Result<(ServiceId, Option<String>), Status> {
         let state = self.read().await?;
         if let Some(id) = answered(&state, request)? {
-            return Ok(id);
+            return Ok((id, None));
         }
         // The next step repeats names in its errors.
         validate::service_sizes(&spec, None).map_err(|error| errors::invalid(&error))?;
         files::pin(&state, &mut spec, None)?;
         checked(&state, &spec)?;
-        self.resolve_image(&state, &mut spec, &image).await?;
+        let warning = match self.resolve_image(&state, &mut spec, &image).await? {
+            super::images::Resolution::RateLimited(reason) => Some(format!(
+                "{reason}; each node resolves the name itself, so nodes may run different versions"
+            )),
+            _ => None,
+        };
         let mut logins = Logins::default();
         if let Some(auth) = image.auth {
             logins.give(&spec.task.container.image.name, auth);
@@ -46,7 +51,7 @@ impl Control {
         let service = new_service(id, Arc::new(spec), logins, author);
         let changes = vec![Change::PutService(Arc::new(service))];
         self.commit(request, Answer::Service(id), changes).await?;
-        self.answer_of(request).await
+        Ok((self.answer_of(request).await?, warning))
     }
 
     /// Marks a service as removed. It is deleted once its tasks have stopped.

@@ -1,6 +1,7 @@
-//! File operations that stay safe with untrusted input: bounded reads, and removal of trees of any depth.
+//! File operations that stay safe with untrusted input: bounded reads, paths in image layers, and removal of trees of any depth.
 
 pub mod cleanup;
 pub mod disk_space;
 pub mod input;
+pub mod layers;
 pub mod tree;

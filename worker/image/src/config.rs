@@ -23,10 +23,10 @@ pub struct ImageConfig {
     #[serde(deserialize_with = "or_default", skip_serializing_if = "Vec::is_empty")]
     pub env: Vec<String>,
     /// The entrypoint, which precedes the arguments.
-    #[serde(deserialize_with = "or_default", skip_serializing_if = "Vec::is_empty")]
+    #[serde(deserialize_with = "words", skip_serializing_if = "Vec::is_empty")]
     pub entrypoint: Vec<String>,
     /// Default arguments.
-    #[serde(deserialize_with = "or_default", skip_serializing_if = "Vec::is_empty")]
+    #[serde(deserialize_with = "words", skip_serializing_if = "Vec::is_empty")]
     pub cmd: Vec<String>,
     /// Working directory; empty is `/`.
     #[serde(
@@ -57,7 +57,7 @@ pub struct ImageConfig {
     pub healthcheck: Option<ImageHealth>,
     /// Labels.
     #[serde(
-        deserialize_with = "or_default",
+        deserialize_with = "labels",
         skip_serializing_if = "BTreeMap::is_empty"
     )]
     pub labels: BTreeMap<String, String>,
@@ -71,14 +71,19 @@ pub struct ImageHealth {
     #[serde(deserialize_with = "or_default")]
     pub test: Vec<String>,
     /// Time from the end of one check to the next.
+    #[serde(deserialize_with = "or_default")]
     pub interval: i64,
     /// A check that takes longer fails.
+    #[serde(deserialize_with = "or_default")]
     pub timeout: i64,
     /// Consecutive failures before the container is unhealthy.
+    #[serde(deserialize_with = "or_default")]
     pub retries: i64,
     /// Time after the start during which failures do not count.
+    #[serde(deserialize_with = "or_default")]
     pub start_period: i64,
     /// Time between checks during the start period.
+    #[serde(deserialize_with = "or_default")]
     pub start_interval: i64,
 }
 
@@ -113,9 +118,9 @@ impl From<&ImageHealth> for HealthCheck {
 /// The complete image configuration document.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(super) struct Document {
-    #[serde(default)]
+    #[serde(default, deserialize_with = "or_default")]
     pub(super) architecture: String,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "or_default")]
     pub(super) os: String,
     #[serde(default, deserialize_with = "or_default")]
     pub(super) config: ImageConfig,
@@ -137,6 +142,32 @@ where
     T: Deserialize<'de> + Default,
 {
     Ok(Option::deserialize(deserializer)?.unwrap_or_default())
+}
+
+/// Reads a list of words or, as Docker does, a single string as one word.
+fn words<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<String>, D::Error> {
+    #[derive(Deserialize)]
+    #[serde(untagged, expecting = "a string or a list of strings")]
+    enum Words {
+        One(String),
+        List(Vec<String>),
+    }
+    Ok(match Option::deserialize(deserializer)? {
+        None => Vec::new(),
+        Some(Words::One(word)) => vec![word],
+        Some(Words::List(words)) => words,
+    })
+}
+
+/// Reads labels, of which a null one is empty.
+fn labels<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<BTreeMap<String, String>, D::Error> {
+    let labels: BTreeMap<String, Option<String>> = or_default(deserializer)?;
+    let labels = labels.into_iter();
+    Ok(labels
+        .map(|(name, value)| (name, value.unwrap_or_default()))
+        .collect())
 }
 
 impl Document {
@@ -177,5 +208,29 @@ pub(super) fn architecture() -> &'static str {
         "aarch64" => "arm64",
         "x86" => "386",
         other => other,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nulls_and_single_words_are_read_as_docker_reads_them() {
+        let text = r#"{"architecture": null, "rootfs": {"type": "layers"}, "config": {
+            "Entrypoint": "/run", "Cmd": null, "Labels": {"a": null},
+            "Healthcheck": {"Test": ["CMD", "true"], "Interval": null, "Timeout": null, "Retries": null,
+                "StartPeriod": null, "StartInterval": null}}}"#;
+        let config = Document::read(text.as_bytes()).unwrap().config;
+        assert_eq!(
+            (config.entrypoint, config.cmd),
+            (vec!["/run".into()], vec![])
+        );
+        assert_eq!(config.labels["a"], "");
+        let expected = HealthCheck {
+            test: Some(HealthTest::Command(vec!["true".into()])),
+            ..HealthCheck::default()
+        };
+        assert_eq!(HealthCheck::from(&config.healthcheck.unwrap()), expected);
     }
 }

@@ -148,9 +148,7 @@ impl Store {
     fn config_of(&self, stored: &StoredImage) -> Result<(Vec<u8>, Manifest), ImageError> {
         let mut bytes = self.document(&stored.digest)?;
         if manifest::is_index(&bytes)? {
-            let index = manifest::read_index("the index", &bytes)?;
-            let chosen = manifest::choose(&stored.digest.to_string(), &index)?;
-            bytes = self.document(&manifest::digest_of(chosen)?)?;
+            bytes = self.document(&self.stored_entry(stored.digest, &bytes)?)?;
         }
         let manifest = Manifest::read(&bytes)?;
         let config = self.document(&manifest.config.digest)?;

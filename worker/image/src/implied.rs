@@ -13,6 +13,8 @@ use rustix::fs::{AtFlags, CWD, Timespec, Timestamps, XattrFlags};
 use rustix::io::Errno;
 use skep_proto::image::Digest;
 
+use skep_fs::layers::merged_at;
+
 use super::error::{ImageError, IoContext};
 use super::files::Scratch;
 use super::hasher::Hasher;
@@ -22,7 +24,6 @@ use super::store::Store;
 /// Marks an implied directory, and the root of a layer that has one. Overlayfs hides attributes with this prefix from
 /// containers.
 pub(super) const MARK: &str = "trusted.overlay.skep.implied";
-const OPAQUE: &str = "trusted.overlay.opaque";
 /// Maximum size of a directory's extended attribute value.
 const MAX_VALUE: usize = 64 << 10;
 
@@ -107,24 +108,6 @@ fn subdirectories(layers: &[&PathBuf], directory: &Path) -> io::Result<BTreeSet<
         }
     }
     Ok(names)
-}
-
-/// The layers whose directories overlayfs merges at `path`, topmost first. `outer` are those of its parent.
-pub fn merged_at<'l>(outer: &[&'l PathBuf], path: &Path) -> io::Result<Vec<&'l PathBuf>> {
-    let mut merged = Vec::new();
-    for layer in outer {
-        let at = layer.join(path);
-        match fs::symlink_metadata(&at) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
-            // A file or a whiteout hides what lower layers have.
-            Ok(about) if !about.is_dir() => break,
-            other => other.map(|_| merged.push(*layer))?,
-        }
-        if has(&at, OPAQUE) {
-            break;
-        }
-    }
-    Ok(merged)
 }
 
 /// Creates directories below `root` with the metadata of their sources, parents first.

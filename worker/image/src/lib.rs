@@ -33,6 +33,7 @@ mod slots;
 mod store;
 mod stream_unpack;
 pub mod unpack;
+mod variant;
 
 pub use archive::Loaded;
 pub use config::ImageConfig;
@@ -61,4 +62,3 @@ mod samples;
 mod store_tests;
 #[doc(hidden)]
 pub use crate::compat::in_root::*;
-pub use implied::merged_at;

@@ -8,6 +8,7 @@ use skep_proto::spec::Platform;
 
 use super::config::{self, Document};
 use super::error::{ImageError, malformed};
+use super::variant;
 
 const MANIFEST_TYPE: &str = "application/vnd.oci.image.manifest.v1+json";
 const CONFIG_TYPE: &str = "application/vnd.oci.image.config.v1+json";
@@ -188,25 +189,52 @@ pub(super) fn is_index(bytes: &[u8]) -> Result<bool, ImageError> {
     Ok(index)
 }
 
-/// Returns the index entry that this machine can run.
+/// Returns the entry of an index for this machine. Of several CPU variants it is the lowest, so that all nodes of one
+/// architecture run the same content and can copy it from each other.
 pub(super) fn choose<'a>(what: &str, index: &'a ImageIndex) -> Result<&'a Descriptor, ImageError> {
-    let here = config::architecture();
-    let fits = |descriptor: &&Descriptor| {
-        descriptor.platform().as_ref().is_some_and(|platform| {
-            platform.os().to_string() == "linux" && platform.architecture().to_string() == here
+    choose_for(what, index, config::architecture(), variant::supported())
+}
+
+/// Returns the entries of an index for an architecture, whatever their variant.
+pub(super) fn entries_for<'a>(
+    index: &'a ImageIndex,
+    architecture: &'a str,
+) -> impl Iterator<Item = &'a Descriptor> {
+    index.manifests().iter().filter(move |entry| {
+        entry.platform().as_ref().is_some_and(|platform| {
+            platform.os().to_string() == "linux"
+                && platform.architecture().to_string() == architecture
         })
-    };
-    let unnamed = |descriptor: &&Descriptor| descriptor.platform().is_none();
+    })
+}
+
+pub(super) fn choose_for<'a>(
+    what: &str,
+    index: &'a ImageIndex,
+    here: &'static str,
+    supported: u32,
+) -> Result<&'a Descriptor, ImageError> {
+    let ranked = entries_for(index, here).filter_map(|entry| {
+        let name = entry.platform().as_ref()?.variant().as_deref();
+        match variant::level(here, name.unwrap_or_default()) {
+            Some(level) => (level <= supported).then_some((level, entry)),
+            // It may run, so it is the last resort.
+            None => Some((u32::MAX, entry)),
+        }
+    });
+    let lowest = ranked.min_by_key(|(level, _)| *level);
     let entries = index.manifests();
-    let found = entries
-        .iter()
-        .find(fits)
-        .or_else(|| entries.iter().find(unnamed));
+    let unnamed = || entries.iter().find(|entry| entry.platform().is_none());
+    let found = lowest.map(|(_, entry)| entry).or_else(unnamed);
     found.ok_or_else(|| {
         let platforms: Vec<String> = entries
             .iter()
             .filter_map(|entry| entry.platform().as_ref())
-            .map(|platform| format!("{}/{}", platform.os(), platform.architecture()))
+            .map(|platform| {
+                let variant = platform.variant().as_ref().map(|name| format!("/{name}"));
+                let (os, architecture) = (platform.os(), platform.architecture());
+                format!("{os}/{architecture}{}", variant.unwrap_or_default())
+            })
             .collect();
         ImageError::NoPlatform {
             what: what.to_owned(),

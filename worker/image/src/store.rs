@@ -134,13 +134,25 @@ impl Store {
         Ok(())
     }
 
+    /// Returns the manifest of an index that this store uses. It is the one that a pull would choose, unless only another
+    /// CPU variant is stored: earlier releases pulled the first one, and containers may be running it.
+    pub(super) fn stored_entry(&self, digest: Digest, index: &[u8]) -> Result<Digest, ImageError> {
+        let index = manifest::read_index("the index", index)?;
+        let chosen = manifest::choose(&digest.to_string(), &index);
+        let variants = manifest::entries_for(&index, super::config::architecture());
+        let candidates = chosen.iter().copied().chain(variants);
+        let stored = candidates
+            .filter_map(|entry| manifest::digest_of(entry).ok())
+            .find(|entry| self.open_blob(entry).is_ok());
+        stored.map_or_else(|| manifest::digest_of(chosen?), Ok)
+    }
+
     /// Assembles an image from its parts, all of which must be stored.
     pub(super) fn look(&self, digest: Digest) -> Result<StoredImage, ImageError> {
         let mut bytes = self.document(&digest)?;
         let mut documents = vec![digest];
         if manifest::is_index(&bytes)? {
-            let index = manifest::read_index("the index", &bytes)?;
-            let chosen = manifest::digest_of(manifest::choose(&digest.to_string(), &index)?)?;
+            let chosen = self.stored_entry(digest, &bytes)?;
             bytes = self.document(&chosen)?;
             documents.push(chosen);
         }

@@ -6,8 +6,11 @@ use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use reqwest::header::{HeaderMap, WWW_AUTHENTICATE};
+use reqwest::{Response, Url};
 use serde::Deserialize;
 pub use skep_proto::image::RegistryAuth;
+
+use super::settings::Endpoint;
 
 /// Lifetime of a token that does not state one, as the specification defines it.
 const TOKEN_LIFE: Duration = Duration::from_secs(60);
@@ -30,8 +33,15 @@ pub(super) enum Challenge {
 }
 
 impl Challenge {
-    /// Returns the supported challenge of a 401 response, preferring bearer over basic.
-    pub(super) fn find(headers: &HeaderMap) -> Option<Self> {
+    /// Returns the challenge of a 401 response, unless it comes from another origin after a redirect: a challenge names
+    /// the server that gets the password.
+    pub(super) fn of(endpoint: &Endpoint, response: &Response) -> Option<Self> {
+        let own = Url::parse(&endpoint.base).ok()?.origin() == response.url().origin();
+        Self::find(response.headers()).filter(|_| own)
+    }
+
+    /// Returns the supported challenge, preferring bearer over basic.
+    fn find(headers: &HeaderMap) -> Option<Self> {
         let mut basic = None;
         for value in headers.get_all(WWW_AUTHENTICATE) {
             let Ok(text) = value.to_str() else { continue };

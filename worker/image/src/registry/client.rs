@@ -4,22 +4,21 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::net::IpAddr;
 use std::os::unix::fs::MetadataExt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use reqwest::redirect::Policy;
-use reqwest::{Certificate, Client, ClientBuilder, Identity, NoProxy, Proxy, Url};
+use reqwest::{Client, ClientBuilder, NoProxy, Proxy, Url};
 
+use super::certificates::HostCerts;
 use super::error::RegistryError;
+use super::redirect;
 use super::settings::Trust;
 
 /// Timeout for establishing a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout between two chunks of a response.
 const READ_TIMEOUT: Duration = Duration::from_secs(30);
-/// Maximum number of redirects per request.
-const MAX_REDIRECTS: usize = 5;
 /// Loopback hosts, which bypass the proxy.
 const LOOPBACK_HOSTS: &str = "localhost,127.0.0.0/8,::1";
 const USER_AGENT: &str = concat!("skep/", env!("CARGO_PKG_VERSION"));
@@ -29,7 +28,7 @@ const HTTPS_PROXY_VARS: [&str; 4] = ["HTTPS_PROXY", "https_proxy", "ALL_PROXY", 
 
 /// Clients by host, each with the certificate files it was built from. They keep connections open for reuse.
 pub(super) struct Clients {
-    made: Mutex<BTreeMap<(String, Trust), CachedClient>>,
+    made: Mutex<BTreeMap<(String, String, Trust), CachedClient>>,
     /// Reads an environment variable.
     variable: fn(&str) -> Option<String>,
 }
@@ -73,16 +72,19 @@ impl Clients {
         ))
     }
 
-    /// Returns the client for a host. Certificates are read on first use and whenever the files change, so a user can
-    /// add a missing one and retry.
+    /// Returns the client for a host that serves `registry`, with the certificates of both. They are read on first use
+    /// and whenever the files change, so a user can add a missing one and retry.
     pub(super) fn of(
         &self,
         host: &str,
+        registry: &str,
         trust: Trust,
         directories: &[PathBuf],
     ) -> Result<Client, RegistryError> {
         let mut clients = self.made.lock().unwrap_or_else(PoisonError::into_inner);
-        let (key, files) = ((host.to_owned(), trust), files(host, directories));
+        let key = (host.to_owned(), registry.to_owned(), trust);
+        let inherited = (host != registry).then(|| files(registry, directories));
+        let files = [files(host, directories), inherited.unwrap_or_default()].concat();
         if let Some((client, of)) = clients.get(&key)
             && *of == files
         {
@@ -153,91 +155,23 @@ fn build(
     files: &[FileStamp],
     proxies: &[Proxy],
 ) -> Result<Client, RegistryError> {
-    let held = HostCerts::read(host, files)?;
-    let builder = || {
-        let mut builder = Client::builder()
-            .connect_timeout(CONNECT_TIMEOUT)
-            .read_timeout(READ_TIMEOUT)
-            .user_agent(USER_AGENT)
-            .redirect(no_downgrade_policy())
-            .danger_accept_invalid_certs(trust == Trust::Anything);
-        if let Some(identity) = &held.identity {
-            builder = builder.identity(identity.clone());
-        }
-        proxies.iter().cloned().fold(builder, ClientBuilder::proxy)
+    let failed = |reason: String| RegistryError::Certificates {
+        registry: host.to_owned(),
+        reason,
     };
-    // A machine without system root certificates may still have CAs for this host.
-    builder()
-        .tls_certs_merge(held.authorities.clone())
-        .build()
-        .or_else(|_| builder().tls_certs_only(held.authorities.clone()).build())
-        .map_err(|error| RegistryError::Certificates {
-            registry: host.to_owned(),
-            reason: chain(&error),
-        })
-}
-
-/// Follows redirects, except from https to plain http. The client strips credentials when the host changes.
-fn no_downgrade_policy() -> Policy {
-    Policy::custom(|attempt| {
-        let was_safe = attempt
-            .previous()
-            .last()
-            .is_some_and(|url| url.scheme() == "https");
-        if attempt.previous().len() > MAX_REDIRECTS {
-            attempt.error("too many redirects")
-        } else if was_safe && attempt.url().scheme() != "https" {
-            attempt.error("it redirects from https to plain http")
-        } else {
-            attempt.follow()
-        }
-    })
-}
-
-/// Contents of `certs.d/HOST`: `*.crt` are CAs, `*.cert` with `*.key` is the client certificate.
-#[derive(Default)]
-struct HostCerts {
-    authorities: Vec<Certificate>,
-    identity: Option<Identity>,
-}
-
-impl HostCerts {
-    fn read(host: &str, files: &[FileStamp]) -> Result<Self, RegistryError> {
-        let mut held = Self::default();
-        for (path, _, _) in files {
-            held.take(host, path)?;
-        }
-        Ok(held)
+    let mut certificates = HostCerts::default();
+    for (path, _, _) in files {
+        certificates.add(path).map_err(failed)?;
     }
-
-    fn take(&mut self, host: &str, path: &Path) -> Result<(), RegistryError> {
-        let failed = |path: &Path, reason: String| RegistryError::Certificates {
-            registry: host.to_owned(),
-            reason: format!("{}: {reason}", path.display()),
-        };
-        let read = |path: &Path| fs::read(path).map_err(|error| failed(path, error.to_string()));
-        match path.extension().and_then(|ending| ending.to_str()) {
-            Some("crt") => {
-                let bundle = Certificate::from_pem_bundle(&read(path)?);
-                let bundle = bundle.map_err(|error| failed(path, chain(&error)))?;
-                if bundle.is_empty() {
-                    return Err(failed(path, "it holds no certificate".to_owned()));
-                }
-                self.authorities.extend(bundle);
-            }
-            Some("cert") if self.identity.is_none() => {
-                let key = path.with_extension("key");
-                if !key.exists() {
-                    return Err(failed(path, format!("{} is missing", key.display())));
-                }
-                let pem = [read(path)?, b"\n".to_vec(), read(&key)?].concat();
-                let identity = Identity::from_pem(&pem);
-                self.identity = Some(identity.map_err(|error| failed(path, chain(&error)))?);
-            }
-            _ => {}
-        }
-        Ok(())
-    }
+    let tls = certificates.tls(trust);
+    let builder = Client::builder()
+        .connect_timeout(CONNECT_TIMEOUT)
+        .read_timeout(READ_TIMEOUT)
+        .user_agent(USER_AGENT)
+        .redirect(redirect::policy())
+        .tls_backend_preconfigured(tls.map_err(|error| failed(chain(&error)))?);
+    let builder = proxies.iter().cloned().fold(builder, ClientBuilder::proxy);
+    builder.build().map_err(|error| failed(chain(&error)))
 }
 
 /// Formats an error with its causes, without repetitions.
@@ -311,7 +245,14 @@ mod tests {
         skep_proto::channel::install_provider();
         let directory = tempfile::tempdir().unwrap();
         let (clients, directories) = (Clients::default(), [directory.path().to_owned()]);
-        let client = || clients.of("reg.lan:5000", Trust::Anything, &directories);
+        let client = || {
+            clients.of(
+                "reg.lan:5000",
+                "reg.lan:5000",
+                Trust::Anything,
+                &directories,
+            )
+        };
         client().unwrap();
         let authority = directory.path().join("reg.lan:5000/ca.crt");
         fs::create_dir(authority.parent().unwrap()).unwrap();

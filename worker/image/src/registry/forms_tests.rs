@@ -173,3 +173,33 @@ async fn a_login_requests_a_refresh_token_that_replaces_the_password() {
     let refused = registries.resolve(&image, Some(&other)).await.unwrap_err();
     assert!(refused.wants_login(), "{refused}");
 }
+
+#[test]
+fn the_lowest_cpu_variant_is_chosen_and_never_one_that_cannot_run() {
+    use super::super::manifest::{choose_for, read_index};
+    for (arch, variants, supported, expected) in [
+        ("amd64", &["v4", "v3", "", "v2"][..], 3, Some("")),
+        ("amd64", &["v4", "v1"], 0, Some("v1")),
+        ("amd64", &["v4", "v3", "v2"], 2, Some("v2")),
+        ("amd64", &["v4", "v3"], 1, None),
+        ("arm64", &["v9", "v8"], 0, Some("v8")),
+        ("arm64", &["v8.2"], 0, Some("v8.2")),
+    ] {
+        let entries = variants.iter().map(|variant| {
+            let kind = format!("{DOCKERS}.distribution.manifest.v2+json");
+            let mut entry = described(&kind, variant.as_bytes());
+            entry["platform"] = json!({"os": "linux", "architecture": arch, "variant": variant});
+            entry
+        });
+        let index = json!({"schemaVersion": 2, "manifests": entries.collect::<Vec<_>>()});
+        let index = read_index("the index", index.to_string().as_bytes()).unwrap();
+        match (choose_for("app", &index, arch, supported), expected) {
+            (Ok(entry), Some(variant)) => {
+                let expected = digest_of(variant.as_bytes()).to_string();
+                assert_eq!(entry.digest().to_string(), expected, "{variants:?}");
+            }
+            (Err(error), None) => assert!(error.to_string().contains("amd64/v4"), "{error}"),
+            (found, _) => panic!("{variants:?}: {found:?}"),
+        }
+    }
+}

@@ -81,7 +81,7 @@ impl Registries {
                 identity_token: None,
             });
         }
-        match Challenge::find(response.headers()) {
+        match Challenge::of(endpoint, &response) {
             Some(challenge @ Challenge::Bearer { .. }) => {
                 let granted = self
                     .grant(endpoint, request, Some(auth), challenge, None)

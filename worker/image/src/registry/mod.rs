@@ -4,15 +4,18 @@
 //! content, so nothing here trusts a digest that a server reports.
 
 mod auth;
+mod certificates;
 mod client;
 mod error;
 mod failures;
 mod login;
+mod redirect;
 mod reference;
 mod request;
 mod resolve;
 mod settings;
 mod source;
+mod token;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -111,6 +114,8 @@ impl Registries {
     }
 }
 
+#[cfg(test)]
+mod credentials_tests;
 #[cfg(test)]
 mod fake;
 #[cfg(test)]

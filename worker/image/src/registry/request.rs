@@ -9,16 +9,16 @@ use serde::Deserialize;
 use serde::de::IgnoredAny;
 
 use super::super::retry::RetryBudget;
-use super::Registries;
-use super::auth::{Challenge, RegistryAuth, Token, TokenKey, TokenResponse, basic};
+use super::auth::{Challenge, RegistryAuth, Token, TokenKey};
 use super::client::chain;
 use super::error::{RegistryError, UnreachableKind};
 use super::failures::Failures;
 use super::reference::{DEFAULT_REGISTRY, Reference};
-use super::settings::{Endpoint, Trust};
+use super::settings::Endpoint;
+use super::{Registries, redirect};
 
 /// Maximum size of a response that is neither a manifest nor a blob.
-const MAX_BODY: usize = 1 << 20;
+pub(super) const MAX_BODY: usize = 1 << 20;
 /// Maximum number of characters shown of a registry's error message.
 const MAX_MESSAGE_CHARS: usize = 300;
 
@@ -110,7 +110,7 @@ impl Registries {
             return self.checked(ask, auth, response).await;
         }
         let scope = format!("repository:{}:pull", ask.image.repository);
-        let challenge = Challenge::find(response.headers());
+        let challenge = Challenge::of(endpoint, &response);
         let Some(token) = self.token(endpoint, ask, auth, challenge, &scope).await? else {
             return self.checked(ask, auth, response).await;
         };
@@ -145,7 +145,7 @@ impl Registries {
         if let Some(token) = token {
             request = request.header(AUTHORIZATION, &token.header);
         }
-        let sent = request.send().await;
+        let sent = redirect::send(request).await;
         sent.map_err(|error| self.unreachable(req, endpoint, error))
     }
 
@@ -153,143 +153,10 @@ impl Registries {
         let directories = &self.inner.settings.certificates;
         self.inner
             .clients
-            .of(&endpoint.host, endpoint.trust, directories)
+            .of(&endpoint.host, &endpoint.host, endpoint.trust, directories)
     }
 
-    /// Returns the token that answers a challenge, or `None` if it cannot be answered.
-    pub(super) async fn token(
-        &self,
-        endpoint: &Endpoint,
-        ask: &RegistryRequest<'_>,
-        auth: Option<&RegistryAuth>,
-        challenge: Option<Challenge>,
-        scope: &str,
-    ) -> Result<Option<Token>, RegistryError> {
-        match challenge {
-            None => Ok(None),
-            Some(Challenge::Basic) => Ok(auth.map(basic)),
-            Some(challenge) => {
-                let granted = self
-                    .grant(endpoint, ask, auth, challenge, Some(scope))
-                    .await?;
-                let wrong = || RegistryError::Wrong {
-                    registry: ask.image.registry.clone(),
-                    what: "a token".to_owned(),
-                    reason: "the token service returned none".to_owned(),
-                };
-                granted.token().map(Some).ok_or_else(wrong)
-            }
-        }
-    }
-
-    /// Requests a token for a scope or, at login, a refresh token to store instead of the password.
-    pub(super) async fn grant(
-        &self,
-        endpoint: &Endpoint,
-        req: &RegistryRequest<'_>,
-        auth: Option<&RegistryAuth>,
-        challenge: Challenge,
-        scope: Option<&str>,
-    ) -> Result<TokenResponse, RegistryError> {
-        let Challenge::Bearer {
-            realm,
-            service,
-            scope: wanted,
-        } = challenge
-        else {
-            return Err(wrong(req, "its challenge is not a bearer challenge"));
-        };
-        let client = self.realm_client(endpoint, req, auth, &realm)?;
-        // Use the scope in the registry's challenge, if it has one.
-        let at_login = scope.is_none();
-        let scope = wanted.as_deref().or(scope).unwrap_or_default();
-        let mut fields: Vec<(&str, &str)> = Vec::new();
-        fields.extend(service.as_deref().map(|service| ("service", service)));
-        if !scope.is_empty() {
-            fields.push(("scope", scope));
-        }
-        let identity = auth.map(|auth| auth.identity_token.as_str());
-        let request = match identity.filter(|token| !token.is_empty()) {
-            Some(token) => {
-                fields.extend([
-                    ("grant_type", "refresh_token"),
-                    ("refresh_token", token),
-                    ("client_id", "skep"),
-                ]);
-                let form = "application/x-www-form-urlencoded";
-                let request = client.post(&realm).header("content-type", form);
-                request.body(encoded(&fields))
-            }
-            None => {
-                let glue = if realm.contains('?') { '&' } else { '?' };
-                if let Some(auth) = auth {
-                    fields.push(("account", &auth.username));
-                }
-                if at_login {
-                    fields.extend([("offline_token", "true"), ("client_id", "skep")]);
-                }
-                let request = client.get(format!("{realm}{glue}{}", encoded(&fields)));
-                match auth {
-                    Some(auth) => request.header(AUTHORIZATION, basic(auth).header),
-                    None => request,
-                }
-            }
-        };
-        let sent = request.send().await;
-        let response = sent.map_err(|error| self.unreachable(req, endpoint, error))?;
-        let response = self.checked(req, auth, response).await?;
-        let bytes = bounded(response, MAX_BODY).await;
-        let bytes = bytes.map_err(|cut| cut.into_error(req, MAX_BODY))?;
-        serde_json::from_slice(&bytes)
-            .map_err(|error| wrong(req, &format!("invalid token response: {error}")))
-    }
-
-    fn realm_client(
-        &self,
-        endpoint: &Endpoint,
-        ask: &RegistryRequest<'_>,
-        auth: Option<&RegistryAuth>,
-        realm: &str,
-    ) -> Result<reqwest::Client, RegistryError> {
-        let url = reqwest::Url::parse(realm).map_err(|error| {
-            wrong(
-                ask,
-                &format!("invalid token service URL \"{realm}\": {error}"),
-            )
-        })?;
-        if auth.is_some() && url.scheme() != "https" && endpoint.base.starts_with("https://") {
-            return Err(wrong(
-                ask,
-                &format!("it requires sending the password to {realm} over plain http"),
-            ));
-        }
-        let host = match (url.host_str(), url.port()) {
-            (Some(host), Some(port)) => format!("{host}:{port}"),
-            (Some(host), None) => host.to_owned(),
-            (None, _) => return Err(wrong(ask, "its token service URL has no host")),
-        };
-        // An insecure registry's exemption from verification covers its token service only on the same host.
-        let trust = if host == endpoint.host {
-            endpoint.trust
-        } else {
-            Trust::Verified
-        };
-        let trust = match self
-            .inner
-            .settings
-            .endpoints(&host)
-            .iter()
-            .any(|one| one.trust == Trust::Anything)
-        {
-            true => Trust::Anything,
-            false => trust,
-        };
-        self.inner
-            .clients
-            .of(&host, trust, &self.inner.settings.certificates)
-    }
-
-    fn unreachable(
+    pub(super) fn unreachable(
         &self,
         ask: &RegistryRequest<'_>,
         endpoint: &Endpoint,
@@ -303,7 +170,7 @@ impl Registries {
         let causes = chain(&error.without_url());
         let hint = match causes.contains("certificate") || causes.contains("UnknownIssuer") {
             true => format!(
-                "; put the CA certificate that signed it into /etc/skep/certs.d/{}/ca.crt",
+                "; put it, or the CA certificate that signed it, into /etc/skep/certs.d/{}/ca.crt",
                 endpoint.host
             ),
             false => String::new(),
@@ -447,7 +314,7 @@ fn error_suffix(bytes: &[u8]) -> String {
 }
 
 /// Why a small response could not be read.
-enum BodyError {
+pub(super) enum BodyError {
     /// It exceeds the size limit.
     Long,
     /// The connection broke; a retry may help.
@@ -455,7 +322,7 @@ enum BodyError {
 }
 
 impl BodyError {
-    fn into_error(self, ask: &RegistryRequest<'_>, max: usize) -> RegistryError {
+    pub(super) fn into_error(self, ask: &RegistryRequest<'_>, max: usize) -> RegistryError {
         match self {
             Self::Long => wrong(ask, &format!("it is larger than {max} bytes")),
             Self::Broken(reason) => RegistryError::Unreachable {
@@ -468,7 +335,7 @@ impl BodyError {
 }
 
 /// Reads a whole response body of at most `max` bytes.
-async fn bounded(mut response: Response, max: usize) -> Result<BytesMut, BodyError> {
+pub(super) async fn bounded(mut response: Response, max: usize) -> Result<BytesMut, BodyError> {
     let mut bytes = BytesMut::new();
     let broken = |error: reqwest::Error| BodyError::Broken(chain(&error));
     while let Some(chunk) = response.chunk().await.map_err(broken)? {
@@ -478,16 +345,6 @@ async fn bounded(mut response: Response, max: usize) -> Result<BytesMut, BodyErr
         bytes.extend_from_slice(&chunk);
     }
     Ok(bytes)
-}
-
-/// URL-encodes fields for a query or a form.
-fn encoded(fields: &[(&str, &str)]) -> String {
-    let mut url = reqwest::Url::parse("http://x/").ok();
-    if let Some(url) = &mut url {
-        url.query_pairs_mut().extend_pairs(fields);
-    }
-    url.and_then(|url| url.query().map(str::to_owned))
-        .unwrap_or_default()
 }
 
 /// A header that accepts these media types.

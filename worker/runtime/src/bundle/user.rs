@@ -16,7 +16,8 @@ pub struct User {
     pub uid: u32,
     /// Group id.
     pub gid: u32,
-    /// Supplementary groups.
+    /// Supplementary groups. They include the primary group, as after a login: otherwise a setgid program could drop
+    /// it and pass a check that denies that group (CVE-2022-36109).
     pub groups: Vec<u32>,
 }
 
@@ -120,14 +121,8 @@ impl User {
         if let Some(wanted) = group_name {
             let gid =
                 group_id(group, wanted).ok_or_else(|| UserError::NoGroup(wanted.to_owned()))?;
-            return Ok((
-                Self {
-                    uid,
-                    gid,
-                    groups: Vec::new(),
-                },
-                home,
-            ));
+            let groups = vec![gid];
+            return Ok((Self { uid, gid, groups }, home));
         }
         let gid = at(3).and_then(|gid| gid.parse().ok()).unwrap_or(0);
         let login = at(0).cloned().unwrap_or_default();
@@ -139,11 +134,8 @@ impl User {
         let gids = groups()
             .filter(belongs)
             .filter_map(|entry| entry.get(2)?.parse().ok());
-        let groups = if login.is_empty() {
-            Vec::new()
-        } else {
-            gids.collect()
-        };
+        let others = gids.filter(|other| !login.is_empty() && *other != gid);
+        let groups = std::iter::once(gid).chain(others).collect();
         Ok((Self { uid, gid, groups }, home))
     }
 }
@@ -158,16 +150,16 @@ fn group_id(known: &str, wanted: &str) -> Option<u32> {
     gid.or_else(|| wanted.parse().ok())
 }
 
-/// The topmost layer's version of a file; empty if there is none.
+/// Reads a file as the container will see it; empty if there is none.
 fn read(root: &RootSource, path: &'static str) -> Result<String, UserError> {
-    let layers: Vec<&Path> = match root {
-        RootSource::Directory(only) => vec![only],
-        RootSource::Overlay { lower, upper, .. } => std::iter::once(upper)
-            .chain(lower)
-            .map(AsRef::as_ref)
-            .collect(),
+    let found = match root {
+        RootSource::Directory(only) => read_below(only, Path::new(path)),
+        RootSource::Overlay { lower, upper, .. } => {
+            let layers: Vec<_> = std::iter::once(upper).chain(lower).cloned().collect();
+            let found = skep_fs::layers::resolve(&layers, Path::new(path), &|_| false).ok();
+            found.and_then(|found| read_below(&found.layer?, &found.path))
+        }
     };
-    let found = layers.into_iter().find_map(|layer| read_below(layer, path));
     let bytes = found.unwrap_or_default();
     if bytes.len() > USER_FILE.max {
         return Err(UserError::TooLarge(path));
@@ -177,7 +169,7 @@ fn read(root: &RootSource, path: &'static str) -> Result<String, UserError> {
 }
 
 /// Reads at most one byte more than [`USER_FILE`].
-fn read_below(layer: &Path, path: &str) -> Option<Vec<u8>> {
+fn read_below(layer: &Path, path: &Path) -> Option<Vec<u8>> {
     let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
     let root = rustix::fs::open(layer, flags, Mode::empty()).ok()?;
     let resolve = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS;
@@ -213,13 +205,13 @@ mod tests {
 
     #[test]
     fn users_are_found_as_docker_finds_them() {
-        check("", 0, 0, &[], "/root");
-        check("web", 33, 34, &[40, 41], "/srv");
-        check("33", 33, 34, &[40, 41], "/srv");
-        check("web:log", 33, 40, &[], "/srv");
-        check("web:7", 33, 7, &[], "/srv");
-        check("1000", 1000, 0, &[], "/");
-        check("1000:1000", 1000, 1000, &[], "/");
+        check("", 0, 0, &[0], "/root");
+        check("web", 33, 34, &[34, 40, 41], "/srv");
+        check("33", 33, 34, &[34, 40, 41], "/srv");
+        check("web:log", 33, 40, &[40], "/srv");
+        check("web:7", 33, 7, &[7], "/srv");
+        check("1000", 1000, 0, &[0], "/");
+        check("1000:1000", 1000, 1000, &[1000], "/");
     }
 
     #[test]
@@ -247,6 +239,33 @@ mod tests {
     }
 
     #[test]
+    fn passwd_is_read_as_the_merged_layers_show_it() {
+        use std::os::unix::fs::symlink;
+        let image = tempfile::tempdir().unwrap();
+        let layer = |name: &str, directory: &str| {
+            std::fs::create_dir_all(image.path().join(name).join(directory)).unwrap();
+            image.path().join(name)
+        };
+        let (base, linked) = (layer("base", "usr/etc"), layer("linked", "etc"));
+        let (moved, hidden) = (layer("moved", ""), layer("hidden", ""));
+        std::fs::write(base.join("usr/etc/passwd"), PASSWD).unwrap();
+        symlink("../usr/etc/passwd", linked.join("etc/passwd")).unwrap();
+        symlink("/usr/etc", moved.join("etc")).unwrap();
+        std::fs::write(hidden.join("usr"), "").unwrap();
+        let find = |lower: &[&std::path::PathBuf]| {
+            let root = RootSource::Overlay {
+                lower: lower.iter().copied().cloned().collect(),
+                upper: layer("upper", ""),
+                work: layer("work", ""),
+            };
+            User::find(&root, "web").map(|(user, _)| user.uid)
+        };
+        assert_eq!(find(&[&linked, &base]), Ok(33));
+        assert_eq!(find(&[&moved, &base]), Ok(33));
+        assert!(find(&[&hidden, &linked, &base]).is_err());
+    }
+
+    #[test]
     fn a_non_regular_file_is_not_opened() {
         use rustix::fs::inotify::{self, CreateFlags, WatchFlags};
         use rustix::fs::{CWD, FileType, mknodat};
@@ -255,7 +274,7 @@ mod tests {
         mknodat(CWD, &passwd, FileType::Fifo, Mode::RWXU, 0).unwrap();
         let watch = inotify::init(CreateFlags::NONBLOCK).unwrap();
         inotify::add_watch(&watch, &passwd, WatchFlags::OPEN).unwrap();
-        assert_eq!(read_below(layer.path(), "passwd"), None);
+        assert_eq!(read_below(layer.path(), Path::new("passwd")), None);
         let opened = rustix::io::read(&watch, &mut [0_u8; 64]);
         assert_eq!(opened, Err(rustix::io::Errno::AGAIN));
     }
@@ -265,6 +284,6 @@ mod tests {
         let layer = tempfile::tempdir().unwrap();
         std::fs::create_dir(layer.path().join("etc")).unwrap();
         std::os::unix::fs::symlink("/etc/hostname", layer.path().join("etc/passwd")).unwrap();
-        assert_eq!(read_below(layer.path(), "etc/passwd"), None);
+        assert_eq!(read_below(layer.path(), Path::new("etc/passwd")), None);
     }
 }

@@ -9,7 +9,7 @@ use skep_proto::spec::ContainerSpec;
 use super::super::containers::NAME;
 use super::super::{ContainerRequest, ExecError};
 use super::volumes::Acquired;
-use super::{devices, files, options};
+use super::{devices, files, options, targets};
 use skep_image::{ImageConfig, Rootfs};
 use skep_runtime::bundle::{ContainerPlan, LogLimits, Network, Resources, RootSource, User};
 
@@ -39,6 +39,8 @@ pub(super) fn plan(
     let (limits, reservations) = (request.limits, request.reservations);
     let some = |amount: u64| (amount > 0).then_some(amount);
     files::write(files, request, &hostname)?;
+    let covers: Vec<&Path> = acquired.mounts.iter().map(|it| &*it.at).collect();
+    let cwd = workdir(image, spec, &rootfs.lower, &covers);
     let init = spec.init.then(|| files::init(files, &acquired.mounts));
     let mut attachments: Vec<_> = acquired
         .mounts
@@ -54,7 +56,7 @@ pub(super) fn plan(
     Ok(ContainerPlan {
         args,
         env: environment(image, spec, &hostname, &home),
-        cwd: workdir(image, spec),
+        cwd,
         user,
         mounts: attachments,
         hostname,
@@ -103,11 +105,18 @@ fn user(
     Ok((user, home))
 }
 
-fn workdir(image: &ImageConfig, spec: &ContainerSpec) -> PathBuf {
-    let wanted = spec.workdir.as_ref().unwrap_or(&image.working_dir);
-    match wanted.as_str() {
+/// Returns the working directory. If it passes a link to nothing, this is the link's target, which the runtime creates.
+fn workdir(
+    image: &ImageConfig,
+    spec: &ContainerSpec,
+    layers: &[PathBuf],
+    covers: &[&Path],
+) -> PathBuf {
+    match spec.workdir.as_ref().unwrap_or(&image.working_dir).as_str() {
         "" => PathBuf::from("/"),
-        directory => PathBuf::from(directory),
+        // The runtime reports a path that does not resolve.
+        wanted => targets::resolve(layers, wanted, covers)
+            .map_or_else(|_| PathBuf::from(wanted), |target| target.path),
     }
 }
 
@@ -141,6 +150,11 @@ fn arguments(image: &ImageConfig, spec: &ContainerSpec) -> Result<Vec<String>, E
     let (entrypoint, default) = match spec.entrypoint.as_slice() {
         [] => (&image.entrypoint, image.cmd.as_slice()),
         _ => (&spec.entrypoint, Default::default()),
+    };
+    // `[""]` is Docker's way to clear an inherited entrypoint.
+    let entrypoint = match entrypoint.as_slice() {
+        [only] if only.is_empty() => &[],
+        words => words,
     };
     let rest = match spec.args.as_slice() {
         [] => default,

@@ -75,3 +75,23 @@ fn stop_signals_have_names_and_numbers() {
         assert_eq!(stop_signal(&image).ok(), number, "{name}");
     }
 }
+
+#[test]
+fn an_empty_word_clears_the_entrypoint_of_an_image() {
+    let image = ImageConfig {
+        entrypoint: texts(&[""]),
+        ..image()
+    };
+    let found = arguments(&image, &ContainerSpec::new("x"));
+    assert_eq!(found.unwrap(), ["default"]);
+}
+
+#[test]
+fn a_working_directory_behind_a_dangling_link_is_its_target() {
+    let layer = tempfile::tempdir().unwrap();
+    let layers = [layer.path().to_owned()];
+    let found = || workdir(&image(), &ContainerSpec::new("x"), &layers, &[]);
+    assert_eq!(found(), Path::new("/srv"));
+    std::os::unix::fs::symlink("var/www", layer.path().join("srv")).unwrap();
+    assert_eq!(found(), Path::new("/var/www"));
+}

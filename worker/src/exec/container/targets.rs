@@ -1,17 +1,11 @@
 //! Resolves mount targets inside an image's root, so that two paths to one directory compare as equal.
-//!
-//! It reads the layers as overlayfs would merge them, which costs a few `lstat` calls and no mount.
 
-use std::ffi::OsString;
-use std::fs;
 use std::io;
-use std::path::{Component, Path, PathBuf};
+use std::path::{Path, PathBuf};
 
 use crate::exec::ExecError;
-use skep_image::merged_at;
+use skep_fs::layers;
 
-/// Links that one path may pass, as in the kernel.
-const MAX_LINKS: usize = 40;
 /// Every container has its own file systems here, which hide what the image has.
 const STANDARD: [&str; 3] = ["/dev", "/proc", "/sys"];
 
@@ -45,62 +39,23 @@ pub(super) fn resolve_all(layers: &[PathBuf], targets: &[&str]) -> Result<Vec<Ta
 
 /// Resolves one target. The image is not looked at below the directories in `covers`.
 pub(super) fn resolve(layers: &[PathBuf], target: &str, covers: &[&Path]) -> io::Result<Target> {
-    let all: Vec<&PathBuf> = layers.iter().collect();
-    let (mut pending, mut links, mut dangling) = (reversed(Path::new(target)), 0, false);
-    // The path so far, relative to the root, and for each of its directories the layers that have it.
-    let (mut path, mut merged) = (PathBuf::new(), Vec::<Vec<&PathBuf>>::new());
-    // How many of the pending names were written by the user; those after them come from links.
-    let mut written = pending.len();
-    while let Some(name) = pending.pop() {
-        let from_link = pending.len() >= written;
-        written = written.min(pending.len());
-        if name == ".." {
-            path.pop();
-            merged.pop();
-            continue;
-        }
-        let here = Path::new("/").join(&path);
-        let standard = STANDARD.iter().any(|it| here == Path::new(it));
-        let outer = match standard || covers.contains(&here.as_path()) {
-            true => &[][..],
-            false => merged.last().unwrap_or(&all).as_slice(),
-        };
-        path.push(name);
-        let inner = merged_at(outer, &path)?;
-        let mut entries = outer.iter().map(|layer| layer.join(&path));
-        let topmost = entries.find(|entry| entry.symlink_metadata().is_ok());
-        let Some(link) = topmost.as_ref().and_then(|it| fs::read_link(it).ok()) else {
-            dangling |= from_link && topmost.is_none();
-            merged.push(inner);
-            continue;
-        };
-        links += 1;
-        if links > MAX_LINKS {
-            return Err(rustix::io::Errno::LOOP.into());
-        }
-        path.pop();
-        if link.is_absolute() {
-            (path, merged) = (PathBuf::new(), Vec::new());
-        }
-        pending.extend(reversed(&link));
-    }
-    let resolved = Path::new("/").join(path);
-    let path = match dangling {
-        true => resolved.clone(),
+    let is_covered = |directory: &Path| {
+        STANDARD.iter().any(|it| directory == Path::new(it)) || covers.contains(&directory)
+    };
+    let found = layers::resolve(layers, Path::new(target), &is_covered)?;
+    let path = match found.dangling {
+        true => found.path.clone(),
         false => PathBuf::from(target),
     };
-    Ok(Target { resolved, path })
-}
-
-/// The names of a path, the last one first.
-fn reversed(path: &Path) -> Vec<OsString> {
-    let parts = path.components().rev();
-    let names = parts.filter(|part| matches!(part, Component::Normal(_) | Component::ParentDir));
-    names.map(|part| part.as_os_str().to_owned()).collect()
+    Ok(Target {
+        resolved: found.path,
+        path,
+    })
 }
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
     use std::os::unix::fs::symlink;
 
     use super::*;
