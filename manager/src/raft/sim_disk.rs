@@ -344,7 +344,10 @@ impl DiskFile for SimFile {
 
     fn sync(&self) -> io::Result<()> {
         let time = self.disk.contents().sync_time;
-        std::thread::sleep(time);
+        let begin = std::time::Instant::now();
+        while let Some(left) = time.checked_sub(begin.elapsed()) {
+            std::thread::park_timeout(left);
+        }
         let mut contents = self.disk.contents();
         contents.burn()?;
         if contents.fail_sync {

@@ -5,7 +5,7 @@
 
 use crate::cgroup::Group;
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// Bounds the wait for a parent that does not reap, or that keeps starting children.
@@ -13,56 +13,75 @@ const MAX_ROUNDS: usize = 40;
 /// Time for parents to reap between two rounds.
 const PAUSE: Duration = Duration::from_millis(5);
 
-/// Kills the processes of `group` that descend from `root`, and waits briefly until they are reaped.
-pub(super) async fn kill(group: &Group, root: i32) {
-    let (group, mut killed) = (group.clone(), Vec::new());
-    let rounds = move || {
-        for _ in 0..MAX_ROUNDS {
-            // A zombie is not listed in its cgroup.
-            let all = group.processes().into_iter().chain(killed.iter().copied());
-            let parents = all.filter_map(|pid| Some((pid, parent(pid)?))).collect();
-            killed = leaves(&parents, root);
-            if killed.is_empty() {
-                return;
-            }
-            for pid in &killed {
-                kill_child(*pid, parents.get(pid).copied());
-            }
-            std::thread::sleep(PAUSE);
+/// What /proc says of a process.
+#[derive(Clone, Copy)]
+struct Stat {
+    parent: i32,
+    group: i32,
+    /// Tells it from a later process with the same id.
+    started: u64,
+}
+
+/// Kills the processes of `cgroup` that descend from `root` or are in its process group, and waits briefly until they are
+/// reaped.
+pub(super) async fn kill(cgroup: &Group, root: i32) {
+    let mut found = BTreeMap::new();
+    for round in 1..=MAX_ROUNDS {
+        let (cgroup, is_last) = (cgroup.clone(), round == MAX_ROUNDS);
+        let round = tokio::task::spawn_blocking(move || {
+            let found = find(&cgroup, root, &found);
+            let parents: BTreeSet<i32> = found.values().map(|it| it.parent).collect();
+            let due = found
+                .iter()
+                .filter(|(pid, _)| is_last || !parents.contains(pid));
+            due.for_each(|(pid, stat)| kill_one(*pid, stat));
+            found
+        });
+        // It fails only when the daemon shuts down, and then the supervisor kills the process group.
+        found = round.await.unwrap_or_default();
+        if found.is_empty() {
+            return;
         }
-    };
-    // It fails only when the daemon shuts down, and then the supervisor kills the process group.
-    let _ = tokio::task::spawn_blocking(rounds).await;
+        tokio::time::sleep(PAUSE).await;
+    }
 }
 
-/// Returns the descendants of `root` that have no children.
-fn leaves(parents: &BTreeMap<i32, i32>, root: i32) -> Vec<i32> {
-    let mut children = BTreeMap::<i32, Vec<i32>>::new();
-    for (pid, parent) in parents {
-        children.entry(*parent).or_default().push(*pid);
-    }
-    let (mut pending, mut found) = (children.remove(&root).unwrap_or_default(), Vec::new());
-    while let Some(pid) = pending.pop() {
-        match children.remove(&pid) {
-            Some(below) => pending.extend(below),
-            None => found.push(pid),
+/// Returns the processes to kill. Those found `before` may have lost their parent, or as zombies their cgroup.
+fn find(cgroup: &Group, root: i32, before: &BTreeMap<i32, Stat>) -> BTreeMap<i32, Stat> {
+    let all = cgroup.processes().into_iter().chain(before.keys().copied());
+    let all = all.filter(|pid| *pid != root);
+    let mut others: BTreeMap<i32, Stat> = all.filter_map(|pid| Some((pid, stat(pid)?))).collect();
+    let mut found = BTreeMap::new();
+    loop {
+        let belongs = |pid: &i32, it: &mut Stat| {
+            let is_known = before.get(pid).is_some_and(|old| old.started == it.started);
+            is_known || it.group == root || it.parent == root || found.contains_key(&it.parent)
+        };
+        let more: Vec<(i32, Stat)> = others.extract_if(.., belongs).collect();
+        if more.is_empty() {
+            return found;
         }
+        found.extend(more);
     }
-    found
 }
 
-fn parent(pid: i32) -> Option<i32> {
-    let stat = std::fs::read(format!("/proc/{pid}/stat")).ok()?;
-    // The command name in parentheses may hold any bytes; the state and the parent follow it.
-    let rest = stat.rsplit(|byte| *byte == b')').next()?;
-    let mut fields = std::str::from_utf8(rest).ok()?.split_whitespace();
-    fields.nth(1)?.parse().ok()
+fn stat(pid: i32) -> Option<Stat> {
+    let text = std::fs::read(format!("/proc/{pid}/stat")).ok()?;
+    // The command name in parentheses may hold any bytes. Field 3 of proc_pid_stat(5) follows it.
+    let rest = text.rsplit(|byte| *byte == b')').next()?;
+    let fields: Vec<&str> = std::str::from_utf8(rest).ok()?.split_whitespace().collect();
+    let field = |number: usize| fields.get(number - 3);
+    Some(Stat {
+        parent: field(4)?.parse().ok()?,
+        group: field(5)?.parse().ok()?,
+        started: field(22)?.parse().ok()?,
+    })
 }
 
-/// Kills a process unless its id has been reused, which its parent would show.
-fn kill_child(pid: i32, expected: Option<i32>) {
+fn kill_one(pid: i32, expected: &Stat) {
     let pidfd = Pid::from_raw(pid).and_then(|pid| pidfd_open(pid, PidfdFlags::empty()).ok());
-    if let Some(pidfd) = pidfd.filter(|_| parent(pid) == expected) {
+    let is_same = || stat(pid).is_some_and(|now| now.started == expected.started);
+    if let Some(pidfd) = pidfd.filter(|_| is_same()) {
         // It may have exited by itself.
         let _ = pidfd_send_signal(pidfd, Signal::KILL);
     }

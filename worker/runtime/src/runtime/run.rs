@@ -35,6 +35,7 @@ impl Container {
             process.control.wait().await
         };
         let code = tokio::time::timeout(within, finished).await.ok();
+        // The result is decided: what the process does once its children are killed does not count.
         if code.is_none() {
             descendants::kill(self.group(), process.control.pid()).await;
         }
@@ -48,18 +49,20 @@ impl Container {
 impl Process {
     /// Reads stdout and stderr until both are closed.
     async fn drain(&mut self, tail: &mut Tail) {
-        let (mut output, mut errors) = (self.output.take(), self.errors.take());
+        // They stay open after a timeout: a shell that reports a killed child must not die of SIGPIPE before it reaps the
+        // others.
+        let (output, errors) = (&mut self.output, &mut self.errors);
         let (mut one, mut other) = (vec![0; CHUNK], vec![0; CHUNK]);
         let control = self.control.clone();
         let mut lingers = std::pin::pin!(control.lingers());
         while output.is_some() || errors.is_some() {
             tokio::select! {
-                count = read(&mut output, &mut one) => match count {
-                    0 => output = None,
+                count = read(output, &mut one) => match count {
+                    0 => *output = None,
                     count => tail.push(one.get(..count).unwrap_or_default()),
                 },
-                count = read(&mut errors, &mut other) => match count {
-                    0 => errors = None,
+                count = read(errors, &mut other) => match count {
+                    0 => *errors = None,
                     count => tail.push(other.get(..count).unwrap_or_default()),
                 },
                 // Background processes that it started may hold the pipes open forever.

@@ -52,10 +52,13 @@ fn service_environment_overrides_the_image() {
 #[test]
 fn service_workdir_overrides_the_image() {
     let mut spec = ContainerSpec::new("x");
-    assert_eq!(workdir(&image(), &spec), Path::new("/srv"));
-    assert_eq!(workdir(&ImageConfig::default(), &spec), Path::new("/"));
+    assert_eq!(workdir(&image(), &spec, &[], &[]), Path::new("/srv"));
+    assert_eq!(
+        workdir(&ImageConfig::default(), &spec, &[], &[]),
+        Path::new("/")
+    );
     spec.workdir = Some("/own".to_owned());
-    assert_eq!(workdir(&image(), &spec), Path::new("/own"));
+    assert_eq!(workdir(&image(), &spec, &[], &[]), Path::new("/own"));
 }
 
 #[test]

@@ -67,7 +67,7 @@ async fn another_user_has_no_capabilities_and_its_groups() {
     assert_eq!(ended.code, 0, "{output:?}");
     assert_eq!(field(&output.stdout, "Uid"), "33\t33\t33\t33");
     assert_eq!(field(&output.stdout, "Gid"), "34\t34\t34\t34");
-    assert_eq!(field(&output.stdout, "Groups"), "40");
+    assert_eq!(field(&output.stdout, "Groups"), "34 40");
     assert_eq!(field(&output.stdout, "CapEff"), "0000000000000000");
     assert_eq!(field(&output.stdout, "CapBnd"), "00000000a80425fb");
     assert_eq!(field(&output.stdout, "NoNewPrivs"), "1");
