@@ -37,11 +37,7 @@ pub struct Caller {
 impl ClientConnection {
     /// Wraps `stream` with its peer credentials; `host` is this machine's name.
     pub fn new(stream: UnixStream, host: &Arc<str>) -> Self {
-        let caller = Caller {
-            peer: stream.peer_cred().ok(),
-            host: host.clone(),
-            name: Arc::default(),
-        };
+        let caller = Caller::of(&stream, host);
         Self { stream, caller }
     }
 }
@@ -55,6 +51,15 @@ impl Connected for ClientConnection {
 }
 
 impl Caller {
+    /// Returns the peer of `stream`; `host` is this machine's name.
+    pub fn of(stream: &UnixStream, host: &Arc<str>) -> Self {
+        Self {
+            peer: stream.peer_cred().ok(),
+            host: host.clone(),
+            name: Arc::default(),
+        }
+    }
+
     /// Looks the name up on a blocking thread: the runtime has few workers, and this node's manager session needs them.
     async fn name(self) -> Option<HeaderValue> {
         if let Some(known) = self.name.get() {

@@ -13,13 +13,13 @@ use skep_manager::ElectionTimeout;
 use skep_proto::limits::INPUT_FILE;
 use skep_proto::node::NodeDescription;
 use skep_proto::{pair, unit};
+use skep_worker::api_socket::DEFAULT_EXEC_ROOT;
 
 use skep_fs::input;
 
 /// The configuration file that is read by default, if it exists.
 pub const DEFAULT_FILE: &str = "/etc/skep/skep.toml";
 const DEFAULT_DATA_ROOT: &str = "/var/lib/skep";
-const DEFAULT_EXEC_ROOT: &str = "/run/skep";
 
 /// Arguments of `skep daemon`. They override the configuration file.
 #[derive(clap::Args, Debug, Default)]
@@ -36,6 +36,9 @@ pub struct DaemonArgs {
     /// Root directory of runtime state [default: /run/skep].
     #[arg(long, value_name = "DIR")]
     pub exec_root: Option<PathBuf>,
+    /// Link /var/run/docker.sock to the Docker Engine API, unless Docker is installed [default: true].
+    #[arg(long, value_name = "BOOL")]
+    pub docker_socket: Option<bool>,
     /// Set an engine label, for constraints on engine.labels.NAME.
     #[arg(long, value_name = "NAME=VALUE")]
     pub label: Vec<String>,
@@ -73,6 +76,8 @@ pub struct Config {
     pub exec_root: PathBuf,
     /// The client socket.
     pub socket: PathBuf,
+    /// Whether to link Docker's default socket path to the Engine API, where that path is free.
+    pub docker_socket: bool,
     /// The engine labels.
     pub labels: BTreeMap<String, String>,
     /// The generic resources that tasks can reserve, by kind.
@@ -96,6 +101,7 @@ struct File {
     data_root: Option<PathBuf>,
     exec_root: Option<PathBuf>,
     host: Option<String>,
+    docker_socket: Option<bool>,
     #[serde(default)]
     labels: BTreeMap<String, String>,
     #[serde(default)]
@@ -173,6 +179,7 @@ pub fn read(args: DaemonArgs, host: Option<&str>) -> anyhow::Result<Config> {
         )?,
         exec_root,
         socket,
+        docker_socket: args.docker_socket.or(file.docker_socket).unwrap_or(true),
         labels,
         generic,
         election_timeout: election_timeout(args.election_timeout, file.election_timeout)?,

@@ -10,8 +10,10 @@ mod call;
 mod caller;
 mod compat;
 pub mod config;
+mod engine_api;
 mod images;
 mod joining;
+pub mod listen_addr;
 mod listener;
 mod local;
 pub mod lock;
@@ -23,6 +25,7 @@ mod notify;
 mod reexec;
 mod serve;
 mod shutdown;
+mod socket;
 mod streams;
 mod volumes;
 

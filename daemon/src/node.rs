@@ -1,5 +1,6 @@
 //! The daemon's life cycle: creating, joining and leaving a cluster.
 
+mod engine_host;
 mod expired;
 mod fencing;
 mod gauges;

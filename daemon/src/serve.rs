@@ -3,8 +3,6 @@
 use std::convert::Infallible;
 use std::fs;
 use std::marker::PhantomData;
-use std::os::unix::fs::PermissionsExt;
-use std::path::Path;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context as PollContext, Poll};
@@ -19,7 +17,6 @@ use skep_proto::wire::v1::local_server::LocalServer;
 use skep_proto::wire::v1::tokens_server::TokensServer;
 use skep_proto::wire::v1::volumes_server::VolumesServer;
 use skep_worker::resources::hostname;
-use tokio::net::UnixListener;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio_stream::wrappers::UnixListenerStream;
 use tokio_util::sync::CancellationToken;
@@ -33,6 +30,7 @@ use tonic::transport::Server;
 
 use super::caller::{self, ClientConnection};
 use super::config::Config;
+use super::engine_api;
 use super::images::ImagesService;
 use super::local::LocalService;
 use super::lock;
@@ -40,6 +38,7 @@ use super::metrics;
 use super::node::Node;
 use super::notify::Notifier;
 use super::shutdown::ShutdownScope;
+use super::socket;
 use super::streams::{ContainersService, RelayService};
 use super::volumes::VolumesService;
 
@@ -49,7 +48,8 @@ use super::volumes::VolumesService;
 /// Fails if the daemon cannot start, or with the fatal error.
 pub async fn serve(config: Config) -> anyhow::Result<()> {
     let _lock = lock::take(&config.data_root)?;
-    let listener = socket(&config.socket)?;
+    let mut engine_api = engine_api::Sockets::open(&config);
+    let listener = socket::listen(&config.socket, socket::OWNER_AND_GROUP)?;
     let path = config.socket.clone();
     let watched = config.metrics;
     let node = Node::open(config).await?;
@@ -62,6 +62,7 @@ pub async fn serve(config: Config) -> anyhow::Result<()> {
         .add_service(ManagerProxy::<DrillsServer<Control>>::new(&node))
         .add_service(ContainersService(node.streams()))
         .add_service(RelayService(node.streams()));
+    engine_api.serve(routes.clone(), node.clone());
     let visitors = UnixListenerStream::new(listener)
         .map(|stream| Ok::<_, std::io::Error>(ClientConnection::new(stream?, &hostname().into())));
     let users = Server::builder()
@@ -124,31 +125,6 @@ impl Signals {
             }
         }
     }
-}
-
-/// Listens on the Unix socket, replacing a stale one left by a killed daemon. The data root lock excludes a daemon with
-/// the same data root; one with another data root is detected by connecting to it.
-fn socket(path: &Path) -> anyhow::Result<UnixListener> {
-    if let Some(directory) = path.parent() {
-        fs::create_dir_all(directory)
-            .with_context(|| format!("cannot create {}", directory.display()))?;
-    }
-    if std::os::unix::net::UnixStream::connect(path).is_ok() {
-        anyhow::bail!(
-            "another daemon is listening on {}; stop it first, or choose another --host and --exec-root",
-            path.display()
-        );
-    }
-    if let Err(error) = fs::remove_file(path)
-        && error.kind() != std::io::ErrorKind::NotFound
-    {
-        return Err(error).with_context(|| format!("cannot replace {}", path.display()));
-    }
-    let listener =
-        UnixListener::bind(path).with_context(|| format!("cannot listen on {}", path.display()))?;
-    fs::set_permissions(path, fs::Permissions::from_mode(0o660))
-        .with_context(|| format!("cannot set the mode of {}", path.display()))?;
-    Ok(listener)
 }
 
 /// Serves the cluster's gRPC service `N` on the Unix socket by forwarding to this node's manager, if it has one.

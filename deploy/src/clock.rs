@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use jiff::Timestamp;
+pub use skep_docker::rfc3339;
 use skep_proto::time::WallTime;
 
 /// A monotonic clock in milliseconds since the Unix epoch. Copies show the same time.
@@ -33,14 +33,6 @@ impl Default for Clock {
     fn default() -> Self {
         Self::new()
     }
-}
-
-/// Formats a time as RFC 3339 in UTC.
-pub fn rfc3339(at: WallTime) -> String {
-    i64::try_from(at.unix_millis())
-        .ok()
-        .and_then(|millis| Timestamp::from_millisecond(millis).ok())
-        .map_or_else(String::new, |time| time.to_string())
 }
 
 /// Returns a duration in milliseconds, saturating.

@@ -5,7 +5,6 @@
 
 mod container;
 mod draft;
-mod fields;
 mod files;
 mod keys;
 mod mounts;
@@ -19,10 +18,10 @@ mod steps;
 use std::collections::BTreeMap;
 
 use serde_json::Value;
+use skep_docker::DockerFields;
 
 use crate::stack::{Node, Project, SourceLocation};
 use draft::Draft;
-use fields::DockerFields;
 use keys::{Keys, namespace};
 use nodes::Nodes;
 use notes::Notes;

@@ -16,6 +16,7 @@ mod canaries;
 mod credentials;
 mod disaster_recovery;
 mod drills;
+mod engine_api;
 mod events;
 mod examples;
 mod exec;

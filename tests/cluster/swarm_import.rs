@@ -71,6 +71,8 @@ fn a_live_swarm_stack_runs_after_the_printed_import_commands() {
     let beside = |name: &str| folder.file().with_file_name(name);
     std::fs::write(beside("password"), "hunter2").unwrap();
     std::fs::write(beside("settings"), "cost = $5\n").unwrap();
+    // Without Docker, this path links to the daemon's own API.
+    cluster.shell("node-1", "rm -f /run/docker.sock");
     let none = cluster.attempt("node-1", &["import", "swarm", "--from", SOCKET]);
     assert!(
         none.code == 1 && none.err.contains("is Docker running"),

@@ -62,6 +62,8 @@ impl Docker {
         extra: &[&str],
     ) -> anyhow::Result<Self> {
         environment.push(format!("DOCKER_HOST={SOCKET}"));
+        // The daemon did not see this Docker as installed, and has linked the path to its own API.
+        cluster.shell(node, "rm -f /run/docker.sock");
         let root = format!("--data-root={STORE}");
         let args = [
             "dockerd",

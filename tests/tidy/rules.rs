@@ -59,8 +59,9 @@ const OCI_TYPES: &str = "worker/runtime/src/bundle.rs";
 const FORBIDDEN: [&str; 5] = ["util", "utils", "helper", "helpers", "common"];
 
 /// The API boundary, where generated types are converted.
-const API_BOUNDARY: [&str; 18] = [
+const API_BOUNDARY: [&str; 19] = [
     "daemon/src/",
+    "daemon/engine-api/src/",
     "proto/",
     "manager/src/control",
     "manager/src/manager.rs",
@@ -287,7 +288,15 @@ fn crates_depend_one_way(path: &str, text: &str) -> Vec<String> {
 }
 
 /// The modules of `worker/src` below the cluster agent: the node's containers and what they use.
-const CONTAINER_LAYER: [&str; 6] = ["exec", "volumes", "clock", "health", "metrics", "resources"];
+const CONTAINER_LAYER: [&str; 7] = [
+    "api_socket",
+    "exec",
+    "volumes",
+    "clock",
+    "health",
+    "metrics",
+    "resources",
+];
 
 fn containers_do_not_depend_on_the_agent(path: &str, text: &str) -> Vec<String> {
     let module = path.strip_prefix("worker/src/");

@@ -5,6 +5,7 @@
 //! the agent above them.
 
 mod agent;
+pub mod api_socket;
 pub mod blobs;
 mod clock;
 mod compat;

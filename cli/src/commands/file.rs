@@ -9,9 +9,7 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::Context;
-use data_encoding::BASE64;
 use serde::Serialize;
-use serde_json::{Value, json};
 use skep_proto::file::{File, FileId, FileKind, FileSpec, Rotation};
 use skep_proto::level::Feature;
 use skep_proto::wire::v1;
@@ -19,7 +17,6 @@ use skep_proto::{limits, validate};
 use zeroize::Zeroizing;
 
 use super::client::{Client, request, require_cluster_feature, with_retries};
-use super::docker::time as docker_time;
 use super::objects::{for_each, labels};
 use super::rows::{ago, time};
 use crate::args::objects::{InspectArgs, ListArgs, RemoveArgs};
@@ -276,29 +273,11 @@ async fn inspect(client: &Client, kind: FileKind, args: InspectArgs) -> anyhow::
             .clone()
             .context("the response has no secret or config")?;
         let file = File::try_from(file)?;
-        details.push(docker_json(&file, &entry));
+        details.push(skep_docker::file(&file, &entry));
         rows.push(FileDetails::of(&file, &entry));
     }
     output::inspected(&rows, &details, form)?;
     Ok(ExitCode::SUCCESS)
-}
-
-/// Returns it in the format of Docker's API.
-fn docker_json(file: &File, entry: &v1::FileEntry) -> Value {
-    let mut spec = json!({ "Name": file.spec.name, "Labels": file.spec.labels });
-    if let Some(fields) = spec.as_object_mut() {
-        let content = entry.content.as_ref();
-        fields.extend(content.map(|it| ("Data".to_owned(), BASE64.encode(it).into())));
-        let template = file.spec.template.then(|| json!({ "Name": "golang" }));
-        fields.extend(template.map(|it| ("Templating".to_owned(), it)));
-    }
-    json!({
-        "ID": file.id.to_string(),
-        "Version": { "Index": file.version },
-        "CreatedAt": docker_time(file.created),
-        "UpdatedAt": docker_time(file.updated),
-        "Spec": spec,
-    })
 }
 
 async fn rm(client: &Client, kind: FileKind, args: RemoveArgs) -> anyhow::Result<ExitCode> {

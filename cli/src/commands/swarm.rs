@@ -3,15 +3,15 @@
 pub mod args;
 mod backup;
 mod ca;
-mod listen_addr;
 pub mod listen_args;
 mod unlock;
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::Context;
+use skep_daemon::listen_addr::{self, resolve};
 use skep_proto::cluster::ClusterSpec;
 use skep_proto::ids::NodeId;
 use skep_proto::node::Availability;
@@ -25,7 +25,6 @@ use args::{
     AvailabilityArg, ClusterArgs, InitArgs, JoinArgs, JoinTokenArgs, LeaveArgs, RoleArg,
     SwarmCommand,
 };
-use listen_addr::CONTROL_PORT;
 
 /// Runs a `skep swarm` command.
 ///
@@ -110,24 +109,6 @@ async fn init(client: &Client, args: InitArgs) -> anyhow::Result<ExitCode> {
 fn warn_of_firewall(ports: Option<(u16, u16)>) {
     if let Some(text) = warning::of_firewall(ports) {
         output::notice(&text);
-    }
-}
-
-/// Resolves `HOST` or `HOST:PORT` to socket addresses.
-async fn resolve(text: &str) -> anyhow::Result<Vec<SocketAddr>> {
-    let named = if let Ok(ip) = text.parse::<IpAddr>() {
-        SocketAddr::new(ip, CONTROL_PORT).to_string()
-    } else if text
-        .rsplit_once(':')
-        .is_some_and(|(_, port)| port.parse::<u16>().is_ok())
-    {
-        text.to_owned()
-    } else {
-        format!("{text}:{CONTROL_PORT}")
-    };
-    match tokio::net::lookup_host(&named).await {
-        Ok(found) => Ok(found.collect()),
-        Err(error) => anyhow::bail!("{text}: no such host ({error}); expected HOST or HOST:PORT"),
     }
 }
 

@@ -1,6 +1,7 @@
 //! `skep system`.
 
 pub mod args;
+mod dial_stdio;
 pub mod machine;
 
 use std::process::ExitCode;
@@ -18,6 +19,7 @@ pub async fn run(client: &Client, command: SystemCommand) -> anyhow::Result<Exit
         SystemCommand::Events(args) => events::run(client, args).await,
         SystemCommand::Info(args) => machine::about(client, args).await,
         SystemCommand::Df(args) => machine::stored(client, args).await,
+        SystemCommand::DialStdio(args) => dial_stdio::run(client, args).await,
         SystemCommand::Prune(args) => machine::prune(client, args).await,
     }
 }

@@ -1,1 +1,103 @@
 //! The Docker Engine API: translates HTTP requests into calls of the gRPC services that the CLI uses.
+//!
+//! The calls stay in the process and carry the identity of the HTTP connection's peer. The only state is the list of
+//! exec instances, which Docker's clients create, start and inspect in separate requests.
+
+mod cluster;
+mod connection;
+mod containers;
+mod error;
+mod events;
+mod exec;
+mod files;
+mod filters;
+mod host;
+mod images;
+mod logs;
+mod networks;
+mod nodes;
+mod request;
+mod response;
+mod routes;
+mod rpc;
+mod services;
+mod specs;
+mod stats;
+mod swarm;
+mod system;
+mod tasks;
+mod volumes;
+
+use std::convert::Infallible;
+use std::io;
+use std::sync::Arc;
+
+use futures_util::future::BoxFuture;
+use http::Extensions;
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper_util::rt::TokioIo;
+use tokio::net::UnixStream;
+use tonic::service::Routes;
+
+pub use host::{Addresses, Host, NodeAddresses};
+pub use request::Access;
+
+use exec::Execs;
+use request::Session;
+use rpc::Backend;
+
+/// The API of one daemon.
+#[derive(Clone)]
+pub struct EngineApi {
+    routes: Routes,
+    host: Arc<dyn Host>,
+    execs: Execs,
+}
+
+impl EngineApi {
+    /// Creates the API in front of the gRPC services in `routes`.
+    pub fn new(routes: Routes, host: Arc<dyn Host>) -> Self {
+        Self {
+            routes,
+            host,
+            execs: Execs::default(),
+        }
+    }
+
+    /// Serves one connection until it closes. `identity` is added to the extensions of every gRPC request.
+    pub fn serve(
+        &self,
+        stream: UnixStream,
+        identity: Extensions,
+        access: Access,
+    ) -> BoxFuture<'static, ()> {
+        let session = Session {
+            backend: Backend::new(self.routes.clone(), identity),
+            host: self.host.clone(),
+            access,
+        };
+        let execs = self.execs.clone();
+        let service = service_fn(move |request| {
+            let response = routes::respond(session.clone(), execs.clone(), request);
+            async move { Ok::<_, Infallible>(response.await) }
+        });
+        let mut builder = http1::Builder::new();
+        // Some clients look for headers in Docker's spelling.
+        builder.title_case_headers(true);
+        builder.half_close(true);
+        let served = async move {
+            let abandoned = connection::abandoned(&stream)?;
+            let stream = TokioIo::new(connection::escape_first(stream).await?);
+            tokio::select! {
+                served = builder.serve_connection(stream, service).with_upgrades() => served.map_err(io::Error::other),
+                () = abandoned => Ok(()),
+            }
+        };
+        Box::pin(async move {
+            if let Err(error) = served.await {
+                tracing::debug!(%error, "an Engine API connection failed");
+            }
+        })
+    }
+}

@@ -40,6 +40,7 @@ impl Node {
     pub async fn open(config: Config) -> anyhow::Result<Arc<Self>> {
         let store = Worker::open_store(&config.data_root).context("cannot open the image store")?;
         let volumes = Worker::open_volumes(&config.data_root)?;
+        volumes.offer_engine_api(&config.exec_root);
         let node = Arc::new(Self {
             home: IdentityStore::new(&config.data_root),
             store,

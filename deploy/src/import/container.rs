@@ -1,9 +1,9 @@
 //! Imports a service's container spec. Pure.
 
+use skep_docker::DockerFields;
 use skep_proto::file::FileKind;
 
 use super::draft::Draft;
-use super::fields::DockerFields;
 use super::keys::is_own_label;
 use super::mounts;
 use super::service::{duration, duration_or_zero};

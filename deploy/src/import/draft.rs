@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
 
+use skep_docker::DockerFields;
 use skep_proto::validate;
 
-use super::fields::DockerFields;
 use super::notes::Notes;
 use crate::stack::{Entry, Map, Node, Project, ProjectEnv, SourceLocation, Value, convert};
 

@@ -2,10 +2,10 @@
 
 use data_encoding::BASE64;
 use serde_json::Value;
+use skep_docker::DockerFields;
 use skep_proto::file::FileKind;
 
 use super::draft::Draft;
-use super::fields::DockerFields;
 use super::keys::{Keys, is_own_label};
 use super::notes::Notes;
 use super::steps;

@@ -1,7 +1,8 @@
 //! Imports a service's mounts. Pure.
 
+use skep_docker::DockerFields;
+
 use super::draft::Draft;
-use super::fields::DockerFields;
 use super::shared::Shared;
 use crate::stack::Node;
 

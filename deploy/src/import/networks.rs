@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use ipnet::Ipv4Net;
 use serde_json::Value;
+use skep_docker::DockerFields;
 use skep_proto::validate;
 
 use super::draft::Draft;
-use super::fields::DockerFields;
 use super::keys::{Keys, is_own_label};
 use super::notes::Notes;
 use super::steps;

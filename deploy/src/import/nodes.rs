@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use serde_json::Value;
+use skep_docker::DockerFields;
 
-use super::fields::DockerFields;
 use super::notes::Notes;
 use super::steps::{labelled, quoted};
 

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use serde_json::Value;
+use skep_docker::DockerFields;
 use skep_proto::unit;
 
 use super::container::container;
 use super::draft::Draft;
-use super::fields::DockerFields;
 use super::keys::is_own_label;
 use super::nodes::Nodes;
 use super::shared::Shared;

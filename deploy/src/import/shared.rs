@@ -3,12 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
+use skep_docker::DockerFields;
 use skep_proto::file::FileKind;
 use skep_proto::validate;
 
 use super::Swarm;
 use super::draft::Draft;
-use super::fields::DockerFields;
 use super::keys::{Keys, is_own_label};
 use super::notes::Notes;
 use super::{files, networks};

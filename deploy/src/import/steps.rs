@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use skep_docker::DockerFields;
 use skep_proto::file::FileKind;
 
-use super::fields::DockerFields;
 use super::files::{File, template};
 use super::keys::is_own_label;
 

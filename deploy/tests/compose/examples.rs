@@ -1,4 +1,4 @@
-//! Tests with files modelled on the Compose Specification's examples, our five example stacks, and arbitrary input.
+//! Tests with files modelled on the Compose Specification's examples, our example stacks, and arbitrary input.
 
 use std::path::Path;
 
@@ -89,7 +89,7 @@ fn our_examples_are_read() {
         assert_eq!(project.warnings, Vec::<String>::new());
         seen += 1;
     }
-    assert_eq!(seen, 5);
+    assert_eq!(seen, 6);
 }
 
 /// A text of characters that YAML, the shell or a variable gives a meaning to.

@@ -43,6 +43,9 @@ const NODIRATIME: u64 = 0x80;
 /// A skep-specific mount option: the subpath of the bind source to mount.
 pub const SUBPATH_OPTION: &str = "x-skep.below=";
 
+/// A skep-specific mount option: the bind source is a symbolic link, which is mounted instead of followed.
+pub const LINK_OPTION: &str = "x-skep.link";
+
 /// Parsed mount options.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Options {
@@ -50,6 +53,7 @@ struct Options {
     propagation: u64,
     propagation_recursive: bool,
     bind: bool,
+    link: bool,
     recursive: bool,
     /// The subpath of the bind source to mount.
     below: Option<String>,
@@ -79,6 +83,9 @@ pub fn steps(mount: &Mount, legacy: &[(String, Vec<String>)]) -> Result<Vec<Step
     let options = parse(mount.options().as_deref().unwrap_or_default());
     let kind = mount.typ().as_deref().unwrap_or("bind");
     let target = text(path)?;
+    if options.link {
+        return Ok(vec![link(mount, target)?]);
+    }
     if options.bind || kind == "bind" {
         return Ok(vec![bind(mount, &options, target)?]);
     }
@@ -125,6 +132,21 @@ fn bind(mount: &Mount, options: &Options, target: CString) -> Result<Step, Mount
             options.recursive
         },
         directory,
+        target,
+    })
+}
+
+/// Mounts a link as a subpath of its directory. Its target must not exist there, or the supervisor would follow it.
+fn link(mount: &Mount, target: CString) -> Result<Step, MountError> {
+    let source = mount.source().clone().unwrap_or_default();
+    Ok(Step::Bind {
+        source: text(source.parent().unwrap_or(&source))?,
+        below: Some(text(source.file_name().unwrap_or_default())?),
+        recursive: false,
+        attributes: RDONLY,
+        propagation: libc::MS_PRIVATE,
+        propagation_recursive: false,
+        directory: false,
         target,
     })
 }
@@ -197,6 +219,7 @@ fn parse(words: &[String]) -> Options {
             "exec" => parsed.attributes &= !NOEXEC,
             "relatime" | "defaults" => {}
             "bind" => parsed.bind = true,
+            LINK_OPTION => parsed.link = true,
             "rbind" => (parsed.bind, parsed.recursive) = (true, true),
             "private" | "rprivate" | "shared" | "rshared" | "slave" | "rslave" => {
                 parsed.propagation_recursive = word.starts_with('r');

@@ -156,8 +156,13 @@ fn copy_source(step: &Step) -> Result<OwnedFd, Fault> {
     };
     let whole =
         kernel::open(source, libc::O_PATH | libc::O_DIRECTORY).during(Operation::OpenSource)?;
-    let part =
-        mount::open_in(whole.as_fd(), below, libc::O_PATH, 0).during(Operation::OpenSource)?;
+    let open = |flags| mount::open_in(whole.as_fd(), below, libc::O_PATH | flags, 0);
+    let part = match open(0) {
+        // A link whose target is not in the source is mounted itself, and so resolved in the container.
+        Err(Errno(libc::ENOENT)) => open(libc::O_NOFOLLOW),
+        part => part,
+    };
+    let part = part.during(Operation::OpenSource)?;
     mount::copy_of(part.as_fd(), *recursive).during(Operation::OpenSource)
 }
 

@@ -28,7 +28,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use rustix::fs::{Mode, OFlags, ResolveFlags};
 use skep_proto::ids::TaskId;
@@ -57,6 +57,8 @@ struct Inner {
     locks: Mutex<BTreeMap<String, Arc<Mutex<()>>>>,
     /// Users whose container has ended: they need nothing mounted.
     stopped: Mutex<BTreeSet<String>>,
+    /// The exec root with the Docker Engine API's sockets, whose directories tasks mount like volumes.
+    api_root: OnceLock<PathBuf>,
 }
 
 /// A volume, as listed and inspected.
@@ -116,6 +118,15 @@ pub enum VolumeOrigin {
 }
 
 impl Volumes {
+    /// Offers tasks the sockets of the Docker Engine API in `exec_root`. Only the first call counts.
+    pub fn offer_engine_api(&self, exec_root: &Path) {
+        self.0.api_root.get_or_init(|| exec_root.to_owned());
+    }
+
+    pub(crate) fn api_root(&self) -> Option<&Path> {
+        self.0.api_root.get().map(PathBuf::as_path)
+    }
+
     /// Opens the volumes below `root`, which is created if missing. Blocks.
     ///
     /// # Errors
@@ -129,6 +140,7 @@ impl Volumes {
             root: root.to_owned(),
             locks: Mutex::default(),
             stopped: Mutex::default(),
+            api_root: OnceLock::new(),
         }));
         for place in volumes.places()? {
             // A missing user file must not delete an anonymous volume: its task does that when it is released.

@@ -8,12 +8,12 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::{Context, bail};
+use skep_daemon::listen_addr;
 use skep_manager::recovery::Backup;
 use skep_proto::ids::{ClusterId, NodeId};
 use skep_proto::wire::{self, v1};
 
 use super::args::{BackupArgs, RestoreArgs};
-use super::listen_addr;
 use crate::commands::client::{Client, rpc_error};
 use crate::output;
 

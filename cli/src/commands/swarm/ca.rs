@@ -3,7 +3,8 @@
 use std::process::ExitCode;
 use std::time::Duration;
 
-use data_encoding::{BASE64, HEXLOWER};
+use data_encoding::HEXLOWER;
+use skep_docker::pem;
 use skep_proto::channel::root_digest;
 use skep_proto::wire::v1;
 
@@ -11,8 +12,6 @@ use super::args::CaArgs;
 use crate::commands::client::{Client, request, with_retries};
 use crate::output;
 
-/// The line length of PEM (RFC 7468).
-const LINE: usize = 64;
 /// The interval between polls of the rotation's progress.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -92,43 +91,4 @@ fn progress_lines(state: &v1::SwarmRootAnswer) -> Vec<String> {
         lines.push(format!("  waiting for: {}", state.waiting.join(", ")));
     }
     lines
-}
-
-fn pem(der: &[u8]) -> String {
-    let mut text = String::from("-----BEGIN CERTIFICATE-----\n");
-    for (at, letter) in BASE64.encode(der).chars().enumerate() {
-        if at > 0 && at.is_multiple_of(LINE) {
-            text.push('\n');
-        }
-        text.push(letter);
-    }
-    text.push_str("\n-----END CERTIFICATE-----\n");
-    text
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn lines_of_pem_have_64_characters() {
-        let cases = [
-            (48, vec![64]),
-            (49, vec![64, 4]),
-            (96, vec![64, 64]),
-            (1, vec![4]),
-        ];
-        for (bytes, lengths) in cases {
-            let text = pem(&vec![7; bytes]);
-            let lines: Vec<&str> = text.lines().collect();
-            let (first, last) = (lines.first().unwrap(), lines.last().unwrap());
-            assert_eq!(*first, "-----BEGIN CERTIFICATE-----");
-            assert_eq!(*last, "-----END CERTIFICATE-----");
-            let body = lines.get(1..lines.len() - 1).unwrap();
-            let found: Vec<usize> = body.iter().map(|line| line.len()).collect();
-            assert_eq!(found, lengths);
-            let whole = BASE64.decode(body.concat().as_bytes()).unwrap();
-            assert_eq!(whole, vec![7; bytes]);
-        }
-    }
 }

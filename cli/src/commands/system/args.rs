@@ -19,6 +19,16 @@ pub enum SystemCommand {
     Df(DfArgs),
     /// Remove unused data from this node.
     Prune(PruneArgs),
+    /// Connect standard input and output to the Docker Engine API, for Docker clients over SSH.
+    DialStdio(DialStdioArgs),
+}
+
+/// Arguments of `skep system dial-stdio`.
+#[derive(Args, Debug)]
+pub struct DialStdioArgs {
+    /// Connect to the socket that serves discovery only.
+    #[arg(long)]
+    pub read_only: bool,
 }
 
 /// Arguments of `skep system df`.

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use oci_spec::runtime::{LinuxDevice, LinuxDeviceCgroup, LinuxDeviceType, Mount};
 use skep_proto::spec::Propagation;
 
-use crate::mounts::SUBPATH_OPTION;
+use crate::mounts::{LINK_OPTION, SUBPATH_OPTION};
 
 /// A mount in addition to the standard ones.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -44,6 +44,8 @@ pub struct Bind {
     pub source: PathBuf,
     /// Relative path within `source` to bind; symlinks are resolved as if `source` were the root.
     pub below: Option<String>,
+    /// True if `source` is a symbolic link that is mounted itself, and so resolved in the container.
+    pub link: bool,
     /// The path in the container.
     pub target: PathBuf,
     /// True if it and its submounts are read-only.
@@ -60,6 +62,7 @@ impl Bind {
         Self {
             source: source.into(),
             below: None,
+            link: false,
             target: target.into(),
             read_only: false,
             recursive: true,
@@ -152,6 +155,7 @@ pub(super) fn attachment(one: &Attachment) -> Mount {
                     .as_ref()
                     .map(|below| format!("{SUBPATH_OPTION}{below}")),
             );
+            options.extend(bind.link.then(|| word(LINK_OPTION)));
             mount("bind", bind.source.clone(), bind.target.clone(), options)
         }
         Attachment::Tmpfs {

@@ -7,6 +7,7 @@ use skep_proto::spec::{Mount, MountSource, Propagation, VolumeUse};
 
 use super::super::ExecError;
 use super::targets::{self, Target};
+use crate::api_socket::{ApiSocket, DEFAULT_EXEC_ROOT};
 use crate::resources::hostname as node;
 use crate::volumes::AcquiredVolume;
 use skep_image::StoredImage;
@@ -18,6 +19,12 @@ const MAX_DECLARED: usize = 256;
 /// Checks that the bind sources exist. Blocks while a file server does not respond.
 pub(super) fn check_sources(mounts: &[Mount]) -> Result<(), ExecError> {
     mounts.iter().try_for_each(|mount| match &mount.source {
+        // The node has its API at these paths, whatever is there.
+        MountSource::Bind { path, .. }
+            if ApiSocket::named_by(Path::new(path), Path::new(DEFAULT_EXEC_ROOT)).is_some() =>
+        {
+            Ok(())
+        }
         MountSource::Bind { path, .. } => exists(path),
         _ => Ok(()),
     })
@@ -96,6 +103,50 @@ pub(super) fn planned(
         owner: given.as_ref().map_or(Owner::User, |_| Owner::Volume),
         attachment: attachment(mount, target.path, given)?,
     })
+}
+
+/// Replaces each mount of a socket of the Docker Engine API with a link, and adds the directory that it points into.
+pub(super) fn link_api_sockets(
+    mounts: &mut Vec<Planned>,
+    exec_root: &Path,
+) -> Result<(), ExecError> {
+    for socket in ApiSocket::ALL {
+        // For each mount of this socket, whether it is read-only.
+        let mut uses = Vec::new();
+        for planned in mounts.iter_mut() {
+            if let Attachment::Bind(bind) = &mut planned.attachment
+                && ApiSocket::named_by(&bind.source, exec_root) == Some(socket)
+            {
+                uses.push(bind.read_only);
+                *bind = Bind {
+                    link: true,
+                    read_only: true,
+                    ..Bind::new(socket.link(exec_root), &bind.target)
+                };
+            }
+        }
+        if uses.is_empty() {
+            continue;
+        }
+        if !socket.for_containers(exec_root).exists() {
+            let reason = format!(
+                "node {} does not serve the Docker Engine API: see its daemon's log",
+                node()
+            );
+            return Err(ExecError::new(reason));
+        }
+        let directory = Bind {
+            // Some images change the mode of Docker's socket. A client of the read-only one must not replace it.
+            read_only: socket == ApiSocket::ReadOnly || !uses.contains(&false),
+            ..Bind::new(socket.directory(exec_root), socket.mount_point())
+        };
+        mounts.push(Planned {
+            at: socket.mount_point(),
+            attachment: Attachment::Bind(directory),
+            owner: Owner::User,
+        });
+    }
+    Ok(())
 }
 
 fn attachment(

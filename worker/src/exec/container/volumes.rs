@@ -51,6 +51,9 @@ pub(super) fn acquire(
             .mounts
             .push(mounts::planned(&mount, target, given)?);
     }
+    if let Some(exec_root) = volumes.api_root() {
+        mounts::link_api_sockets(&mut acquired.mounts, exec_root)?;
+    }
     let covers: Vec<&Path> = acquired.mounts.iter().map(|it| &*it.at).collect();
     let own = files::mounts(own, request)
         .into_iter()

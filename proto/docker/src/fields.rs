@@ -1,27 +1,55 @@
-//! A Docker API object whose fields are removed as they are imported, so that the rest can be reported. Pure.
+//! A Docker API object whose fields are removed as they are read, so that the rest can be reported. Pure.
 
 use std::collections::BTreeMap;
 
 use serde_json::{Map, Value};
 
-/// The fields of an object that are not consumed yet.
+/// The fields of an object that are not consumed yet. As in Docker, keys match in any case.
 #[derive(Clone, Debug, Default)]
-pub struct DockerFields(Map<String, Value>);
+pub struct DockerFields {
+    fields: Map<String, Value>,
+    mistyped: Option<String>,
+}
 
 impl DockerFields {
     /// Wraps an object. Any other value has no fields.
     pub fn new(value: Value) -> Self {
         match value {
-            Value::Object(map) => Self(map),
+            Value::Object(fields) => Self {
+                fields,
+                mistyped: None,
+            },
             _ => Self::default(),
         }
     }
 
+    /// Returns the key as the object spells it.
+    fn spelled(&self, key: &str) -> Option<String> {
+        let mut keys = self.fields.keys();
+        keys.find(|it| it.eq_ignore_ascii_case(key)).cloned()
+    }
+
     /// Removes and returns a value if `read` accepts it; otherwise the value stays.
     fn take<T>(&mut self, key: &str, read: impl FnOnce(&Value) -> Option<T>) -> Option<T> {
-        let found = read(self.0.get(key)?)?;
-        self.0.remove(key);
-        Some(found)
+        let key = self.spelled(key)?;
+        let value = self.fields.get(&key).filter(|it| !it.is_null())?;
+        let found = read(value);
+        match found {
+            Some(_) => drop(self.fields.remove(&key)),
+            None => self.mistyped = Some(key),
+        }
+        found
+    }
+
+    /// Returns whether a field is present and not null.
+    pub fn has(&self, key: &str) -> bool {
+        let value = self.spelled(key).and_then(|key| self.fields.get(&key));
+        value.is_some_and(|it| !it.is_null())
+    }
+
+    /// Returns a field that could not be taken because its value has another type.
+    pub fn mistyped(&self) -> Option<&str> {
+        self.mistyped.as_deref()
     }
 
     /// Takes a non-empty string.
@@ -74,7 +102,9 @@ impl DockerFields {
 
     /// Takes an object, if present.
     pub fn object(&mut self, key: &str) -> Option<Self> {
-        self.take(key, |value| value.as_object().cloned().map(Self))
+        self.take(key, |value| {
+            value.is_object().then(|| Self::new(value.clone()))
+        })
     }
 
     /// Takes an object; absent is empty.
@@ -93,20 +123,23 @@ impl DockerFields {
 
     /// Takes a list of objects; absent is empty.
     pub fn items(&mut self, key: &str) -> Vec<Self> {
-        let items = self.take(key, |value| Some(value.as_array()?.clone()));
+        let items = self.take(key, |value| {
+            let items = value.as_array()?;
+            items.iter().all(Value::is_object).then(|| items.clone())
+        });
         items.into_iter().flatten().map(Self::new).collect()
     }
 
-    /// Discards fields that are meaningless outside their Swarm.
+    /// Discards fields that have no meaning for the reader.
     pub fn forget(&mut self, keys: &[&str]) {
         for key in keys {
-            self.0.remove(*key);
+            self.take(key, |_| Some(()));
         }
     }
 
     /// Returns the remaining fields that are set.
     pub fn rest(self) -> impl Iterator<Item = (String, Value)> {
-        self.0.into_iter().filter(|(_, value)| is_set(value))
+        self.fields.into_iter().filter(|(_, value)| is_set(value))
     }
 }
 

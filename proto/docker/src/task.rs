@@ -16,12 +16,18 @@ use super::values::{time, version};
 pub fn task(entry: &v1::TaskEntry) -> anyhow::Result<Value> {
     let it = Task::try_from(entry.task.clone().context("the response has no task")?)?;
     let spec = entry.spec.clone().map(TaskSpec::try_from).transpose()?;
+    let mut shown = task_of(&it);
+    shown["Spec"] = spec.as_ref().map(task_spec).into();
+    Ok(shown)
+}
+
+/// Converts a task, without its spec.
+pub fn task_of(it: &Task) -> Value {
     let status = &it.status;
-    Ok(json!({
+    json!({
         "ID": it.id.to_string(),
         "Version": version(it.version),
         "UpdatedAt": time(status.at),
-        "Spec": spec.as_ref().map(task_spec),
         "ServiceID": it.service.to_string(),
         "Slot": match it.slot {
             Slot::Replica(number) => number,
@@ -44,5 +50,5 @@ pub fn task(entry: &v1::TaskEntry) -> anyhow::Result<Value> {
             "Network": { "ID": at.network.to_string() },
             "Addresses": [at.address.to_string()],
         })).collect::<Value>(),
-    }))
+    })
 }

@@ -19,27 +19,29 @@ use super::values::{nanos, texts, time, version};
 pub fn service(entry: &v1::ServiceEntry) -> anyhow::Result<Value> {
     let message = entry.service.clone();
     let it = Service::try_from(message.context("the response has no service")?)?;
+    let mut shown = service_of(&it);
+    shown["ServiceStatus"] =
+        json!({ "RunningTasks": entry.running, "DesiredTasks": entry.desired });
+    Ok(shown)
+}
+
+/// Converts a service, without its task counts.
+pub fn service_of(it: &Service) -> Value {
     let mut shown = json!({
         "ID": it.id.to_string(),
         "Version": version(it.version),
         "CreatedAt": time(it.created),
         "UpdatedAt": time(it.updated),
-        "Spec": spec(&it.spec),
+        "Spec": service_spec(&it.spec),
         "Endpoint": {
             "Spec": endpoint(&it.spec),
-            "Ports": it.ports.iter().map(binding).collect::<Value>(),
+            "Ports": it.ports.iter().map(port_binding).collect::<Value>(),
             "VirtualIPs": it.vips.iter().map(|(network, address)| json!({
                 "NetworkID": network.to_string(),
                 "Addr": address.to_string(),
             })).collect::<Value>(),
         },
-        "UpdateStatus": it.update.as_ref().map(|update| json!({
-            "State": update.state.to_string(),
-            "StartedAt": time(update.started),
-            "CompletedAt": update.ended.map(time),
-            "Message": update.message,
-        })),
-        "ServiceStatus": { "RunningTasks": entry.running, "DesiredTasks": entry.desired },
+        "UpdateStatus": null,
     });
     if let (Some(update), Some(shown)) = (&it.update, shown.as_object_mut()) {
         let mut status = json!({
@@ -52,10 +54,11 @@ pub fn service(entry: &v1::ServiceEntry) -> anyhow::Result<Value> {
         }
         shown.insert("UpdateStatus".into(), status);
     }
-    Ok(shown)
+    shown
 }
 
-fn spec(spec: &ServiceSpec) -> Value {
+/// Converts a service spec.
+pub fn service_spec(spec: &ServiceSpec) -> Value {
     json!({
         "Name": spec.name,
         "Labels": spec.labels,
@@ -67,7 +70,8 @@ fn spec(spec: &ServiceSpec) -> Value {
     })
 }
 
-pub(super) fn task_spec(spec: &TaskSpec) -> Value {
+/// Converts a task spec.
+pub fn task_spec(spec: &TaskSpec) -> Value {
     let (limits, reserved, restart) = (&spec.limits, &spec.reservations, &spec.restart);
     json!({
         "ContainerSpec": container(&spec.container),
@@ -163,7 +167,8 @@ fn endpoint(spec: &ServiceSpec) -> Value {
     })
 }
 
-fn binding(port: &PortBinding) -> Value {
+/// Converts a published port.
+pub fn port_binding(port: &PortBinding) -> Value {
     shown(port.protocol, port.target, Some(port.published), port.mode)
 }
 

@@ -16,11 +16,16 @@ use super::values::time;
 pub fn network(entry: &v1::NetworkEntry) -> anyhow::Result<Value> {
     let message = entry.network.clone();
     let it = Network::try_from(message.context("the response has no network")?)?;
+    Ok(network_of(&it))
+}
+
+/// Converts a network.
+pub fn network_of(it: &Network) -> Value {
     let vni = "com.docker.network.driver.overlay.vxlanid_list";
     let mtu = it.spec.mtu.map(|mtu| (MTU_OPTION, mtu.to_string()));
     let options = [(vni, it.vni.to_string())].into_iter().chain(mtu);
     let options: BTreeMap<&str, String> = options.collect();
-    Ok(json!({
+    json!({
         "Id": it.id.to_string(),
         "ID": it.id.to_string(),
         "Name": it.spec.name,
@@ -38,5 +43,5 @@ pub fn network(entry: &v1::NetworkEntry) -> anyhow::Result<Value> {
         "Ingress": it.spec.ingress,
         "Options": options,
         "Labels": it.spec.labels,
-    }))
+    })
 }

@@ -1,0 +1,10 @@
+//! Objects in the format of Docker's API, for the templates of `inspect`. skep-specific data is under skep's own keys,
+//! next to these.
+
+pub(super) use skep_docker::time;
+pub use skep_docker::{
+    condition, image, network, node, propagation, running, service, signal, state_name, task,
+};
+
+#[doc(hidden)]
+pub use crate::compat::in_commands_docker::*;

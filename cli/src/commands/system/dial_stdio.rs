@@ -1,0 +1,52 @@
+//! `skep system dial-stdio`: connects standard input and output to the Docker Engine API, for clients over SSH.
+
+use std::io::{self, Read, Write};
+use std::net::Shutdown;
+use std::os::unix::net::UnixStream;
+use std::path::Path;
+use std::process::ExitCode;
+
+use anyhow::Context;
+use skep_proto::wire::v1;
+use skep_worker::api_socket::ApiSocket;
+
+use super::args::DialStdioArgs;
+use crate::commands::client::{Client, rpc_error};
+
+/// Relays until the daemon closes the connection.
+pub(super) async fn run(client: &Client, args: DialStdioArgs) -> anyhow::Result<ExitCode> {
+    let machine = client.local.clone().describe(v1::DescribeRequest {}).await;
+    let machine = machine.map_err(|status| rpc_error(&status))?.into_inner();
+    let socket = match args.read_only {
+        true => ApiSocket::ReadOnly,
+        false => ApiSocket::Full,
+    };
+    let path = socket.on_node(Path::new(&machine.exec_root));
+    let connection = UnixStream::connect(&path)
+        .with_context(|| format!("cannot connect to {}", path.display()))?;
+    let requests = connection.try_clone()?;
+    // Not joined: it may still be waiting for input when the connection closes.
+    std::thread::spawn(move || {
+        // A failure here also ends the other direction.
+        drop(relay(&mut io::stdin(), &mut &requests));
+        drop(requests.shutdown(Shutdown::Write));
+    });
+    let responses = tokio::task::spawn_blocking(move || relay(&mut &connection, &mut io::stdout()));
+    responses
+        .await?
+        .context("cannot relay the Engine API's responses")?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Like `io::copy`, but flushes every chunk: standard output is buffered by lines.
+fn relay(from: &mut dyn Read, to: &mut dyn Write) -> io::Result<()> {
+    let mut buffer = vec![0; 32 << 10];
+    loop {
+        match from.read(&mut buffer) {
+            Ok(0) => return Ok(()),
+            Ok(count) => to.write_all(&buffer[..count]).and_then(|()| to.flush())?,
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            Err(error) => return Err(error),
+        }
+    }
+}

@@ -1,0 +1,270 @@
+//! The containers of this node.
+
+use http::StatusCode;
+use serde_json::{Value, json};
+use skep_docker::{condition, state_name};
+use skep_proto::image::familiar;
+use skep_proto::unit;
+use skep_proto::wire::v1;
+use skep_proto::wire::v1::container_act_request::What;
+
+use crate::error::{Error, Result};
+use crate::filters::Filters;
+use crate::request::{Access, Call, now_ms};
+use crate::response::{Reply, empty, keep_only, ok, without_nulls};
+use crate::rpc::{self, Backend};
+
+const SIGKILL: i32 = 9;
+
+/// Lists the containers, newest first. A node outside a cluster has none.
+pub async fn all(backend: &Backend) -> Result<Vec<v1::ContainerEntry>> {
+    match backend
+        .call(rpc::LIST_CONTAINERS, &v1::ListContainersRequest {})
+        .await
+    {
+        Err(error) if error.is_refusal() => Ok(Vec::new()),
+        response => Ok(response?.containers),
+    }
+}
+
+/// Finds the container that the path names.
+pub async fn get(call: &Call) -> Result<(v1::ContainerEntry, v1::InspectContainerAnswer)> {
+    let request = v1::InspectContainerRequest {
+        reference: call.name.clone(),
+    };
+    let details = call.backend.call(rpc::INSPECT_CONTAINER, &request).await;
+    let details = details.map_err(|error| match error.status.is_client_error() {
+        // Clients recognise these words.
+        true => Error::not_found(format!("No such container: {}: {error}", call.name)),
+        false => error,
+    })?;
+    Ok((details.container.clone().unwrap_or_default(), details))
+}
+
+pub fn is_running(container: &v1::ContainerEntry) -> bool {
+    matches!(
+        container.state(),
+        v1::ContainerState::Running | v1::ContainerState::Paused
+    )
+}
+
+/// Formats the time since `then_ms`, such as `5 minutes`.
+fn age(then_ms: u64) -> String {
+    let seconds = now_ms().saturating_sub(then_ms) / 1000;
+    match seconds {
+        0 => "Less than a second".to_owned(),
+        1 => "1 second".to_owned(),
+        2..120 => format!("{seconds} seconds"),
+        120..7200 => format!("{} minutes", seconds / 60),
+        7200..172_800 => format!("{} hours", seconds / 3600),
+        _ => format!("{} days", seconds / 86_400),
+    }
+}
+
+fn status_text(container: &v1::ContainerEntry) -> String {
+    let up = age(container.started_ms);
+    match (container.state(), container.health.as_ref().map(condition)) {
+        (v1::ContainerState::Running, None) => format!("Up {up}"),
+        (v1::ContainerState::Running, Some("starting")) => format!("Up {up} (health: starting)"),
+        (v1::ContainerState::Running, Some(health)) => format!("Up {up} ({health})"),
+        (v1::ContainerState::Paused, _) => format!("Up {up} (Paused)"),
+        (v1::ContainerState::Exited, _) => {
+            format!(
+                "Exited ({}) {} ago",
+                container.exit_code(),
+                age(container.ended_ms)
+            )
+        }
+        _ => "Created".to_owned(),
+    }
+}
+
+/// A container as lists show it.
+pub fn summary(container: v1::ContainerEntry, access: Access) -> Result<Value> {
+    let ports = container.ports.iter().map(|port| {
+        let protocol = if port.protocol() == v1::Protocol::Udp { "udp" } else { "tcp" };
+        json!({ "IP": "0.0.0.0", "PrivatePort": port.target, "PublicPort": port.published, "Type": protocol })
+    });
+    let (name, digest) = container
+        .image
+        .split_once('@')
+        .unwrap_or((&container.image, ""));
+    let mut shown = json!({
+        "Id": container.id,
+        "Names": [format!("/{}", container.name)],
+        "Image": name,
+        "ImageID": digest,
+        "Command": if access == Access::Full { container.command.join(" ") } else { String::new() },
+        "Created": container.created_ms / 1000,
+        "Ports": ports.collect::<Value>(),
+        "Labels": container.labels,
+        "State": state_name(container.state()),
+        "Status": status_text(&container),
+    });
+    let details = v1::InspectContainerAnswer {
+        container: Some(container),
+        ..Default::default()
+    };
+    let mut details = shown_details(&details, access)?;
+    shown["HostConfig"] = json!({ "NetworkMode": details["HostConfig"]["NetworkMode"] });
+    shown["NetworkSettings"] = json!({ "Networks": details["NetworkSettings"]["Networks"] });
+    shown["Mounts"] = details["Mounts"].take();
+    Ok(shown)
+}
+
+fn shown_details(details: &v1::InspectContainerAnswer, access: Access) -> Result<Value> {
+    let mut shown = skep_docker::running(details).map_err(Error::internal)?;
+    shown["ID"] = Value::Null;
+    if access == Access::Discovery {
+        keep_only(&mut shown["Config"], &["Hostname", "Image", "Labels"]);
+        keep_only(&mut shown["HostConfig"], &["NetworkMode", "PortBindings"]);
+        keep_only(&mut shown["State"]["Health"], &["Status", "FailingStreak"]);
+        let kept = [
+            "Id",
+            "Name",
+            "Created",
+            "Image",
+            "State",
+            "Config",
+            "HostConfig",
+            "NetworkSettings",
+        ];
+        keep_only(&mut shown, &kept);
+        shown["Mounts"] = json!([]);
+    }
+    shown["State"] = without_nulls(shown["State"].take());
+    Ok(without_nulls(shown))
+}
+
+fn matches(filters: &Filters, it: &v1::ContainerEntry) -> bool {
+    let (image, digest) = it.image.split_once('@').unwrap_or((&it.image, ""));
+    let on_network = |wanted: &str| {
+        let id = |bytes| {
+            skep_proto::wire::id::<skep_proto::ids::NetworkId>(bytes, "id").map(|id| id.to_string())
+        };
+        let mut networks = it.networks.iter();
+        networks.any(|network| {
+            network.name == wanted || id(&network.id).is_ok_and(|id| id.starts_with(wanted))
+        })
+    };
+    filters.prefix("id", &it.id)
+        && (filters.part("name", &it.name) || filters.part("name", &format!("/{}", it.name)))
+        && filters.labels("label", &it.labels)
+        && filters.exact("status", state_name(it.state()))
+        && filters.exact("health", it.health.as_ref().map_or("none", condition))
+        && filters.any("exited", |code| {
+            it.exit_code.is_some_and(|it| it.to_string() == code)
+        })
+        && filters.any("ancestor", |wanted| {
+            familiar(wanted) == image || wanted == digest
+        })
+        && filters.any("network", on_network)
+        && filters.any("volume", |wanted| {
+            it.mounts
+                .iter()
+                .any(|it| it.volume == wanted || it.target == wanted)
+        })
+}
+
+pub async fn list(call: Call) -> Reply {
+    let keys = [
+        "id", "name", "label", "status", "health", "exited", "ancestor", "network", "volume",
+        "is-task",
+    ];
+    let filters = call.filters(&keys)?;
+    filters.check(
+        "status",
+        &[
+            "created",
+            "running",
+            "paused",
+            "exited",
+            "restarting",
+            "removing",
+            "dead",
+        ],
+    )?;
+    let tasks = filters.flag("is-task")? != Some(false);
+    let limit = call
+        .number::<i64>("limit")?
+        .and_then(|it| usize::try_from(it).ok())
+        .filter(|it| *it > 0);
+    let stopped_too = call.flag("all") || limit.is_some() || !filters.values("status").is_empty();
+    let mut containers = all(&call.backend).await?;
+    containers.retain(|it| tasks && (stopped_too || is_running(it)) && matches(&filters, it));
+    containers.truncate(limit.unwrap_or(usize::MAX));
+    let sizes = match call.flag("size") && call.access == Access::Full {
+        true => {
+            call.backend
+                .call(rpc::STORED, &v1::StoredRequest {})
+                .await?
+        }
+        false => Default::default(),
+    };
+    let mut summaries = Vec::new();
+    for container in containers {
+        let size = sizes.container_bytes.get(&container.id).copied();
+        let mut shown = summary(container, call.access)?;
+        shown["SizeRw"] = size.into();
+        summaries.push(without_nulls(shown));
+    }
+    ok(&summaries.into())
+}
+
+pub async fn inspect(call: Call) -> Reply {
+    ok(&shown_details(&get(&call).await?.1, call.access)?)
+}
+
+pub async fn top(call: Call) -> Reply {
+    if call.param("ps_args").is_some_and(|it| it != "-ef") {
+        return Err(Error::invalid("ps_args: only -ef is supported"));
+    }
+    let request = v1::ContainerTopRequest {
+        reference: get(&call).await?.0.id,
+    };
+    let response = call.backend.call(rpc::TOP, &request).await;
+    let processes = response
+        .map_err(|it| it.refused_as(StatusCode::CONFLICT))?
+        .processes;
+    let rows = processes.iter().map(|it| {
+        let (started, cpu) = (it.started_ms / 60_000, it.cpu_ms / 1000);
+        json!([
+            it.user,
+            it.pid.to_string(),
+            it.parent.to_string(),
+            it.cpu_percent.to_string(),
+            format!("{:02}:{:02}", started / 60 % 24, started % 60),
+            it.terminal,
+            format!("{:02}:{:02}:{:02}", cpu / 3600, cpu / 60 % 60, cpu % 60),
+            it.command,
+        ])
+    });
+    ok(&json!({
+        "Titles": ["UID", "PID", "PPID", "C", "STIME", "TTY", "TIME", "CMD"],
+        "Processes": rows.collect::<Value>(),
+    }))
+}
+
+pub async fn kill(call: Call) -> Reply {
+    let signal = call.param("signal").map_or(Ok(SIGKILL), unit::signal);
+    act(call, What::Signal(signal.map_err(Error::invalid)?)).await
+}
+
+pub async fn pause(call: Call) -> Reply {
+    act(call, What::Pause(v1::ExecNothing {})).await
+}
+
+pub async fn unpause(call: Call) -> Reply {
+    act(call, What::Unpause(v1::ExecNothing {})).await
+}
+
+async fn act(call: Call, what: What) -> Reply {
+    let request = v1::ContainerActRequest {
+        references: vec![get(&call).await?.0.id],
+        what: Some(what),
+    };
+    match call.backend.call(rpc::ACT, &request).await?.failed.pop() {
+        Some(reason) => Err(Error::new(StatusCode::CONFLICT, reason)),
+        None => empty(StatusCode::NO_CONTENT),
+    }
+}

@@ -1,0 +1,360 @@
+//! Exec instances: processes in a container that a client creates, starts, resizes and inspects in separate requests.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use futures_util::StreamExt;
+use http::header::{CONNECTION, UPGRADE};
+use http::{HeaderValue, StatusCode};
+use hyper::upgrade::OnUpgrade;
+use hyper_util::rt::TokioIo;
+use serde_json::json;
+use skep_docker::read::finish_strictly;
+use skep_proto::wire::v1::{self, exec_input, exec_output};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+
+use crate::containers;
+use crate::error::{Error, Result};
+use crate::request::Call;
+use crate::response::{Channel, Framing, Reply, created, empty, ok, streamed, with_body};
+use crate::rpc::{self, Responses};
+
+/// How long an instance is kept before it is started and after it has ended.
+const RETENTION: Duration = Duration::from_secs(300);
+/// Maximum number of instances. At the limit, the one that ended first is dropped.
+const MAX_INSTANCES: usize = 1024;
+/// Input messages buffered for a slow process.
+const QUEUE_LEN: usize = 4;
+/// Bytes read from a client at a time.
+const CHUNK: usize = 32 << 10;
+/// The exit code of a process that is killed because its client disconnected.
+const KILLED: i32 = 137;
+
+#[derive(Clone)]
+enum State {
+    Created,
+    Running(mpsc::Sender<exec_input::What>),
+    /// The exit code of a detached process is not known.
+    Ended(Option<i32>),
+}
+
+#[derive(Clone)]
+struct Instance {
+    start: v1::ExecStart,
+    stdout: bool,
+    stderr: bool,
+    state: State,
+    since: Instant,
+}
+
+/// The instances of this daemon, by ID.
+#[derive(Clone, Default)]
+pub struct Execs(Arc<Mutex<BTreeMap<String, Instance>>>);
+
+fn unknown(id: &str) -> Error {
+    Error::not_found(format!("No such exec instance: {id}"))
+}
+
+impl Execs {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Instance>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn add(&self, instance: Instance) -> Result<String> {
+        let mut all = self.lock();
+        all.retain(|_, it| matches!(it.state, State::Running(_)) || it.since.elapsed() < RETENTION);
+        if all.len() >= MAX_INSTANCES {
+            let ended = all
+                .iter()
+                .filter(|(_, it)| matches!(it.state, State::Ended(_)));
+            let oldest = ended
+                .min_by_key(|(_, it)| it.since)
+                .map(|(id, _)| id.clone());
+            let message = format!(
+                "{MAX_INSTANCES} exec instances are running or waiting to start; try again later"
+            );
+            all.remove(&oldest.ok_or_else(|| Error::new(StatusCode::TOO_MANY_REQUESTS, message))?);
+        }
+        let id = data_encoding::HEXLOWER.encode(&rand::random::<[u8; 32]>());
+        all.insert(id.clone(), instance);
+        Ok(id)
+    }
+
+    fn get(&self, id: &str) -> Result<Instance> {
+        self.lock().get(id).cloned().ok_or_else(|| unknown(id))
+    }
+
+    /// Marks an instance as running, which it can be only once.
+    fn claim(&self, id: &str, input: mpsc::Sender<exec_input::What>) -> Result<Instance> {
+        let mut all = self.lock();
+        let instance = all.get_mut(id).ok_or_else(|| unknown(id))?;
+        if !matches!(instance.state, State::Created) {
+            return Err(Error::new(
+                StatusCode::CONFLICT,
+                format!("exec {id} has already been started"),
+            ));
+        }
+        instance.state = State::Running(input);
+        Ok(instance.clone())
+    }
+}
+
+/// Marks its instance as ended when it is dropped, however the request ends.
+struct Claim {
+    execs: Execs,
+    id: String,
+    exit_code: Option<i32>,
+}
+
+impl Drop for Claim {
+    fn drop(&mut self) {
+        if let Some(instance) = self.execs.lock().get_mut(&self.id) {
+            (instance.state, instance.since) = (State::Ended(self.exit_code), Instant::now());
+        }
+    }
+}
+
+/// Takes `ConsoleSize`, which is `[rows, columns]`.
+fn console_size(json: &serde_json::Value) -> Option<v1::TerminalSize> {
+    let part = |index: usize| u32::try_from(json["ConsoleSize"][index].as_u64()?).ok();
+    let (rows, columns) = part(0).zip(part(1))?;
+    (rows > 0 && columns > 0).then_some(v1::TerminalSize { rows, columns })
+}
+
+pub async fn create(mut call: Call, execs: Execs) -> Reply {
+    let json = call.json().await?;
+    let size = console_size(&json).unwrap_or(v1::TerminalSize {
+        rows: 24,
+        columns: 80,
+    });
+    let (container, _) = containers::get(&call).await?;
+    if container.state() != v1::ContainerState::Running {
+        let state = skep_docker::state_name(container.state());
+        let message = format!("container {} is not running: it is {state}", container.id);
+        return Err(Error::new(StatusCode::CONFLICT, message));
+    }
+    let mut fields = skep_docker::DockerFields::new(json);
+    let instance = Instance {
+        start: v1::ExecStart {
+            reference: container.id,
+            args: fields.texts("Cmd"),
+            env: fields.texts("Env"),
+            workdir: fields.text("WorkingDir"),
+            user: fields.text("User"),
+            privileged: fields.flag("Privileged"),
+            interactive: fields.flag("AttachStdin"),
+            terminal: fields.flag("Tty").then_some(size),
+            detach: false,
+        },
+        stdout: fields.flag("AttachStdout"),
+        stderr: fields.flag("AttachStderr"),
+        state: State::Created,
+        since: Instant::now(),
+    };
+    // Clients watch for the detach keys themselves, and repeat the other two in the path and when they start it.
+    fields.forget(&["ConsoleSize", "DetachKeys", "Container", "Detach"]);
+    finish_strictly("", fields)?;
+    if instance.start.args.is_empty() {
+        return Err(Error::invalid("Cmd: a command is required"));
+    }
+    created(&json!({ "Id": execs.add(instance)? }))
+}
+
+/// A started process.
+struct Process {
+    claim: Claim,
+    responses: Responses<v1::ExecOutput>,
+    framing: Framing,
+    stdout: bool,
+    stderr: bool,
+}
+
+impl Process {
+    /// Returns the next output in the client's format, or `None` once the process has ended.
+    async fn read(&mut self) -> Option<Vec<u8>> {
+        let mut out = Vec::new();
+        match self.responses.next().await {
+            Ok(response) => match response?.what {
+                Some(exec_output::What::Output(bytes)) if self.stdout => {
+                    self.framing.write(&mut out, Channel::Stdout, &[&bytes])
+                }
+                Some(exec_output::What::Errors(bytes)) if self.stderr => {
+                    self.framing.write(&mut out, Channel::Stderr, &[&bytes])
+                }
+                Some(exec_output::What::Exit(exit)) => self.claim.exit_code = Some(exit.code),
+                Some(exec_output::What::Failure(failure)) => {
+                    self.claim.exit_code = Some(failure.code);
+                    self.framing.write(
+                        &mut out,
+                        Channel::Stderr,
+                        &[failure.reason.as_bytes(), b"\n"],
+                    );
+                }
+                _ => {}
+            },
+            Err(error) => out = self.framing.failure(&error),
+        }
+        Some(out)
+    }
+}
+
+pub async fn start(mut call: Call, execs: Execs) -> Reply {
+    let json = call.json().await?;
+    let size = console_size(&json);
+    let mut fields = skep_docker::DockerFields::new(json);
+    let (input, queue) = mpsc::channel(QUEUE_LEN);
+    let Instance {
+        mut start,
+        stdout,
+        stderr,
+        ..
+    } = execs.claim(&call.name, input.clone())?;
+    let mut claim = Claim {
+        execs,
+        id: call.name.clone(),
+        exit_code: Some(KILLED),
+    };
+    start.detach = fields.flag("Detach");
+    start.terminal = start.terminal.map(|created| size.unwrap_or(created));
+    let (detach, interactive) = (start.detach, start.interactive);
+    let requests = futures_util::stream::iter([exec_input::What::Start(start)])
+        .chain(ReceiverStream::new(queue));
+    let requests = requests.map(|what| v1::ExecInput { what: Some(what) });
+    let mut responses = call.backend.exchange(rpc::EXEC, requests.boxed()).await?;
+    if detach {
+        if let Some(exec_output::What::Failure(failure)) =
+            responses.next().await?.and_then(|it| it.what)
+        {
+            claim.exit_code = Some(failure.code);
+            return Err(Error::invalid(failure.reason));
+        }
+        claim.exit_code = None;
+        return empty(StatusCode::OK);
+    }
+    // As in Docker, this request decides the framing, whether or not the process has a terminal.
+    let framing = Framing {
+        tty: fields.flag("Tty"),
+    };
+    let content_type = framing.content_type(call.version);
+    let mut process = Process {
+        claim,
+        responses,
+        framing,
+        stdout,
+        stderr,
+    };
+    if !call.http.headers().contains_key(UPGRADE) {
+        return streamed(content_type, |sink| async move {
+            drop(input.send(exec_input::What::End(v1::ExecNothing {})).await);
+            while let Some(bytes) = process.read().await {
+                sink.send(bytes).await;
+            }
+            Ok(())
+        });
+    }
+    let upgrade = hyper::upgrade::on(&mut call.http);
+    tokio::spawn(hijack(upgrade, process, interactive.then_some(input)));
+    let mut response = with_body(
+        StatusCode::SWITCHING_PROTOCOLS,
+        content_type,
+        Default::default(),
+    );
+    response
+        .headers_mut()
+        .insert(CONNECTION, HeaderValue::from_static("Upgrade"));
+    response
+        .headers_mut()
+        .insert(UPGRADE, HeaderValue::from_static("tcp"));
+    Ok(response)
+}
+
+/// Connects a process to the client's connection until the process ends or the client stops reading.
+async fn hijack(
+    upgrade: OnUpgrade,
+    mut process: Process,
+    input: Option<mpsc::Sender<exec_input::What>>,
+) {
+    let Ok(connection) = upgrade.await else {
+        return;
+    };
+    let (mut reader, mut writer) = tokio::io::split(TokioIo::new(connection));
+    let forward_input = async {
+        let mut buffer = vec![0; CHUNK];
+        while let Some(input) = &input {
+            let count = reader.read(&mut buffer).await.unwrap_or(0);
+            let what = match buffer.get(..count) {
+                Some(bytes) if count > 0 => exec_input::What::Bytes(bytes.to_vec()),
+                _ => exec_input::What::End(v1::ExecNothing {}),
+            };
+            if input.send(what).await.is_err() || count == 0 {
+                break;
+            }
+        }
+        // A client that has closed its input still reads.
+        std::future::pending().await
+    };
+    let forward_output = async {
+        while let Some(bytes) = process.read().await
+            && writer.write_all(&bytes).await.is_ok()
+        {}
+    };
+    tokio::select! {
+        () = forward_input => {}
+        () = forward_output => {}
+    }
+    // The client asks for the exit code as soon as the connection closes.
+    drop(process);
+    drop(writer.shutdown().await);
+}
+
+pub async fn resize(call: Call, execs: Execs) -> Reply {
+    let part = |name| {
+        call.number::<u16>(name)?
+            .ok_or_else(|| Error::invalid("h and w are required"))
+    };
+    let size = v1::TerminalSize {
+        rows: part("h")?.into(),
+        columns: part("w")?.into(),
+    };
+    match execs.get(&call.name)?.state {
+        // The process may end at any moment.
+        State::Running(input) => drop(input.send(exec_input::What::Resize(size)).await),
+        State::Ended(_) => {}
+        State::Created => {
+            return Err(Error::new(
+                StatusCode::CONFLICT,
+                "the exec instance has not been started",
+            ));
+        }
+    }
+    empty(StatusCode::OK)
+}
+
+pub async fn inspect(call: Call, execs: Execs) -> Reply {
+    let Instance {
+        start,
+        stdout,
+        stderr,
+        state,
+        ..
+    } = execs.get(&call.name)?;
+    ok(&json!({
+        "ID": call.name,
+        "ContainerID": start.reference,
+        "Running": matches!(state, State::Running(_)),
+        "ExitCode": if let State::Ended(code) = state { code } else { None },
+        "OpenStdin": start.interactive,
+        "OpenStdout": stdout,
+        "OpenStderr": stderr,
+        "ProcessConfig": {
+            "entrypoint": start.args.first(),
+            "arguments": start.args.get(1..),
+            "tty": start.terminal.is_some(),
+            "privileged": start.privileged,
+            "user": start.user(),
+        },
+    }))
+}

@@ -1,0 +1,161 @@
+//! Secrets and configs.
+
+use std::collections::BTreeMap;
+
+use data_encoding::BASE64;
+use futures_util::{FutureExt, TryFutureExt};
+use http::StatusCode;
+use serde_json::json;
+use skep_docker::DockerFields;
+use skep_docker::read::{choice, finish_strictly};
+use skep_proto::file::{File, FileId, FileKind, FileSpec, Rotation};
+use skep_proto::wire::{self, v1};
+
+use crate::cluster;
+use crate::error::{Error, Result};
+use crate::request::Call;
+use crate::response::{Reply, created, empty, ok};
+use crate::rpc::{self, Backend, request_id};
+
+fn wire_kind(kind: FileKind) -> i32 {
+    v1::FileKind::from(kind).into()
+}
+
+async fn get(backend: &Backend, kind: FileKind, reference: &str) -> Result<(File, v1::FileEntry)> {
+    let request = v1::GetFileRequest {
+        kind: wire_kind(kind),
+        reference: reference.to_owned(),
+    };
+    let mut entry = backend.call(rpc::GET_FILE, &request).await?;
+    Ok((wire::message(entry.file.take(), "file")?, entry))
+}
+
+/// Reads a spec and its content.
+fn read(mut fields: DockerFields) -> Result<(FileSpec, Option<Vec<u8>>)> {
+    let content = fields.text("Data").map(|it| BASE64.decode(it.as_bytes()));
+    let content = content
+        .transpose()
+        .map_err(|_| Error::invalid("Data: expected base64"))?;
+    let mut templating = fields.below("Templating");
+    let spec = FileSpec {
+        name: fields.text("Name").unwrap_or_default(),
+        labels: fields.table("Labels"),
+        template: choice(&mut templating, "Name", &[("", false), ("golang", true)])?,
+    };
+    finish_strictly("Templating", templating)?;
+    finish_strictly("", fields)?;
+    Ok((spec, content))
+}
+
+pub async fn list(call: Call, kind: FileKind) -> Reply {
+    let filters = call.filters(&["id", "name", "names", "label"])?;
+    let request = v1::ListFilesRequest {
+        kind: wire_kind(kind),
+        stale: false,
+    };
+    let mut files = Vec::new();
+    for mut entry in call.backend.call(rpc::LIST_FILES, &request).await?.files {
+        let file: File = wire::message(entry.file.take(), "file")?;
+        let id = file.id.to_string();
+        if !(filters.prefix("id", &id)
+            && filters.prefix("name", &file.spec.name)
+            && filters.exact("names", &file.spec.name)
+            && filters.labels("label", &file.spec.labels))
+        {
+            continue;
+        }
+        // Docker lists configs with their content.
+        if kind == FileKind::Config {
+            entry = match get(&call.backend, kind, &id).await {
+                Err(error) if error.status == StatusCode::NOT_FOUND => continue,
+                found => found?.1,
+            };
+        }
+        files.push(skep_docker::file(&file, &entry));
+    }
+    ok(&files.into())
+}
+
+pub async fn inspect(call: Call, kind: FileKind) -> Reply {
+    let (file, entry) = get(&call.backend, kind, &call.name).await?;
+    ok(&skep_docker::file(&file, &entry))
+}
+
+pub async fn create(mut call: Call, kind: FileKind) -> Reply {
+    let (spec, content) = read(call.fields().await?)?;
+    let request = v1::CreateFileRequest {
+        request: request_id(),
+        kind: wire_kind(kind),
+        spec: Some((&spec).into()),
+        content: content.unwrap_or_default(),
+    };
+    let response = call.backend.call(rpc::CREATE_FILE, &request).await?;
+    let id: FileId = wire::message(response.id, "id")?;
+    created(&json!({ "ID": id.to_string() }))
+}
+
+/// A rotation to the content that the file already has changes only its labels.
+fn rotation(
+    file: &File,
+    content: Vec<u8>,
+    labels: Option<BTreeMap<String, String>>,
+) -> v1::RotateFileRequest {
+    v1::RotateFileRequest {
+        request: request_id(),
+        kind: wire_kind(file.id.kind()),
+        reference: file.id.to_string(),
+        content,
+        rotation: Some(Rotation::InPlace { signal: None }.into()),
+        only_try: labels.is_none(),
+        labels: labels.map(|labels| v1::FileLabels { labels }),
+        ..Default::default()
+    }
+}
+
+/// Changes the labels. As in Docker, nothing else may differ.
+pub async fn update(mut call: Call, kind: FileKind) -> Reply {
+    let (spec, content) = read(call.fields().await?)?;
+    let (file, entry) = get(&call.backend, kind, &call.name).await?;
+    if call.object_version()? != file.version {
+        return Err(Error::out_of_sequence());
+    }
+    let mut same = spec.name == file.spec.name && spec.template == file.spec.template;
+    if let Some(content) = content.clone().filter(|_| same) {
+        let trial = rotation(&file, content, None);
+        same = call.backend.call(rpc::ROTATE_FILE, &trial).await?.unchanged;
+    }
+    if !same {
+        return Err(Error::invalid(format!(
+            "only updates to Labels are allowed; replace the content with: skep {kind} rotate"
+        )));
+    }
+    if spec.labels != file.spec.labels {
+        let needed = || {
+            Error::invalid("Data: the secret's current content is required to change its labels")
+        };
+        let request = rotation(
+            &file,
+            content.or(entry.content).ok_or_else(needed)?,
+            Some(spec.labels),
+        );
+        call.backend.call(rpc::ROTATE_FILE, &request).await?;
+    }
+    empty(StatusCode::OK)
+}
+
+pub async fn remove(call: Call, kind: FileKind) -> Reply {
+    let (file, entry) = get(&call.backend, kind, &call.name).await?;
+    let remove = || {
+        let request = v1::RemoveFileRequest {
+            request: request_id(),
+            kind: wire_kind(kind),
+            reference: file.id.to_string(),
+        };
+        call.backend
+            .call(rpc::REMOVE_FILE, &request)
+            .map_ok(drop)
+            .boxed()
+    };
+    cluster::remove_when_released(&call.backend, &entry.services, &remove).await?;
+    empty(StatusCode::NO_CONTENT)
+}

@@ -1,0 +1,381 @@
+//! The images of this node, and requests to registries.
+
+use futures_util::{StreamExt, stream};
+use http::StatusCode;
+use http_body_util::BodyExt;
+use jiff::Timestamp;
+use serde_json::{Value, json};
+use skep_proto::image::{DEFAULT_REGISTRY, Image, familiar, normal_registry};
+use skep_proto::wire::{self, v1};
+
+use crate::error::{Error, Result};
+use crate::request::{self, Call};
+use crate::response::{JSON, Reply, empty, line, ok, streamed};
+use crate::rpc;
+
+fn seconds(rfc3339: &str) -> i64 {
+    rfc3339.parse().map_or(0, Timestamp::as_second)
+}
+
+fn repository(name: &str) -> &str {
+    name.rsplit_once(':')
+        .map_or(name, |(repository, _)| repository)
+}
+
+/// An image as lists show it.
+pub fn summary(image: &v1::NodeImage) -> Result<Value> {
+    let digest = wire::digest(&image.digest, "digest")?;
+    let mut digests: Vec<String> = image
+        .names
+        .iter()
+        .map(|it| format!("{}@{digest}", repository(it)))
+        .collect();
+    digests.dedup();
+    Ok(json!({
+        "Id": digest.to_string(),
+        "ParentId": "",
+        "RepoTags": image.names,
+        "RepoDigests": digests,
+        "Created": seconds(&image.created),
+        "Size": image.size,
+        "SharedSize": -1,
+        "Containers": -1,
+        "Labels": null,
+    }))
+}
+
+/// Matches a shell pattern, in which `*` stands for any text without a slash.
+fn glob(pattern: &str, text: &str) -> bool {
+    let segment = |(pattern, text): (&str, &str)| {
+        let mut parts = pattern.split('*');
+        let rest = text.strip_prefix(parts.next().unwrap_or_default());
+        let Some(last) = parts.next_back() else {
+            return rest == Some("");
+        };
+        let rest =
+            rest.and_then(|rest| parts.try_fold(rest, |rest, part| Some(rest.split_once(part)?.1)));
+        rest.is_some_and(|rest| rest.ends_with(last))
+    };
+    pattern.matches('/').count() == text.matches('/').count()
+        && pattern.split('/').zip(text.split('/')).all(segment)
+}
+
+pub async fn list(call: Call) -> Reply {
+    let filters = call.filters(&["reference", "dangling"])?;
+    let dangling = filters.flag("dangling")?;
+    let mut summaries = Vec::new();
+    for mut image in call
+        .backend
+        .call(rpc::LIST_IMAGES, &Default::default())
+        .await?
+        .images
+    {
+        let untagged = image.names.is_empty();
+        image.names.retain(|name| {
+            filters.any("reference", |it| {
+                glob(it, name) || glob(it, repository(name))
+            })
+        });
+        let named = !image.names.is_empty() || filters.values("reference").is_empty();
+        if named && dangling.is_none_or(|it| it == untagged) {
+            summaries.push(summary(&image)?);
+        }
+    }
+    ok(&summaries.into())
+}
+
+fn named(call: &Call) -> v1::ImageRequest {
+    v1::ImageRequest {
+        reference: call.name.clone(),
+    }
+}
+
+async fn details(call: &Call) -> Result<Value> {
+    match call.backend.call(rpc::INSPECT_IMAGE, &named(call)).await {
+        Ok(response) => serde_json::from_str(&response.json).map_err(Error::internal),
+        // Clients recognise these words.
+        Err(error) if error.is_refusal() => Err(Error::not_found(format!(
+            "No such image: {}: {error}",
+            call.name
+        ))),
+        Err(error) => Err(error),
+    }
+}
+
+pub async fn inspect(call: Call) -> Reply {
+    ok(&details(&call).await?)
+}
+
+pub async fn history(call: Call) -> Reply {
+    let image = details(&call).await?;
+    let steps = call
+        .backend
+        .call(rpc::IMAGE_HISTORY, &named(&call))
+        .await?
+        .steps;
+    let steps = steps.iter().enumerate().map(|(index, step)| {
+        json!({
+            "Id": if index == 0 { image["Id"].clone() } else { "<missing>".into() },
+            "Tags": (index == 0).then_some(&image["RepoTags"]),
+            "Created": seconds(&step.created),
+            "CreatedBy": step.created_by,
+            "Comment": step.comment,
+            "Size": step.size,
+        })
+    });
+    ok(&steps.collect())
+}
+
+/// Joins the parameter `key` and `tag`, which may be a digest.
+fn with_tag(call: &Call, key: &str) -> Result<String> {
+    let name = call
+        .param(key)
+        .ok_or_else(|| Error::invalid(format!("{key}: an image name is required")))?;
+    Ok(match call.param("tag") {
+        None => name.to_owned(),
+        Some(digest) if digest.contains(':') => format!("{}@{digest}", repository(&familiar(name))),
+        Some(tag) => format!("{}:{tag}", repository(&familiar(name))),
+    })
+}
+
+pub async fn tag(call: Call) -> Reply {
+    details(&call).await?;
+    let request = v1::TagImageRequest {
+        name: with_tag(&call, "repo")?,
+        reference: call.name.clone(),
+    };
+    call.backend.call(rpc::TAG_IMAGE, &request).await?;
+    empty(StatusCode::CREATED)
+}
+
+fn deletions(removals: &[v1::RemoveImageAnswer]) -> Result<Value> {
+    let mut items = Vec::new();
+    for removal in removals {
+        items.extend(
+            removal
+                .untagged
+                .iter()
+                .map(|name| json!({ "Untagged": name })),
+        );
+        if let Some(digest) = &removal.deleted {
+            items.push(json!({ "Deleted": wire::digest(digest, "deleted")?.to_string() }));
+        }
+    }
+    Ok(items.into())
+}
+
+pub async fn remove(call: Call) -> Reply {
+    details(&call).await?;
+    let request = v1::RemoveImageRequest {
+        reference: call.name.clone(),
+        force: call.flag("force"),
+    };
+    let removal = call.backend.call(rpc::REMOVE_IMAGE, &request).await;
+    ok(&deletions(&[
+        removal.map_err(|it| it.refused_as(StatusCode::CONFLICT))?
+    ])?)
+}
+
+pub async fn prune(call: Call) -> Reply {
+    let filters = call.filters(&["dangling", "until"])?;
+    let request = v1::PruneImagesRequest {
+        all: filters.flag("dangling")? == Some(false),
+        before_ms: filters.until_ms()?,
+    };
+    let response = call.backend.call(rpc::PRUNE_IMAGES, &request).await?;
+    ok(
+        &json!({ "ImagesDeleted": deletions(&response.removed)?, "SpaceReclaimed": response.reclaimed }),
+    )
+}
+
+fn progress(message: v1::PullProgress) -> Result<Vec<u8>> {
+    let mut out = Vec::new();
+    for layer in &message.layers {
+        let counted = json!({ "current": layer.fetched, "total": layer.size });
+        let (status, detail) = match layer.phase() {
+            v1::LayerPhase::Fetching => ("Downloading", counted),
+            v1::LayerPhase::Unpacking => ("Extracting", counted),
+            v1::LayerPhase::Done => ("Pull complete", json!({})),
+            v1::LayerPhase::Present => ("Already exists", json!({})),
+            _ => ("Waiting", json!({})),
+        };
+        let id = format!("{:.12}", wire::digest(&layer.digest, "digest")?.hex());
+        out.extend(line(
+            &json!({ "id": id, "status": status, "progressDetail": detail }),
+        ));
+    }
+    if let Some(image) = wire::optional::<_, Image>(message.image, "image")? {
+        let outcome = if message.present {
+            "Image is up to date"
+        } else {
+            "Downloaded newer image"
+        };
+        out.extend(line(
+            &json!({ "status": format!("Digest: {}", image.digest) }),
+        ));
+        out.extend(line(
+            &json!({ "status": format!("Status: {outcome} for {}", image.name) }),
+        ));
+    }
+    Ok(out)
+}
+
+/// A node holds an image for its own platform only.
+fn no_platform(call: &Call) -> Result<()> {
+    match call.param("platform") {
+        Some(_) => Err(Error::invalid(
+            "platform is not supported: a node uses the images of its own platform",
+        )),
+        None => Ok(()),
+    }
+}
+
+pub async fn pull(call: Call) -> Reply {
+    if call.param("fromSrc").is_some() {
+        return Err(Error::unsupported(
+            "importing is not supported here; use: skep image import",
+        ));
+    }
+    no_platform(&call)?;
+    let request = v1::PullRequest {
+        name: with_tag(&call, "fromImage")?,
+        auth: call.registry_auth()?,
+    };
+    let mut responses = call.backend.stream(rpc::PULL_IMAGE, &request).await?;
+    // An image that cannot be resolved is an error status; a later failure is a message in the stream.
+    let mut next = Ok(responses
+        .next()
+        .await
+        .map_err(|it| it.refused_as(StatusCode::NOT_FOUND))?);
+    streamed(JSON, |sink| async move {
+        while let Ok(Some(message)) = next {
+            sink.send(progress(message)?).await;
+            next = responses.next().await;
+        }
+        if let Err(Error { message, .. }) = next {
+            sink.send(line(
+                &json!({ "error": message, "errorDetail": { "message": message } }),
+            ))
+            .await;
+        }
+        Ok(())
+    })
+}
+
+/// Loads an archive. It is streamed into the store, so the limit on request bodies does not apply.
+pub async fn load(call: Call) -> Reply {
+    no_platform(&call)?;
+    // If the upload breaks, the store finds the archive incomplete.
+    let chunks = stream::unfold(call.http.into_body(), |mut body| async move {
+        let bytes = body.frame().await?.ok()?.into_data().unwrap_or_default();
+        Some((
+            v1::ImageChunk {
+                bytes,
+                ..Default::default()
+            },
+            body,
+        ))
+    });
+    let mut responses = call
+        .backend
+        .exchange(rpc::LOAD_IMAGE, chunks.boxed())
+        .await?;
+    let images = responses.next().await?.unwrap_or_default().images;
+    let lines = images
+        .iter()
+        .flat_map(|it| line(&json!({ "stream": format!("Loaded image: {}\n", it.name) })));
+    Ok(crate::response::with_body(
+        StatusCode::OK,
+        JSON,
+        lines.collect::<Vec<u8>>().into(),
+    ))
+}
+
+pub async fn save(call: Call) -> Reply {
+    no_platform(&call)?;
+    let names = call
+        .params("names")
+        .chain(Some(call.name.as_str()).filter(|it| !it.is_empty()));
+    let request = v1::SaveImagesRequest {
+        references: names.map(str::to_owned).collect(),
+    };
+    let responses = call.backend.stream(rpc::SAVE_IMAGES, &request).await;
+    let mut responses = responses.map_err(|it| it.refused_as(StatusCode::NOT_FOUND))?;
+    streamed("application/x-tar", |sink| async move {
+        while let Some(chunk) = responses.next().await? {
+            sink.send(chunk.bytes.into()).await;
+        }
+        Ok(())
+    })
+}
+
+/// Resolves a name as a manager does: an image that was loaded into the cluster comes before the registry.
+pub async fn distribution(call: Call) -> Reply {
+    skep_proto::validate::image("name", &call.name).map_err(|it| Error::invalid(it.to_string()))?;
+    let mut loaded: Vec<Image> = Vec::new();
+    if rpc::is_manager(&call.backend.status().await?) {
+        for entry in call
+            .backend
+            .call(rpc::LIST_CLUSTER_IMAGES, &Default::default())
+            .await?
+            .images
+        {
+            loaded.push(wire::message(entry.image, "image")?);
+        }
+    }
+    let is_it = |image: &&Image| match call.name.split_once('@') {
+        Some((_, digest)) => image.digest.to_string() == digest,
+        None => image.name == familiar(&call.name),
+    };
+    let (digest, platforms) = match loaded.iter().filter(|it| it.named_by.is_none()).find(is_it) {
+        Some(image) => (image.digest, Vec::new()),
+        None => {
+            let auth = call.registry_auth()?.map(Into::into);
+            let resolved = call.host.resolve_image(call.name.clone(), auth).await;
+            resolved.map_err(|error| Error::new(StatusCode::FORBIDDEN, format!("{error:#}")))?
+        }
+    };
+    let platforms = platforms
+        .iter()
+        .map(|it| json!({ "architecture": it.arch, "os": it.os }));
+    ok(
+        &json!({ "Descriptor": { "digest": digest.to_string() }, "Platforms": platforms.collect::<Value>() }),
+    )
+}
+
+pub async fn login(mut call: Call) -> Reply {
+    let mut fields = call.fields().await?;
+    let address = fields
+        .text("ServerAddress")
+        .unwrap_or_else(|| DEFAULT_REGISTRY.to_owned());
+    let address = address
+        .split_once("://")
+        .map_or(address.as_str(), |(_, rest)| rest);
+    let request = v1::LoginRequest {
+        registry: normal_registry(address.split('/').next().unwrap_or_default()).to_owned(),
+        auth: request::login(&mut fields)?,
+    };
+    let response = call.backend.call(rpc::LOGIN, &request).await;
+    let token = response
+        .map_err(|it| it.refused_as(StatusCode::UNAUTHORIZED))?
+        .identity_token;
+    ok(&json!({ "Status": "Login Succeeded", "IdentityToken": token }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::glob;
+
+    #[test]
+    fn a_star_stays_within_one_path_segment() {
+        for (pattern, expected) in [
+            ("me/app:1", true),
+            ("me/app", false),
+            ("*/a*p:*", true),
+            ("*:1", false),
+            ("me/app:1*1", false),
+        ] {
+            assert_eq!(glob(pattern, "me/app:1"), expected, "{pattern}");
+        }
+    }
+}

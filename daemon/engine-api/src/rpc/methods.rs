@@ -1,0 +1,100 @@
+//! The gRPC methods that the API calls.
+
+use std::marker::PhantomData;
+
+use skep_proto::wire::v1;
+
+/// A method with its request and response messages.
+pub struct Method<Request, Response> {
+    pub(super) path: &'static str,
+    messages: PhantomData<fn(Request) -> Response>,
+}
+
+macro_rules! methods {
+    ($($name:ident = $service:ident.$method:ident($request:ident) -> $response:ident;)+) => {
+        $(pub const $name: Method<v1::$request, v1::$response> = Method {
+            path: concat!("/skep.v1.", stringify!($service), "/", stringify!($method)),
+            messages: PhantomData,
+        };)+
+
+        #[test]
+        fn every_method_is_declared_as_in_the_schema() {
+            let schema = [
+                include_str!("../../../../proto/schema/control.proto"),
+                include_str!("../../../../proto/schema/images.proto"),
+                include_str!("../../../../proto/schema/local.proto"),
+                include_str!("../../../../proto/schema/streams.proto"),
+                include_str!("../../../../proto/schema/volume.proto"),
+            ];
+            let schema = schema.concat().replace("(stream ", "(");
+            let declared = [$((
+                $name.path,
+                concat!("rpc ", stringify!($method), "(", stringify!($request), ") returns (", stringify!($response), ")"),
+            )),+];
+            for (path, signature) in declared {
+                assert!(skep_proto::wire::CALLS.contains(&path), "{path}");
+                assert!(schema.contains(signature), "{signature}");
+            }
+        }
+    };
+}
+
+methods! {
+    CREATE_SERVICE = Control.CreateService(CreateServiceRequest) -> CreateServiceAnswer;
+    UPDATE_SERVICE = Control.UpdateService(UpdateServiceRequest) -> UpdateServiceAnswer;
+    ROLLBACK_SERVICE = Control.RollbackService(RollbackServiceRequest) -> UpdateServiceAnswer;
+    REMOVE_SERVICE = Control.RemoveService(RemoveServiceRequest) -> RemoveServiceAnswer;
+    LIST_SERVICES = Control.ListServices(ListServicesRequest) -> ListServicesAnswer;
+    GET_SERVICE = Control.GetService(GetRequest) -> ServiceEntry;
+    LIST_TASKS = Control.ListTasks(ListTasksRequest) -> ListTasksAnswer;
+    GET_TASK = Control.GetTask(GetRequest) -> TaskEntry;
+    LIST_NODES = Control.ListNodes(ListNodesRequest) -> ListNodesAnswer;
+    GET_NODE = Control.GetNode(GetRequest) -> NodeEntry;
+    UPDATE_NODE = Control.UpdateNode(UpdateNodeRequest) -> NodeEntry;
+    REMOVE_NODE = Control.RemoveNode(RemoveNodeRequest) -> RemoveNodeAnswer;
+    CREATE_NETWORK = Control.CreateNetwork(CreateNetworkRequest) -> CreateNetworkAnswer;
+    LIST_NETWORKS = Control.ListNetworks(ListNetworksRequest) -> ListNetworksAnswer;
+    GET_NETWORK = Control.GetNetwork(GetNetworkRequest) -> NetworkEntry;
+    REMOVE_NETWORK = Control.RemoveNetwork(RemoveNetworkRequest) -> RemoveNetworkAnswer;
+    CREATE_FILE = Control.CreateFile(CreateFileRequest) -> CreateFileAnswer;
+    LIST_FILES = Control.ListFiles(ListFilesRequest) -> ListFilesAnswer;
+    GET_FILE = Control.GetFile(GetFileRequest) -> FileEntry;
+    REMOVE_FILE = Control.RemoveFile(RemoveFileRequest) -> RemoveFileAnswer;
+    ROTATE_FILE = Control.RotateFile(RotateFileRequest) -> RotateFileAnswer;
+    LIST_CLUSTER_IMAGES = Control.ListImages(ListImagesRequest) -> ListImagesAnswer;
+    GET_CLUSTER = Control.GetCluster(GetClusterRequest) -> ClusterEntry;
+    UPDATE_CLUSTER = Control.UpdateCluster(UpdateClusterRequest) -> ClusterEntry;
+    JOIN_TOKENS = Control.JoinTokens(JoinTokensRequest) -> JoinTokensAnswer;
+    UNLOCK_KEY = Control.UnlockKey(UnlockKeyRequest) -> UnlockKeyAnswer;
+    SWARM_ROOT = Control.SwarmRoot(SwarmRootRequest) -> SwarmRootAnswer;
+    EVENTS = Control.Events(EventsRequest) -> EventsAnswer;
+    CLUSTER_LOGS = Streams.Logs(LogsRequest) -> LogsAnswer;
+    STATUS = Local.Status(StatusRequest) -> StatusAnswer;
+    DESCRIBE = Local.Describe(DescribeRequest) -> DescribeAnswer;
+    STORED = Local.Stored(StoredRequest) -> StoredAnswer;
+    INIT = Local.Init(InitRequest) -> InitAnswer;
+    JOIN = Local.Join(JoinClusterRequest) -> JoinClusterAnswer;
+    LEAVE = Local.Leave(LeaveRequest) -> LeaveAnswer;
+    UNLOCK = Local.Unlock(UnlockRequest) -> UnlockAnswer;
+    LOAD_IMAGE = Local.LoadImage(ImageChunk) -> LoadImageAnswer;
+    LIST_CONTAINERS = Containers.List(ListContainersRequest) -> ListContainersAnswer;
+    INSPECT_CONTAINER = Containers.Inspect(InspectContainerRequest) -> InspectContainerAnswer;
+    CONTAINER_LOGS = Containers.Logs(ContainerLogsRequest) -> ContainerLogs;
+    EXEC = Containers.Exec(ExecInput) -> ExecOutput;
+    STATS = Containers.Stats(ContainerStatsRequest) -> ContainerStatsAnswer;
+    TOP = Containers.Top(ContainerTopRequest) -> ContainerTopAnswer;
+    ACT = Containers.Act(ContainerActRequest) -> ContainerActAnswer;
+    PULL_IMAGE = Images.Pull(PullRequest) -> PullProgress;
+    LIST_IMAGES = Images.List(ListNodeImagesRequest) -> ListNodeImagesAnswer;
+    INSPECT_IMAGE = Images.Inspect(ImageRequest) -> InspectImageAnswer;
+    IMAGE_HISTORY = Images.History(ImageRequest) -> HistoryAnswer;
+    TAG_IMAGE = Images.Tag(TagImageRequest) -> TagImageAnswer;
+    REMOVE_IMAGE = Images.Remove(RemoveImageRequest) -> RemoveImageAnswer;
+    PRUNE_IMAGES = Images.Prune(PruneImagesRequest) -> PruneImagesAnswer;
+    SAVE_IMAGES = Images.Save(SaveImagesRequest) -> ArchiveChunk;
+    LOGIN = Images.Login(LoginRequest) -> LoginAnswer;
+    CREATE_VOLUME = Volumes.CreateVolume(CreateVolumeRequest) -> Volume;
+    LIST_VOLUMES = Volumes.ListVolumes(ListVolumesRequest) -> ListVolumesAnswer;
+    GET_VOLUME = Volumes.GetVolume(GetVolumeRequest) -> Volume;
+    REMOVE_VOLUME = Volumes.RemoveVolume(RemoveVolumeRequest) -> RemoveVolumeAnswer;
+}

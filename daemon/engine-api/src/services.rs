@@ -1,0 +1,238 @@
+//! Services.
+//!
+//! `Version.Index` is the revision of the spec. The stored version also changes with the progress of a rollout, which
+//! would refuse updates that conflict with nothing.
+
+use http::StatusCode;
+use serde_json::{Value, json};
+use skep_docker::read::{self, Reader, ServiceSource};
+use skep_docker::{omit_empty, version};
+use skep_proto::ids::ServiceId;
+use skep_proto::service::{Service, UpdateState};
+use skep_proto::spec::{Mode, ServiceSpec};
+use skep_proto::wire::{self, v1};
+
+use crate::cluster::{self, Networks};
+use crate::error::{Error, Result};
+use crate::request::{Access, Call};
+use crate::response::{JSON, Reply, created, empty, ok, with_body, without_nulls};
+use crate::rpc::{self, Backend, request_id};
+use crate::specs;
+
+fn mode_name(mode: Mode) -> &'static str {
+    match mode {
+        Mode::Replicated { .. } => "replicated",
+        Mode::Global => "global",
+        Mode::ReplicatedJob { .. } => "replicated-job",
+        Mode::GlobalJob => "global-job",
+    }
+}
+
+fn shown(service: &Service, networks: &Networks, access: Access) -> Value {
+    let mut shown = skep_docker::service_of(service);
+    shown["Version"] = version(service.revision);
+    shown["Spec"] = specs::service(shown["Spec"].take(), access);
+    if let Some(previous) = service.rollback_target() {
+        shown["PreviousSpec"] = specs::service(skep_docker::service_spec(&previous.spec), access);
+    }
+    let vips = service.vips.iter().map(|(network, address)| {
+        json!({ "NetworkID": network.to_string(), "Addr": networks.cidr(*network, *address) })
+    });
+    shown["Endpoint"]["VirtualIPs"] = vips.collect();
+    omit_empty(&mut shown["Endpoint"]);
+    match &service.update {
+        // Docker clears the status with each change, and its CLI does not wait for a service that has `completed`.
+        Some(update) if update.state.finished() && update.to != service.revision => {
+            shown["UpdateStatus"] = Value::Null;
+        }
+        Some(update) if update.state == UpdateState::Canary => {
+            shown["UpdateStatus"]["State"] = "paused".into()
+        }
+        _ => {}
+    }
+    if service.spec.mode.is_job() {
+        shown["JobStatus"] = json!({
+            "JobIteration": version(service.template),
+            "LastExecution": skep_docker::time(service.updated),
+        });
+    }
+    without_nulls(shown)
+}
+
+pub async fn list(call: Call) -> Reply {
+    let filters = call.filters(&["id", "name", "label", "mode", "runtime"])?;
+    filters.check(
+        "mode",
+        &["replicated", "global", "replicated-job", "global-job"],
+    )?;
+    let entries = cluster::services(&call.backend).await?;
+    let networks = Networks::read(&call.backend).await?;
+    let mut body = vec![b'['];
+    for entry in entries {
+        let service: Service = wire::message(entry.service, "service")?;
+        let spec = &service.spec;
+        if !(filters.prefix("id", &service.id.to_string())
+            && filters.prefix("name", &spec.name)
+            && filters.labels("label", &spec.labels)
+            && filters.exact("mode", mode_name(spec.mode))
+            && filters.exact("runtime", "container"))
+        {
+            continue;
+        }
+        let mut shown = shown(&service, &networks, call.access);
+        if call.flag("status") {
+            shown["ServiceStatus"] = json!({
+                "RunningTasks": entry.running,
+                "DesiredTasks": entry.desired,
+                "CompletedTasks": entry.completed.unwrap_or_default(),
+            });
+        }
+        if body.len() > 1 {
+            body.push(b',');
+        }
+        serde_json::to_writer(&mut body, &shown).map_err(Error::internal)?;
+    }
+    body.extend(b"]\n");
+    Ok(with_body(StatusCode::OK, JSON, body.into()))
+}
+
+pub async fn inspect(call: Call) -> Reply {
+    let service = cluster::service(&call.backend, &call.name).await?;
+    let networks = Networks::read(&call.backend).await?;
+    ok(&shown(&service, &networks, call.access))
+}
+
+/// Reads a spec, and returns it with the warnings about it.
+async fn read_spec(
+    call: &Call,
+    json: Value,
+    current: Option<&ServiceSpec>,
+) -> Result<(ServiceSpec, Vec<String>)> {
+    let networks = Networks::read(&call.backend).await?;
+    let source = ServiceSource {
+        current,
+        network: &|reference| Ok(networks.find(reference)?),
+    };
+    let mut reader = Reader::new(call.version);
+    let spec = read::service(&mut reader, json, &source)?;
+    Ok((spec, reader.warnings))
+}
+
+/// Docker's clients resolve tags themselves, and one that leaves a tag wants each node to resolve it. For a digest, the
+/// manager asks the registry which platforms the image has.
+fn resolves(spec: &ServiceSpec) -> bool {
+    spec.task.container.image.digest.is_some()
+}
+
+/// Docker accepts an image that its registry does not confirm, since the nodes may have it.
+const UNRESOLVED: &str = "the image could not be checked at its registry; tasks may be scheduled on nodes that cannot run it";
+
+fn warnings(all: Vec<String>) -> Value {
+    Some(all).filter(|it| !it.is_empty()).into()
+}
+
+pub async fn create(mut call: Call) -> Reply {
+    let json = call.json().await?;
+    let (mut spec, mut notes) = read_spec(&call, json, None).await?;
+    if spec.name.is_empty() {
+        spec.name = format!("service_{:08x}", rand::random::<u32>());
+    }
+    let mut request = v1::CreateServiceRequest {
+        request: request_id(),
+        spec: Some((&spec).into()),
+        registry_auth: call.registry_auth()?,
+        no_resolve_image: !resolves(&spec),
+        ..Default::default()
+    };
+    let response = match call.backend.call(rpc::CREATE_SERVICE, &request).await {
+        Err(error) if error.is_refusal() && resolves(&spec) => {
+            request.no_resolve_image = true;
+            notes.push(UNRESOLVED.to_owned());
+            call.backend.call(rpc::CREATE_SERVICE, &request).await
+        }
+        response => response,
+    }?;
+    notes.extend(response.warnings);
+    let id = wire::id::<ServiceId>(&response.id, "id")?;
+    created(&without_nulls(
+        json!({ "ID": id.to_string(), "Warnings": warnings(notes) }),
+    ))
+}
+
+pub async fn update(mut call: Call) -> Reply {
+    let json = call.json().await?;
+    let revision = call.object_version()?;
+    let service = cluster::service(&call.backend, &call.name).await?;
+    if revision != service.revision {
+        return Err(Error::out_of_sequence());
+    }
+    let notes = match call.param("rollback") {
+        None | Some("none") => replace(&call, &service, json).await,
+        Some("previous") => roll_back(&call.backend, &service).await,
+        Some(other) => Err(Error::invalid(format!(
+            "rollback: \"{other}\" is not supported; use previous"
+        ))),
+    };
+    ok(&json!({ "Warnings": warnings(notes.map_err(Error::of_update)?) }))
+}
+
+async fn roll_back(backend: &Backend, service: &Service) -> Result<Vec<String>> {
+    let request = v1::RollbackServiceRequest {
+        request: request_id(),
+        reference: service.id.to_string(),
+        revision: Some(service.revision),
+        ..Default::default()
+    };
+    Ok(backend
+        .call(rpc::ROLLBACK_SERVICE, &request)
+        .await?
+        .warnings)
+}
+
+async fn replace(call: &Call, service: &Service, json: Value) -> Result<Vec<String>> {
+    let (spec, mut notes) = read_spec(call, json, Some(&service.spec)).await?;
+    if spec.name != service.spec.name {
+        return Err(Error::unsupported("renaming services is not supported"));
+    }
+    if mode_name(spec.mode) != mode_name(service.spec.mode) {
+        return Err(Error::unsupported("service mode change is not allowed"));
+    }
+    let from = match call.param("registryAuthFrom") {
+        None | Some("spec") => v1::RegistryAuthFrom::Spec,
+        Some("previous-spec") => v1::RegistryAuthFrom::PreviousSpec,
+        Some(_) => {
+            return Err(Error::invalid(
+                "registryAuthFrom: use spec or previous-spec",
+            ));
+        }
+    };
+    let mut request = v1::UpdateServiceRequest {
+        request: request_id(),
+        reference: service.id.to_string(),
+        revision: Some(service.revision),
+        spec: Some((&spec).into()),
+        registry_auth: call.registry_auth()?,
+        registry_auth_from: from.into(),
+        no_resolve_image: !resolves(&spec),
+        ..Default::default()
+    };
+    let response = match call.backend.call(rpc::UPDATE_SERVICE, &request).await {
+        Err(error) if error.is_refusal() && resolves(&spec) => {
+            request.no_resolve_image = true;
+            notes.push(UNRESOLVED.to_owned());
+            call.backend.call(rpc::UPDATE_SERVICE, &request).await
+        }
+        response => response,
+    }?;
+    notes.extend(response.warnings);
+    Ok(notes)
+}
+
+pub async fn remove(call: Call) -> Reply {
+    let request = v1::RemoveServiceRequest {
+        request: request_id(),
+        reference: call.name.clone(),
+    };
+    call.backend.call(rpc::REMOVE_SERVICE, &request).await?;
+    empty(StatusCode::OK)
+}

@@ -1,0 +1,55 @@
+//! Service and task specs as the API shows them.
+
+use serde_json::{Value, json};
+use skep_docker::omit_empty;
+use skep_proto::file::FileKind;
+
+use crate::request::Access;
+use crate::response::keep_only;
+
+/// What discovery sees of a task template and of its container. Commands, environment values, health checks and the
+/// options of mounts and log drivers can all hold passwords.
+const DISCOVERED_TEMPLATE: [&str; 7] = [
+    "ContainerSpec",
+    "Resources",
+    "RestartPolicy",
+    "Placement",
+    "Networks",
+    "ForceUpdate",
+    "Runtime",
+];
+const DISCOVERED_CONTAINER: [&str; 3] = ["Image", "Labels", "Hostname"];
+
+/// Adapts the result of [`skep_docker::service_spec`].
+pub fn service(mut spec: Value, access: Access) -> Value {
+    let (labels, template) = (spec["Labels"].take(), spec["TaskTemplate"].take());
+    omit_empty(&mut spec);
+    spec["Labels"] = labels;
+    spec["TaskTemplate"] = task(template, access);
+    spec
+}
+
+/// Adapts the result of [`skep_docker::task_spec`].
+pub fn task(mut template: Value, access: Access) -> Value {
+    let container = &mut template["ContainerSpec"];
+    for (kind, list, name) in [
+        (FileKind::Secret, "Secrets", "SecretName"),
+        (FileKind::Config, "Configs", "ConfigName"),
+    ] {
+        // Clients write the default target as the bare name, and compare it with what they read.
+        for used in container[list].as_array_mut().into_iter().flatten() {
+            if used["File"]["Name"] == kind.target(used[name].as_str().unwrap_or_default()) {
+                used["File"]["Name"] = used[name].clone();
+            }
+        }
+    }
+    if container["Privileges"]["Seccomp"] == json!({ "Mode": "default" }) {
+        container["Privileges"]["Seccomp"] = Value::Null;
+    }
+    if access == Access::Discovery {
+        keep_only(container, &DISCOVERED_CONTAINER);
+        keep_only(&mut template, &DISCOVERED_TEMPLATE);
+    }
+    omit_empty(&mut template);
+    template
+}

@@ -1,0 +1,329 @@
+//! Creating, joining, leaving, locking and configuring the cluster.
+
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use data_encoding::BASE64;
+use http::StatusCode;
+use serde_json::{Value, json};
+use skep_docker::read::{self, choice, finish_strictly};
+use skep_docker::{DockerFields, nanos};
+use skep_proto::cluster::ClusterSpec;
+use skep_proto::ids::{ClusterId, NodeId};
+use skep_proto::node::{Node, NodeState};
+use skep_proto::time::WallTime;
+use skep_proto::wire::{self, v1};
+
+use crate::error::{Error, Result};
+use crate::host::Addresses;
+use crate::request::Call;
+use crate::response::{Reply, empty, ok};
+use crate::rpc::{self, Backend, request_id};
+
+/// Docker counts a node as down after this many heartbeats, so its users set only the period.
+const MISSED_HEARTBEATS: u32 = 3;
+
+/// How long `init` waits for the node to be ready, and how often it looks.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
+const REPORT_POLL: Duration = Duration::from_millis(20);
+
+/// Docker's `TLSInfo` of a root certificate.
+pub fn tls_info(root: &[u8]) -> Result<Value> {
+    let (_, certificate) = x509_parser::parse_x509_certificate(root).map_err(Error::internal)?;
+    Ok(json!({
+        "TrustRoot": skep_docker::pem(root),
+        "CertIssuerSubject": BASE64.encode(certificate.subject().as_raw()),
+        "CertIssuerPublicKey": BASE64.encode(certificate.public_key().raw),
+    }))
+}
+
+pub async fn cluster(backend: &Backend) -> Result<v1::ClusterEntry> {
+    backend.call(rpc::GET_CLUSTER, &Default::default()).await
+}
+
+/// The cluster without its join tokens.
+pub async fn cluster_info(backend: &Backend) -> Result<Value> {
+    let cluster = cluster(backend).await?;
+    let root = backend.call(rpc::SWARM_ROOT, &Default::default()).await?;
+    let spec: ClusterSpec = wire::message(cluster.spec, "spec")?;
+    let created = skep_docker::time(WallTime::from_unix_millis(cluster.created_ms));
+    Ok(json!({
+        "ID": wire::id::<ClusterId>(&cluster.id, "id")?.to_string(),
+        "Version": skep_docker::version(cluster.version),
+        "CreatedAt": created,
+        "UpdatedAt": created,
+        "Spec": {
+            "Name": "default",
+            "Labels": {},
+            "Orchestration": { "TaskHistoryRetentionLimit": spec.task_history },
+            "Raft": {},
+            "Dispatcher": { "HeartbeatPeriod": nanos(spec.heartbeat) },
+            "CAConfig": { "NodeCertExpiry": nanos(spec.certificate_expiry) },
+            "TaskDefaults": {},
+            "EncryptionConfig": { "AutoLockManagers": cluster.autolock },
+        },
+        "TLSInfo": tls_info(&root.root)?,
+        "RootRotationInProgress": root.next.is_some(),
+        "DefaultAddrPool": [spec.pool.to_string()],
+        "SubnetSize": spec.pool_prefix,
+        "DataPathPort": spec.data_path_port,
+    }))
+}
+
+pub async fn inspect(call: Call) -> Reply {
+    let mut shown = cluster_info(&call.backend).await?;
+    let tokens = join_tokens(&call.backend, Vec::new()).await?;
+    shown["JoinTokens"] = json!({ "Worker": tokens.worker, "Manager": tokens.manager });
+    ok(&shown)
+}
+
+async fn join_tokens(backend: &Backend, rotate: Vec<i32>) -> Result<v1::JoinTokensAnswer> {
+    let request = v1::JoinTokensRequest {
+        request: request_id(),
+        rotate,
+    };
+    backend.call(rpc::JOIN_TOKENS, &request).await
+}
+
+/// What Docker's `Spec` of a swarm asks for besides the settings.
+struct Actions {
+    autolock: Option<bool>,
+    rotate_root: bool,
+}
+
+/// Applies Docker's `Spec` of a swarm. These requests have no warnings, so what cannot be honoured is an error.
+fn read_spec(mut fields: DockerFields, spec: &mut ClusterSpec) -> anyhow::Result<Actions> {
+    choice(&mut fields, "Name", &[("default", ())])?;
+    let duration = |fields: &mut DockerFields, key| {
+        anyhow::Ok(read::nonzero(fields, key)?.map(Duration::from_nanos))
+    };
+    let mut orchestration = fields.below("Orchestration");
+    let history = read::number(&mut orchestration, "TaskHistoryRetentionLimit")?;
+    spec.task_history = history.unwrap_or(spec.task_history);
+    let mut dispatcher = fields.below("Dispatcher");
+    spec.heartbeat = duration(&mut dispatcher, "HeartbeatPeriod")?.unwrap_or(spec.heartbeat);
+    spec.down_after = spec
+        .down_after
+        .max(spec.heartbeat.saturating_mul(MISSED_HEARTBEATS));
+    let mut ca = fields.below("CAConfig");
+    spec.certificate_expiry =
+        duration(&mut ca, "NodeCertExpiry")?.unwrap_or(spec.certificate_expiry);
+    let mut encryption = fields.below("EncryptionConfig");
+    let actions = Actions {
+        autolock: encryption
+            .has("AutoLockManagers")
+            .then(|| encryption.flag("AutoLockManagers")),
+        // The counter is always shown as zero, so any other value is an increment.
+        rotate_root: ca.positive("ForceRotate").is_some(),
+    };
+    finish_strictly("Orchestration", orchestration)?;
+    finish_strictly("Dispatcher", dispatcher)?;
+    finish_strictly("CAConfig", ca)?;
+    finish_strictly("EncryptionConfig", encryption)?;
+    finish_strictly("Raft", fields.below("Raft"))?;
+    finish_strictly("", fields)?;
+    Ok(actions)
+}
+
+fn addresses(fields: &mut DockerFields) -> Addresses {
+    Addresses {
+        advertise: fields.text("AdvertiseAddr"),
+        listen: fields.text("ListenAddr"),
+        data_path: fields.text("DataPathAddr"),
+        managers: fields.texts("RemoteAddrs"),
+    }
+}
+
+pub fn availability(fields: &mut DockerFields) -> Result<v1::Availability> {
+    let choices = [
+        ("active", v1::Availability::Active),
+        ("pause", v1::Availability::Pause),
+        ("drain", v1::Availability::Drain),
+    ];
+    Ok(choice(fields, "Availability", &choices)?)
+}
+
+fn read_pool(fields: &mut DockerFields, spec: &mut ClusterSpec) -> anyhow::Result<()> {
+    let pools = fields.texts("DefaultAddrPool");
+    ensure!(
+        pools.len() <= 1,
+        "DefaultAddrPool: a cluster has one address pool"
+    );
+    if let Some(pool) = pools.first() {
+        spec.pool = pool
+            .parse()
+            .with_context(|| format!("DefaultAddrPool: \"{pool}\""))?;
+    }
+    spec.pool_prefix = read::nonzero(fields, "SubnetSize")?.unwrap_or(spec.pool_prefix);
+    spec.data_path_port = read::nonzero(fields, "DataPathPort")?.unwrap_or(spec.data_path_port);
+    Ok(())
+}
+
+/// Docker's status for a node that is in the wrong state for a change of its membership.
+fn wrong_state(error: Error) -> Error {
+    error.refused_as(StatusCode::SERVICE_UNAVAILABLE)
+}
+
+/// Fails if the node is in a cluster, with the words that scripts look for.
+async fn check_inactive(backend: &Backend) -> Result<()> {
+    match backend.status().await?.state() {
+        v1::LocalState::Active => Err(Error::new(
+            StatusCode::SERVICE_UNAVAILABLE,
+            "This node is already part of a swarm. To leave it, use: docker swarm leave",
+        )),
+        _ => Ok(()),
+    }
+}
+
+/// Waits for a new cluster's node to report. Clients update it next, and its first report would be a conflict.
+async fn until_reported(backend: &Backend, node: &str) -> Result<()> {
+    loop {
+        let entry = backend.call(rpc::GET_NODE, &rpc::get(node)).await?;
+        let node: Node = wire::message(entry.node, "node")?;
+        if node.status.state == NodeState::Up && entry.rooted.is_some() {
+            return Ok(());
+        }
+        tokio::time::sleep(REPORT_POLL).await;
+    }
+}
+
+pub async fn init(mut call: Call) -> Reply {
+    let mut fields = call.fields().await?;
+    let mut spec = ClusterSpec::default();
+    // A new cluster has a new root anyway.
+    let Actions { autolock, .. } = read_spec(fields.below("Spec"), &mut spec)?;
+    read_pool(&mut fields, &mut spec)?;
+    let addresses = call.host.addresses(addresses(&mut fields)).await?;
+    let force_new_cluster = fields.flag("ForceNewCluster");
+    if !force_new_cluster {
+        check_inactive(&call.backend).await?;
+    }
+    let request = v1::InitRequest {
+        advertise: addresses.advertise.map(Into::into),
+        // Clients always send a listen address, and a recovered manager keeps its own.
+        listen: (!force_new_cluster).then(|| addresses.listen.into()),
+        spec: Some((&spec).into()),
+        availability: availability(&mut fields)?.into(),
+        force_new_cluster,
+        autolock: fields.flag("AutoLockManagers") || autolock == Some(true),
+    };
+    finish_strictly("", fields)?;
+    let response = call
+        .backend
+        .call(rpc::INIT, &request)
+        .await
+        .map_err(wrong_state)?;
+    let node = wire::id::<NodeId>(&response.node, "node")?.to_string();
+    // The cluster exists either way.
+    drop(tokio::time::timeout(REPORT_TIMEOUT, until_reported(&call.backend, &node)).await);
+    ok(&node.into())
+}
+
+pub async fn join(mut call: Call) -> Reply {
+    let mut fields = call.fields().await?;
+    check_inactive(&call.backend).await?;
+    let addresses = call.host.addresses(addresses(&mut fields)).await?;
+    if addresses.managers.is_empty() {
+        return Err(Error::invalid(
+            "RemoteAddrs: the address of a manager is required",
+        ));
+    }
+    let request = v1::JoinClusterRequest {
+        token: fields.text("JoinToken").unwrap_or_default(),
+        managers: addresses.managers.into_iter().map(Into::into).collect(),
+        advertise: addresses.advertise.map(Into::into),
+        listen: Some(addresses.listen.into()),
+        availability: availability(&mut fields)?.into(),
+        ..Default::default()
+    };
+    finish_strictly("", fields)?;
+    call.backend
+        .call(rpc::JOIN, &request)
+        .await
+        .map_err(wrong_state)?;
+    empty(StatusCode::OK)
+}
+
+pub async fn leave(call: Call) -> Reply {
+    let request = v1::LeaveRequest {
+        force: call.flag("force"),
+    };
+    call.backend
+        .call(rpc::LEAVE, &request)
+        .await
+        .map_err(wrong_state)?;
+    empty(StatusCode::OK)
+}
+
+pub async fn update(mut call: Call) -> Reply {
+    let fields = call.fields().await?;
+    let backend = &call.backend;
+    let current = cluster(backend).await?;
+    if call.object_version()? != current.version {
+        return Err(Error::out_of_sequence());
+    }
+    let old: ClusterSpec = wire::message(current.spec, "spec")?;
+    let mut new = old.clone();
+    let actions = read_spec(fields, &mut new)?;
+    // Only changed settings are sent, so that a concurrent change of another one stays.
+    let changed = |old: Duration, new: Duration| (old != new).then(|| wire::millis(new));
+    let request = v1::UpdateClusterRequest {
+        request: request_id(),
+        heartbeat_ms: changed(old.heartbeat, new.heartbeat),
+        down_after_ms: changed(old.down_after, new.down_after),
+        certificate_expiry_ms: changed(old.certificate_expiry, new.certificate_expiry),
+        task_history: Some(new.task_history).filter(|it| *it != old.task_history),
+        autolock: actions.autolock.filter(|it| *it != current.autolock),
+        ..Default::default()
+    };
+    backend.call(rpc::UPDATE_CLUSTER, &request).await?;
+    let tokens = [
+        ("rotateWorkerToken", v1::Role::Worker),
+        ("rotateManagerToken", v1::Role::Manager),
+    ];
+    let rotate = tokens.into_iter().filter(|(flag, _)| call.flag(flag));
+    let rotate = rotate.map(|(_, role)| role.into()).collect();
+    join_tokens(backend, rotate).await?;
+    if call.flag("rotateManagerUnlockKey") {
+        key(backend, true).await?;
+    }
+    if actions.rotate_root {
+        let request = v1::SwarmRootRequest {
+            request: request_id(),
+            rotate: true,
+            ..Default::default()
+        };
+        backend.call(rpc::SWARM_ROOT, &request).await?;
+    }
+    empty(StatusCode::OK)
+}
+
+async fn key(backend: &Backend, rotate: bool) -> Result<String> {
+    let request = v1::UnlockKeyRequest {
+        request: request_id(),
+        rotate,
+    };
+    Ok(backend.call(rpc::UNLOCK_KEY, &request).await?.key)
+}
+
+pub async fn unlock_key(call: Call) -> Reply {
+    ok(&json!({ "UnlockKey": key(&call.backend, false).await? }))
+}
+
+pub async fn unlock(mut call: Call) -> Reply {
+    let key = call.fields().await?.text("UnlockKey").unwrap_or_default();
+    let status = match call.backend.status().await?.state() {
+        v1::LocalState::Locked => StatusCode::UNAUTHORIZED,
+        v1::LocalState::Active => StatusCode::CONFLICT,
+        _ => StatusCode::SERVICE_UNAVAILABLE,
+    };
+    let unlocked = call
+        .backend
+        .call(rpc::UNLOCK, &v1::UnlockRequest { key })
+        .await;
+    unlocked.map_err(|error| match error.status.is_client_error() {
+        true => Error { status, ..error },
+        false => error,
+    })?;
+    empty(StatusCode::OK)
+}

@@ -1,0 +1,124 @@
+//! The volumes of this node.
+
+use http::StatusCode;
+use serde_json::{Value, json};
+use skep_docker::read::{ApiVersion, choice, finish_strictly};
+use skep_proto::time::WallTime;
+use skep_proto::wire::v1;
+
+use crate::error::{Error, Result};
+use crate::request::Call;
+use crate::response::{Reply, created, empty, ok};
+use crate::rpc::{self, Backend};
+
+pub fn shown(volume: &v1::Volume) -> Value {
+    json!({
+        "Name": volume.name,
+        "Driver": "local",
+        "Scope": "local",
+        "Mountpoint": volume.path,
+        "CreatedAt": skep_docker::time(WallTime::from_unix_millis(volume.created_ms)),
+        "Labels": volume.labels,
+        "Options": volume.options,
+    })
+}
+
+pub async fn list(call: Call) -> Reply {
+    let filters = call.filters(&["name", "label", "driver", "dangling"])?;
+    let dangling = filters.flag("dangling")?;
+    let mut volumes = call
+        .backend
+        .call(rpc::LIST_VOLUMES, &Default::default())
+        .await?
+        .volumes;
+    volumes.retain(|it| {
+        filters.part("name", &it.name)
+            && filters.labels("label", &it.labels)
+            && filters.exact("driver", "local")
+            && dangling.is_none_or(|dangling| dangling == it.users.is_empty())
+    });
+    ok(&json!({ "Volumes": volumes.iter().map(shown).collect::<Value>(), "Warnings": null }))
+}
+
+/// No volume has an invalid name.
+fn not_found_if_invalid(error: Error) -> Error {
+    match error.code {
+        Some(tonic::Code::InvalidArgument) => Error::not_found(error.message),
+        _ => error,
+    }
+}
+
+pub async fn inspect(call: Call) -> Reply {
+    let request = v1::GetVolumeRequest { name: call.name };
+    let volume = call.backend.call(rpc::GET_VOLUME, &request).await;
+    ok(&shown(&volume.map_err(not_found_if_invalid)?))
+}
+
+pub async fn create(mut call: Call) -> Reply {
+    let mut fields = call.fields().await?;
+    choice(&mut fields, "Driver", &[("local", ())])?;
+    let request = v1::CreateVolumeRequest {
+        name: fields.text("Name"),
+        options: fields.table("DriverOpts"),
+        labels: fields.table("Labels"),
+    };
+    finish_strictly("", fields)?;
+    created(&shown(
+        &call.backend.call(rpc::CREATE_VOLUME, &request).await?,
+    ))
+}
+
+async fn delete(backend: &Backend, name: &str) -> Result<()> {
+    let request = v1::RemoveVolumeRequest {
+        name: name.to_owned(),
+    };
+    let removed = backend.call(rpc::REMOVE_VOLUME, &request).await;
+    removed
+        .map(drop)
+        .map_err(|it| not_found_if_invalid(it).refused_as(StatusCode::CONFLICT))
+}
+
+pub async fn remove(call: Call) -> Reply {
+    match delete(&call.backend, &call.name).await {
+        Err(error) if error.status == StatusCode::NOT_FOUND && call.flag("force") => {}
+        removed => removed?,
+    }
+    empty(StatusCode::NO_CONTENT)
+}
+
+pub async fn prune(call: Call) -> Reply {
+    let filters = call.filters(&["label", "label!", "all"])?;
+    // Older clients tell their users that all unused volumes go.
+    let named_too = filters
+        .flag("all")?
+        .unwrap_or(call.version < ApiVersion(1, 42));
+    let sizes = call
+        .backend
+        .call(rpc::STORED, &v1::StoredRequest {})
+        .await?
+        .volume_bytes;
+    let (mut deleted, mut reclaimed) = (Vec::new(), 0);
+    for volume in call
+        .backend
+        .call(rpc::LIST_VOLUMES, &Default::default())
+        .await?
+        .volumes
+    {
+        // As in Docker, a volume that mounts a file system is never pruned.
+        let prunable =
+            volume.users.is_empty() && volume.options.is_empty() && (volume.anonymous || named_too);
+        if !prunable || !filters.prunes(&volume.labels) {
+            continue;
+        }
+        match delete(&call.backend, &volume.name).await {
+            Ok(()) => {
+                reclaimed += sizes.get(&volume.name).copied().unwrap_or_default();
+                deleted.push(volume.name);
+            }
+            // It is in use after all, or gone.
+            Err(error) if error.status.is_client_error() => {}
+            Err(error) => return Err(error),
+        }
+    }
+    ok(&json!({ "VolumesDeleted": deleted, "SpaceReclaimed": reclaimed }))
+}

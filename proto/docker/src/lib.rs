@@ -1,0 +1,30 @@
+//! The mapping between skep's objects and the JSON of the Docker Engine API, for the API, `inspect` and `import swarm`.
+//!
+//! Fields keep Docker's names, units and defaults; durations are in nanoseconds. The functions at the root write every
+//! field, so that a template can name any of them; [`omit_empty`] removes those that Docker's API leaves out. [`read`]
+//! is the other direction.
+
+mod container;
+mod fields;
+mod file;
+mod network;
+mod node;
+mod omit;
+pub mod read;
+mod running;
+mod service;
+mod task;
+#[cfg(test)]
+mod tests;
+mod values;
+
+pub use container::{image, propagation, signal};
+pub use fields::DockerFields;
+pub use file::file;
+pub use network::{network, network_of};
+pub use node::node;
+pub use omit::omit_empty;
+pub use running::{condition, running, state_name};
+pub use service::{port_binding, service, service_of, service_spec, task_spec};
+pub use task::{task, task_of};
+pub use values::{nanos, pem, rfc3339, time, version};

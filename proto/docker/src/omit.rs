@@ -1,0 +1,52 @@
+//! Removes the fields that Docker's API leaves out when they are empty. Pure.
+
+use serde_json::Value;
+
+/// Fields whose keys are the user's: an empty value in them is data.
+const USER_MAPS: [&str; 3] = ["Labels", "Options", "Sysctls"];
+
+/// Fields that Docker writes even when they are zero or empty, because that differs from leaving them out.
+const KEPT: [&str; 16] = [
+    "Global",
+    "GlobalJob",
+    "Replicas",
+    "MaxConcurrent",
+    "TotalCompletions",
+    "Parallelism",
+    "MaxFailureRatio",
+    "ForceUpdate",
+    "StopGracePeriod",
+    "Delay",
+    "MaxAttempts",
+    "Resources",
+    "Soft",
+    "Hard",
+    "Value",
+    "File",
+];
+
+/// Removes empty fields from a spec, at every depth.
+pub fn omit_empty(value: &mut Value) {
+    match value {
+        Value::Array(items) => items.iter_mut().for_each(omit_empty),
+        Value::Object(fields) => fields.retain(|key, field| {
+            // The mode of a file may be 0.
+            if !USER_MAPS.contains(&key.as_str()) && key != "File" {
+                omit_empty(field);
+            }
+            KEPT.contains(&key.as_str()) || !is_empty(field)
+        }),
+        _ => {}
+    }
+}
+
+fn is_empty(value: &Value) -> bool {
+    match value {
+        Value::Null => true,
+        Value::Bool(flag) => !flag,
+        Value::Number(number) => number.as_f64() == Some(0.0),
+        Value::String(text) => text.is_empty(),
+        Value::Array(items) => items.is_empty(),
+        Value::Object(fields) => fields.is_empty(),
+    }
+}

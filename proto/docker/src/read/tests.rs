@@ -1,0 +1,197 @@
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use skep_proto::ids::NetworkId;
+use skep_proto::spec::{HealthCheck, Mode, MountSource, PullPolicy, ServiceSpec};
+
+use super::*;
+use crate::{omit_empty, service_spec};
+
+const NEWEST: ApiVersion = ApiVersion(1, 50);
+const ID: &str = "0000000000000000000000009";
+
+fn read(
+    json: Value,
+    current: Option<&ServiceSpec>,
+    version: ApiVersion,
+) -> Result<(ServiceSpec, Vec<String>)> {
+    let mut reader = Reader::new(version);
+    let network = |_: &str| Ok(NetworkId::new(9));
+    let source = ServiceSource {
+        current,
+        network: &network,
+    };
+    let spec = service(&mut reader, json, &source)?;
+    Ok((spec, reader.warnings))
+}
+
+/// A spec with every field that Docker and skep share.
+fn full() -> Value {
+    let text = r#"{
+        "Name": "web", "Labels": {"empty": ""}, "Mode": {"Replicated": {"Replicas": 0}},
+        "TaskTemplate": {
+            "ContainerSpec": {
+                "Image": "nginx:1.25", "Labels": {"a": "b"}, "Command": ["sh"], "Args": ["-c", ""],
+                "Hostname": "h", "Env": ["A=1"], "Dir": "/d", "User": "1:2", "Groups": ["3"], "TTY": true,
+                "ReadOnly": true, "Init": true, "StopSignal": "SIGQUIT", "StopGracePeriod": 0,
+                "Healthcheck": {"Test": ["CMD", "true"], "Interval": 1000000, "Timeout": 2000000, "Retries": 2,
+                    "StartPeriod": 3000000, "StartInterval": 4000000},
+                "Mounts": [
+                    {"Type": "volume", "Source": "v", "Target": "/v", "VolumeOptions": {"NoCopy": true,
+                        "Subpath": "s", "Labels": {"c": "d"}, "DriverConfig": {"Name": "local", "Options": {"o": ""}}}},
+                    {"Type": "bind", "Source": "/s", "Target": "/b", "ReadOnly": true,
+                        "BindOptions": {"Propagation": "rslave", "NonRecursive": true}},
+                    {"Type": "tmpfs", "Target": "/t", "TmpfsOptions": {"SizeBytes": 4096, "Mode": 448, "Options": [["exec"]]}}
+                ],
+                "Secrets": [{"SecretID": "ID9", "SecretName": "s", "File": {"Name": "/run/secrets/s", "UID": "1", "GID": "2", "Mode": 0}}],
+                "Configs": [{"ConfigID": "ID9", "ConfigName": "c", "File": {"Name": "/c", "UID": "0", "GID": "0", "Mode": 292}}],
+                "Hosts": ["192.0.2.1 a"], "DNSConfig": {"Nameservers": ["192.0.2.2"], "Search": ["lan"], "Options": ["debug"]},
+                "Privileges": {"NoNewPrivileges": true, "Seccomp": {"Mode": "unconfined"}},
+                "CapabilityAdd": ["CAP_NET_ADMIN"], "CapabilityDrop": ["ALL"], "Sysctls": {"net.core.somaxconn": "0"},
+                "Ulimits": [{"Name": "nproc", "Soft": 0, "Hard": -1}, {"Name": "core", "Soft": 1, "Hard": 2}], "OomScoreAdj": -5
+            },
+            "Resources": {"Limits": {"NanoCPUs": 1, "MemoryBytes": 2, "Pids": 3}, "Reservations": {"NanoCPUs": 4,
+                "MemoryBytes": 5, "GenericResources": [{"DiscreteResourceSpec": {"Kind": "gpu", "Value": 2}}]}},
+            "RestartPolicy": {"Condition": "on-failure", "Delay": 0, "MaxAttempts": 3, "Window": 1000000},
+            "Placement": {"Constraints": ["node.role==manager"], "MaxReplicas": 2,
+                "Preferences": [{"Spread": {"SpreadDescriptor": "node.labels.zone"}}]},
+            "Networks": [{"Target": "ID9", "Aliases": ["w"]}], "LogDriver": {"Name": "local", "Options": {"max-file": "2"}},
+            "ForceUpdate": 7, "Runtime": "container"
+        },
+        "UpdateConfig": {"Parallelism": 0, "Delay": 1000000, "FailureAction": "rollback", "Monitor": 2000000,
+            "MaxFailureRatio": 0.25, "Order": "start-first"},
+        "RollbackConfig": {"Parallelism": 2, "Delay": 0, "FailureAction": "continue", "Monitor": 3000000,
+            "MaxFailureRatio": 0.0, "Order": "stop-first"},
+        "EndpointSpec": {"Mode": "dnsrr", "Ports": [{"Protocol": "udp", "TargetPort": 53, "PublishedPort": 54, "PublishMode": "host"}]}
+    }"#;
+    serde_json::from_str(&text.replace("ID9", ID)).unwrap()
+}
+
+fn written(spec: &ServiceSpec) -> Value {
+    let mut json = service_spec(spec);
+    omit_empty(&mut json);
+    json
+}
+
+#[test]
+fn every_shared_field_is_written_as_it_was_read() {
+    let (spec, warnings) = read(full(), None, NEWEST).unwrap();
+    assert_eq!(written(&spec), full());
+    assert_eq!(warnings, [""; 0]);
+}
+
+/// The full spec with the settings that only skep has.
+fn extended() -> ServiceSpec {
+    let (mut spec, _) = read(full(), None, NEWEST).unwrap();
+    spec.lost_after = Some(Duration::from_secs(9));
+    spec.update.progress_deadline = Some(Duration::from_secs(8));
+    spec.rollback.monitor = Duration::ZERO;
+    let container = &mut spec.task.container;
+    container.pull = PullPolicy::Never;
+    container.shm_size = Some(1 << 20);
+    container.privileges.privileged = true;
+    container.secrets[0].revision = Some(3);
+    let MountSource::Volume(volume) = &mut container.mounts[0].source else {
+        panic!("a volume");
+    };
+    volume.sticky = true;
+    spec
+}
+
+#[test]
+fn an_edit_keeps_the_settings_that_the_client_does_not_know() {
+    let mut expected = extended();
+    // What a client of version 1.41 keeps of the spec.
+    let mut json = full();
+    for (object, key) in [
+        ("", "OomScoreAdj"),
+        ("", "Privileges"),
+        ("/Healthcheck", "StartInterval"),
+        ("/Mounts/0/VolumeOptions", "Subpath"),
+        ("/Mounts/2/TmpfsOptions", "Options"),
+    ] {
+        let object = json.pointer_mut(&format!("/TaskTemplate/ContainerSpec{object}"));
+        object
+            .unwrap()
+            .as_object_mut()
+            .unwrap()
+            .remove(key)
+            .unwrap();
+    }
+    json["RollbackConfig"]["Monitor"] = Value::Null;
+    json["TaskTemplate"]["ContainerSpec"]["Env"] = json!(["A=2"]);
+    let (spec, _) = read(json.clone(), Some(&expected), ApiVersion(1, 41)).unwrap();
+    expected.task.container.env = vec!["A=2".into()];
+    assert_eq!(spec, expected);
+    // A client that knows these fields has removed them.
+    let (spec, _) = read(json, Some(&expected), NEWEST).unwrap();
+    assert_eq!(spec.task.container.oom_score_adj, 0);
+    assert!(spec.task.container.privileges.privileged);
+}
+
+#[test]
+fn writing_a_spec_back_changes_nothing() {
+    let mut current = extended();
+    // Docker's JSON cannot tell these from unset values.
+    current.task.container.health = Some(HealthCheck::default());
+    current.task.restart.max_attempts = Some(0);
+    let mut json = written(&current);
+    let ulimits = &mut json["TaskTemplate"]["ContainerSpec"]["Ulimits"];
+    ulimits.as_array_mut().unwrap().reverse();
+    assert_eq!(read(json, Some(&current), NEWEST).unwrap().0, current);
+}
+
+#[test]
+fn keys_match_in_any_case_and_null_is_unset() {
+    let json = json!({"mode": {"global": {}}, "Labels": null, "tasktemplate": {"containerSpec": {"image": "a"}}});
+    let (spec, warnings) = read(json, None, NEWEST).unwrap();
+    assert_eq!((spec.mode, warnings.len()), (Mode::Global, 0));
+    assert_eq!(spec.task.container.image.name, "a:latest");
+}
+
+#[test]
+fn what_cannot_be_honoured_is_an_error_or_a_warning() {
+    let outcome = |object: &str, key: &str, value: &str| {
+        let mut json = full();
+        let object = object.replace('~', "/TaskTemplate/ContainerSpec");
+        json.pointer_mut(&object).unwrap()[key] = serde_json::from_str(value).unwrap();
+        match read(json, None, NEWEST) {
+            Ok((_, warnings)) => format!("warning: {}", warnings.join("; ")),
+            Err(error) => format!("error: {error:#}"),
+        }
+    };
+    // The object (`~` is the container), a key, its value, and the start of the outcome.
+    let cases = r#"~ OpenStdin true warning: ContainerSpec.OpenStdin is not
+        ~ StopGracePeriod 5 warning: StopGracePeriod: 5 ns was rounded up to 1 ms
+        /TaskTemplate/Networks/0 DriverOpts {"a":"b"} warning: Networks.DriverOpts
+        ~ Env "A=1" error: ContainerSpec.Env: the value has the wrong
+        ~ Mounts [1] error: ContainerSpec.Mounts: the value has the wrong
+        ~ StopGracePeriod -1 error: StopGracePeriod: -1 is out of range
+        ~/Privileges SELinuxContext {"Type":"t"} error: Privileges.SELinuxContext.Type
+        ~/Mounts/0 Type "npipe" error: the mount at /v: Type
+        /EndpointSpec/Ports/0 TargetPort 65536 error: TargetPort: 65536
+        /Mode Global {} error: Mode: specify only one
+        /TaskTemplate Runtime "plugin" error: Runtime
+        /UpdateConfig MaxFailureRatio 2 error: UpdateConfig.MaxFailureRatio"#;
+    for case in cases.lines() {
+        let words: Vec<&str> = case.trim().splitn(4, ' ').collect();
+        let found = outcome(words[0], words[1], words[2]);
+        assert!(found.starts_with(words[3]), "{case}: {found}");
+    }
+}
+
+#[test]
+fn a_network_is_read_whole_or_refused() {
+    let overlay = json!({"Name": "n", "Driver": "overlay", "Internal": true,
+        "IPAM": {"Driver": "default", "Config": [{"Subnet": "10.9.0.0/24"}]}});
+    let spec = network(overlay.clone()).unwrap();
+    assert_eq!(
+        (spec.subnet, spec.internal),
+        ("10.9.0.0/24".parse().ok(), true)
+    );
+    for (key, value) in [("Driver", json!("macvlan")), ("ConfigOnly", json!(true))] {
+        let mut json = overlay.clone();
+        json[key] = value;
+        assert!(network(json).unwrap_err().to_string().starts_with(key));
+    }
+}

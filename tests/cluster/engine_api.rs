@@ -1,0 +1,222 @@
+//! The Docker Engine API, with the `docker` client: Debian's, or the one that `SKEP_DOCKER` names.
+
+mod node;
+mod objects;
+
+use serde_json::Value;
+use skep_harness::cluster::{Cluster, CommandOutput};
+use skep_harness::packages;
+
+use crate::SKEP;
+
+/// A lab whose nodes are driven by `docker`.
+struct Swarm {
+    cluster: Cluster,
+    /// Defines the shell functions `docker`, `discover` and `skep`.
+    prelude: String,
+}
+
+impl Swarm {
+    fn new() -> Self {
+        let program = std::env::var("SKEP_DOCKER").unwrap_or_else(|_| {
+            let tree = packages::tree(&["docker.io", "containerd", "runc"]);
+            tree.join("usr/bin/docker").display().to_string()
+        });
+        let client = format!("DOCKER_CONFIG=/tmp/docker {program} -H unix:///run/skep");
+        let skep = SKEP.rsplit('/').next().unwrap();
+        Self {
+            cluster: Cluster::bare(SKEP, 3),
+            prelude: format!(
+                "cd /tmp\ndocker() {{ {client}/docker.sock \"$@\"; }}\n\
+                 discover() {{ {client}/docker-ro.sock \"$@\"; }}\nskep() {{ {skep} \"$@\"; }}\n"
+            ),
+        }
+    }
+
+    fn attempt(&self, node: &str, script: &str) -> CommandOutput {
+        let script = format!("{}{script}", self.prelude);
+        self.cluster.run(node, &["sh", "-ec", &script])
+    }
+
+    /// Runs a script that must succeed, and returns its trimmed output.
+    #[track_caller]
+    fn on(&self, node: &str, script: &str) -> String {
+        let output = self.attempt(node, script);
+        assert_eq!(
+            output.code,
+            0,
+            "{script}: {output:?}\n{}",
+            self.cluster.logs()
+        );
+        output.out.trim().to_owned()
+    }
+
+    #[track_caller]
+    fn run(&self, script: &str) -> String {
+        self.on("node-1", script)
+    }
+
+    #[track_caller]
+    fn prints(&self, script: &str, part: &str) {
+        let output = self.run(script);
+        assert!(output.contains(part), "{script}: {output}");
+    }
+
+    #[track_caller]
+    fn refuses(&self, script: &str, reason: &str) {
+        let output = self.attempt("node-1", script);
+        assert!(
+            output.code != 0 && output.err.contains(reason),
+            "{script}: {output:?}"
+        );
+    }
+
+    /// Waits until a script prints exactly `expected`.
+    fn until(&self, script: &str, expected: &str) {
+        let what = format!("{script} prints {expected}");
+        self.cluster.until(&what, || {
+            self.attempt("node-1", script).out.trim() == expected
+        });
+    }
+
+    /// Sends one request through `dial-stdio`, and returns the status and the body.
+    fn request(&self, node: &str, options: &str, line: &str, body: &str) -> (u16, Value) {
+        use std::io::{Read, Write};
+        let script = format!("{}skep system dial-stdio {options}", self.prelude);
+        let mut command = self
+            .cluster
+            .lab
+            .command(node, &["sh", "-ec", &script])
+            .unwrap();
+        let piped = std::process::Stdio::piped;
+        let mut child = command.stdin(piped()).stdout(piped()).spawn().unwrap();
+        let request = format!(
+            "{line} HTTP/1.0\r\nContent-Length: {}\r\n\r\n{body}",
+            body.len()
+        );
+        // The daemon may refuse the request before it has read all of it.
+        drop(child.stdin.as_mut().unwrap().write_all(request.as_bytes()));
+        let mut response = String::new();
+        child
+            .stdout
+            .take()
+            .unwrap()
+            .read_to_string(&mut response)
+            .unwrap();
+        child.wait().unwrap();
+        let (head, body) = response.split_once("\r\n\r\n").unwrap();
+        let status = head.split(' ').nth(1).unwrap().parse().unwrap();
+        (status, serde_json::from_str(body).unwrap_or_default())
+    }
+}
+
+#[test]
+fn the_docker_client_forms_and_runs_a_cluster() {
+    let swarm = Swarm::new();
+    form(&swarm);
+    statuses(&swarm);
+    objects::services(&swarm);
+    objects::skep_settings_survive(&swarm);
+    objects::stacks(&swarm);
+    node::images_and_volumes(&swarm);
+    node::containers(&swarm);
+    node::discovery_hides_secrets(&swarm);
+    credentials(&swarm);
+    node::mounted_sockets_survive_a_restart(&swarm);
+    dissolve(&swarm);
+}
+
+fn form(swarm: &Swarm) {
+    swarm.prints("docker version", "skep");
+    swarm.prints("docker info", "Swarm: inactive");
+    swarm.refuses("docker node ls", "not in a cluster");
+    swarm.prints(
+        "docker swarm init --task-history-limit 3",
+        "is now a manager",
+    );
+    let address = swarm.cluster.lab.address("node-1").unwrap();
+    for node in ["node-2", "node-3"] {
+        let token = swarm.run("docker swarm join-token -q --rotate worker");
+        let joined = swarm.on(
+            node,
+            &format!("docker swarm join --token {token} {address}"),
+        );
+        assert!(joined.contains("as a worker"), "{joined}");
+    }
+    swarm.until(
+        "docker node ls --format '{{.Status}}' | xargs",
+        "Ready Ready Ready",
+    );
+    swarm.run("docker node promote node-2");
+    let managers = "docker node ls -f role=manager --format '{{.ManagerStatus}}' | xargs";
+    swarm.until(managers, "Leader Reachable");
+    swarm.run("docker node demote node-2");
+    swarm.until(managers, "Leader");
+    swarm.run("docker node update --label-add zone=a --availability pause node-3");
+    swarm.prints("docker node inspect --pretty node-3", "Pause");
+    assert_eq!(
+        swarm.run("docker node ls -f node.label=zone=a --format '{{.Hostname}}'"),
+        "node-3"
+    );
+    swarm.run("docker node update --availability active node-3");
+    swarm.prints("docker info", "Task History Retention Limit: 3");
+    // No node of a loaded machine should count as down.
+    swarm.prints(
+        "docker swarm update --dispatcher-heartbeat 5s; docker info",
+        "Heartbeat Period: 5 seconds",
+    );
+    swarm.refuses(
+        "docker swarm update --snapshot-interval 5",
+        "Raft.SnapshotInterval is not supported",
+    );
+}
+
+fn statuses(swarm: &Swarm) {
+    let large = format!("{{\"Name\":\"{}\"}}", "x".repeat(4 << 20));
+    let network = r#"{"Name":"twice","Driver":"overlay"}"#;
+    for (node, line, body, expected) in [
+        ("node-1", "GET /v1.24/services", "", 200),
+        ("node-1", "GET /v1.23/services", "", 400),
+        ("node-1", "GET /v1.99/services", "", 400),
+        ("node-1", "GET /nothing", "", 404),
+        ("node-1", "GET /services/none", "", 404),
+        ("node-1", "GET /nodes?filters=%7B%22a%22:[]%7D", "", 400),
+        ("node-1", r#"GET /tasks?filters={"node":["none"]}"#, "", 404),
+        ("node-1", "GET /volumes/x", "", 404),
+        ("node-1", "POST /services/create", "{", 400),
+        ("node-1", "POST /services/create", large.as_str(), 413),
+        ("node-1", "POST /networks/create", network, 201),
+        ("node-1", "POST /networks/create", network, 409),
+        ("node-1", "POST /nodes/node-3/update?version=1", "{}", 500),
+        ("node-1", "POST /swarm/init", "{}", 503),
+        ("node-1", "POST /containers/create", "{}", 501),
+        ("node-3", "GET /services", "", 503),
+        ("node-3", "GET /containers/json", "", 200),
+    ] {
+        let (status, response) = swarm.request(node, "", line, body);
+        assert_eq!(status, expected, "{line}: {response}");
+        assert_eq!(
+            response["message"].is_string(),
+            status >= 400,
+            "{line}: {response}"
+        );
+    }
+    swarm.prints("docker network prune -f", "twice");
+}
+
+fn credentials(swarm: &Swarm) {
+    let before = swarm.run("docker swarm ca");
+    assert_eq!(before, swarm.run("skep swarm ca"));
+    swarm.run("docker swarm ca --rotate --quiet");
+    assert_ne!(before, swarm.run("docker swarm ca"));
+    swarm.run("docker swarm update --autolock=true; docker swarm unlock-key -q > old");
+    swarm.run("docker swarm unlock-key -q --rotate > key; ! cmp -s old key");
+}
+
+fn dissolve(swarm: &Swarm) {
+    swarm.refuses("docker node rm node-3", "is up");
+    swarm.on("node-3", "docker swarm leave");
+    swarm.run("docker node rm --force node-3");
+    swarm.until("docker node ls -q | wc -l", "2");
+    swarm.prints("docker swarm leave --force; docker info", "Swarm: inactive");
+}

@@ -1,0 +1,161 @@
+//! Services and stacks, with their networks, secrets and configs.
+
+use super::Swarm;
+
+const RUNNING: &str = "docker service ps -q -f desired-state=running";
+
+pub fn services(swarm: &Swarm) {
+    swarm.run(
+        "docker network create -d overlay --subnet 10.77.0.0/24 --label tier=back back
+         echo hunter2 | docker secret create password -
+         echo 'debug = true' | docker config create settings -
+         docker service create -q --name web --replicas 2 --network back -p 8080:80 --update-monitor 10ms \
+             --rollback-monitor 10ms --secret password --config settings -e MODE=one skep/hello",
+    );
+    assert_eq!(
+        swarm.run("docker service ls --format '{{.Replicas}} {{.Ports}}'"),
+        "2/2 *:8080->80/tcp"
+    );
+    swarm.prints("docker service inspect --pretty web", "MODE=one");
+    swarm.prints(
+        "docker service inspect -f '{{.Endpoint.VirtualIPs}}' web",
+        "10.77.0.2/24",
+    );
+    swarm.prints(
+        "docker inspect $(docker service ps -q web)",
+        "\"Name\": \"back\"",
+    );
+    swarm.prints(
+        "docker network ls -f label=tier --format '{{.Name}} {{.Scope}}'",
+        "back swarm",
+    );
+    swarm.prints("docker network inspect back", "10.77.0.0/24");
+    swarm.prints(
+        "docker config inspect --pretty settings; docker config ls",
+        "debug = true",
+    );
+    assert!(
+        !swarm
+            .run("docker secret inspect password; docker secret ls")
+            .contains("Data")
+    );
+    swarm.refuses("docker network rm back", "web");
+    swarm.refuses("docker secret rm password", "web");
+    swarm.until(
+        "docker service logs web | grep -c 'web.[12].*@node-.*| .*listening on port 80'",
+        "2",
+    );
+
+    swarm.run("docker service update -q --env-add MODE=two web");
+    let mode = "docker service inspect -f '{{.Spec.TaskTemplate.ContainerSpec.Env}}' web";
+    assert_eq!(swarm.run(mode), "[MODE=two]");
+    swarm.run("docker service rollback -d web");
+    assert_eq!(swarm.run(mode), "[MODE=one]");
+    swarm.until(
+        "docker service inspect -f '{{.UpdateStatus.State}}' web",
+        "rollback_completed",
+    );
+    // It waits for the new task, although the last update has completed.
+    swarm.run("docker service scale web=3");
+    swarm.prints("docker service ls", "3/3");
+    swarm.prints("docker node ps node-1 node-2 node-3", "web.3");
+    swarm.prints("skep rollout history web", "root@node-1");
+
+    swarm.run(
+        "docker service create -q --name job --mode replicated-job --replicas 2 skep/hello exit 0",
+    );
+    swarm.prints("docker service ls -f mode=replicated-job", "2/2 completed");
+    swarm.prints(
+        "docker events --since 1 --until 0s -f type=service -f service=job",
+        "service create",
+    );
+    swarm.run("docker service rm web job; docker network rm back; docker secret rm password; docker config rm settings");
+}
+
+pub fn skep_settings_survive(swarm: &Swarm) {
+    swarm.run(
+        "skep service create -d --name own --lost-after 77s --shm-size 3m --update-monitor 10ms \
+             --ulimit nproc=999 --ulimit core=0 --oom-score-adj 5 skep/hello
+         skep rollout status -q own",
+    );
+    let tasks = swarm.run(&format!("{RUNNING} own"));
+    swarm.run("docker service update -d own; docker service update -d --label-add a=b own");
+    let (_, service) = swarm.request("node-1", "", "GET /services/own", "");
+    assert_eq!(service["Version"]["Index"], 2);
+    let update = |version: u64| {
+        let line = format!("POST /services/own/update?version={version}");
+        swarm.request("node-1", "", &line, &service["Spec"].to_string())
+    };
+    assert_eq!(update(2).0, 200);
+    assert!(
+        update(1).1["message"]
+            .as_str()
+            .unwrap()
+            .starts_with("update out of sequence")
+    );
+    assert_eq!(
+        swarm.run("docker service inspect -f '{{.Version.Index}} {{.UpdateStatus}}' own"),
+        "2 <nil>"
+    );
+    assert_eq!(swarm.run(&format!("{RUNNING} own")), tasks);
+
+    swarm.run("docker service update -d --env-add A=1 own");
+    let container =
+        "{{with .Spec.TaskTemplate.ContainerSpec}}{{.Env}} {{.ShmSize}} {{.OomScoreAdj}}{{end}}";
+    swarm.prints(
+        &format!("skep service inspect -f '{container}' own"),
+        "[A=1] 3145728 5",
+    );
+    swarm.prints("skep service inspect --pretty own", "1m17s");
+    swarm.run("docker service rm own");
+}
+
+const STACK: &str = r#"version: "3.8"
+services:
+  web:
+    image: skep/hello
+    secrets: [token]
+    configs: [page]
+    volumes: ["data:/data"]
+    deploy: {replicas: 2}
+  agent:
+    image: skep/hello
+    deploy: {mode: global}
+volumes: {data: {}}
+secrets: {token: {file: token}}
+configs: {page: {file: token}}
+"#;
+
+pub fn stacks(swarm: &Swarm) {
+    swarm.run(&format!(
+        "echo one > token; echo '{STACK}' > stack.yml; docker stack deploy -c stack.yml shop"
+    ));
+    swarm.until(
+        "docker stack services --format '{{.Replicas}}' shop | xargs",
+        "3/3 2/2",
+    );
+    swarm.prints(
+        "docker stack ls --format '{{.Name}} {{.Services}}'",
+        "shop 2",
+    );
+    assert_eq!(
+        swarm.run("docker stack ps -q -f desired-state=running shop | wc -l"),
+        "5"
+    );
+    swarm.run("docker stack deploy --prune -c stack.yml shop");
+    assert_eq!(
+        swarm.run("docker service inspect -f '{{.Version.Index}}' shop_web shop_agent | xargs"),
+        "1 1"
+    );
+    swarm.refuses(
+        "echo two > token; docker stack deploy -c stack.yml shop",
+        "only updates to Labels",
+    );
+    swarm.run("docker stack rm shop");
+    assert_eq!(
+        swarm.run(
+            "docker network ls --format '{{.Name}}'; docker secret ls -q; docker config ls -q"
+        ),
+        "ingress"
+    );
+}
