@@ -57,6 +57,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .boxed(".skep.v1.Change.change.revised")
         .boxed(".skep.v1.Change.change.patch_service")
         .boxed(".skep.v1.Change.change.put_drill")
+        .boxed(".skep.v1.PlannedChange.change.service")
         .skip_debug([
             ".skep.v1.Authority",
             ".skep.v1.JoinSecrets",
@@ -66,6 +67,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
             ".skep.v1.CreateFileRequest",
             ".skep.v1.RotateFileRequest",
             ".skep.v1.FileEntry",
+            ".skep.v1.PlannedFile",
         ])
         .compile_fds(descriptors)?;
     Ok(())

@@ -9,6 +9,7 @@ mod convert;
 mod desired;
 mod location;
 mod plan;
+mod validate;
 
 pub(crate) use compose::tree::{Entry, Map, Node, Value};
 pub use compose::{Project, ProjectEnv, Request, parse_variables};
@@ -16,6 +17,7 @@ pub use convert::convert;
 
 pub use location::{ComposeError, SourceLocation};
 pub use plan::{ExistingObjects, ExistingService, FileStep, Plan, Step, plan};
+pub use validate::ServiceKeys;
 
 #[doc(hidden)]
 pub use crate::compat::in_stack::*;

@@ -6,6 +6,8 @@
     reason = "a test ends where an expectation is broken"
 )]
 
+#[path = "compose/docker.rs"]
+mod docker;
 #[path = "compose/examples.rs"]
 mod examples;
 #[path = "compose/fixture.rs"]

@@ -49,6 +49,10 @@ pub enum Feature {
     TaggedRecords,
     /// A task that a drill kills does not count as a failure.
     DrillKills,
+    /// Log drivers that send to a collector, and log options besides the size and number of files.
+    LogDrivers,
+    /// `host-gateway` as the address of an extra host.
+    HostGateway,
     /// Options of a tmpfs besides its size and mode.
     TmpfsOptions,
     /// A node's status has a field for a mass node loss.
@@ -67,6 +71,7 @@ impl Feature {
             | Self::RootRotation => 2,
             Self::ServicePatches => 6,
             Self::Templates => 3,
+            Self::LogDrivers | Self::HostGateway => 6,
             Self::JobsBefore | Self::PastNetworks => 4,
             Self::TmpfsOptions | Self::PacedNodes => 6,
             Self::Removals | Self::Revisions | Self::WorkersNames | Self::Ranges => 5,
@@ -81,6 +86,8 @@ impl fmt::Display for Feature {
             Self::Files => "secrets and configs",
             Self::Tokens => "access tokens",
             Self::Drills => "drills",
+            Self::LogDrivers => "log collectors and log options besides max-size and max-file",
+            Self::HostGateway => "extra hosts with the address host-gateway",
             Self::Autolock => "autolock",
             Self::Canaries => "canaries",
             Self::RootRotation => "root CA rotations",

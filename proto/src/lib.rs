@@ -33,6 +33,7 @@ pub mod spec;
 pub mod suggest;
 pub mod task;
 pub mod template;
+pub mod text;
 pub mod time;
 pub mod token;
 pub mod unit;

@@ -121,6 +121,8 @@ limits! {
     /// The longest that Docker can express: 292 years.
     DURATION = 9_223_372_036, Seconds, "length of a duration";
     TEMPLATE_DEPTH = 64, Count, "nesting depth of a template";
+    /// Every line carries them.
+    LOG_ATTRIBUTES = 8 * KIB, Bytes, "size of the tag, labels and variables of a log";
     USER_FILE = 4 * MIB, Bytes, "size of a passwd or group file";
 
     /// Four specs of the largest size.
@@ -163,7 +165,6 @@ limits! {
     STACK_READS = 10_000, Count, "number of files read for a stack";
     /// Aliases, variables, `extends`, `include` and port ranges each multiply what was written.
     STACK_EXPANDED = 128 * MIB, Bytes, "size of a stack after expansion";
-    YAML_VALUES = 200_000, Count, "number of values in a YAML file";
     YAML_DEPTH = 64, Count, "nesting depth of YAML values or of extends";
     INCLUDE_DEPTH = 16, Count, "nesting depth of include";
     VARIABLE_DEPTH = 32, Count, "nesting depth of variable defaults";

@@ -1,8 +1,17 @@
-//! Parses log driver options. Pure.
+//! Parses log drivers and their options, with Docker's names and defaults. Pure.
+
+mod attributes;
+mod collector;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
 
 #[doc(hidden)]
 pub use crate::compat::in_log::*;
 use crate::spec::LogDriver;
+pub use attributes::{Attributes, LogSubject};
+pub use collector::{Address, Collector, Compression, Format, SyslogFormat, Tls};
 
 /// How a container's output is stored.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -25,131 +34,205 @@ impl LogRetention {
         max_files: 3,
     };
 
-    /// Interprets a driver and its options with Docker's names and defaults: json-file is unlimited, and local keeps
-    /// five files of 20 MiB. Both write Docker's JSON lines, uncompressed.
+    /// Returns the retention of [`LogConfig::of`].
     ///
     /// # Errors
     /// Names the unknown driver or option, or the invalid value.
     pub fn of(driver: Option<&LogDriver>) -> Result<Self, String> {
+        LogConfig::of(driver).map(|config| config.retention)
+    }
+}
+
+/// A log driver with its options parsed.
+#[derive(Clone, Debug)]
+pub struct LogConfig {
+    /// The files on the node. With a collector, they also hold what is not delivered yet.
+    pub retention: LogRetention,
+    /// The tag, labels and variables that accompany each line.
+    pub attributes: Attributes,
+    /// Where the lines are sent.
+    pub collector: Option<Collector>,
+    /// One text for each option that Docker honours and skep does not.
+    pub warnings: Vec<String>,
+}
+
+/// The size and number of files of `local`, and of the copy that Docker keeps beside a collector.
+const LOCAL: (u64, u32) = (20 << 20, 5);
+
+impl LogConfig {
+    /// Parses a driver and its options. `None` is the node's default.
+    ///
+    /// # Errors
+    /// Names the unknown driver or option, or the invalid value.
+    pub fn of(driver: Option<&LogDriver>) -> Result<Self, String> {
+        let mut config = Self {
+            retention: LogRetention::DEFAULT,
+            attributes: Attributes::default(),
+            collector: None,
+            warnings: Vec::new(),
+        };
         let Some(driver) = driver else {
-            return Ok(Self::DEFAULT);
+            return Ok(config);
         };
-        let (max_bytes, max_files) = match driver.name.as_str() {
-            "" | "json-file" => (u64::MAX, 1),
-            "local" => (20 << 20, 5),
+        let mut options = Options {
+            given: &driver.options,
+            known: Vec::new(),
+            warnings: Vec::new(),
+        };
+        let name = match driver.name.as_str() {
+            "" => "json-file",
+            name => name,
+        };
+        match name {
             "none" => {
-                return match driver.options.keys().next() {
-                    None => Ok(Self::None),
-                    Some(name) => Err(format!(
-                        "log driver none takes no options, but {name} was given"
-                    )),
-                };
+                config.retention = LogRetention::None;
+                // Docker does not look at them, and they often come from an anchor or an earlier file.
+                let unused = driver.options.keys();
+                let unused =
+                    unused.map(|it| format!("log option {it} has no effect with driver none"));
+                config.warnings = unused.collect();
+                return Ok(config);
             }
-            other => {
-                return Err(format!(
-                    "log driver \"{other}\" is not supported; use json-file, local or none"
-                ));
+            "json-file" => config.retention = files(&mut options, FILES, (u64::MAX, 1))?,
+            "local" => config.retention = files(&mut options, FILES, LOCAL)?,
+            _ => {
+                config.collector = Some(Collector::of(name, &mut options)?);
+                config.retention = files(&mut options, CACHE, LOCAL)?;
+                if options.flag("cache-disabled")? {
+                    options.ignore("cache-disabled", "lines are sent from the node's log files");
+                }
             }
+        }
+        config.attributes = Attributes::of(&mut options)?;
+        let modes = [("blocking", true), ("non-blocking", false)];
+        if options.word("mode", &modes)? == Some(true) && config.collector.is_some() {
+            options.ignore("mode", "a container never waits for its collector");
+        }
+        options.ignore("max-buffer-size", "the node's log files are the buffer");
+        config.warnings = options.finish(name)?;
+        Ok(config)
+    }
+}
+
+impl LogDriver {
+    /// Whether it needs [`crate::level::Feature::LogDrivers`].
+    pub fn is_extended(&self) -> bool {
+        let basic = |option: &String| matches!(option.as_str(), "max-size" | "max-file");
+        match self.name.as_str() {
+            "" | "json-file" | "local" => !self.options.keys().all(basic),
+            "none" => !self.options.is_empty(),
+            _ => true,
+        }
+    }
+}
+
+/// The options of a driver. Those that no parser asks for are unknown.
+struct Options<'a> {
+    given: &'a BTreeMap<String, String>,
+    known: Vec<&'static str>,
+    warnings: Vec<String>,
+}
+
+impl<'a> Options<'a> {
+    /// As in Docker, an empty value is none.
+    fn text(&mut self, name: &'static str) -> Option<&'a str> {
+        if !self.known.contains(&name) {
+            self.known.push(name);
+        }
+        let value = self.given.get(name).map(String::as_str);
+        value.filter(|value| !value.is_empty())
+    }
+
+    fn read<T>(
+        &mut self,
+        name: &'static str,
+        example: &str,
+        read: impl Fn(&str) -> Option<T>,
+    ) -> Result<Option<T>, String> {
+        let invalid = |value| {
+            format!(
+                "invalid value \"{value}\" for the log option {name}; example: {name}={example}"
+            )
         };
-        let (mut max_bytes, mut max_files) = (max_bytes, max_files);
-        for (name, value) in &driver.options {
-            match name.as_str() {
-                "max-size" if value == "-1" => max_bytes = u64::MAX,
-                "max-size" => {
-                    max_bytes = size(value).ok_or_else(|| invalid_value(name, value, "10m"))?
-                }
-                "max-file" => {
-                    let number = value
-                        .parse()
-                        .ok()
-                        .filter(|number| (1..=10_000).contains(number));
-                    max_files = number.ok_or_else(|| invalid_value(name, value, "3"))?;
-                }
-                _ => {
-                    return Err(format!(
-                        "log driver {} does not support the option {name}; it takes max-size and max-file",
-                        driver.name
-                    ));
-                }
-            }
-        }
-        if max_files > 1 && max_bytes == u64::MAX {
-            return Err("the log option max-file needs max-size, such as max-size=10m".into());
-        }
-        Ok(Self::Files {
-            max_bytes,
-            max_files,
+        let value = self
+            .text(name)
+            .map(|it| read(it).ok_or_else(|| invalid(it)));
+        value.transpose()
+    }
+
+    fn word<T: Copy>(
+        &mut self,
+        name: &'static str,
+        words: &[(&str, T)],
+    ) -> Result<Option<T>, String> {
+        let all: Vec<&str> = words.iter().map(|(word, _)| *word).collect();
+        self.read(name, &all.join("|"), |text| {
+            let found = words.iter().find(|(word, _)| *word == text);
+            found.map(|(_, value)| *value)
         })
     }
-}
 
-fn invalid_value(name: &str, value: &str, example: &str) -> String {
-    format!("invalid value \"{value}\" for the log option {name}; example: {name}={example}")
-}
-
-/// Parses a size such as `10m`, in powers of 1024. The minimum is 1 KiB, enough for a line.
-fn size(text: &str) -> Option<u64> {
-    let lower = text.to_ascii_lowercase();
-    let digits = lower.trim_end_matches(|letter: char| letter.is_ascii_alphabetic());
-    let shift = match lower.get(digits.len()..)? {
-        "" | "b" => 0,
-        "k" | "kb" | "kib" => 10,
-        "m" | "mb" | "mib" => 20,
-        "g" | "gb" | "gib" => 30,
-        _ => return None,
-    };
-    let bytes = digits.parse::<u64>().ok()?.checked_mul(1 << shift)?;
-    (bytes >= 1024).then_some(bytes)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn check(name: &str, options: &[(&str, &str)], expected: Result<(u64, u32), &str>) {
-        let driver = LogDriver {
-            name: name.into(),
-            options: options
-                .iter()
-                .map(|(k, v)| ((*k).into(), (*v).into()))
-                .collect(),
-        };
-        match (LogRetention::of(Some(&driver)), expected) {
-            (Ok(found), Ok((max_bytes, max_files))) => {
-                assert_eq!(
-                    found,
-                    LogRetention::Files {
-                        max_bytes,
-                        max_files
-                    }
-                );
+    fn flag(&mut self, name: &'static str) -> Result<bool, String> {
+        let flag = self.read(name, "true", |text| {
+            match text.to_ascii_lowercase().as_str() {
+                "1" | "t" | "true" => Some(true),
+                "0" | "f" | "false" => Some(false),
+                _ => None,
             }
-            (Err(found), Err(words)) => assert!(found.contains(words), "{found}"),
-            other => panic!("{name} {options:?}: {other:?}"),
+        });
+        Ok(flag?.unwrap_or(false))
+    }
+
+    fn ignore(&mut self, name: &'static str, reason: &str) {
+        if self.text(name).is_some() {
+            let warning = format!("log option {name} has no effect: {reason}");
+            self.warnings.push(warning);
         }
     }
 
-    #[test]
-    fn drivers_have_dockers_defaults_and_options() {
-        check("json-file", &[], Ok((u64::MAX, 1)));
-        check("json-file", &[("max-size", "10m")], Ok((10 << 20, 1)));
-        check(
-            "json-file",
-            &[("max-size", "64k"), ("max-file", "3")],
-            Ok((64 << 10, 3)),
-        );
-        check("local", &[], Ok((20 << 20, 5)));
-        check("local", &[("max-file", "2")], Ok((20 << 20, 2)));
+    fn finish(self, driver: &str) -> Result<Vec<String>, String> {
+        let mut given = self.given.keys();
+        match given.find(|name| !self.known.contains(&name.as_str())) {
+            None => Ok(self.warnings),
+            Some(name) => Err(format!(
+                "log driver {driver} does not support the option {name}; it takes {}",
+                self.known.join(", ")
+            )),
+        }
     }
+}
 
-    #[test]
-    fn unsupported_options_are_refused_by_name() {
-        check("journald", &[], Err("journald"));
-        check("local", &[("compress", "true")], Err("compress"));
-        check("local", &[("max-size", "tiny")], Err("max-size=10m"));
-        check("local", &[("max-size", "12")], Err("max-size"));
-        check("local", &[("max-file", "0")], Err("max-file=3"));
-        check("json-file", &[("max-file", "3")], Err("needs max-size"));
-        check("none", &[("max-file", "3")], Err("takes no option"));
+/// The options for the size, number and compression of files.
+const FILES: [&str; 3] = ["max-size", "max-file", "compress"];
+const CACHE: [&str; 3] = ["cache-max-size", "cache-max-file", "cache-compress"];
+
+fn files(
+    options: &mut Options<'_>,
+    [max_size, max_file, compress]: [&'static str; 3],
+    default: (u64, u32),
+) -> Result<LogRetention, String> {
+    let max_bytes = options.read(max_size, "10m", size)?.unwrap_or(default.0);
+    let number = |text: &str| text.parse().ok().filter(|it| (1..=10_000).contains(it));
+    let max_files = options.read(max_file, "3", number)?.unwrap_or(default.1);
+    if max_files > 1 && max_bytes == u64::MAX {
+        return Err(format!(
+            "the log option {max_file} needs {max_size}, such as {max_size}=10m"
+        ));
+    }
+    if options.flag(compress)? {
+        let reason = format!("rotated files stay uncompressed, within {max_size} times {max_file}");
+        options.ignore(compress, &reason);
+    }
+    Ok(LogRetention::Files {
+        max_bytes,
+        max_files,
+    })
+}
+
+/// Parses a size such as `10m`, in powers of 1024, or -1 for no limit. The minimum is 1 KiB, enough for a line.
+fn size(text: &str) -> Option<u64> {
+    match text {
+        "-1" => Some(u64::MAX),
+        _ => crate::unit::bytes(text).ok().filter(|bytes| *bytes >= 1024),
     }
 }

@@ -23,7 +23,8 @@ pub struct ParsedPort {
     pub protocol: String,
 }
 
-/// Parses a port mapping. A range yields one entry per port.
+/// Parses a port mapping. A range yields one entry per port; a published range may have a single target. The published
+/// port 0 is none.
 ///
 /// # Errors
 /// Returns a message to append to the quoted input, such as `is not a valid port: …`.
@@ -35,6 +36,10 @@ pub fn ports(text: &str) -> Result<Vec<ParsedPort>, String> {
         ));
     }
     let (ports, protocol) = text.split_once('/').unwrap_or((text, "tcp"));
+    let protocol = match protocol {
+        "" => "tcp".to_owned(),
+        _ => protocol.to_ascii_lowercase(),
+    };
     let (outside, target) = match ports.rsplit_once(':') {
         Some((outside, target)) => (Some(outside), target),
         None => (None, ports),
@@ -52,11 +57,12 @@ pub fn ports(text: &str) -> Result<Vec<ParsedPort>, String> {
     });
     let targets = range(target)?;
     let mut published = published
-        .filter(|published| !published.is_empty())
+        .filter(|published| !matches!(*published, "" | "0"))
         .map(range)
         .transpose()?;
     if let Some(published) = &published
         && published.len() != targets.len()
+        && targets.len() > 1
     {
         return Err(format!(
             "maps {} published ports to {} target ports; both ranges must be equally long",
@@ -65,12 +71,15 @@ pub fn ports(text: &str) -> Result<Vec<ParsedPort>, String> {
         ));
     }
     let mut out = Vec::new();
-    for target in targets {
+    let count = published
+        .as_ref()
+        .map_or(targets.len(), ExactSizeIterator::len);
+    for target in targets.cycle().take(count) {
         out.push(ParsedPort {
             address: address.clone(),
             published: published.as_mut().and_then(Iterator::next),
             target,
-            protocol: protocol.to_owned(),
+            protocol: protocol.clone(),
         });
     }
     Ok(out)
@@ -79,8 +88,8 @@ pub fn ports(text: &str) -> Result<Vec<ParsedPort>, String> {
 /// How many ports [`ports`] makes of a text, at most.
 pub fn count(text: &str) -> usize {
     let ports = text.split('/').next().unwrap_or(text);
-    let target = ports.rsplit(':').next().unwrap_or(ports);
-    range(target).map_or(0, |range| range.len())
+    let ranges = ports.rsplit(':').take(2).filter_map(|it| range(it).ok());
+    ranges.map(|range| range.len()).max().unwrap_or(0)
 }
 
 /// Returns whether `address` is a wildcard address. Services always publish their ports on all addresses.

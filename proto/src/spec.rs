@@ -2,6 +2,7 @@
 
 mod container;
 pub mod health;
+pub mod host;
 mod mount;
 mod update;
 
@@ -23,6 +24,8 @@ pub use update::{FailureAction, UpdateConfig, UpdateOrder};
 
 /// The label that holds the name of an object's stack.
 pub const STACK_LABEL: &str = "com.docker.stack.namespace";
+/// The label of a service whose platform was chosen by its user, and so is not taken from its image.
+pub const PLATFORM_LABEL: &str = "skep.stack.platform";
 
 /// A service as the user described it.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -173,7 +176,10 @@ fn oci_arch(arch: &str) -> &str {
 
 impl std::fmt::Display for Platform {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{}/{}", self.os, self.arch)
+        match self.arch.as_str() {
+            "" => f.write_str(&self.os),
+            arch => write!(f, "{}/{arch}", self.os),
+        }
     }
 }
 

@@ -1,6 +1,8 @@
 //! Logs of services and tasks, read from any manager.
 
 use std::collections::BTreeMap;
+use std::io::{BufRead, BufReader};
+use std::net::TcpListener;
 use std::path::Path;
 use std::process::{Child, Stdio};
 
@@ -293,9 +295,91 @@ fn log_drivers_honor_their_retention_options() {
             output.err
         );
     };
-    refuse(&["--log-driver", "journald"], "json-file, local or none");
+    refuse(&["--log-driver", "awslogs"], "fluentd or none");
     refuse(&["--log-opt", "max-size=huge"], "max-size=10m");
-    refuse(&["--log-opt", "colour=red"], "max-size and max-file");
+    refuse(&["--log-opt", "colour=red"], "max-size, max-file");
+    attributes_and_the_host_gateway_reach_a_task(&cluster);
+    a_collector_gets_every_line_despite_its_outage_and_a_restart(&cluster);
+}
+
+fn attributes_and_the_host_gateway_reach_a_task(cluster: &Cluster) {
+    let create = "service create -d --name tagged --host node:host-gateway --env STAGE=a,b --log-opt env=STAGE \
+                  --log-opt labels=com.docker.swarm.service.name --log-opt tag={{.ImageName}} \
+                  --restart-condition none box:1 cat /etc/hosts";
+    cluster.typed("node-1", create);
+    let read = || {
+        cluster
+            .tried("node-1", "service logs --raw --details tagged")
+            .out
+    };
+    cluster.until("it has printed", || read().contains("\tnode\n"));
+    let logs = read();
+    let line = logs.lines().find(|it| it.ends_with("\tnode")).unwrap();
+    let attributes = ",STAGE=a%2Cb,com.docker.swarm.service.name=tagged,tag=box:1";
+    assert!(line.contains(attributes), "{line}");
+    let address = line.split_whitespace().nth(1).unwrap();
+    let bridge = cluster.shell("node-1", "ip -4 address show skep0");
+    assert!(
+        bridge.contains(&format!("inet {address}/")),
+        "{line}\n{bridge}"
+    );
+}
+
+fn a_collector_gets_every_line_despite_its_outage_and_a_restart(cluster: &Cluster) {
+    const COLLECTOR: &str = "127.0.0.1:5140";
+    let create = format!(
+        "service create -d --name sent --log-driver syslog --log-opt syslog-address=tcp://{COLLECTOR} box:1 sh -c"
+    );
+    let script = "trap 'echo line end; exit' TERM; i=0; while :; do echo line $i; i=$((i+1)); sleep 0.02; done";
+    cluster.skep(
+        "node-1",
+        &[create.split(' ').collect(), vec![script]].concat(),
+    );
+    cluster.until("it logs without a collector", || {
+        cluster
+            .tried("node-1", "service logs sent")
+            .out
+            .contains("line 20\n")
+    });
+    let listener = cluster
+        .lab
+        .in_network("node-1", || TcpListener::bind(COLLECTOR));
+    let listener = listener.unwrap().unwrap();
+    let (sender, lines) = std::sync::mpsc::channel();
+    // One connection from each daemon.
+    std::thread::spawn(move || {
+        for stream in listener.incoming().take(2) {
+            for line in BufReader::new(stream.unwrap())
+                .lines()
+                .map_while(Result::ok)
+            {
+                let _ = sender.send(line.split_once(": line ").map(|(_, it)| it.to_owned()));
+            }
+        }
+    });
+    let mut seen: Vec<String> = Vec::new();
+    let mut until = |what, holds: &dyn Fn(&[String]) -> bool| {
+        cluster.until(what, || {
+            seen.extend(lines.try_iter().flatten());
+            holds(&seen)
+        });
+        seen.clone()
+    };
+    until("the backlog arrives", &|seen| seen.len() > 30);
+    cluster.lab.kill_daemon("node-1").unwrap();
+    cluster.start("node-1");
+    let count = until("what was sent is read", &|_| true).len();
+    until("more arrives", &|seen| seen.len() > count + 30);
+    cluster.typed("node-1", "service rm sent");
+    let seen = until("the last line arrives", &|seen| {
+        seen.last().is_some_and(|it| it == "end")
+    });
+    let numbers: Vec<usize> = seen.iter().filter_map(|it| it.parse().ok()).collect();
+    // The kill may come between a delivery and the saving of its position.
+    let jumps: Vec<_> = numbers.windows(2).filter(|it| it[1] != it[0] + 1).collect();
+    let repeats_at_most_once =
+        matches!(jumps[..], [] | [[_, _]]) && jumps.iter().all(|it| it[1] <= it[0]);
+    assert!(numbers[0] == 0 && repeats_at_most_once, "{numbers:?}");
 }
 
 #[test]

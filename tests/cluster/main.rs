@@ -51,6 +51,7 @@ mod shared_disk;
 mod silent;
 mod snapshots;
 mod stack_order;
+mod stack_refusals;
 mod stacks;
 mod state_files;
 mod swarm_import;

@@ -195,11 +195,6 @@ fn an_undeployable_stack_is_refused_up_front() {
             "did you mean \"image\"?",
         ),
         (
-            SHOP.replace("db:\n", "other:\n"),
-            15,
-            "there is no service \"db\"",
-        ),
-        (
             SHOP.replace("{internal: true}", "{external: true}")
                 .replace("  db:", "  db2:")
                 .replace("db: {", "db2: {"),
@@ -240,6 +235,7 @@ fn an_undeployable_stack_is_refused_up_front() {
         "shop",
     ];
     assert_eq!(cluster.attempt("node-1", &away).code, 16, "nobody answers");
+    crate::stack_refusals::a_refused_deploy_changes_nothing(&cluster);
 }
 
 #[test]

@@ -21,7 +21,7 @@ services:
     networks: {back: {}, front: {aliases: [shop]}}
     environment: {PRICE: '$$5'}
     ports: ['8087:80']
-    logging: {driver: syslog}
+    logging: {driver: splunk}
     deploy:
       replicas: 2
       labels: {tier: front}

@@ -153,7 +153,7 @@ impl LinePrefix {
         let task = wire::id::<TaskId>(&source.task, "task")?.to_string();
         let service = wire::id::<ServiceId>(&source.service, "service")?.to_string();
         let node = wire::id::<NodeId>(&source.node, "node")?.to_string();
-        let details = format!("skep.node.id={node},skep.service.id={service},skep.task.id={task} ");
+        let details = format!("skep.node.id={node},skep.service.id={service},skep.task.id={task}");
         let (name, place) = if args.no_resolve {
             let slot = source.name.rsplit('.').next().unwrap_or_default();
             (format!("{}.{slot}", cut(service)), cut(node))
@@ -201,11 +201,29 @@ impl Lines {
             }
             if args.details {
                 out.extend_from_slice(front.details.as_bytes());
+                for (name, value) in &record.attrs {
+                    out.extend_from_slice(
+                        format!(",{}={}", escaped(name), escaped(value)).as_bytes(),
+                    );
+                }
+                out.push(b' ');
             }
         }
         out.extend_from_slice(&record.line);
         self.open = (!record.line.ends_with(b"\n")).then_some(record.source);
     }
+}
+
+/// Percent-encodes what would end an attribute or its line.
+fn escaped(text: &str) -> String {
+    let mut out = String::new();
+    for c in text.chars() {
+        match c.is_ascii_control() || " ,=%".contains(c) {
+            true => out.push_str(&format!("%{:02X}", u32::from(c))),
+            false => out.push(c),
+        }
+    }
+    out
 }
 
 /// Formats a time with a fixed width, such as `2026-03-01T12:00:00.000000001Z`.
@@ -237,6 +255,7 @@ mod tests {
             at_ns: 1,
             stream: v1::OutputStream::Stdout.into(),
             line: line.as_bytes().to_vec(),
+            ..Default::default()
         }
     }
 

@@ -3,6 +3,7 @@
 mod call;
 mod cluster;
 mod deploy;
+mod dry_run;
 mod order;
 mod origin;
 mod remove;

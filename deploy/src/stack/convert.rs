@@ -8,6 +8,7 @@ mod mounts;
 mod service;
 mod shared;
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::path::Path;
 
@@ -46,7 +47,8 @@ pub fn convert(
     validate::name("STACK", stack).map_err(|error| {
         ComposeError::new(&SourceLocation::whole("the stack's name"), error.reason)
     })?;
-    let root = Fields::new(&project.root, "")?;
+    let warnings = RefCell::default();
+    let root = Fields::new(&project.root, "", &warnings)?;
     let mut names = Names {
         stack,
         networks: BTreeMap::new(),
@@ -92,11 +94,13 @@ pub fn convert(
         names.configs.insert(key.to_owned(), config.name.clone());
         configs.push(config);
     }
+    let services = service::all(&root, &names)?;
     Ok(DesiredStack {
         stack: stack.to_owned(),
         networks,
         secrets,
         configs,
-        services: service::all(&root, &names)?,
+        services,
+        warnings: warnings.take(),
     })
 }

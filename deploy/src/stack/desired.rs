@@ -7,6 +7,7 @@ pub use skep_proto::spec::STACK_LABEL as NAMESPACE;
 use skep_proto::spec::{FileUse, ServiceSpec};
 
 use super::location::SourceLocation;
+use super::validate::ServiceKeys;
 
 /// The desired state of a stack.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -21,6 +22,8 @@ pub struct DesiredStack {
     pub configs: Vec<DesiredFile>,
     /// Its services, each after its dependencies.
     pub services: Vec<DesiredService>,
+    /// Warnings about values that are ignored, or that Docker reads differently.
+    pub warnings: Vec<String>,
 }
 
 /// A network.
@@ -67,6 +70,8 @@ impl std::fmt::Debug for DesiredFile {
 pub struct DesiredService {
     /// Where it is defined.
     pub at: SourceLocation,
+    /// Where its keys are defined.
+    pub keys: ServiceKeys,
     /// Its spec without networks, secrets and configs, which are in the fields below.
     pub spec: ServiceSpec,
     /// The cluster names of its networks, each with the service's aliases.

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use skep_proto::file::{File, FileId, FileKind, FileSpec};
 use skep_proto::ids::{NetworkId, ServiceId};
 use skep_proto::network::{Network, NetworkSpec};
-use skep_proto::spec::{FileUse, NetworkUse, ServiceSpec};
+use skep_proto::spec::{FileUse, NetworkUse, PLATFORM_LABEL, ServiceSpec};
 use skep_proto::time::WallTime;
 
 use super::desired::{
@@ -130,7 +130,7 @@ pub struct Step {
 /// Returns the changes that take the cluster from `present` to `desired`.
 ///
 /// # Errors
-/// Fails if an external object is missing, or a name is taken by a conflicting object.
+/// Fails if a service is invalid, an external object is missing, or a name is taken by a conflicting object.
 pub fn plan(desired: &DesiredStack, present: &ExistingObjects) -> Result<Plan, ComposeError> {
     let by_name: BTreeMap<&str, &Network> = present
         .networks
@@ -185,6 +185,9 @@ pub fn plan(desired: &DesiredStack, present: &ExistingObjects) -> Result<Plan, C
             plan.bind(service, Some(there))
                 .is_some_and(|spec| spec == *there.spec)
         });
+        if !same {
+            service.validate(there.map(|there| &*there.spec))?;
+        }
         plan.services.push(Step {
             wanted: service.clone(),
             present: there.cloned(),
@@ -241,6 +244,11 @@ impl Plan {
     /// Records the id of an existing or newly created secret or config.
     pub fn kept(&mut self, name: &str, id: FileId) {
         self.known_files.insert((id.kind(), name.to_owned()), id);
+    }
+
+    /// Returns the id of a secret or config that exists.
+    pub(super) fn file_id(&self, kind: FileKind, name: &str) -> Option<FileId> {
+        self.known_files.get(&(kind, name.to_owned())).copied()
     }
 
     fn look_at_file(
@@ -315,7 +323,7 @@ impl Plan {
     where
         I: Copy + PartialEq,
     {
-        let id = own(*self.known_files.get(&(kind, wanted.id.clone()))?)?;
+        let id = own(self.file_id(kind, &wanted.id)?)?;
         let before = old.iter().find(|it| it.id == id);
         Some(FileUse {
             id,
@@ -376,7 +384,7 @@ impl Plan {
                 image.digest = old.container.image.digest;
             }
             // If the image changed, the manager that resolves it replaces the platforms.
-            if spec.task.platforms.is_empty() {
+            if spec.task.platforms.is_empty() && !there.spec.labels.contains_key(PLATFORM_LABEL) {
                 spec.task.platforms.clone_from(&old.platforms);
             }
             spec.task.force = old.force;

@@ -10,7 +10,7 @@ use crate::fixture::Fixture;
 /// Stacks in the shape of those that the specification shows.
 const SPECIFICATION: [&str; 4] = [
     // A front end, a back end, a network between, a volume, a secret and a config.
-    "services:\n  frontend:\n    image: example/webapp\n    ports:\n      - \"443:8043\"\n    networks:\n      - front-tier\n      - back-tier\n    configs:\n      - httpd-config\n    secrets:\n      - server-certificate\n\n  backend:\n    image: example/database\n    volumes:\n      - db-data:/etc/data\n    networks:\n      - back-tier\n\nvolumes:\n  db-data:\n    driver: flocker\n    driver_opts:\n      size: \"10GiB\"\n\nconfigs:\n  httpd-config:\n    external: true\n\nsecrets:\n  server-certificate:\n    external: true\n\nnetworks:\n  front-tier: {}\n  back-tier: {}\n",
+    "services:\n  frontend:\n    image: example/webapp\n    ports:\n      - \"443:8043\"\n    networks:\n      - front-tier\n      - back-tier\n    configs:\n      - httpd-config\n    secrets:\n      - server-certificate\n\n  backend:\n    image: example/database\n    volumes:\n      - db-data:/etc/data\n    networks:\n      - back-tier\n\nvolumes:\n  db-data:\n    driver: local\n\nconfigs:\n  httpd-config:\n    external: true\n\nsecrets:\n  server-certificate:\n    external: true\n\nnetworks:\n  front-tier: {}\n  back-tier: {}\n",
     // Dependencies with conditions.
     "services:\n  web:\n    build: .\n    image: example/web\n    depends_on:\n      db:\n        condition: service_healthy\n        restart: true\n      redis:\n        condition: service_started\n  redis:\n    image: redis\n  db:\n    image: postgres\n    healthcheck:\n      test: [\"CMD-SHELL\", \"pg_isready\"]\n      interval: 10s\n",
     // Deployment.
@@ -86,7 +86,10 @@ fn our_examples_are_read() {
         let project = Project::load(&Request::default(), &around).unwrap();
         let wanted = convert("example", &project, &around).unwrap();
         assert!(!wanted.services.is_empty());
-        assert_eq!(project.warnings, Vec::<String>::new());
+        let mut warnings = [project.warnings, wanted.warnings].concat();
+        // One example shows `.env`.
+        warnings.retain(|it| !it.contains("come from .env"));
+        assert_eq!(warnings, Vec::<String>::new());
         seen += 1;
     }
     assert_eq!(seen, 6);

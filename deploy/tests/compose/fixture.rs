@@ -12,7 +12,7 @@ pub const DIRECTORY: &str = "/project";
 /// Files by their path below [`DIRECTORY`], and variables.
 #[derive(Default, Clone)]
 pub struct Fixture {
-    pub files: BTreeMap<PathBuf, String>,
+    pub files: BTreeMap<PathBuf, Vec<u8>>,
     pub variables: BTreeMap<String, String>,
     pub profiles: BTreeSet<String>,
     pub env_files: Vec<PathBuf>,
@@ -28,9 +28,9 @@ impl Fixture {
     }
 
     /// With one more file.
-    pub fn file(mut self, path: &str, text: &str) -> Self {
+    pub fn file(mut self, path: &str, text: impl AsRef<[u8]>) -> Self {
         self.files
-            .insert(Path::new(DIRECTORY).join(path), text.to_owned());
+            .insert(Path::new(DIRECTORY).join(path), text.as_ref().to_vec());
         self
     }
 
@@ -54,9 +54,14 @@ impl Fixture {
 
     fn with<T>(&self, act: impl FnOnce(&ProjectEnv<'_>) -> T) -> T {
         let read = |path: &Path| {
-            let text = self.files.get(path);
-            let bytes = text.map(|text| text.clone().into_bytes());
-            bytes.ok_or_else(|| io::Error::from(io::ErrorKind::NotFound))
+            let is_directory = self.files.keys().any(|file| file.parent() == Some(path));
+            self.files
+                .get(path)
+                .cloned()
+                .ok_or_else(|| match is_directory {
+                    true => io::ErrorKind::IsADirectory.into(),
+                    false => io::ErrorKind::NotFound.into(),
+                })
         };
         act(&ProjectEnv {
             read: &read,
@@ -79,6 +84,16 @@ impl Fixture {
     pub fn wanted(&self) -> Result<DesiredStack, String> {
         let project = self.project()?;
         self.with(|around| convert("shop", &project, around).map_err(|problem| problem.to_string()))
+    }
+
+    /// All warnings, one on a line.
+    pub fn warnings(&self) -> String {
+        [
+            self.project().unwrap().warnings,
+            self.wanted().unwrap().warnings,
+        ]
+        .concat()
+        .join("\n")
     }
 
     /// What `config` prints; it must be the same when it is read again.

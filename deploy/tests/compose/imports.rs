@@ -175,10 +175,8 @@ fn shared_objects_are_imported_or_noted_with_their_command() {
         &imported.first,
         &["skep node update --label-add zone=a rome"],
     );
-    assert_noted(
-        &imported.left_out,
-        &["services.agent.logging", "syslog", "json-file"],
-    );
+    let log = service(&desired, "shop_agent").spec.task.log.as_ref();
+    assert_eq!(log.unwrap().options["syslog-address"], "udp://1.2.3.4");
 }
 
 #[test]

@@ -2,14 +2,20 @@
 
 use crate::fixture::Fixture;
 
-fn image(text: &str) -> Result<String, String> {
-    let compose = format!("services: {{a: {{image: '{text}'}}}}");
+fn value(text: &str) -> Result<String, String> {
+    let compose = format!("services: {{a: {{user: '{text}', image: x}}}}");
     let fixture = Fixture::new(&compose)
         .variable("SET", "v")
         .variable("EMPTY", "")
         .variable("OTHER", "o");
     let desired = fixture.wanted()?;
-    Ok(desired.services[0].spec.task.container.image.name.clone())
+    Ok(desired.services[0]
+        .spec
+        .task
+        .container
+        .user
+        .clone()
+        .unwrap())
 }
 
 #[test]
@@ -32,6 +38,10 @@ fn every_operator() {
         ("${EMPTY+a}", "a"),
         ("x${ABSENT+a}", "x"),
         ("x$$y", "x$y"),
+        ("5$", "5$"),
+        ("$1$(a)", "$1$(a)"),
+        ("${ABSENT:-$1$2}", "$1$2"),
+        ("${ABSENT:-${SET}", "${SET"),
         ("x$${SET}", "x${SET}"),
         ("${ABSENT:-${OTHER}}", "o"),
         ("${ABSENT:-a${EMPTY:-b${SET}}c}", "abvc"),
@@ -39,7 +49,7 @@ fn every_operator() {
         ("${ABSENT:-a:b/c-d}", "a:b/c-d"),
         ("${SET:+$OTHER-$$}", "o-$"),
     ] {
-        assert_eq!(image(text), Ok(expected.to_owned()), "{text}");
+        assert_eq!(value(text), Ok(expected.to_owned()), "{text}");
     }
 }
 
@@ -48,17 +58,16 @@ fn syntax_errors_give_their_location() {
     for (text, expected) in [
         (
             "${EMPTY:?give a tag}",
-            "compose.yaml:1:23: variable EMPTY: give a tag; set it",
+            "compose.yaml:1:22: variable EMPTY: give a tag; set it",
         ),
         ("${ABSENT?}", "variable ABSENT: it must have a value"),
         ("${SET", "has no closing"),
-        ("$", "expected a variable name"),
-        ("$1", "expected a variable name"),
         ("${SET:=x}", "closing brace after SET"),
-        ("${ABSENT:-${SET}", "has no closing"),
+        ("${ABSENT:+${SET}", "has no closing"),
+        ("${ABSENT:?a-b}", "variable ABSENT: a-b"),
         ("${}", "expected a variable name"),
     ] {
-        let error = image(text).unwrap_err();
+        let error = value(text).unwrap_err();
         assert!(error.contains(expected), "{text}: {error}");
     }
 }
@@ -96,7 +105,8 @@ fn a_lossy_env_file_value_is_reported_once() {
         .file(".env", "# mine\nP=ab$cd\n")
         .file("a.env", "Q=\"e$fg\"\nR='h$ij'\nS=k$$l\n");
     let warnings = fixture.project().unwrap().warnings;
-    assert_eq!(warnings.len(), 2, "{warnings:?}");
+    assert_eq!(warnings.len(), 3, "{warnings:?}");
+    assert!(warnings[2].contains("differs for Q, R, S"), "{warnings:?}");
     for (warning, words) in warnings.iter().zip([
         "/project/.env:2:1: variable cd is not set",
         "/project/a.env:1:1: variable fg is not set",
@@ -113,14 +123,14 @@ fn a_lossy_env_file_value_is_reported_once() {
 fn env_file_errors_give_their_location() {
     for (text, expected) in [
         (
-            "A=1\n1B=2\n",
-            "/project/.env:2:1: \"1B\" is not a valid variable name",
+            "A=1\nA B=2\n",
+            "/project/.env:2:1: \"A B\" is not a valid variable name",
         ),
         (
             "A='x\ny\n",
             "/project/.env:1:1: a value begins with ' and never ends",
         ),
-        ("A='x' y\n", "after the closing '"),
+        ("A='x' !\n", "\"!\" is not a valid variable name"),
         ("A=${B\n", "has no closing"),
     ] {
         let fixture = Fixture::new("services: {a: {image: x}}").file(".env", text);

@@ -20,7 +20,7 @@ fn expansion_is_bounded() {
     let nested = lines(100, |n| format!("x-{n}: &a{n} [*a{}]", n - 1));
     let fan_out = (0..12).fold(Fixture::new(&(web("") + "include: [0]")), |fixture, n| {
         let next = format!("{},", n + 1).repeat(10);
-        fixture.file(&n.to_string(), &format!("include: [{next}]"))
+        fixture.file(&n.to_string(), format!("include: [{next}]"))
     });
     for (fixture, expected) in [
         (
@@ -28,7 +28,7 @@ fn expansion_is_bounded() {
             EXPANDED,
         ),
         (
-            Fixture::new(&web("")).file(".env", &format!("V0={long}\n{doubling}")),
+            Fixture::new(&web("")).file(".env", format!("V0={long}\n{doubling}")),
             EXPANDED,
         ),
         (
@@ -71,4 +71,18 @@ fn config_keeps_text_as_text() {
     ] {
         assert!(config.contains(expected), "{expected}: {config}");
     }
+}
+
+#[test]
+fn many_services_can_share_many_variables() {
+    let variables = lines(400, |n| format!("  VARIABLE_{n}: {}", "v".repeat(40)));
+    let services = lines(500, |n| {
+        format!("  s{n}: {{image: x, environment: *shared}}")
+    });
+    let fixture = Fixture::new(&format!(
+        "x-shared: &shared\n{variables}services:\n{services}"
+    ));
+    let desired = fixture.wanted().unwrap();
+    assert_eq!(desired.services.len(), 500);
+    assert_eq!(desired.services[499].spec.task.container.env.len(), 400);
 }

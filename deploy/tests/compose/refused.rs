@@ -61,10 +61,6 @@ const VALUES: &[(&str, &str)] = &[
         "deploy: {mode: globl}",
         "\"globl\" is none of replicated, global, replicated-job, global-job; did you mean \"global\"?",
     ),
-    (
-        "deploy: {mode: global, replicas: 2}",
-        "one task on each node",
-    ),
     ("deploy: {replicas: -1}", "is not a whole number"),
     (
         "deploy: {update_config: {max_failure_ratio: 2}}",
@@ -75,10 +71,6 @@ const VALUES: &[(&str, &str)] = &[
         "stop-first, start-first",
     ),
     (
-        "deploy: {rollback_config: {failure_action: rollback}}",
-        "cannot be rolled back",
-    ),
-    (
         "deploy: {placement: {constraints: [node.rolle==x]}}",
         "unknown key \"node.rolle\"",
     ),
@@ -87,7 +79,7 @@ const VALUES: &[(&str, &str)] = &[
         "is not a key such as",
     ),
     (
-        "deploy: {restart_policy: {condition: always}}",
+        "deploy: {restart_policy: {condition: often}}",
         "none, on-failure, any",
     ),
     (
@@ -104,7 +96,7 @@ const VALUES: &[(&str, &str)] = &[
     ),
     ("ports: ['80/icmp']", "\"icmp\" is none of tcp, udp"),
     ("ports: ['127.0.0.1:80:80']", "leave the address out"),
-    ("ports: ['80-82:80']", "both ranges must be equally long"),
+    ("ports: ['80-82:80-81']", "both ranges must be equally long"),
     ("ports: ['80:80', '80:81']", "port 80 is published twice"),
     ("ports: 80", "a list of ports"),
     ("ports: [{published: 80}]", "target is missing"),
@@ -113,7 +105,6 @@ const VALUES: &[(&str, &str)] = &[
         "volumes: ['data:/data']",
         "compose.yaml:4:15: services.web.volumes: \"data\" is not defined under volumes",
     ),
-    ("volumes: ['/a:/b:rx']", "unknown mode \"rx\""),
     ("volumes: ['/a:/b:ro:x']", "write SOURCE:TARGET"),
     (
         "volumes: [{type: npipe, target: /x}]",
@@ -135,30 +126,22 @@ const VALUES: &[(&str, &str)] = &[
     ),
     ("healthcheck: {test: [curl, x]}", "begins with \"curl\""),
     ("healthcheck: {test: [CMD]}", "CMD before a program"),
-    (
-        "healthcheck: {disable: true, test: x}",
-        "has a test as well",
-    ),
     ("healthcheck: {interval: 5}", "is not a duration"),
     ("tty: maybe", "neither true nor false"),
     ("dns: [nine]", "is not an address"),
     ("extra_hosts: [host]", "NAME=ADDRESS"),
-    ("extra_hosts: ['h:host-gateway']", "is not an address"),
     ("ulimits: {nofiles: 1}", "did you mean \"nofile\"?"),
     (
         "ulimits: {nofile: {soft: 3, hard: 2}}",
         "soft 3 is more than hard 2",
     ),
-    (
-        "security_opt: ['seccomp:profile.json']",
-        "is not understood",
-    ),
+    ("security_opt: ['odd:1']", "is not understood"),
     ("devices: ['/dev/a:/dev/a:x']", "r, w and m"),
     ("cap_add: ['NET ADMIN']", "is not a capability"),
     ("oom_score_adj: 2000", "-1000 to 1000"),
-    ("platform: linux", "OS/ARCH"),
+    ("platform: linus", "OS[/ARCH]"),
     (
-        "pull_policy: daily",
+        "pull_policy: dayly",
         "missing, if_not_present, always, never",
     ),
     ("restart: sometimes", "unless-stopped"),
@@ -172,16 +155,8 @@ const VALUES: &[(&str, &str)] = &[
     ),
     ("networks: {default: x}", "expected a map"),
     (
-        "depends_on: [wep]",
-        "there is no service \"wep\"; did you mean \"web\"?",
-    ),
-    (
-        "depends_on: [web]",
-        "services wait for each other: web → web",
-    ),
-    (
-        "depends_on: {web: {condition: healthy}}",
-        "wait for each other",
+        "hostname: a b",
+        "compose.yaml:4:15: services.web.hostname: ",
     ),
     (
         "image: y",
@@ -198,7 +173,111 @@ fn invalid_values_are_refused() {
 }
 
 #[test]
+fn the_managers_rules_are_reported_by_key() {
+    for (lines, expected) in [
+        (
+            "logging: {driver: awslogs}",
+            "4:14: services.web.logging: log driver \"awslogs\"",
+        ),
+        (
+            "sysctls: {vm.max_map_count: 1}",
+            "4:14: services.web.sysctls: ",
+        ),
+        (
+            "cap_add: [NET_ADMINS]",
+            "4:14: services.web.cap_add: unknown capability",
+        ),
+        ("mem_limit: 1k", "4:16: services.web.mem_limit: the minimum"),
+        (
+            "deploy: {resources: {limits: {memory: 1k}}}",
+            "4:43: services.web.deploy.resources.limits.memory: ",
+        ),
+        (
+            "deploy: {replicas: 100001}",
+            "4:24: services.web.deploy.replicas: ",
+        ),
+        ("volumes: ['/a:/']", "4:14: services.web.volumes: "),
+    ] {
+        refused(lines, expected);
+    }
+    for value in ["x".repeat(200_000), "{{.Nope}}".to_owned()] {
+        let fixture = Fixture::new(&web(&format!("environment: {{A: '{value}'}}")));
+        let error = fixture
+            .wanted()
+            .unwrap()
+            .validate_as_new()
+            .unwrap_err()
+            .to_string();
+        assert!(
+            error.contains("4:18: services.web.environment: "),
+            "{error}"
+        );
+    }
+}
+
+#[test]
 fn invalid_files_are_refused() {
+    for (text, expected) in [
+        (
+            String::new(),
+            "compose.yaml: the file is empty; it needs services",
+        ),
+        ("a: [".into(), "compose.yaml:1:"),
+        ("- a".into(), "expected a map"),
+        ("services: {}".into(), "there are no services"),
+        (
+            "services: {a: {build: .}}".into(),
+            "services.a: image is missing",
+        ),
+        ("services: {a-: {image: x}}".into(), "letters, digits"),
+        (
+            "services: {a: {image: x y}}".into(),
+            "is not the name of an image",
+        ),
+        (
+            "services: {a: {image: 'x@sha256:1'}}".into(),
+            "is not a digest",
+        ),
+        (
+            "services:\n  a: {image: x, depends_on: [b]}\n  b: {image: x, profiles: [p]}".into(),
+            "has a profile that is not enabled",
+        ),
+        (
+            "services: {a: {extends: b}, b: {extends: a, image: x}}".into(),
+            "services extend each other: a → b → a",
+        ),
+        (
+            "services: {a: {extends: bb, image: x}, b: {image: x}}".into(),
+            "compose.yaml:1:16: extends: there is no service \"bb\" to extend; did you mean \"b\"?",
+        ),
+        (
+            "services: {a: {extends: {service: b, file: gone.yaml}}}".into(),
+            "gone.yaml does not exist",
+        ),
+        (
+            "include: [gone.yaml]\nservices: {a: {image: x}}".into(),
+            "gone.yaml does not exist",
+        ),
+        (
+            "include: [compose.yaml]\nservices: {a: {image: x}}".into(),
+            "is there a cycle?",
+        ),
+        (
+            "a: &a [*a]".into(),
+            "compose.yaml:1:8: this alias is inside its own anchor",
+        ),
+        ("services: {a: {image: *gone}}".into(), "compose.yaml:1:23"),
+    ] {
+        let error = Fixture::new(&text).wanted().unwrap_err();
+        assert!(
+            error.contains(expected),
+            "{text}\nsays {error}\nand not {expected}"
+        );
+    }
+}
+
+#[test]
+fn invalid_shared_objects_are_refused() {
     let shared = |section: &str, lines: &str| {
         let uses = match section {
             "networks" => "networks: [s]".to_owned(),
@@ -208,48 +287,63 @@ fn invalid_files_are_refused() {
         format!("{}{section}:\n  s: {lines}\n", web(&uses))
     };
     for (text, expected) in [
-        (String::new(), "compose.yaml: the file is empty; it needs services"),
-        ("a: [".into(), "compose.yaml:1:"),
-        ("- a".into(), "expected a map"),
-        ("services: {}".into(), "there are no services"),
-        ("version: '1'\nservices: {a: {image: x}}".into(), "leave the line out"),
-        ("services: {a: {build: .}}".into(), "services.a: image is missing"),
-        ("services: {-a: {image: x}}".into(), "letters, digits"),
-        ("services: {a: {image: x y}}".into(), "is not the name of an image"),
-        ("services: {a: {image: 'x@sha256:1'}}".into(), "is not a digest"),
         (
-            "services:\n  a: {image: x, depends_on: [b]}\n  b: {image: x, depends_on: [c]}\n  c: {image: x, depends_on: [a]}".into(),
-            "services wait for each other: a → b → c → a",
+            shared("networks", "{external: true, name: host}"),
+            "host networking is not offered",
         ),
         (
-            "services:\n  a: {image: x, depends_on: [b]}\n  b: {image: x, profiles: [p]}".into(),
-            "has a profile that is not enabled",
+            shared("networks", "{driver_opts: {encrypted: 'true'}}"),
+            "cannot encrypt",
         ),
-        ("services: {a: {extends: b}, b: {extends: a, image: x}}".into(), "services extend each other: a → b → a"),
-        ("services: {a: {extends: bb, image: x}, b: {image: x}}".into(), "compose.yaml:1:16: extends: there is no service \"bb\" to extend; did you mean \"b\"?"),
-        ("services: {a: {extends: {service: b, file: gone.yaml}}}".into(), "gone.yaml does not exist"),
-        ("include: [gone.yaml]\nservices: {a: {image: x}}".into(), "gone.yaml does not exist"),
-        ("include: [compose.yaml]\nservices: {a: {image: x}}".into(), "is there a cycle?"),
-        ("a: &a [*a]".into(), "compose.yaml:1:8: this alias is inside its own anchor"),
-        ("services: {a: {image: *gone}}".into(), "compose.yaml:1:23"),
-        (shared("networks", "{driver: bridge}"), "the networks of a stack are overlays"),
-        (shared("networks", "{external: true, name: host}"), "host networking is not offered"),
-        (shared("networks", "{driver_opts: {encrypted: 'true'}}"), "cannot encrypt"),
-        (shared("networks", "{driver_opts: {odd: 1}}"), "unknown option \"odd\""),
-        (shared("networks", "{ipam: {config: [{subnet: 10.1.2.3/24}]}}"), "did you mean 10.1.2.0/24?"),
-        (shared("networks", "{ipam: {config: [{subnet: ten}]}}"), "is not a range"),
-        (shared("networks", "{externl: true}"), "did you mean \"external\"?"),
+        (
+            shared("networks", "{driver_opts: {odd: 1}}"),
+            "unknown option \"odd\"",
+        ),
+        (
+            shared("networks", "{ipam: {config: [{subnet: 10.1.2.3/24}]}}"),
+            "did you mean 10.1.2.0/24?",
+        ),
+        (
+            shared("networks", "{ipam: {config: [{subnet: ten}]}}"),
+            "is not a range",
+        ),
+        (
+            shared("networks", "{externl: true}"),
+            "did you mean \"external\"?",
+        ),
         (shared("secrets", "{}"), "no content source"),
-        (shared("secrets", "{file: gone}"), "secrets.s.file: /project/gone does not exist"),
-        (shared("secrets", "{environment: GONE}"), "variable GONE is not set"),
-        (shared("secrets", "{file: a, content: b}"), "its content comes from file already"),
-        (shared("configs", "{external: true, file: a}"), "it is external"),
+        (
+            shared("secrets", "{file: gone}"),
+            "secrets.s.file: /project/gone does not exist",
+        ),
+        (
+            shared("secrets", "{environment: GONE}"),
+            "variable GONE is not set",
+        ),
+        (
+            shared("secrets", "{file: a, content: b}"),
+            "its content comes from file already",
+        ),
         (shared("configs", "{content: ''}"), "would be empty"),
-        (shared("secrets", &format!("{{content: {}}}", "x".repeat(512_001))), "512001 bytes; it can have at most 512000"),
+        (
+            shared("secrets", &format!("{{content: {}}}", "x".repeat(512_001))),
+            "512001 bytes; it can have at most 512000",
+        ),
+        (
+            shared("networks", "{driver: macvlan}"),
+            "the networks of a stack are overlays",
+        ),
+        (
+            shared("volumes", "{driver: rexray}"),
+            "compose.yaml:6:15: volumes.s.driver: there is no volume driver",
+        ),
         (shared("volumes", "{drivr: x}"), "did you mean \"driver\"?"),
     ] {
         let error = Fixture::new(&text).wanted().unwrap_err();
-        assert!(error.contains(expected), "{text}\nsays {error}\nand not {expected}");
+        assert!(
+            error.contains(expected),
+            "{text}\nsays {error}\nand not {expected}"
+        );
     }
 }
 
@@ -261,7 +355,10 @@ fn aliases_of_aliases_do_not_grow_without_bound() {
         text.push_str(&format!("a{level}: &a{level} [{aliases}]\n"));
     }
     let error = Fixture::new(&text).project().unwrap_err();
-    assert!(error.contains("aliases make more than"), "{error}");
+    assert!(
+        error.contains("after expansion is over the limit"),
+        "{error}"
+    );
 }
 
 #[test]

@@ -219,7 +219,7 @@ fn ports_in_both_forms() {
 
 #[test]
 fn volumes_in_both_forms() {
-    let text = "services:\n  web:\n    image: nginx\n    volumes:\n      - /anonymous\n      - kept:/kept:ro,nocopy\n      - ./here:/here\n      - /etc/x:/x:rslave\n      - {type: bind, source: ../up, target: /up, read_only: true, bind: {propagation: shared, recursive: disabled}}\n      - {type: volume, source: own, target: /own, volume: {subpath: in, labels: {l: m}}}\n      - {type: tmpfs, target: /mem, tmpfs: {size: 16m, mode: 0700}}\n    tmpfs: /run:size=1m,mode=755,nosuid,exec,uid=7\nvolumes:\n  kept: {labels: {k: v}, driver_opts: {type: nfs}}\n  own: {external: true}\n";
+    let text = "services:\n  web:\n    image: nginx\n    volumes:\n      - /anonymous\n      - kept:/kept:ro,nocopy\n      - ./here:/here\n      - /etc/x:/x:rslave\n      - {type: bind, source: ../up, target: /up, read_only: true, bind: {propagation: shared, recursive: disabled}}\n      - {type: volume, source: own, target: /own, volume: {subpath: in, labels: {l: m}}}\n      - {type: tmpfs, target: /mem, tmpfs: {size: 16m, mode: 0700}}\n    tmpfs: /run:size=1m,mode=755,nosuid,exec,uid=7\nvolumes:\n  kept: {labels: {k: v}, driver_opts: {type: nfs, device: ':/x', o: addr=10.0.0.1}}\n  own: {external: true}\n";
     let desired = Fixture::new(text).wanted().unwrap();
     let mounts = &desired.services[0].spec.task.container.mounts;
     let at = |target: &str| mounts.iter().find(|mount| mount.target == target).unwrap();

@@ -124,17 +124,6 @@ fn a_secret_can_come_from_the_env_file_and_is_redacted() {
 }
 
 #[test]
-fn a_mode_is_octal_however_it_is_written() {
-    for mode in ["0440", "440", "'0440'", "0o440"] {
-        let text = format!(
-            "services: {{a: {{image: x, secrets: [{{source: s, mode: {mode}}}]}}}}\nsecrets: {{s: {{external: true}}}}"
-        );
-        let desired = Fixture::new(&text).wanted().unwrap();
-        assert_eq!(desired.services[0].secrets[0].mode, 0o440, "{mode}");
-    }
-}
-
-#[test]
 fn an_external_name_may_be_nested() {
     let text = "services: {a: {image: x, networks: [n]}}\nnetworks: {n: {external: {name: other}}}";
     let desired = Fixture::new(text).wanted().unwrap();

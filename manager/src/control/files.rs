@@ -3,6 +3,8 @@
 //! A service's reference to one is pinned to a revision when it is first added. A `rolling` rotation re-pins it one
 //! service at a time, so repeating an interrupted rotation resumes it.
 
+mod changes;
+
 use std::sync::Arc;
 
 use skep_proto::expand::{self, TemplateContext};
@@ -17,6 +19,7 @@ use skep_proto::template::TemplateError;
 use skep_proto::validate;
 use tonic::{Code, Status};
 
+pub(super) use self::changes::rolling_renewal;
 use super::rollout::RunMode;
 use super::{Control, errors, pre_update, resolve};
 use crate::actor;
@@ -63,34 +66,8 @@ impl Control {
         if let Some(id) = answered(&state, request)? {
             return Ok(id);
         }
-        self.known(&state, Feature::Files)?;
-        validate::file(&spec).map_err(|error| errors::invalid(&error))?;
-        fits(kind, &spec.name, &content)?;
-        if spec.template {
-            self.known(&state, Feature::Templates)?;
-            readable(kind, &spec.name, &content)?;
-        }
-        if state.file_named(kind, &spec.name).is_some() {
-            return Err(Status::already_exists(format!(
-                "a {kind} named \"{0}\" exists already; choose another name, or replace its content with: skep \
-                 {kind} rotate {0} FILE",
-                spec.name
-            )));
-        }
-        let (id, now) = (FileId::new(kind, rand::random()), wall_time());
-        let first = Rotation::InPlace { signal: None };
-        let file = File {
-            id,
-            version: 0,
-            created: now,
-            updated: now,
-            spec,
-            revisions: vec![revision(1, &content, first)],
-        };
-        let change = Change::PutFile {
-            file: Arc::new(file),
-            content: Some(content),
-        };
+        let id = FileId::new(kind, rand::random());
+        let change = self.file_creation(&state, id, spec, content)?;
         self.commit(request, Answer::File(id), vec![change]).await?;
         answered(&self.store.stale(), request)?.ok_or_else(|| {
             Status::unavailable("the result is not known on this manager yet; try again")

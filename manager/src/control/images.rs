@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::future::{BoxFuture, FutureExt};
 use skep_proto::ids::RequestId;
 use skep_proto::image::{Digest, Image, ImageRef, RegistryAuth, familiar};
-use skep_proto::spec::{Platform, PullPolicy, ServiceSpec};
+use skep_proto::spec::{PLATFORM_LABEL, Platform, PullPolicy, ServiceSpec};
 use tonic::Status;
 
 use super::Control;
@@ -133,7 +133,10 @@ impl Control {
         options: &ImageOptions,
     ) -> Result<Resolution, Status> {
         // The platforms of the previous image do not apply to this one.
-        spec.task.platforms.clear();
+        let chosen = spec.labels.contains_key(PLATFORM_LABEL);
+        if !chosen {
+            spec.task.platforms.clear();
+        }
         let container = &mut spec.task.container;
         let requested = &container.image;
         let (name, named) = split(requested)?;
@@ -176,7 +179,9 @@ impl Control {
             name,
             digest: Some(found.digest),
         };
-        spec.task.platforms = found.platforms;
+        if !chosen {
+            spec.task.platforms = found.platforms;
+        }
         Ok(Resolution::Registry)
     }
 

@@ -7,6 +7,7 @@
 mod drain;
 mod drills;
 mod drills_rpc;
+mod dry_run;
 mod errors;
 mod event_filter;
 mod events;

@@ -30,27 +30,10 @@ impl Control {
         if let Some(id) = answered(&state, request)? {
             return Ok(id);
         }
-        validate::network(spec).map_err(|error| errors::invalid(&error))?;
-        if spec.ingress {
-            return Err(Status::failed_precondition(
-                "a cluster can have only one ingress network, and it already exists",
-            ));
-        }
-        if state.network_named(&spec.name).is_some() {
-            return Err(Status::already_exists(format!(
-                "a network named \"{}\" exists already; choose another name",
-                spec.name
-            )));
-        }
         let id = NetworkId::new(rand::random());
-        let network = plan::new_network(&state, id, spec.clone(), wall_time())
-            .map_err(|error| Status::failed_precondition(error.to_string()))?;
-        self.commit(
-            request,
-            Answer::Network(id),
-            vec![Change::PutNetwork(Arc::new(network))],
-        )
-        .await?;
+        let change = creation(&state, id, spec)?;
+        self.commit(request, Answer::Network(id), vec![change])
+            .await?;
         answered(&self.store.stale(), request)?.ok_or_else(|| {
             Status::unavailable("the result is not known on this manager yet; try again")
         })
@@ -100,6 +83,25 @@ impl Control {
             .await?;
         Ok(())
     }
+}
+
+/// Validates a new network, and returns the change that creates it.
+pub(super) fn creation(state: &State, id: NetworkId, spec: &NetworkSpec) -> Result<Change, Status> {
+    validate::network(spec).map_err(|error| errors::invalid(&error))?;
+    if spec.ingress {
+        return Err(Status::failed_precondition(
+            "a cluster can have only one ingress network, and it already exists",
+        ));
+    }
+    if state.network_named(&spec.name).is_some() {
+        return Err(Status::already_exists(format!(
+            "a network named \"{}\" exists already; choose another name",
+            spec.name
+        )));
+    }
+    let network = plan::new_network(state, id, spec.clone(), wall_time())
+        .map_err(|error| Status::failed_precondition(error.to_string()))?;
+    Ok(Change::PutNetwork(Arc::new(network)))
 }
 
 fn answered(state: &State, request: RequestId) -> Result<Option<NetworkId>, Status> {

@@ -397,7 +397,7 @@ fn no_canary(error: CanaryError) -> Status {
 }
 
 /// Rejects a change of service mode: slots do not carry over between modes.
-fn same_kind(old: &Service, new: &ServiceSpec) -> Result<(), Status> {
+pub(super) fn same_kind(old: &Service, new: &ServiceSpec) -> Result<(), Status> {
     if std::mem::discriminant(&old.spec.mode) == std::mem::discriminant(&new.mode) {
         return Ok(());
     }
@@ -409,7 +409,7 @@ fn same_kind(old: &Service, new: &ServiceSpec) -> Result<(), Status> {
 
 /// A global service stops immediately on every node that its spec excludes. If that is all nodes, no new task can fail,
 /// so a typo in a constraint would take the service down as a successful update.
-fn keeps_a_node(state: &State, old: &Service, new: &ServiceSpec) -> Result<(), Status> {
+pub(super) fn keeps_a_node(state: &State, old: &Service, new: &ServiceSpec) -> Result<(), Status> {
     if new.mode != Mode::Global || new.update.failure_action == FailureAction::Continue {
         return Ok(());
     }

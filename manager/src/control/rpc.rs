@@ -28,7 +28,7 @@ pub(super) fn request_id(bytes: &[u8]) -> Result<RequestId, Status> {
     wire::request_id(bytes).map_err(|error| errors::malformed(&error))
 }
 
-fn spec<W, T>(message: Option<W>) -> Result<T, Status>
+pub(super) fn spec<W, T>(message: Option<W>) -> Result<T, Status>
 where
     T: TryFrom<W, Error = WireError>,
 {
@@ -36,7 +36,7 @@ where
 }
 
 /// Returns the options for resolving a service's image.
-fn image_options(
+pub(super) fn image_options(
     auth: Option<v1::RegistryAuth>,
     from: v1::RegistryAuthFrom,
     no_resolve: bool,
@@ -125,6 +125,13 @@ impl v1::control_server::Control for Control {
         };
         let changed = self.update(req, spec, image, how).await?;
         Ok(Response::new(show::changed(&changed)))
+    }
+
+    async fn check_changes(
+        &self,
+        request: Request<tonic::Streaming<v1::PlannedChange>>,
+    ) -> RpcResult<v1::CheckChangesAnswer> {
+        self.dry_run(request.into_inner()).await.map(Response::new)
     }
 
     async fn rollback_service(

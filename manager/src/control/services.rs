@@ -167,6 +167,12 @@ pub(super) fn validate_spec(
     {
         reached(state, Feature::TmpfsOptions).map_err(|below| errors::below(&below))?;
     }
+    if spec.task.log.as_ref().is_some_and(|it| it.is_extended()) {
+        reached(state, Feature::LogDrivers).map_err(|below| errors::below(&below))?;
+    }
+    if spec.task.container.uses_host_gateway() {
+        reached(state, Feature::HostGateway).map_err(|below| errors::below(&below))?;
+    }
     let new = |it: &&Constraint| old.is_none_or(|old| !old.task.constraints.contains(it));
     if spec.task.constraints.iter().filter(new).any(names_range) {
         reached(state, Feature::Ranges).map_err(|below| errors::below(&below))?;
@@ -210,7 +216,7 @@ fn check_lost_after(state: &State, spec: &ServiceSpec) -> Result<(), Status> {
 
 /// Rejects publishing a port that the cluster itself uses. Every node routes a published port to tasks, so with the
 /// managers' port nothing could be committed any more, not even the removal of the service.
-fn check_reserved_ports(
+pub(super) fn check_reserved_ports(
     state: &State,
     spec: &ServiceSpec,
     old: Option<&ServiceSpec>,

@@ -1,5 +1,6 @@
 //! Warnings about a service that is created or changed. Pure.
 
+use skep_proto::log::LogConfig;
 use skep_proto::service::Service;
 use skep_proto::spec::ServiceSpec;
 
@@ -12,10 +13,10 @@ const UNMONITORED: &str = "with an update monitor of 0s, a task that crashes aft
 /// Warnings about a new service.
 pub(super) fn of_new(spec: &ServiceSpec) -> Vec<String> {
     let unmonitored = spec.update.monitor.is_zero() && !spec.mode.is_job();
-    unmonitored
-        .then(|| UNMONITORED.to_owned())
-        .into_iter()
-        .collect()
+    let log = LogConfig::of(spec.task.log.as_ref());
+    let mut warnings = log.map(|it| it.warnings).unwrap_or_default();
+    warnings.extend(unmonitored.then(|| UNMONITORED.to_owned()));
+    warnings
 }
 
 /// Warnings about the change from `old` to `new`.

@@ -105,15 +105,24 @@ fn unready(node: &Node) -> impl Iterator<Item = Unfit> {
     down.into_iter().chain(idle)
 }
 
-/// A release that would run the task without its files or tmpfs options, or with templates as they are written. What runs already is
-/// left alone.
+/// A release that would run the task without a part of its spec, or with templates as they are written. What runs
+/// already is left alone.
 fn too_old(state: &State, spec: &TaskSpec, node: &Node) -> Option<Unfit> {
     let needs = |feature| match feature {
         Feature::Files => uses(spec).next().is_some(),
         Feature::TmpfsOptions => spec.container.mounts.iter().any(Mount::has_tmpfs_options),
+        Feature::LogDrivers => spec.log.as_ref().is_some_and(|it| it.is_extended()),
+        Feature::HostGateway => spec.container.uses_host_gateway(),
         _ => templated(state, spec),
     };
-    let mut all = [Feature::Files, Feature::Templates, Feature::TmpfsOptions].into_iter();
+    let mut all = [
+        Feature::Files,
+        Feature::Templates,
+        Feature::TmpfsOptions,
+        Feature::LogDrivers,
+        Feature::HostGateway,
+    ]
+    .into_iter();
     // Nearly every node knows all: then the spec is not looked at.
     let missing = all.find(|feature| !node.description.knows(*feature) && needs(*feature));
     missing.map(Unfit::Release)

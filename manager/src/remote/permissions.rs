@@ -25,6 +25,7 @@ pub const CALLS: &[(&str, Permission)] = &[
     ("/skep.v1.Control/RollbackService", Permission::Deploy),
     ("/skep.v1.Control/ChangeRollout", Permission::Deploy),
     ("/skep.v1.Control/RemoveService", Permission::Admin),
+    ("/skep.v1.Control/CheckChanges", Permission::Admin),
     ("/skep.v1.Control/ListServices", Permission::Read),
     ("/skep.v1.Control/GetService", Permission::ReadOrDeploy),
     ("/skep.v1.Control/WatchService", Permission::ReadOrDeploy),

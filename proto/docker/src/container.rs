@@ -38,7 +38,7 @@ pub(super) fn container(spec: &ContainerSpec) -> Value {
         "Mounts": spec.mounts.iter().map(mount).collect::<Value>(),
         "Secrets": spec.secrets.iter().map(|it| file(it, "SecretID", "SecretName")).collect::<Value>(),
         "Configs": spec.configs.iter().map(|it| file(it, "ConfigID", "ConfigName")).collect::<Value>(),
-        "Hosts": texts(spec.hosts.iter().map(|(name, address)| format!("{address} {name}"))),
+        "Hosts": texts(spec.hosts.iter().map(|(name, address)| format!("{} {name}", skep_proto::spec::host::address_text(*address)))),
         "DNSConfig": {
             "Nameservers": texts(&spec.dns.servers),
             "Search": spec.dns.search,

@@ -234,7 +234,7 @@ fn host(it: &v1::ContainerEntry, spec: Option<&TaskSpec>, ports: &Value) -> Valu
         "Dns": texts(&container.dns.servers),
         "DnsSearch": container.dns.search,
         "DnsOptions": container.dns.options,
-        "ExtraHosts": texts(container.hosts.iter().map(|(name, address)| format!("{name}:{address}"))),
+        "ExtraHosts": texts(container.hosts.iter().map(|(name, address)| format!("{name}:{}", skep_proto::spec::host::address_text(*address)))),
         "Init": container.init,
         "OomScoreAdj": container.oom_score_adj,
         "ShmSize": container.shm_size.unwrap_or(64 << 20),

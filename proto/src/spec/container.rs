@@ -52,7 +52,7 @@ pub struct ContainerSpec {
     pub secrets: Vec<FileUse<SecretId>>,
     /// Configs it is given.
     pub configs: Vec<FileUse<ConfigId>>,
-    /// `(name, address)`: extra entries for /etc/hosts.
+    /// `(name, address)`: extra entries for /etc/hosts. The address may be [`super::host::GATEWAY`].
     pub hosts: Vec<(String, IpAddr)>,
     /// Its resolver's settings.
     pub dns: DnsConfig,

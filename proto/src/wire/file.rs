@@ -185,6 +185,12 @@ impl fmt::Debug for v1::FileContent {
     }
 }
 
+impl fmt::Debug for v1::PlannedFile {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("PlannedFile { (not shown) }")
+    }
+}
+
 impl fmt::Debug for v1::FileEntry {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("FileEntry { (not shown) }")

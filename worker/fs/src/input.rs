@@ -34,16 +34,16 @@ pub fn file(path: &Path, limit: Limit) -> io::Result<Vec<u8>> {
     read(File::open(path)?, limit)
 }
 
-/// Reads `source` to its end as UTF-8.
+/// Reads `source` to its end as text: UTF-8, or UTF-16 with a byte-order mark. The mark is dropped.
 ///
 /// # Errors
 /// As for [`read`], or it is not UTF-8.
 pub fn text(source: impl Read, limit: Limit) -> io::Result<String> {
-    String::from_utf8(read(source, limit)?)
-        .map_err(|_| io::Error::new(io::ErrorKind::InvalidData, "it is not valid UTF-8"))
+    skep_proto::text::decode(&read(source, limit)?)
+        .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "it is not valid UTF-8"))
 }
 
-/// Reads a file as UTF-8.
+/// Reads a file as text.
 ///
 /// # Errors
 /// As for [`text`], or the file cannot be opened.
@@ -59,7 +59,7 @@ pub fn line() -> io::Result<String> {
     let mut line = String::new();
     let mut source = io::stdin().lock().take(INPUT_LINE.max as u64 + 1);
     within(INPUT_LINE, source.read_line(&mut line)?)?;
-    Ok(line)
+    Ok(skep_proto::text::without_bom(&line).to_owned())
 }
 
 fn within(limit: Limit, length: usize) -> io::Result<()> {
@@ -75,6 +75,12 @@ fn within(limit: Limit, length: usize) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_byte_order_mark_is_not_part_of_the_text() {
+        let read = text(&b"\xef\xbb\xbfSKEPT-1-a"[..], INPUT_LINE);
+        assert_eq!(read.unwrap(), "SKEPT-1-a");
+    }
 
     #[test]
     fn input_past_the_limit_is_refused_and_not_truncated() {

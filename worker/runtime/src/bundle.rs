@@ -160,6 +160,8 @@ pub struct Bundle {
     pub writes_to: Vec<PathBuf>,
     /// Log limits; `None` discards its output.
     pub log: Option<LogLimits>,
+    /// Written with each line of the log.
+    pub log_attributes: BTreeMap<String, String>,
 }
 
 impl Default for LogLimits {
@@ -231,6 +233,7 @@ impl ContainerPlan {
             stop_grace: self.stop_grace,
             writes_to: self.writes_to.clone(),
             log: self.log,
+            log_attributes: BTreeMap::new(),
         }
     }
 

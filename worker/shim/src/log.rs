@@ -13,6 +13,9 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 /// Maximum number of bytes of a line in one log record, not counting the rest of a character from the previous one.
 const LINE_LIMIT: usize = 16 << 10;
 
+/// Bytes after which buffered records are written. Attributes can make a read of short lines thousands of times larger.
+const WRITE_LIMIT: usize = 1 << 20;
+
 /// The stream that output came from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stream {
@@ -51,7 +54,7 @@ impl Log {
     /// Logs bytes that were just read from a pipe.
     pub fn take(&mut self, stream: Stream, bytes: &[u8]) {
         let Some(open) = &mut self.open else { return };
-        let end = line_end(stream, since_epoch());
+        let end = line_end(stream, since_epoch(), open.bounds.attrs.as_deref());
         let pending = match stream {
             Stream::Output => &mut self.output,
             Stream::Errors => &mut self.errors,
@@ -80,6 +83,10 @@ impl Log {
                     pending.clear();
                 }
             }
+            if self.lines.len() > WRITE_LIMIT {
+                open.write(&self.lines);
+                self.lines.clear();
+            }
         }
         open.write(&self.lines);
     }
@@ -94,7 +101,8 @@ impl Log {
         for (stream, rest) in rests {
             if !rest.is_empty() {
                 self.lines.clear();
-                push_line(&mut self.lines, rest, &line_end(stream, since_epoch()));
+                let end = line_end(stream, since_epoch(), open.bounds.attrs.as_deref());
+                push_line(&mut self.lines, rest, &end);
                 rest.clear();
                 open.write(&self.lines);
             }
@@ -177,13 +185,16 @@ pub fn since_epoch() -> Duration {
 }
 
 /// Returns the JSON suffix shared by all lines that are read at the same time.
-fn line_end(stream: Stream, at: Duration) -> Vec<u8> {
+fn line_end(stream: Stream, at: Duration, attrs: Option<&str>) -> Vec<u8> {
     let name = match stream {
         Stream::Output => "stdout",
         Stream::Errors => "stderr",
     };
     let time = rfc3339(at);
-    format!("\",\"stream\":\"{name}\",\"time\":\"{time}\"}}\n").into_bytes()
+    let attrs = attrs
+        .map(|it| format!(",\"attrs\":{it}"))
+        .unwrap_or_default();
+    format!("\",\"stream\":\"{name}\"{attrs},\"time\":\"{time}\"}}\n").into_bytes()
 }
 
 /// Returns the length of `text` without an unfinished UTF-8 sequence at its end.

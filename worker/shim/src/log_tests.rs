@@ -20,6 +20,7 @@ impl LogDir {
             path,
             max_bytes,
             max_files,
+            attrs: None,
         }
     }
 
@@ -169,4 +170,23 @@ fn dates_match_the_calendar() {
     check(951_827_696, "2000-02-29T12:34:56");
     check(1_735_689_599, "2024-12-31T23:59:59");
     check(4_107_542_400, "2100-03-01T00:00:00");
+}
+
+#[test]
+fn attributes_are_in_every_line_without_filling_the_memory() {
+    let place = LogDir::new("attrs");
+    let attrs = format!(r#"{{"tag":"{}"}}"#, "t".repeat(4000));
+    let bounds = plan::Log {
+        attrs: Some(attrs.clone()),
+        ..place.bounds(u64::MAX, 1)
+    };
+    let mut log = Log::open(Some(&bounds)).unwrap();
+    log.take(Stream::Output, &[b'\n'; 2000]);
+    assert!(log.lines.capacity() < 4 * WRITE_LIMIT);
+    let start = format!(r#"{{"log":"\n","stream":"stdout","attrs":{attrs},"time":""#);
+    let text = std::fs::read_to_string(place.0.join("log")).unwrap();
+    assert_eq!(
+        text.lines().filter(|it| it.starts_with(&start)).count(),
+        2000
+    );
 }

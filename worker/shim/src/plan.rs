@@ -218,6 +218,8 @@ pub struct Log {
     pub max_bytes: u64,
     /// Maximum number of files; at least one.
     pub max_files: u32,
+    /// A JSON object that is written with each line.
+    pub attrs: Option<String>,
 }
 
 impl Step {

@@ -2,6 +2,7 @@
 
 mod devices;
 mod files;
+mod logging;
 mod mounts;
 mod options;
 mod placeholders;
@@ -24,6 +25,7 @@ use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
 use super::containers::Containers;
+use super::forward::Forwarders;
 use super::pull::ImagePuller;
 use super::{ContainerRequest, ExecError, Exit, InjectedFile, RecoveredContainer, inject};
 use crate::health::Check;
@@ -32,6 +34,7 @@ use crate::volumes::Volumes;
 use placeholders::Placeholders;
 use skep_image::registry::Registries;
 use skep_image::{Source, Store};
+use skep_runtime::bundle::Bundle;
 use skep_runtime::runtime::{Container, Ended, ExecPlan, RunOutcome, Runtime, State};
 use volumes::Acquired;
 
@@ -53,6 +56,7 @@ pub struct ContainerExec<S> {
     volumes: Volumes,
     placeholders: Placeholders,
     containers: Containers,
+    forwarders: Forwarders,
     /// Notices about running tasks, shown to users.
     notes: Mutex<BTreeMap<TaskId, String>>,
     making: Semaphore,
@@ -84,6 +88,7 @@ impl<S: Source + 'static> ContainerExec<S> {
             files,
             volumes,
             containers: Containers::default(),
+            forwarders: Forwarders::default(),
             notes: Mutex::default(),
             making: Semaphore::new(MAX_CONCURRENT_CREATES),
         })
@@ -171,17 +176,33 @@ impl<S: Source + 'static> ContainerExec<S> {
         let (store, files) = (self.store.clone(), self.files.clone());
         let (owned, netns) = (request.clone(), netns.to_owned());
         let _turn = self.making.acquire().await;
-        let plan = off_runtime(move || {
+        let bundle = off_runtime(move || {
             let rootfs = store
                 .prepare_rootfs(owned.id, &image)
                 .map_err(|error| ExecError::from_chain(&error))?;
-            plan::plan(&owned, &rootfs, &files, netns, acquired)
+            let plan = plan::plan(&owned, &rootfs, &files, netns, acquired)?;
+            Ok(Bundle {
+                log_attributes: logging::configure(&plan, &owned, image, &files)?,
+                ..plan.bundle()
+            })
         });
-        let plan = plan.await?;
+        let bundle = bundle.await?;
         let begin = Instant::now();
-        let container = self.runtime.create(&plan.bundle()).await.map_err(chain)?;
+        let container = self.runtime.create(&bundle).await.map_err(chain)?;
         metrics().creations.observe(begin.elapsed().as_secs_f64());
         Ok(container)
+    }
+
+    /// Sends a container's log to its collector, if it has one. The container runs either way.
+    fn forward_log(&self, task: TaskId, container: &Container) {
+        let (directory, watched) = (self.files.join(task.to_string()), container.clone());
+        let ended = Box::new(move || watched.ended().is_some());
+        if let Err(error) = self
+            .forwarders
+            .start(task, &directory, container.log_path(), ended)
+        {
+            tracing::warn!(task.id = %task, %error, "cannot forward a log; it is kept on the node only");
+        }
     }
 
     /// Releases all resources of a task that has no container.
@@ -221,6 +242,7 @@ impl<S: Source + 'static> ContainerExec<S> {
         let digest = self.origins.obtained(request).await?;
         match self.make(request, digest, netns).await {
             Ok(container) => {
+                self.forward_log(request.id, &container);
                 self.containers().insert(request.id, container);
                 Ok(())
             }
@@ -365,6 +387,7 @@ impl<S: Source + 'static> ContainerExec<S> {
     /// Fails if the container cannot be deleted, or its resources cannot be released.
     pub async fn remove(&self, task: TaskId) -> Result<(), ExecError> {
         if let Ok(container) = self.container(task) {
+            self.forwarders.finish(task).await;
             container.delete().await.map_err(chain)?;
         }
         self.release(task).await?;

@@ -10,6 +10,25 @@ use skep_runtime::runtime::Container;
 /// The label that holds a container's name, such as `web.1.ID`.
 pub const NAME: &str = "skep.task.name";
 
+/// Docker's label names and the skep labels that they map to.
+const DOCKER: [(&str, &str); 4] = [
+    ("com.docker.swarm.service.id", "skep.service"),
+    ("com.docker.swarm.service.name", "skep.service.name"),
+    ("com.docker.swarm.task.id", "skep.task"),
+    ("com.docker.swarm.task.name", NAME),
+];
+
+/// Returns a container's labels, and Docker's names for those that identify its task and service.
+pub(crate) fn with_docker_labels(own: &BTreeMap<String, String>) -> BTreeMap<String, String> {
+    let mut all = own.clone();
+    for (docker, ours) in DOCKER {
+        if let Some(value) = own.get(ours) {
+            all.insert(docker.to_owned(), value.clone());
+        }
+    }
+    all
+}
+
 /// The containers of this node; clones share the same state.
 #[derive(Clone, Debug, Default)]
 pub struct Containers(Arc<Mutex<BTreeMap<TaskId, Container>>>);

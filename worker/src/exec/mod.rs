@@ -6,6 +6,7 @@
 
 pub mod container;
 pub mod containers;
+mod forward;
 mod inject;
 mod pull;
 mod request;

@@ -4,25 +4,12 @@ use std::collections::BTreeMap;
 
 use skep_proto::ids::NodeId;
 
-use crate::exec::containers::NAME;
-
-/// Docker's label names and the skep labels that they map to.
-const DOCKER: [(&str, &str); 4] = [
-    ("com.docker.swarm.service.id", "skep.service"),
-    ("com.docker.swarm.service.name", "skep.service.name"),
-    ("com.docker.swarm.task.id", "skep.task"),
-    ("com.docker.swarm.task.name", NAME),
-];
+use crate::exec::containers::with_docker_labels;
 
 /// Returns a container's labels plus Docker's Swarm labels, which scripts use to find containers. They are derived on
 /// demand, so containers started by an earlier release have them too.
 pub(super) fn shown(own: &BTreeMap<String, String>, node: NodeId) -> BTreeMap<String, String> {
-    let mut shown = own.clone();
-    for (docker, ours) in DOCKER {
-        if let Some(value) = own.get(ours) {
-            shown.insert(docker.to_owned(), value.clone());
-        }
-    }
+    let mut shown = with_docker_labels(own);
     shown.insert("com.docker.swarm.node.id".to_owned(), node.to_string());
     shown
 }
@@ -30,6 +17,7 @@ pub(super) fn shown(own: &BTreeMap<String, String>, node: NodeId) -> BTreeMap<St
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::exec::containers::NAME;
 
     #[test]
     fn a_container_has_the_docker_labels() {

@@ -13,7 +13,7 @@ use skep_runtime::runtime::Container;
 
 /// Responses buffered for a slow reader.
 const QUEUE_LEN: usize = 2;
-/// Records per response: below gRPC's 4 MiB limit even if every line has the maximum 48 KiB.
+/// Records per response: below gRPC's 4 MiB limit even if every line has the maximum 48 KiB, and attributes.
 const RECORDS: usize = 64;
 
 /// Maximum concurrent log readers. Each has its own thread: a follower may stay for days and must not occupy the
@@ -124,6 +124,7 @@ fn record(record: &Record) -> v1::LogRecord {
         at_ns: nanos(record.at),
         stream: stream.into(),
         line: record.line.clone(),
+        attrs: record.attrs.clone(),
     }
 }
 

@@ -68,7 +68,8 @@ fn unterminated(text: &str) -> String {
     format!("`{text}` has an unterminated quote or a trailing backslash")
 }
 
-/// Parses an /etc/hosts entry as `NAME:ADDRESS` or `NAME=ADDRESS`; an IPv6 address may be in brackets.
+/// Parses an /etc/hosts entry as `NAME:ADDRESS` or `NAME=ADDRESS`; an IPv6 address may be in brackets, and
+/// `host-gateway` stands for the node.
 ///
 /// # Errors
 /// Fails if the name is empty or the address is invalid.
@@ -78,7 +79,8 @@ pub fn host(text: &str) -> Result<(String, IpAddr), String> {
     let bare = address
         .strip_prefix('[')
         .and_then(|rest| rest.strip_suffix(']'));
-    let address = bare.unwrap_or(address).parse().map_err(|_| invalid())?;
+    let address =
+        skep_proto::spec::host::parse_address(bare.unwrap_or(address)).ok_or_else(invalid)?;
     match name {
         "" => Err(invalid()),
         name => Ok((name.to_owned(), address)),
@@ -210,6 +212,11 @@ pub fn env_file(text: &str) -> Result<Vec<String>, String> {
     let mut entries = Vec::new();
     for (number, line) in (1..).zip(text.trim_start_matches('\u{feff}').lines()) {
         let line = line.trim_start();
+        if line.trim_end().contains('\r') {
+            return Err(format!(
+                "line {number} has a carriage return inside; end lines with LF or CRLF"
+            ));
+        }
         if line.is_empty() || line.starts_with('#') {
             continue;
         }

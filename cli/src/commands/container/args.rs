@@ -82,7 +82,7 @@ pub struct StatsArgs {
 /// The logging options of a service.
 #[derive(Args, Debug, Default)]
 pub struct LogDriverArgs {
-    /// Log driver: json-file, local or none [default: json-file with three files of 10 MiB].
+    /// Log driver: json-file, local, syslog, journald, gelf, fluentd or none [default: json-file with three files of 10 MiB].
     #[arg(long, value_name = "DRIVER")]
     pub log_driver: Option<String>,
     /// Log driver option: max-size=SIZE or max-file=NUMBER.

@@ -26,7 +26,7 @@ pub fn words(words: &[String]) -> Option<String> {
 
 /// `NAME:ADDRESS`.
 pub fn host((name, address): &(String, IpAddr)) -> String {
-    format!("{name}:{address}")
+    format!("{name}:{}", skep_proto::spec::host::address_text(*address))
 }
 
 /// `PATH:CONTAINER-PATH:rwm`.

@@ -43,7 +43,11 @@ pub fn read(args: &FileArgs) -> anyhow::Result<Project> {
     Ok(project)
 }
 
-/// Converts the project into the desired state of stack `stack`.
+/// Converts the project into the desired state of stack `stack`, and prints the warnings about its values.
 pub fn wanted(stack: &str, project: &Project) -> anyhow::Result<DesiredStack> {
-    Ok(convert(stack, project, &project_env()?)?)
+    let desired = convert(stack, project, &project_env()?)?;
+    for warning in &desired.warnings {
+        output::notice(&format!("Warning: {warning}"));
+    }
+    Ok(desired)
 }

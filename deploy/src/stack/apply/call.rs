@@ -44,7 +44,7 @@ impl fmt::Display for RejectReason {
 }
 
 /// Converts the status of a failed call into a rollout result.
-fn result_of_status(status: &Status) -> RolloutResult {
+pub fn result_of_status(status: &Status) -> RolloutResult {
     let text = text_of(status);
     match status.code() {
         Code::Unavailable | Code::Unknown | Code::DeadlineExceeded => RolloutResult::NoAnswer(text),

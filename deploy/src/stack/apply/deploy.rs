@@ -12,7 +12,7 @@ use super::order::{OrderedDeploy, existing_services, outdated_images};
 use super::origin::ImageOptions;
 use super::session::{DeployAction, Session};
 use super::wait::{Waiter, WatchedService};
-use super::{cluster, scoped, stored};
+use super::{cluster, dry_run, scoped, stored};
 use crate::rollout::{RolloutResult, result_of_error, worst};
 use crate::stack::desired::DesiredStack;
 use crate::stack::plan::{FileStep, Plan, plan};
@@ -75,7 +75,7 @@ pub fn result_of_failure(error: anyhow::Error) -> RolloutResult {
 }
 
 /// Plans the changes from the current to the desired state. Only the cluster knows the content of secrets, so it
-/// compares them. Nothing is changed.
+/// compares them. The leader checks the whole plan, and nothing is changed.
 ///
 /// # Errors
 /// Fails if the stack conflicts with the cluster, the token does not permit it, or no manager responds.
@@ -85,7 +85,14 @@ pub fn compare<'a>(
     prune: bool,
     images: Option<ImageOptions<'a>>,
 ) -> BoxFuture<'a, anyhow::Result<Plan>> {
-    Box::pin(build_plan(session, desired, prune, images))
+    Box::pin(build_plan(session, desired, prune, images, Stage::Before))
+}
+
+/// Whether a deploy has made changes already.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Stage {
+    Before,
+    Started,
 }
 
 async fn build_plan(
@@ -93,6 +100,7 @@ async fn build_plan(
     desired: &DesiredStack,
     prune: bool,
     images: Option<ImageOptions<'_>>,
+    stage: Stage,
 ) -> anyhow::Result<Plan> {
     let present = match cluster::present(session.client).await {
         Err(error) if error.downcast_ref() == Some(&RejectReason::Denied) => {
@@ -107,6 +115,9 @@ async fn build_plan(
     let changing = plan.changing();
     for step in plan.files.iter_mut().filter(|step| step.present) {
         step.same = !stored::differs(session.client, step, &changing).await?;
+    }
+    if stage == Stage::Before {
+        dry_run::check(session, desired, &plan, prune, images).await?;
     }
     Ok(plan)
 }
@@ -123,6 +134,15 @@ async fn attempt(
         deadline,
     } = options;
     let mut plan = compare(session, desired, prune, Some(images)).await?;
+    let replan = || {
+        Box::pin(build_plan(
+            session,
+            desired,
+            prune,
+            Some(images),
+            Stage::Started,
+        ))
+    };
     let prunes = prune && !plan.left_over.is_empty();
     let touched = !plan.is_empty() || prunes;
     let waiting = Waiter { session, deadline };
@@ -132,7 +152,7 @@ async fn attempt(
     let rotated = apply_files(session, &mut plan).await?;
     if !rotated.is_empty() {
         // The rotation created new service revisions, so plan again.
-        plan = compare(session, desired, prune, Some(images)).await?;
+        plan = replan().await?;
     }
     let ordered = OrderedDeploy {
         waiting: &waiting,
@@ -145,7 +165,7 @@ async fn attempt(
     let mut known = existing_services(&plan);
     known.extend(changed.clone());
     if stored::update_outdated(session.client, &renewed).await? {
-        let now = compare(session, desired, prune, Some(images)).await?;
+        let now = replan().await?;
         let mut later = existing_services(&now);
         later.retain(|name, it| known.get(name).is_none_or(|was| was.revision < it.revision));
         changed.extend(later);

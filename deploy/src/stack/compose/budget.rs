@@ -34,8 +34,6 @@ impl Budget {
 /// What a copy of a node takes.
 #[derive(Clone, Copy)]
 pub struct Extent {
-    /// Its values, itself included.
-    pub values: usize,
     /// Bytes to charge.
     pub bytes: usize,
     /// Levels of nesting, 1 for a text.
@@ -46,7 +44,6 @@ impl Extent {
     /// Measures a node.
     pub fn of(node: &Node) -> Self {
         let own = Self {
-            values: 1,
             bytes: VALUE + node.as_text().map_or(0, str::len),
             depth: 1,
         };
@@ -60,7 +57,6 @@ impl Extent {
     fn with(self, key: &str, child: &Node) -> Self {
         let child = Self::of(child);
         Self {
-            values: self.values + child.values,
             bytes: self.bytes + key.len() + child.bytes,
             depth: self.depth.max(child.depth + 1),
         }

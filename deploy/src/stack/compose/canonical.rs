@@ -6,22 +6,31 @@ mod volumes;
 
 pub use ports::charge_ports;
 
+use std::cell::RefCell;
 use std::path::{Component, Path, PathBuf};
 
 use super::keys::join;
 use super::tree::{Entry, Map, MergeTag, Node, Value};
 use crate::stack::location::ComposeError;
 
-/// The base for resolving relative paths.
+/// The base for resolving the relative paths of a file, and the warnings about its short forms.
 #[derive(Clone, Debug)]
 pub struct PathBase {
     /// The absolute directory of the compose file.
     pub directory: PathBuf,
     /// The home directory that `~` expands to.
     pub home: Option<String>,
+    /// The warnings so far.
+    pub warnings: RefCell<Vec<String>>,
 }
 
 impl PathBase {
+    fn warn(&self, node: &Node, path: &str, text: &str) {
+        self.warnings
+            .borrow_mut()
+            .push(format!("{}: {path}: {text}", node.at));
+    }
+
     /// Returns `path` as an absolute path without `.` and `..`.
     pub fn absolute(&self, path: &str) -> String {
         let home = self.home.as_deref().unwrap_or("~");
@@ -112,7 +121,9 @@ fn service(node: &mut Node, path: &str, base: &PathBase) -> Result<(), ComposeEr
     })?;
     change(map, "depends_on", path, lists::dependencies)?;
     change(map, "networks", path, lists::networks)?;
-    change(map, "ports", path, ports::all)?;
+    change(map, "ports", path, |node, path| {
+        ports::all(node, path, base)
+    })?;
     change(map, "volumes", path, |node, path| {
         volumes::all(node, path, base)
     })?;

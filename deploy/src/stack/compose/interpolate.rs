@@ -1,6 +1,8 @@
 //! Variable interpolation: `$NAME`, and `${NAME}` with its operators, which may be nested. Pure.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod docker_stack;
+
+use std::collections::BTreeSet;
 
 use skep_proto::limits::VARIABLE_DEPTH;
 
@@ -8,9 +10,19 @@ use super::budget::Budget;
 use super::tree::{Node, Value};
 use crate::stack::location::{ComposeError, SourceLocation};
 
-/// Names of variables that had no value and no default.
+/// Returns the value of a variable.
+pub type Lookup<'a> = &'a dyn Fn(&str) -> Option<&'a str>;
+
+/// What interpolation came across.
 #[derive(Default, Debug)]
-pub struct Missing(pub BTreeSet<String>);
+pub struct Findings {
+    /// Names of variables that had no value and no default.
+    pub missing: BTreeSet<String>,
+    /// Names of variables that had a value.
+    pub used: BTreeSet<String>,
+    /// Warnings about values that one of Docker's tools reads differently.
+    pub differences: BTreeSet<String>,
+}
 
 /// Interpolates variables in all values below `node`; keys are unchanged.
 ///
@@ -18,55 +30,102 @@ pub struct Missing(pub BTreeSet<String>);
 /// Fails on invalid syntax, or if a required variable has no value.
 pub fn interpolate(
     node: &mut Node,
-    known: &BTreeMap<String, String>,
-    missing: &mut Missing,
+    known: Lookup<'_>,
+    findings: &mut Findings,
     budget: &Budget,
 ) -> Result<(), ComposeError> {
     match &mut node.value {
         Value::Null => Ok(()),
         Value::Text { text, .. } => {
             if text.contains('$') {
-                *text = substitute(text, known, missing, budget, &node.at)?;
+                *text = value(text, known, findings, budget, &node.at)?;
             }
             Ok(())
         }
         Value::List(list) => list
             .iter_mut()
-            .try_for_each(|node| interpolate(node, known, missing, budget)),
-        Value::Map(map) => map
-            .values_mut()
-            .try_for_each(|entry| interpolate(&mut entry.node, known, missing, budget)),
+            .try_for_each(|node| interpolate(node, known, findings, budget)),
+        Value::Map(map) => map.iter_mut().try_for_each(|(key, entry)| {
+            // A mode from a variable is a string to Compose, and so octal.
+            if let Value::Text { text, quoted } = &mut entry.node.value {
+                *quoted |= key == "mode" && text.contains('$');
+            }
+            interpolate(&mut entry.node, known, findings, budget)
+        }),
     }
 }
 
-/// Returns `text` with its variables interpolated.
+/// Interpolates a value of a compose file: as Compose does, or as `docker stack` does if only that accepts it.
+fn value(
+    text: &str,
+    known: Lookup<'_>,
+    findings: &mut Findings,
+    budget: &Budget,
+    at: &SourceLocation,
+) -> Result<String, ComposeError> {
+    let (own, malformed) = scan(text, known, findings, budget, at);
+    if own.is_err() && !malformed {
+        return own;
+    }
+    let (difference, value) = match (own, docker_stack::substitute(text, known)) {
+        (Ok(own), Some(other)) if !docker_stack::joins_to(&other.parts, &own) => (
+            "variables are interpolated as in Compose; docker stack gives another value",
+            own,
+        ),
+        // It drops an invalid `${` in silence if a valid variable follows.
+        (Err(_), Some(other)) if !other.dropped => {
+            budget.charge(at, other.parts.iter().map(|part| part.len()).sum())?;
+            (
+                "Compose refuses this value; it is read as docker stack does, without nested variables",
+                other.parts.concat(),
+            )
+        }
+        (own, _) => return own,
+    };
+    findings.differences.insert(format!("{at}: {difference}"));
+    Ok(value)
+}
+
+/// Returns `text` with its variables interpolated as Compose does.
 ///
 /// # Errors
 /// Fails on invalid syntax, or if a required variable has no value.
 pub fn substitute(
     text: &str,
-    known: &BTreeMap<String, String>,
-    missing: &mut Missing,
+    known: Lookup<'_>,
+    findings: &mut Findings,
     budget: &Budget,
     at: &SourceLocation,
 ) -> Result<String, ComposeError> {
+    scan(text, known, findings, budget, at).0
+}
+
+/// Also returns whether an error is one of syntax.
+fn scan(
+    text: &str,
+    known: Lookup<'_>,
+    findings: &mut Findings,
+    budget: &Budget,
+    at: &SourceLocation,
+) -> (Result<String, ComposeError>, bool) {
     let mut scan = Scan {
         rest: text,
         whole: text,
         known,
-        missing,
+        findings,
         budget,
         at,
+        malformed: false,
     };
-    let value = scan.until_end(0)?;
-    Ok(value)
+    (scan.until_end(0), scan.malformed)
 }
 
-struct Scan<'a> {
+struct Scan<'a, 'k> {
     rest: &'a str,
     whole: &'a str,
-    known: &'a BTreeMap<String, String>,
-    missing: &'a mut Missing,
+    known: Lookup<'k>,
+    findings: &'a mut Findings,
+    malformed: bool,
     budget: &'a Budget,
     at: &'a SourceLocation,
 }
@@ -79,8 +138,9 @@ enum Operator {
     Alternative,
 }
 
-impl Scan<'_> {
-    fn wrong(&self, reason: impl Into<String>) -> ComposeError {
+impl<'k> Scan<'_, 'k> {
+    fn wrong(&mut self, reason: impl Into<String>) -> ComposeError {
+        self.malformed = true;
         let reason: String = reason.into();
         ComposeError::new(
             self.at,
@@ -117,9 +177,8 @@ impl Scan<'_> {
     /// Interpolates up to the end of the text or, if `depth` is not zero, up to the closing brace.
     fn until_end(&mut self, depth: usize) -> Result<String, ComposeError> {
         if depth > VARIABLE_DEPTH.max {
-            return Err(self.wrong(format!(
-                "variables are nested too deeply: the limit is {VARIABLE_DEPTH}"
-            )));
+            let text = format!("variables are nested too deeply: the limit is {VARIABLE_DEPTH}");
+            return Err(ComposeError::new(self.at, text));
         }
         let mut out = String::new();
         loop {
@@ -150,23 +209,27 @@ impl Scan<'_> {
                 .ok_or_else(|| self.wrong("\"${\" has no closing \"}\""))?;
             return Ok(value);
         }
-        let name = self
-            .name()
-            .ok_or_else(|| self.wrong("expected a variable name after \"$\""))?;
-        self.value_of(&name)
+        match self.name() {
+            Some(name) => self.value_of(&name),
+            None => Ok("$".into()),
+        }
     }
 
-    fn copy_of(&self, name: &str) -> Result<Option<String>, ComposeError> {
-        let value = self.known.get(name);
-        self.budget.charge(self.at, value.map_or(0, String::len))?;
-        Ok(value.cloned())
+    fn lookup(&mut self, name: &str) -> Result<Option<&'k str>, ComposeError> {
+        let value = (self.known)(name);
+        if let Some(value) = value {
+            self.budget.charge(self.at, value.len())?;
+            self.findings.used.insert(name.to_owned());
+        }
+        Ok(value)
     }
 
     fn value_of(&mut self, name: &str) -> Result<String, ComposeError> {
-        Ok(self.copy_of(name)?.unwrap_or_else(|| {
-            self.missing.0.insert(name.to_owned());
-            String::new()
-        }))
+        let value = self.lookup(name)?;
+        if value.is_none() {
+            self.findings.missing.insert(name.to_owned());
+        }
+        Ok(value.unwrap_or_default().to_owned())
     }
 
     fn braces(&mut self, depth: usize) -> Result<String, ComposeError> {
@@ -188,13 +251,22 @@ impl Scan<'_> {
                 )));
             }
         };
-        let value = self.copy_of(&name)?;
+        let value = self.lookup(&name)?.map(str::to_owned);
         let value = value.filter(|value| !(counts_empty && value.is_empty()));
         // An operand that is not used may refer to unset variables.
         let needed = matches!(
             (operator, &value),
             (Operator::Default | Operator::Required, None) | (Operator::Alternative, Some(_))
         );
+        let operand = closing_brace(self.rest).and_then(|end| self.rest.split_at_checked(end));
+        if operand.is_some_and(|(it, after)| {
+            it.matches('{').count() > it.matches('}').count() && after.matches('}').nth(1).is_some()
+        }) {
+            let at = self.at;
+            self.findings.differences.insert(format!(
+                "{at}: the operand of variable {name} ends at its first \"}}\", as in docker stack; Compose pairs the braces"
+            ));
+        }
         let word = self.word(depth, needed.then_some(()))?;
         match (operator, value) {
             (Operator::Default, value) => Ok(value.unwrap_or(word)),

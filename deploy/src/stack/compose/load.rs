@@ -9,9 +9,10 @@ use skep_proto::limits::{INCLUDE_DEPTH, STACK_READS};
 
 use super::budget::Budget;
 use super::canonical::{self, PathBase};
-use super::interpolate::{Missing, interpolate};
+use super::interpolate::{Findings, interpolate};
 use super::tree::{Map, Node, Value};
-use super::{extend, keys, merge, parse, project, variables};
+use super::variables::EnvFile;
+use super::{extend, keys, merge, parse, project};
 use crate::stack::location::{ComposeError, SourceLocation};
 
 /// The files to look for if none is given; the first that exists is used.
@@ -99,7 +100,8 @@ impl Project {
         let directory = canonical::directory_of(&around.directory.join(&first));
         let mut loader = Loader {
             around,
-            missing: Missing::default(),
+            findings: Findings::default(),
+            from_dotenv: BTreeSet::new(),
             ignored: Vec::new(),
             lost: Vec::new(),
             depth: 0,
@@ -109,6 +111,7 @@ impl Project {
         let env_files: Vec<PathBuf> = env_files.map(|file| around.directory.join(file)).collect();
         let names = loader.variables(&directory, &env_files, &around.variables)?;
         let root = loader.files(&files, &directory, &names)?;
+        loader.findings.used.extend(project::bare_names(&root));
         let mut warnings = loader.warnings();
         let root = project::finish(root, request, around, &names, &mut warnings, &loader.budget)?;
         let variables = Variables(names);
@@ -148,9 +151,11 @@ fn named_or_found(
 /// Reads files and collects warnings about them.
 pub(super) struct Loader<'a> {
     pub(super) around: &'a ProjectEnv<'a>,
-    pub(super) missing: Missing,
+    findings: Findings,
+    /// The variables that only a `.env` which was not asked for sets.
+    from_dotenv: BTreeSet<String>,
     ignored: Vec<String>,
-    /// Warnings about unset variables in environment files.
+    /// Warnings about environment files.
     lost: Vec<String>,
     depth: usize,
     pub(super) budget: Budget,
@@ -167,7 +172,16 @@ impl Loader<'_> {
                 self.ignored.join(", ")
             ));
         }
-        for name in &self.missing.0 {
+        let used = self.from_dotenv.intersection(&self.findings.used);
+        let used: Vec<&str> = used.map(String::as_str).collect();
+        if !used.is_empty() {
+            warnings.push(format!(
+                "these variables come from .env, which docker stack does not read: {}; pass --env-file .env to confirm",
+                used.join(", ")
+            ));
+        }
+        warnings.extend(std::mem::take(&mut self.findings.differences));
+        for name in &self.findings.missing {
             warnings.push(format!(
                 "variable {name} is not set; defaulting to an empty string"
             ));
@@ -193,14 +207,32 @@ impl Loader<'_> {
             let shown = file.to_string_lossy();
             let bytes = match (self.around.read)(file) {
                 Ok(bytes) => bytes,
-                Err(error) if optional && error.kind() == io::ErrorKind::NotFound => continue,
+                // Python users often name a virtual environment `.env`.
+                Err(error)
+                    if optional
+                        && matches!(
+                            error.kind(),
+                            io::ErrorKind::NotFound | io::ErrorKind::IsADirectory
+                        ) =>
+                {
+                    continue;
+                }
                 Err(error) => {
                     return Err(unreadable(&SourceLocation::whole(&shown), &shown, &error));
                 }
             };
-            let text = utf8(&bytes, &shown)?;
-            let read = variables::parse_within(&self.budget, &shown, &text, known, &mut self.lost)?;
+            let source = EnvFile {
+                file: &shown,
+                known,
+                earlier: &found,
+                budget: &self.budget,
+            };
+            let read = source.dotenv(&decode(&bytes, &shown)?, &mut self.lost)?;
             found.extend(read);
+        }
+        if optional && self.depth == 0 {
+            let own = found.keys().filter(|name| !known.contains_key(*name));
+            self.from_dotenv.extend(own.cloned());
         }
         let copied = known.iter().map(|(name, value)| name.len() + value.len());
         self.budget.charge(
@@ -249,7 +281,7 @@ impl Loader<'_> {
             .map_err(|error| unreadable(&SourceLocation::whole(&shown), &shown, &error))?;
         self.budget
             .charge(&SourceLocation::whole(&shown), bytes.len())?;
-        let mut documents = parse::parse(&shown, &utf8(&bytes, &shown)?, &self.budget)?;
+        let mut documents = parse::parse(&shown, &decode(&bytes, &shown)?, &self.budget)?;
         documents.retain(|document| !document.is_null());
         if documents.is_empty() {
             return Err(ComposeError::new(
@@ -260,13 +292,16 @@ impl Loader<'_> {
         let base = PathBase {
             directory: directory.to_path_buf(),
             home: names.get("HOME").cloned(),
+            warnings: Default::default(),
         };
         for document in &mut documents {
             self.ignored.extend(keys::check(document)?);
-            interpolate(document, names, &mut self.missing, &self.budget)?;
+            let lookup = |name: &str| names.get(name).map(String::as_str);
+            interpolate(document, &lookup, &mut self.findings, &self.budget)?;
             canonical::charge_ports(document, &self.budget)?;
             canonical::file(document, &base)?;
         }
+        self.findings.differences.extend(base.warnings.take());
         Ok(documents)
     }
 
@@ -410,8 +445,9 @@ pub(super) fn unreadable(at: &SourceLocation, file: &str, error: &io::Error) -> 
     ComposeError::new(at, format!("file {file} {reason}"))
 }
 
-pub(super) fn utf8(bytes: &[u8], file: &str) -> Result<String, ComposeError> {
-    let text = std::str::from_utf8(bytes);
-    text.map(str::to_owned)
-        .map_err(|_| ComposeError::new(&SourceLocation::whole(file), "the file is not UTF-8"))
+pub(super) fn decode(bytes: &[u8], file: &str) -> Result<String, ComposeError> {
+    skep_proto::text::decode(bytes).ok_or_else(|| {
+        let text = "the file is not UTF-8, nor UTF-16 with a byte-order mark";
+        ComposeError::new(&SourceLocation::whole(file), text)
+    })
 }

@@ -1,27 +1,31 @@
 //! Parses YAML into trees: resolves anchors, merge keys and tags, and rejects duplicate keys. Pure.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use granit_parser::{Event, Options, Parser, ScalarStyle, Span, StrInput, Tag};
-use skep_proto::limits::{YAML_DEPTH, YAML_VALUES};
+use granit_parser::{ErrorKind, Event, Options, Parser, ScalarStyle, Span, StrInput, Tag};
+use skep_proto::limits::YAML_DEPTH;
 
 use super::budget::{Budget, Extent, VALUE};
 use super::tree::{Entry, Map, MergeTag, Node, Value};
 use crate::stack::location::{ComposeError, SourceLocation};
+
+/// Deeper than the blocks of an ordinary file.
+const INDENT: usize = 16;
+/// Charged for each byte that is parsed again, which takes far longer than copying it.
+const REPARSE: usize = 4;
 
 /// Parses the documents of a file.
 ///
 /// # Errors
 /// Fails on invalid YAML, a duplicate key, or aliases that expand beyond the limits.
 pub fn parse(file: &str, text: &str, budget: &Budget) -> Result<Vec<Node>, ComposeError> {
-    let mut options = Options::default();
-    options.set_emit_comments(false);
+    let text = loosened(file, text, budget)?;
     let mut reader = Reader {
-        events: Parser::new_from_str_with_options(text, options),
+        events: events(&text),
         file: file.into(),
         anchors: BTreeMap::new(),
-        values: 0,
         depth: 0,
         budget,
     };
@@ -36,12 +40,54 @@ pub fn parse(file: &str, text: &str, budget: &Budget) -> Result<Vec<Node>, Compo
     Ok(documents)
 }
 
+fn events(text: &str) -> Parser<'_, StrInput<'_>> {
+    let mut options = Options::default();
+    options.set_emit_comments(false);
+    Parser::new_from_str_with_options(text, options)
+}
+
+/// Inserts what YAML requires and Docker's parser does not: spaces before a comment and before the next line of a quoted
+/// string, and quotes around the dash of `[cat, -]`. No value or line number changes.
+fn loosened<'a>(file: &str, text: &'a str, budget: &Budget) -> Result<Cow<'a, str>, ComposeError> {
+    let mut text = Cow::Borrowed(text);
+    loop {
+        let mut parser = events(&text);
+        let Some(error) = std::iter::from_fn(|| parser.next_event()).find_map(Result::err) else {
+            break;
+        };
+        drop(parser);
+        let at = text.char_indices().nth(error.marker().index());
+        let Some((before, after)) = at.and_then(|(at, _)| text.split_at_checked(at)) else {
+            break;
+        };
+        let line_start = before.rfind(['\n', '\r']).map_or(0, |at| at + 1);
+        let (at, spaces) = match error.kind() {
+            ErrorKind::CommentNotSeparated if after.starts_with('#') => (before.len(), 1),
+            ErrorKind::PlainScalarStartsWithDashFlowIndicator if after.starts_with('-') => {
+                budget.charge(&SourceLocation::whole(file), REPARSE * text.len())?;
+                let at = before.len();
+                text.to_mut().replace_range(at..=at, "'-'");
+                continue;
+            }
+            ErrorKind::InvalidQuotedScalarIndent | ErrorKind::TabInIndentation => {
+                (line_start, before.len() - line_start + INDENT)
+            }
+            _ => break,
+        };
+        // The file is parsed again for each place.
+        budget.charge(
+            &SourceLocation::whole(file),
+            REPARSE * (text.len() + spaces),
+        )?;
+        text.to_mut().insert_str(at, &" ".repeat(spaces));
+    }
+    Ok(text)
+}
+
 struct Reader<'a> {
     events: Parser<'a, StrInput<'a>>,
     file: Arc<str>,
     anchors: BTreeMap<usize, Node>,
-    /// Values so far, those of anchors counted at each use.
-    values: usize,
     /// Lists and maps around the next value.
     depth: usize,
     budget: &'a Budget,
@@ -77,7 +123,7 @@ impl<'a> Reader<'a> {
     /// Parses the node that starts with `event`.
     fn node(&mut self, event: Event<'a>, span: &Span) -> Result<Node, ComposeError> {
         let at = self.place(span);
-        self.count(&at, 1, 1)?;
+        self.check_depth(&at, 1)?;
         self.depth += 1;
         let (value, anchor, tag) = match event {
             Event::Scalar(text, style, anchor, tag) => {
@@ -120,23 +166,12 @@ impl<'a> Reader<'a> {
         let extent = Extent::of(node);
         self.budget.charge(at, extent.bytes)?;
         let node = node.clone();
-        self.count(at, extent.values, extent.depth)?;
+        self.check_depth(at, extent.depth)?;
         Ok(node)
     }
 
-    /// Counts values that are nested `depth` levels below this place.
-    fn count(
-        &mut self,
-        at: &SourceLocation,
-        values: usize,
-        depth: usize,
-    ) -> Result<(), ComposeError> {
-        self.values = self.values.saturating_add(values);
-        if self.values > YAML_VALUES.max {
-            let text =
-                format!("entries and aliases make more than {YAML_VALUES} values of this file");
-            return Err(ComposeError::new(at, text));
-        }
+    /// Checks a value that has `depth` levels of its own.
+    fn check_depth(&self, at: &SourceLocation, depth: usize) -> Result<(), ComposeError> {
         if self.depth + depth > YAML_DEPTH.max {
             return Err(ComposeError::new(at, YAML_DEPTH.exceeded()));
         }

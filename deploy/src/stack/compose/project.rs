@@ -5,10 +5,11 @@ use std::io::ErrorKind;
 use std::path::Path;
 
 use super::budget::Budget;
-use super::load::{ProjectEnv, Request, unreadable, utf8};
+use super::load::{ProjectEnv, Request, decode, unreadable};
+use super::merge;
 use super::order::order;
 use super::tree::{Entry, Map, Node, Value};
-use super::{merge, variables};
+use super::variables::EnvFile;
 use crate::stack::location::{ComposeError, SourceLocation, nearest};
 
 /// The network for services that specify none.
@@ -17,7 +18,7 @@ pub const DEFAULT: &str = "default";
 /// Finishes a merged project.
 ///
 /// # Errors
-/// Fails on a reference to something undefined, or a dependency cycle.
+/// Fails on a reference to something undefined.
 pub fn finish(
     mut root: Node,
     request: &Request,
@@ -26,7 +27,7 @@ pub fn finish(
     warnings: &mut Vec<String>,
     budget: &Budget,
 ) -> Result<Node, ComposeError> {
-    version(&root)?;
+    warnings.extend(version(&root));
     resolve_bare(&mut root, names, budget)?;
     merge::settle(&mut root);
     let at = root.at.clone();
@@ -50,6 +51,7 @@ pub fn finish(
         service_name(name, &at)?;
         if let Value::Map(service) = &mut entry.node.value {
             environment(service, name, around, names, warnings, budget)?;
+            warnings.extend(empty_values(service, name, &around.variables));
             add_default_network(service, &at);
         }
     }
@@ -59,32 +61,39 @@ pub fn finish(
     Ok(root)
 }
 
-fn version(root: &Node) -> Result<(), ComposeError> {
-    let Some(node) = root.get("version") else {
-        return Ok(());
-    };
-    let text = node.as_text().unwrap_or_default();
-    if text.starts_with("3") || text.starts_with("2") {
-        return Ok(());
-    }
-    let text = format!("version \"{text}\" is not known; leave the line out");
-    Err(ComposeError::new(&node.at, text))
+fn version(root: &Node) -> Option<String> {
+    let node = root.get("version")?;
+    let text = node
+        .as_text()
+        .filter(|text| !text.starts_with(['2', '3']))?;
+    Some(format!(
+        "{}: version \"{text}\" is not known and is ignored",
+        node.at
+    ))
 }
 
 fn service_name(name: &str, at: &SourceLocation) -> Result<(), ComposeError> {
     let good = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-');
-    let ends = |c: Option<char>| c.is_some_and(|c| c.is_ascii_alphanumeric());
-    let (first, last) = (name.chars().next(), name.chars().next_back());
-    if name.chars().all(good) && ends(first) && ends(last) {
+    // The stack's name comes before it.
+    if name.chars().all(good) && name.ends_with(|c: char| c.is_ascii_alphanumeric()) {
         return Ok(());
     }
     Err(ComposeError::new(
         at,
         format!(
-            "services: \"{name}\" may contain only letters, digits, \"-\", \"_\" and \".\", and must start and end \
-             with a letter or digit"
+            "services: \"{name}\" may contain only letters, digits, \"-\", \"_\" and \".\", and must end with a \
+             letter or digit"
         ),
     ))
+}
+
+/// Returns the variables that services name without a value.
+pub fn bare_names(root: &Node) -> impl Iterator<Item = String> {
+    let services = root.get("services").and_then(Node::as_map);
+    let services = services.into_iter().flat_map(Map::values);
+    let variables = services.filter_map(|it| it.node.get("environment")?.as_map());
+    let bare = variables.flatten().filter(|(_, it)| it.node.is_null());
+    bare.map(|(name, _)| name.clone())
 }
 
 /// Keeps the services that have no profile or an enabled one.
@@ -151,9 +160,17 @@ fn environment(
         return Ok(());
     };
     let path = format!("services.{name}.env_file");
-    let mut found = Map::new();
+    let (mut found, mut earlier) = (Map::new(), BTreeMap::new());
     for item in files.node.as_list().unwrap_or_default() {
-        for (name, value) in file_of(item, &path, around, names, warnings, budget)? {
+        let file = item.get("path").and_then(Node::as_text).unwrap_or_default();
+        let source = EnvFile {
+            file,
+            known: names,
+            earlier: &earlier,
+            budget,
+        };
+        for (name, value) in file_of(item, &path, around, &source, warnings)? {
+            earlier.insert(name.clone(), value.clone());
             found.insert(name, Entry::new(Node::text(&item.at, value)));
         }
     }
@@ -170,12 +187,11 @@ fn file_of(
     item: &Node,
     path: &str,
     around: &ProjectEnv<'_>,
-    names: &BTreeMap<String, String>,
+    source: &EnvFile<'_>,
     warnings: &mut Vec<String>,
-    budget: &Budget,
 ) -> Result<Vec<(String, String)>, ComposeError> {
     let text = |key| item.get(key).and_then(Node::as_text);
-    let file = text("path").unwrap_or_default();
+    let file = source.file;
     let bytes = match (around.read)(Path::new(file)) {
         Ok(bytes) => bytes,
         Err(error)
@@ -191,15 +207,33 @@ fn file_of(
             ));
         }
     };
-    let content = utf8(&bytes, file)?;
+    let content = decode(&bytes, file)?;
     match text("format") {
-        None => variables::parse_within(budget, file, &content, names, warnings),
-        Some("raw") => variables::parse_raw(budget, file, &content),
+        None => source.env_file(&content, warnings),
+        Some("raw") => source.raw(&content, warnings),
         Some(other) => Err(ComposeError::new(
             &item.at,
             format!("{path}: unknown format \"{other}\"; the only supported format is raw"),
         )),
     }
+}
+
+/// `docker stack` takes an empty variable from the caller's environment, as it does one without a value.
+fn empty_values(service: &Map, name: &str, outside: &BTreeMap<String, String>) -> Option<String> {
+    let environment = &service.get("environment")?.node;
+    let variables = environment.as_map()?.iter();
+    let empty = variables
+        .filter(|(_, it)| it.node.as_text() == Some(""))
+        .map(|(name, _)| name.as_str());
+    let set: Vec<&str> = empty
+        .filter(|name| outside.get(*name).is_some_and(|it| !it.is_empty()))
+        .collect();
+    (!set.is_empty()).then(|| format!(
+        "{}: services.{name}.environment: these stay empty, as in Compose; docker stack would take them from your \
+         environment: {}",
+        environment.at,
+        set.join(", ")
+    ))
 }
 
 fn add_default_network(service: &mut Map, at: &SourceLocation) {
@@ -210,7 +244,7 @@ fn add_default_network(service: &mut Map, at: &SourceLocation) {
     }
 }
 
-/// Checks that every required dependency exists and that there is no cycle.
+/// Drops the dependencies that cannot be waited for, with a warning: `docker stack` ignores `depends_on`.
 fn dependencies(
     services: &mut Map,
     all: &BTreeSet<String>,
@@ -241,36 +275,34 @@ fn dependencies(
                 warnings.push(text);
                 continue;
             }
-            let reason = if all.contains(other) {
-                format!("service \"{other}\" has a profile that is not enabled")
-            } else {
-                let near = nearest(other, active.iter().map(String::as_str));
-                format!("there is no service \"{other}\"{near}")
-            };
-            let text = format!("services.{name}.depends_on: {reason}");
-            return Err(ComposeError::new(&entry.at, text));
+            let path = format!("services.{name}.depends_on");
+            if all.contains(other) {
+                let text = format!("{path}: service \"{other}\" has a profile that is not enabled");
+                return Err(ComposeError::new(&entry.at, text));
+            }
+            let near = nearest(other, active.iter().map(String::as_str));
+            warnings.push(format!(
+                "{}: {path}: there is no service \"{other}\", so it is not waited for{near}",
+                entry.at
+            ));
         }
         map.retain(|other, _| active.contains(other));
         waits.insert(name.clone(), map.keys().cloned().collect());
     }
-    let Err(circle) = order(&waits) else {
-        return Ok(());
-    };
-    let first = circle.first().and_then(|name| services.get(name));
-    let at = first.map(|entry| {
-        entry
-            .node
-            .get("depends_on")
-            .map_or(&entry.at, |node| &node.at)
-    });
-    let whole = SourceLocation::whole("services");
-    Err(ComposeError::new(
-        at.unwrap_or(&whole),
-        format!(
-            "services wait for each other: {}; remove one of these from depends_on",
-            circle.join(" → ")
-        ),
-    ))
+    while let Err(circle) = order(&waits) {
+        let [.., name, _] = &circle[..] else { break };
+        waits.insert(name.clone(), Vec::new());
+        if let Some(Value::Map(service)) = services.get_mut(name).map(|it| &mut it.node.value)
+            && let Some(entry) = service.remove("depends_on")
+        {
+            warnings.push(format!(
+                "{}: services.{name}.depends_on is ignored, since services wait for each other: {}",
+                entry.at,
+                circle.join(" → ")
+            ));
+        }
+    }
+    Ok(())
 }
 
 /// Checks that the networks, volumes, secrets and configs that services use are defined, and removes the unused ones.
@@ -334,7 +366,10 @@ fn uses(service: &Node, section: &str) -> Vec<(String, SourceLocation)> {
     });
     used.filter_map(|item| {
         let source = item.get("source")?;
-        Some((source.as_text()?.to_owned(), source.at.clone()))
+        let name = source
+            .as_text()
+            .filter(|it| !it.is_empty() || section != "volumes")?;
+        Some((name.to_owned(), source.at.clone()))
     })
     .collect()
 }

@@ -3,9 +3,10 @@
 use std::net::IpAddr;
 
 use skep_proto::image::ImageRef;
+use skep_proto::log::LogConfig;
 use skep_proto::spec::{
     ContainerSpec, Device, DnsConfig, HealthCheck, HealthTest, LogDriver, Platform, Privileges,
-    PullPolicy, STOP_GRACE, Seccomp, Ulimit,
+    PullPolicy, STOP_GRACE, Seccomp, Ulimit, host,
 };
 use skep_proto::unit;
 
@@ -13,6 +14,14 @@ use super::fields::Fields;
 use super::{Names, mounts};
 use crate::stack::desired::NAMESPACE;
 use crate::stack::location::{ComposeError, nearest};
+
+const GRANTED: &str =
+    "is applied; docker stack ignores it, so the service has more rights than in Swarm";
+
+/// The architectures that `platform` may name without a system.
+const ARCHITECTURES: [&str; 9] = [
+    "amd64", "x86_64", "arm64", "aarch64", "arm", "386", "ppc64le", "s390x", "riscv64",
+];
 
 /// The resource limits that Linux supports.
 const ULIMITS: [&str; 16] = [
@@ -39,25 +48,20 @@ pub fn container(fields: &Fields<'_>, names: &Names<'_>) -> Result<ContainerSpec
     let mut labels = fields.table("labels")?;
     labels.insert(NAMESPACE.into(), names.stack.to_owned());
     let environment = fields.table("environment")?.into_iter();
-    let pulls = [
-        ("missing", PullPolicy::Missing),
-        ("if_not_present", PullPolicy::Missing),
-        ("always", PullPolicy::Always),
-        ("never", PullPolicy::Never),
-    ];
+    let (entrypoint, args) = command(fields)?;
     Ok(ContainerSpec {
         image: image(fields)?,
-        pull: fields.word("pull_policy", &pulls)?.unwrap_or_default(),
-        entrypoint: fields.words("entrypoint")?,
-        args: fields.words("command")?,
+        pull: pull_policy(fields)?,
+        entrypoint,
+        args,
         env: environment
             .map(|(name, value)| format!("{name}={value}"))
             .collect(),
         labels,
         hostname: fields.owned("hostname")?,
         user: fields.owned("user")?,
-        groups: fields.words("group_add")?,
-        workdir: workdir(fields)?,
+        groups: fields.each("group_add", |it| Ok(it.to_owned()))?,
+        workdir: fields.container_path("working_dir")?,
         tty: fields.flag("tty")?,
         read_only: fields.flag("read_only")?,
         init: fields.flag("init")?,
@@ -69,9 +73,9 @@ pub fn container(fields: &Fields<'_>, names: &Names<'_>) -> Result<ContainerSpec
         configs: Vec::new(),
         hosts: hosts(fields)?,
         dns: DnsConfig {
-            servers: fields.each("dns", address)?,
-            search: fields.words("dns_search")?,
-            options: fields.words("dns_opt")?,
+            servers: name_servers(fields)?,
+            search: fields.each("dns_search", |it| Ok(it.to_owned()))?,
+            options: fields.each("dns_opt", |it| Ok(it.to_owned()))?,
         },
         privileges: privileges(fields)?,
         sysctls: fields.table("sysctls")?,
@@ -81,8 +85,54 @@ pub fn container(fields: &Fields<'_>, names: &Names<'_>) -> Result<ContainerSpec
     })
 }
 
+/// Returns the entrypoint and its arguments. A spec cannot clear the image's entrypoint, but the same program runs if
+/// the command takes its place.
+fn command(fields: &Fields<'_>) -> Result<(Vec<String>, Vec<String>), ComposeError> {
+    let (entrypoint, args) = (fields.words("entrypoint")?, fields.words("command")?);
+    match &entrypoint[..] {
+        [only] if only.is_empty() => {}
+        [] if fields.get("entrypoint").is_some() && args.is_empty() => {
+            fields.warn("entrypoint", "without a command, the image's entrypoint is kept, as in docker stack; Compose would clear it");
+        }
+        [] if fields.get("entrypoint").is_some() => {
+            fields.warn(
+                "entrypoint",
+                "the image's entrypoint is cleared, as in Compose; docker stack would keep it",
+            );
+        }
+        _ => return Ok((entrypoint, args)),
+    }
+    if args.is_empty() && !entrypoint.is_empty() {
+        return Err(fields.wrong_at(
+            "entrypoint",
+            "it is cleared, so the service needs a command",
+        ));
+    }
+    Ok((args, Vec::new()))
+}
+
+fn pull_policy(fields: &Fields<'_>) -> Result<PullPolicy, ComposeError> {
+    let text = fields.text("pull_policy")?.unwrap_or_default();
+    if matches!(text, "build" | "daily" | "weekly" | "refresh") || text.starts_with("every_") {
+        fields.warn(
+            "pull_policy",
+            format!(
+                "\"{text}\" is ignored: each deploy resolves the tag, and nodes pull what they lack"
+            ),
+        );
+        return Ok(PullPolicy::Missing);
+    }
+    let pulls = [
+        ("missing", PullPolicy::Missing),
+        ("if_not_present", PullPolicy::Missing),
+        ("always", PullPolicy::Always),
+        ("never", PullPolicy::Never),
+    ];
+    Ok(fields.word("pull_policy", &pulls)?.unwrap_or_default())
+}
+
 fn image(fields: &Fields<'_>) -> Result<ImageRef, ComposeError> {
-    let Some(text) = fields.text("image")?.filter(|text| !text.is_empty()) else {
+    let Some(text) = fields.text("image")? else {
         return Err(fields.wrong(
             "image is missing; a cluster does not build images: build it, push it, and name it here",
         ));
@@ -105,16 +155,6 @@ fn image(fields: &Fields<'_>) -> Result<ImageRef, ComposeError> {
     }
 }
 
-fn workdir(fields: &Fields<'_>) -> Result<Option<String>, ComposeError> {
-    fields.read("working_dir", |text| {
-        if text.starts_with('/') {
-            Ok(text.to_owned())
-        } else {
-            Err(format!("\"{text}\" must begin with /"))
-        }
-    })
-}
-
 fn score(fields: &Fields<'_>) -> Result<i32, ComposeError> {
     let score = fields.number("oom_score_adj")?.unwrap_or(0);
     if (-1000..=1000).contains(&score) {
@@ -134,13 +174,20 @@ fn health(fields: &Fields<'_>) -> Result<Option<HealthCheck>, ComposeError> {
     let test = match words.split_first() {
         None => None,
         Some((first, rest)) => Some(match (first.as_str(), rest) {
-            ("NONE", []) => HealthTest::None,
+            ("NONE", _) => HealthTest::None,
             ("CMD", [_, ..]) => HealthTest::Command(rest.to_vec()),
-            ("CMD-SHELL", [line]) => HealthTest::Shell(line.clone()),
-            ("NONE" | "CMD" | "CMD-SHELL", _) => {
+            ("CMD-SHELL", [line]) if !line.trim().is_empty() => HealthTest::Shell(line.clone()),
+            ("CMD-SHELL", [_, more @ ..]) => {
+                if !more.is_empty() {
+                    check.warn("test", "as in Docker, only the first string after CMD-SHELL is the command line; the others are its $0, $1 and so on");
+                }
+                let shell = ["/bin/sh", "-c"].map(str::to_owned);
+                HealthTest::Command([&shell, rest].concat())
+            }
+            ("CMD" | "CMD-SHELL", _) => {
                 return Err(check.wrong_at(
                     "test",
-                    "expected NONE alone, CMD before a program, or CMD-SHELL before one command line",
+                    "expected CMD before a program, or CMD-SHELL before a command line",
                 ));
             }
             (other, _) => {
@@ -151,32 +198,42 @@ fn health(fields: &Fields<'_>) -> Result<Option<HealthCheck>, ComposeError> {
             }
         }),
     };
-    if check.flag("disable")? {
-        if matches!(test, None | Some(HealthTest::None)) {
-            let test = Some(HealthTest::None);
-            return Ok(Some(HealthCheck {
-                test,
-                ..HealthCheck::default()
-            }));
-        }
-        return Err(check.wrong_at(
-            "disable",
-            "the health check has a test as well; remove either test or disable",
-        ));
-    }
-    Ok(Some(HealthCheck {
+    // As in Docker, zero means the default.
+    let time = |key| Ok::<_, ComposeError>(check.duration(key)?.filter(|it| !it.is_zero()));
+    let found = HealthCheck {
         test,
-        interval: check.duration("interval")?,
-        timeout: check.duration("timeout")?,
-        retries: check.number("retries")?,
+        interval: time("interval")?,
+        timeout: time("timeout")?,
+        retries: check.number("retries")?.filter(|it| *it > 0),
         start_period: check.duration("start_period")?,
-        start_interval: check.duration("start_interval")?,
-    }))
+        start_interval: time("start_interval")?,
+    };
+    if check.flag("disable")? || found.test == Some(HealthTest::None) {
+        if !matches!(found.test, None | Some(HealthTest::None)) {
+            check.warn(
+                "disable",
+                "the health check is disabled, so its test is ignored",
+            );
+        }
+        return Ok(Some(HealthCheck {
+            test: Some(HealthTest::None),
+            ..HealthCheck::default()
+        }));
+    }
+    Ok(Some(found))
 }
 
 fn address(text: &str) -> Result<IpAddr, String> {
     text.parse()
         .map_err(|_| format!("\"{text}\" is not an address such as 10.0.0.1"))
+}
+
+fn name_servers(fields: &Fields<'_>) -> Result<Vec<IpAddr>, ComposeError> {
+    let servers = fields.each("dns", address)?;
+    if servers.len() > 3 {
+        fields.warn("dns", "only the first three servers are queried");
+    }
+    Ok(servers)
 }
 
 fn hosts(fields: &Fields<'_>) -> Result<Vec<(String, IpAddr)>, ComposeError> {
@@ -186,7 +243,9 @@ fn hosts(fields: &Fields<'_>) -> Result<Vec<(String, IpAddr)>, ComposeError> {
     };
     let names = fields.get("extra_hosts").and_then(|node| node.as_map());
     for name in names.into_iter().flat_map(|map| map.keys()) {
-        for address in hosts.each(name, address)? {
+        for address in hosts.each(name, |it| {
+            host::parse_address(it).map_or_else(|| address(it), Ok)
+        })? {
             found.push((name.clone(), address));
         }
     }
@@ -205,9 +264,22 @@ fn privileges(fields: &Fields<'_>) -> Result<Privileges, ComposeError> {
         match (name, value) {
             ("no-new-privileges", "" | "true") => found.no_new_privileges = true,
             ("no-new-privileges", "false") => found.no_new_privileges = false,
-            ("seccomp", "unconfined") => found.seccomp = Seccomp::Unconfined,
+            ("seccomp", "unconfined") => {
+                found.seccomp = Seccomp::Unconfined;
+                fields.warn("security_opt", format!("\"{text}\" {GRANTED}"));
+            }
             // Nodes use neither AppArmor nor SELinux, so disabling them changes nothing.
             ("apparmor", "unconfined") | ("label", "disable") => {}
+            (
+                "apparmor" | "label" | "seccomp" | "systempaths" | "writable-cgroups"
+                | "credentialspec",
+                _,
+            ) => {
+                fields.warn(
+                    "security_opt",
+                    format!("\"{text}\" is ignored, as in docker stack"),
+                );
+            }
             _ => {
                 let reason = format!(
                     "\"{text}\" is not understood; the supported options are no-new-privileges:true and \
@@ -230,6 +302,14 @@ fn privileges(fields: &Fields<'_>) -> Result<Privileges, ComposeError> {
             target: item.text("target")?.unwrap_or(source).to_owned(),
             permissions: permissions.to_owned(),
         });
+    }
+    for (key, set) in [
+        ("privileged", found.privileged),
+        ("devices", !found.devices.is_empty()),
+    ] {
+        if set {
+            fields.warn(key, format!("it {GRANTED}"));
+        }
     }
     Ok(found)
 }
@@ -281,23 +361,34 @@ pub fn log(fields: &Fields<'_>) -> Result<Option<LogDriver>, ComposeError> {
         // As in Docker, options without a driver apply to Docker's default driver.
         None => "json-file".to_owned(),
     };
-    Ok(Some(LogDriver { name, options }))
+    let driver = LogDriver { name, options };
+    let config = LogConfig::of(Some(&driver)).map_err(|reason| logging.wrong(reason))?;
+    for warning in config.warnings {
+        logging.warn("options", warning);
+    }
+    Ok(Some(driver))
 }
 
-/// Returns the required platform, given as `OS/ARCH`.
+/// Returns the required platform, given as `OS[/ARCH[/VARIANT]]` or `ARCH`.
 pub fn platform(fields: &Fields<'_>) -> Result<Vec<Platform>, ComposeError> {
     let Some(text) = fields.text("platform")? else {
         return Ok(Vec::new());
     };
-    let mut parts = text.split('/');
-    match (parts.next(), parts.next()) {
-        (Some(os), Some(arch)) if !os.is_empty() && !arch.is_empty() => Ok(vec![Platform {
-            os: os.to_owned(),
-            arch: arch.to_owned(),
-        }]),
-        _ => Err(fields.wrong_at(
-            "platform",
-            format!("\"{text}\" is not OS/ARCH such as linux/amd64"),
-        )),
-    }
+    let lower = text.to_ascii_lowercase();
+    let mut parts = lower.split('/');
+    let (os, arch) = match (parts.next(), parts.next()) {
+        (Some(os @ ("linux" | "windows")), None) => (os, ""),
+        (Some(arch), None) if ARCHITECTURES.contains(&arch) => ("linux", arch),
+        (Some(os), Some(arch)) if !os.is_empty() && !arch.is_empty() => (os, arch),
+        _ => {
+            return Err(fields.wrong_at(
+                "platform",
+                format!("\"{text}\" is not OS[/ARCH] such as linux/amd64"),
+            ));
+        }
+    };
+    Ok(vec![Platform {
+        os: os.to_owned(),
+        arch: arch.to_owned(),
+    }])
 }

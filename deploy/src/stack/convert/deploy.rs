@@ -34,8 +34,11 @@ pub fn apply(deploy: &Fields<'_>, spec: &mut ServiceSpec) -> Result<(), ComposeE
     if let Some(fields) = deploy.below("rollback_config")? {
         spec.rollback = update(&fields)?;
         if spec.rollback.failure_action == FailureAction::Rollback {
-            let reason = "a rollback cannot be rolled back; there are pause and continue";
-            return Err(fields.wrong_at("failure_action", reason));
+            fields.warn(
+                "failure_action",
+                "a rollback cannot be rolled back; it pauses if it fails",
+            );
+            spec.rollback.failure_action = FailureAction::Pause;
         }
     }
     if let Some(fields) = deploy.below("restart_policy")? {
@@ -47,7 +50,30 @@ pub fn apply(deploy: &Fields<'_>, spec: &mut ServiceSpec) -> Result<(), ComposeE
     if let Some(fields) = deploy.below("placement")? {
         placement(&fields, &mut spec.task)?;
     }
+    drop_inapplicable(deploy, spec);
     Ok(())
+}
+
+/// Drops the settings that mean nothing in the service's mode. They often come from an anchor that all services share.
+fn drop_inapplicable(deploy: &Fields<'_>, spec: &mut ServiceSpec) {
+    if matches!(spec.mode, Mode::Global | Mode::GlobalJob) {
+        // One task on a node is within every limit.
+        spec.task.max_per_node = None;
+        if !std::mem::take(&mut spec.task.spread).is_empty() {
+            deploy.warn(
+                "placement",
+                "preferences are ignored: a global service has one task on each node",
+            );
+        }
+    }
+    for (key, config) in [
+        ("update_config", &mut spec.update),
+        ("rollback_config", &mut spec.rollback),
+    ] {
+        if spec.mode.is_job() && std::mem::take(config) != UpdateConfig::default() {
+            deploy.warn(key, "it is ignored: a change restarts the whole job");
+        }
+    }
 }
 
 fn mode(deploy: &Fields<'_>, declared: Mode) -> Result<Mode, ComposeError> {
@@ -59,6 +85,12 @@ fn mode(deploy: &Fields<'_>, declared: Mode) -> Result<Mode, ComposeError> {
     ];
     let kind = deploy.word("mode", &kinds)?.unwrap_or(Kind::Replicated);
     let replicas: Option<u32> = deploy.number("replicas")?;
+    if matches!(kind, Kind::Global | Kind::GlobalJob) && replicas.is_some() {
+        deploy.warn(
+            "replicas",
+            "it is ignored: a global service has one task on each node",
+        );
+    }
     match kind {
         Kind::Replicated => Ok(replicas.map_or(declared, |replicas| Mode::Replicated { replicas })),
         Kind::ReplicatedJob => {
@@ -68,10 +100,6 @@ fn mode(deploy: &Fields<'_>, declared: Mode) -> Result<Mode, ComposeError> {
                 max_concurrent: total.max(1),
             })
         }
-        Kind::Global | Kind::GlobalJob if replicas.is_some() => Err(deploy.wrong_at(
-            "replicas",
-            "a global service has one task on each node; leave the line out",
-        )),
         Kind::Global => Ok(Mode::Global),
         Kind::GlobalJob => Ok(Mode::GlobalJob),
     }
@@ -113,6 +141,10 @@ fn restart(fields: &Fields<'_>, task: &mut TaskSpec) -> Result<(), ComposeError>
         ("none", RestartCondition::None),
         ("on-failure", RestartCondition::OnFailure),
         ("any", RestartCondition::Any),
+        // Compose takes the words of `restart` too.
+        ("no", RestartCondition::None),
+        ("always", RestartCondition::Any),
+        ("unless-stopped", RestartCondition::Any),
     ];
     if let Some(condition) = fields.word("condition", &conditions)? {
         policy.condition = condition;

@@ -1,7 +1,9 @@
-//! Reads typed values from a map. Errors name the path, file, line and column. Pure.
+//! Reads typed values from a map. Errors and warnings name the path, file, line and column. Pure.
+//!
+//! As in Docker, an empty string is the same as no value: it is what an unset variable leaves.
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
-use std::str::FromStr;
 use std::time::Duration;
 
 use skep_proto::unit;
@@ -15,15 +17,25 @@ pub struct Fields<'a> {
     map: &'a Map,
     at: &'a SourceLocation,
     path: String,
+    warnings: &'a RefCell<Vec<String>>,
 }
 
 impl<'a> Fields<'a> {
     /// Wraps the map at `path`.
-    pub fn new(node: &'a Node, path: impl Into<String>) -> Result<Self, ComposeError> {
+    pub fn new(
+        node: &'a Node,
+        path: impl Into<String>,
+        warnings: &'a RefCell<Vec<String>>,
+    ) -> Result<Self, ComposeError> {
         let path = path.into();
         let map = node.as_map().ok_or_else(|| node.unlike(&path, "a map"))?;
         let at = &node.at;
-        Ok(Self { map, at, path })
+        Ok(Self {
+            map,
+            at,
+            path,
+            warnings,
+        })
     }
 
     /// Returns the map's source location.
@@ -42,6 +54,12 @@ impl<'a> Fields<'a> {
         ComposeError::new(at, format!("{}: {reason}", self.path_of(key)))
     }
 
+    /// Adds a warning about the value of a key.
+    pub fn warn(&self, key: &str, reason: impl std::fmt::Display) {
+        let warning = self.wrong_at(key, reason).to_string();
+        self.warnings.borrow_mut().push(warning);
+    }
+
     /// Returns the value of a key, if present.
     pub fn get(&self, key: &str) -> Option<&'a Node> {
         self.map.get(key).map(|entry| &entry.node)
@@ -54,8 +72,13 @@ impl<'a> Fields<'a> {
         format!("{}.{key}", self.path)
     }
 
-    /// Reads a string.
+    /// Reads a string that is not empty.
     pub fn text(&self, key: &str) -> Result<Option<&'a str>, ComposeError> {
+        Ok(self.any_text(key)?.filter(|text| !text.is_empty()))
+    }
+
+    /// Reads a string that may be empty.
+    pub fn any_text(&self, key: &str) -> Result<Option<&'a str>, ComposeError> {
         let Some(node) = self.get(key) else {
             return Ok(None);
         };
@@ -98,11 +121,45 @@ impl<'a> Fields<'a> {
         value.map_err(|reason| self.wrong_at(key, reason))
     }
 
+    /// Whether the value of a key has no quotes, so that YAML may read it as a number.
+    fn is_plain(&self, key: &str) -> bool {
+        matches!(
+            self.get(key).map(|it| &it.value),
+            Some(Value::Text { quoted: false, .. })
+        )
+    }
+
     /// Reads an integer.
-    pub fn number<T: FromStr>(&self, key: &str) -> Result<Option<T>, ComposeError> {
+    pub fn number<T: TryFrom<i128>>(&self, key: &str) -> Result<Option<T>, ComposeError> {
         self.read(key, |text| {
-            let number = text.parse();
-            number.map_err(|_| format!("\"{text}\" is not a whole number in the allowed range"))
+            let number = if self.is_plain(key) {
+                yaml_integer(text)
+            } else {
+                text.parse().ok()
+            };
+            let number = number.and_then(|number| T::try_from(number).ok());
+            number.ok_or_else(|| format!("\"{text}\" is not a whole number in the allowed range"))
+        })
+    }
+
+    /// Reads a path inside the container, and resolves `..` in it as Docker does.
+    pub fn container_path(&self, key: &str) -> Result<Option<String>, ComposeError> {
+        self.read(key, |text| {
+            if !text.starts_with('/') {
+                return Err(format!("\"{text}\" must begin with /"));
+            }
+            // Another spelling of the same path would replace the tasks.
+            if !text.split('/').any(|part| part == "..") {
+                return Ok(text.to_owned());
+            }
+            let mut parts = Vec::new();
+            for part in text.split('/').filter(|part| !matches!(*part, "" | ".")) {
+                match part {
+                    ".." => drop(parts.pop()),
+                    _ => parts.push(part),
+                }
+            }
+            Ok(format!("/{}", parts.join("/")))
         })
     }
 
@@ -121,20 +178,58 @@ impl<'a> Fields<'a> {
         self.read(key, unit::cpus)
     }
 
-    /// Reads permission bits: octal with or without a leading zero, as Docker users write them.
+    /// Reads permission bits. A string is octal; a number is YAML's, so decimal unless it has a leading zero.
     pub fn mode(&self, key: &str) -> Result<Option<u32>, ComposeError> {
         self.read(key, |text| {
-            let digits = text.strip_prefix("0o").unwrap_or(text);
-            let bits = u32::from_str_radix(digits, 8).ok();
-            bits.filter(|bits| *bits <= 0o7777)
-                .ok_or_else(|| format!("\"{text}\" is not a file mode such as 0444"))
+            let in_range = |bits: &u32| *bits <= 0o7777;
+            let octal = u32::from_str_radix(text.strip_prefix("0o").unwrap_or(text), 8)
+                .ok()
+                .filter(in_range);
+            let bits = match self.is_plain(key) {
+                true => yaml_integer(text)
+                    .and_then(|it| u32::try_from(it).ok())
+                    .filter(in_range),
+                false => octal,
+            };
+            let bits = bits.ok_or_else(|| {
+                format!("\"{text}\" is not a file mode such as 0444, with its leading zero")
+            })?;
+            if octal.is_some_and(|octal| octal != bits && (is_usual(octal) || !is_usual(bits))) {
+                self.warn(
+                    key,
+                    format!(
+                        "{text} is decimal and gives the mode 0{bits:o}; did you mean 0{text}?"
+                    ),
+                );
+            }
+            Ok(bits)
         })
+    }
+
+    /// Reads the permission bits of a tmpfs, which `docker stack` does not know. Files of `import swarm` have `1777`.
+    pub fn tmpfs_mode(&self, key: &str) -> Result<Option<u32>, ComposeError> {
+        let text = self
+            .text(key)?
+            .filter(|it| self.is_plain(key) && it.len() == 4);
+        let octal = text.and_then(|it| u32::from_str_radix(it, 8).ok());
+        let Some(bits) = octal.filter(|bits| *bits > 0o777 && is_usual(bits & 0o777)) else {
+            return self.mode(key);
+        };
+        self.warn(
+            key,
+            format!(
+                "{bits:o} is read as octal; Compose would read it as decimal, so write 0{bits:o}"
+            ),
+        );
+        Ok(Some(bits))
     }
 
     /// Reads one of several keywords.
     pub fn word<T: Copy>(&self, key: &str, words: &[(&str, T)]) -> Result<Option<T>, ComposeError> {
         self.read(key, |text| {
-            let found = words.iter().find(|(word, _)| *word == text);
+            let found = words
+                .iter()
+                .find(|(word, _)| word.eq_ignore_ascii_case(text));
             found.map(|(_, value)| *value).ok_or_else(|| {
                 let all: Vec<&str> = words.iter().map(|(word, _)| *word).collect();
                 let near = nearest(text, all.iter().copied());
@@ -174,6 +269,7 @@ impl<'a> Fields<'a> {
     ) -> Result<Vec<T>, ComposeError> {
         let texts = self.texts(key)?.into_iter();
         texts
+            .filter(|(text, _)| !text.is_empty())
             .map(|(text, at)| {
                 read(text).map_err(|reason| {
                     ComposeError::new(at, format!("{}: {reason}", self.path_of(key)))
@@ -201,7 +297,7 @@ impl<'a> Fields<'a> {
     /// Reads a nested map.
     pub fn below(&self, key: &str) -> Result<Option<Fields<'a>>, ComposeError> {
         let node = self.get(key);
-        node.map(|node| Fields::new(node, self.path_of(key)))
+        node.map(|node| Fields::new(node, self.path_of(key), self.warnings))
             .transpose()
     }
 
@@ -213,7 +309,7 @@ impl<'a> Fields<'a> {
         let path = self.path_of(key);
         let list = node.as_list().ok_or_else(|| node.unlike(&path, "a list"))?;
         list.iter()
-            .map(|item| Fields::new(item, path.clone()))
+            .map(|item| Fields::new(item, path.clone(), self.warnings))
             .collect()
     }
 
@@ -224,9 +320,36 @@ impl<'a> Fields<'a> {
         };
         let path = fields.path;
         let entries = fields.map.iter().map(|(name, entry)| {
-            let below = Fields::new(&entry.node, format!("{path}.{name}"))?;
+            let below = Fields::new(&entry.node, format!("{path}.{name}"), self.warnings)?;
             Ok((name.as_str(), below))
         });
         entries.collect()
     }
+}
+
+/// Parses an integer as Docker's YAML parser does: `0x1f`, `0o17`, `017`, `0b11`, `1_000`, `2.0`.
+fn yaml_integer(text: &str) -> Option<i128> {
+    let text = text
+        .strip_suffix(".0")
+        .unwrap_or(text)
+        .replace('_', "")
+        .to_ascii_lowercase();
+    let radixes = [("0x", 16), ("0o", 8), ("0b", 2), ("0", 8)];
+    let prefixed = radixes
+        .iter()
+        .find_map(|(prefix, radix)| i128::from_str_radix(text.strip_prefix(prefix)?, *radix).ok());
+    prefixed.or_else(|| text.parse().ok())
+}
+
+/// Whether people choose this mode: whoever has a right can read, and has no right that the class before lacks.
+fn is_usual(mode: u32) -> bool {
+    let [owner, group, other] = [6, 3, 0].map(|shift| (mode >> shift) & 7);
+    let reads = |class: u32| class == 0 || class >= 4;
+    let special = mode > 0o777 && mode != 0o1777;
+    !special
+        && owner >= 4
+        && reads(group)
+        && reads(other)
+        && group & !owner == 0
+        && other & !group == 0
 }

@@ -1,5 +1,8 @@
 //! Converts a container's mounts. Pure.
 
+use std::collections::BTreeMap;
+use std::path::Path;
+
 use skep_proto::spec::{Mount, MountSource, Propagation, VolumeUse};
 use skep_proto::validate::add_tmpfs_option;
 
@@ -19,22 +22,26 @@ enum Kind {
 
 /// Converts `volumes` and `tmpfs`, sorted so that parent directories come first.
 pub fn all(fields: &Fields<'_>, names: &Names<'_>) -> Result<Vec<Mount>, ComposeError> {
-    let mut mounts: Vec<Mount> = Vec::new();
-    let mut add = |mount: Mount| match mounts.iter().any(|other| other.target == mount.target) {
-        true => Err(mount.target),
-        false => {
-            mounts.push(mount);
-            Ok(())
-        }
-    };
-    let twice = |target: String| format!("two of them are mounted at {target}");
+    let mut mounts = BTreeMap::new();
+    let place = |mount: &Mount| Path::new(&mount.target).to_owned();
     for item in fields.items("volumes")? {
         let mount = mount(&item, names)?;
-        add(mount).map_err(|target| item.wrong(twice(target)))?;
+        if let Some(earlier) = mounts.insert(place(&mount), mount) {
+            item.warn(
+                "target",
+                format!("it replaces an earlier mount at {}", earlier.target),
+            );
+        }
     }
     for mount in fields.each("tmpfs", tmpfs)? {
-        add(mount).map_err(|target| fields.wrong_at("tmpfs", twice(target)))?;
+        if let Some(other) = mounts.insert(place(&mount), mount) {
+            return Err(fields.wrong_at(
+                "tmpfs",
+                format!("two of them are mounted at {}", other.target),
+            ));
+        }
     }
+    let mut mounts: Vec<Mount> = mounts.into_values().collect();
     mounts.sort_by(|one, other| one.target.cmp(&other.target));
     Ok(mounts)
 }
@@ -46,13 +53,7 @@ fn mount(item: &Fields<'_>, names: &Names<'_>) -> Result<Mount, ComposeError> {
         ("tmpfs", Kind::Tmpfs),
     ];
     let kind = item.word("type", &kinds)?.unwrap_or(Kind::Volume);
-    let target = item.read("target", |text| {
-        if text.starts_with('/') {
-            Ok(text.to_owned())
-        } else {
-            Err(format!("\"{text}\" must begin with /"))
-        }
-    })?;
+    let target = item.container_path("target")?;
     let target = target.ok_or_else(|| item.wrong("target is missing"))?;
     let source = match kind {
         Kind::Bind => bind(item)?,
@@ -60,7 +61,7 @@ fn mount(item: &Fields<'_>, names: &Names<'_>) -> Result<Mount, ComposeError> {
         Kind::Tmpfs => {
             let options = item.below("tmpfs")?;
             let size = options.as_ref().map(|options| options.bytes("size"));
-            let mode = options.as_ref().map(|options| options.mode("mode"));
+            let mode = options.as_ref().map(|options| options.tmpfs_mode("mode"));
             let mut extra = Vec::new();
             if let Some(options) = &options {
                 for (word, _) in options.texts("options")? {
@@ -84,6 +85,12 @@ fn mount(item: &Fields<'_>, names: &Names<'_>) -> Result<Mount, ComposeError> {
 
 fn bind(item: &Fields<'_>) -> Result<MountSource, ComposeError> {
     let path = item.needed("source")?.to_owned();
+    if Path::new(&path).starts_with("/var/lib/docker") {
+        item.warn("source", format!(
+            "skep keeps nothing in {path}; its logs are containers/ID/log and its volumes volumes/NAME below the data \
+             root, /var/lib/skep by default; logs can also be shipped with logging.driver syslog, journald, gelf or fluentd"
+        ));
+    }
     let options = item.below("bind")?;
     let words = [
         ("private", Propagation::Private),

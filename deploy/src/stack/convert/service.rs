@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use skep_proto::port::is_wildcard_address;
 use skep_proto::spec::{
-    EndpointMode, FileUse, Mode, PortSpec, Protocol, PublishMode, RestartCondition, RestartPolicy,
-    ServiceSpec, TaskSpec, UpdateConfig,
+    EndpointMode, FileUse, Mode, PLATFORM_LABEL, PortSpec, Protocol, PublishMode, RestartCondition,
+    RestartPolicy, ServiceSpec, TaskSpec, UpdateConfig,
 };
 
 use super::fields::Fields;
@@ -13,6 +13,7 @@ use super::{Names, container, deploy};
 use crate::stack::compose;
 use crate::stack::desired::{Condition, Dependency, DesiredService, NAMESPACE};
 use crate::stack::location::ComposeError;
+use crate::stack::validate::ServiceKeys;
 
 /// The label that records the image as written in the file.
 const IMAGE: &str = "com.docker.stack.image";
@@ -32,11 +33,13 @@ pub fn all(root: &Fields<'_>, names: &Names<'_>) -> Result<Vec<DesiredService>, 
         if jobs.contains(key) {
             convert_to_job(&mut service.spec);
         }
+        service.keys = ServiceKeys::of(key, root.get("services").and_then(|all| all.get(key)));
+        service.validate(Some(&service.with_any_ids()))?;
         let before = service.after.iter().map(|after| after.service.clone());
         waits.insert(service.spec.name.clone(), before.collect());
         found.insert(service.spec.name.clone(), service);
     }
-    // Loading the project has already rejected cycles.
+    // Loading the project has already broken cycles.
     let order = compose::order(&waits).unwrap_or_else(|_| found.keys().cloned().collect());
     Ok(order.iter().filter_map(|name| found.remove(name)).collect())
 }
@@ -54,7 +57,7 @@ fn jobs(services: &[(&str, Fields<'_>)]) -> Result<BTreeSet<String>, ComposeErro
     }
     for (key, fields) in services {
         let deploy = fields.below("deploy")?;
-        if deploy.is_some_and(|deploy| deploy.get("mode").is_some()) {
+        if deploy.is_some_and(|deploy| deploy.text("mode").is_ok_and(|it| it.is_some())) {
             found.remove(*key);
         }
     }
@@ -94,6 +97,10 @@ fn one(key: &str, fields: &Fields<'_>, names: &Names<'_>) -> Result<DesiredServi
     old_limits(fields, &mut spec.task)?;
     spec.task.log = container::log(fields)?;
     spec.task.platforms = container::platform(fields)?;
+    if let Some(platform) = spec.task.platforms.first() {
+        spec.labels
+            .insert(PLATFORM_LABEL.into(), platform.to_string());
+    }
     spec.task.restart = restart(fields)?;
     if let Some(replicas) = fields.number("scale")? {
         spec.mode = Mode::Replicated { replicas };
@@ -114,6 +121,7 @@ fn one(key: &str, fields: &Fields<'_>, names: &Names<'_>) -> Result<DesiredServi
     }
     Ok(DesiredService {
         at: fields.place().clone(),
+        keys: ServiceKeys::default(),
         networks: networks(key, fields, names)?,
         secrets: uses(fields, "secrets", &names.secrets, "/run/secrets/")?,
         configs: uses(fields, "configs", &names.configs, "/")?,
@@ -151,6 +159,15 @@ fn restart(fields: &Fields<'_>) -> Result<RestartPolicy, ComposeError> {
             return Err(fields.wrong_at("restart", reason));
         }
     };
+    let overridden = fields
+        .get("deploy")
+        .is_some_and(|it| it.get("restart_policy").is_some());
+    if policy.condition == RestartCondition::None && !overridden {
+        fields.warn(
+            "restart",
+            "a task that exits is not restarted, as in Compose; docker stack would restart it",
+        );
+    }
     if !max.is_empty() {
         let max: u32 = max.parse().map_err(|_| {
             fields.wrong_at("restart", format!("\"{max}\" is not a number of attempts"))
@@ -161,7 +178,7 @@ fn restart(fields: &Fields<'_>) -> Result<RestartPolicy, ComposeError> {
 }
 
 fn ports(fields: &Fields<'_>) -> Result<Vec<PortSpec>, ComposeError> {
-    let mut ports: Vec<PortSpec> = Vec::new();
+    let (mut ports, mut taken) = (Vec::new(), BTreeMap::new());
     for item in fields.items("ports")? {
         if let Some(address) = item.text("host_ip")?
             && !is_wildcard_address(address)
@@ -197,34 +214,27 @@ fn ports(fields: &Fields<'_>) -> Result<Vec<PortSpec>, ComposeError> {
                 )?
                 .unwrap_or(PublishMode::Ingress),
         };
-        let clash = |other: &PortSpec| {
-            other.published.is_some()
-                && (other.published, other.protocol) == (port.published, port.protocol)
-        };
-        if let Some(other) = ports.iter().find(|other| clash(other)) {
-            return Err(item.wrong(format!(
-                "port {} is published twice, also for target port {}",
-                port.published.unwrap_or_default(),
-                other.target
-            )));
+        if let Some(published) = port.published {
+            match taken.insert((published, port.protocol), (port.target, port.mode)) {
+                None => {}
+                Some(same) if same == (port.target, port.mode) => continue,
+                Some((other, _)) => {
+                    return Err(item.wrong(format!(
+                        "port {published} is published twice, also for target port {other}"
+                    )));
+                }
+            }
         }
         ports.push(port);
     }
     Ok(ports)
 }
 
-/// Parses a port. Empty and 0 let the manager choose one.
+/// Parses a port. 0 lets the manager choose one.
 fn port(text: &str) -> Result<Option<u16>, String> {
-    if text.is_empty() {
-        return Ok(None);
-    }
-    let port: u16 = text.parse().map_err(|_| {
-        if text.contains('-') {
-            format!("\"{text}\": a port range needs a target range of the same size; write both in the short form")
-        } else {
-            format!("\"{text}\" is not a port from 1 to 65535")
-        }
-    })?;
+    let port: u16 = text
+        .parse()
+        .map_err(|_| format!("\"{text}\" is not a port from 1 to 65535"))?;
     Ok(Some(port).filter(|port| *port > 0))
 }
 
@@ -267,8 +277,12 @@ fn uses(
         } else {
             format!("{folder}{target}")
         };
-        if found.iter().any(|other| other.target == target) {
-            return Err(item.wrong(format!("two of them would be mounted as the file {target}")));
+        if let Some(at) = found.iter().position(|other| other.target == target) {
+            item.warn(
+                "source",
+                format!("it replaces an earlier entry for the file {target}"),
+            );
+            found.remove(at);
         }
         found.push(FileUse {
             id: name.clone(),

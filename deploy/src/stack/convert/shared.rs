@@ -44,7 +44,14 @@ pub fn network(
 ) -> Result<DesiredNetwork, ComposeError> {
     let (name, external) = name(key, fields, names)?;
     let driver = fields.text("driver")?.unwrap_or("overlay");
-    if !matches!(driver, "overlay" | "") {
+    if driver == "bridge" {
+        if !external {
+            fields.warn(
+                "driver",
+                "the network is created as an overlay, which spans all nodes",
+            );
+        }
+    } else if driver != "overlay" {
         return Err(fields.wrong_at(
             "driver",
             format!("\"{driver}\": the networks of a stack are overlays; leave the line out"),
@@ -70,7 +77,17 @@ pub fn network(
 }
 
 fn mtu(fields: &Fields<'_>) -> Result<Option<u16>, ComposeError> {
-    let options = fields.table("driver_opts")?;
+    let mut options = fields.table("driver_opts")?;
+    options.retain(|name, _| {
+        let of_bridges = name.starts_with("com.docker.network.bridge.");
+        if of_bridges {
+            fields.warn(
+                "driver_opts",
+                format!("{name} is ignored: the network is an overlay"),
+            );
+        }
+        !of_bridges
+    });
     validate::network_options(&options).map_err(|reason| fields.wrong_at("driver_opts", reason))
 }
 
@@ -84,7 +101,18 @@ fn ranges(fields: &Fields<'_>) -> Result<(Option<Ipv4Net>, Option<Ipv4Addr>), Co
             format!("\"{driver}\": only the default driver is supported"),
         ));
     }
-    let configs = ipam.items("config")?;
+    let mut configs = ipam.items("config")?;
+    configs.retain(|config| {
+        let subnet = config.text("subnet").ok().flatten().unwrap_or_default();
+        let ipv6 = subnet.parse::<ipnet::Ipv6Net>().is_ok();
+        if ipv6 {
+            config.warn(
+                "subnet",
+                format!("{subnet} is ignored: overlays have no IPv6"),
+            );
+        }
+        !ipv6
+    });
     if configs.len() > 1 {
         return Err(ipam.wrong_at(
             "config",
@@ -124,10 +152,13 @@ pub fn volume(
     names: &Names<'_>,
 ) -> Result<VolumeDefinition, ComposeError> {
     let (name, external) = name(key, fields, names)?;
+    let (driver, options) = (fields.owned("driver")?, fields.table("driver_opts")?);
+    validate::volume_driver("driver", driver.as_deref(), &BTreeMap::new())
+        .map_err(|error| fields.wrong_at("driver", error.reason))?;
     Ok(VolumeDefinition {
         name,
-        driver: fields.owned("driver")?.filter(|driver| !driver.is_empty()),
-        options: fields.table("driver_opts")?,
+        driver,
+        options,
         labels: if external {
             BTreeMap::new()
         } else {
@@ -158,10 +189,11 @@ pub fn secret_or_config(
                 .wrong("no content source: set file, environment or content, or external: true"));
         }
         [source] if external => {
-            return Err(fields.wrong_at(
+            fields.warn(
                 source,
-                "it is external, so its content is already in the cluster",
-            ));
+                "it is ignored: the content of an external object is in the cluster",
+            );
+            None
         }
         ["file"] => Some(read(fields.needed("file")?).map_err(|error| {
             let reason = if error.kind() == io::ErrorKind::NotFound {
@@ -179,7 +211,7 @@ pub fn secret_or_config(
             })?;
             Some(value.clone().into_bytes())
         }
-        ["content"] => Some(fields.needed("content")?.as_bytes().to_vec()),
+        ["content"] => fields.any_text("content")?.map(Vec::from),
         [first, second, ..] => {
             return Err(fields.wrong_at(
                 second,
@@ -189,7 +221,7 @@ pub fn secret_or_config(
         [_] => None,
     };
     let template = match fields.text("template_driver")? {
-        None | Some("") => false,
+        None => false,
         Some("golang") => true,
         Some(other) => {
             let reason = format!("\"{other}\": the only supported driver is golang");

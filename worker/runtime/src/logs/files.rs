@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::fs::File;
 use std::io::{self, Read};
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
@@ -39,6 +39,25 @@ impl OpenLogFile {
 
     fn is(&self, other: &Self) -> bool {
         (self.device, self.inode) == (other.device, other.inode)
+    }
+
+    /// Identifies the file by the FNV-1a hash of its first line, which has a time in nanoseconds. The inode of a closed
+    /// file is soon that of another.
+    pub fn fingerprint(&self) -> io::Result<u64> {
+        let (mut hash, mut at, mut block) = (0xcbf2_9ce4_8422_2325_u64, 0, [0; 4096]);
+        loop {
+            let count = self.file.read_at(&mut block, at)?;
+            for byte in block.iter().take(count) {
+                if *byte == b'\n' {
+                    return Ok(hash);
+                }
+                hash = (hash ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3);
+            }
+            if count == 0 {
+                return Ok(hash);
+            }
+            at += count as u64;
+        }
     }
 
     /// Returns whether the file was last written before `since`.

@@ -1,6 +1,7 @@
 //! Parsing of one log line in Docker's json-file format. No I/O. Pure.
 
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// Which pipe a record came from.
@@ -21,6 +22,8 @@ pub struct Record {
     pub stream: Stream,
     /// The text with its newline; only the last piece of a long line has one.
     pub line: Vec<u8>,
+    /// What the log options `tag`, `labels` and `env` select.
+    pub attrs: BTreeMap<String, String>,
 }
 
 #[derive(serde::Deserialize)]
@@ -31,6 +34,8 @@ struct JsonLine<'w> {
     stream: Cow<'w, str>,
     #[serde(borrow)]
     time: Cow<'w, str>,
+    #[serde(default)]
+    attrs: BTreeMap<String, String>,
 }
 
 /// Parses a line. Returns `None` if it is not a log record.
@@ -44,6 +49,7 @@ pub fn parse(line: &[u8]) -> Option<Record> {
             _ => return None,
         },
         line: written.log.into_owned().into_bytes(),
+        attrs: written.attrs,
     })
 }
 

@@ -37,6 +37,15 @@ pub struct Range {
     pub until: Option<SystemTime>,
 }
 
+/// A place between two lines of a log. It stays valid when the log is rotated, and can be stored.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Position {
+    /// Identifies a file by its content.
+    pub file: u64,
+    /// Bytes from its start.
+    pub offset: u64,
+}
+
 /// The result of one read.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Next {
@@ -93,6 +102,42 @@ impl Reader {
             wake: None,
             over: false,
         })
+    }
+
+    /// Returns the position after the records that were just read.
+    ///
+    /// # Errors
+    /// Fails on a file system error.
+    pub fn position(&mut self) -> io::Result<Position> {
+        let Some(open) = &mut self.file else {
+            return Ok(Position::default());
+        };
+        let read = open.file.stream_position()?;
+        Ok(Position {
+            file: open.fingerprint()?,
+            offset: read.saturating_sub(self.unfinished.len() as u64),
+        })
+    }
+
+    /// Moves a reader that has read nothing yet to `position`. Returns false if its file is gone.
+    ///
+    /// # Errors
+    /// Fails on a file system error.
+    pub fn resume(&mut self, position: Position) -> io::Result<bool> {
+        let files = self.file.iter().chain(&self.newer);
+        let fingerprints: Vec<u64> = files
+            .map(OpenLogFile::fingerprint)
+            .collect::<io::Result<_>>()?;
+        let Some(older) = fingerprints.iter().position(|it| *it == position.file) else {
+            return Ok(false);
+        };
+        for _ in 0..older {
+            self.file = self.newer.pop_front();
+        }
+        if let Some(open) = &mut self.file {
+            seek(&mut open.file, position.offset)?;
+        }
+        Ok(true)
     }
 
     /// Reads the next records.

@@ -2,12 +2,12 @@
 
 use std::fs;
 use std::io::Write;
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use skep_proto::ids::TaskId;
-use skep_proto::spec::{ContainerSpec, DnsConfig};
+use skep_proto::spec::{ContainerSpec, DnsConfig, host};
 
 use super::super::{ContainerRequest, ExecError};
 use super::mounts::{Owner, Planned};
@@ -155,9 +155,22 @@ fn own_addresses(addresses: &[Ipv4Addr]) -> Vec<String> {
     }
 }
 
+/// Returns the address at which containers reach their node: that of the egress bridge. Without the bridge, only a
+/// container on the node's own network reaches it.
+fn node_address() -> IpAddr {
+    let interfaces = nix::ifaddrs::getifaddrs().into_iter().flatten();
+    let mut bridge = interfaces.filter(|it| it.interface_name == skep_netd::names::EGRESS_BRIDGE);
+    let address = bridge.find_map(|it| Some(it.address?.as_sockaddr_in()?.ip()));
+    address.unwrap_or(Ipv4Addr::LOCALHOST).into()
+}
+
 fn hosts(spec: &ContainerSpec, own: &[String], hostname: &str) -> String {
     let mut text = "127.0.0.1\tlocalhost\n::1\tlocalhost ip6-localhost ip6-loopback\n".to_owned();
+    let gateway = spec.uses_host_gateway().then(node_address);
     for (name, address) in &spec.hosts {
+        let address = gateway
+            .filter(|_| *address == host::GATEWAY)
+            .unwrap_or(*address);
         text.push_str(&format!("{address}\t{name}\n"));
     }
     // RabbitMQ and others look up the short name before the first dot, which no DNS server knows.

@@ -45,6 +45,7 @@ impl<S: Source + 'static> ContainerExec<S> {
             State::Ended(ended) => (RecoveredStage::Ended(exit(&ended)), ended.at),
         };
         self.containers().insert(task, container.clone());
+        self.forward_log(task, &container);
         let sources = container.mounts().iter();
         let sources: Vec<&Path> = sources.filter_map(|it| it.source.as_deref()).collect();
         let name = container.labels().get(NAME);

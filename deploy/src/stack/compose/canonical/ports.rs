@@ -2,7 +2,8 @@
 
 use skep_proto::port::{self, ParsedPort};
 
-use crate::stack::compose::budget::{Budget, VALUE};
+use super::PathBase;
+use crate::stack::compose::budget::{Budget, Extent, VALUE};
 use crate::stack::compose::tree::{Map, Node, Value};
 use crate::stack::location::ComposeError;
 
@@ -15,24 +16,23 @@ pub fn charge_ports(file: &Node, budget: &Budget) -> Result<(), ComposeError> {
     let services = services.into_iter().flat_map(Map::values);
     let lists = services.filter_map(|it| it.node.get("ports")?.as_list());
     for item in lists.flatten() {
-        let text = item.as_text().unwrap_or_default();
-        let count = port::count(text);
-        budget.charge(
-            &item.at,
-            count.saturating_mul(LONG_FORM * VALUE + text.len()),
-        )?;
+        let text = item.get("published").unwrap_or(item).as_text();
+        let count = port::count(text.unwrap_or_default());
+        let each = LONG_FORM * VALUE + Extent::of(item).bytes;
+        budget.charge(&item.at, count.saturating_mul(each))?;
     }
     Ok(())
 }
 
 /// Normalizes `ports` to a list of maps with one target port each.
-pub fn all(node: Node, path: &str) -> Result<Node, ComposeError> {
+pub fn all(node: Node, path: &str, base: &PathBase) -> Result<Node, ComposeError> {
     let at = node.at.clone();
     let Value::List(list) = node.value else {
         return Err(node.unlike(path, "a list of ports"));
     };
     let mut out = Vec::new();
     for item in list {
+        let first = out.len();
         match &item.value {
             Value::Text { text, .. } => {
                 let ports = port::ports(text).map_err(|reason| {
@@ -40,11 +40,37 @@ pub fn all(node: Node, path: &str) -> Result<Node, ComposeError> {
                 })?;
                 out.extend(ports.iter().map(|port| written(port, &item)));
             }
-            Value::Map(map) => out.push(long(&item, map, path)?),
+            Value::Map(map) => out.extend(each_published(long(&item, map, path)?)),
             _ => return Err(item.unlike(path, "a port")),
+        }
+        let target = |at: usize| out.get(at)?.get("target")?.as_text();
+        if target(first + 1).is_some_and(|next| Some(next) == target(first)) {
+            base.warn(
+                &item,
+                path,
+                "every port of the range is published, as in docker stack; Compose would pick one",
+            );
         }
     }
     Ok(Node::new(&at, Value::List(out)))
+}
+
+/// Expands a range in `published`. An invalid one is reported when the port is converted.
+fn each_published(port: Node) -> Vec<Node> {
+    let range = port.get("published").and_then(Node::as_text);
+    let ports = range
+        .filter(|it| it.contains('-') && !it.contains([':', '/']))
+        .and_then(|it| port::ports(it).ok());
+    let (Some(ports), Some(map)) = (ports, port.as_map()) else {
+        return vec![port];
+    };
+    let each = ports.iter().map(|one| {
+        let mut map = map.clone();
+        let published = Node::text(&port.at, one.target.to_string());
+        map.insert("published".to_owned(), super::Entry::new(published));
+        Node::new(&port.at, Value::Map(map))
+    });
+    each.collect()
 }
 
 fn long(item: &Node, map: &Map, path: &str) -> Result<Node, ComposeError> {

@@ -75,7 +75,8 @@ fn short(item: &Node, text: &str, path: &str, base: &PathBase) -> Result<Node, C
     }
     for mode in modes.split(',').filter(|mode| !mode.is_empty()) {
         match mode {
-            "rw" | "z" | "Z" | "cached" | "delegated" | "consistent" => {}
+            "rw" => entries.retain(|(key, _)| *key != "read_only"),
+            "z" | "Z" | "cached" | "delegated" | "consistent" => {}
             "ro" => entries.push(("read_only", Node::plain(&item.at, true))),
             "nocopy" => {
                 let nocopy = Node::plain(&item.at, true);
@@ -86,9 +87,10 @@ fn short(item: &Node, text: &str, path: &str, base: &PathBase) -> Result<Node, C
                 entries.push(("bind", propagation));
             }
             other => {
-                return Err(invalid(format!(
-                    "unknown mode \"{other}\"; expected ro, rw, nocopy or a bind propagation mode"
-                )));
+                let text = format!(
+                    "unknown mode \"{other}\" is ignored, as in Docker; a read-only mount needs ro"
+                );
+                base.warn(item, path, &text);
             }
         }
     }

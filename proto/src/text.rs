@@ -1,0 +1,44 @@
+//! Decodes text files as editors and shells save them. Pure.
+
+/// Decodes UTF-8, or UTF-16 that starts with a byte-order mark, and drops the mark. `None` if it is neither.
+pub fn decode(bytes: &[u8]) -> Option<String> {
+    let (rest, unit): (_, fn([u8; 2]) -> u16) = match bytes {
+        [0xff, 0xfe, rest @ ..] => (rest, u16::from_le_bytes),
+        [0xfe, 0xff, rest @ ..] => (rest, u16::from_be_bytes),
+        _ => {
+            return std::str::from_utf8(bytes)
+                .ok()
+                .map(|it| without_bom(it).to_owned());
+        }
+    };
+    let (units, []) = rest.as_chunks::<2>() else {
+        return None;
+    };
+    let chars = char::decode_utf16(units.iter().copied().map(unit));
+    chars.map(Result::ok).collect()
+}
+
+/// Drops a leading byte-order mark.
+pub fn without_bom(text: &str) -> &str {
+    text.strip_prefix('\u{feff}').unwrap_or(text)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_byte_order_mark_selects_the_encoding() {
+        for bytes in [
+            &b"a\xc3\xa4"[..],
+            b"\xef\xbb\xbfa\xc3\xa4",
+            b"\xff\xfea\0\xe4\0",
+            b"\xfe\xff\0a\0\xe4",
+        ] {
+            assert_eq!(decode(bytes).as_deref(), Some("aä"));
+        }
+        for bytes in [&b"a\xe4"[..], b"\xff\xfea", b"\xff\xfe\0\xd8"] {
+            assert_eq!(decode(bytes), None);
+        }
+    }
+}

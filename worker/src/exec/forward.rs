@@ -1,0 +1,293 @@
+//! Sends the logs of containers to their collectors.
+//!
+//! A supervisor only ever writes files, so no collector can block a container, and `logs` works as with any driver.
+//! One thread for each container reads those files and saves its position after each delivery. The next daemon goes on
+//! from there: a line may be sent twice, and is lost only if the log is rotated past it first.
+
+mod connection;
+mod message;
+#[cfg(test)]
+mod tests;
+mod tls;
+
+use std::collections::BTreeMap;
+use std::fs::{File, OpenOptions};
+use std::io::{self, Write};
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::thread::{self, Thread};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use serde::{Deserialize, Serialize};
+use skep_proto::ids::TaskId;
+use skep_proto::log::{Collector, LogConfig, LogSubject};
+use skep_proto::spec::LogDriver;
+use skep_runtime::logs::{Next, Position, Range, Reader, Record};
+use tokio::sync::oneshot;
+
+use connection::Connection;
+use message::{Batch, Encoder};
+
+/// The [`Settings`], in a container's directory.
+const SETTINGS: &str = "log-forwarding";
+/// The position after the last delivered line, in a container's directory.
+const CURSOR: &str = "log-cursor";
+/// How often an idle log is read. Inotify instances are too scarce for one per container.
+const POLL: Duration = Duration::from_millis(200);
+/// How long the removal of a container waits for a collector that is connected but slow.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// What is fixed when a container is created. Later releases read it.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Settings {
+    pub driver: String,
+    pub options: BTreeMap<String, String>,
+    pub subject: LogSubject,
+    pub created: SystemTime,
+    pub tag: String,
+    pub attributes: BTreeMap<String, String>,
+}
+
+impl Settings {
+    /// Stores the settings in a container's directory.
+    pub(super) fn save(&self, directory: &Path) -> io::Result<()> {
+        let mut options = OpenOptions::new();
+        // The attributes may hold the values of variables.
+        options.write(true).create(true).truncate(true).mode(0o600);
+        options
+            .open(directory.join(SETTINGS))?
+            .write_all(&serde_json::to_vec(self)?)?;
+        // Written now, so that saving a position needs no new space on a full disk.
+        options
+            .open(directory.join(CURSOR))?
+            .write_all(&Cursor::default().bytes())
+    }
+
+    fn collector(&self) -> io::Result<Collector> {
+        let driver = LogDriver {
+            name: self.driver.clone(),
+            options: self.options.clone(),
+        };
+        let config = LogConfig::of(Some(&driver)).map_err(io::Error::other)?;
+        config
+            .collector
+            .ok_or_else(|| io::Error::other("the log driver has no collector"))
+    }
+}
+
+/// The forwarders of a node's containers. They stop when this is dropped.
+#[derive(Default)]
+pub(super) struct Forwarders(Mutex<BTreeMap<TaskId, Handle>>);
+
+struct Handle {
+    signals: Arc<Signals>,
+    thread: Thread,
+    /// Closed when the thread ends.
+    done: oneshot::Receiver<()>,
+}
+
+#[derive(Default)]
+struct Signals {
+    /// Deliver what is left, unless that fails.
+    drain: AtomicBool,
+    stop: AtomicBool,
+}
+
+impl Drop for Handle {
+    fn drop(&mut self) {
+        self.signals.stop.store(true, Ordering::Relaxed);
+        self.thread.unpark();
+    }
+}
+
+impl Forwarders {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<TaskId, Handle>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Starts to send the log at `log`, if `directory` has settings for that. `ended` tells whether it is complete.
+    pub(super) fn start(
+        &self,
+        task: TaskId,
+        directory: &Path,
+        log: PathBuf,
+        ended: Box<dyn Fn() -> bool + Send>,
+    ) -> io::Result<()> {
+        let settings: Settings = match std::fs::read(directory.join(SETTINGS)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+            read => serde_json::from_slice(&read?)?,
+        };
+        let mut all = self.lock();
+        if all.contains_key(&task) {
+            return Ok(());
+        }
+        let (collector, signals) = (settings.collector()?, Arc::<Signals>::default());
+        let mut options = OpenOptions::new();
+        let cursor = options.read(true).write(true).create(true).truncate(false);
+        let mut forwarder = Forwarder {
+            task,
+            log,
+            ended,
+            cursor: cursor.open(directory.join(CURSOR))?,
+            encoder: Encoder::new(settings, &collector),
+            collector,
+            connection: None,
+            failing: false,
+            signals: signals.clone(),
+        };
+        let (running, done) = oneshot::channel();
+        let thread = thread::Builder::new()
+            .name("log forwarder".into())
+            .spawn(move || {
+                let _running: oneshot::Sender<()> = running;
+                while let Err(error) = forwarder.run() {
+                    if !forwarder.pause("cannot read the log to forward it", &error) {
+                        break;
+                    }
+                }
+            })?;
+        let thread = thread.thread().clone();
+        all.insert(
+            task,
+            Handle {
+                signals,
+                thread,
+                done,
+            },
+        );
+        Ok(())
+    }
+
+    /// Delivers the rest of a log that is about to be deleted. Does not wait for a collector that is down.
+    pub(super) async fn finish(&self, task: TaskId) {
+        let Some(mut handle) = self.lock().remove(&task) else {
+            return;
+        };
+        handle.signals.drain.store(true, Ordering::Relaxed);
+        handle.thread.unpark();
+        if tokio::time::timeout(DRAIN_TIMEOUT, &mut handle.done)
+            .await
+            .is_err()
+        {
+            tracing::warn!(task.id = %task, "the end of a log is lost: its collector is too slow");
+        }
+    }
+}
+
+/// How far a log was delivered.
+#[derive(Clone, Copy, Default)]
+struct Cursor {
+    position: Position,
+    /// The time of the last line, in nanoseconds since 1970.
+    time: u64,
+}
+
+impl Cursor {
+    fn bytes(self) -> Vec<u8> {
+        [self.position.file, self.position.offset, self.time]
+            .map(u64::to_le_bytes)
+            .concat()
+    }
+
+    fn read(file: &File) -> Option<Self> {
+        let mut words = [[0; 8]; 3];
+        file.read_exact_at(words.as_flattened_mut(), 0).ok()?;
+        let [file, offset, time] = words.map(u64::from_le_bytes);
+        Some(Self {
+            position: Position { file, offset },
+            time,
+        })
+    }
+}
+
+fn nanos(record: &Record) -> u64 {
+    let since = record.at.duration_since(UNIX_EPOCH).unwrap_or_default();
+    u64::try_from(since.as_nanos()).unwrap_or(u64::MAX)
+}
+
+struct Forwarder {
+    task: TaskId,
+    log: PathBuf,
+    ended: Box<dyn Fn() -> bool + Send>,
+    cursor: File,
+    collector: Collector,
+    encoder: Encoder,
+    connection: Option<Connection>,
+    /// The current failure was logged.
+    failing: bool,
+    signals: Arc<Signals>,
+}
+
+impl Forwarder {
+    /// Forwards from the saved position until the log is complete or a signal says so.
+    fn run(&mut self) -> io::Result<()> {
+        let saved = Cursor::read(&self.cursor).unwrap_or_default();
+        let mut reader = Reader::open(self.log.clone(), Range::default())?;
+        // If the file was rotated away or truncated, the time tells which lines of the others were delivered.
+        let mut delivered = (!reader.resume(saved.position)?).then_some(saved.time);
+        while !self.signals.stop.load(Ordering::Relaxed) {
+            // Checked before reading, so that everything written before the exit is read.
+            let complete = self.signals.drain.load(Ordering::Relaxed) || (self.ended)();
+            let Next::Records(mut records) = reader.read_on()? else {
+                if complete {
+                    break;
+                }
+                thread::park_timeout(POLL);
+                continue;
+            };
+            records.retain(|record| {
+                delivered = delivered.filter(|time| nanos(record) <= *time);
+                delivered.is_none()
+            });
+            let Some(time) = records.last().map(nanos) else {
+                continue;
+            };
+            let (batch, position) = (self.encoder.batch(&records), reader.position()?);
+            while let Err(error) = self.send(&batch) {
+                if !self.pause(
+                    "cannot send a log to its collector; it is kept on the node and sent later",
+                    &error,
+                ) {
+                    return Ok(());
+                }
+            }
+            if std::mem::take(&mut self.failing) {
+                tracing::info!(task.id = %self.task, "a log is sent to its collector again");
+            }
+            // Without it, the next daemon only sends some lines again.
+            let _ = self
+                .cursor
+                .write_all_at(&Cursor { position, time }.bytes(), 0);
+        }
+        Ok(())
+    }
+
+    fn send(&mut self, batch: &Batch) -> io::Result<()> {
+        let mut connection = match self.connection.take().and_then(Connection::if_open) {
+            Some(connection) => connection,
+            None => Connection::open(&self.collector.address)?,
+        };
+        connection.send(batch, &self.signals.stop)?;
+        self.connection = Some(connection);
+        Ok(())
+    }
+
+    /// Waits after a failure, and returns whether to try again.
+    fn pause(&mut self, what: &str, error: &io::Error) -> bool {
+        let Signals { drain, stop } = &*self.signals;
+        if stop.load(Ordering::Relaxed) {
+            return false;
+        }
+        if drain.load(Ordering::Relaxed) {
+            tracing::warn!(task.id = %self.task, %error, "the end of a log is lost: its container is removed");
+            return false;
+        }
+        if !std::mem::replace(&mut self.failing, true) {
+            tracing::warn!(task.id = %self.task, collector = ?self.collector.address, %error, "{what}");
+        }
+        thread::park_timeout(self.collector.retry);
+        !stop.load(Ordering::Relaxed)
+    }
+}
