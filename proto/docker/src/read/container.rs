@@ -166,7 +166,8 @@ fn resolver(
             .with_context(|| {
                 format!("Hosts: \"{line}\" is not an address followed by host names")
             })?;
-        let address = parse("Hosts", address)?;
+        let known = skep_proto::spec::host::parse_address(address);
+        let address = known.map_or_else(|| parse("Hosts", address), Ok)?;
         let names = names.split_whitespace();
         spec.hosts
             .extend(names.map(|name| (name.to_owned(), address)));
