@@ -67,7 +67,8 @@ pub fn prepare(
     wanted: InitOptions,
     images: Vec<Image>,
 ) -> anyhow::Result<PreparedCluster> {
-    let spec = wanted.spec;
+    let routes = resources::describe(&BTreeMap::new()).routes;
+    let spec = wanted.spec.with_free_pool(&routes);
     let now = SystemTime::now();
     let since = now
         .duration_since(SystemTime::UNIX_EPOCH)
@@ -118,7 +119,7 @@ pub fn prepare(
     let mut first = first_node(node, wall, advertise);
     first.spec.availability = wanted.availability;
     // Set the routes now: the ingress subnet is chosen before the node's first session reports its description.
-    first.description.routes = resources::describe(&BTreeMap::new()).routes;
+    first.description.routes = routes;
     let bootstrap = Bootstrap {
         cluster,
         node: first,

@@ -13,18 +13,18 @@ use std::time::Duration;
 use ipnet::Ipv4Net;
 use skep_proto::assignment::AssignedAttachment;
 use skep_proto::ids::{NetworkId, TaskId};
-use skep_proto::spec::Protocol;
+use skep_proto::spec::{DnsConfig, Protocol};
 use skep_proto::view::NetworkView;
 
 use crate::descriptors;
 use crate::error::NetError;
 use crate::kernel::{Kernel, KernelError};
-use crate::names::{self, EGRESS_BRIDGE, Mac, Ns, network_ns, task_ns};
-use crate::plan::{self, Gateway, NetworkEndpoint};
+use crate::names::{self, Ns, network_ns, task_ns};
+use crate::plan::{self, Wire, host};
 use crate::publish;
 use crate::reconcile::{AttachedTask, CurrentView, Inner, Netd};
 use crate::record::{self, EndpointRecord, PortRecord, Record};
-use crate::step::{Forwarding, Neighbour, Step};
+use crate::step::Step;
 
 /// How long a task waits for a view that contains its network. The same manager sends both, but a view with
 /// thousands of ports takes seconds to apply on a busy node.
@@ -38,6 +38,8 @@ pub struct HostPort {
     pub published: u16,
     /// The port in the container.
     pub target: u16,
+    /// The only address of the node at which it is open.
+    pub address: Option<IpAddr>,
 }
 
 /// Refuses a task that would use the daemon's reserve of file descriptors.
@@ -63,6 +65,11 @@ impl<K: Kernel> Netd<K> {
         Ok(self.kernel.path_of(&ns))
     }
 
+    /// Returns the path of the node's own network namespace, for a container that shares it.
+    pub fn host_netns(&self) -> PathBuf {
+        self.kernel.path_of(&Ns::Host)
+    }
+
     /// Attaches a task: creates `eth0` and up in the order of `attachments`, then sets up egress, DNS and VIPs. Uses
     /// the prepared namespace, or `netns` if the container has its own. `servers`, if any, replace the node's resolvers
     /// for external names.
@@ -77,6 +84,26 @@ impl<K: Kernel> Netd<K> {
         ports: &[HostPort],
         servers: &[IpAddr],
     ) -> Result<(), NetError> {
+        let dns = DnsConfig {
+            servers: servers.to_vec(),
+            ..DnsConfig::default()
+        };
+        self.attach_with_dns(task, netns, attachments, ports, &dns)
+            .await
+    }
+
+    /// Like [`Self::attach`], with the search domains of the task too.
+    ///
+    /// # Errors
+    /// As for [`Self::attach`].
+    pub async fn attach_with_dns(
+        &self,
+        task: TaskId,
+        netns: Option<OwnedFd>,
+        attachments: &[AssignedAttachment],
+        ports: &[HostPort],
+        dns: &DnsConfig,
+    ) -> Result<(), NetError> {
         let late = tokio::time::Instant::now() + VIEW_TIMEOUT;
         let mut current = self.await_networks(attachments, late).await?;
         let ns = task_ns(&task.to_string());
@@ -87,7 +114,7 @@ impl<K: Kernel> Netd<K> {
         ready.map_err(|source| NetError::Prepare { task, source })?;
         let attached = loop {
             match self
-                .attach_all(task, current, attachments, ports, servers)
+                .attach_all(task, current, attachments, ports, dns)
                 .await
             {
                 // The awaited view was stale, and a newer one without the network arrived before the lock was acquired.
@@ -151,7 +178,7 @@ impl<K: Kernel> Netd<K> {
         awaited: CurrentView,
         attachments: &[AssignedAttachment],
         ports: &[HostPort],
-        servers: &[IpAddr],
+        dns: &DnsConfig,
     ) -> Result<Record, NetError> {
         let mut inner = self.inner.lock().await;
         check_descriptors(task)?;
@@ -159,7 +186,8 @@ impl<K: Kernel> Netd<K> {
         let current = self.view.borrow().clone().unwrap_or(awaited);
         let networks = networks_of(attachments, &current)?;
         let mut record = record_of(&networks, ports);
-        record.servers = servers.to_vec();
+        record.servers.clone_from(&dns.servers);
+        record.search = Some(dns.search.clone());
         // A previous daemon may have attached it and died before reporting that. Dropping its resolver frees the port.
         inner.tasks.remove(&task);
         let settings = self
@@ -170,7 +198,8 @@ impl<K: Kernel> Netd<K> {
         // Write the record first, so that a partial attachment is found after a crash.
         record::store(&self.config.records, task, &record)?;
         for (endpoint, (_, network)) in record.plugs.iter().zip(&networks) {
-            let added = self.add_endpoint(task, endpoint, network, &current).await;
+            let wire = inner.overlay_wire(task, endpoint, network, &current);
+            let added = self.add_endpoint(&wire, endpoint.ingress).await;
             let network = || network.name.clone();
             added.map_err(|source| NetError::Attach {
                 task,
@@ -179,11 +208,15 @@ impl<K: Kernel> Netd<K> {
             })?;
         }
         let ingress = record.ingress().is_some();
-        if !ingress && (record.outside || !ports.is_empty()) {
-            let address = self
-                .add_egress(&mut inner, task, record.plugs.len())
+        if ingress {
+            // The task needs no egress interface, but the address of the bridge is where containers reach their node.
+            match self.egress_bridge(&mut inner, task, &current).await {
+                Ok(_) | Err(NetError::NoRange) => {}
+                Err(error) => return Err(error),
+            }
+        } else if record.outside || !ports.is_empty() {
+            self.add_egress(&mut inner, task, &mut record, &current)
                 .await?;
-            record.way_out = Some(address);
             record::store(&self.config.records, task, &record)?;
         }
         let mut attached = AttachedTask {
@@ -221,42 +254,20 @@ impl<K: Kernel> Netd<K> {
         own.map_or(Ok(()), |(_, error)| Err(error))
     }
 
-    /// Creates one interface on an overlay network.
-    async fn add_endpoint(
+    /// Creates one interface.
+    pub(crate) async fn add_endpoint(
         &self,
-        task: TaskId,
-        endpoint: &EndpointRecord,
-        network: &NetworkView,
-        current: &CurrentView,
+        wire: &Wire,
+        is_ingress: bool,
     ) -> Result<(), KernelError> {
-        let text = task.to_string();
-        let own = plan::own_node(&current.view, current.me);
-        let gateway = own.filter(|_| endpoint.ingress).map(|own| Gateway {
-            address: network.gateway,
-            mac: Some(Mac::of_gateway(own.number)),
-        });
-        let ns = task_ns(&text);
-        let (outside, inside) = plan::endpoint_steps(&NetworkEndpoint {
-            device: endpoint.device.clone(),
-            port: names::port_of_task(&text),
-            ns: ns.clone(),
-            address: endpoint.address,
-            mtu: u32::from(network.mtu),
-            gateway,
-        });
-        if endpoint.ingress {
-            let off = |device: &str| Step::Sysctl {
-                key: format!("ipv4/conf/{device}/rp_filter"),
-                value: "0",
-            };
+        if is_ingress {
+            let off = |device| plan::set(&format!("ipv4/conf/{device}/rp_filter"), "0");
             self.kernel
-                .run(&ns, vec![off("all"), off("default")])
+                .run(&wire.peer.ns, vec![off("all"), off("default")])
                 .await?;
         }
-        self.kernel
-            .run(&network_ns(&network.id.to_string()), outside)
-            .await?;
-        self.kernel.run(&ns, inside).await
+        self.kernel.run(&wire.outer, wire.create()).await?;
+        self.kernel.run(&wire.peer.ns, wire.configure()).await
     }
 
     /// Waits until every interface has a carrier at both ends, so that the container's first packet is not lost.
@@ -286,57 +297,63 @@ impl<K: Kernel> Netd<K> {
             .map_err(|source| NetError::Carry { task, source })
     }
 
+    /// Creates the egress bridge unless it exists, and returns its subnet.
+    async fn egress_bridge(
+        &self,
+        inner: &mut Inner,
+        task: TaskId,
+        current: &CurrentView,
+    ) -> Result<Ipv4Net, NetError> {
+        if let Some(pool) = inner.egress_pool {
+            return Ok(pool);
+        }
+        let failed = |source| NetError::WayOut { task, source };
+        let mut seen = self.kernel.look(&Ns::Host).await.map_err(failed)?;
+        seen.routes
+            .extend(current.view.networks.iter().map(|network| network.subnet));
+        let pool = host::egress_pool(&self.config.pools, &seen).ok_or(NetError::NoRange)?;
+        let steps = host::egress_bridge_steps(pool, inner.underlay.egress_mtu(), &seen);
+        self.kernel.run(&Ns::Host, steps).await.map_err(failed)?;
+        inner.egress_pool = Some(pool);
+        Ok(pool)
+    }
+
     /// Creates the egress interface, which connects the container to the node's bridge.
     async fn add_egress(
         &self,
         inner: &mut Inner,
         task: TaskId,
-        place: usize,
-    ) -> Result<Ipv4Addr, NetError> {
-        let failed = |source| NetError::WayOut { task, source };
-        let pool = match inner.egress_pool {
-            Some(pool) => pool,
-            None => {
-                let seen = self.kernel.look(&Ns::Host).await.map_err(failed)?;
-                let pool = plan::egress_pool(&self.config.pools, &seen);
-                let pool = pool.ok_or(NetError::NoRange)?;
-                let steps = plan::egress_bridge_steps(pool, &seen);
-                self.kernel.run(&Ns::Host, steps).await.map_err(failed)?;
-                inner.egress_pool = Some(pool);
-                inner.egress_mtu = plan::egress_mtu(&seen);
-                pool
-            }
-        };
-        let gateway = plan::gateway_of(pool).addr();
-        let address = free_address(pool, gateway, inner).ok_or(NetError::NoRange)?;
-        let text = task.to_string();
-        let ns = task_ns(&text);
-        let net = Ipv4Net::new(address, pool.prefix_len()).unwrap_or(pool);
-        let device = names::interface(place);
-        let port = names::egress_port_of_task(&text);
-        let mtu = inner.egress_mtu;
-        let (outside, inside) = plan::egress_steps(&port, &device, &ns, net, Some(gateway), mtu);
-        self.kernel.run(&Ns::Host, outside).await.map_err(failed)?;
-        self.kernel.run(&ns, inside).await.map_err(failed)?;
-        Ok(address)
+        record: &mut Record,
+        current: &CurrentView,
+    ) -> Result<(), NetError> {
+        let pool = self.egress_bridge(inner, task, current).await?;
+        record.way_out = free_address(pool, host::gateway_of(pool).addr(), inner);
+        let wire = Wire::egress(task, record, pool, inner.underlay.egress_mtu());
+        let added = self
+            .add_endpoint(&wire.ok_or(NetError::NoRange)?, false)
+            .await;
+        added.map_err(|source| NetError::WayOut { task, source })
     }
+}
 
-    /// Adds static FDB and neighbour entries for a container's egress address, even if an older daemon attached it. If
-    /// they were learned, another container could spoof the address and receive this one's traffic.
-    pub(crate) async fn pin_egress(
+impl Inner {
+    /// Returns a task's interface on a network, with the MTU that the network has on this node.
+    pub(crate) fn overlay_wire(
         &self,
         task: TaskId,
-        record: &Record,
-    ) -> Result<(), KernelError> {
-        let Some(address) = record.way_out else {
-            return Ok(());
-        };
-        let port = names::egress_port_of_task(&task.to_string());
-        let steps = vec![
-            Step::PutForwarding(Forwarding::to_container(&port, address)),
-            Step::PutNeighbour(Neighbour::container(EGRESS_BRIDGE, address)),
-        ];
-        self.run_while_there(&Ns::Host, steps).await
+        endpoint: &EndpointRecord,
+        network: &NetworkView,
+        current: &CurrentView,
+    ) -> Wire {
+        let goal = self.networks.get(&network.id);
+        let mtu = goal.map_or(u32::from(network.mtu), |goal| goal.mtu);
+        Wire::overlay(
+            task,
+            endpoint,
+            network,
+            plan::own_node(&current.view, current.me),
+            mtu,
+        )
     }
 }
 
@@ -381,6 +398,7 @@ fn record_of(networks: &[(&AssignedAttachment, &NetworkView)], ports: &[HostPort
         udp: port.protocol == Protocol::Udp,
         published: port.published,
         target: port.target,
+        address: port.address,
     });
     Record::new(endpoints.collect(), outside, ports.collect())
 }

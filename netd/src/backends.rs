@@ -3,7 +3,7 @@
 //! Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, SocketAddr};
 
 use ipnet::Ipv4Net;
 use skep_proto::ids::{NetworkId, ServiceId};
@@ -47,7 +47,13 @@ impl Backends {
             .difference(&had)
             .map(|port| ConntrackFilter::Unled { port: *port });
         let gone = gone.into_iter().chain(untranslated);
-        gone.chain(unled).collect()
+        let retargeted = self
+            .balanced
+            .udp_targets_gone_since(&before.balanced)
+            .into_iter();
+        let retargeted =
+            retargeted.map(|(port, target)| ConntrackFilter::Retargeted { port, target });
+        gone.chain(unled).chain(retargeted).collect()
     }
 
     /// Like `gone_since` when the previous state is unknown. Matches by the task subnets in `ranges`, since only our
@@ -111,18 +117,25 @@ pub fn of_ports(view: &View, is_led: impl Fn(&PortView) -> bool) -> Backends {
     let mut backing = Backends::default();
     for network in view.networks.iter().filter(|network| network.ingress) {
         // Looked up once for each service, which may have thousands of ports.
-        let mut by_service: BTreeMap<ServiceId, Option<Vec<Ipv4Addr>>> = BTreeMap::new();
+        let mut by_service: BTreeMap<ServiceId, Option<Vec<&EndpointView>>> = BTreeMap::new();
         let ports = view.ports.iter();
         for port in ports.filter(|port| port.mode == PublishMode::Ingress && is_led(port)) {
             let tasks = by_service.entry(port.service).or_insert_with(|| {
-                let tasks = live(network, port.service).map(|one| one.address);
-                has_run(network, port.service).then(|| tasks.collect())
+                has_run(network, port.service).then(|| live(network, port.service).collect())
             });
             let Some(tasks) = tasks else { continue };
-            let tasks = tasks.iter().map(|address| (*address, port.target));
+            let tasks = tasks.iter().map(|one| (one.address, one.target_of(port)));
             backing
                 .balanced
                 .add_port(port.protocol, port.published, tasks);
+            if let Some(address) = port.address {
+                backing
+                    .balanced
+                    .restrict_port(port.protocol, port.published, address);
+            }
+        }
+        for endpoint in by_service.into_values().flatten().flatten() {
+            backing.balanced.add_backend_address(endpoint.address);
         }
         let all = network.endpoints.iter();
         backing.kept.extend(all.map(|one| ConntrackFilter::Led {
@@ -133,17 +146,15 @@ pub fn of_ports(view: &View, is_led: impl Fn(&PortView) -> bool) -> Backends {
     backing
 }
 
-/// Returns the address of a live backend of a service on ingress. The caller varies `place` to rotate among them.
+/// Returns the address of a live backend of an ingress port. The caller varies `place` to rotate among them.
 #[must_use]
-pub fn target_of(view: &View, service: ServiceId, place: usize) -> Option<Ipv4Addr> {
-    let tasks: Vec<Ipv4Addr> = view
-        .networks
-        .iter()
-        .filter(|network| network.ingress)
-        .flat_map(|network| live(network, service))
-        .map(|one| one.address)
+pub fn target_of(view: &View, port: &PortView, place: usize) -> Option<SocketAddr> {
+    let networks = view.networks.iter().filter(|network| network.ingress);
+    let tasks: Vec<&EndpointView> = networks
+        .flat_map(|network| live(network, port.service))
         .collect();
-    tasks.get(place.checked_rem(tasks.len())?).copied()
+    let task = tasks.get(place.checked_rem(tasks.len())?)?;
+    Some(SocketAddr::from((task.address, task.target_of(port))))
 }
 
 /// Returns the state of each service on ingress: `Live` if it accepts new clients, `Draining` if it serves only
@@ -208,6 +219,7 @@ mod tests {
             node: NodeId::new(1),
             state: EndpointState::Live,
             hostname: None,
+            targets: Vec::new(),
         };
         let service = ServiceView {
             id: WEB,

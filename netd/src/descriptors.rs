@@ -58,7 +58,7 @@ pub(crate) fn has_spare(limit: usize) -> bool {
 pub(crate) enum Grant {
     /// No sockets: the ports are not published on this node.
     Refused,
-    /// One socket for each port; they are not served at `::1`.
+    /// One socket for each port; they are not served over IPv6.
     Ipv4,
     /// Two sockets for each port.
     Both,

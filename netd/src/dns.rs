@@ -5,8 +5,9 @@
 mod answer;
 mod directory;
 mod forward;
+mod search;
 mod server;
 
 pub use directory::Directory;
-pub(crate) use forward::Forwarder;
+pub(crate) use forward::{Forwarder, Upstream};
 pub(crate) use server::{Resolver, serve};

@@ -49,6 +49,17 @@ pub enum NetError {
     #[error("cannot set the node's nftables rules")]
     NodeRules { source: KernelError },
 
+    #[error("cannot repair the node's network")]
+    Repair { source: KernelError },
+
+    #[error("cannot probe the paths to other nodes")]
+    Probe { source: KernelError },
+
+    #[error(
+        "another network diagnosis is running on this node, or this one has expired; try again in a minute"
+    )]
+    ProbeBusy,
+
     #[error("cannot inspect the network state left by a previous daemon")]
     Adopt { source: KernelError },
 

@@ -4,17 +4,20 @@
 //! makes decisions, and no external program is run.
 
 mod conntrack;
+mod describe;
 mod fake;
 mod link;
 mod linux;
 mod neighbour;
 mod netns;
 mod nft;
+mod nft_dump;
 mod nft_expr;
 mod partition;
 mod route;
 mod socket;
 mod sysctl;
+mod watch;
 
 use std::collections::BTreeSet;
 use std::future::Future;
@@ -24,6 +27,7 @@ use std::os::fd::OwnedFd;
 use std::path::PathBuf;
 use std::time::Duration;
 
+pub(crate) use describe::describe;
 pub use fake::FakeKernel;
 pub use linux::LinuxKernel;
 pub use partition::Partition;
@@ -31,6 +35,7 @@ pub use partition::Partition;
 #[doc(hidden)]
 pub use crate::compat::in_kernel::*;
 use crate::names::Ns;
+use crate::ruleset::Ruleset;
 use crate::step::{ConntrackFilter, NamespaceSnapshot, Step};
 
 /// A failed kernel operation.
@@ -59,6 +64,15 @@ impl KernelError {
     }
 }
 
+/// The namespaces whose network state may have changed.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Changes {
+    /// Notifications were lost, so any namespace may have changed.
+    pub all: bool,
+    /// The namespaces for which there were notifications.
+    pub namespaces: BTreeSet<Ns>,
+}
+
 /// The kernel operations that netd needs.
 ///
 /// Calls are idempotent where possible: removing something that does not exist is not an error.
@@ -84,6 +98,30 @@ pub trait Kernel: Send + Sync + 'static {
 
     /// Returns a snapshot of a namespace's network state.
     fn look(&self, ns: &Ns) -> impl Future<Output = Result<NamespaceSnapshot, KernelError>> + Send;
+
+    /// Returns the content of netd's nftables tables in a namespace.
+    fn rules(&self, ns: &Ns) -> impl Future<Output = Result<Ruleset, KernelError>> + Send;
+
+    /// Reads sysctls below `/proc/sys/net`; `None` for one that does not exist.
+    fn settings(
+        &self,
+        ns: &Ns,
+        keys: Vec<String>,
+    ) -> impl Future<Output = Result<Vec<Option<String>>, KernelError>> + Send;
+
+    /// Waits until a namespace that netd has worked in changes, or for `timeout`. Changes between calls are kept.
+    fn changes(
+        &self,
+        timeout: Duration,
+    ) -> impl Future<Output = Result<Changes, KernelError>> + Send;
+
+    /// Creates a non-blocking socket in a namespace. Returns `None` if the kernel has no real sockets.
+    fn socket(
+        &self,
+        ns: &Ns,
+        domain: socket2::Domain,
+        kind: socket2::Type,
+    ) -> impl Future<Output = Result<Option<socket2::Socket>, KernelError>> + Send;
 
     /// Runs steps in their order and stops at the first that fails.
     fn run(

@@ -18,6 +18,10 @@ pub struct Metrics {
     pub failures: Counter,
     /// The newest revision of any fully programmed network.
     pub revision: Gauge,
+    /// Number of repaired kernel objects.
+    pub repairs: Counter,
+    /// 1 while the node cannot repair its network.
+    pub fault: Gauge,
 }
 
 static METRICS: LazyLock<Metrics> = LazyLock::new(|| Metrics {
@@ -25,6 +29,8 @@ static METRICS: LazyLock<Metrics> = LazyLock::new(|| Metrics {
     reconciles: Histogram::new(exponential_buckets(1e-4, 2.0, 16)),
     failures: Counter::default(),
     revision: Gauge::default(),
+    repairs: Counter::default(),
+    fault: Gauge::default(),
 });
 
 /// Returns the process-wide metrics.
@@ -45,5 +51,9 @@ impl Metrics {
         registry.register("netd_failures", failures, self.failures.clone());
         let revision = "Newest revision of any fully programmed network";
         registry.register("netd_revision", revision, self.revision.clone());
+        let repairs = "Kernel objects that were restored after something else changed them";
+        registry.register("netd_repairs", repairs, self.repairs.clone());
+        let fault = "1 while the node cannot repair its network";
+        registry.register("netd_fault", fault, self.fault.clone());
     }
 }

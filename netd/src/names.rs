@@ -20,6 +20,14 @@ pub const EGRESS_BRIDGE: &str = "skep0";
 /// The name of netd's nftables table in every namespace.
 pub const TABLE: &str = "skep";
 
+/// The bit of the packet mark that routes a packet to a container, and of the connection mark that identifies an
+/// external client with an address in a container subnet. Kubernetes, WireGuard and Tailscale use other bits.
+pub const MARK: u32 = 0x2000;
+/// netd's routing table in every namespace. The number is large because other programs use small ones.
+pub const ROUTE_TABLE: u32 = 0x736b_6570;
+/// The name prefix of the host ends of egress interfaces.
+pub(crate) const EGRESS_PORT_PREFIX: &str = "sk";
+
 /// The first two bytes of all our MACs (locally administered). The ingress return path rewrites only the other four, so
 /// tasks and gateways must share them.
 pub(crate) const PREFIX: [u8; 2] = [0x02, 0x73];
@@ -127,11 +135,11 @@ pub fn port_of_task(task: &str) -> String {
 /// Returns the name of the host end of a container's egress veth pair.
 #[must_use]
 pub fn egress_port_of_task(task: &str) -> String {
-    format!("sk{:013x}", digest(task) >> 12)
+    format!("{EGRESS_PORT_PREFIX}{:013x}", digest(task) >> 12)
 }
 
 /// FNV-1a, so that the name does not depend on the library's hasher.
-fn digest(text: &str) -> u64 {
+pub(crate) fn digest(text: &str) -> u64 {
     text.bytes().fold(0xcbf2_9ce4_8422_2325, |sum, byte| {
         (sum ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3)
     })

@@ -19,6 +19,7 @@ pub enum Family {
     Netdev,
     /// IPv4 and IPv6.
     Inet,
+    Ip6,
 }
 
 /// One change in a batch. Batches are atomic.
@@ -71,6 +72,12 @@ pub enum Key {
     ProtocolPort,
     /// protocol, port, number
     ProtocolPortSlot,
+    /// protocol, port, address
+    ProtocolPortAddress,
+    /// IPv6 address
+    Address6,
+    /// number
+    Number,
 }
 
 /// The value type of a map.
@@ -88,6 +95,7 @@ pub enum Datum {
     Bytes(Vec<u8>),
     Goto(String),
     Drop,
+    Accept,
 }
 
 /// The hook settings of a base chain.
@@ -103,6 +111,8 @@ pub struct Base {
 pub enum Kind {
     Filter,
     Nat,
+    /// Routes a local packet again if its mark changed.
+    Route,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -156,6 +166,8 @@ pub enum Ct {
     Status,
     /// The zone of the original direction only.
     OriginalZone,
+    /// 0 for the original direction, 1 for replies.
+    Direction,
 }
 
 /// Which address a route lookup uses.
@@ -212,6 +224,11 @@ pub enum Expr {
     Mask {
         reg: Reg,
         mask: Vec<u8>,
+    },
+    /// Sets these bits in a register and keeps the others.
+    SetBits {
+        reg: Reg,
+        bits: u32,
     },
     Compare {
         reg: Reg,

@@ -4,7 +4,8 @@ use ipnet::Ipv4Net;
 use skep_proto::ids::{NetworkId, NodeId, ServiceId, TaskId};
 use skep_proto::view::{EndpointState, EndpointView, NetworkView, NodeView, View};
 
-use super::{egress_pool, network_goal, network_steps};
+use super::host::egress_pool;
+use super::{network_goal, network_steps};
 use crate::names::{BRIDGE, Mac, VXLAN};
 use crate::step::{Forwarding, LinkKind, LinkState, NamespaceSnapshot, Step};
 
@@ -26,6 +27,7 @@ fn view() -> View {
         node,
         state: EndpointState::Live,
         hostname: None,
+        targets: Vec::new(),
     };
     let network = NetworkView {
         id: NetworkId::new(1),
@@ -80,7 +82,10 @@ fn after(steps: Vec<Step>, mut snapshot: NamespaceSnapshot) -> NamespaceSnapshot
                 snapshot.forwarding.retain(|entry| entry.dev != name);
                 snapshot.neighbours.retain(|entry| entry.dev != name);
             }
-            Step::PutForwarding(entry) => drop(snapshot.forwarding.insert(entry)),
+            Step::PutForwarding(entry) => {
+                snapshot.bridged.insert((entry.dev.clone(), entry.mac));
+                snapshot.forwarding.insert(entry);
+            }
             Step::DropForwarding(entry) => drop(snapshot.forwarding.remove(&entry)),
             Step::PutNeighbour(entry) => drop(snapshot.neighbours.insert(entry)),
             Step::DropNeighbour(entry) => drop(snapshot.neighbours.remove(&entry)),

@@ -1,7 +1,7 @@
-//! The daemon's own sockets on published ports. External packets never reach them, because the node's rules route those
-//! to tasks. The sockets detect conflicts with other programs, and serve the node's loopback addresses through a small
-//! relay, since loopback packets cannot leave the node. Without a backend, they reserve the port but receive nothing,
-//! so the kernel refuses connections.
+//! The daemon's own sockets on published ports. External IPv4 packets never reach them, because the node's rules route
+//! those to tasks. The sockets detect conflicts with other programs, and serve IPv6 and the node's loopback addresses
+//! through a relay, since such packets cannot reach a task. Without a backend, they reserve the port but receive
+//! nothing, so the kernel refuses connections.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -9,12 +9,12 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::num::NonZeroU32;
 use std::os::fd::AsFd;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 
+use nix::sys::socket::{setsockopt, sockopt};
 use skep_proto::ids::{ServiceId, TaskId};
 use skep_proto::spec::{Protocol, PublishMode};
 use skep_proto::view::{EndpointState, PortView, View};
-use socket2::SockRef;
+use socket2::{Domain, SockRef, Socket, Type};
 use tokio::sync::{Mutex, watch};
 use tokio::task::JoinSet;
 
@@ -29,6 +29,8 @@ use crate::step::ConntrackFilter;
 
 /// Start of the ephemeral port range. A port in use there may be an outgoing connection rather than a listener.
 const EPHEMERAL_START: u16 = 32_768;
+/// Connections that may wait to be relayed.
+const BACKLOG: i32 = 1024;
 /// Interface index of the loopback device in every namespace.
 const LOOPBACK: Option<NonZeroU32> = NonZeroU32::new(1);
 /// The highest possible interface index. Indexes are assigned upwards, so no packet ever arrives on it.
@@ -57,31 +59,44 @@ impl NodePort {
 /// The backend of a published port.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum PortBackend {
-    /// Any live task of the service on ingress, at this port.
-    Service(ServiceId, u16),
+    /// Any live task of the service on ingress.
+    Service(ServiceId),
     /// The local task that published the port.
     Task(SocketAddr),
 }
 
+/// A port that should be open on this node.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct WantedPort {
+    behind: PortBackend,
+    /// The only address at which it is open.
+    address: Option<IpAddr>,
+}
+
 /// A bound port of this node.
 struct BoundPort {
-    behind: PortBackend,
+    wanted: WantedPort,
     grant: Grant,
-    /// The device that its sockets are bound to. For packets from other devices the kernel responds as if the port were
-    /// closed, but no other program can bind it.
-    hears: Option<NonZeroU32>,
-    sockets: Vec<Arc<dyn AsFd + Send + Sync>>,
+    /// Whether its sockets receive packets. Otherwise they are bound to a device that does not exist: the kernel
+    /// responds as if the port were closed, but no other program can bind it.
+    accepts: bool,
+    /// Each with the device that it is bound to while it receives.
+    sockets: Vec<(Arc<dyn AsFd + Send + Sync>, Option<NonZeroU32>)>,
     relays: JoinSet<()>,
 }
 
 impl BoundPort {
-    fn hear(&mut self, device: Option<NonZeroU32>) -> io::Result<()> {
-        if self.hears != device {
-            for socket in &self.sockets {
+    fn accept(&mut self, accepts: bool) -> io::Result<()> {
+        if self.accepts != accepts {
+            for (socket, device) in &self.sockets {
                 // Despite its name, this option covers both IPv4 and IPv6 on Linux.
-                SockRef::from(socket).bind_device_by_index_v4(device)?;
+                SockRef::from(socket).bind_device_by_index_v4(if accepts {
+                    *device
+                } else {
+                    NO_DEVICE
+                })?;
             }
-            self.hears = device;
+            self.accepts = accepts;
         }
         Ok(())
     }
@@ -103,14 +118,14 @@ pub(crate) struct PortFailures {
 
 /// How many sockets each port gets. The ports of a service, or of a task, are granted or refused together.
 fn grants(
-    desired: &BTreeMap<NodePort, PortBackend>,
+    desired: &BTreeMap<NodePort, WantedPort>,
     open: &BTreeMap<NodePort, BoundPort>,
     closed: &mut PortFailures,
 ) -> BTreeMap<NodePort, Grant> {
     let mut groups: BTreeMap<_, Vec<NodePort>> = BTreeMap::new();
-    for (node_port, behind) in desired {
-        let owner = match behind {
-            PortBackend::Service(service, _) => (Some(*service), None),
+    for (node_port, wanted) in desired {
+        let owner = match wanted.behind {
+            PortBackend::Service(service) => (Some(service), None),
             PortBackend::Task(address) => (None, Some(address.ip())),
         };
         groups.entry(owner).or_default().push(*node_port);
@@ -161,14 +176,14 @@ impl<K: Kernel> PublishedPorts<K> {
     }
 
     /// Opens and closes ports to match `desired`, and returns those that could not be opened.
-    pub(crate) async fn open(&self, desired: &BTreeMap<NodePort, PortBackend>) -> PortFailures {
+    pub(crate) async fn open(&self, desired: &BTreeMap<NodePort, WantedPort>) -> PortFailures {
         let mut not_open = PortFailures::default();
         let mut open = self.open.lock().await;
         let grants = grants(desired, &open, &mut not_open);
         let all = std::mem::take(&mut *open).into_iter();
         let (kept, closed): (BTreeMap<_, _>, BTreeMap<_, _>) =
             all.partition(|(node_port, held)| {
-                desired.get(node_port) == Some(&held.behind)
+                desired.get(node_port) == Some(&held.wanted)
                     && grants.get(node_port) == Some(&held.grant)
             });
         *open = kept;
@@ -176,14 +191,14 @@ impl<K: Kernel> PublishedPorts<K> {
             // Wait for the close: a port whose backend changed is bound again immediately.
             held.close().await;
         }
-        for (node_port, behind) in desired {
+        for (node_port, wanted) in desired {
             let Some(grant) = grants
                 .get(node_port)
                 .filter(|_| !open.contains_key(node_port))
             else {
                 continue;
             };
-            match self.bind(*node_port, *behind, *grant).await {
+            match self.bind(*node_port, *wanted, *grant).await {
                 Ok(held) => {
                     open.insert(*node_port, held);
                 }
@@ -201,7 +216,7 @@ impl<K: Kernel> PublishedPorts<K> {
         not_open
     }
 
-    /// Accepts loopback connections on ports that have backends, and refuses them on the others. Call this whenever the
+    /// Accepts relayed connections on ports that have backends, and refuses them on the others. Call this whenever the
     /// relays get a new view.
     pub(crate) async fn follow_tasks(&self) {
         let mut open = self.open.lock().await;
@@ -212,16 +227,16 @@ impl<K: Kernel> PublishedPorts<K> {
         let current = self.view.borrow().clone().unwrap_or_default();
         let answering = backends::answering(&current.view);
         for (node_port, held) in open {
-            let answered = match held.behind {
+            let answered = match held.wanted.behind {
                 PortBackend::Task(_) => true,
-                PortBackend::Service(service, _) => match answering.get(&service) {
+                PortBackend::Service(service) => match answering.get(&service) {
                     // Established TCP connections do not need the listener, but all UDP datagrams arrive on its one
                     // socket.
                     Some(EndpointState::Draining) => node_port.udp,
                     answers => answers.is_some(),
                 },
             };
-            if let Err(error) = held.hear(if answered { LOOPBACK } else { NO_DEVICE }) {
+            if let Err(error) = held.accept(answered) {
                 let port = node_port.port;
                 tracing::warn!(port, %error, "cannot update a published port after its backends changed");
             }
@@ -233,11 +248,13 @@ impl<K: Kernel> PublishedPorts<K> {
     pub(crate) async fn of_others(
         &self,
         taken: &[(NodePort, NetError)],
+        wanted: &BTreeMap<NodePort, WantedPort>,
         own: IpAddr,
     ) -> BTreeSet<NodePort> {
         let mut found = BTreeSet::new();
         for (node_port, _) in taken {
-            let at = SocketAddr::new(own, node_port.port);
+            let address = wanted.get(node_port).and_then(|wanted| wanted.address);
+            let at = SocketAddr::new(address.unwrap_or(own), node_port.port);
             let bound = if node_port.udp {
                 self.kernel.udp(&Ns::Host, at).await.map(drop)
             } else {
@@ -255,27 +272,34 @@ impl<K: Kernel> PublishedPorts<K> {
     async fn bind(
         &self,
         node_port: NodePort,
-        behind: PortBackend,
+        wanted: WantedPort,
         grant: Grant,
     ) -> Result<BoundPort, KernelError> {
         let mut held = BoundPort {
-            behind,
+            wanted,
             grant,
-            hears: NO_DEVICE,
+            accepts: false,
             sockets: Vec::new(),
             relays: JoinSet::new(),
         };
-        self.listen(&mut held, node_port, Ipv4Addr::UNSPECIFIED.into())
-            .await?;
-        if grant != Grant::Both {
+        let first = wanted.address.unwrap_or(Ipv4Addr::UNSPECIFIED.into());
+        self.listen(&mut held, node_port, first).await?;
+        if grant != Grant::Both || wanted.address.is_some() {
             return Ok(held);
         }
-        // A node without IPv6 has no ::1 to serve, but another program bound there is still a conflict.
-        match self
-            .listen(&mut held, node_port, Ipv6Addr::LOCALHOST.into())
-            .await
-        {
-            Err(error) if error.source.raw_os_error() == Some(libc::EADDRINUSE) => {
+        let is_taken = |error: &KernelError| error.source.raw_os_error() == Some(libc::EADDRINUSE);
+        let mut result = self
+            .listen(&mut held, node_port, Ipv6Addr::UNSPECIFIED.into())
+            .await;
+        // Another program may serve one IPv6 address; it is a conflict only if that is ::1. A node without IPv6 has
+        // nothing to serve.
+        if result.as_ref().is_err_and(is_taken) {
+            result = self
+                .listen(&mut held, node_port, Ipv6Addr::LOCALHOST.into())
+                .await;
+        }
+        match result {
+            Err(error) if is_taken(&error) => {
                 // Otherwise the first socket could be mistaken for the other program's.
                 held.close().await;
                 Err(error)
@@ -291,58 +315,61 @@ impl<K: Kernel> PublishedPorts<K> {
         address: IpAddr,
     ) -> Result<(), KernelError> {
         let at = SocketAddr::new(address, node_port.port);
-        let failed = |error| KernelError::new(format!("serve {at}"), error);
-        let deafen =
-            |socket: SockRef<'_>| socket.bind_device_by_index_v4(NO_DEVICE).map_err(failed);
-        let (view, turn) = (self.view.clone(), Arc::new(AtomicUsize::new(0)));
-        let behind = held.behind;
-        let choose = move || target(&view, behind, &turn);
-        let relay = Relay {
-            kernel: Arc::clone(&self.kernel),
-            choose: Arc::new(choose),
+        let failed = |error| KernelError::new(format!("bind {at}/{}", node_port.protocol()), error);
+        let kind = if node_port.udp {
+            Type::DGRAM
+        } else {
+            Type::STREAM
         };
+        let Some(socket) = self
+            .kernel
+            .socket(&Ns::Host, Domain::for_address(at), kind)
+            .await?
+        else {
+            return Ok(());
+        };
+        reserve(&socket, at, node_port.udp).map_err(failed)?;
+        let relay = Relay::new(
+            Arc::clone(&self.kernel),
+            self.view.clone(),
+            node_port,
+            held.wanted.behind,
+        );
+        let device = LOOPBACK.filter(|_| at.is_ipv4());
         if node_port.udp {
-            let Some(socket) = self.kernel.udp(&Ns::Host, at).await? else {
-                return Ok(());
-            };
-            deafen(SockRef::from(&socket))?;
-            let socket = Arc::new(tokio::net::UdpSocket::from_std(socket).map_err(failed)?);
-            held.sockets.push(Arc::clone(&socket) as _);
+            let socket = Arc::new(tokio::net::UdpSocket::from_std(socket.into()).map_err(failed)?);
+            held.sockets.push((Arc::clone(&socket) as _, device));
             held.relays.spawn(relay_udp(socket, relay));
         } else {
-            let Some(socket) = self.kernel.tcp(&Ns::Host, at).await? else {
-                return Ok(());
-            };
-            deafen(SockRef::from(&socket))?;
-            let socket = Arc::new(tokio::net::TcpListener::from_std(socket).map_err(failed)?);
-            held.sockets.push(Arc::clone(&socket) as _);
+            let socket =
+                Arc::new(tokio::net::TcpListener::from_std(socket.into()).map_err(failed)?);
+            held.sockets.push((Arc::clone(&socket) as _, device));
             held.relays.spawn(relay_tcp(socket, relay));
         }
         Ok(())
     }
 }
 
-fn target(
-    view: &watch::Receiver<Option<CurrentView>>,
-    behind: PortBackend,
-    turn: &AtomicUsize,
-) -> Option<SocketAddr> {
-    match behind {
-        PortBackend::Task(address) => Some(address),
-        PortBackend::Service(service, port) => {
-            let current = view.borrow().clone()?;
-            let turn = turn.fetch_add(1, Ordering::Relaxed);
-            let address = backends::target_of(&current.view, service, turn)?;
-            Some(SocketAddr::from((address, port)))
-        }
+/// Binds a socket so that it receives nothing. The address need not exist: a floating one may come to this node later.
+fn reserve(socket: &Socket, at: SocketAddr, udp: bool) -> io::Result<()> {
+    if at.is_ipv6() {
+        socket.set_only_v6(true)?;
+        setsockopt(socket, sockopt::Ipv6RecvPacketInfo, &udp)?;
     }
+    setsockopt(socket, sockopt::IpFreebind, &true)?;
+    socket.set_reuse_address(!udp)?;
+    socket.bind(&at.into())?;
+    if !udp {
+        socket.listen(BACKLOG)?;
+    }
+    socket.bind_device_by_index_v4(NO_DEVICE)
 }
 
 /// Returns all ports that should be open on this node.
 pub(crate) fn wanted(
     view: &View,
     tasks: &BTreeMap<TaskId, AttachedTask>,
-) -> BTreeMap<NodePort, PortBackend> {
+) -> BTreeMap<NodePort, WantedPort> {
     let mut wanted = BTreeMap::new();
     for attached in tasks.values() {
         let Some(address) = address_of(attached) else {
@@ -353,9 +380,13 @@ pub(crate) fn wanted(
                 udp: port.udp,
                 port: port.published,
             };
+            let behind = PortBackend::Task(SocketAddr::from((address, port.target)));
             wanted.insert(
                 node_port,
-                PortBackend::Task(SocketAddr::from((address, port.target))),
+                WantedPort {
+                    behind,
+                    address: port.address,
+                },
             );
         }
     }
@@ -364,9 +395,13 @@ pub(crate) fn wanted(
         .iter()
         .filter(|port| port.mode == PublishMode::Ingress)
     {
+        let behind = PortBackend::Service(port.service);
         wanted.insert(
             NodePort::of(port),
-            PortBackend::Service(port.service, port.target),
+            WantedPort {
+                behind,
+                address: port.address,
+            },
         );
     }
     wanted
@@ -387,8 +422,16 @@ pub(crate) fn add_local(backing: &mut Backends, tasks: &BTreeMap<TaskId, Attache
             backing
                 .balanced
                 .add_port(protocol, port.published, [(address, port.target)]);
+            if let Some(only) = port.address {
+                backing
+                    .balanced
+                    .restrict_port(protocol, port.published, only);
+            }
         }
         if !attached.record.ports.is_empty() {
+            if attached.record.way_out.is_none() {
+                backing.balanced.add_backend_address(address);
+            }
             backing.kept.insert(ConntrackFilter::Led {
                 to: None,
                 from: address,

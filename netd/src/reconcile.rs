@@ -4,7 +4,7 @@
 //! adopted, and nothing is removed before the first view.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Instant;
@@ -17,12 +17,16 @@ use tokio::sync::{Mutex, watch};
 use crate::backends::Backends;
 use crate::dns::{Directory, Forwarder, Resolver};
 use crate::error::NetError;
+use crate::forwarding::{self, EnabledBy};
 use crate::kernel::{Kernel, KernelError};
 use crate::metrics::metrics;
-use crate::names::{GATEWAY_PORT, Ns, VXLAN, network_ns, network_of_ns};
-use crate::plan::{self, NetworkGoal};
+use crate::names::{EGRESS_BRIDGE, GATEWAY, Ns, VXLAN, network_ns, network_of_ns};
+use crate::plan::host::{self, Gateway};
+use crate::plan::{self, NetworkGoal, Underlay};
+use crate::probe::Probe;
 use crate::publish::{NodePort, PortFailures};
 use crate::record::{self, Record};
+use crate::repair::{Checks, Limits};
 use crate::rules::{self, NodeRules, ProgrammedTable};
 use crate::step::{LinkKind, Step, Tunnel};
 
@@ -35,6 +39,8 @@ pub struct Config {
     pub pools: Vec<Ipv4Net>,
     /// Path of the node's `resolv.conf`.
     pub resolv_conf: PathBuf,
+    /// The node's sysctl files, and the directories that hold more.
+    pub sysctl_files: Vec<PathBuf>,
 }
 
 impl Config {
@@ -47,11 +53,20 @@ impl Config {
             "10.214.0.0/16",
             "192.168.208.0/20",
             "172.31.0.0/16",
+            // For a node that routes all private ranges.
+            "198.19.0.0/16",
+        ];
+        let sysctl_files = [
+            "/etc/sysctl.conf",
+            "/etc/sysctl.d",
+            "/run/sysctl.d",
+            "/usr/lib/sysctl.d",
         ];
         Self {
             records,
             pools: pools.iter().filter_map(|pool| pool.parse().ok()).collect(),
             resolv_conf: PathBuf::from("/etc/resolv.conf"),
+            sysctl_files: sysctl_files.map(PathBuf::from).into(),
         }
     }
 }
@@ -77,6 +92,8 @@ pub struct Netd<K> {
     pub(crate) view: watch::Sender<Option<CurrentView>>,
     pub(crate) forwarder: Arc<Forwarder<K>>,
     pub(crate) published: crate::publish::PublishedPorts<K>,
+    pub(crate) limits: watch::Sender<Limits>,
+    pub(crate) probe: Mutex<Option<Probe>>,
 }
 
 /// A view and the id of this node.
@@ -99,15 +116,20 @@ impl Default for CurrentView {
 pub(crate) struct Inner {
     pub(crate) tasks: BTreeMap<TaskId, AttachedTask>,
     /// The goal that was last programmed for each network.
-    networks: BTreeMap<NetworkId, NetworkGoal>,
+    pub(crate) networks: BTreeMap<NetworkId, NetworkGoal>,
     pub(crate) egress_pool: Option<Ipv4Net>,
-    pub(crate) egress_mtu: u32,
+    pub(crate) underlay: Underlay,
+    /// The node's tunnel address in the last view that had it.
+    pub(crate) address: Option<IpAddr>,
+    /// Who enabled IP forwarding; `None` until the node needs it.
+    pub(crate) forwarding: Option<EnabledBy>,
+    pub(crate) checks: Checks,
     /// The last allocated egress address.
     pub(crate) last_egress: Option<Ipv4Addr>,
     /// The last fully programmed revision of each network.
     revisions: BTreeMap<NetworkId, u64>,
     /// The node's ingress gateway, once it is programmed.
-    pub(crate) gateway: Option<(NodeView, NetworkId)>,
+    pub(crate) gateway: Option<(Gateway, NetworkId)>,
     /// Published ports on which another program of this node answers, or that were refused: no rule leads them to tasks.
     pub(crate) of_others: BTreeSet<NodePort>,
     /// The content of the node's nftables table.
@@ -139,14 +161,18 @@ impl<K: Kernel> Netd<K> {
             .look(&Ns::Host)
             .await
             .map_err(|source| NetError::Adopt { source })?;
-        let egress = plan::current_egress_pool(&seen);
         let mut inner = Inner {
-            egress_pool: egress,
-            egress_mtu: plan::egress_mtu(&seen),
+            egress_pool: host::current_egress_pool(&seen),
+            underlay: Underlay::of(&seen),
             ..Inner::default()
         };
         for (task, record) in record::load_all(&config.records)? {
             if pinned.contains(&format!("task-{task}")) {
+                // The bridge may have been deleted while no daemon ran.
+                let pool = record
+                    .way_out
+                    .and_then(|at| config.pools.iter().find(|pool| pool.contains(&at)));
+                inner.egress_pool = inner.egress_pool.or(pool.copied());
                 let attached = AttachedTask {
                     record,
                     resolver: None,
@@ -158,6 +184,28 @@ impl<K: Kernel> Netd<K> {
                 record::remove(&config.records, task)?;
             }
         }
+        inner.forwarding = forwarding::load(&config);
+        if inner.forwarding.is_none()
+            && [EGRESS_BRIDGE, GATEWAY]
+                .iter()
+                .any(|name| seen.links.contains_key(*name))
+        {
+            // An older release kept no record. Whatever else routes on this node has rules for it.
+            let rules = kernel
+                .rules(&Ns::Host)
+                .await
+                .map_err(|source| NetError::Adopt { source })?;
+            let origin = if rules.foreign_forwarding {
+                EnabledBy::Others
+            } else {
+                EnabledBy::Skep
+            };
+            inner.forwarding = Some(forwarding::store(&config, origin));
+        }
+        // An older release may have programmed them differently.
+        inner
+            .checks
+            .expect_changes(pinned.into_iter().map(Ns::Named));
         let forwarder = Arc::new(Forwarder::new(
             Arc::clone(&kernel),
             config.resolv_conf.clone(),
@@ -171,6 +219,8 @@ impl<K: Kernel> Netd<K> {
             directory: watch::channel(Arc::default()).0,
             view,
             forwarder,
+            limits: watch::Sender::default(),
+            probe: Mutex::default(),
         })
     }
 
@@ -215,6 +265,14 @@ impl<K: Kernel> Netd<K> {
         let mut acks = Acks::default();
         let mut inner = self.inner.lock().await;
         let mut failed = BTreeSet::new();
+        inner.address = own.as_ref().map(|own| own.address).or(inner.address);
+        if inner.networks.is_empty() && !view.networks.is_empty() {
+            // Afterwards `repair` keeps it current.
+            match self.kernel.look(&Ns::Host).await {
+                Ok(seen) => inner.set_underlay(Underlay::of(&seen)),
+                Err(source) => acks.failures.push(NetError::NodeRules { source }),
+            }
+        }
         for network in &view.networks {
             let done = self
                 .program(&mut inner, &view, network, me, own.as_ref())
@@ -236,7 +294,10 @@ impl<K: Kernel> Netd<K> {
             mut refused,
         } = self.published.open(&wanted).await;
         inner.of_others = match &own {
-            Some(own) => self.published.of_others(&taken, own.address).await,
+            Some(own) => {
+                let address = inner.underlay.local_address(own.address);
+                self.published.of_others(&taken, &wanted, address).await
+            }
             None => BTreeSet::new(),
         };
         inner.of_others.append(&mut refused);
@@ -267,7 +328,7 @@ impl<K: Kernel> Netd<K> {
         acks
     }
 
-    async fn program(
+    pub(crate) async fn program(
         &self,
         inner: &mut Inner,
         view: &View,
@@ -285,42 +346,56 @@ impl<K: Kernel> Netd<K> {
         let Some(goal) = plan::network_goal(view, network, me) else {
             return Err(NetError::UnknownNode { node: me });
         };
+        let goal = goal.over(&inner.underlay);
+        let gateway = Gateway::of(own, network, goal.mtu);
         if inner.networks.get(&network.id) != Some(&goal) {
-            let first = inner.networks.remove(&network.id).is_none();
-            self.program_switch(network, &goal).await.map_err(failed)?;
-            if first && !network.ingress {
-                let ns = network_ns(&network.id.to_string());
-                let rules = vec![Step::Rules(rules::overlay_switch())];
-                self.kernel.run(&ns, rules).await.map_err(failed)?;
+            let ns = network_ns(&network.id.to_string());
+            let before = inner.networks.remove(&network.id);
+            self.program_switch(&ns, &goal).await.map_err(failed)?;
+            match before {
+                None => self
+                    .kernel
+                    .run(&ns, vec![Step::Rules(rules::switch(network))])
+                    .await
+                    .map_err(failed)?,
+                Some(before) if before.mtu != goal.mtu => inner.expect_new_mtu(),
+                Some(_) => {}
             }
             inner.networks.insert(network.id, goal);
         }
-        let gateway = (own.clone(), network.id);
-        // A node without an ingress address yet accepts no ingress traffic.
-        if network.ingress && own.ingress.is_some() && inner.gateway.as_ref() != Some(&gateway) {
-            self.program_gateway(network, own).await.map_err(failed)?;
-            inner.gateway = Some(gateway);
+        if let Some(gateway) =
+            gateway.filter(|gateway| inner.gateway != Some((*gateway, network.id)))
+        {
+            for (ns, steps) in self
+                .gateway_steps(gateway, network.id)
+                .await
+                .map_err(failed)?
+            {
+                self.kernel.run(&ns, steps).await.map_err(failed)?;
+            }
+            inner.gateway = Some((gateway, network.id));
+            // A new device needs its routes and sysctls.
+            inner.node = None;
         }
         Ok(())
     }
 
     /// Programs a network's namespace: its bridge, tunnel, and FDB and ARP entries.
-    async fn program_switch(
+    pub(crate) async fn program_switch(
         &self,
-        network: &NetworkView,
+        ns: &Ns,
         goal: &NetworkGoal,
     ) -> Result<(), KernelError> {
-        let ns = network_ns(&network.id.to_string());
-        self.kernel.make_namespace(&ns).await?;
-        self.kernel.run(&ns, plan::network_settings()).await?;
-        let steps = plan::network_steps(goal, &self.kernel.look(&ns).await?);
-        match self.kernel.run(&ns, steps).await {
+        self.kernel.make_namespace(ns).await?;
+        self.kernel.run(ns, plan::network_settings()).await?;
+        let steps = plan::network_steps(goal, &self.kernel.look(ns).await?);
+        match self.kernel.run(ns, steps).await {
             Err(error) if error.is_exists() => {
-                if !self.clear_tunnel(&ns, goal.tunnel).await? {
+                if !self.clear_tunnel(ns, goal.tunnel).await? {
                     return Err(error);
                 }
-                let steps = plan::network_steps(goal, &self.kernel.look(&ns).await?);
-                self.kernel.run(&ns, steps).await
+                let steps = plan::network_steps(goal, &self.kernel.look(ns).await?);
+                self.kernel.run(ns, steps).await
             }
             done => done,
         }
@@ -354,32 +429,14 @@ impl<K: Kernel> Netd<K> {
         Ok(found)
     }
 
-    /// Programs the node's gateway on the ingress network.
-    async fn program_gateway(
+    async fn gateway_steps(
         &self,
-        network: &NetworkView,
-        own: &NodeView,
-    ) -> Result<(), KernelError> {
-        let ns = network_ns(&network.id.to_string());
-        self.kernel
-            .run(&ns, vec![Step::Rules(rules::ingress_switch())])
-            .await?;
-        let (inside, node) = (
-            self.kernel.look(&ns).await?,
-            self.kernel.look(&Ns::Host).await?,
-        );
-        let (there, here) = plan::gateway_steps(own, network, &inside, &node);
-        // Delete the old host end before reusing its name.
-        let (first, last): (Vec<Step>, Vec<Step>) = here
-            .into_iter()
-            .partition(|step| matches!(step, Step::DeleteLink { .. }));
-        self.kernel.run(&Ns::Host, first).await?;
-        self.kernel.run(&ns, there).await?;
-        self.kernel.run(&Ns::Host, last).await?;
-        let carries = Step::AwaitCarrier {
-            name: GATEWAY_PORT.to_owned(),
-        };
-        self.kernel.run(&ns, vec![carries]).await
+        gateway: Gateway,
+        network: NetworkId,
+    ) -> Result<Vec<(Ns, Vec<Step>)>, KernelError> {
+        let ns = network_ns(&network.to_string());
+        let inside = self.kernel.look(&ns).await?;
+        Ok(gateway.steps(&ns, &inside, &self.kernel.look(&Ns::Host).await?))
     }
 
     /// Removes networks that neither the view nor an attached task needs.
@@ -409,7 +466,7 @@ impl<K: Kernel> Netd<K> {
             if inner.gateway.as_ref().is_some_and(|(_, id)| *id == network) {
                 inner.gateway = None;
             }
-            if let Err(source) = self.remove_network(network).await {
+            if let Err(source) = self.remove_network(&network_ns(&network.to_string())).await {
                 acks.held.push(network);
                 acks.failures
                     .push(NetError::RemoveNetwork { network, source });
@@ -417,14 +474,13 @@ impl<K: Kernel> Netd<K> {
         }
     }
 
-    async fn remove_network(&self, network: NetworkId) -> Result<(), KernelError> {
-        let ns = network_ns(&network.to_string());
+    pub(crate) async fn remove_network(&self, ns: &Ns) -> Result<(), KernelError> {
         // The kernel destroys a namespace's devices later, in batches; deleting each here would hold the RTNL lock for
         // about 30 ms. Only the tunnel must go now, because its VNI may be reused.
         let tunnel = Step::DeleteLink {
             name: VXLAN.to_owned(),
         };
-        self.kernel.run(&ns, vec![tunnel]).await?;
-        self.kernel.remove_namespace(&ns).await
+        self.kernel.run(ns, vec![tunnel]).await?;
+        self.kernel.remove_namespace(ns).await
     }
 }

@@ -28,6 +28,9 @@ pub(crate) struct Record {
     /// DNS servers for external names, used instead of the node's resolvers.
     #[serde(default)]
     pub(crate) servers: Vec<IpAddr>,
+    /// Its own search domains; the node's apply if there are none. `None` if an older release attached it.
+    #[serde(default)]
+    pub(crate) search: Option<Vec<String>>,
 }
 
 /// One interface on an overlay network.
@@ -46,6 +49,8 @@ pub(crate) struct PortRecord {
     pub(crate) udp: bool,
     pub(crate) published: u16,
     pub(crate) target: u16,
+    #[serde(default)]
+    pub(crate) address: Option<IpAddr>,
 }
 
 mod id {
@@ -77,6 +82,7 @@ impl Record {
             outside,
             ports,
             servers: Vec::new(),
+            search: None,
         }
     }
 

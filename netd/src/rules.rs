@@ -4,28 +4,36 @@
 
 mod balance;
 mod expressions;
+mod guard;
 mod ingress;
+mod node;
 mod partition;
+mod routing;
 mod switch;
 
 use std::net::Ipv4Addr;
 
-use ipnet::Ipv4Net;
+use skep_proto::view::NetworkView;
 
 pub use balance::{BalanceKey, BalanceTargets, ProgrammedTable};
 use balance::{balance, drop_unbalanced, follow, maps};
-use expressions::{base, chain, device, differs, equal, load, recreate, rule};
-pub use ingress::ingress_switch;
-use ingress::return_path;
+use expressions::{base, chain, equal, field, load, protocol, recreate, rule};
+use ingress::{ingress_switch, return_path};
+pub use node::{NodeRules, node};
 pub use partition::partition;
-pub use switch::overlay_switch;
+use switch::overlay_switch;
 
-use crate::names::{EGRESS_BRIDGE, GATEWAY, TABLE};
-use crate::nft::{Ct, Edit, Expr, Family, Header, Hook, Kind, Meta, Policy, Reg, Side, Table};
+use crate::names::TABLE;
+use crate::nft::{Edit, Expr, Family, Header, Hook, Kind, Meta, Policy, Reg, Table};
 
 /// The IPv4 table, in a container's namespace and in the node's.
 pub const IP: Table = Table {
     family: Family::Ip,
+    name: TABLE,
+};
+/// The table that filters tunnel packets on a node with an IPv6 underlay.
+const IP6: Table = Table {
+    family: Family::Ip6,
     name: TABLE,
 };
 /// The table that rewrites the destination MAC of replies, in a container on ingress.
@@ -33,7 +41,7 @@ pub const FRAMES: Table = Table {
     family: Family::Netdev,
     name: TABLE,
 };
-/// The table that filters a network's bridge, in that network's namespace.
+/// The table that filters a network's bridge, in that network's namespace, and the egress bridge in the node's.
 pub const SWITCH: Table = Table {
     family: Family::Bridge,
     name: TABLE,
@@ -46,12 +54,18 @@ const NAT_DESTINATION: i32 = -100;
 const NAT_SOURCE: i32 = 100;
 const RAW: i32 = -300;
 const MANGLE: i32 = -150;
-const LOCAL_ADDRESS: u32 = 2;
-const LOOPBACK: &str = "lo";
-/// Conntrack status bits for source or destination NAT.
-const TRANSLATED: u32 = 0x10 | 0x20;
+const ICMP: u8 = 1;
 const TCP: u8 = 6;
 const UDP: u8 = 17;
+
+/// Returns the edits that write the table of a network's bridge.
+#[must_use]
+pub fn switch(network: &NetworkView) -> Vec<Edit> {
+    match network.ingress {
+        true => ingress_switch(),
+        false => overlay_switch(),
+    }
+}
 
 /// The inputs of a container's rules.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
@@ -75,6 +89,7 @@ pub fn container(rules: ContainerRules<'_>, balanced: &BalanceTargets) -> Vec<Ed
     if let Some((udp, tcp)) = rules.resolver {
         edits.push(rule(IP, "out", to_resolver(UDP, udp)));
         edits.push(rule(IP, "out", to_resolver(TCP, tcp)));
+        edits.extend(hide_closed_resolver());
     }
     edits.push(rule(IP, "out", follow(BalanceKey::Vip)));
     edits.extend(drop_untranslated());
@@ -104,6 +119,35 @@ fn drop_untranslated() -> [Edit; 2] {
     [chain(IP, "astray", after), rule(IP, "astray", astray)]
 }
 
+/// Drops the refusals that the kernel sends for the resolver while the daemon restarts. A client fails at once on a
+/// refusal, but repeats a query that gets no response.
+fn hide_closed_resolver() -> [Edit; 3] {
+    const UNREACHABLE: u8 = 3;
+    const RESET_AND_ACK: u8 = 0x14;
+    let dropped = |number, test: Vec<Expr>| {
+        let from = field(Header::Network, 12, &RESOLVER.octets());
+        rule(
+            IP,
+            "resolver",
+            [from, protocol(number), test, vec![Expr::Drop]].concat(),
+        )
+    };
+    // Only the reset that refuses a connection has the sequence number 0.
+    let refusal = [
+        field(Header::Transport, 13, &[RESET_AND_ACK]),
+        field(Header::Transport, 4, &[0; 4]),
+    ];
+    [
+        chain(
+            IP,
+            "resolver",
+            base(Kind::Filter, Hook::Output, 0, Policy::Accept),
+        ),
+        dropped(ICMP, field(Header::Transport, 0, &[UNREACHABLE])),
+        dropped(TCP, refusal.concat()),
+    ]
+}
+
 fn to_resolver(protocol: u8, port: u16) -> Vec<Expr> {
     vec![
         load(Header::Network, 16, 4, Reg(0)),
@@ -127,168 +171,5 @@ fn to_resolver(protocol: u8, port: u16) -> Vec<Expr> {
             address: Reg(0),
             port: Some(Reg(1)),
         },
-    ]
-}
-
-/// The inputs of the node's rules.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
-pub struct NodeRules {
-    /// The egress subnet.
-    pub way_out: Option<Ipv4Net>,
-    /// The ingress subnet, while the node has a gateway on it.
-    pub ingress: Option<Ipv4Net>,
-    /// UDP port of the overlay tunnels; zero if no container traffic passes through the node.
-    pub tunnels: u16,
-}
-
-/// Returns the edits that write the node's table in full.
-#[must_use]
-pub fn node(rules: NodeRules, balanced: &BalanceTargets) -> Vec<Edit> {
-    let mut edits = accept();
-    add_forwarding_rules(&mut edits, rules);
-    balance(&mut edits, balanced, BalanceKey::Port);
-    edits
-}
-
-/// Returns the rules for published ports on the node's addresses.
-fn accept() -> Vec<Edit> {
-    let mut edits = recreate(IP);
-    edits.extend(maps(BalanceKey::Port));
-    for (name, hook) in [("in", Hook::Prerouting), ("out", Hook::Output)] {
-        edits.push(chain(
-            IP,
-            name,
-            base(Kind::Nat, hook, NAT_DESTINATION, Policy::Accept),
-        ));
-        // The relay handles loopback, because packets from 127.0.0.1 cannot leave the node.
-        let mut accept = vec![
-            load(Header::Network, 16, 1, Reg(0)),
-            differs(Reg(0), &[127]),
-            Expr::AddressKind {
-                of: Side::Destination,
-                to: Reg(0),
-            },
-            equal(Reg(0), &LOCAL_ADDRESS.to_ne_bytes()),
-        ];
-        accept.extend(follow(BalanceKey::Port));
-        edits.push(rule(IP, name, accept));
-    }
-    // While targets change, a packet may briefly miss the map. Drop it so that it is retransmitted; otherwise it would
-    // be refused, since the sockets that hold the ports receive only loopback traffic.
-    let own = base(Kind::Filter, Hook::Input, 0, Policy::Accept);
-    edits.push(chain(IP, "own", own));
-    let mut from_elsewhere = vec![
-        Expr::Meta {
-            what: Meta::InterfaceIn,
-            to: Reg(4),
-        },
-        differs(Reg(4), &device(LOOPBACK)),
-    ];
-    from_elsewhere.extend(drop_unbalanced(BalanceKey::Port));
-    edits.push(rule(IP, "own", from_elsewhere));
-    edits
-}
-
-/// Adds the rules for container egress and for traffic that the node forwards to containers.
-fn add_forwarding_rules(edits: &mut Vec<Edit>, rules: NodeRules) {
-    edits.push(chain(
-        IP,
-        "leave",
-        base(Kind::Nat, Hook::Postrouting, NAT_SOURCE, Policy::Accept),
-    ));
-    let through = base(Kind::Filter, Hook::Forward, 0, Policy::Accept);
-    edits.push(chain(IP, "through", through));
-    let first = base(Kind::Filter, Hook::Prerouting, MANGLE, Policy::Accept);
-    edits.push(chain(IP, "tunnels", first));
-    for name in [EGRESS_BRIDGE, GATEWAY] {
-        edits.push(rule(
-            IP,
-            "tunnels",
-            drop_tunnel_traffic(name, rules.tunnels),
-        ));
-    }
-    if let Some(range) = rules.way_out {
-        edits.push(rule(IP, "through", only_translated(EGRESS_BRIDGE)));
-        let mut leave = from_range(range);
-        leave.push(Expr::Masquerade);
-        edits.push(rule(IP, "leave", leave));
-    }
-    if let Some(range) = rules.ingress {
-        edits.push(rule(IP, "through", only_translated(GATEWAY)));
-        // This includes hairpin traffic: a task may connect to its own published port.
-        let mut leave = from_range(range);
-        leave.push(Expr::Masquerade);
-        edits.push(rule(IP, "leave", leave));
-        // The node's own connections, from any of its addresses.
-        edits.push(rule(
-            IP,
-            "leave",
-            vec![
-                Expr::Meta {
-                    what: Meta::InterfaceOut,
-                    to: Reg(4),
-                },
-                equal(Reg(4), &device(GATEWAY)),
-                Expr::AddressKind {
-                    of: Side::Source,
-                    to: Reg(0),
-                },
-                equal(Reg(0), &LOCAL_ADDRESS.to_ne_bytes()),
-                Expr::Masquerade,
-            ],
-        ));
-    }
-}
-
-/// Drops packets from containers to the VXLAN port of any node. The kernel accepts VXLAN packets from any sender, so a
-/// container could otherwise inject traffic into any network as if one of its tasks had sent it.
-fn drop_tunnel_traffic(from: &str, port: u16) -> Vec<Expr> {
-    vec![
-        Expr::Meta {
-            what: Meta::InterfaceIn,
-            to: Reg(4),
-        },
-        equal(Reg(4), &device(from)),
-        Expr::Meta {
-            what: Meta::Protocol,
-            to: Reg(0),
-        },
-        equal(Reg(0), &[UDP]),
-        load(Header::Transport, 2, 2, Reg(0)),
-        equal(Reg(0), &port.to_be_bytes()),
-        Expr::Drop,
-    ]
-}
-
-fn from_range(range: Ipv4Net) -> Vec<Expr> {
-    vec![
-        load(Header::Network, 12, 4, Reg(0)),
-        Expr::Mask {
-            reg: Reg(0),
-            mask: range.netmask().octets().to_vec(),
-        },
-        equal(Reg(0), &range.network().octets()),
-    ]
-}
-
-/// Drops forwarded traffic to containers unless it went to a published port or is a reply. Not even a neighbouring host
-/// can reach their addresses directly.
-fn only_translated(name: &str) -> Vec<Expr> {
-    vec![
-        Expr::Meta {
-            what: Meta::InterfaceOut,
-            to: Reg(4),
-        },
-        equal(Reg(4), &device(name)),
-        Expr::Ct {
-            what: Ct::Status,
-            to: Reg(0),
-        },
-        Expr::Mask {
-            reg: Reg(0),
-            mask: TRANSLATED.to_ne_bytes().to_vec(),
-        },
-        equal(Reg(0), &[0; 4]),
-        Expr::Drop,
     ]
 }

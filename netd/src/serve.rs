@@ -10,15 +10,17 @@ use skep_proto::ids::{NetworkId, TaskId};
 use skep_proto::view::{PortView, View};
 
 use crate::backends::{self, Backends};
+use crate::dns::Upstream;
 use crate::error::NetError;
+use crate::forwarding::{self, EnabledBy};
 use crate::kernel::{Kernel, KernelError};
 use crate::names::{Ns, task_ns};
 use crate::nft::Edit;
-use crate::plan;
+use crate::plan::{self, host};
 use crate::publish::{NodePort, add_local};
 use crate::reconcile::{AttachedTask, Inner, Netd};
 use crate::rules::{self, BalanceKey, ContainerRules, NodeRules, ProgrammedTable};
-use crate::step::Step;
+use crate::step::{NamespaceSnapshot, Step};
 
 /// Number of containers whose rules are changed concurrently; each waits briefly for the kernel.
 const CONCURRENCY: usize = 8;
@@ -81,36 +83,30 @@ impl<K: Kernel> Netd<K> {
         let scope = attached.record.scope();
         let next = backends::of_networks(view, &scope);
         if attached.resolver.is_none() {
-            let forwarder = attached.record.outside.then(|| Arc::clone(&self.forwarder));
             let (kernel, directory) = (self.kernel.as_ref(), self.directory.subscribe());
-            let servers = attached.record.servers.clone();
-            attached.resolver =
-                crate::dns::serve(kernel, &ns, scope, directory, forwarder, servers).await?;
+            let upstream = Upstream::new(Arc::clone(&self.forwarder), &ns, &attached.record);
+            attached.resolver = crate::dns::serve(kernel, &ns, scope, directory, upstream).await?;
         }
         let had = attached.programmed.take();
         if had.as_ref().is_some_and(|(_, before)| *before == next) {
             attached.programmed = had;
             return Ok(());
         }
-        if had.is_none() {
-            self.pin_egress(task, &attached.record).await?;
-        }
-        let rules = ContainerRules {
-            resolver: attached.resolver.as_ref().map(|resolver| resolver.ports),
-            ingress: attached
-                .record
-                .ingress()
-                .map(|endpoint| endpoint.device.as_str()),
-        };
-        let whole = || rules::container(rules, &next.balanced);
         // Skip the conntrack scan for a new container, which would cost milliseconds.
         let served = std::mem::replace(&mut attached.served, true);
         let endpoints = attached.record.plugs.iter();
         let endpoints = endpoints.filter(|endpoint| served && !endpoint.ingress);
         let ranges: Vec<Ipv4Net> = endpoints.map(|endpoint| endpoint.address.trunc()).collect();
+        let whole = || attached.rules(&next);
         let programmed = self
             .program_table(&ns, had.as_ref(), &next, BalanceKey::Vip, whole, &ranges)
             .await?;
+        if had.is_none() {
+            // The sysctl may not exist before the first rule loads conntrack.
+            self.kernel
+                .run(&ns, vec![plan::half_closed_timeout()])
+                .await?;
+        }
         attached.programmed = Some((programmed, next));
         Ok(())
     }
@@ -163,69 +159,118 @@ impl<K: Kernel> Netd<K> {
         Ok(programmed)
     }
 
-    /// Programs the node's table: egress, ingress gateway and published ports.
+    /// Programs the node's tables, sysctls and routes: egress, ingress gateway, published ports and tunnel peers.
     pub(crate) async fn program_node(
         &self,
         inner: &mut Inner,
         view: &View,
     ) -> Result<(), NetError> {
-        let failed = |source| NetError::NodeRules { source };
-        let ingress = inner.gateway.as_ref().and_then(|(_, id)| {
-            view.networks
-                .iter()
-                .find(|network| network.id == *id)
-                .map(|network| network.subnet)
-        });
-        let leaves = inner.egress_pool.is_some() || ingress.is_some();
-        let rules = NodeRules {
-            way_out: inner.egress_pool,
-            ingress,
-            tunnels: if leaves { view.data_path_port } else { 0 },
-        };
+        let programmed = self.try_program_node(inner, view).await;
+        programmed.map_err(|source| NetError::NodeRules { source })
+    }
+
+    async fn try_program_node(&self, inner: &mut Inner, view: &View) -> Result<(), KernelError> {
+        let mut rules = inner.node_rules(view);
         let is_led = |port: &PortView| !inner.of_others.contains(&NodePort::of(port));
         let mut next = backends::of_ports(view, is_led);
         add_local(&mut next, &inner.tasks);
+        let peers = view.nodes.iter().map(|node| node.address);
+        let vnis = inner.networks.values().map(|goal| goal.tunnel.vni);
+        next.balanced.guard_tunnels(&rules, peers, vnis);
         if inner.node.is_none() && rules == NodeRules::default() && next == Backends::default() {
             return Ok(());
+        }
+        if rules.subnets().next().is_some()
+            && inner.node.as_ref().is_none_or(|(had, _)| *had != rules)
+        {
+            self.note_forwarding(inner).await?;
+            rules = inner.node_rules(view);
         }
         let had = inner
             .node
             .take()
             .filter(|(had, _)| *had == rules)
             .map(|(_, had)| had);
+        let whole = || rules::node(&rules, &next.balanced);
+        let ranges: Vec<Ipv4Net> = rules.subnets().map(|(_, range)| range).collect();
+        let programmed = self.program_table(
+            &Ns::Host,
+            had.as_ref(),
+            &next,
+            BalanceKey::Port,
+            whole,
+            &ranges,
+        );
+        let programmed = programmed.await?;
+        // After the rules, which restrict forwarding and mark the packets for these routes.
         if had.is_none() {
-            let set = self.kernel.run(&Ns::Host, neighbour_limits());
-            set.await.map_err(failed)?;
+            let mut steps = host::neighbour_limits();
+            steps.push(plan::half_closed_timeout());
+            steps.extend(host::settings(&rules));
+            steps.extend(self.route_steps(inner, &rules, &self.kernel.look(&Ns::Host).await?));
+            self.kernel.run(&Ns::Host, steps).await?;
         }
-        if had.is_none() && rules.way_out.is_some() {
-            let set = self.kernel.run(&Ns::Host, plan::egress_settings());
-            set.await.map_err(failed)?;
-        }
-        let whole = || rules::node(rules, &next.balanced);
-        let ranges: Vec<Ipv4Net> = rules.way_out.into_iter().chain(rules.ingress).collect();
-        let programmed = self
-            .program_table(
-                &Ns::Host,
-                had.as_ref(),
-                &next,
-                BalanceKey::Port,
-                whole,
-                &ranges,
-            )
-            .await;
-        inner.node = Some((rules, (programmed.map_err(failed)?, next)));
+        inner.node = Some((rules, (programmed, next)));
         Ok(())
+    }
+
+    /// Records who enables IP forwarding, before netd does.
+    async fn note_forwarding(&self, inner: &mut Inner) -> Result<(), KernelError> {
+        let now = self
+            .kernel
+            .settings(&Ns::Host, vec![host::FORWARDING.to_owned()])
+            .await?;
+        let origin = match (now.contains(&Some("1".to_owned())), inner.forwarding) {
+            (true, Some(_)) => return Ok(()),
+            (true, None) => EnabledBy::Others,
+            (false, _) => EnabledBy::Skep,
+        };
+        inner.forwarding = Some(forwarding::store(&self.config, origin));
+        Ok(())
+    }
+
+    pub(crate) fn route_steps(
+        &self,
+        inner: &Inner,
+        rules: &NodeRules,
+        seen: &NamespaceSnapshot,
+    ) -> Vec<Step> {
+        let gateway = inner.gateway.filter(|_| rules.ingress.is_some());
+        let gateway = gateway.map(|(gateway, _)| gateway.address.addr());
+        host::route_steps(rules, gateway, self.limits.borrow().keep_main_routes, seen)
     }
 }
 
-/// Raises the size of the neighbour table, which all namespaces share. The default of 1,024 is too small if containers,
-/// or the node as it routes to a port's tasks, have many peers; new neighbours then become unreachable, even the node's
-/// router.
-fn neighbour_limits() -> Vec<Step> {
-    let limits = [("gc_thresh2", 32_768), ("gc_thresh3", 65_536)];
-    let raise = |(name, least): (&str, u32)| Step::Raise {
-        key: format!("ipv4/neigh/default/{name}"),
-        least,
-    };
-    limits.map(raise).into()
+impl Inner {
+    fn node_rules(&self, view: &View) -> NodeRules {
+        let in_view = |id| view.networks.iter().any(|network| network.id == id);
+        let ingress = self.gateway.filter(|(_, id)| in_view(*id));
+        let ingress = ingress.map(|(gateway, _)| gateway.address.trunc());
+        let routes = self.egress_pool.is_some() || ingress.is_some();
+        let tunnel = self.networks.values().next().map(|goal| goal.tunnel);
+        let restricted = self.forwarding == Some(EnabledBy::Skep);
+        NodeRules {
+            way_out: self.egress_pool,
+            ingress,
+            tunnels: tunnel.map_or(if routes { view.data_path_port } else { 0 }, |tunnel| {
+                tunnel.port
+            }),
+            ipv6_underlay: self.address.is_some_and(|address| address.is_ipv6()),
+            restricted_forwarding: restricted.then(|| self.underlay.bridges.clone()),
+        }
+    }
+}
+
+impl AttachedTask {
+    /// Returns the edits that write its tables in full.
+    pub(crate) fn rules(&self, backends: &Backends) -> Vec<Edit> {
+        let rules = ContainerRules {
+            resolver: self.resolver.as_ref().map(|resolver| resolver.ports),
+            ingress: self
+                .record
+                .ingress()
+                .map(|endpoint| endpoint.device.as_str()),
+        };
+        rules::container(rules, &backends.balanced)
+    }
 }

@@ -11,7 +11,7 @@ use ipnet::Ipv4Net;
 
 #[doc(hidden)]
 pub use crate::compat::in_step::*;
-use crate::names::{Mac, Ns};
+use crate::names::{Mac, Ns, ROUTE_TABLE};
 use crate::nft::Edit;
 
 /// One operation in one network namespace.
@@ -53,6 +53,19 @@ pub enum Step {
         name: String,
         mtu: u32,
     },
+    SetMac {
+        name: String,
+        mac: Mac,
+    },
+    /// Attaches a device to a bridge and sets its port options.
+    JoinBridge {
+        name: String,
+        port: Port,
+    },
+    PutTableRoute(TableRoute),
+    DropTableRoute(TableRoute),
+    PutPolicy(RoutingPolicy),
+    DropPolicy(RoutingPolicy),
     AddAddress {
         dev: String,
         address: Ipv4Net,
@@ -99,6 +112,67 @@ pub enum Port {
     Computed { bridge: String },
     /// Like `Computed`, and isolated ports cannot reach each other.
     Isolated { bridge: String },
+    /// Like `Computed`, and frames may leave through the port on which they arrived.
+    Hairpin { bridge: String },
+}
+
+impl Port {
+    /// Returns its bridge and the options of the port.
+    #[must_use]
+    pub fn settings(&self) -> Option<(&str, PortOptions)> {
+        let (Self::Computed { bridge } | Self::Isolated { bridge } | Self::Hairpin { bridge }) =
+            self
+        else {
+            return None;
+        };
+        let options = PortOptions {
+            isolated: matches!(self, Self::Isolated { .. }),
+            hairpin: matches!(self, Self::Hairpin { .. }),
+            ..PortOptions::default()
+        };
+        Some((bridge, options))
+    }
+}
+
+/// The options of a bridge port.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct PortOptions {
+    pub learning: bool,
+    pub flood: bool,
+    pub isolated: bool,
+    pub hairpin: bool,
+}
+
+/// A route in any routing table.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct TableRoute {
+    pub table: u32,
+    pub kind: RouteKind,
+    pub to: Ipv4Net,
+    pub dev: String,
+    pub via: Option<Ipv4Addr>,
+}
+
+/// The route types that netd distinguishes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum RouteKind {
+    Unicast,
+    Local,
+    Broadcast,
+}
+
+/// The kernel's main routing table.
+pub const MAIN_TABLE: u32 = 254;
+
+/// A routing policy rule that looks up netd's routing table.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum RoutingPolicy {
+    /// For packets with netd's mark, before the main table.
+    Marked,
+    /// For packets that no other table routes.
+    Fallback,
+    /// For packets from this address.
+    From(Ipv4Addr),
 }
 
 /// The far end of a veth pair.
@@ -170,6 +244,65 @@ pub struct NamespaceSnapshot {
     pub forwarding: BTreeSet<Forwarding>,
     /// Only permanent ones.
     pub neighbours: BTreeSet<Neighbour>,
+    /// The static FDB entries of bridges, by port.
+    pub bridged: BTreeSet<(String, Mac)>,
+    /// The options of each bridge port.
+    pub ports: BTreeMap<String, PortOptions>,
+    /// Default routes, the routes of netd's table, and all routes through netd's host devices.
+    pub table_routes: BTreeSet<TableRoute>,
+    pub policies: BTreeSet<RoutingPolicy>,
+}
+
+impl NamespaceSnapshot {
+    /// Returns whether a step would change nothing. Steps that create or delete devices always change something.
+    #[must_use]
+    pub fn has(&self, step: &Step) -> bool {
+        let link = |name: &String, test: &dyn Fn(&LinkState) -> bool| {
+            self.links.get(name).is_some_and(test)
+        };
+        let routed = |table, to, dev: &String, via| {
+            self.table_routes.contains(&TableRoute {
+                table,
+                kind: RouteKind::Unicast,
+                to,
+                dev: dev.clone(),
+                via,
+            })
+        };
+        match step {
+            Step::SetUp { name } => link(name, &|link| link.up),
+            Step::SetMtu { name, mtu } => link(name, &|link| link.mtu == *mtu),
+            Step::SetMac { name, mac } => link(name, &|link| link.mac == Some(*mac)),
+            Step::JoinBridge { name, port } => port.settings().is_none_or(|(bridge, options)| {
+                link(name, &|link| link.bridge.as_deref() == Some(bridge))
+                    && self.ports.get(name) == Some(&options)
+            }),
+            Step::AddAddress { dev, address } => self.addresses.contains(&(dev.clone(), *address)),
+            Step::AddRoute(route) => routed(MAIN_TABLE, route.to, &route.dev, route.via),
+            Step::AnswerBy { dev, from, via } => {
+                routed(ROUTE_TABLE, Ipv4Net::default(), dev, Some(*via))
+                    && self.policies.contains(&RoutingPolicy::From(*from))
+            }
+            Step::PutTableRoute(route) => self.table_routes.contains(route),
+            Step::PutPolicy(policy) => self.policies.contains(policy),
+            Step::PutNeighbour(entry) => self.neighbours.contains(entry),
+            Step::PutForwarding(entry) => {
+                self.bridged.contains(&(entry.dev.clone(), entry.mac))
+                    && (entry.remote.is_none() || self.forwarding.contains(entry))
+            }
+            _ => false,
+        }
+    }
+
+    /// Returns the idempotent `steps` from the first one that would change something. The later ones stay, because a
+    /// step can undo them: a new MAC flushes the neighbour entries of its device.
+    #[must_use]
+    pub fn remaining(&self, steps: Vec<Step>) -> Vec<Step> {
+        steps
+            .into_iter()
+            .skip_while(|step| self.has(step))
+            .collect()
+    }
 }
 
 /// The state of an existing device.
@@ -207,4 +340,8 @@ pub enum ConntrackFilter {
         range: Ipv4Net,
         kept: BTreeSet<Ipv4Addr>,
     },
+    /// UDP flows to the published `port` that were translated to the port `target`.
+    Retargeted { port: u16, target: u16 },
+    /// Unanswered connections from this range that were not translated.
+    Unmasqueraded { range: Ipv4Net },
 }

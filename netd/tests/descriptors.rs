@@ -16,6 +16,7 @@ fn port(service: u128, published: u16) -> PortView {
         published,
         target: published,
         mode: PublishMode::Ingress,
+        address: None,
     }
 }
 

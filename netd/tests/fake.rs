@@ -25,6 +25,7 @@ fn view(far_tasks: u8) -> View {
         node,
         state: EndpointState::Live,
         hostname: None,
+        targets: Vec::new(),
     };
     let far = (0..far_tasks).map(|far| endpoint(100 + u128::from(far), 100 + far, NodeId::new(2)));
     let own = endpoint(TASK.bits(), 3, ME);

@@ -347,6 +347,7 @@ fn a_port_published_on_one_node_is_open_there_alone() {
             protocol: Protocol::Tcp,
             published: 8082,
             target: 80,
+            address: None,
         };
         world.attach(1, &[port]).await;
         world.serve(1, 80).await;
@@ -382,6 +383,7 @@ fn no_container_can_intercept_traffic_of_another() {
             protocol: Protocol::Tcp,
             published: 8082,
             target: 80,
+            address: None,
         };
         world.attach(1, &[port]).await;
         world.serve(1, 80).await;

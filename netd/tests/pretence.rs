@@ -75,6 +75,7 @@ fn a_task_cannot_spoof_another_behind_a_published_port() {
             published: 8080,
             target: 80,
             mode: PublishMode::Ingress,
+            address: None,
         });
         world.add_endpoint(INGRESS, 1, WEB, 0);
         world.add_endpoint(INGRESS, PRETENDER, ASKER, 0);

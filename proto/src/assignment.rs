@@ -10,6 +10,7 @@ use crate::expand::TemplateInputs;
 use crate::file::FileId;
 use crate::ids::{NetworkId, ServiceId, TaskId};
 use crate::image::{Digest, RegistryAuth};
+use crate::network::NetworkHealth;
 use crate::spec::{Protocol, TaskSpec};
 use crate::task::{Slot, TaskState, TaskStatus};
 use crate::view::View;
@@ -121,4 +122,6 @@ pub struct Report {
     pub taken_ports: Option<Vec<(Protocol, u16)>>,
     /// Names of the volumes on this node, ascending, if changed.
     pub volumes: Option<Vec<String>>,
+    /// The state of this node's network stack, if changed.
+    pub network: Option<NetworkHealth>,
 }

@@ -1,6 +1,7 @@
 //! The cluster object and its settings.
 
 use std::fmt;
+use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use ipnet::Ipv4Net;
@@ -88,6 +89,13 @@ pub enum Rotation {
     },
 }
 
+/// Pools that avoid the default egress subnets. The last is reserved for benchmarks, so no site routes it.
+const SPARE_POOLS: [Ipv4Net; 3] = [
+    Ipv4Net::new_assert(Ipv4Addr::new(172, 24, 0, 0), 14),
+    Ipv4Net::new_assert(Ipv4Addr::new(192, 168, 128, 0), 18),
+    Ipv4Net::new_assert(Ipv4Addr::new(198, 18, 0, 0), 16),
+];
+
 /// Settings of a cluster, with Docker's names where it has them.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ClusterSpec {
@@ -107,6 +115,10 @@ pub struct ClusterSpec {
     pub pool_prefix: u8,
     /// UDP port of VXLAN; the default is 4789.
     pub data_path_port: u16,
+    /// Address pools that are used, in this order, when `pool` has no free subnet.
+    pub extra_pools: Vec<Ipv4Net>,
+    /// A user removed the ingress network, so the cluster does not create one.
+    pub ingress_removed: bool,
 }
 
 impl Default for ClusterSpec {
@@ -117,10 +129,44 @@ impl Default for ClusterSpec {
             orphan_after: Duration::from_secs(24 * 60 * 60),
             task_history: 5,
             certificate_expiry: Duration::from_secs(90 * 24 * 60 * 60),
-            pool: Ipv4Net::new_assert(std::net::Ipv4Addr::new(10, 0, 0, 0), 8),
+            pool: Ipv4Net::new_assert(Ipv4Addr::new(10, 0, 0, 0), 8),
             pool_prefix: 24,
             data_path_port: 4789,
+            extra_pools: Vec::new(),
+            ingress_removed: false,
         }
+    }
+}
+
+impl ClusterSpec {
+    /// Replaces the default address pool if the first node's routes cover all of it, as in a 10.0.0.0/8 site network or VPN.
+    #[must_use]
+    pub fn with_free_pool(mut self, routes: &[Ipv4Net]) -> Self {
+        // Two /1 routes only override the default route.
+        let routes = routes
+            .iter()
+            .copied()
+            .filter(|route| route.prefix_len() > 1);
+        let routes = Ipv4Net::aggregate(&routes.collect());
+        if self.pool == Self::default().pool
+            && routes.iter().any(|route| route.contains(&self.pool))
+        {
+            let is_free = |pool: &Ipv4Net| {
+                routes
+                    .iter()
+                    .all(|route| !route.contains(pool) && !pool.contains(route))
+            };
+            let mut pools = SPARE_POOLS
+                .into_iter()
+                .filter(|pool| pool.prefix_len() <= self.pool_prefix);
+            self.pool = pools.find(is_free).unwrap_or(self.pool);
+        }
+        self
+    }
+
+    /// Returns all address pools, in the order in which they are used.
+    pub fn pools(&self) -> impl Iterator<Item = Ipv4Net> + '_ {
+        std::iter::once(self.pool).chain(self.extra_pools.iter().copied())
     }
 }
 
@@ -151,5 +197,30 @@ pub struct JoinSecrets {
 impl fmt::Debug for JoinSecrets {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("JoinSecrets { (not shown) }")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_default_pool_that_is_routed_is_replaced() {
+        for (routes, pool) in [
+            (&["10.1.0.0/16", "0.0.0.0/1"][..], "10.0.0.0/8"),
+            (&["10.0.0.0/8"], "172.24.0.0/14"),
+            (
+                &["10.0.0.0/9", "10.128.0.0/9", "172.25.0.0/16"],
+                "192.168.128.0/18",
+            ),
+            (
+                &["10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16"],
+                "198.18.0.0/16",
+            ),
+        ] {
+            let routes: Vec<Ipv4Net> = routes.iter().map(|it| it.parse().unwrap()).collect();
+            let spec = ClusterSpec::default().with_free_pool(&routes);
+            assert_eq!(spec.pool.to_string(), pool, "{routes:?}");
+        }
     }
 }

@@ -53,6 +53,18 @@ pub enum Feature {
     LogDrivers,
     /// `host-gateway` as the address of an extra host.
     HostGateway,
+    /// More than one address pool.
+    AddressPools,
+    /// Networks that allocate addresses from a part of their subnet.
+    AddressRanges,
+    /// An ingress network that users remove and create.
+    CustomIngress,
+    /// Tasks on the predefined networks `host` and `none`.
+    NetworkModes,
+    /// Ports that are published on one host address.
+    PortAddresses,
+    /// Nodes report repairs, faults and the MTU of their network stack.
+    NetworkHealth,
     /// Options of a tmpfs besides its size and mode.
     TmpfsOptions,
     /// A node's status has a field for a mass node loss.
@@ -72,6 +84,12 @@ impl Feature {
             Self::ServicePatches => 6,
             Self::Templates => 3,
             Self::LogDrivers | Self::HostGateway => 6,
+            Self::AddressPools
+            | Self::AddressRanges
+            | Self::CustomIngress
+            | Self::NetworkModes
+            | Self::PortAddresses
+            | Self::NetworkHealth => 6,
             Self::JobsBefore | Self::PastNetworks => 4,
             Self::TmpfsOptions | Self::PacedNodes => 6,
             Self::Removals | Self::Revisions | Self::WorkersNames | Self::Ranges => 5,
@@ -88,6 +106,12 @@ impl fmt::Display for Feature {
             Self::Drills => "drills",
             Self::LogDrivers => "log collectors and log options besides max-size and max-file",
             Self::HostGateway => "extra hosts with the address host-gateway",
+            Self::AddressPools => "additional address pools",
+            Self::AddressRanges => "IP ranges of networks",
+            Self::CustomIngress => "custom ingress networks",
+            Self::NetworkModes => "the networks host and none",
+            Self::PortAddresses => "ports on one host address",
+            Self::NetworkHealth => "network health reports",
             Self::Autolock => "autolock",
             Self::Canaries => "canaries",
             Self::RootRotation => "root CA rotations",

@@ -8,6 +8,7 @@ use ipnet::Ipv4Net;
 #[doc(hidden)]
 pub use crate::compat::in_network::*;
 use crate::ids::NetworkId;
+use crate::spec::TaskSpec;
 use crate::time::WallTime;
 
 /// A network as the user described it.
@@ -21,17 +22,19 @@ pub struct NetworkSpec {
     pub internal: bool,
     /// Containers that are not tasks may be attached.
     pub attachable: bool,
-    /// Whether this is the ingress network. A cluster has one, created at initialization.
+    /// Whether this is the ingress network. A cluster has at most one.
     pub ingress: bool,
     /// The subnet; by default a /24 from the cluster's pool.
     pub subnet: Option<Ipv4Net>,
     /// The address reserved for the gateway; by default the first of the subnet.
     pub gateway: Option<Ipv4Addr>,
-    /// MTU in bytes; by default 1450, which is 1500 less the 50 bytes of VXLAN overhead.
+    /// MTU in bytes; by default 1450, or less if a node's underlay requires it.
     pub mtu: Option<u16>,
+    /// The part of the subnet from which addresses are allocated; by default all of it.
+    pub ip_range: Option<Ipv4Net>,
 }
 
-/// The default of [`NetworkSpec::mtu`].
+/// The default of [`NetworkSpec::mtu`]: 1500 less the 50 bytes of VXLAN overhead.
 pub const OVERLAY_MTU: u16 = 1450;
 /// The name of Docker's driver option for the MTU.
 pub const MTU_OPTION: &str = "com.docker.network.driver.mtu";
@@ -57,22 +60,99 @@ pub struct Network {
     pub last_given: Ipv4Addr,
 }
 
-/// Returns why a network name is unsupported, if it is one of Docker's per-host networks. A user who names one does not
-/// want an overlay.
+/// A network that every cluster has. It is not stored, has no addresses, and excludes all other networks.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Predefined {
+    /// The task uses the network stack of its node.
+    Host,
+    /// The task has only a loopback interface.
+    None,
+}
+
+impl Predefined {
+    /// Both of them.
+    pub const ALL: [Self; 2] = [Self::Host, Self::None];
+
+    /// Returns its id, which is the same in every cluster.
+    pub fn id(self) -> NetworkId {
+        NetworkId::new(u128::from_be_bytes(match self {
+            Self::Host => *b"host.predefined.",
+            Self::None => *b"none.predefined.",
+        }))
+    }
+
+    /// Returns its name.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Host => "host",
+            Self::None => "none",
+        }
+    }
+
+    /// Returns the one with this id.
+    pub fn of(id: NetworkId) -> Option<Self> {
+        Self::ALL.into_iter().find(|it| it.id() == id)
+    }
+
+    /// Returns the one with this name or id.
+    pub fn named(reference: &str) -> Option<Self> {
+        let is_it = |it: &Self| it.name() == reference || it.id().to_string() == reference;
+        Self::ALL.into_iter().find(is_it)
+    }
+
+    /// Returns the one that a task is on.
+    pub fn of_task(spec: &TaskSpec) -> Option<Self> {
+        spec.networks.iter().find_map(|used| Self::of(used.network))
+    }
+
+    /// Describes it as a network object, whose subnet is `0.0.0.0/0`.
+    pub fn network(self) -> Network {
+        Network {
+            id: self.id(),
+            version: 0,
+            created: WallTime::default(),
+            spec: NetworkSpec {
+                name: self.name().to_owned(),
+                labels: BTreeMap::new(),
+                internal: false,
+                attachable: false,
+                ingress: false,
+                subnet: None,
+                gateway: None,
+                mtu: None,
+                ip_range: None,
+            },
+            subnet: Ipv4Net::default(),
+            gateway: Ipv4Addr::UNSPECIFIED,
+            vni: 0,
+            last_given: Ipv4Addr::UNSPECIFIED,
+        }
+    }
+}
+
+/// The state of a node's network stack, as the node reports it.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct NetworkHealth {
+    /// Why the node cannot repair it; empty if it is intact. A node with a fault gets no new tasks.
+    pub fault: String,
+    /// The objects that the node last repaired; empty if there was no repair.
+    pub repaired: String,
+    /// When it repaired them.
+    pub repaired_at: WallTime,
+    /// The largest overlay MTU that its underlay allows, if that is below [`OVERLAY_MTU`].
+    pub mtu: Option<u16>,
+}
+
+/// Returns why no overlay network can have this name, if it is one of Docker's per-host networks.
 #[must_use]
 pub fn unsupported_reason(name: &str) -> Option<&'static str> {
     match name {
-        "host" => Some(
-            "host networking is not offered: each task has its own interfaces; omit the network, and publish ports \
-             with mode=host to open them on the task's node",
+        "host" | "none" => Some(
+            "this is a predefined network for host networking or no networking; it cannot be created or removed",
         ),
         "bridge" => Some(
-            "host networking and Docker's bridge network are not supported; omit the network: a service without \
-             one still has external access",
-        ),
-        "none" => Some(
-            "host networking and Docker's none network are not supported; to block external access, use a network \
-             created with --internal",
+            "Docker's bridge network is not supported; omit the network, since a service without one still has \
+             external access, or use host networking with the network host",
         ),
         _ => None,
     }

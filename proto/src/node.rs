@@ -8,6 +8,7 @@ use std::net::{IpAddr, SocketAddr};
 pub use crate::compat::in_node::*;
 use crate::ids::{NodeId, RaftId};
 use crate::level::{self, Feature};
+use crate::network::NetworkHealth;
 use crate::resources::Resources;
 use crate::time::{ClusterTime, WallTime};
 
@@ -154,6 +155,8 @@ pub struct NodeDescription {
     pub level: u32,
     /// The roots of the identity last saved on its disk; `None` until reported.
     pub roots: Option<Roots>,
+    /// The state of its network stack. Updated by reports, and kept when a new session opens.
+    pub network: NetworkHealth,
 }
 
 /// The roots of a node's identity, as SHA-256 digests of their DER certificates.

@@ -92,7 +92,22 @@ pub fn count(text: &str) -> usize {
     ranges.map(|range| range.len()).max().unwrap_or(0)
 }
 
-/// Returns whether `address` is a wildcard address. Services always publish their ports on all addresses.
+/// Parses the host address of a port; `None` stands for all addresses.
+///
+/// # Errors
+/// Fails if it is neither an IP address nor a wildcard.
+pub fn host_address(text: &str) -> Result<Option<std::net::IpAddr>, String> {
+    let text = text.trim_start_matches('[').trim_end_matches(']');
+    if is_wildcard_address(text) {
+        return Ok(None);
+    }
+    let address = text
+        .parse::<std::net::IpAddr>()
+        .map(|address| Some(address.to_canonical()));
+    address.map_err(|_| format!("\"{text}\" is not an IP address"))
+}
+
+/// Returns whether `address` is a wildcard address.
 pub fn is_wildcard_address(address: &str) -> bool {
     WILDCARD_ADDRESSES.contains(&address)
 }

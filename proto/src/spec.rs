@@ -285,6 +285,8 @@ pub struct PortSpec {
     pub published: Option<u16>,
     /// On which nodes it is published.
     pub mode: PublishMode,
+    /// The only host address at which the port is open; by default it is open at all of them.
+    pub address: Option<std::net::IpAddr>,
 }
 
 /// The transport protocol of a published port.

@@ -4,15 +4,17 @@ mod container;
 mod file;
 mod image;
 mod mount;
+mod network;
 mod sizes;
 mod token;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 pub use container::{CAPABILITIES, ULIMITS, capability, is_namespaced_sysctl};
 pub use file::{content, file, file_labels};
 pub use image::{image, image_path, image_tag};
 pub use mount::{add_tmpfs_option, volume_driver, volume_name};
+pub use network::{network, network_options};
 pub use sizes::{duration, labels, node_description, node_volumes, service_sizes, volume_sizes};
 pub use token::token;
 
@@ -21,7 +23,6 @@ pub use crate::compat::in_validate::*;
 use crate::expand::{self, TemplateContext};
 use crate::limits;
 use crate::log::LogRetention;
-use crate::network::{MTU_OPTION, NetworkSpec, unsupported_reason};
 use crate::spec::{
     ContainerSpec, EndpointMode, FailureAction, Mode, PortSpec, PublishMode, ServiceSpec, TaskSpec,
     UpdateConfig,
@@ -127,6 +128,7 @@ pub fn changed_service(spec: &ServiceSpec, old: Option<&ServiceSpec>) -> Result<
     placement(&spec.task)?;
     updates(spec)?;
     ports(&spec.ports)?;
+    network::check_service(spec)?;
     let ingress = |port: &&PortSpec| port.mode == PublishMode::Ingress;
     match spec.ports.iter().find(ingress) {
         Some(port) if spec.endpoint == EndpointMode::Dnsrr => Err(invalid(
@@ -341,120 +343,9 @@ fn ports(ports: &[PortSpec]) -> Result<(), Invalid> {
     Ok(())
 }
 
-/// Checks a network's spec.
-///
-/// # Errors
-/// Reports the first invalid field.
-pub fn network(spec: &NetworkSpec) -> Result<(), Invalid> {
-    name("NETWORK", &spec.name)?;
-    labels("--label", &spec.labels, None)?;
-    if let Some(reason) = unsupported_reason(&spec.name) {
-        return Err(invalid("NETWORK", format!("\"{}\": {reason}", spec.name)));
-    }
-    if let Some(subnet) = spec.subnet {
-        if subnet.prefix_len() > 29 || subnet.prefix_len() < 8 {
-            return Err(invalid(
-                "--subnet",
-                format!("{subnet} must be from /8 to /29"),
-            ));
-        }
-        if subnet.addr() != subnet.network() {
-            return Err(invalid(
-                "--subnet",
-                format!(
-                    "{subnet} has host bits set; did you mean {}?",
-                    subnet.trunc()
-                ),
-            ));
-        }
-        let outside = |gateway| !subnet.contains(&gateway) || gateway == subnet.network();
-        if let Some(gateway) = spec.gateway.filter(|gateway| outside(*gateway)) {
-            return Err(invalid(
-                "--gateway",
-                format!("{gateway} is not a host address in {subnet}"),
-            ));
-        }
-    } else if spec.gateway.is_some() {
-        return Err(invalid("--gateway", "needs --subnet"));
-    }
-    match spec.mtu {
-        Some(mtu) if mtu < 576 => Err(invalid(
-            "--opt mtu",
-            format!("{mtu} is less than 576, the minimum for IPv4"),
-        )),
-        _ => Ok(()),
-    }
-}
-
-/// Parses Docker's network driver options and returns the MTU that they set, in bytes.
-///
-/// # Errors
-/// Reports an unknown, unsupported or invalid option.
-pub fn network_options(options: &BTreeMap<String, String>) -> Result<Option<u16>, String> {
-    let mut mtu = None;
-    for (option, value) in options {
-        match option.as_str() {
-            MTU_OPTION | "mtu" => {
-                let number = value.parse::<u16>();
-                let invalid = |_| format!("{option}: \"{value}\" is not a number of bytes");
-                mtu = Some(number.map_err(invalid)?);
-            }
-            "com.docker.network.driver.overlay.vxlanid_list" => {}
-            "encrypted" if matches!(value.as_str(), "false" | "0") => {}
-            "encrypted" => {
-                return Err(
-                    "encrypted: this release cannot encrypt a network; omit the option".to_owned(),
-                );
-            }
-            other => {
-                return Err(format!(
-                    "unknown option \"{other}\"; supported: {MTU_OPTION}"
-                ));
-            }
-        }
-    }
-    Ok(mtu)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_network_accepts_only_supported_options() {
-        let read = |option: &str, value: &str| {
-            network_options(&BTreeMap::from([(option.to_owned(), value.to_owned())]))
-        };
-        assert_eq!(read(MTU_OPTION, "1400"), Ok(Some(1400)));
-        assert_eq!(read("encrypted", "false"), Ok(None));
-        for (option, value, words) in [
-            ("encrypted", "", "cannot encrypt"),
-            (MTU_OPTION, "big", "not a number of bytes"),
-            ("odd", "1", "supported: com.docker.network.driver.mtu"),
-        ] {
-            let error = read(option, value).expect_err(option);
-            assert!(error.contains(words), "{error}");
-        }
-    }
-
-    #[test]
-    fn docker_predefined_network_names_are_reserved() {
-        let named = |name: &str| NetworkSpec {
-            name: name.to_owned(),
-            labels: BTreeMap::new(),
-            internal: false,
-            attachable: false,
-            ingress: false,
-            subnet: None,
-            gateway: None,
-            mtu: None,
-        };
-        for name in ["host", "bridge", "none"] {
-            let error = network(&named(name)).expect_err(name);
-            assert!(error.reason.contains("host networking"), "{error}");
-        }
-        assert_eq!(network(&named("hosts")), Ok(()));
-    }
 
     #[test]
     fn names_follow_dns() {

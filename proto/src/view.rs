@@ -80,12 +80,37 @@ pub struct EndpointView {
     pub state: EndpointState,
     /// Host name of its container, if its service sets one.
     pub hostname: Option<String>,
+    /// Ports that it serves at another target port than its service's newest tasks, ascending.
+    pub targets: Vec<PortTarget>,
+}
+
+impl EndpointView {
+    /// Returns the port at which this task serves a published port of its service.
+    pub fn target_of(&self, port: &PortView) -> u16 {
+        let key = (port.protocol, port.published);
+        let found = self
+            .targets
+            .binary_search_by_key(&key, |it| (it.protocol, it.published));
+        let found = found.ok().and_then(|index| self.targets.get(index));
+        found.map_or(port.target, |it| it.target)
+    }
+}
+
+/// The target of a published port in one task.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct PortTarget {
+    /// The transport protocol.
+    pub protocol: Protocol,
+    /// The published port on the host.
+    pub published: u16,
+    /// The port inside the container.
+    pub target: u16,
 }
 
 /// Whether an endpoint receives connections.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum EndpointState {
-    /// It has an address but is not running yet: no DNS records and no connections.
+    /// It has an address but is not running yet: only its own names resolve, and it gets no balanced connections.
     Starting,
     /// It has DNS records and receives new connections.
     Live,
@@ -119,4 +144,6 @@ pub struct PortView {
     pub target: u16,
     /// On which nodes it is published.
     pub mode: PublishMode,
+    /// The only host address at which the port is open.
+    pub address: Option<IpAddr>,
 }

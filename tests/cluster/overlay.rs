@@ -224,3 +224,154 @@ fn a_container_has_egress_through_its_host() {
         cluster.lab.address("node-1").unwrap().to_string()
     );
 }
+
+/// One cluster for what an administrator does to the network: options, a firewall reload, and the doctor.
+#[test]
+fn networks_are_configured_repaired_and_diagnosed() {
+    let cluster = Cluster::up(SKEP, 1, 1);
+    the_ingress_network_is_replaced(&cluster);
+    predefined_networks_share_or_lack_interfaces(&cluster);
+    a_flushed_firewall_is_repaired_and_a_fault_is_shown(&cluster);
+    the_doctor_names_each_cause(&cluster);
+    let checked = cluster.tried("node-1", "check").out;
+    assert!(!checked.contains("Address already in use"), "{checked}");
+}
+
+fn answers(cluster: &Cluster, from: &str, at: SocketAddr) -> bool {
+    cluster
+        .lab
+        .in_network(from, || client::get(at).is_ok())
+        .unwrap_or_default()
+}
+
+fn port_of(cluster: &Cluster, node: &str, port: u16) -> SocketAddr {
+    let address = cluster.lab.address(node);
+    (address.unwrap_or_else(|error| panic!("{error}")), port).into()
+}
+
+fn refused(cluster: &Cluster, line: &str, words: &str) {
+    let output = cluster.tried("node-1", line);
+    assert!(
+        output.code != 0 && output.err.contains(words),
+        "{line}: {}",
+        output.err
+    );
+}
+
+fn the_ingress_network_is_replaced(cluster: &Cluster) {
+    let web = "service create --name web --update-monitor 1ms --constraint node.hostname==node-1 -p 8080:80 \
+               -p 127.0.0.1:8081:80 skep/hello";
+    cluster.typed("node-1", "network rm ingress");
+    refused(cluster, web, "no ingress network");
+    cluster.typed(
+        "node-1",
+        "swarm update --default-addr-pool-add 172.28.0.0/16",
+    );
+    cluster.typed(
+        "node-1",
+        "network create --ingress --subnet 10.11.0.0/16 --ip-range 10.11.7.0/24 edge",
+    );
+    cluster.typed("node-1", web);
+    cluster.until("the port answers", || {
+        answers(cluster, "node-1", port_of(cluster, "node-2", 8080))
+    });
+    cluster.until("the local port answers", || {
+        answers(cluster, "node-2", ([127, 0, 0, 1], 8081).into())
+    });
+    assert!(!answers(
+        cluster,
+        "node-1",
+        port_of(cluster, "node-2", 8081)
+    ));
+    let shown = cluster.typed("node-1", "network inspect -v edge");
+    assert!(
+        shown.contains("\"EndpointIP\": \"10.11.7.") && shown.contains("\"Name\": \"node-1\""),
+        "{shown}"
+    );
+    refused(cluster, "network rm edge", "in use by service \"web\"");
+}
+
+fn predefined_networks_share_or_lack_interfaces(cluster: &Cluster) {
+    for network in ["host", "none"] {
+        let create = "service create --update-monitor 1ms --constraint node.hostname==node-2";
+        cluster.typed(
+            "node-1",
+            &format!("{create} --name {network} --network {network} skep/hello"),
+        );
+    }
+    cluster.until("the task listens on its node", || {
+        answers(cluster, "node-1", port_of(cluster, "node-2", 80))
+    });
+    let pid = &cluster.running("node-1", "none")[0]["pid"];
+    let devices = cluster.shell("node-2", &format!("cat /proc/{pid}/net/dev"));
+    assert!(
+        devices.contains("lo:") && !devices.contains("eth"),
+        "{devices}"
+    );
+    refused(
+        cluster,
+        "service update --publish-add 9090:80 host",
+        "listens on its node directly",
+    );
+    cluster.typed("node-1", "service rm host none");
+}
+
+fn a_flushed_firewall_is_repaired_and_a_fault_is_shown(cluster: &Cluster) {
+    cluster.shell("node-2", "nft flush ruleset");
+    cluster.until("the port answers again", || {
+        answers(cluster, "node-1", port_of(cluster, "node-2", 8080))
+    });
+    cluster.until("the repair is an event", || {
+        let events = cluster.typed("node-1", "events --since 1h --until 0s --filter type=node");
+        events.contains("network.repaired") && events.contains("nftables")
+    });
+    // A table with an owner cannot be replaced while that process lives.
+    let hold = "(echo 'delete table ip skep; add table ip skep { flags owner; }'; \
+                while [ ! -e /run/release ]; do sleep 0.1; done) | nft -i >/dev/null 2>&1 &";
+    cluster.shell("node-2", &format!("exec >/dev/null 2>&1; {hold}"));
+    let has_fault = || cluster.typed("node-1", "node ls").contains("network fault");
+    cluster.until("the node shows a fault", has_fault);
+    cluster.typed(
+        "node-1",
+        "service create -d --name late --constraint node.hostname==node-2 skep/hello",
+    );
+    cluster.until("the task waits", || {
+        cluster
+            .typed("node-1", "service ps --no-trunc late")
+            .contains("network fault")
+    });
+    cluster.shell("node-2", "touch /run/release");
+    cluster.until("the task runs", || {
+        !has_fault() && cluster.running("node-1", "late").len() == 1
+    });
+}
+
+fn the_doctor_names_each_cause(cluster: &Cluster) {
+    let healthy = cluster.typed("node-1", "network doctor");
+    assert_eq!(
+        healthy.matches("1450 bytes arrive from 1 of 1").count(),
+        2,
+        "{healthy}"
+    );
+    let firewall = "nft 'add table inet fw; add chain inet fw in { type filter hook input priority 0; }; \
+                    add rule inet fw in udp dport 4789 drop; \
+                    add chain inet fw pass { type filter hook forward priority 0; policy drop; }'";
+    cluster.shell("node-2", firewall);
+    let output = cluster.tried("node-1", "network doctor");
+    assert_eq!(output.code, 1, "{}", output.out);
+    for cause in [
+        "4789/udp is blocked: no tunnel packet arrives from node-1",
+        "chain pass of table inet fw drops",
+    ] {
+        assert!(output.out.contains(cause), "{}", output.out);
+    }
+    cluster.shell(
+        "node-2",
+        "nft delete table inet fw; ip link set eth0 mtu 1400",
+    );
+    cluster.until("the other node follows the MTU", || {
+        cluster
+            .shell("node-1", "ip link show skep-in0")
+            .contains("mtu 1350")
+    });
+}

@@ -130,6 +130,7 @@ pub fn network_spec(name: &str) -> NetworkSpec {
         subnet: None,
         gateway: None,
         mtu: None,
+        ip_range: None,
     }
 }
 
@@ -148,5 +149,6 @@ pub fn publish(published: Option<u16>, mode: PublishMode) -> PortSpec {
         target: 80,
         published,
         mode,
+        address: None,
     }
 }

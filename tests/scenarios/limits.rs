@@ -40,6 +40,7 @@ fn ports(count: usize, first: Option<u16>) -> Vec<PortSpec> {
         target: number + 1,
         published: first.map(|first| first + number),
         mode: PublishMode::Ingress,
+        address: None,
     };
     (0..).take(count).map(port).collect()
 }

@@ -134,19 +134,18 @@ async fn concurrently_created_networks_do_not_conflict() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn host_networking_is_refused_as_unsupported() {
+async fn the_network_host_is_predefined() {
     let manager = SingleManager::found().await;
     let made = network(&manager, "host").await.unwrap_err();
-    let message = v1::GetNetworkRequest {
-        reference: "host".into(),
+    assert!(made.message().contains("predefined"), "{made}");
+    let get = |reference: &str| v1::GetNetworkRequest {
+        reference: reference.into(),
         ..Default::default()
     };
-    let found = manager.user().get_network(message).await.unwrap_err();
-    assert_eq!(found.code(), Code::NotFound);
-    for refused in [made, found] {
-        let text = refused.message();
-        assert!(text.contains("host networking is not offered"), "{text}");
-    }
+    manager.user().get_network(get("host")).await.unwrap();
+    let refused = manager.user().get_network(get("bridge")).await.unwrap_err();
+    assert_eq!(refused.code(), Code::NotFound);
+    assert!(refused.message().contains("not supported"), "{refused}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

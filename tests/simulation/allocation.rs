@@ -171,3 +171,25 @@ fn ids_are_mixed_with_splitmix64() {
         0xe220_a839_7b1d_cdaf << 64
     );
 }
+
+#[test]
+fn a_further_pool_is_used_when_the_first_is_routed() {
+    let mut bench = two();
+    bench.edit_node(2, |node| {
+        node.description.routes = vec!["10.0.0.0/8".parse().unwrap()]
+    });
+    let create = |bench: &Bench| {
+        new_network(
+            &bench.state,
+            NET,
+            builders::network_spec("back"),
+            WallTime::default(),
+        )
+    };
+    assert!(matches!(
+        create(&bench),
+        Err(NetworkError::PoolEmpty { .. })
+    ));
+    bench.edit_cluster(|it| it.spec.extra_pools = vec!["172.28.0.0/16".parse().unwrap()]);
+    assert_eq!(create(&bench).unwrap().subnet.to_string(), "172.28.0.0/24");
+}

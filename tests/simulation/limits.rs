@@ -18,6 +18,7 @@ fn dynamic_ports(count: u16) -> Vec<PortSpec> {
         target,
         published: None,
         mode: PublishMode::Ingress,
+        address: None,
     };
     (1..=count).map(port).collect()
 }

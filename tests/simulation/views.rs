@@ -2,9 +2,10 @@
 
 use skep_harness::builders;
 use skep_manager::dispatch::assign::{assign, empty_assignment, view};
-use skep_manager::plan::SessionState;
+use skep_manager::plan::{Author, SessionState, revised};
 use skep_manager::state::{Change, local_endpoint};
 use skep_proto::ids::{NodeId, RaftId};
+use skep_proto::network::Predefined;
 use skep_proto::node::{ManagerStatus, Node, NodeState};
 use skep_proto::spec::{PublishMode, ServiceSpec};
 use skep_proto::task::{Task, TaskState};
@@ -221,5 +222,73 @@ fn a_task_of_an_earlier_spec_expands_the_labels_of_that_spec() {
     assert_eq!(
         assignment.surroundings.as_ref().unwrap().labels["version"],
         "1"
+    );
+}
+
+#[test]
+fn the_smallest_underlay_sets_the_mtu_of_all_networks() {
+    let mut bench = running(2, 1, attached);
+    let narrow = |it: &mut Bench| it.edit_node(2, |node| node.description.network.mtu = Some(1350));
+    check(&bench, &narrow, "1 2 front ingress");
+    narrow(&mut bench);
+    assert_eq!(view(&bench.state, FIRST).networks[0].mtu, 1350);
+    check(&bench, &|it| it.remove_node(2), "1 2 front ingress");
+    bench.remove_node(2);
+    assert_eq!(view(&bench.state, FIRST).networks[0].mtu, 1450);
+}
+
+#[test]
+fn a_task_keeps_the_target_port_that_it_was_created_with() {
+    let mut bench = running(1, 1, published(PublishMode::Ingress));
+    let old = bench.state.service(WEB).unwrap().clone();
+    let mut spec = ServiceSpec::clone(&old.spec);
+    spec.ports[0].target += 1;
+    let author = Author {
+        at: old.created,
+        by: String::new(),
+        why: String::new(),
+    };
+    bench.put(Change::PutService(
+        revised(&bench.state, &old, spec, author).into(),
+    ));
+    bench.settle();
+    let view = view(&bench.state, FIRST);
+    let before = old.spec.ports[0].target;
+    let mut endpoints = view.networks[0].endpoints.iter();
+    let first = endpoints
+        .find(|it| it.state != EndpointState::Starting)
+        .unwrap();
+    assert_eq!(
+        (view.ports[0].target, first.target_of(&view.ports[0])),
+        (before + 1, before)
+    );
+}
+
+#[test]
+fn a_port_on_one_address_is_hidden_from_an_older_node() {
+    let address = "127.0.0.1".parse().ok();
+    let mut bench = running(1, 1, |spec| {
+        published(PublishMode::Ingress)(spec);
+        spec.ports[0].address = address;
+    });
+    for (level, expected) in [(6, vec![address]), (5, Vec::new())] {
+        bench.edit_node(1, |node| node.description.level = level);
+        let ports = view(&bench.state, FIRST).ports;
+        assert_eq!(
+            Vec::from_iter(ports.iter().map(|port| port.address)),
+            expected
+        );
+    }
+}
+
+#[test]
+fn a_task_on_a_predefined_network_gets_no_address() {
+    let bench = running(1, 1, |spec| {
+        spec.task.networks = vec![builders::on(Predefined::Host.id())]
+    });
+    let task = bench.only();
+    assert_eq!(
+        (task.status.state, task.attachments.len()),
+        (TaskState::Running, 0)
     );
 }

@@ -6,12 +6,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use skep_netd::{HostPort, Kernel, NetError, Netd};
+use skep_netd::{HostPort, Kernel, Netd};
 use skep_proto::assignment::{AssignedTask, Assignment, Generation};
 use skep_proto::difference::{Difference, apply_difference};
 use skep_proto::file::{Content, FileId};
 use skep_proto::ids::{NodeId, TaskId};
-use skep_proto::spec::{Protocol, PublishMode};
+use skep_proto::spec::PublishMode;
 use skep_proto::view::View;
 use tokio::sync::{Mutex, watch};
 use tokio::task::JoinSet;
@@ -25,10 +25,7 @@ use crate::step::{Cause, Ending, Local, Mounts, Stage};
 use crate::task::{Contents, DesiredTask, Driver, DriverDeps, Exec, TaskAssignment};
 use skep_proto::error::with_causes;
 
-/// Initial retry delay after a view could not be fully programmed; it doubles each time.
-const INITIAL_BACKOFF: Duration = Duration::from_millis(250);
-/// Maximum retry delay.
-const MAX_BACKOFF: Duration = Duration::from_secs(10);
+mod network;
 
 /// Why an assignment is rejected.
 #[derive(Debug, thiserror::Error)]
@@ -134,7 +131,11 @@ impl<E: Exec, K: Kernel> Agent<E, K> {
         });
         let mut state = agent.state.lock().await;
         state.found = found;
-        state.running.spawn(program_views(
+        let tools = Arc::clone(&agent.tools);
+        state
+            .running
+            .spawn(network::repair(tools, agent.assignment.subscribe()));
+        state.running.spawn(network::program_views(
             Arc::clone(&agent.tools),
             me,
             agent.view.subscribe(),
@@ -160,6 +161,11 @@ impl<E: Exec, K: Kernel> Agent<E, K> {
     /// Subscribes to the current assignment, for status reporting.
     pub(crate) fn assignment(&self) -> watch::Receiver<Option<Arc<Assignment>>> {
         self.assignment.subscribe()
+    }
+
+    /// Returns this node's networking.
+    pub(crate) fn netd(&self) -> std::sync::Weak<Netd<K>> {
+        Arc::downgrade(&self.tools.netd)
     }
 
     /// Returns the health of its containers.
@@ -215,6 +221,9 @@ impl<E: Exec, K: Kernel> Agent<E, K> {
         let needed = assignment.contents();
         state.contents.retain(|key, _| needed.contains(key));
         let view = Arc::clone(&assignment.view);
+        self.tools
+            .netd
+            .set_limits(network::limits(&assignment, &self.tools.db));
         self.view.send_if_modified(|held| {
             let differs = held.as_ref() != Some(&view);
             *held = Some(Arc::clone(&view));
@@ -412,65 +421,9 @@ fn host_ports(view: &View, service: skep_proto::ids::ServiceId) -> Vec<HostPort>
         protocol: port.protocol,
         published: port.published,
         target: port.target,
+        address: port.address,
     })
     .collect()
-}
-
-/// Returns the published port that cannot be opened, if that is the failure.
-fn taken_port(failure: &NetError) -> Option<(Protocol, u16)> {
-    let (NetError::PortTaken { port, protocol, .. } | NetError::PortLimit { port, protocol, .. }) =
-        failure
-    else {
-        return None;
-    };
-    let protocol = if *protocol == "udp" {
-        Protocol::Udp
-    } else {
-        Protocol::Tcp
-    };
-    Some((protocol, *port))
-}
-
-/// Programs the kernel to match the latest view and reports the applied revisions.
-async fn program_views<E: Exec, K: Kernel>(
-    tools: Arc<DriverDeps<E, K>>,
-    me: NodeId,
-    mut views: watch::Receiver<Option<Arc<View>>>,
-) {
-    let mut pause: Option<Duration> = None;
-    loop {
-        let retry = async {
-            match pause {
-                Some(pause) => tokio::time::sleep(pause).await,
-                None => std::future::pending().await,
-            }
-        };
-        tokio::select! {
-            changed = views.changed() => {
-                if changed.is_err() {
-                    return;
-                }
-                pause = None;
-            }
-            () = retry => {}
-        }
-        let Some(view) = views.borrow_and_update().clone() else {
-            continue;
-        };
-        let acks = tools.netd.apply(me, view).await;
-        for failure in &acks.failures {
-            tracing::warn!(error = with_causes(failure), "cannot program a network");
-        }
-        tools
-            .outbox
-            .taken_ports(acks.failures.iter().filter_map(taken_port).collect());
-        tools.outbox.networks(acks.revisions);
-        pause = (!acks.failures.is_empty()).then(|| {
-            pause.map_or(INITIAL_BACKOFF, |pause| {
-                pause.saturating_mul(2).min(MAX_BACKOFF)
-            })
-        });
-    }
 }
 
 #[cfg(test)]

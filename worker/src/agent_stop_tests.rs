@@ -2,7 +2,7 @@
 
 use skep_netd::names::Ns;
 use skep_proto::ids::NetworkId;
-use skep_proto::spec::{HealthCheck, HealthTest, Mount, MountSource, VolumeUse};
+use skep_proto::spec::{HealthCheck, HealthTest, Mount, MountSource, Protocol, VolumeUse};
 use skep_proto::view::{EndpointState, EndpointView, NetworkView, NodeView, PortView};
 
 use super::*;
@@ -165,6 +165,7 @@ fn accepting() -> View {
         node: NodeId::new(2),
         state: EndpointState::Live,
         hostname: None,
+        targets: Vec::new(),
     };
     let ingress = NetworkView {
         id: NetworkId::new(5),
@@ -185,6 +186,7 @@ fn accepting() -> View {
         published: 80,
         target: 80,
         mode: PublishMode::Ingress,
+        address: None,
     };
     View {
         data_path_port: 4789,

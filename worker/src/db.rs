@@ -155,6 +155,11 @@ impl Db {
         Ok(())
     }
 
+    /// Returns whether the cluster has reached feature level 6, after which this node cannot be downgraded.
+    pub(crate) fn is_migrated(&self) -> bool {
+        self.format() == Format::Tagged
+    }
+
     fn format(&self) -> Format {
         match self.0.tagged.load(Ordering::Relaxed) {
             true => Format::Tagged,

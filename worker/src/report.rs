@@ -11,6 +11,7 @@ pub use crate::compat::in_report::*;
 use skep_proto::assignment::Report;
 use skep_proto::ids::{NetworkId, TaskId};
 use skep_proto::image::Digest;
+use skep_proto::network::NetworkHealth;
 use skep_proto::spec::Protocol;
 use skep_proto::task::TaskStatus;
 use tokio::sync::Notify;
@@ -36,6 +37,9 @@ struct Inner {
     volumes_sent: Option<Vec<String>>,
     taken_ports: Vec<(Protocol, u16)>,
     taken_sent: Vec<(Protocol, u16)>,
+    /// `None` until the network has been checked.
+    health: Option<NetworkHealth>,
+    health_sent: Option<NetworkHealth>,
     in_flight: Option<Report>,
 }
 
@@ -125,6 +129,13 @@ impl Outbox {
         self.changed.notify_one();
     }
 
+    /// Sets the state of this node's network stack.
+    pub fn network_health(&self, health: &NetworkHealth) {
+        if self.inner().health.replace(health.clone()).as_ref() != Some(health) {
+            self.changed.notify_one();
+        }
+    }
+
     /// Starts a new session whose `Hello` lists these images. The report in flight may not have been committed, and
     /// state that lived only in the leader's memory must be sent again.
     pub fn begin(&self, images: Vec<Digest>) {
@@ -134,6 +145,8 @@ impl Outbox {
         inner.images = images.clone();
         inner.images_sent = Some(images);
         inner.taken_sent.clear();
+        // An older leader discards it.
+        inner.health_sent = None;
         drop(inner);
         self.changed.notify_one();
     }
@@ -167,6 +180,10 @@ impl Outbox {
             tasks: inner.tasks.unsent(MAX_TASKS),
             networks: inner.networks.unsent(usize::MAX),
             images,
+            network: inner
+                .health
+                .clone()
+                .filter(|_| inner.health != inner.health_sent),
         };
         if report == Report::default() {
             return None;
@@ -186,6 +203,9 @@ impl Outbox {
             }
             if report.volumes.is_some() {
                 inner.volumes_sent = report.volumes;
+            }
+            if report.network.is_some() {
+                inner.health_sent = report.network;
             }
             if let Some(ports) = report.taken_ports {
                 inner.taken_sent = ports;

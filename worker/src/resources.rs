@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
 use ipnet::Ipv4Net;
+use skep_netd::names::EGRESS_BRIDGE;
 use skep_proto::level;
 use skep_proto::node::NodeDescription;
 use skep_proto::resources::Resources;
@@ -24,6 +25,8 @@ pub fn describe(labels: &BTreeMap<String, String>) -> NodeDescription {
     let mut labels = labels.clone();
     let release = system.release().to_string_lossy().into_owned();
     labels.entry(KERNEL.to_owned()).or_insert(release);
+    let mut routes = routes(&read("/proc/net/route"), &RESOLVERS.map(read).join("\n"));
+    routes.extend(egress_subnet().filter(|subnet| !routes.contains(subnet)));
     NodeDescription {
         hostname: system.nodename().to_string_lossy().into_owned(),
         os: "linux".to_owned(),
@@ -37,13 +40,28 @@ pub fn describe(labels: &BTreeMap<String, String>) -> NodeDescription {
         },
         engine: env!("CARGO_PKG_VERSION").to_owned(),
         labels,
-        routes: routes(&read("/proc/net/route"), &RESOLVERS.map(read).join("\n")),
+        routes,
         door: None,
         volumes: Vec::new(),
         generic: BTreeMap::new(),
         level: level::KNOWN,
         roots: None,
+        network: Default::default(),
     }
+}
+
+/// Returns the subnet of the egress bridge. It is not in the main routing table, but no network may overlap it.
+fn egress_subnet() -> Option<Ipv4Net> {
+    let mut all = nix::ifaddrs::getifaddrs()
+        .ok()?
+        .filter(|it| it.interface_name == EGRESS_BRIDGE);
+    all.find_map(|it| {
+        let (address, mask) = (
+            it.address?.as_sockaddr_in()?.ip(),
+            it.netmask?.as_sockaddr_in()?.ip(),
+        );
+        Some(Ipv4Net::with_netmask(address, mask).ok()?.trunc())
+    })
 }
 
 /// This machine's host name.

@@ -12,6 +12,7 @@ use skep_netd::{HostPort, Kernel, Netd};
 use skep_proto::assignment::AssignedTask;
 use skep_proto::file::{Content, FileId};
 use skep_proto::ids::TaskId;
+use skep_proto::network::Predefined;
 use skep_proto::spec::MountSource;
 use skep_proto::task::TaskState;
 use skep_proto::time::WallTime;
@@ -227,9 +228,12 @@ impl<E: Exec, K: Kernel> Driver<E, K> {
     async fn attach(&mut self, order: &TaskAssignment) {
         let attachments = &order.task.attachments;
         let netd = Arc::clone(&self.tools.netd);
-        let servers = &order.task.spec.container.dns.servers;
+        if Predefined::of_task(&order.task.spec).is_some() {
+            return self.reached(Stage::Attached);
+        }
+        let dns = &order.task.spec.container.dns;
         match netd
-            .attach(self.id, None, attachments, &order.ports, servers)
+            .attach_with_dns(self.id, None, attachments, &order.ports, dns)
             .await
         {
             Ok(()) => self.reached(Stage::Attached),
@@ -238,7 +242,11 @@ impl<E: Exec, K: Kernel> Driver<E, K> {
     }
 
     async fn create(&mut self, order: &TaskAssignment) {
-        let netns = match self.tools.netd.prepare_netns(self.id).await {
+        let netns = match Predefined::of_task(&order.task.spec) {
+            Some(Predefined::Host) => Ok(self.tools.netd.host_netns()),
+            _ => self.tools.netd.prepare_netns(self.id).await,
+        };
+        let netns = match netns {
             Ok(netns) => netns,
             Err(error) => return self.could_not_begin(&error).await,
         };

@@ -410,6 +410,7 @@ fn sources(config: &Config, agent: &Agent<Containers, LinuxKernel>) -> Sources {
         node: config.node,
         assignment: agent.assignment(),
         healths: agent.healths(),
+        diagnosis: crate::streams::Diagnosis(agent.netd()),
         volumes: config.volumes.clone(),
         files: files(config),
     }

@@ -9,7 +9,7 @@ pub mod remove;
 mod streams;
 
 use skep_proto::constraint::Key;
-use skep_proto::port::{self, is_wildcard_address};
+use skep_proto::port::{self, host_address};
 use skep_proto::spec::{PortSpec, Protocol, PublishMode};
 
 pub use streams::{Keys, Tail, keys, moment, tail, until};
@@ -32,25 +32,19 @@ pub type Ports = Vec<PortSpec>;
 /// Parses published ports: the short form, as in Compose files, or the long form.
 ///
 /// # Errors
-/// Fails if the syntax is invalid or names a specific host address.
+/// Fails if the syntax is invalid.
 pub fn ports(text: &str) -> Result<Ports, String> {
     if text.contains('=') {
         return long_ports(text);
     }
     let written = port::ports(text).map_err(|reason| format!("\"{text}\" {reason}"))?;
     let each = written.into_iter().map(|port| {
-        let address = port.address.filter(|address| !is_wildcard_address(address));
-        if let Some(address) = address {
-            return Err(format!(
-                "\"{address}\": a service's port is published on all addresses of the nodes; leave the address \
-                 out, or do not publish the port"
-            ));
-        }
         Ok(PortSpec {
             protocol: protocol(&port.protocol)?,
             target: port.target,
             published: port.published,
             mode: PublishMode::Ingress,
+            address: host_address(port.address.as_deref().unwrap_or_default())?,
         })
     });
     each.collect()
@@ -71,13 +65,19 @@ fn long_ports(text: &str) -> Result<Ports, String> {
         return long_port(text).map(|port| vec![port]);
     };
     rest.push("target=1");
-    let PortSpec { protocol, mode, .. } = long_port(&rest.join(","))?;
+    let PortSpec {
+        protocol,
+        mode,
+        address,
+        ..
+    } = long_port(&rest.join(","))?;
     let short = published.map_or(target.to_owned(), |it| format!("{it}:{target}"));
     let each = ports(&short)?.into_iter();
     Ok(each
         .map(|it| PortSpec {
             protocol,
             mode,
+            address,
             ..it
         })
         .collect())
@@ -89,6 +89,7 @@ fn long_port(text: &str) -> Result<PortSpec, String> {
         target: 0,
         published: None,
         mode: PublishMode::Ingress,
+        address: None,
     };
     let number = |value: &str| match value.contains('-') {
         true => Err(format!(
@@ -104,6 +105,7 @@ fn long_port(text: &str) -> Result<PortSpec, String> {
             "target" | "dst" => port.target = number(value)?,
             "published" | "src" => port.published = Some(number(value)?),
             "protocol" => port.protocol = protocol(value)?,
+            "host_ip" => port.address = host_address(value)?,
             "mode" => {
                 port.mode = match value {
                     "ingress" => PublishMode::Ingress,
@@ -113,7 +115,7 @@ fn long_port(text: &str) -> Result<PortSpec, String> {
             }
             other => {
                 return Err(format!(
-                    "unknown key \"{other}\"; expected target, published, protocol or mode"
+                    "unknown key \"{other}\"; expected target, published, protocol, mode or host_ip"
                 ));
             }
         }

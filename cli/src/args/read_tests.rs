@@ -82,7 +82,7 @@ fn a_port_range_expands_and_a_host_address_is_refused() {
     assert_eq!(pairs("0.0.0.0:8081:80"), [(Some(8081), 80)]);
     for (text, reason) in [
         ("8081-8083:80-81", "both ranges must be equally long"),
-        ("127.0.0.1:8081:80", "leave the address out"),
+        ("localhost:8081:80", "not an IP address"),
         ("[::1]:8081:80", "leave the address out"),
         ("published=8081-8083,target=80", "must both be ranges"),
         ("99999:80", "from 1 to 65535"),

@@ -3,15 +3,15 @@
 use std::fs::{self, File};
 use std::io;
 use std::net::{Ipv4Addr, TcpListener, UdpSocket};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use nix::fcntl::{Flock, FlockArg};
 use rustix::thread::CapabilitySet;
 use skep_proto::network::OVERLAY_MTU;
 
 use super::finding::Finding;
-use super::kernel;
 use super::overlay::existing;
+use super::{firewall, kernel};
 use skep_daemon::address;
 use skep_daemon::address::Candidate;
 
@@ -96,13 +96,17 @@ pub(super) fn release_of(release: &str) -> Finding {
 }
 
 pub(super) fn ports(data_root: &Path, control: u16, data_path: u16) -> Vec<Finding> {
-    let ours = is_running(data_root);
+    let running = is_running(data_root);
+    let daemon = daemon_in_this_network();
+    let our_tcp = running || daemon.as_deref().is_some_and(|it| listens(it, control));
+    // A tunnel's socket belongs to the kernel. A daemon has tunnels only while it has rules.
+    let our_udp = running || (daemon.is_some() && has_skep_rules());
     let any = Ipv4Addr::UNSPECIFIED;
     let tcp = TcpListener::bind((any, control)).map(drop);
     let udp = UdpSocket::bind((any, data_path)).map(drop);
     vec![
-        port("tcp", control, "--control-port", tcp, ours),
-        port("udp", data_path, "--data-path-port", udp, ours),
+        port("tcp", control, "--control-port", tcp, our_tcp),
+        port("udp", data_path, "--data-path-port", udp, our_udp),
     ]
 }
 
@@ -133,6 +137,50 @@ fn is_running(data_root: &Path) -> bool {
         return false;
     };
     Flock::lock(file, FlockArg::LockSharedNonblock).is_err()
+}
+
+fn has_skep_rules() -> bool {
+    let chains = firewall::read(&[]).unwrap_or_default().names;
+    chains
+        .iter()
+        .any(|(table, _)| table == skep_netd::names::TABLE)
+}
+
+/// Whether the process with this directory in `/proc` listens on a TCP port.
+fn listens(process: &Path, port: u16) -> bool {
+    const LISTEN: &str = "0A";
+    let descriptors = fs::read_dir(process.join("fd")).into_iter().flatten();
+    let open: Vec<PathBuf> = descriptors
+        .filter_map(|entry| fs::read_link(entry.ok()?.path()).ok())
+        .collect();
+    let sockets = ["net/tcp", "net/tcp6"]
+        .map(|table| fs::read_to_string(process.join(table)).unwrap_or_default())
+        .concat();
+    sockets.lines().any(|line| {
+        let fields: Vec<&str> = line.split_whitespace().collect();
+        let [_, local, _, LISTEN, _, _, _, _, _, inode, ..] = fields[..] else {
+            return false;
+        };
+        local.ends_with(&format!(":{port:04X}"))
+            && open.contains(&PathBuf::from(format!("socket:[{inode}]")))
+    })
+}
+
+/// Returns the directory in `/proc` of a daemon in this network namespace, whatever its data root.
+fn daemon_in_this_network() -> Option<PathBuf> {
+    let namespace = |process: &Path| fs::read_link(process.join("ns/net")).ok();
+    let own = namespace(Path::new("/proc/self"));
+    let processes = fs::read_dir("/proc").into_iter().flatten().flatten();
+    processes.map(|entry| entry.path()).find(|process| {
+        let command = fs::read(process.join("cmdline")).unwrap_or_default();
+        let mut words = command.split(|byte| *byte == 0);
+        let program = words
+            .next()
+            .and_then(|path| path.rsplit(|byte| *byte == b'/').next());
+        program.is_some_and(|name| name.starts_with(b"skep"))
+            && words.any(|word| word == b"daemon")
+            && namespace(process) == own
+    })
 }
 
 pub(super) fn clock() -> Finding {
@@ -173,7 +221,7 @@ pub(super) fn mtu_of(mtus: &[(String, u32)]) -> Finding {
         Some((name, mtu)) if *mtu < needed => Finding::degraded(
             "mtu",
             format!(
-                "{name} has an MTU of {mtu}; overlay networks use {OVERLAY_MTU}, which is {needed} after encapsulation"
+                "{name} has an MTU of {mtu}; if it carries the tunnels, all overlay networks get an MTU below {OVERLAY_MTU}"
             ),
             format!(
                 "ip link set {name} mtu {needed}, and likewise on every link between the nodes"

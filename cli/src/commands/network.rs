@@ -1,6 +1,8 @@
 //! `skep network`.
 
 pub mod args;
+mod doctor;
+mod members;
 
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
@@ -16,9 +18,9 @@ use super::client::{Client, RpcError, is_not_found, request, with_retries};
 use super::objects::{for_each, labels};
 use super::rows::{NetworkRow, stamp};
 use super::{docker, image};
-use crate::args::objects::{InspectArgs, ListArgs};
+use crate::args::objects::ListArgs;
 use crate::output::{self, Column, ListLayout};
-use args::{CreateArgs, NetworkCommand, PruneArgs, RmArgs};
+use args::{CreateArgs, NetworkCommand, NetworkInspectArgs, PruneArgs, RmArgs};
 
 /// How long to wait for the tasks of removed services to stop: a little more than the longest usual grace period.
 const REMOVE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -34,6 +36,7 @@ pub async fn run(client: &Client, command: NetworkCommand) -> anyhow::Result<Exi
         NetworkCommand::Create(args) => create(client, args).await,
         NetworkCommand::Ls(args) => ls(client, args).await,
         NetworkCommand::Inspect(args) => inspect(client, args).await,
+        NetworkCommand::Doctor(args) => doctor::run(client, args).await,
         NetworkCommand::Rm(args) => rm(client, args).await,
         NetworkCommand::Prune(args) => prune(client, &args).await,
     }
@@ -47,10 +50,11 @@ async fn create(client: &Client, args: CreateArgs) -> anyhow::Result<ExitCode> {
         labels: labels(&args.label)?,
         internal: args.internal,
         attachable: args.attachable,
-        ingress: false,
+        ingress: args.ingress,
         subnet: args.subnet,
         gateway: args.gateway,
         mtu: mtu.map_err(anyhow::Error::msg).context("--opt")?,
+        ip_range: args.ip_range,
     };
     let message = v1::CreateNetworkRequest {
         request: request(),
@@ -108,12 +112,22 @@ async fn ls(client: &Client, args: ListArgs) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-async fn inspect(client: &Client, args: InspectArgs) -> anyhow::Result<ExitCode> {
+async fn inspect(client: &Client, args: NetworkInspectArgs) -> anyhow::Result<ExitCode> {
+    let members = match args.verbose {
+        true => Some(members::Members::fetch(client).await?),
+        false => None,
+    };
+    let args = args.inspect;
     let (form, mut rows, mut details) = (args.form(), Vec::new(), Vec::new());
     for reference in args.objects {
         let entry = get(client, reference).await?;
-        details.push(docker::network(&entry)?);
-        rows.push(NetworkRow::read(entry)?);
+        let mut detail = docker::network(&entry)?;
+        let row = NetworkRow::read(entry)?;
+        if let Some(members) = &members {
+            (detail["Services"], detail["Peers"]) = members.of(row.id.parse()?);
+        }
+        details.push(detail);
+        rows.push(row);
     }
     output::inspected(&rows, &details, form)?;
     Ok(ExitCode::SUCCESS)

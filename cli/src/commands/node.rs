@@ -50,7 +50,12 @@ const COLUMNS: &[Column<NodeRow>] = &[
         format!("{}{star}", width.id(&row.id))
     }),
     ("HOSTNAME", |row, _| row.name.clone()),
-    ("STATUS", |row, _| capital(&row.state)),
+    ("STATUS", |row, _| {
+        match row.state == "ready" && !row.network_fault.is_empty() {
+            true => "Ready (network fault)".to_owned(),
+            false => capital(&row.state),
+        }
+    }),
     ("AVAILABILITY", |row, _| capital(&row.availability)),
     ("MANAGER STATUS", |row, _| capital(&row.manager)),
     ("ADDRESS", |row, _| row.address.clone()),

@@ -219,6 +219,9 @@ pub struct NodeRow {
     pub state: String,
     /// The reason for the state.
     pub message: String,
+    /// Why it cannot repair its network and takes no new tasks.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub network_fault: String,
     /// `active`, `pause` or `drain`.
     pub availability: String,
     /// `manager` or `worker`.
@@ -266,6 +269,7 @@ impl NodeRow {
             membership: "accepted".into(),
             state: node.status.state.to_string(),
             message: node.status.message,
+            network_fault: description.network.fault,
             availability: node.spec.availability.to_string(),
             role: node.spec.role.to_string(),
             manager: manager.into(),

@@ -60,7 +60,12 @@ fn settings(args: &InitArgs) -> ClusterSpec {
         down_after: usual.down_after.max(heartbeat.saturating_mul(3)),
         task_history: args.task_history_limit.unwrap_or(usual.task_history),
         certificate_expiry: args.cert_expiry.unwrap_or(usual.certificate_expiry),
-        pool: args.default_addr_pool,
+        pool: args
+            .default_addr_pool
+            .first()
+            .copied()
+            .unwrap_or(usual.pool),
+        extra_pools: args.default_addr_pool.iter().skip(1).copied().collect(),
         pool_prefix: args.default_addr_pool_mask_length,
         data_path_port: args.data_path_port,
         ..usual
@@ -195,6 +200,11 @@ async fn update(client: &Client, args: ClusterArgs) -> anyhow::Result<ExitCode> 
         orphan_after_ms: millis(args.orphan_after),
         task_history: args.task_history_limit,
         certificate_expiry_ms: millis(args.cert_expiry),
+        add_pools: args
+            .default_addr_pool_add
+            .iter()
+            .map(|pool| (*pool).into())
+            .collect(),
         autolock: args.autolock,
     };
     let cluster = with_retries(|| {

@@ -58,6 +58,9 @@ impl Networks {
         if let Some(named) = self.0.values().find(|it| it.spec.name == reference) {
             return Ok(named.id);
         }
+        if let Some(predefined) = skep_proto::network::Predefined::named(reference) {
+            return Ok(predefined.id());
+        }
         if let Some(reason) = unsupported_reason(reference) {
             return Err(Error::not_found(format!(
                 "network {reference} not found: {reason}"

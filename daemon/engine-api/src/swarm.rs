@@ -64,7 +64,7 @@ pub async fn cluster_info(backend: &Backend) -> Result<Value> {
         },
         "TLSInfo": tls_info(&root.root)?,
         "RootRotationInProgress": root.next.is_some(),
-        "DefaultAddrPool": [spec.pool.to_string()],
+        "DefaultAddrPool": spec.pools().map(|pool| pool.to_string()).collect::<Vec<_>>(),
         "SubnetSize": spec.pool_prefix,
         "DataPathPort": spec.data_path_port,
     }))

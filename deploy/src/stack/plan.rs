@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use skep_proto::file::{File, FileId, FileKind, FileSpec};
 use skep_proto::ids::{NetworkId, ServiceId};
-use skep_proto::network::{Network, NetworkSpec};
+use skep_proto::network::{Network, NetworkSpec, Predefined};
 use skep_proto::spec::{FileUse, NetworkUse, PLATFORM_LABEL, ServiceSpec};
 use skep_proto::time::WallTime;
 
@@ -142,7 +142,9 @@ pub fn plan(desired: &DesiredStack, present: &ExistingObjects) -> Result<Plan, C
         files: Vec::new(),
         services: Vec::new(),
         left_over: Vec::new(),
-        known: BTreeMap::new(),
+        known: Predefined::ALL
+            .map(|it| (it.name().to_owned(), it.id()))
+            .into(),
         known_files: BTreeMap::new(),
     };
     for network in &desired.networks {
@@ -151,15 +153,8 @@ pub fn plan(desired: &DesiredStack, present: &ExistingObjects) -> Result<Plan, C
                 fits(network, there)?;
                 plan.known.insert(network.spec.name.clone(), there.id);
             }
-            None if network.external => {
-                return Err(ComposeError::new(
-                    &network.at,
-                    format!(
-                        "network \"{0}\" is external and does not exist; create it with: skep network create {0}",
-                        network.spec.name
-                    ),
-                ));
-            }
+            None if network.external && plan.known.contains_key(&network.spec.name) => {}
+            None if network.external => return Err(missing_network(network)),
             None => plan.networks.push(network.spec.clone()),
         }
     }
@@ -423,6 +418,14 @@ fn tagged(name: &str, pinned: bool) -> String {
     }
 }
 
+fn missing_network(network: &DesiredNetwork) -> ComposeError {
+    let name = &network.spec.name;
+    let text = format!(
+        "network \"{name}\" is external and does not exist; create it with: skep network create {name}"
+    );
+    ComposeError::new(&network.at, text)
+}
+
 /// Checks that an existing network matches the files, since networks cannot be changed.
 fn fits(wanted: &DesiredNetwork, there: &Network) -> Result<(), ComposeError> {
     let name = &wanted.spec.name;
@@ -442,6 +445,8 @@ fn fits(wanted: &DesiredNetwork, there: &Network) -> Result<(), ComposeError> {
         "the subnet"
     } else if new.gateway.is_some_and(|gateway| gateway != there.gateway) {
         "the gateway"
+    } else if new.ip_range.is_some() && old.ip_range.is_some() && new.ip_range != old.ip_range {
+        "the IP range"
     } else if new.mtu != old.mtu {
         "the mtu"
     } else {

@@ -70,6 +70,38 @@ fn changed(plan: &Plan) -> Vec<(&str, bool)> {
 }
 
 #[test]
+fn host_networking_needs_no_network_of_the_stack() {
+    let host = skep_proto::network::Predefined::Host.id();
+    for text in [
+        "services: {a: {image: x, network_mode: host}}",
+        "services: {a: {image: x, networks: [n]}}\nnetworks: {n: {external: true, name: host}}",
+    ] {
+        let present = deployed(text);
+        let used = &present.services[0].spec.task.networks;
+        assert!(
+            present.networks.is_empty() && used.len() == 1 && used[0].network == host,
+            "{text}"
+        );
+    }
+}
+
+#[test]
+fn an_ip_range_and_a_port_address_are_applied() {
+    let present = deployed(
+        "services: {a: {image: x, ports: ['127.0.0.1:80:80']}}\n\
+         networks: {default: {ipam: {config: [{subnet: 10.5.0.0/16, ip_range: 10.5.1.0/24}]}}}",
+    );
+    assert_eq!(
+        present.networks[0].spec.ip_range,
+        "10.5.1.0/24".parse().ok()
+    );
+    assert_eq!(
+        present.services[0].spec.ports[0].address,
+        "127.0.0.1".parse().ok()
+    );
+}
+
+#[test]
 fn on_an_empty_cluster_everything_is_created_in_order() {
     let plan = planned(FILES, &ExistingObjects::default());
     let networks: Vec<&str> = plan

@@ -95,7 +95,11 @@ const VALUES: &[(&str, &str)] = &[
         "compose.yaml:4:13: services.web.ports: \"99999:80\" is not a valid port",
     ),
     ("ports: ['80/icmp']", "\"icmp\" is none of tcp, udp"),
-    ("ports: ['127.0.0.1:80:80']", "leave the address out"),
+    ("ports: ['localhost:80:80']", "not an IP address"),
+    (
+        "network_mode: host\nnetworks: [default]",
+        "cannot be combined with networks",
+    ),
     ("ports: ['80-82:80-81']", "both ranges must be equally long"),
     ("ports: ['80:80', '80:81']", "port 80 is published twice"),
     ("ports: 80", "a list of ports"),
@@ -287,10 +291,7 @@ fn invalid_shared_objects_are_refused() {
         format!("{}{section}:\n  s: {lines}\n", web(&uses))
     };
     for (text, expected) in [
-        (
-            shared("networks", "{external: true, name: host}"),
-            "host networking is not offered",
-        ),
+        (shared("networks", "{name: host}"), "predefined network"),
         (
             shared("networks", "{driver_opts: {encrypted: 'true'}}"),
             "cannot encrypt",

@@ -2,14 +2,18 @@
 
 use std::sync::Arc;
 
+use skep_proto::cluster::Cluster;
 use skep_proto::ids::{NetworkId, RequestId};
 use skep_proto::image::Image;
-use skep_proto::network::NetworkSpec;
+use skep_proto::level::Feature;
+use skep_proto::network::{NetworkSpec, Predefined, unsupported_reason};
+use skep_proto::spec::{PublishMode, ServiceSpec};
 use skep_proto::validate;
 use tonic::Status;
 
 use super::{Control, errors, resolve, retry_on_conflict};
 use crate::plan;
+use crate::plan::level::reached;
 use crate::raft_store::wall_time;
 use crate::state::{Answer, Change, State};
 
@@ -50,16 +54,33 @@ impl Control {
             return Ok(id);
         }
         let network = resolve::network(&state, reference)?;
-        if network.spec.ingress {
-            return Err(Status::failed_precondition(
-                "the ingress network belongs to the cluster and cannot be removed",
-            ));
+        if let Some(reason) =
+            Predefined::of(network.id).and_then(|it| unsupported_reason(it.name()))
+        {
+            return Err(Status::invalid_argument(format!(
+                "\"{reference}\": {reason}"
+            )));
         }
-        let change = Change::DeleteNetwork {
+        let mut changes = vec![Change::DeleteNetwork {
             network: network.id,
             version: network.version,
-        };
-        self.commit(request, Answer::Network(network.id), vec![change])
+        }];
+        if network.spec.ingress {
+            self.known(&state, Feature::CustomIngress)?;
+            let mut ports = state
+                .ports()
+                .filter(|(_, _, _, mode)| *mode == PublishMode::Ingress);
+            if let Some(service) = ports.find_map(|(_, _, id, _)| state.service(id)) {
+                return Err(Status::failed_precondition(format!(
+                    "the ingress network is in use by service \"{}\"; remove its published ports first",
+                    service.spec.name
+                )));
+            }
+            let mut cluster = Cluster::clone(&*self.cluster(&state)?);
+            cluster.spec.ingress_removed = true;
+            changes.push(Change::PutCluster(Arc::new(cluster)));
+        }
+        self.commit(request, Answer::Network(network.id), changes)
             .await?;
         Ok(network.id)
     }
@@ -88,10 +109,17 @@ impl Control {
 /// Validates a new network, and returns the change that creates it.
 pub(super) fn creation(state: &State, id: NetworkId, spec: &NetworkSpec) -> Result<Change, Status> {
     validate::network(spec).map_err(|error| errors::invalid(&error))?;
+    if let Some(other) = state.ingress().filter(|_| spec.ingress) {
+        return Err(Status::failed_precondition(format!(
+            "a cluster can have only one ingress network; remove the current one with: skep network rm {}",
+            other.spec.name
+        )));
+    }
     if spec.ingress {
-        return Err(Status::failed_precondition(
-            "a cluster can have only one ingress network, and it already exists",
-        ));
+        needs(state, Feature::CustomIngress)?;
+    }
+    if spec.ip_range.is_some() {
+        needs(state, Feature::AddressRanges)?;
     }
     if state.network_named(&spec.name).is_some() {
         return Err(Status::already_exists(format!(
@@ -102,6 +130,46 @@ pub(super) fn creation(state: &State, id: NetworkId, spec: &NetworkSpec) -> Resu
     let network = plan::new_network(state, id, spec.clone(), wall_time())
         .map_err(|error| Status::failed_precondition(error.to_string()))?;
     Ok(Change::PutNetwork(Arc::new(network)))
+}
+
+fn needs(state: &State, feature: Feature) -> Result<(), Status> {
+    reached(state, feature).map_err(|below| errors::below(&below))
+}
+
+/// Checks that the cluster has the networks and features that the attachments and ports of a service need.
+pub(super) fn check_service(state: &State, spec: &ServiceSpec) -> Result<(), Status> {
+    if spec.ports.iter().any(|port| port.address.is_some()) {
+        needs(state, Feature::PortAddresses)?;
+    }
+    let is_removed =
+        state.ingress().is_none() && state.cluster().is_some_and(|it| it.spec.ingress_removed);
+    if is_removed
+        && spec
+            .ports
+            .iter()
+            .any(|port| port.mode == PublishMode::Ingress)
+    {
+        return Err(Status::failed_precondition(
+            "--publish: the cluster has no ingress network; create one with: skep network create --ingress ingress",
+        ));
+    }
+    if Predefined::of_task(&spec.task).is_some() {
+        return needs(state, Feature::NetworkModes);
+    }
+    for used in &spec.task.networks {
+        let Some(network) = state.network(used.network) else {
+            return Err(Status::not_found(format!(
+                "network {} does not exist; list networks with: skep network ls",
+                used.network
+            )));
+        };
+        if network.spec.ingress {
+            return Err(Status::invalid_argument(
+                "--network: the ingress network is reserved for --publish and cannot be named here",
+            ));
+        }
+    }
+    Ok(())
 }
 
 fn answered(state: &State, request: RequestId) -> Result<Option<NetworkId>, Status> {

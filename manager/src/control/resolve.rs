@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use skep_proto::file::{File, FileKind};
 use skep_proto::limits::REFERENCE;
-use skep_proto::network::{Network, unsupported_reason};
+use skep_proto::network::{Network, Predefined, unsupported_reason};
 use skep_proto::node::Node;
 use skep_proto::service::Service;
 use skep_proto::suggest::similar_names;
@@ -41,6 +41,9 @@ pub fn service(state: &State, reference: &str) -> Result<Arc<Service>, Status> {
 pub fn network(state: &State, reference: &str) -> Result<Arc<Network>, Status> {
     if let Some(named) = state.network_named(reference) {
         return Ok(named.clone());
+    }
+    if let Some(predefined) = Predefined::named(reference) {
+        return Ok(Arc::new(predefined.network()));
     }
     if let Some(reason) = unsupported_reason(reference) {
         let refusal = format!("there is no network \"{reference}\": {reason}");

@@ -447,6 +447,8 @@ impl v1::control_server::Control for Control {
             task_history: message.task_history,
             certificate_expiry: duration(message.certificate_expiry_ms),
             autolock: message.autolock,
+            add_pools: wire::list(message.add_pools, "add_pools")
+                .map_err(|error| errors::malformed(&error))?,
         };
         let request = request_id(&message.request)?;
         let cluster = self.update_clu(request, settings).await?;

@@ -179,20 +179,7 @@ pub(super) fn validate_spec(
     }
     check_lost_after(state, spec)?;
     check_reserved_ports(state, spec, old)?;
-    for used in &spec.task.networks {
-        let Some(network) = state.network(used.network) else {
-            return Err(Status::not_found(format!(
-                "network {} does not exist; list networks with: skep network ls",
-                used.network
-            )));
-        };
-        if network.spec.ingress {
-            return Err(Status::invalid_argument(
-                "--network: the ingress network is reserved for --publish and cannot be named here",
-            ));
-        }
-    }
-    Ok(())
+    super::networks::check_service(state, spec)
 }
 
 /// Whether a constraint uses a CIDR range. An older leader would compare it as text and stop the tasks.

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use ipnet::Ipv4Net;
 use skep_proto::cluster::{Cluster, ClusterSpec};
 use skep_proto::ids::RequestId;
 use skep_proto::level::Feature;
@@ -22,6 +23,8 @@ const MIN_MISSED_HEARTBEATS: u32 = 3;
 const MIN_CERT_EXPIRY: Duration = Duration::from_secs(3600);
 /// Prefix length of the smallest network, as for `--subnet`.
 const MAX_PREFIX_LEN: u8 = 29;
+/// Each new network searches the pools in turn.
+const MAX_POOLS: usize = 32;
 
 /// The settings to change; `None` keeps the current value.
 #[derive(Clone, Debug, Default)]
@@ -33,6 +36,8 @@ pub(super) struct Settings {
     pub(super) certificate_expiry: Option<Duration>,
     /// Whether managers start locked. Enabling this generates an unlock key.
     pub(super) autolock: Option<bool>,
+    /// Address pools to add.
+    pub(super) add_pools: Vec<Ipv4Net>,
 }
 
 impl Control {
@@ -50,6 +55,10 @@ impl Control {
         let spec = changed(&old.spec, &settings);
         if spec != old.spec {
             checked(&spec)?;
+        }
+        if spec.extra_pools != old.spec.extra_pools {
+            self.known(&state, Feature::AddressPools)?;
+            check_pools("--default-addr-pool-add", &spec)?;
         }
         let unlock = match (settings.autolock, &old.unlock) {
             (Some(true), None) => Some(UnlockKey::new(rand::random())),
@@ -119,7 +128,14 @@ impl Control {
 }
 
 fn changed(old: &ClusterSpec, settings: &Settings) -> ClusterSpec {
+    let mut extra_pools = old.extra_pools.clone();
+    for pool in settings.add_pools.iter().map(Ipv4Net::trunc) {
+        if pool != old.pool && !extra_pools.contains(&pool) {
+            extra_pools.push(pool);
+        }
+    }
     ClusterSpec {
+        extra_pools,
         heartbeat: settings.heartbeat.unwrap_or(old.heartbeat),
         down_after: settings.down_after.unwrap_or(old.down_after),
         orphan_after: settings.orphan_after.unwrap_or(old.orphan_after),
@@ -131,20 +147,33 @@ fn changed(old: &ClusterSpec, settings: &Settings) -> ClusterSpec {
     }
 }
 
-/// Validates the settings of a new cluster. The address pool cannot be changed later, and with a bad one the cluster
-/// could never create a network or publish a port.
+/// Validates the settings of a new cluster. An address pool cannot be removed later, and with a bad one the cluster
+/// could not create a network or publish a port.
 ///
 /// # Errors
 /// Names the invalid option and its allowed values.
 pub fn validate_init_spec(spec: &ClusterSpec) -> Result<(), Status> {
-    let (pool, prefix) = (spec.pool, spec.pool_prefix);
-    if prefix < pool.prefix_len() || prefix > MAX_PREFIX_LEN {
+    check_pools("--default-addr-pool-mask-length", spec)?;
+    checked(spec)
+}
+
+fn check_pools(field: &str, spec: &ClusterSpec) -> Result<(), Status> {
+    let prefix = spec.pool_prefix;
+    if spec.extra_pools.len() >= MAX_POOLS {
         return Err(Status::invalid_argument(format!(
-            "--default-addr-pool-mask-length: cannot allocate /{prefix} networks from {pool}: a network must fit \
-             in the pool, and the mask length must be at most /{MAX_PREFIX_LEN}"
+            "a cluster can have at most {MAX_POOLS} address pools"
         )));
     }
-    checked(spec)
+    match spec
+        .pools()
+        .find(|pool| prefix < pool.prefix_len() || prefix > MAX_PREFIX_LEN)
+    {
+        Some(pool) => Err(Status::invalid_argument(format!(
+            "{field}: cannot allocate /{prefix} networks from {pool}: a network must fit in the pool, and the mask \
+             length must be at most /{MAX_PREFIX_LEN}"
+        ))),
+        None => Ok(()),
+    }
 }
 
 pub(super) fn checked(spec: &ClusterSpec) -> Result<(), Status> {

@@ -13,12 +13,15 @@ use skep_proto::assignment::{
 };
 use skep_proto::expand::{TemplateContext, TemplateInputs, has_templates};
 use skep_proto::ids::{NetworkId, NodeId};
-use skep_proto::network::{Network, OVERLAY_MTU};
-use skep_proto::node::NodeState;
+use skep_proto::level::Feature;
+use skep_proto::network::Network;
+use skep_proto::node::{Node, NodeState};
 use skep_proto::service::Service;
-use skep_proto::spec::{ContainerSpec, NetworkUse, PublishMode, TaskSpec};
+use skep_proto::spec::{ContainerSpec, NetworkUse, PortSpec, PublishMode, TaskSpec};
 use skep_proto::task::{Task, TaskState};
-use skep_proto::view::{EndpointView, NetworkView, NodeView, PortView, ServiceView, View};
+use skep_proto::view::{
+    EndpointView, NetworkView, NodeView, PortTarget, PortView, ServiceView, View,
+};
 
 #[doc(hidden)]
 pub use crate::compat::in_dispatch_assign::*;
@@ -167,7 +170,7 @@ fn view_by(state: &State, node: NodeId, alike: &dyn Fn(&Network) -> NetworkView)
             .cluster()
             .map_or(DATA_PATH_PORT, |it| it.spec.data_path_port),
         nodes: nodes(state, &networks),
-        ports: ports(state, &here),
+        ports: ports(state, node, &here),
         networks,
     }
 }
@@ -190,6 +193,7 @@ fn network_view(state: &State, network: &Network, viewer: Option<NodeId>) -> Net
             Holder::Task(id) => Some((address, state.task(id)?)),
             Holder::Vip(_) | Holder::Node(_) => None,
         });
+    let mut earlier = BTreeMap::new();
     let endpoints = tasks.filter_map(|(address, task)| {
         let service = state.service(task.service)?;
         let node = task.node?;
@@ -205,6 +209,13 @@ fn network_view(state: &State, network: &Network, viewer: Option<NodeId>) -> Net
             node,
             state: shown?,
             hostname: hostname(state, task, service),
+            targets: match network.spec.ingress && task.template != service.template {
+                true => earlier
+                    .entry((service.id, task.template))
+                    .or_insert_with(|| earlier_targets(service, task.template))
+                    .clone(),
+                false => Vec::new(),
+            },
         })
     });
     let mut endpoints: Vec<EndpointView> = endpoints.collect();
@@ -216,12 +227,37 @@ fn network_view(state: &State, network: &Network, viewer: Option<NodeId>) -> Net
         vni: network.vni,
         subnet: network.subnet,
         gateway: network.gateway,
-        mtu: network.spec.mtu.unwrap_or(OVERLAY_MTU),
+        mtu: state.mtu_of(network),
         internal: network.spec.internal,
         ingress: network.spec.ingress,
         services: services(state, network, &endpoints),
         endpoints,
     }
+}
+
+/// Returns the ingress ports that had another target when `template` was the service's task spec. Its tasks still
+/// listen there, for as long as an update leaves them running.
+fn earlier_targets(service: &Service, template: u64) -> Vec<PortTarget> {
+    let Some(before) = service.kept(template) else {
+        return Vec::new();
+    };
+    let targets = |ports: &[PortSpec]| -> BTreeSet<PortTarget> {
+        let ingress = ports
+            .iter()
+            .filter(|port| port.mode == PublishMode::Ingress);
+        let targets = ingress.filter_map(|port| {
+            Some(PortTarget {
+                protocol: port.protocol,
+                published: port.published?,
+                target: port.target,
+            })
+        });
+        targets.collect()
+    };
+    targets(&before.spec.ports)
+        .difference(&targets(&service.spec.ports))
+        .copied()
+        .collect()
 }
 
 /// Returns the hostname that a service gives its task. Templates are expanded as on the task's worker.
@@ -282,20 +318,22 @@ fn nodes(state: &State, networks: &[NetworkView]) -> Vec<NodeView> {
     if networks.iter().any(|network| network.ingress) {
         found.extend(state.nodes().map(|node| node.id));
     }
-    let views = found.into_iter().filter_map(|id| {
-        let node = state.node(id)?;
-        Some(NodeView {
-            id,
-            address: node.address,
-            number: node.number,
-            ingress: state.gateway(id),
-        })
-    });
-    views.collect()
+    let found = found.into_iter().filter_map(|id| state.node(id));
+    found.map(|node| node_view(state, node)).collect()
+}
+
+/// Returns a node's identity on overlay networks.
+pub(crate) fn node_view(state: &State, node: &Node) -> NodeView {
+    NodeView {
+        id: node.id,
+        address: node.address,
+        number: node.number,
+        ingress: state.gateway(node.id),
+    }
 }
 
 /// Returns the ingress ports, and the host-mode ports of this node's tasks.
-fn ports(state: &State, here: &[&Arc<Task>]) -> Vec<PortView> {
+fn ports(state: &State, node: NodeId, here: &[&Arc<Task>]) -> Vec<PortView> {
     let local: BTreeSet<_> = here.iter().map(|task| task.service).collect();
     let mut found = BTreeSet::new();
     for (protocol, published, service, mode) in state.ports() {
@@ -305,17 +343,45 @@ fn ports(state: &State, here: &[&Arc<Task>]) -> Vec<PortView> {
     }
     let services: BTreeSet<_> = found.iter().map(|(_, _, id)| *id).collect();
     let services = services.into_iter().filter_map(|id| state.service(id));
-    let bindings = services.flat_map(|it| it.ports.iter().map(|port| (it.id, port)));
-    let mut views: Vec<PortView> = bindings
-        .filter(|(id, port)| found.contains(&(port.protocol, port.published, *id)))
-        .map(|(service, port)| PortView {
-            service,
+    let mut views: Vec<PortView> = services.flat_map(|service| port_views(service)).collect();
+    // An older release would open such a port at all its addresses.
+    let knows_addresses = state
+        .node(node)
+        .is_some_and(|it| it.description.knows(Feature::PortAddresses));
+    views.retain(|port| {
+        found.contains(&(port.protocol, port.published, port.service))
+            && (knows_addresses || port.address.is_none())
+    });
+    views.sort_by_key(|view| (view.protocol, view.published, view.service));
+    views
+}
+
+fn port_views(service: &Service) -> impl Iterator<Item = PortView> {
+    let limited = service
+        .spec
+        .ports
+        .iter()
+        .map(|port| ((port.protocol, port.target, port.published), port.address));
+    let addresses: BTreeMap<_, _> =
+        match service.spec.ports.iter().any(|port| port.address.is_some()) {
+            true => limited.collect(),
+            false => BTreeMap::new(),
+        };
+    service.ports.iter().map(move |port| {
+        let address = |published| {
+            addresses
+                .get(&(port.protocol, port.target, published))
+                .copied()
+        };
+        PortView {
+            service: service.id,
             protocol: port.protocol,
             published: port.published,
             target: port.target,
             mode: port.mode,
-        })
-        .collect();
-    views.sort_by_key(|view| (view.protocol, view.published, view.service));
-    views
+            address: address(Some(port.published))
+                .or_else(|| address(None))
+                .flatten(),
+        }
+    })
 }

@@ -4,13 +4,20 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use skep_proto::ids::NodeId;
+use skep_proto::level::Feature;
+use skep_proto::network::NetworkHealth;
 use skep_proto::node::{Node, NodeDescription, Roots};
 
 use super::Dispatch;
+use crate::plan::level::reached;
 use crate::state::{Change, Entry};
 
 /// Maximum number of attempts to commit a description while others modify the node.
 const MAX_ATTEMPTS: usize = 5;
+/// Maximum length in bytes of a stored text about a node's network.
+const MAX_HEALTH_TEXT: usize = 1024;
+/// The smallest MTU of IPv4 hosts. No node can lower the MTU of the cluster's networks further.
+const MIN_MTU: u16 = 576;
 
 /// Commits a node's description if it has changed. Returns `false` on failure. Volumes arrive later, in a report.
 /// `moved` is the node's new address, if it has changed since the node joined.
@@ -23,6 +30,7 @@ pub async fn describe(
     let change = |known: &Node| Node {
         description: NodeDescription {
             volumes: known.description.volumes.clone(),
+            network: known.description.network.clone(),
             ..description.clone()
         },
         // Managers identify each other by the address that each joined with.
@@ -44,6 +52,37 @@ pub async fn keep_volumes(dispatch: &Dispatch, node: NodeId, volumes: &[String])
     let change = |known: &NodeDescription| NodeDescription {
         volumes: volumes.to_vec(),
         ..known.clone()
+    };
+    redescribe(dispatch, node, change).await
+}
+
+/// Commits the state of a node's network stack. Below its feature level the report is discarded.
+pub async fn keep_network_health(
+    dispatch: &Dispatch,
+    node: NodeId,
+    health: &NetworkHealth,
+) -> bool {
+    if reached(&dispatch.store.stale(), Feature::NetworkHealth).is_err() {
+        return true;
+    }
+    let short = |text: &str| text[..text.floor_char_boundary(MAX_HEALTH_TEXT)].to_owned();
+    let change = |known: &NodeDescription| {
+        // A restarted daemon has made no repair yet.
+        let last = if health.repaired.is_empty() {
+            &known.network
+        } else {
+            health
+        };
+        let network = NetworkHealth {
+            fault: short(&health.fault),
+            repaired: short(&last.repaired),
+            repaired_at: last.repaired_at,
+            mtu: health.mtu.map(|mtu| mtu.max(MIN_MTU)),
+        };
+        NodeDescription {
+            network,
+            ..known.clone()
+        }
     };
     redescribe(dispatch, node, change).await
 }

@@ -13,12 +13,13 @@ use skep_proto::difference::{Difference, difference};
 use skep_proto::drill::{Fault, UndoReport};
 use skep_proto::file::{Content, FileId};
 use skep_proto::ids::{DrillId, NodeId, TaskId};
+use skep_proto::network::NetworkHealth;
 use skep_proto::node::{NodeMembership, Roots};
 use skep_proto::task::TaskStatus;
 use skep_proto::time::ClusterTime;
 use tokio::sync::mpsc;
 
-use super::describe::{keep_roots, keep_volumes};
+use super::describe::{keep_network_health, keep_roots, keep_volumes};
 use super::views::Views;
 use super::{Dispatch, assign, drills};
 use crate::leader::{RESTART_GRACE, Session};
@@ -174,7 +175,7 @@ async fn session_loop(
                         if let Some(ports) = report.taken_ports {
                             dispatch.live.taken_ports(&session, ports);
                         }
-                        let durable = Durable::Report { number, tasks: report.tasks, volumes: report.volumes };
+                        let durable = Durable::Report { number, tasks: report.tasks, volumes: report.volumes, network: report.network };
                         if report_sender.send(durable).await.is_err() {
                             break "cannot commit the worker's reports";
                         }
@@ -216,6 +217,7 @@ enum Durable {
         number: u64,
         tasks: Vec<(TaskId, TaskStatus)>,
         volumes: Option<Vec<String>>,
+        network: Option<NetworkHealth>,
     },
     /// The root CAs that the worker uses.
     Roots(Roots),
@@ -230,12 +232,13 @@ async fn commit_reports(
     sender: mpsc::Sender<ToWorker>,
 ) {
     while let Some(durable) = reports.recv().await {
-        let (number, tasks, volumes) = match durable {
+        let (number, tasks, volumes, network) = match durable {
             Durable::Report {
                 number,
                 tasks,
                 volumes,
-            } => (number, tasks, volumes),
+                network,
+            } => (number, tasks, volumes, network),
             Durable::Roots(roots) => {
                 if !keep_roots(&dispatch, session.node, roots).await {
                     break;
@@ -246,6 +249,10 @@ async fn commit_reports(
         let kept = match &volumes {
             Some(volumes) => keep_volumes(&dispatch, session.node, volumes).await,
             None => true,
+        };
+        let kept = match &network {
+            Some(health) if kept => keep_network_health(&dispatch, session.node, health).await,
+            _ => kept,
         };
         let committed =
             kept && (tasks.is_empty() || dispatch.reports.commit(session.node, tasks).await);

@@ -92,6 +92,7 @@ mod tests {
                 subnet: None,
                 gateway: None,
                 mtu: None,
+                ip_range: None,
             },
             subnet: "10.0.1.0/24".parse().unwrap(),
             gateway,

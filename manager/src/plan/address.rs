@@ -49,9 +49,14 @@ fn gap(
     })
 }
 
-/// Returns the first and last usable host address.
+/// Returns the first and last address that may be allocated.
 fn ends(network: &Network) -> Option<(u32, u32)> {
-    let first = u32::from(network.subnet.network()).checked_add(1)?;
-    let last = u32::from(network.subnet.broadcast()).checked_sub(1)?;
+    let range = network.spec.ip_range.unwrap_or(network.subnet);
+    let first = u32::from(network.subnet.network())
+        .checked_add(1)?
+        .max(range.network().into());
+    let last = u32::from(network.subnet.broadcast())
+        .checked_sub(1)?
+        .min(range.broadcast().into());
     (first <= last).then_some((first, last))
 }

@@ -7,7 +7,7 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use skep_proto::ids::{NetworkId, NodeId, ServiceId};
-use skep_proto::network::NetworkSpec;
+use skep_proto::network::{NetworkSpec, Predefined};
 use skep_proto::node::Node;
 use skep_proto::service::Service;
 use skep_proto::spec::{EndpointMode, PublishMode};
@@ -38,7 +38,11 @@ pub(super) fn allocate_all(draft: &mut Draft<'_>) {
 }
 
 fn make_ingress(draft: &mut Draft<'_>) {
-    if draft.state.ingress().is_some() || draft.state.cluster().is_none() {
+    let is_wanted = draft
+        .state
+        .cluster()
+        .is_some_and(|it| !it.spec.ingress_removed);
+    if draft.state.ingress().is_some() || !is_wanted {
         return;
     }
     let spec = NetworkSpec {
@@ -50,6 +54,7 @@ fn make_ingress(draft: &mut Draft<'_>) {
         subnet: None,
         gateway: None,
         mtu: None,
+        ip_range: None,
     };
     let id = draft.ids.network();
     // If no subnet is free, every pass tries again.
@@ -205,6 +210,7 @@ fn networks_of(draft: &Draft<'_>, task: &Task) -> Option<Vec<NetworkId>> {
     let service = draft.state.service(task.service)?;
     let spec = service.templates.get(&task.template)?;
     let mut networks: Vec<NetworkId> = spec.networks.iter().map(|used| used.network).collect();
+    networks.retain(|network| Predefined::of(*network).is_none());
     if service
         .spec
         .ports

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use skep_proto::expand::has_templates;
 use skep_proto::ids::NodeId;
 use skep_proto::level::Feature;
+use skep_proto::network::Predefined;
 use skep_proto::node::{Availability, Node, NodeState};
 use skep_proto::service::{PortBinding, Service};
 use skep_proto::spec::{Mount, MountSource, Platform, PublishMode, TaskSpec};
@@ -23,6 +24,8 @@ pub enum Unfit {
     NotUp,
     /// It is paused or drained.
     NotActive,
+    /// It cannot repair its network.
+    NetworkFault,
     /// Its release lacks a feature that the task needs.
     Release(Feature),
     /// This constraint is not met.
@@ -51,6 +54,7 @@ impl Unfit {
         match self {
             Self::NotUp => "not up".to_owned(),
             Self::NotActive => "paused or drained".to_owned(),
+            Self::NetworkFault => "network fault".to_owned(),
             Self::Release(feature) => format!("release lacks {feature}"),
             Self::Constraint(text) => format!("{text} not met"),
             Self::Platform(wanted) => format!("cannot run {wanted}"),
@@ -102,7 +106,8 @@ pub(super) fn all_unfit(
 fn unready(node: &Node) -> impl Iterator<Item = Unfit> {
     let down = (node.status.state != NodeState::Up).then_some(Unfit::NotUp);
     let idle = (node.spec.availability != Availability::Active).then_some(Unfit::NotActive);
-    down.into_iter().chain(idle)
+    let broken = (!node.description.network.fault.is_empty()).then_some(Unfit::NetworkFault);
+    down.into_iter().chain(idle).chain(broken)
 }
 
 /// A release that would run the task without a part of its spec, or with templates as they are written. What runs
@@ -113,12 +118,14 @@ fn too_old(state: &State, spec: &TaskSpec, node: &Node) -> Option<Unfit> {
         Feature::TmpfsOptions => spec.container.mounts.iter().any(Mount::has_tmpfs_options),
         Feature::LogDrivers => spec.log.as_ref().is_some_and(|it| it.is_extended()),
         Feature::HostGateway => spec.container.uses_host_gateway(),
+        Feature::NetworkModes => Predefined::of_task(spec).is_some(),
         _ => templated(state, spec),
     };
     let mut all = [
         Feature::Files,
         Feature::Templates,
         Feature::TmpfsOptions,
+        Feature::NetworkModes,
         Feature::LogDrivers,
         Feature::HostGateway,
     ]

@@ -47,7 +47,9 @@ pub enum NetworkError {
         node: String,
     },
     /// The pool has no free subnet.
-    #[error("no /{prefix} of the pool {pool} is free; remove a network or specify a --subnet")]
+    #[error(
+        "no /{prefix} of the pool {pool} is free; remove a network, specify a --subnet, or add a pool with: skep swarm update --default-addr-pool-add SUBNET"
+    )]
     PoolEmpty {
         /// The cluster's pool.
         pool: Ipv4Net,
@@ -133,7 +135,21 @@ fn beside_nodes(state: &State, range: Ipv4Net) -> bool {
 
 fn allocate_subnet(state: &State, spec: &NetworkSpec) -> Result<Ipv4Net, NetworkError> {
     let cluster = state.cluster().ok_or(NetworkError::NoCluster)?;
-    let (pool, usual) = (cluster.spec.pool, cluster.spec.pool_prefix);
+    let usual = cluster.spec.pool_prefix;
+    let mut results = cluster
+        .spec
+        .pools()
+        .map(|pool| allocate_from(state, spec, pool, usual));
+    let first = results.next().unwrap_or(Err(NetworkError::NoCluster));
+    first.or_else(|error| results.find(Result::is_ok).unwrap_or(Err(error)))
+}
+
+fn allocate_from(
+    state: &State,
+    spec: &NetworkSpec,
+    pool: Ipv4Net,
+    usual: u8,
+) -> Result<Ipv4Net, NetworkError> {
     let prefix = if spec.ingress {
         let quarter = pool.prefix_len().saturating_add(POOL_BITS);
         let max = quarter.min(usual).max(pool.prefix_len());
@@ -153,8 +169,8 @@ fn allocate_subnet(state: &State, spec: &NetworkSpec) -> Result<Ipv4Net, Network
     if !spec.ingress {
         return in_order().find(free).ok_or(empty);
     }
-    // Every node gets a route to this subnet, which must not cut it off from other hosts. If a node routes the whole
-    // pool, for example through a VPN, ports are published anyway.
+    // A node of an older release routes this whole subnet to containers, which must not cut it off from other hosts.
+    // If a node routes the whole pool, for example through a VPN, ports are published anyway.
     let unheld = |range: &Ipv4Net| free_of_networks(state, *range).is_ok();
     let apart = |range: &Ipv4Net| !beside_nodes(state, *range);
     in_order()

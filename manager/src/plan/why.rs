@@ -109,7 +109,7 @@ fn no_node(state: &State, service: &Service, spec: &TaskSpec, task: &Task) -> Ex
 fn cost(unfit: &Unfit) -> u32 {
     match unfit {
         Unfit::Former => 0,
-        Unfit::NotActive => 1,
+        Unfit::NotActive | Unfit::NetworkFault => 1,
         Unfit::Constraint(text) => match text.parse::<Constraint>().map(|it| it.key) {
             Ok(Key::Label(_)) => 1,
             _ => 4,
@@ -168,6 +168,7 @@ impl Explainer<'_> {
                 Some(owner) => format!("sticky volume {volume} is on {owner}"),
                 None => unfit.text(),
             },
+            Unfit::NetworkFault => format!("network fault: {}", node.description.network.fault),
             Unfit::Release(feature) => {
                 let release = &node.description.engine;
                 format!("its release {release} does not support {feature}")
@@ -193,6 +194,7 @@ impl Explainer<'_> {
             Unfit::NotActive => {
                 format!("activate {name}: skep node update --availability active {name}")
             }
+            Unfit::NetworkFault => format!("fix the network of {name}: skep network doctor"),
             Unfit::Release(_) => format!("install this release of skep on {name}"),
             Unfit::Constraint(text) => self.meet(name, text),
             Unfit::Platform(wanted) => format!("add a node that runs {wanted}"),

@@ -183,6 +183,7 @@ fn network() -> Arc<Network> {
             subnet: Some(subnet),
             gateway: None,
             mtu: None,
+            ip_range: None,
         },
         subnet,
         gateway: Ipv4Addr::new(10, 0, 0, 1),

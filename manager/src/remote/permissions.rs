@@ -73,6 +73,7 @@ pub const CALLS: &[(&str, Permission)] = &[
     ("/skep.v1.Streams/Logs", Permission::Read),
     ("/skep.v1.Streams/Exec", Permission::Admin),
     ("/skep.v1.Streams/Probe", Permission::Admin),
+    ("/skep.v1.Streams/DiagnoseNetwork", Permission::Admin),
     ("/skep.v1.Streams/AnonymousVolumes", Permission::Admin),
 ];
 

@@ -49,6 +49,7 @@ fn a_token_sees_only_the_networks_of_its_services() {
                 subnet: None,
                 gateway: None,
                 mtu: None,
+                ip_range: None,
             },
             subnet: Ipv4Net::new(gateway, 24).expect("a subnet").trunc(),
             gateway,

@@ -52,6 +52,7 @@ fn service(id: ServiceId, name: &str, port: Option<u16>) -> Service {
         target: 80,
         published: Some(published),
         mode: PublishMode::Ingress,
+        address: None,
     });
     let spec = ServiceSpec {
         ports: ports.collect(),

@@ -3,6 +3,7 @@
 //! Any manager serves from its applied state, so logs can be read without a leader. Streams are bounded. An unreachable
 //! node is reported by name, and is waited for no longer than the connect timeout.
 
+mod diagnosis;
 mod exec;
 mod logs;
 mod merge;
@@ -114,6 +115,13 @@ impl v1::streams_server::Streams for Relay {
     ) -> Result<Response<v1::AnonymousVolumesAnswer>, Status> {
         let targets = self.anonymous_targets(&request.get_ref().service).await?;
         Ok(Response::new(v1::AnonymousVolumesAnswer { targets }))
+    }
+
+    async fn diagnose_network(
+        &self,
+        request: Request<v1::DiagnoseNetworkRequest>,
+    ) -> Result<Response<v1::DiagnoseNetworkAnswer>, Status> {
+        Ok(Response::new(self.diagnose(request.into_inner()).await?))
     }
 
     async fn logs(

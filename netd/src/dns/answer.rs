@@ -103,7 +103,7 @@ fn name_of(directory: &Directory, scope: &[NetworkId], name: &Name) -> Option<Ve
     )])
 }
 
-fn new_response(query: &Message, code: ResponseCode) -> Message {
+pub(super) fn new_response(query: &Message, code: ResponseCode) -> Message {
     let mut response = Message::response(query.metadata.id, query.metadata.op_code);
     response.metadata.recursion_desired = query.metadata.recursion_desired;
     response.metadata.recursion_available = true;
@@ -122,16 +122,20 @@ fn refuse(query: &Message, code: ResponseCode) -> Verdict {
 fn reply(query: &Message, answers: Vec<Record>, transport: Transport) -> Verdict {
     let mut response = new_response(query, ResponseCode::NoError);
     response.add_answers(answers);
-    let capacity = match transport {
-        Transport::Udp => query.max_payload(),
-        Transport::Tcp => u16::MAX,
-    };
-    encoded(&response, capacity).map_or(Verdict::Ignore, Verdict::Reply)
+    encoded(&response, query, transport).map_or(Verdict::Ignore, Verdict::Reply)
 }
 
 /// Encodes as many answers as fit, and sets the truncation flag if there are more. Some clients, such as the C library
 /// of older Alpine images, never retry over TCP and use the partial list.
-fn encoded(response: &Message, capacity: u16) -> Option<Vec<u8>> {
+pub(super) fn encoded(
+    response: &Message,
+    query: &Message,
+    transport: Transport,
+) -> Option<Vec<u8>> {
+    let capacity = match transport {
+        Transport::Udp => query.max_payload(),
+        Transport::Tcp => u16::MAX,
+    };
     let mut bytes = Vec::new();
     let end = {
         let mut encoder = BinEncoder::new(&mut bytes);

@@ -25,6 +25,7 @@ fn endpoint(task: u128, state: EndpointState) -> EndpointView {
         node: NodeId::new(1),
         state,
         hostname,
+        targets: Vec::new(),
     }
 }
 
@@ -96,7 +97,7 @@ fn names_resolve_to_addresses() {
     check("tasks.web.", &["10.0.1.3", "10.0.1.4"]);
     check("web.3.abc.", &["10.0.1.3"]);
     check("web.200.abc.", &["10.0.1.200"]);
-    assert_eq!(addresses(&directory, "web.201.abc."), None);
+    check("web.201.abc.", &["10.0.1.201"]);
     assert_eq!(addresses(&directory, "example.org."), None);
 }
 

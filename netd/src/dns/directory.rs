@@ -68,18 +68,19 @@ impl NetworkRecords {
         for service in &network.services {
             names.add_service(service, &network.endpoints);
         }
-        for endpoint in network
-            .endpoints
-            .iter()
-            .filter(|one| one.state != EndpointState::Starting)
-        {
+        for endpoint in &network.endpoints {
             names
                 .addresses
                 .insert(endpoint.name.to_ascii_lowercase(), vec![endpoint.address]);
             names.names.insert(endpoint.address, endpoint.name.clone());
         }
-        // Live tasks take precedence: a replacement often has the hostname of a draining task.
-        for state in [EndpointState::Live, EndpointState::Draining] {
+        // Live tasks take precedence: a replacement often has the hostname of a draining task. A starting task has
+        // its names already, because clustered programs must reach each other to become healthy.
+        for state in [
+            EndpointState::Live,
+            EndpointState::Draining,
+            EndpointState::Starting,
+        ] {
             let here = network.endpoints.iter().filter(|one| one.state == state);
             names.add_hosts(here);
         }

@@ -1,4 +1,4 @@
-//! Forwards queries for external names, unchanged, to the node's resolvers.
+//! Forwards queries for external names to the node's resolvers, or to a container's own.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -6,17 +6,24 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use hickory_proto::op::ResponseCode;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UdpSocket};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
-use super::answer::Transport;
+use super::answer::{Transport, failure};
+use super::search;
 use crate::kernel::Kernel;
 use crate::names::Ns;
+use crate::record::Record;
 
-/// Timeout per resolver. Clients give up after 5 s, and a second resolver must be tried before that.
-const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
+/// Timeout per resolver, as in Docker. Clients give up after 5 s.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(4);
+/// How long a resolver may be silent before the next one is queried too.
+const NEXT_AFTER: Duration = Duration::from_millis(1500);
 /// Maximum number of resolvers tried, as in the C library.
 const MAX_RESOLVERS: usize = 3;
 /// Maximum concurrent queries on the whole node; each holds a socket.
@@ -27,7 +34,84 @@ const TRUNCATED: u8 = 0x02;
 /// The response codes SERVFAIL, NOTIMP and REFUSED.
 const REFUSALS: [u8; 3] = [2, 4, 5];
 
-/// Queries the node's resolvers from the host namespace.
+/// A resolver, and the namespace from which it is reached.
+type Server = (Ns, SocketAddr);
+
+/// The external resolvers of one container.
+pub(crate) struct Upstream<K> {
+    forwarder: Arc<Forwarder<K>>,
+    /// `None` for the node's resolvers.
+    servers: Option<Vec<Server>>,
+    /// Its own search domains; if the list is empty, the node's.
+    search: Option<Vec<String>>,
+}
+
+impl<K: Kernel> Upstream<K> {
+    /// A server on one of the container's networks is reached from its namespace `ns`, also without external access.
+    pub(crate) fn new(forwarder: Arc<Forwarder<K>>, ns: &Ns, record: &Record) -> Self {
+        let is_near = |server: &IpAddr| {
+            let mut networks = record.plugs.iter().filter(|endpoint| !endpoint.ingress);
+            networks.any(|endpoint| matches!(server, IpAddr::V4(server) if endpoint.address.contains(server)))
+        };
+        let own = record
+            .servers
+            .iter()
+            .filter(|server| record.outside || is_near(server));
+        let own = own.take(MAX_RESOLVERS).map(|server| {
+            let from = if is_near(server) {
+                ns.clone()
+            } else {
+                Ns::Host
+            };
+            (from, SocketAddr::new(*server, PORT))
+        });
+        let uses_nodes = record.outside && record.servers.is_empty();
+        Self {
+            forwarder,
+            servers: (!uses_nodes).then(|| own.collect()),
+            search: record.search.clone(),
+        }
+    }
+
+    /// Returns the response to a query for an external name.
+    pub(super) async fn resolve(&self, query: &[u8], transport: Transport) -> Option<Vec<u8>> {
+        if self.servers.as_ref().is_some_and(Vec::is_empty) {
+            return failure(query, ResponseCode::NXDomain);
+        }
+        let servers = match &self.servers {
+            Some(own) => own.clone(),
+            None => nameservers(&self.forwarder.resolv_conf().await)
+                .into_iter()
+                .map(|at| (Ns::Host, at))
+                .collect(),
+        };
+        let Some(response) = self.forwarder.query(&servers, query, transport).await else {
+            return failure(query, ResponseCode::ServFail);
+        };
+        if search::has_answers(&response) || !search::applies(query) {
+            return Some(response);
+        }
+        let domains = match &self.search {
+            Some(own) if own.is_empty() => search::domains(&self.forwarder.resolv_conf().await),
+            own => own.clone().unwrap_or_default(),
+        };
+        let domains = domains.iter().filter(|domain| *domain != ".");
+        let queries: Vec<_> = domains
+            .filter_map(|domain| search::in_domain(query, domain))
+            .collect();
+        for longer in queries {
+            let Some(found) = self.forwarder.query(&servers, &longer, transport).await else {
+                break;
+            };
+            if let Some(alias) = search::as_alias(query, &found, transport) {
+                return Some(alias);
+            }
+        }
+        Some(response)
+    }
+}
+
+/// Queries resolvers for all containers of the node.
 pub(crate) struct Forwarder<K> {
     kernel: Arc<K>,
     resolv_conf: PathBuf,
@@ -44,41 +128,39 @@ impl<K: Kernel> Forwarder<K> {
     }
 
     /// Returns the first response that is not a refusal, or else a refusal. Returns `None` if there is no resolver,
-    /// none responds, or too many queries are in flight. `servers`, if any, replace the node's resolvers.
-    pub(super) async fn query(
+    /// none responds, or too many queries are in flight.
+    async fn query(
         &self,
-        servers: &[IpAddr],
+        servers: &[Server],
         query: &[u8],
         transport: Transport,
     ) -> Option<Vec<u8>> {
         let _place = self.places.try_acquire().ok()?;
-        let own = servers.iter().map(|server| SocketAddr::new(*server, PORT));
-        let resolvers = match servers {
-            [] => self.resolvers().await,
-            _ => own.take(MAX_RESOLVERS).collect(),
-        };
-        let mut refusal = None;
-        for resolver in resolvers {
-            match self.query_one(resolver, query, transport).await {
-                Ok(response) if is_refusal(&response) => refusal = Some(response),
-                Ok(response) => return Some(response),
-                Err(error) => tracing::debug!(%resolver, %error, "upstream DNS query failed"),
+        let (mut servers, mut asked, mut refusal) = (servers.iter(), FuturesUnordered::new(), None);
+        loop {
+            if let Some(server) = servers.next() {
+                asked.push(self.query_one(server, query, transport));
+            }
+            match timeout(NEXT_AFTER, asked.next()).await {
+                Ok(None) => return refusal,
+                Ok(Some(Ok(response))) if is_refusal(&response) => refusal = Some(response),
+                Ok(Some(Ok(response))) => return Some(response),
+                Ok(Some(Err(error))) => tracing::debug!(%error, "upstream DNS query failed"),
+                Err(_) => {}
             }
         }
-        refusal
     }
 
     /// Rereads `resolv.conf` for each query, since the node may have moved to another network.
-    async fn resolvers(&self) -> Vec<SocketAddr> {
-        let text = tokio::fs::read_to_string(&self.resolv_conf)
+    async fn resolv_conf(&self) -> String {
+        tokio::fs::read_to_string(&self.resolv_conf)
             .await
-            .unwrap_or_default();
-        nameservers(&text)
+            .unwrap_or_default()
     }
 
     async fn query_one(
         &self,
-        resolver: SocketAddr,
+        resolver: &Server,
         query: &[u8],
         transport: Transport,
     ) -> io::Result<Vec<u8>> {
@@ -90,14 +172,14 @@ impl<K: Kernel> Forwarder<K> {
         Ok(response)
     }
 
-    async fn by_udp(&self, resolver: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
+    async fn by_udp(&self, (ns, resolver): &Server, query: &[u8]) -> io::Result<Vec<u8>> {
         let any = match resolver {
             SocketAddr::V4(_) => SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0)),
             SocketAddr::V6(_) => SocketAddr::from((Ipv6Addr::UNSPECIFIED, 0)),
         };
         let socket = self
             .kernel
-            .udp(&Ns::Host, any)
+            .udp(ns, any)
             .await
             .map_err(|error| error.source)?;
         let socket = UdpSocket::from_std(socket.ok_or(io::ErrorKind::Unsupported)?)?;
@@ -114,11 +196,8 @@ impl<K: Kernel> Forwarder<K> {
         }
     }
 
-    async fn by_tcp(&self, resolver: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
-        let stream = self
-            .kernel
-            .connect(&Ns::Host, resolver, QUERY_TIMEOUT)
-            .await;
+    async fn by_tcp(&self, (ns, resolver): &Server, query: &[u8]) -> io::Result<Vec<u8>> {
+        let stream = self.kernel.connect(ns, *resolver, QUERY_TIMEOUT).await;
         let stream = stream
             .map_err(|error| error.source)?
             .ok_or(io::ErrorKind::Unsupported)?;

@@ -1,20 +1,19 @@
 //! The sockets of one container's resolver and the tasks that serve them.
 
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use hickory_proto::op::ResponseCode;
 use skep_proto::ids::NetworkId;
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::answer::{Transport, Verdict, failure, judge};
+use super::answer::{Transport, Verdict, judge};
 use super::directory::Directory;
-use super::forward::{Forwarder, read_message, write_message};
+use super::forward::{Upstream, read_message, write_message};
 use crate::kernel::{Kernel, KernelError};
 use crate::names::Ns;
 use crate::rules::RESOLVER;
@@ -40,10 +39,7 @@ pub(crate) struct Resolver {
 struct Client<K> {
     scope: Vec<NetworkId>,
     directory: watch::Receiver<Arc<Directory>>,
-    /// `None` if the container has no external access.
-    forwarder: Option<Arc<Forwarder<K>>>,
-    /// DNS servers that replace the node's resolvers, if any.
-    servers: Vec<IpAddr>,
+    upstream: Upstream<K>,
     places: Arc<Semaphore>,
 }
 
@@ -53,8 +49,7 @@ pub(crate) async fn serve<K: Kernel>(
     ns: &Ns,
     scope: Vec<NetworkId>,
     directory: watch::Receiver<Arc<Directory>>,
-    forwarder: Option<Arc<Forwarder<K>>>,
-    servers: Vec<IpAddr>,
+    upstream: Upstream<K>,
 ) -> Result<Option<Resolver>, KernelError> {
     let failed =
         |error: io::Error| KernelError::new(format!("start the DNS server in {ns}"), error);
@@ -83,8 +78,7 @@ pub(crate) async fn serve<K: Kernel>(
     let client = Arc::new(Client {
         scope,
         directory,
-        forwarder,
-        servers,
+        upstream,
         places: permits,
     });
     let mut tasks = JoinSet::new();
@@ -117,7 +111,7 @@ async fn serve_udp<K: Kernel>(socket: Arc<UdpSocket>, client: Arc<Client<K>>) {
                 let (query, client) = (query.to_vec(), Arc::clone(&client));
                 let socket = Arc::clone(&socket);
                 in_flight.spawn(async move {
-                    if let Some(response) = client.forward(&query, Transport::Udp).await {
+                    if let Some(response) = client.upstream.resolve(&query, Transport::Udp).await {
                         drop(socket.send_to(&response, from).await);
                     }
                     drop(place);
@@ -158,23 +152,13 @@ impl<K: Kernel> Client<K> {
         judge(query, transport, &directory, &self.scope)
     }
 
-    async fn forward(&self, query: &[u8], transport: Transport) -> Option<Vec<u8>> {
-        let Some(forwarder) = &self.forwarder else {
-            return failure(query, ResponseCode::NXDomain);
-        };
-        match forwarder.query(&self.servers, query, transport).await {
-            Some(response) => Some(response),
-            None => failure(query, ResponseCode::ServFail),
-        }
-    }
-
     async fn converse(&self, mut stream: TcpStream) -> io::Result<()> {
         loop {
             let query = timeout(IDLE, read_message(&mut stream)).await??;
             let response = match self.judge(&query, Transport::Tcp) {
                 Verdict::Reply(response) => response,
                 Verdict::Ignore => return Ok(()),
-                Verdict::Forward => match self.forward(&query, Transport::Tcp).await {
+                Verdict::Forward => match self.upstream.resolve(&query, Transport::Tcp).await {
                     Some(response) => response,
                     None => return Ok(()),
                 },

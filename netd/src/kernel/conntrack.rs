@@ -9,7 +9,7 @@ use netlink_packet_core::{
     NetlinkPayload, Nla, NlasIterator,
 };
 use netlink_packet_netfilter::conntrack::{
-    ConntrackAttribute, ConntrackMessage, IPTuple, ProtoTuple, Protocol, Tuple,
+    ConntrackAttribute, ConntrackMessage, IPTuple, ProtoTuple, Protocol, Status, Tuple,
 };
 use netlink_packet_netfilter::{
     NetfilterHeader, NetfilterMessage, NetfilterMessageInner, NetfilterProtoFamily,
@@ -42,13 +42,15 @@ pub(super) fn forget(socket: &Socket, which: &[ConntrackFilter]) -> io::Result<u
     let (mut by_port, mut others) = (BTreeMap::new(), Vec::new());
     for one in which {
         match one {
-            ConntrackFilter::Unled { port } => drop(by_port.insert(*port, one)),
+            ConntrackFilter::Unled { port } | ConntrackFilter::Retargeted { port, .. } => {
+                by_port.entry(*port).or_insert_with(Vec::new).push(one);
+            }
             _ => others.push(one),
         }
     }
     for attributes in dump_open(socket)? {
         let of_port = destination_port(&attributes).and_then(|port| by_port.get(&port));
-        let mut candidates = others.iter().chain(of_port);
+        let mut candidates = others.iter().chain(of_port.into_iter().flatten());
         let named = candidates.any(|one| matches(one, &attributes));
         if named && delete(socket, attributes)? {
             gone = gone.saturating_add(1);
@@ -128,6 +130,17 @@ fn matches(which: &ConntrackFilter, attributes: &[ConntrackAttribute]) -> bool {
         }
         ConntrackFilter::Astray { range, kept } => from
             .is_some_and(|task| to != Some(task) && range.contains(&task) && !kept.contains(&task)),
+        ConntrackFilter::Retargeted { port, target } => {
+            let from_target = |part: &Tuple| matches!(part, Tuple::Proto(parts) if parts.contains(&ProtoTuple::SourcePort(*target)));
+            to != from && is_datagram_to(sent, *port) && back.iter().any(from_target)
+        }
+        ConntrackFilter::Unmasqueraded { range } => {
+            let answered = |it: &ConntrackAttribute| matches!(it, ConntrackAttribute::CtaStatus(status) if status.contains(Status::SeenReply));
+            let source = address(sent, Side::Source).filter(|source| range.contains(source));
+            source.is_some()
+                && source == address(back, Side::Destination)
+                && !attributes.iter().any(answered)
+        }
     }
 }
 

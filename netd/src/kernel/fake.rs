@@ -8,9 +8,10 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use super::{Kernel, KernelError};
+use super::{Changes, Kernel, KernelError};
 use crate::names::{Mac, Ns};
 use crate::nft::{Datum, Edit, Table};
+use crate::ruleset::Ruleset;
 use crate::step::{ConntrackFilter, LinkKind, LinkState, NamespaceSnapshot, Peer, Port, Step};
 
 /// A node's network stack that exists only as data.
@@ -32,6 +33,8 @@ struct FakeNamespace {
     elements: BTreeMap<(Table, &'static str, Vec<u8>), Datum>,
     chains: BTreeSet<(Table, String)>,
     tables: BTreeSet<Table>,
+    ruleset: Ruleset,
+    settings: BTreeMap<String, String>,
     /// The far ends of veth pairs that begin here.
     peers: BTreeMap<String, (Ns, String)>,
 }
@@ -128,10 +131,7 @@ impl World {
         mac: Option<Mac>,
         peer: Peer,
     ) -> Result<(), KernelError> {
-        let bridge = match port {
-            Port::None => None,
-            Port::Computed { bridge } | Port::Isolated { bridge } => Some(bridge.clone()),
-        };
+        let bridge = port.settings().map(|(bridge, _)| bridge.to_owned());
         let mut far = up(LinkKind::Veth, mtu, Some(peer.mac), None);
         far.up = false;
         let there = self.space(&peer.ns, "create a link in")?;
@@ -171,6 +171,8 @@ impl FakeNamespace {
         self.snapshot.addresses.retain(|(dev, _)| dev != name);
         self.snapshot.forwarding.retain(|entry| entry.dev != name);
         self.snapshot.neighbours.retain(|entry| entry.dev != name);
+        self.snapshot.bridged.retain(|(dev, _)| dev != name);
+        self.snapshot.table_routes.retain(|route| route.dev != name);
         self.peers.remove(name)
     }
 
@@ -195,11 +197,20 @@ impl FakeNamespace {
             Step::AddRoute(route) => {
                 self.snapshot.routes.insert(route.to);
             }
-            Step::PutForwarding(entry) if entry.remote.is_some() => {
-                self.snapshot.forwarding.insert(entry);
+            Step::PutTableRoute(route) => drop(self.snapshot.table_routes.insert(route)),
+            Step::DropTableRoute(route) => drop(self.snapshot.table_routes.remove(&route)),
+            Step::PutPolicy(policy) => drop(self.snapshot.policies.insert(policy)),
+            Step::DropPolicy(policy) => drop(self.snapshot.policies.remove(&policy)),
+            Step::Sysctl { key, value } => drop(self.settings.insert(key, value.to_owned())),
+            Step::PutForwarding(entry) => {
+                self.snapshot.bridged.insert((entry.dev.clone(), entry.mac));
+                if entry.remote.is_some() {
+                    self.snapshot.forwarding.insert(entry);
+                }
             }
             Step::DropForwarding(entry) => {
                 self.snapshot.forwarding.remove(&entry);
+                self.snapshot.bridged.remove(&(entry.dev, entry.mac));
             }
             Step::PutNeighbour(entry) => {
                 self.snapshot.neighbours.insert(entry);
@@ -215,6 +226,7 @@ impl FakeNamespace {
 
     fn edit(&mut self, edit: Edit) -> Result<(), KernelError> {
         let missing = |what: &str| KernelError::new(what.to_owned(), io::ErrorKind::NotFound);
+        self.ruleset.edit(&edit);
         match edit {
             Edit::AddTable(table) | Edit::HoldTable(table) => {
                 self.tables.insert(table);
@@ -300,6 +312,34 @@ impl Kernel for FakeKernel {
 
     async fn look(&self, ns: &Ns) -> Result<NamespaceSnapshot, KernelError> {
         Ok(self.world().space(ns, "inspect")?.snapshot.clone())
+    }
+
+    async fn rules(&self, ns: &Ns) -> Result<Ruleset, KernelError> {
+        Ok(self.world().space(ns, "inspect")?.ruleset.clone())
+    }
+
+    async fn settings(
+        &self,
+        ns: &Ns,
+        keys: Vec<String>,
+    ) -> Result<Vec<Option<String>>, KernelError> {
+        let mut world = self.world();
+        let settings = &world.space(ns, "inspect")?.settings;
+        Ok(keys.iter().map(|key| settings.get(key).cloned()).collect())
+    }
+
+    /// Nothing else changes this kernel, so there is never a reason to check it.
+    async fn changes(&self, _timeout: Duration) -> Result<Changes, KernelError> {
+        std::future::pending().await
+    }
+
+    async fn socket(
+        &self,
+        _ns: &Ns,
+        _domain: socket2::Domain,
+        _kind: socket2::Type,
+    ) -> Result<Option<socket2::Socket>, KernelError> {
+        Ok(None)
     }
 
     async fn run(&self, ns: &Ns, steps: Vec<Step>) -> Result<(), KernelError> {

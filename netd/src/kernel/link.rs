@@ -2,14 +2,15 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::os::fd::RawFd;
 use std::time::Duration;
 
 use netlink_packet_core::{NLM_F_CREATE, NLM_F_EXCL};
 use netlink_packet_route::RouteNetlinkMessage;
 use netlink_packet_route::link::{
-    InfoData, InfoKind, InfoVeth, InfoVxlan, LinkAttribute, LinkFlags, LinkInfo, LinkMessage, State,
+    InfoBridgePort, InfoData, InfoKind, InfoPortData, InfoVeth, InfoVxlan, LinkAttribute,
+    LinkFlags, LinkInfo, LinkMessage, State,
 };
 use rtnetlink::{
     Handle, LinkBridge, LinkBridgePort, LinkMessageBuilder, LinkUnspec, LinkVeth, LinkVxlan,
@@ -19,7 +20,7 @@ use tokio::time::{sleep, timeout};
 
 use super::socket::{change, dump, get};
 use crate::names::Mac;
-use crate::step::{LinkKind, LinkState, Port, Tunnel};
+use crate::step::{LinkKind, LinkState, NamespaceSnapshot, Port, PortOptions, Tunnel};
 
 const NEW: u16 = NLM_F_CREATE | NLM_F_EXCL;
 /// Poll interval. The carrier comes up in well under a millisecond unless the RTNL lock is contended.
@@ -89,23 +90,27 @@ pub(super) async fn add_veth(
     change(handle, RouteNetlinkMessage::NewLink(link.build()), NEW).await
 }
 
-/// Attaches a device to a bridge.
-pub(super) async fn set_bridge(handle: &Handle, name: &str, bridge: &str) -> io::Result<()> {
+/// Attaches a device to a bridge and sets the options of the port.
+pub(super) async fn join_bridge(handle: &Handle, name: &str, port: &Port) -> io::Result<()> {
+    let Some((bridge, options)) = port.settings() else {
+        return Ok(());
+    };
     let bridge = index_of(handle, bridge).await?;
     let link = LinkUnspec::new_with_name(name).controller(bridge).build();
-    change(handle, RouteNetlinkMessage::NewLink(link), 0).await
+    change(handle, RouteNetlinkMessage::NewLink(link), 0).await?;
+    let link = LinkBridgePort::new(index_of(handle, name).await?)
+        .learning(options.learning)
+        .flood(options.flood)
+        .isolated(options.isolated)
+        .hairpin(options.hairpin);
+    change(handle, RouteNetlinkMessage::NewLink(link.build()), 0).await
 }
 
-/// Sets the options of a bridge port.
-pub(super) async fn set_port(handle: &Handle, name: &str, port: &Port) -> io::Result<()> {
-    let index = index_of(handle, name).await?;
-    let link = LinkBridgePort::new(index);
-    let link = match port {
-        Port::None => return Ok(()),
-        Port::Computed { .. } => link.learning(false).flood(false),
-        Port::Isolated { .. } => link.learning(false).flood(false).isolated(true),
-    };
-    change(handle, RouteNetlinkMessage::NewLink(link.build()), 0).await
+pub(super) async fn set_mac(handle: &Handle, name: &str, mac: Mac) -> io::Result<()> {
+    let link = LinkUnspec::new_with_name(name)
+        .address(mac.0.to_vec())
+        .build();
+    change(handle, RouteNetlinkMessage::NewLink(link), 0).await
 }
 
 pub(super) async fn set_up(handle: &Handle, name: &str) -> io::Result<()> {
@@ -147,10 +152,11 @@ pub(super) async fn delete(handle: &Handle, name: &str) -> io::Result<()> {
     }
 }
 
-/// Returns all devices by name, and their names by interface index.
+/// Adds all devices to a snapshot, and returns their names by interface index.
 pub(super) async fn list(
     handle: &Handle,
-) -> io::Result<(BTreeMap<String, LinkState>, BTreeMap<u32, String>)> {
+    seen: &mut NamespaceSnapshot,
+) -> io::Result<BTreeMap<u32, String>> {
     let all = dump(handle, RouteNetlinkMessage::GetLink(LinkMessage::default())).await?;
     let all: Vec<LinkMessage> = all
         .into_iter()
@@ -163,11 +169,35 @@ pub(super) async fn list(
         .iter()
         .filter_map(|link| Some((link.header.index, name_of(link)?)))
         .collect();
-    let links = all
+    seen.links = all
         .iter()
         .filter_map(|link| Some((name_of(link)?, link_state(link, &names))))
         .collect();
-    Ok((links, names))
+    seen.ports = all
+        .iter()
+        .filter_map(|link| name_of(link).zip(port_options(link)))
+        .collect();
+    Ok(names)
+}
+
+fn port_options(link: &LinkMessage) -> Option<PortOptions> {
+    let info = link
+        .attributes
+        .iter()
+        .find_map(|attribute| match attribute {
+            LinkAttribute::LinkInfo(info) => Some(info),
+            _ => None,
+        })?;
+    let port = info.iter().find_map(|part| match part {
+        LinkInfo::PortData(InfoPortData::BridgePort(port)) => Some(port),
+        _ => None,
+    })?;
+    Some(PortOptions {
+        learning: port.contains(&InfoBridgePort::Learning(true)),
+        flood: port.contains(&InfoBridgePort::UnicastFlood(true)),
+        isolated: port.contains(&InfoBridgePort::Isolated(true)),
+        hairpin: port.contains(&InfoBridgePort::HairpinMode(true)),
+    })
 }
 
 fn name_of(link: &LinkMessage) -> Option<String> {
@@ -232,6 +262,7 @@ fn tunnel(parts: &[InfoVxlan]) -> Option<Tunnel> {
     Some(Tunnel {
         vni: vni?,
         port: port?,
-        local: local?,
+        // The kernel omits the address of a tunnel that is bound to none.
+        local: local.unwrap_or(Ipv4Addr::UNSPECIFIED.into()),
     })
 }

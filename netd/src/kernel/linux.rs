@@ -6,14 +6,20 @@ use std::io;
 use std::net::{SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use netlink_sys::Socket;
 use tokio::sync::OnceCell;
 
-use super::{Kernel, KernelError, conntrack, link, neighbour, netns, nft, route, socket, sysctl};
+use super::describe::describe;
+use super::watch::{self, Watcher};
+use super::{
+    Changes, Kernel, KernelError, conntrack, link, neighbour, netns, nft, nft_dump, route, socket,
+    sysctl,
+};
 use crate::names::Ns;
+use crate::ruleset::Ruleset;
 use crate::step::{ConntrackFilter, NamespaceSnapshot, Port, Step};
 
 /// The network stack of this machine, with one namespace acting as the node's host namespace.
@@ -21,6 +27,7 @@ pub struct LinuxKernel {
     host: Arc<OwnedFd>,
     dir: PathBuf,
     handles: Mutex<HashMap<Ns, Arc<NetlinkHandle>>>,
+    watcher: OnceCell<Watcher>,
 }
 
 /// The netlink sockets of one namespace. They keep it alive, so they are closed when it is removed.
@@ -28,6 +35,10 @@ struct NetlinkHandle {
     ns: Arc<OwnedFd>,
     route: OnceCell<rtnetlink::Handle>,
     netfilter: OnceCell<Arc<Mutex<Socket>>>,
+    /// The netlink port of the netfilter socket, which identifies our own changes in notifications.
+    netfilter_port: OnceLock<u32>,
+    /// Its id in notifications, once it is watched; `None` for the node's namespace.
+    id: OnceLock<Option<i32>>,
 }
 
 impl LinuxKernel {
@@ -52,6 +63,7 @@ impl LinuxKernel {
             host: Arc::new(host),
             dir: dir.to_owned(),
             handles: Mutex::default(),
+            watcher: OnceCell::new(),
         })
     }
 
@@ -81,6 +93,8 @@ impl LinuxKernel {
             ns: fd,
             route: OnceCell::new(),
             netfilter: OnceCell::new(),
+            netfilter_port: OnceLock::new(),
+            id: OnceLock::new(),
         };
         Ok(Arc::clone(
             self.handles().entry(ns.clone()).or_insert(Arc::new(handle)),
@@ -106,11 +120,10 @@ impl LinuxKernel {
                 let underlay = host.route().await.map_err(failed)?;
                 let made = async {
                     link::add_vxlan(underlay, handle.ns.as_raw_fd(), name, *tunnel, *mtu).await?;
-                    link::set_bridge(route, name, bridge).await?;
                     let port = Port::Computed {
                         bridge: bridge.clone(),
                     };
-                    link::set_port(route, name, &port).await?;
+                    link::join_bridge(route, name, &port).await?;
                     link::set_up(route, name).await
                 };
                 made.await.map_err(failed)
@@ -126,10 +139,7 @@ impl LinuxKernel {
                 let made = async {
                     let peer = (far.ns.as_raw_fd(), peer.name.as_str(), peer.mac);
                     link::add_veth(route, name, *mac, *mtu, peer).await?;
-                    if let Port::Computed { bridge } | Port::Isolated { bridge } = port {
-                        link::set_bridge(route, name, bridge).await?;
-                    }
-                    link::set_port(route, name, port).await?;
+                    link::join_bridge(route, name, port).await?;
                     link::set_up(route, name).await
                 };
                 made.await.map_err(failed)
@@ -141,6 +151,44 @@ impl LinuxKernel {
             other => other_step(&handle, route, other).await.map_err(failed),
         }
     }
+
+    async fn next_changes(&self, timeout: Duration) -> io::Result<Changes> {
+        let open = || async {
+            Watcher::new(netns::inside(Arc::clone(&self.host), watch::subscribe).await?)
+        };
+        let watcher = self.watcher.get_or_try_init(open).await?;
+        let found = watcher.next(timeout).await?;
+        let mut changes = Changes {
+            all: found.lost,
+            ..Changes::default()
+        };
+        let host = self.handle(&Ns::Host).map_err(|error| error.source)?;
+        let handles = self.handles().clone();
+        for (ns, handle) in handles {
+            let changed = match handle.id.get() {
+                Some(id) => {
+                    let own = handle.netfilter_port.get().copied();
+                    let mut ports = found.sources.range((*id, None)..=(*id, Some(u32::MAX)));
+                    ports.any(|(_, port)| port.is_none() || *port != own)
+                }
+                // Its earlier changes were not recognised.
+                None => {
+                    let id = match ns {
+                        Ns::Host => None,
+                        Ns::Named(_) => {
+                            Some(watch::id_of(host.route().await?, handle.ns.as_raw_fd()).await?)
+                        }
+                    };
+                    handle.id.get_or_init(|| id);
+                    true
+                }
+            };
+            if changed {
+                changes.namespaces.insert(ns);
+            }
+        }
+        Ok(changes)
+    }
 }
 
 async fn other_step(
@@ -148,35 +196,29 @@ async fn other_step(
     handle: &rtnetlink::Handle,
     step: &Step,
 ) -> io::Result<()> {
+    let index = |dev| link::index_of(handle, dev);
     match step {
+        Step::SetMac { name, mac } => link::set_mac(handle, name, *mac).await,
+        Step::JoinBridge { name, port } => link::join_bridge(handle, name, port).await,
         Step::AddAddress { dev, address } => {
-            let index = link::index_of(handle, dev).await?;
-            route::add_address(handle, index, *address).await
+            route::add_address(handle, index(dev).await?, *address).await
         }
-        Step::AddRoute(route) => {
-            let index = link::index_of(handle, &route.dev).await?;
-            route::add(handle, index, route).await
-        }
+        Step::AddRoute(it) => route::add(handle, index(&it.dev).await?, it).await,
         Step::AnswerBy { dev, from, via } => {
-            let index = link::index_of(handle, dev).await?;
-            route::add_source_route(handle, index, *from, *via).await
+            route::add_source_route(handle, index(dev).await?, *from, *via).await
         }
-        Step::PutForwarding(entry) => {
-            let index = link::index_of(handle, &entry.dev).await?;
-            neighbour::put_forwarding(handle, index, entry).await
+        Step::PutTableRoute(it) => route::put_in_table(handle, index(&it.dev).await?, it).await,
+        Step::DropTableRoute(it) => route::drop_from_table(handle, index(&it.dev).await?, it).await,
+        Step::PutPolicy(policy) => route::put_policy(handle, *policy).await,
+        Step::DropPolicy(policy) => route::drop_policy(handle, *policy).await,
+        Step::PutForwarding(it) => {
+            neighbour::put_forwarding(handle, index(&it.dev).await?, it).await
         }
-        Step::DropForwarding(entry) => {
-            let index = link::index_of(handle, &entry.dev).await?;
-            neighbour::drop_forwarding(handle, index, entry).await
+        Step::DropForwarding(it) => {
+            neighbour::drop_forwarding(handle, index(&it.dev).await?, it).await
         }
-        Step::PutNeighbour(entry) => {
-            let index = link::index_of(handle, &entry.dev).await?;
-            neighbour::put(handle, index, entry).await
-        }
-        Step::DropNeighbour(entry) => {
-            let index = link::index_of(handle, &entry.dev).await?;
-            neighbour::drop(handle, index, entry).await
-        }
+        Step::PutNeighbour(it) => neighbour::put(handle, index(&it.dev).await?, it).await,
+        Step::DropNeighbour(it) => neighbour::drop(handle, index(&it.dev).await?, it).await,
         Step::Sysctl { key, value } => {
             let (key, value) = (key.clone(), *value);
             netns::inside(Arc::clone(&netlink.ns), move || sysctl::write(&key, value)).await
@@ -214,6 +256,9 @@ impl NetlinkHandle {
     {
         let open = || async {
             let socket = socket::open_netfilter(Arc::clone(&self.ns)).await?;
+            let mut address = netlink_sys::SocketAddr::new(0, 0);
+            socket.get_address(&mut address)?;
+            self.netfilter_port.get_or_init(|| address.port_number());
             Ok::<_, io::Error>(Arc::new(Mutex::new(socket)))
         };
         let socket = Arc::clone(self.netfilter.get_or_try_init(open).await?);
@@ -225,47 +270,19 @@ impl NetlinkHandle {
     }
 }
 
-/// Describes a step for error messages.
-fn describe(step: &Step) -> String {
-    match step {
-        Step::AddBridge { name, .. } => format!("create bridge {name}"),
-        Step::AddVxlan { name, tunnel, .. } => {
-            format!(
-                "create {name} (VNI {}, UDP port {})",
-                tunnel.vni, tunnel.port
-            )
-        }
-        Step::AddVeth { name, peer, .. } => format!("create {name} with peer {}", peer.name),
-        Step::DeleteLink { name } => format!("delete {name}"),
-        Step::SetUp { name } => format!("set {name} up"),
-        Step::AwaitCarrier { name } => format!("wait for a carrier on {name}"),
-        Step::SetMtu { name, mtu } => format!("set the MTU of {name} to {mtu}"),
-        Step::AddAddress { dev, address } => format!("assign the address {address} to {dev}"),
-        Step::AddRoute(route) => format!("add a route to {} on {}", route.to, route.dev),
-        Step::AnswerBy { dev, from, .. } => format!("route traffic from {from} through {dev}"),
-        Step::PutForwarding(entry) => format!("add FDB entry {} on {}", entry.mac, entry.dev),
-        Step::DropForwarding(entry) => format!("delete FDB entry {} on {}", entry.mac, entry.dev),
-        Step::PutNeighbour(entry) => {
-            format!(
-                "add neighbour entry {} ({}) on {}",
-                entry.address, entry.mac, entry.dev
-            )
-        }
-        Step::DropNeighbour(entry) => {
-            format!("delete neighbour entry {} on {}", entry.address, entry.dev)
-        }
-        Step::Sysctl { key, value } => format!("set net/{key} to {value}"),
-        Step::Raise { key, least } => format!("raise net/{key} to {least}"),
-        Step::Rules(_) => "change nftables".to_owned(),
-    }
-}
-
 impl Kernel for LinuxKernel {
     async fn make_namespace(&self, ns: &Ns) -> Result<(), KernelError> {
         let path = self.path_of(ns);
         if !netns::is_pinned(&path) {
-            netns::make(path)
-                .await
+            // Our sockets keep a namespace alive if something else unpins it.
+            let alive = self.handles().get(ns).map(|handle| handle.ns.try_clone());
+            let made = async {
+                match alive {
+                    Some(fd) => netns::pin(fd?, path).await,
+                    None => netns::make(path).await,
+                }
+            };
+            made.await
                 .map_err(|error| KernelError::new(format!("create {ns}"), error))?;
         }
         self.step(
@@ -324,19 +341,48 @@ impl Kernel for LinuxKernel {
         let netlink = self.handle(ns)?;
         let look = async {
             let handle = netlink.route().await?;
-            let (links, names) = link::list(handle).await?;
-            let (routes, uplinks) = route::list(handle, &names).await?;
-            Ok(NamespaceSnapshot {
-                links,
-                addresses: route::list_addresses(handle, &names).await?,
-                routes,
-                uplinks,
-                forwarding: neighbour::list_forwarding(handle, &names).await?,
-                neighbours: neighbour::list(handle, &names).await?,
-            })
+            let mut seen = NamespaceSnapshot::default();
+            let names = link::list(handle, &mut seen).await?;
+            route::list(handle, &names, &mut seen).await?;
+            neighbour::list_forwarding(handle, &names, &mut seen).await?;
+            seen.addresses = route::list_addresses(handle, &names).await?;
+            seen.policies = route::list_policies(handle).await?;
+            seen.neighbours = neighbour::list(handle, &names).await?;
+            Ok(seen)
         };
         look.await
             .map_err(|error: io::Error| KernelError::new(format!("inspect {ns}"), error))
+    }
+
+    async fn rules(&self, ns: &Ns) -> Result<Ruleset, KernelError> {
+        let read = self.handle(ns)?.netfilter(nft_dump::read).await;
+        read.map_err(|error| KernelError::new(format!("read the nftables rules in {ns}"), error))
+    }
+
+    async fn settings(
+        &self,
+        ns: &Ns,
+        keys: Vec<String>,
+    ) -> Result<Vec<Option<String>>, KernelError> {
+        let read = move || keys.iter().map(|key| sysctl::read(key)).collect();
+        let read = netns::inside_nonblocking(Arc::clone(&self.handle(ns)?.ns), read).await;
+        read.map_err(|error| KernelError::new(format!("read sysctls in {ns}"), error))
+    }
+
+    async fn changes(&self, timeout: Duration) -> Result<Changes, KernelError> {
+        let changes = self.next_changes(timeout).await;
+        changes.map_err(|error| KernelError::new("receive netlink notifications", error))
+    }
+
+    async fn socket(
+        &self,
+        ns: &Ns,
+        domain: socket2::Domain,
+        kind: socket2::Type,
+    ) -> Result<Option<socket2::Socket>, KernelError> {
+        let open = move || socket2::Socket::new(domain, kind.nonblocking(), None).map(Some);
+        let opened = netns::inside_nonblocking(Arc::clone(&self.handle(ns)?.ns), open).await;
+        opened.map_err(|error| KernelError::new(format!("open a socket in {ns}"), error))
     }
 
     async fn run(&self, ns: &Ns, steps: Vec<Step>) -> Result<(), KernelError> {

@@ -13,7 +13,7 @@ use rtnetlink::Handle;
 
 use super::socket::{change, dump};
 use crate::names::Mac;
-use crate::step::{Forwarding, Neighbour};
+use crate::step::{Forwarding, NamespaceSnapshot, Neighbour};
 
 const PUT: u16 = NLM_F_CREATE | NLM_F_REPLACE;
 /// NUD_NOARP and NUD_REACHABLE, which suit both bridge and VXLAN. A bridge treats a permanent entry as its own address.
@@ -37,14 +37,16 @@ pub(super) async fn drop_forwarding(
     index: u32,
     entry: &Forwarding,
 ) -> io::Result<()> {
-    ignore_missing(
-        change(
-            handle,
-            RouteNetlinkMessage::DelNeighbour(forwarding(index, entry)),
-            0,
-        )
-        .await,
-    )
+    // The kernel would skip the tunnel's entry if the bridge's is missing, so each has its own request.
+    let both = forwarding(index, entry);
+    for owner in [NeighbourFlags::Controller, NeighbourFlags::Own] {
+        if both.header.flags.contains(owner) {
+            let mut one = both.clone();
+            one.header.flags = owner;
+            ignore_missing(change(handle, RouteNetlinkMessage::DelNeighbour(one), 0).await)?;
+        }
+    }
+    Ok(())
 }
 
 pub(super) async fn put(handle: &Handle, index: u32, entry: &Neighbour) -> io::Result<()> {
@@ -90,24 +92,25 @@ pub(super) async fn list(
         .collect())
 }
 
-/// Returns the FDB entries that point to a VTEP.
+/// Adds the FDB entries that point to a VTEP, and the static ones of bridges, to a snapshot.
 pub(super) async fn list_forwarding(
     handle: &Handle,
     names: &BTreeMap<u32, String>,
-) -> io::Result<BTreeSet<Forwarding>> {
-    let all = dump_family(handle, AddressFamily::Bridge).await?;
-    Ok(all
-        .into_iter()
-        .filter_map(|entry| {
-            let (mac, remote) = parts(&entry);
-            let dev = names.get(&entry.header.ifindex)?.clone();
-            Some(Forwarding {
-                dev,
-                mac: mac?,
-                remote: Some(remote?),
-            })
-        })
-        .collect())
+    seen: &mut NamespaceSnapshot,
+) -> io::Result<()> {
+    for entry in dump_family(handle, AddressFamily::Bridge).await? {
+        let (Some(dev), (Some(mac), remote)) =
+            (names.get(&entry.header.ifindex).cloned(), parts(&entry))
+        else {
+            continue;
+        };
+        if remote.is_some() {
+            seen.forwarding.insert(Forwarding { dev, mac, remote });
+        } else if entry.header.state == NeighbourState::Noarp {
+            seen.bridged.insert((dev, mac));
+        }
+    }
+    Ok(())
 }
 
 async fn dump_family(handle: &Handle, family: AddressFamily) -> io::Result<Vec<NeighbourMessage>> {
@@ -135,6 +138,13 @@ fn parts(entry: &NeighbourMessage) -> (Option<Mac>, Option<IpAddr>) {
             }
             NeighbourAttribute::Destination(NeighbourAddress::Inet6(address)) => {
                 destination = Some(IpAddr::V6(*address));
+            }
+            // The library does not interpret the address of an FDB entry.
+            NeighbourAttribute::Destination(NeighbourAddress::Other(bytes)) => {
+                let v4 = <[u8; 4]>::try_from(bytes.as_slice()).map(IpAddr::from);
+                destination = v4
+                    .or_else(|_| <[u8; 16]>::try_from(bytes.as_slice()).map(IpAddr::from))
+                    .ok();
             }
             _ => {}
         }

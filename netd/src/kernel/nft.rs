@@ -23,6 +23,7 @@ use nix::sys::socket::{setsockopt, sockopt};
 use super::nft_expr::encode;
 use super::socket::NETFILTER_BUFFER;
 use crate::nft::{Base, Datum, Edit, Family, Hook, Key, Kind, Policy, Table, Value};
+use crate::ruleset::fingerprint;
 
 type Message = NetlinkMessage<NetfilterMessage>;
 
@@ -32,14 +33,17 @@ const NFTABLES: u16 = 10;
 const VERDICT: u32 = 0xffff_ff00;
 /// Data type ids, which the `nft` tool uses for listing.
 const ADDRESS: u32 = 7;
+const ADDRESS6: u32 = 8;
 const PROTOCOL: u32 = 12;
 const PORT: u32 = 13;
 /// The `mark` type. `nft` would abort when listing a key with a plain integer part, because that type has no length.
 const NUMBER: u32 = 19;
 /// NF_DROP.
 const DROP: u32 = 0;
+/// NF_ACCEPT.
+const ACCEPT: u32 = 1;
 /// The largest response that the kernel sends at once.
-const MAX_RESPONSE_LEN: usize = 64 * 1024;
+pub(super) const MAX_RESPONSE_LEN: usize = 64 * 1024;
 
 /// Applies all edits atomically.
 pub(super) fn commit(socket: &Socket, edits: &[Edit]) -> io::Result<()> {
@@ -219,6 +223,7 @@ fn message(edit: &Edit, set_id: u32) -> Message {
                     RuleAttribute::Table(table.name.to_owned()),
                     RuleAttribute::Chain(chain.clone()),
                     RuleAttribute::Expressions(rule.iter().map(encode).collect()),
+                    RuleAttribute::UserData(fingerprint(rule)),
                 ],
             }),
             NLM_F_CREATE | NLM_F_APPEND,
@@ -239,16 +244,20 @@ fn message(edit: &Edit, set_id: u32) -> Message {
             0,
         ),
     };
-    let family = match table.family {
-        Family::Ip => NetfilterProtoFamily::IPv4,
-        Family::Bridge => NetfilterProtoFamily::Bridge,
-        Family::Netdev => NetfilterProtoFamily::NetDev,
-        Family::Inet => NetfilterProtoFamily::Inet,
-    };
-    let header = NetfilterHeader::new(family, 0, 0);
+    let header = NetfilterHeader::new(family_of(table), 0, 0);
     let mut message = Message::from(NetfilterMessage::new(header, inner));
     message.header.flags = NLM_F_REQUEST | flags;
     message
+}
+
+fn family_of(table: &Table) -> NetfilterProtoFamily {
+    match table.family {
+        Family::Ip => NetfilterProtoFamily::IPv4,
+        Family::Ip6 => NetfilterProtoFamily::IPv6,
+        Family::Bridge => NetfilterProtoFamily::Bridge,
+        Family::Netdev => NetfilterProtoFamily::NetDev,
+        Family::Inet => NetfilterProtoFamily::Inet,
+    }
 }
 
 fn table_of(table: &Table) -> TableMessage {
@@ -282,6 +291,7 @@ fn chain(table: &Table, name: &str, base: Option<&Base>) -> ChainMessage {
         let kind = match base.kind {
             Kind::Filter => "filter",
             Kind::Nat => "nat",
+            Kind::Route => "route",
         };
         attributes.push(ChainAttribute::Type(kind.to_owned()));
         attributes.push(ChainAttribute::Policy(match base.policy {
@@ -298,6 +308,9 @@ fn map(table: &Table, name: &str, key: Key, value: Value, set_id: u32) -> SetMes
         Key::AddressSlot => &[ADDRESS, NUMBER],
         Key::ProtocolPort => &[PROTOCOL, PORT],
         Key::ProtocolPortSlot => &[PROTOCOL, PORT, NUMBER],
+        Key::ProtocolPortAddress => &[PROTOCOL, PORT, ADDRESS],
+        Key::Address6 => &[ADDRESS6],
+        Key::Number => &[NUMBER],
     };
     let mut attributes = vec![
         SetAttribute::Table(table.name.to_owned()),
@@ -321,9 +334,10 @@ fn map(table: &Table, name: &str, key: Key, value: Value, set_id: u32) -> SetMes
     SetMessage { attributes }
 }
 
-/// Each part of a key takes a register of four bytes.
+/// Each part of a key takes whole registers of four bytes.
 fn width(parts: &[u32]) -> u32 {
-    parts.iter().fold(0, |sum, _| sum.saturating_add(4))
+    let size = |part: &u32| if *part == ADDRESS6 { 16 } else { 4 };
+    parts.iter().map(size).sum()
 }
 
 fn concatenation(parts: &[u32]) -> u32 {
@@ -346,8 +360,9 @@ fn element(table: &Table, map: &str, key: &[u8], value: Option<&Datum>) -> SetEl
             ];
             parts.push(SetElementAttribute::Data(DataAttribute::Verdict(verdict)));
         }
-        Some(Datum::Drop) => {
-            let verdict = vec![VerdictAttribute::Code(Verdict::Other(DROP))];
+        Some(datum @ (Datum::Drop | Datum::Accept)) => {
+            let code = if *datum == Datum::Drop { DROP } else { ACCEPT };
+            let verdict = vec![VerdictAttribute::Code(Verdict::Other(code))];
             parts.push(SetElementAttribute::Data(DataAttribute::Verdict(verdict)));
         }
     }

@@ -68,19 +68,8 @@ pub(super) fn encode(expr: &Expr) -> ListAttribute<ExpressionAttribute> {
 /// Encodes the expressions that compare, look up or act.
 fn encode_action(expr: &Expr) -> (&'static str, Vec<DefaultNla>) {
     match expr {
-        Expr::Mask { reg, mask } => {
-            let len = u32::try_from(mask.len()).unwrap_or(0);
-            (
-                "bitwise",
-                vec![
-                    number(1, register(*reg)),
-                    number(2, register(*reg)),
-                    number(3, len),
-                    value(4, mask),
-                    value(5, &vec![0; mask.len()]),
-                ],
-            )
-        }
+        Expr::Mask { reg, mask } => bitwise(*reg, mask, &vec![0; mask.len()]),
+        Expr::SetBits { reg, bits } => bitwise(*reg, &(!bits).to_ne_bytes(), &bits.to_ne_bytes()),
         Expr::Compare { reg, test, with } => {
             let op = match test {
                 Test::Equal => 0,
@@ -124,6 +113,21 @@ fn encode_action(expr: &Expr) -> (&'static str, Vec<DefaultNla>) {
     }
 }
 
+fn bitwise(reg: Reg, mask: &[u8], xor: &[u8]) -> (&'static str, Vec<DefaultNla>) {
+    let len = u32::try_from(mask.len()).unwrap_or(0);
+    let reg = register(reg);
+    (
+        "bitwise",
+        vec![
+            number(1, reg),
+            number(2, reg),
+            number(3, len),
+            value(4, mask),
+            value(5, xor),
+        ],
+    )
+}
+
 fn verdict(code: u32) -> (&'static str, Vec<DefaultNla>) {
     let verdict = nested(2, &[number(1, code)]);
     ("immediate", vec![number(1, VERDICT), nested(2, &[verdict])])
@@ -157,6 +161,7 @@ fn ct(what: Ct, register_kind: u16, reg: Reg) -> Vec<DefaultNla> {
     let mut all = vec![number(register_kind, register(reg))];
     match what {
         Ct::Mark => all.push(number(2, 3)),
+        Ct::Direction => all.push(number(2, 1)),
         Ct::Status => all.push(number(2, 2)),
         Ct::OriginalZone => {
             all.push(number(2, 17));
@@ -185,7 +190,7 @@ fn value(kind: u16, bytes: &[u8]) -> DefaultNla {
     nested(kind, &[DefaultNla::new(1, bytes.to_vec())])
 }
 
-fn text(kind: u16, text: &str) -> DefaultNla {
+pub(super) fn text(kind: u16, text: &str) -> DefaultNla {
     let mut bytes = text.as_bytes().to_vec();
     bytes.push(0);
     DefaultNla::new(kind, bytes)

@@ -19,7 +19,7 @@ use nix::sys::socket::{setsockopt, sockopt};
 use super::netns;
 
 /// Number of attempts at a dump before it fails.
-const DUMP_TRIES: usize = 16;
+pub(super) const DUMP_TRIES: usize = 16;
 /// Socket buffer size, for one batch of rules and its responses.
 pub(super) const NETFILTER_BUFFER: usize = 8 * 1024 * 1024;
 

@@ -16,6 +16,14 @@ pub(super) fn write(key: &str, value: &str) -> io::Result<()> {
     }
 }
 
+/// Reads a sysctl. Returns `None` if it does not exist.
+pub(super) fn read(key: &str) -> io::Result<Option<String>> {
+    match fs::read_to_string(Path::new("/proc/sys/net").join(key)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        text => Ok(Some(text?.trim().to_owned())),
+    }
+}
+
 /// Raises a sysctl to at least `least`. A missing one is skipped, since machine-wide sysctls exist only in the initial
 /// namespace.
 pub(super) fn raise(key: &str, least: u32) -> io::Result<()> {

@@ -10,7 +10,7 @@ use skep_proto::spec::Protocol;
 
 use super::expressions::load;
 use super::{IP, TCP, UDP};
-use crate::nft::{Datum, Edit, Expr, Header, Key, Meta, Reg, Value};
+use crate::nft::{Datum, Edit, Expr, Header, Key, Meta, Reg, Table, Value};
 
 /// The maps from a destination to its chain, and from there to a target.
 const CHOICES: &str = "choices";
@@ -23,6 +23,8 @@ const TAKEN: &str = "taken";
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct BalanceTargets {
     targets: BTreeMap<Vec<u8>, Vec<Vec<u8>>>,
+    /// The elements of all other maps, by table, map and key.
+    others: BTreeMap<(Table, &'static str, Vec<u8>), Datum>,
 }
 
 impl BalanceTargets {
@@ -47,9 +49,53 @@ impl BalanceTargets {
                 target
             })
             .collect();
-        let mut key = padded(&[number_of(protocol)]).to_vec();
-        key.extend(padded(&port.to_be_bytes()));
-        self.targets.insert(key, tasks);
+        self.targets.insert(port_key(protocol, port), tasks);
+    }
+
+    pub(super) fn add_element(
+        &mut self,
+        table: Table,
+        map: &'static str,
+        key: Vec<u8>,
+        value: Datum,
+    ) {
+        self.others.insert((table, map, key), value);
+    }
+
+    /// Returns the edits that add the elements of other maps that `before` lacks.
+    fn put_others<'a>(&'a self, before: &'a Self) -> impl Iterator<Item = Edit> + 'a {
+        let new = self
+            .others
+            .iter()
+            .filter(|(key, _)| !before.others.contains_key(key));
+        new.map(|((table, map, key), value)| Edit::PutElement {
+            table: *table,
+            map,
+            key: key.clone(),
+            value: value.clone(),
+        })
+    }
+
+    /// Returns the pairs of a published UDP port and a target port that `before` has and this lacks. A port that is
+    /// waiting for a backend keeps its targets.
+    #[must_use]
+    pub fn udp_targets_gone_since(&self, before: &Self) -> BTreeSet<(u16, u16)> {
+        let port_of = |bytes: &Vec<u8>| Some(u16::from_be_bytes(*bytes.get(4..)?.first_chunk()?));
+        let mut gone = BTreeSet::new();
+        for (key, old) in &before.targets {
+            let now = self.targets.get(key);
+            let is_udp_port = key.len() == 8 && key.first() == Some(&UDP);
+            if !is_udp_port || now.is_some_and(|now| now.is_empty() || now == old) {
+                continue;
+            }
+            let kept: BTreeSet<u16> = now.into_iter().flatten().filter_map(port_of).collect();
+            let old = old
+                .iter()
+                .filter_map(port_of)
+                .filter(|target| !kept.contains(target));
+            gone.extend(old.filter_map(|target| Some((port_of(key)?, target))));
+        }
+        gone
     }
 
     /// Returns the VIPs that have backends.
@@ -102,6 +148,10 @@ impl BalanceTargets {
             .filter(|count| *count > 0)
             .collect()
     }
+}
+
+pub(super) fn port_key(protocol: Protocol, port: u16) -> Vec<u8> {
+    [padded(&[number_of(protocol)]), padded(&port.to_be_bytes())].concat()
 }
 
 pub(super) fn padded(bytes: &[u8]) -> [u8; 4] {
@@ -174,6 +224,17 @@ impl ProgrammedTable {
                 });
             }
         }
+        let gone = self
+            .balanced
+            .others
+            .keys()
+            .filter(|key| !next.others.contains_key(key));
+        edits.extend(gone.map(|(table, map, key)| Edit::DropElement {
+            table: *table,
+            map,
+            key: key.clone(),
+        }));
+        edits.extend(next.put_others(&self.balanced));
         (
             edits,
             Self {
@@ -293,6 +354,7 @@ pub(super) fn balance(edits: &mut Vec<Edit>, balanced: &BalanceTargets, balance:
             value,
         });
     }
+    edits.extend(balanced.put_others(&BalanceTargets::default()));
 }
 
 pub(super) fn follow(balance: BalanceKey) -> Vec<Expr> {

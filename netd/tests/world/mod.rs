@@ -24,6 +24,7 @@ use skep_proto::view::{
     EndpointState, EndpointView, NetworkView, NodeView, PortView, ServiceView, View,
 };
 
+mod commands;
 mod spoof;
 mod traffic;
 
@@ -164,6 +165,9 @@ impl World {
         let dev = || "up0".to_owned();
         let to = Ipv4Net::default();
         let steps = vec![
+            // A new namespace inherits these from the machine.
+            set("ipv4/ip_forward", "0"),
+            set("ipv4/conf/all/rp_filter", "1"),
             Step::AddAddress {
                 dev: dev(),
                 address: net(far),
@@ -186,6 +190,7 @@ impl World {
         let kernel = Arc::new(LinuxKernel::in_namespace(host, &dir.join("netns")).unwrap());
         let mut config = Config::new(dir.join("tasks"));
         config.resolv_conf = dir.join("resolv.conf");
+        config.sysctl_files = vec![dir.join("sysctl.conf")];
         let netd = Netd::open(Arc::clone(&kernel), config).await.unwrap();
         (kernel, netd)
     }
@@ -297,6 +302,7 @@ impl World {
             node,
             state: EndpointState::Live,
             hostname: None,
+            targets: Vec::new(),
         });
     }
 
@@ -421,6 +427,7 @@ pub async fn published(path: PathBuf, tasks: &[(u8, usize)]) -> World {
             published: 8080,
             target: 80,
             mode,
+            address: None,
         };
         world.publish(port);
     }

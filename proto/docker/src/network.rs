@@ -25,6 +25,10 @@ pub fn network_of(it: &Network) -> Value {
     let mtu = it.spec.mtu.map(|mtu| (MTU_OPTION, mtu.to_string()));
     let options = [(vni, it.vni.to_string())].into_iter().chain(mtu);
     let options: BTreeMap<&str, String> = options.collect();
+    let mut config = json!({ "Subnet": it.subnet.to_string(), "Gateway": it.gateway.to_string() });
+    if let Some(range) = it.spec.ip_range {
+        config["IPRange"] = range.to_string().into();
+    }
     json!({
         "Id": it.id.to_string(),
         "ID": it.id.to_string(),
@@ -36,7 +40,7 @@ pub fn network_of(it: &Network) -> Value {
         "IPAM": {
             "Driver": "default",
             "Options": null,
-            "Config": [{ "Subnet": it.subnet.to_string(), "Gateway": it.gateway.to_string() }],
+            "Config": [config],
         },
         "Internal": it.spec.internal,
         "Attachable": it.spec.attachable,

@@ -1,5 +1,7 @@
 //! Generates random objects from a seed, so that round-trip tests cover every field.
 
+#[path = "arbitrary_network.rs"]
+mod network;
 #[path = "arbitrary_roots.rs"]
 mod roots;
 #[path = "arbitrary_spec.rs"]
@@ -25,7 +27,6 @@ use crate::ids::RaftId;
 use crate::image::{Digest, RegistryAuth};
 use crate::level;
 use crate::login::Logins;
-use crate::network::{Network, NetworkSpec};
 use crate::node::{
     Availability, ManagerStatus, Node, NodeDescription, NodeSpec, NodeState, NodeStatus, Role,
     Roots,
@@ -266,6 +267,7 @@ impl Generator {
                     issuer: draw.0.random(),
                     trusted: draw.0.random(),
                 }),
+                network: self.network_health(),
             },
             address: self.ip(),
             status: NodeStatus {
@@ -279,28 +281,6 @@ impl Generator {
                 raft: RaftId(draw.0.random()),
                 address: SocketAddr::new(draw.ip(), draw.0.random()),
             }),
-        }
-    }
-
-    pub(crate) fn network(&mut self) -> Network {
-        Network {
-            id: self.id(),
-            version: self.0.random(),
-            created: self.wall(),
-            spec: NetworkSpec {
-                name: self.text(),
-                labels: self.map(),
-                internal: self.0.random(),
-                attachable: self.0.random(),
-                ingress: self.0.random(),
-                subnet: self.option(Self::subnet),
-                gateway: self.option(Self::ipv4),
-                mtu: self.option(|draw| draw.0.random()),
-            },
-            subnet: self.subnet(),
-            gateway: self.ipv4(),
-            vni: self.0.random(),
-            last_given: self.ipv4(),
         }
     }
 
@@ -318,6 +298,8 @@ impl Generator {
                 pool: self.subnet(),
                 pool_prefix: self.0.random(),
                 data_path_port: self.0.random(),
+                extra_pools: self.list(Self::subnet),
+                ingress_removed: self.0.random(),
             },
             authority: self.authority(),
             tokens: self.join_secrets(),
@@ -336,6 +318,7 @@ impl Generator {
             taken_ports: self
                 .option(|draw| draw.list(|draw| (Protocol::Udp, draw.0.random_range(1..9)))),
             volumes: self.option(|draw| draw.list(Self::text)),
+            network: self.option(Self::network_health),
         }
     }
 
@@ -455,6 +438,7 @@ impl Generator {
                 published: draw.pick(&[80, 443]),
                 target: draw.pick(&[80, 8080]),
                 mode: draw.publish_mode(),
+                address: draw.option(Self::ip),
             }),
         }
     }
@@ -484,6 +468,7 @@ impl Generator {
                         EndpointState::Draining,
                     ]),
                     hostname: draw.option(Self::text),
+                    targets: draw.list(Self::port_target),
                 },
             ),
             services: self.ascending(

@@ -257,6 +257,7 @@ impl Generator {
                 target: draw.0.random(),
                 published: draw.option(|draw| draw.0.random()),
                 mode: draw.publish_mode(),
+                address: draw.option(Self::ip),
             }),
             endpoint: self.pick(&[EndpointMode::Vip, EndpointMode::Dnsrr]),
             update: self.update_config(),

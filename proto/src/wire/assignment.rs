@@ -182,6 +182,7 @@ impl From<&Report> for v1::Report {
                 .collect(),
             images: report.images.as_deref().map(Into::into),
             taken_ports: report.taken_ports.as_deref().map(ports_out),
+            network: report.network.as_ref().map(Into::into),
             volumes: report
                 .volumes
                 .clone()
@@ -213,6 +214,7 @@ impl TryFrom<v1::Report> for Report {
                 .collect::<Result<_, _>>()?,
             images: from.images.map(Vec::<Digest>::try_from).transpose()?,
             taken_ports: from.taken_ports.map(ports_in).transpose()?,
+            network: super::field::optional(from.network, "network")?,
             volumes: from.volumes.map(|volumes| volumes.names),
         })
     }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::field::{bytes, id, message, millis, number, secret};
+use super::field::{bytes, id, list, message, millis, number, secret};
 use super::{WireError, WireId, v1};
 use crate::cluster::{Authority, Cluster, ClusterSpec, JoinSecrets, Rotation};
 use crate::level::KNOWN;
@@ -178,6 +178,8 @@ impl From<&ClusterSpec> for v1::ClusterSpec {
             pool: Some(spec.pool.into()),
             pool_prefix: u32::from(spec.pool_prefix),
             data_path_port: u32::from(spec.data_path_port),
+            extra_pools: spec.extra_pools.iter().map(|pool| (*pool).into()).collect(),
+            ingress_removed: spec.ingress_removed,
         }
     }
 }
@@ -195,6 +197,8 @@ impl TryFrom<v1::ClusterSpec> for ClusterSpec {
             pool: message(from.pool, "pool")?,
             pool_prefix: number(from.pool_prefix, "pool_prefix")?,
             data_path_port: number(from.data_path_port, "data_path_port")?,
+            extra_pools: list(from.extra_pools, "extra_pools")?,
+            ingress_removed: from.ingress_removed,
         })
     }
 }

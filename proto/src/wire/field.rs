@@ -128,6 +128,13 @@ pub fn address(from: &[u8], field: &str) -> Result<IpAddr, WireError> {
         .map_err(|_| WireError::new(field, format!("has {} bytes, not 4 or 16", from.len())))
 }
 
+pub(super) fn optional_address(
+    from: Option<Vec<u8>>,
+    field: &str,
+) -> Result<Option<IpAddr>, WireError> {
+    from.map(|bytes| address(&bytes, field)).transpose()
+}
+
 /// Encodes an address as 4 or 16 bytes.
 pub fn address_bytes(address: IpAddr) -> Vec<u8> {
     match address {

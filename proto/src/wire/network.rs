@@ -2,7 +2,7 @@
 
 use super::field::{id, ipv4, message, number, optional};
 use super::{WireError, WireId, v1};
-use crate::network::{Network, NetworkSpec};
+use crate::network::{Network, NetworkHealth, NetworkSpec};
 use crate::time::WallTime;
 
 impl From<&NetworkSpec> for v1::NetworkSpec {
@@ -16,6 +16,7 @@ impl From<&NetworkSpec> for v1::NetworkSpec {
             subnet: spec.subnet.map(Into::into),
             gateway: spec.gateway.map(|address| address.octets().to_vec()),
             mtu: spec.mtu.map(u32::from),
+            ip_range: spec.ip_range.map(Into::into),
         }
     }
 }
@@ -36,6 +37,7 @@ impl TryFrom<v1::NetworkSpec> for NetworkSpec {
                 .map(|bytes| ipv4(&bytes, "gateway"))
                 .transpose()?,
             mtu: from.mtu.map(|mtu| number(mtu, "mtu")).transpose()?,
+            ip_range: optional(from.ip_range, "ip_range")?,
         })
     }
 }
@@ -68,6 +70,30 @@ impl TryFrom<v1::Network> for Network {
             gateway: ipv4(&from.gateway, "gateway")?,
             vni: from.vni,
             last_given: ipv4(&from.last_given, "last_given")?,
+        })
+    }
+}
+
+impl From<&NetworkHealth> for v1::NetworkHealth {
+    fn from(health: &NetworkHealth) -> Self {
+        Self {
+            fault: health.fault.clone(),
+            repaired: health.repaired.clone(),
+            repaired_ms: health.repaired_at.unix_millis(),
+            mtu: health.mtu.map(u32::from),
+        }
+    }
+}
+
+impl TryFrom<v1::NetworkHealth> for NetworkHealth {
+    type Error = WireError;
+
+    fn try_from(from: v1::NetworkHealth) -> Result<Self, WireError> {
+        Ok(Self {
+            fault: from.fault,
+            repaired: from.repaired,
+            repaired_at: WallTime::from_unix_millis(from.repaired_ms),
+            mtu: from.mtu.map(|mtu| number(mtu, "mtu")).transpose()?,
         })
     }
 }

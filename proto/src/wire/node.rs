@@ -7,6 +7,7 @@ use super::field::{
 };
 use super::{WireError, WireId, v1};
 use crate::ids::RaftId;
+use crate::network::NetworkHealth;
 use crate::node::{
     ManagerStatus, Node, NodeDescription, NodeMembership, NodeSpec, NodeStatus, PACED_SUFFIX, Roots,
 };
@@ -96,6 +97,8 @@ impl From<&NodeDescription> for v1::NodeDescription {
             arch: description.arch.clone(),
             resources: Some(description.resources.into()),
             engine: description.engine.clone(),
+            network: (description.network != NetworkHealth::default())
+                .then(|| (&description.network).into()),
             labels: description.labels.clone(),
             routes: description.routes.iter().map(|net| (*net).into()).collect(),
             door: description.door.map(u32::from),
@@ -117,6 +120,7 @@ impl TryFrom<v1::NodeDescription> for NodeDescription {
             arch: from.arch,
             resources: message(from.resources, "resources")?,
             engine: from.engine,
+            network: optional(from.network, "network")?.unwrap_or_default(),
             labels: from.labels,
             routes: list(from.routes, "routes")?,
             door: from

@@ -404,6 +404,7 @@ impl From<&PortSpec> for v1::PortSpec {
             protocol: v1::Protocol::from(port.protocol).into(),
             target: u32::from(port.target),
             published: port.published.map(u32::from),
+            address: port.address.map(super::field::address_bytes),
             mode: v1::PublishMode::from(port.mode).into(),
         }
     }
@@ -420,6 +421,7 @@ impl TryFrom<v1::PortSpec> for PortSpec {
                 .published
                 .map(|port| number(port, "published"))
                 .transpose()?,
+            address: super::field::optional_address(from.address, "address")?,
             mode: enumeration::<v1::PublishMode, _>(from.mode, "mode")?,
         })
     }

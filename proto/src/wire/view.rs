@@ -1,9 +1,11 @@
 //! Wire conversions for a node's network view.
 
-use super::field::{address, address_bytes, enumeration, id, ipv4, list, message, number};
+use super::field::{
+    address, address_bytes, enumeration, id, ipv4, list, message, number, optional_address,
+};
 use super::{WireError, WireId, v1};
 use crate::difference::NetworkHead;
-use crate::view::{EndpointView, NetworkView, NodeView, PortView, ServiceView, View};
+use crate::view::{EndpointView, NetworkView, NodeView, PortTarget, PortView, ServiceView, View};
 
 impl From<&View> for v1::View {
     fn from(view: &View) -> Self {
@@ -122,6 +124,7 @@ impl From<&EndpointView> for v1::EndpointView {
             node: endpoint.node.to_bytes(),
             state: v1::EndpointState::from(endpoint.state).into(),
             hostname: endpoint.hostname.clone(),
+            targets: endpoint.targets.iter().map(Into::into).collect(),
         }
     }
 }
@@ -138,6 +141,7 @@ impl TryFrom<v1::EndpointView> for EndpointView {
             node: id(&from.node, "node")?,
             state: enumeration::<v1::EndpointState, _>(from.state, "state")?,
             hostname: from.hostname,
+            targets: list(from.targets, "targets")?,
         })
     }
 }
@@ -174,6 +178,7 @@ impl From<&PortView> for v1::PortView {
             published: u32::from(port.published),
             target: u32::from(port.target),
             mode: v1::PublishMode::from(port.mode).into(),
+            address: port.address.map(address_bytes),
         }
     }
 }
@@ -188,6 +193,29 @@ impl TryFrom<v1::PortView> for PortView {
             published: number(from.published, "published")?,
             target: number(from.target, "target")?,
             mode: enumeration::<v1::PublishMode, _>(from.mode, "mode")?,
+            address: optional_address(from.address, "address")?,
+        })
+    }
+}
+
+impl From<&PortTarget> for v1::PortTarget {
+    fn from(port: &PortTarget) -> Self {
+        Self {
+            protocol: v1::Protocol::from(port.protocol).into(),
+            published: u32::from(port.published),
+            target: u32::from(port.target),
+        }
+    }
+}
+
+impl TryFrom<v1::PortTarget> for PortTarget {
+    type Error = WireError;
+
+    fn try_from(from: v1::PortTarget) -> Result<Self, WireError> {
+        Ok(Self {
+            protocol: enumeration::<v1::Protocol, _>(from.protocol, "protocol")?,
+            published: number(from.published, "published")?,
+            target: number(from.target, "target")?,
         })
     }
 }

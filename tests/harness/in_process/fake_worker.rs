@@ -251,6 +251,7 @@ fn report(assignment: &Assignment, changed: &[Arc<AssignedTask>]) -> v1::Report 
         networks,
         images: None,
         taken_ports: None,
+        network: None,
         volumes: None,
     })
 }

@@ -121,6 +121,7 @@ fn hello(args: &[&str]) -> ContainerRequest {
         owner_labels: BTreeMap::new(),
         auth: None,
         addresses: Vec::new(),
+        host_network: false,
     }
 }
 

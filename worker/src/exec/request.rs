@@ -30,4 +30,6 @@ pub struct ContainerRequest {
     pub auth: Option<Arc<RegistryAuth>>,
     /// The addresses that its host name resolves to; empty if it has no network.
     pub addresses: Vec<Ipv4Addr>,
+    /// It shares the network stack and the resolvers of the node.
+    pub host_network: bool,
 }

@@ -30,6 +30,8 @@ pub(crate) struct Sources {
     pub(crate) volumes: Volumes,
     /// The directory of per-container files and secret mount points. Mounts from it are internal and not shown.
     pub(crate) files: PathBuf,
+    /// Its part in network diagnoses.
+    pub(crate) diagnosis: super::Diagnosis,
 }
 
 /// The details of one container.

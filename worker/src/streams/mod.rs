@@ -5,6 +5,7 @@
 //! backpressure and never fills the daemon's memory.
 
 mod details;
+mod diagnosis;
 mod exec;
 mod labels;
 mod list;
@@ -23,6 +24,7 @@ use tonic::{Request, Response, Status, Streaming};
 use crate::exec::containers::Containers;
 use crate::session::ClusterInfo;
 pub(crate) use details::Sources;
+pub(crate) use diagnosis::Diagnosis;
 use response::ResponseStream;
 use skep_runtime::runtime::Container;
 
@@ -154,6 +156,18 @@ impl v1::containers_server::Containers for StreamServer {
             .map(|task| self.find(task))
             .transpose()?;
         Ok(Response::new(self.probes.begin(message, inside)?))
+    }
+
+    async fn diagnose_network(
+        &self,
+        request: Request<v1::DiagnoseNetworkRequest>,
+    ) -> Result<Response<v1::DiagnoseNetworkAnswer>, Status> {
+        self.admit(&request)?;
+        let response = self
+            .sources
+            .diagnosis
+            .run(self.sources.node, request.into_inner());
+        Ok(Response::new(response.await?))
     }
 
     async fn top(

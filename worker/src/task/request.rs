@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
 use skep_proto::assignment::{AssignedAttachment, AssignedTask};
+use skep_proto::network::Predefined;
 
 use crate::exec::ContainerRequest;
 
@@ -23,6 +24,7 @@ pub(super) fn container_request(task: &AssignedTask) -> ContainerRequest {
         ]),
         auth: task.auth.clone(),
         addresses: own_addresses(&task.attachments),
+        host_network: Predefined::of_task(&task.spec) == Some(Predefined::Host),
     }
 }
 

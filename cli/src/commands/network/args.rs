@@ -8,6 +8,7 @@ use ipnet::Ipv4Net;
 use crate::args::objects::{InspectArgs, ListArgs};
 #[doc(hidden)]
 pub use crate::compat::in_commands_network_args::*;
+use crate::output::Format;
 
 /// Subcommands of `skep network`.
 #[derive(Subcommand, Debug)]
@@ -18,12 +19,35 @@ pub enum NetworkCommand {
     #[command(alias = "list")]
     Ls(ListArgs),
     /// Display detailed information on networks.
-    Inspect(InspectArgs),
+    Inspect(NetworkInspectArgs),
+    /// Check each node's network, and the reachability and path MTU between all nodes.
+    ///
+    /// Exits with 1 if it finds a problem.
+    Doctor(DoctorArgs),
     /// Remove unused networks.
     #[command(alias = "remove")]
     Rm(RmArgs),
     /// Remove all unused networks.
     Prune(PruneArgs),
+}
+
+/// Arguments of `skep network inspect`.
+#[derive(Args, Debug)]
+pub struct NetworkInspectArgs {
+    /// The networks and the output format.
+    #[command(flatten)]
+    pub inspect: InspectArgs,
+    /// Also show the services and tasks on the network, and the nodes that run them.
+    #[arg(long, short)]
+    pub verbose: bool,
+}
+
+/// Arguments of `skep network doctor`.
+#[derive(Args, Debug)]
+pub struct DoctorArgs {
+    /// `table`, `json`, or a template such as `{{.Node}}`.
+    #[arg(long, value_name = "FORMAT", default_value = "table")]
+    pub format: Format,
 }
 
 /// Arguments of `skep network prune`.
@@ -59,10 +83,16 @@ pub struct CreateArgs {
     /// Gateway address [default: the first of the subnet].
     #[arg(long, value_name = "ADDRESS")]
     pub gateway: Option<Ipv4Addr>,
+    /// Allocate addresses only from this part of the subnet.
+    #[arg(long, value_name = "SUBNET")]
+    pub ip_range: Option<Ipv4Net>,
+    /// Create the ingress network, after removing the current one.
+    #[arg(long)]
+    pub ingress: bool,
     /// Stored for Docker compatibility; it has no effect, because all containers belong to services.
     #[arg(long)]
     pub attachable: bool,
-    /// Driver option; com.docker.network.driver.mtu=BYTES sets the MTU [default: 1450].
+    /// Driver option; com.docker.network.driver.mtu=BYTES sets the MTU [default: 1450, or less on a small underlay].
     #[arg(long, short, value_name = "NAME=VALUE")]
     pub opt: Vec<String>,
     /// Unsupported Docker options.
@@ -85,11 +115,13 @@ pub struct UnsupportedArgs {
     /// Not supported.
     #[arg(long, hide = true)]
     pub ipv6: bool,
-    /// Not supported.
-    #[arg(long, hide = true)]
+    /// Never set; see [`CreateArgs::ingress`].
+    #[doc(hidden)]
+    #[arg(skip)]
     pub ingress: bool,
-    /// Not supported.
-    #[arg(long, hide = true)]
+    /// Never set; see [`CreateArgs::ip_range`].
+    #[doc(hidden)]
+    #[arg(skip)]
     pub ip_range: Option<String>,
     /// Not supported.
     #[arg(long, hide = true)]
@@ -108,16 +140,8 @@ impl UnsupportedArgs {
                 "--ipv6: networks support only IPv4 in this release; remove the option",
             ),
             (
-                self.ingress,
-                "--ingress: the cluster creates and manages its own ingress network; remove the option",
-            ),
-            (
-                self.ip_range.is_some(),
-                "--ip-range: addresses are allocated from all of --subnet; use a smaller subnet instead",
-            ),
-            (
                 !self.aux_address.is_empty(),
-                "--aux-address: no address except the gateway can be reserved; remove the option",
+                "--aux-address: single addresses cannot be reserved; keep them outside an --ip-range instead",
             ),
         ] {
             anyhow::ensure!(!typed, why);

@@ -299,15 +299,21 @@ fn port(port: &PortSpec) -> String {
         Protocol::Udp => "/udp",
     };
     let (target, published) = (port.target, port.published);
-    match port.mode {
-        PublishMode::Ingress => {
+    match (port.mode, port.address) {
+        (PublishMode::Ingress, None) => {
             let published = published.map_or_else(String::new, |port| format!("{port}:"));
             format!("{published}{target}{protocol}")
         }
-        PublishMode::Host => {
+        (mode, address) => {
+            let mode = if mode == PublishMode::Host {
+                ",mode=host"
+            } else {
+                ""
+            };
+            let address = address.map_or_else(String::new, |address| format!(",host_ip={address}"));
             let published = published.map_or_else(String::new, |port| format!(",published={port}"));
             let protocol = protocol.replace('/', ",protocol=");
-            format!("target={target}{published}{protocol},mode=host")
+            format!("target={target}{published}{protocol}{mode}{address}")
         }
     }
 }

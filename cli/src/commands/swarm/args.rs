@@ -117,9 +117,14 @@ pub struct InitArgs {
     /// Heartbeat period [default: 500ms]. A node is down after three periods of silence, and at least 3s.
     #[arg(long, visible_alias = "dispatcher-heartbeat", value_name = "DURATION", value_parser = read::duration)]
     pub heartbeat_period: Option<Duration>,
-    /// Address pool for the subnets of new networks.
-    #[arg(long, value_name = "SUBNET", default_value = "10.0.0.0/8")]
-    pub default_addr_pool: Ipv4Net,
+    /// Address pool for the subnets of new networks; repeatable. The default is replaced if this node routes all of it.
+    #[arg(
+        long,
+        value_name = "SUBNET",
+        default_value = "10.0.0.0/8",
+        value_delimiter = ','
+    )]
+    pub default_addr_pool: Vec<Ipv4Net>,
     /// Prefix length of those subnets.
     #[arg(long, value_name = "LENGTH", default_value_t = 24)]
     pub default_addr_pool_mask_length: u8,
@@ -190,6 +195,14 @@ pub struct ClusterArgs {
     /// Lifetime of node certificates, from their next renewal.
     #[arg(long, value_name = "DURATION", value_parser = read::duration)]
     pub cert_expiry: Option<Duration>,
+    /// Add an address pool for the subnets of new networks.
+    #[arg(
+        long,
+        value_name = "SUBNET",
+        visible_alias = "default-addr-pool",
+        value_delimiter = ','
+    )]
+    pub default_addr_pool_add: Vec<Ipv4Net>,
     /// Enable or disable autolock. Enabling it prints a new unlock key.
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub autolock: Option<bool>,

@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
 use std::path::Path;
 
+use skep_proto::network::Predefined;
+
 use super::budget::Budget;
 use super::load::{ProjectEnv, Request, decode, unreadable};
 use super::merge;
@@ -237,7 +239,10 @@ fn empty_values(service: &Map, name: &str, outside: &BTreeMap<String, String>) -
 }
 
 fn add_default_network(service: &mut Map, at: &SourceLocation) {
-    if !service.contains_key("networks") {
+    let mode = service
+        .get("network_mode")
+        .and_then(|entry| entry.node.as_text());
+    if !service.contains_key("networks") && mode.and_then(Predefined::named).is_none() {
         let empty = Node::new(at, Value::Map(Map::new()));
         let node = Node::map(at, [(DEFAULT, empty)]);
         service.insert("networks".into(), Entry::new(node));

@@ -2,7 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use skep_proto::port::is_wildcard_address;
+use skep_proto::network::Predefined;
+use skep_proto::port::host_address;
 use skep_proto::spec::{
     EndpointMode, FileUse, Mode, PLATFORM_LABEL, PortSpec, Protocol, PublishMode, RestartCondition,
     RestartPolicy, ServiceSpec, TaskSpec, UpdateConfig,
@@ -180,17 +181,6 @@ fn restart(fields: &Fields<'_>) -> Result<RestartPolicy, ComposeError> {
 fn ports(fields: &Fields<'_>) -> Result<Vec<PortSpec>, ComposeError> {
     let (mut ports, mut taken) = (Vec::new(), BTreeMap::new());
     for item in fields.items("ports")? {
-        if let Some(address) = item.text("host_ip")?
-            && !is_wildcard_address(address)
-        {
-            return Err(item.wrong_at(
-                "host_ip",
-                format!(
-                    "\"{address}\": a stack's ports are published on every address of its nodes; leave the address \
-                     out, or do not publish the port"
-                ),
-            ));
-        }
         let published = item.read("published", port)?;
         let port = PortSpec {
             protocol: item
@@ -213,12 +203,16 @@ fn ports(fields: &Fields<'_>) -> Result<Vec<PortSpec>, ComposeError> {
                     ],
                 )?
                 .unwrap_or(PublishMode::Ingress),
+            address: item.read("host_ip", host_address)?.flatten(),
         };
         if let Some(published) = port.published {
-            match taken.insert((published, port.protocol), (port.target, port.mode)) {
+            match taken.insert(
+                (published, port.protocol),
+                (port.target, port.mode, port.address),
+            ) {
                 None => {}
-                Some(same) if same == (port.target, port.mode) => continue,
-                Some((other, _)) => {
+                Some(same) if same == (port.target, port.mode, port.address) => continue,
+                Some((other, ..)) => {
                     return Err(item.wrong(format!(
                         "port {published} is published twice, also for target port {other}"
                     )));
@@ -244,6 +238,18 @@ fn networks(
     fields: &Fields<'_>,
     names: &Names<'_>,
 ) -> Result<Vec<(String, Vec<String>)>, ComposeError> {
+    let mode = fields.text("network_mode")?;
+    if let Some(network) = mode.and_then(Predefined::named) {
+        if !fields.named("networks")?.is_empty() {
+            return Err(fields.wrong_at("network_mode", "cannot be combined with networks"));
+        }
+        return Ok(vec![(network.name().to_owned(), Vec::new())]);
+    } else if let Some(mode) = mode {
+        fields.warn(
+            "network_mode",
+            format!("{mode} is ignored: only host and none apply to services"),
+        );
+    }
     let mut found = Vec::new();
     for (network, used) in fields.named("networks")? {
         let priority: i64 = used.number("priority")?.unwrap_or(0);

@@ -7,7 +7,7 @@ use std::net::Ipv4Addr;
 use ipnet::Ipv4Net;
 use skep_proto::expand::check_file_template;
 use skep_proto::file::{Content, FileKind};
-use skep_proto::network::NetworkSpec;
+use skep_proto::network::{NetworkSpec, Predefined};
 use skep_proto::validate;
 
 use super::Names;
@@ -57,7 +57,7 @@ pub fn network(
             format!("\"{driver}\": the networks of a stack are overlays; leave the line out"),
         ));
     }
-    let (subnet, gateway) = ranges(fields)?;
+    let (subnet, gateway, ip_range) = ranges(fields)?;
     let spec = NetworkSpec {
         name,
         labels: labels(fields, names)?,
@@ -67,8 +67,11 @@ pub fn network(
         subnet,
         gateway,
         mtu: mtu(fields)?,
+        ip_range,
     };
-    validate::network(&spec).map_err(|error| fields.wrong(error))?;
+    if !external || Predefined::named(&spec.name).is_none() {
+        validate::network(&spec).map_err(|error| fields.wrong(error))?;
+    }
     Ok(DesiredNetwork {
         at: fields.place().clone(),
         spec,
@@ -91,9 +94,12 @@ fn mtu(fields: &Fields<'_>) -> Result<Option<u16>, ComposeError> {
     validate::network_options(&options).map_err(|reason| fields.wrong_at("driver_opts", reason))
 }
 
-fn ranges(fields: &Fields<'_>) -> Result<(Option<Ipv4Net>, Option<Ipv4Addr>), ComposeError> {
+/// The subnet, the gateway, and the range from which addresses are allocated.
+type Ranges = (Option<Ipv4Net>, Option<Ipv4Addr>, Option<Ipv4Net>);
+
+fn ranges(fields: &Fields<'_>) -> Result<Ranges, ComposeError> {
     let Some(ipam) = fields.below("ipam")? else {
-        return Ok((None, None));
+        return Ok(Ranges::default());
     };
     if let Some(driver) = ipam.text("driver")?.filter(|driver| *driver != "default") {
         return Err(ipam.wrong_at(
@@ -120,17 +126,19 @@ fn ranges(fields: &Fields<'_>) -> Result<(Option<Ipv4Net>, Option<Ipv4Addr>), Co
         ));
     }
     let Some(config) = configs.first() else {
-        return Ok((None, None));
+        return Ok(Ranges::default());
     };
-    let subnet = config.read("subnet", |text| {
-        text.parse()
-            .map_err(|_| format!("\"{text}\" is not a range such as 10.5.0.0/16"))
-    })?;
+    let range = |key| {
+        config.read(key, |text| {
+            text.parse()
+                .map_err(|_| format!("\"{text}\" is not a range such as 10.5.0.0/16"))
+        })
+    };
     let gateway = config.read("gateway", |text| {
         text.parse()
             .map_err(|_| format!("\"{text}\" is not an address such as 10.5.0.1"))
     })?;
-    Ok((subnet, gateway))
+    Ok((range("subnet")?, gateway, range("ip_range")?))
 }
 
 /// A volume as defined in the file.

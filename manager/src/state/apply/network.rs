@@ -6,13 +6,32 @@ use std::sync::Arc;
 use ipnet::Ipv4Net;
 use skep_proto::ids::NetworkId;
 use skep_proto::level::{FIRST, Feature};
-use skep_proto::network::Network;
+use skep_proto::network::{Network, OVERLAY_MTU};
 use skep_proto::service::Service;
 
 use super::check_version;
 use crate::state::{ApplyError, Holder, Mark, State};
 
 impl State {
+    /// Returns the MTU of a network: its own, or else the largest that the underlay of every node allows.
+    pub fn mtu_of(&self, network: &Network) -> u16 {
+        let limits = self
+            .nodes
+            .values()
+            .filter_map(|node| node.description.network.mtu);
+        network
+            .spec
+            .mtu
+            .unwrap_or_else(|| limits.fold(OVERLAY_MTU, u16::min))
+    }
+
+    /// Bumps the revision of every network, because a node's limit on their MTU changed.
+    pub(super) fn touch_all_networks(&mut self) {
+        for network in self.networks.keys().copied().collect::<Vec<_>>() {
+            self.touch(network);
+        }
+    }
+
     pub(super) fn put_network(&mut self, network: &Arc<Network>) -> Result<(), ApplyError> {
         let old = self.networks.get(&network.id).cloned();
         let object = || format!("network \"{}\"", network.spec.name);
@@ -109,12 +128,22 @@ impl State {
                 user,
             });
         }
-        let of_task = |(_, holder): &(Ipv4Addr, Holder)| !matches!(holder, Holder::Vip(_));
+        let frees_gateways = level >= Feature::CustomIngress.level();
+        let of_task = |(_, holder): &(Ipv4Addr, Holder)| match holder {
+            Holder::Task(_) => true,
+            Holder::Node(_) => !frees_gateways,
+            Holder::Vip(_) => false,
+        };
         if let Some((address, _)) = self.addresses(id).find(of_task) {
             return Err(ApplyError::InUse {
                 object: object(),
                 user: format!("address {address}"),
             });
+        }
+        if network.spec.ingress {
+            for node in self.gateways.keys().copied().collect::<Vec<_>>() {
+                self.index_gateway(node, None);
+            }
         }
         self.drop_vips(id);
         self.index_network(id, None);

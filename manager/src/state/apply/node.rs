@@ -63,6 +63,9 @@ impl State {
         };
         let id = node.id;
         let same = old.is_some_and(|old| shown(old) == shown(&node));
+        if old.and_then(|old| old.description.network.mtu) != node.description.network.mtu {
+            self.touch_all_networks();
+        }
         self.index_node(id, Some(Arc::new(node)));
         self.mark(Mark::Node(id));
         if !same {
@@ -78,6 +81,9 @@ impl State {
             self.check_another_manages(id)?;
         }
         self.touch_networks_of(id);
+        if current.description.network.mtu.is_some() {
+            self.touch_all_networks();
+        }
         self.index_gateway(id, None);
         self.index_node(id, None);
         let failed = self.failures.keys().filter(|(_, node)| *node == id);

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use skep_proto::ids::{NetworkId, ServiceId};
+use skep_proto::network::Predefined;
 use skep_proto::service::{Service, Update};
 use skep_proto::spec::PublishMode;
 use skep_proto::task::Slot;
@@ -122,7 +123,9 @@ impl State {
         let specs = new.templates.iter();
         let specs = specs.filter(|(number, _)| !of_the_past(number));
         let mut used = specs.flat_map(|(_, spec)| &spec.networks);
-        let missing = used.find(|used| !self.networks.contains_key(&used.network));
+        let missing = used.find(|used| {
+            !self.networks.contains_key(&used.network) && Predefined::of(used.network).is_none()
+        });
         missing.map_or(Ok(()), |used| {
             Err(ApplyError::Missing {
                 object: format!("network {}", used.network),

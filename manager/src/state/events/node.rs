@@ -34,7 +34,12 @@ pub(super) fn notes(old: Option<&Node>, new: Option<&Node>) -> Vec<PendingEvent>
         let turned = note(action, new).turned("state", was.state, is.state);
         notes.push(turned.attr("reason", &is.message));
     }
+    let (before, network) = (&old.description.network, &new.description.network);
+    if (&before.repaired, before.repaired_at) != (&network.repaired, network.repaired_at) {
+        notes.push(note(Action::Update, new).attr("network.repaired", &network.repaired));
+    }
     let update = note(Action::Update, new)
+        .turned("network.fault", &before.fault, &network.fault)
         .turned("role", old.spec.role, new.spec.role)
         .turned("availability", old.spec.availability, new.spec.availability)
         .turned("labels", listed(&old.spec.labels), listed(&new.spec.labels))

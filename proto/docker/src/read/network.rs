@@ -43,6 +43,10 @@ pub fn network(json: Value) -> Result<NetworkSpec> {
             .text("Gateway")
             .map(|it| parse("Gateway", &it))
             .transpose()?,
+        ip_range: range
+            .text("IPRange")
+            .map(|it| parse("IPRange", &it))
+            .transpose()?,
         mtu: mtu.map_err(anyhow::Error::msg).context("Options")?,
     };
     finish_strictly("IPAM.Config", range)?;

@@ -261,6 +261,7 @@ fn endpoint(reader: &mut Reader, mut fields: DockerFields, spec: &mut ServiceSpe
             target: number(&mut port, "TargetPort")?.unwrap_or_default(),
             published: nonzero(&mut port, "PublishedPort")?,
             mode: choice(&mut port, "PublishMode", &publish)?,
+            address: None,
         });
         reader.finish("EndpointSpec.Ports", port)?;
     }
@@ -279,6 +280,16 @@ fn endpoint(reader: &mut Reader, mut fields: DockerFields, spec: &mut ServiceSpe
         keys
     };
     if sorted(&ports) != sorted(&spec.ports) {
+        // Docker's JSON has no host address. A port that loses it would open at all addresses.
+        let key = |it: &PortSpec| (it.protocol, it.published.ok_or(it.target));
+        let limited = spec
+            .ports
+            .iter()
+            .filter_map(|it| Some((key(it), it.address?)));
+        let limited: std::collections::BTreeMap<_, _> = limited.collect();
+        for port in &mut ports {
+            port.address = limited.get(&key(port)).copied();
+        }
         spec.ports = ports;
     }
     reader.finish("EndpointSpec", fields)

@@ -133,7 +133,10 @@ pub(super) fn write(
     let contents = [
         format!("{hostname}\n"),
         hosts(spec, &own, hostname),
-        resolv_conf(&spec.dns, &nodes),
+        match request.host_network {
+            true => host_resolv_conf(&spec.dns, &nodes),
+            false => resolv_conf(&spec.dns, &nodes),
+        },
     ];
     let directory = files.join(request.id.to_string());
     fs::create_dir_all(&directory).map_err(|error| failed(&directory, &error))?;
@@ -182,6 +185,31 @@ fn hosts(spec: &ContainerSpec, own: &[String], hostname: &str) -> String {
         text.push_str(&format!("{address}\t{names}\n"));
     }
     text
+}
+
+/// Builds the resolv.conf of a container on the network `host`: the node's, with the service's own settings instead.
+fn host_resolv_conf(dns: &DnsConfig, nodes: &str) -> String {
+    let servers = dns
+        .servers
+        .iter()
+        .map(|server| format!("nameserver {server}\n"));
+    let line = |word, values: &[String]| match values.is_empty() {
+        true => String::new(),
+        false => format!("{word} {}\n", values.join(" ")),
+    };
+    let own = [
+        servers.collect(),
+        line("search", &dns.search),
+        line("options", &dns.options),
+    ]
+    .concat();
+    let keyword = |line: &str| line.split_whitespace().next().map(str::to_owned);
+    let kept = nodes
+        .lines()
+        .filter(|line| own.lines().all(|own| keyword(own) != keyword(line)));
+    kept.map(|line| format!("{line}\n"))
+        .chain([own.clone()])
+        .collect()
 }
 
 /// Builds resolv.conf. Queries go to netd, which forwards unknown names. Search domains and options are the service's,
@@ -263,6 +291,20 @@ mod tests {
             ..DnsConfig::default()
         };
         check(none, nodes, "options rotate ndots:3\n");
+    }
+
+    #[test]
+    fn host_networking_uses_the_resolvers_of_the_node_or_the_service() {
+        let nodes = "nameserver 127.0.0.53\nsearch lan\n";
+        assert_eq!(host_resolv_conf(&DnsConfig::default(), nodes), nodes);
+        let own = DnsConfig {
+            servers: vec!["192.0.2.1".parse().unwrap()],
+            ..DnsConfig::default()
+        };
+        assert_eq!(
+            host_resolv_conf(&own, nodes),
+            "search lan\nnameserver 192.0.2.1\n"
+        );
     }
 
     #[test]

@@ -70,7 +70,11 @@ pub(super) fn plan(
             nano_cpus: some(reservations.nano_cpus),
             pids: None,
         },
-        network: Network::Join(netns),
+        network: if request.host_network {
+            Network::Host
+        } else {
+            Network::Join(netns)
+        },
         capabilities: options::capabilities(privileges),
         read_only: spec.read_only,
         no_new_privileges: privileges.no_new_privileges,

@@ -54,6 +54,7 @@ const SERVICE: MapSchema = MapSchema {
         ("logging", Map(&LOGGING)),
         ("mem_limit", Value),
         ("mem_reservation", Value),
+        ("network_mode", Value),
         ("networks", Named(&NETWORK_USE)),
         ("oom_score_adj", Value),
         ("pids_limit", Value),
@@ -110,7 +111,6 @@ const SERVICE: MapSchema = MapSchema {
         "mem_swappiness",
         "memswap_limit",
         "models",
-        "network_mode",
         "oom_kill_disable",
         "pid",
         "post_start",
@@ -338,8 +338,8 @@ const IPAM: MapSchema = MapSchema {
 };
 
 const IPAM_CONFIG: MapSchema = MapSchema {
-    applies: &[("subnet", Value), ("gateway", Value)],
-    ignored: &["ip_range", "aux_addresses"],
+    applies: &[("subnet", Value), ("gateway", Value), ("ip_range", Value)],
+    ignored: &["aux_addresses"],
 };
 
 const VOLUME: MapSchema = MapSchema {

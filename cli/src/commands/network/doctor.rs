@@ -1,0 +1,220 @@
+//! `skep network doctor`: takes all nodes through a diagnosis, and names the cause of each problem.
+
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::Context;
+use futures_util::future::join_all;
+use serde::Serialize;
+use skep_proto::cluster::ClusterSpec;
+use skep_proto::node::Node;
+use skep_proto::wire::{self, WireId, v1};
+use tonic::{Code, Status};
+
+use super::args::DoctorArgs;
+use super::members;
+use crate::args::objects::ListArgs;
+use crate::commands::client::{Client, with_retries};
+use crate::output::{self, Column, Format};
+
+/// How long a node may take for one phase.
+const PHASE_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// One result. A node without problems has one that is ok.
+#[derive(Serialize, Debug, PartialEq, Eq)]
+struct Finding {
+    node: String,
+    /// `ok`, `failed`, or `skipped` for a node of an older release.
+    state: &'static str,
+    found: String,
+    fix: Option<String>,
+}
+
+const FAILED: &str = "failed";
+
+const COLUMNS: &[Column<Finding>] = &[
+    ("NODE", |it, _| it.node.clone()),
+    ("STATE", |it, _| it.state.to_owned()),
+    ("FOUND", |it, _| it.found.clone()),
+];
+
+type Outcome = (Node, Result<v1::DiagnoseNetworkAnswer, Status>);
+
+pub(super) async fn run(client: &Client, args: DoctorArgs) -> anyhow::Result<ExitCode> {
+    let cluster = with_retries(|| {
+        let mut control = client.control.clone();
+        async move { control.get_cluster(v1::GetClusterRequest::default()).await }
+    });
+    let spec: ClusterSpec =
+        wire::message(cluster.await?.spec, "spec").context("invalid response")?;
+    let nodes = members::nodes(client).await?.into_iter();
+    let mut outcomes: Vec<Outcome> = nodes.map(|node| (node, Ok(Default::default()))).collect();
+    let run = rand::random();
+    for phase in [
+        v1::DiagnosisPhase::Listen,
+        v1::DiagnosisPhase::Send,
+        v1::DiagnosisPhase::Collect,
+    ] {
+        let taking_part = outcomes.iter_mut().filter(|(_, result)| result.is_ok());
+        join_all(taking_part.map(|(node, result)| async move {
+            let request = v1::DiagnoseNetworkRequest {
+                node: node.id.to_bytes(),
+                phase: phase.into(),
+                run,
+                ..Default::default()
+            };
+            let mut streams = client.streams.clone();
+            *result = match tokio::time::timeout(PHASE_TIMEOUT, streams.diagnose_network(request))
+                .await
+            {
+                Ok(response) => response.map(tonic::Response::into_inner),
+                Err(_) => Err(Status::deadline_exceeded("the node does not respond")),
+            };
+        }))
+        .await;
+    }
+    let findings: Vec<Finding> = outcomes
+        .iter()
+        .flat_map(|it| findings(it, &outcomes, spec.data_path_port))
+        .collect();
+    let is_table = args.format == Format::Table;
+    let form = ListArgs {
+        format: args.format,
+        filter: Vec::new(),
+        quiet: false,
+        no_trunc: true,
+    };
+    output::list(&findings, COLUMNS, |it| &it.node, &form)?;
+    for finding in findings.iter().filter(|_| is_table) {
+        if let Some(fix) = &finding.fix {
+            output::line(&format!("{}: {fix}", finding.node))?;
+        }
+    }
+    let checked = outcomes.iter().any(|(_, result)| result.is_ok());
+    Ok(
+        match checked && findings.iter().all(|it| it.state != FAILED) {
+            true => ExitCode::SUCCESS,
+            false => ExitCode::FAILURE,
+        },
+    )
+}
+
+/// Returns the findings for one node: its own problems, and those of the paths that lead to it.
+fn findings((node, result): &Outcome, all: &[Outcome], port: u16) -> Vec<Finding> {
+    let finding = |state, found, fix| Finding {
+        node: node.description.hostname.clone(),
+        state,
+        found,
+        fix,
+    };
+    let own = match result {
+        Ok(own) => own,
+        Err(status) => {
+            let state = if status.code() == Code::Unimplemented {
+                "skipped"
+            } else {
+                FAILED
+            };
+            return vec![finding(
+                state,
+                format!("not checked: {}", status.message()),
+                None,
+            )];
+        }
+    };
+    let mut problems: Vec<_> = own
+        .problems
+        .iter()
+        .map(|it| (it.cause.clone(), it.fix.clone()))
+        .collect();
+    let peers = all.iter().filter(|(peer, _)| peer.id != node.id);
+    let peers: Vec<_> = peers
+        .filter_map(|(peer, result)| Some((peer, result.as_ref().ok()?.sent)))
+        .collect();
+    let paths = peers.iter().map(|(peer, sent)| Path {
+        from: &peer.description.hostname,
+        sent: (*sent).min(own.sent),
+        received: own.received.get(&u32::from(peer.number)).copied(),
+    });
+    problems.extend(path_problems(&paths.collect::<Vec<_>>(), port));
+    if problems.is_empty() {
+        let found = match peers.len() {
+            0 => "no other node to probe".to_owned(),
+            count => format!(
+                "overlay packets of {} bytes arrive from {count} of {count} nodes",
+                own.sent
+            ),
+        };
+        return vec![finding("ok", found, None)];
+    }
+    problems
+        .into_iter()
+        .map(|(found, fix)| finding(FAILED, found, Some(fix)))
+        .collect()
+}
+
+/// What arrived from one node.
+struct Path<'a> {
+    from: &'a str,
+    sent: u32,
+    received: Option<u32>,
+}
+
+/// Returns the cause and the fix of each kind of broken path.
+fn path_problems(paths: &[Path<'_>], port: u16) -> Vec<(String, String)> {
+    let names = |paths: &[&Path<'_>]| {
+        paths
+            .iter()
+            .map(|path| path.from)
+            .collect::<Vec<_>>()
+            .join(", ")
+    };
+    let broken = paths.iter().filter(|path| path.received < Some(path.sent));
+    let (narrow, blocked): (Vec<_>, Vec<_>) = broken.partition(|path| path.received.is_some());
+    let mut problems = Vec::new();
+    if !blocked.is_empty() {
+        problems.push((
+            format!("{port}/udp is blocked: no tunnel packet arrives from {}", names(&blocked)),
+            format!("allow {port}/udp from the other nodes in its firewall (see skep check), in theirs, and in any between them"),
+        ));
+    }
+    if let Some((fits, sent)) = narrow
+        .iter()
+        .filter_map(|path| Some((path.received?, path.sent)))
+        .min()
+    {
+        problems.push((
+            format!("the path MTU from {} is too small: overlay packets of {fits} bytes arrive, but networks use {sent}", names(&narrow)),
+            format!(
+                "raise the MTU of the path, or lower that of a node's interface to {}; networks without an MTU option follow it",
+                fits.saturating_add(50)
+            ),
+        ));
+    }
+    problems
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_silent_path_is_blocked_and_a_lossy_one_is_narrow() {
+        let path = |from, received| Path {
+            from,
+            sent: 1450,
+            received,
+        };
+        assert_eq!(path_problems(&[path("a", Some(1450))], 4789), []);
+        let paths = [
+            path("a", None),
+            path("b", Some(1350)),
+            path("c", Some(1450)),
+            path("d", None),
+        ];
+        let problems = path_problems(&paths, 4789);
+        assert_eq!(problems.len(), 2);
+        assert!(problems[0].0.starts_with("4789/udp") && problems[0].0.ends_with("from a, d"));
+        assert!(problems[1].0.contains("from b is") && problems[1].1.contains("1400"));
+    }
+}

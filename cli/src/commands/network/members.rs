@@ -1,0 +1,85 @@
+//! The services, tasks and nodes on a network, in the format of `docker network inspect --verbose`.
+
+use std::collections::BTreeSet;
+
+use serde_json::{Map, Value, json};
+use skep_deploy::query;
+use skep_proto::ids::NetworkId;
+use skep_proto::node::Node;
+use skep_proto::service::Service;
+use skep_proto::spec::PublishMode;
+use skep_proto::task::Task;
+
+use crate::commands::client::Client;
+
+/// The objects of the cluster that may be on a network.
+pub(super) struct Members {
+    nodes: Vec<Node>,
+    services: Vec<Service>,
+    /// Those that hold their addresses.
+    tasks: Vec<Task>,
+}
+
+/// Returns all nodes, ascending by host name.
+pub(super) async fn nodes(client: &Client) -> anyhow::Result<Vec<Node>> {
+    let mut nodes: Vec<Node> = query::nodes(client)
+        .await?
+        .into_iter()
+        .map(|(node, _)| node)
+        .collect();
+    nodes.sort_by(|a, b| a.description.hostname.cmp(&b.description.hostname));
+    Ok(nodes)
+}
+
+impl Members {
+    pub(super) async fn fetch(client: &Client) -> anyhow::Result<Self> {
+        let mut tasks = query::tasks(client).await?;
+        tasks.retain(|task| !task.status.state.ended());
+        Ok(Self {
+            nodes: nodes(client).await?,
+            services: query::services(client).await?,
+            tasks,
+        })
+    }
+
+    /// Returns the values of `Services` and `Peers`.
+    pub(super) fn of(&self, network: NetworkId) -> (Value, Value) {
+        let (mut services, mut peers) = (Map::new(), BTreeSet::new());
+        for service in &self.services {
+            let mut tasks = Vec::new();
+            for task in self.tasks.iter().filter(|task| task.service == service.id) {
+                let attachment = task.attachments.iter().find(|at| at.network == network);
+                let node = self.nodes.iter().find(|node| Some(node.id) == task.node);
+                let Some((attachment, node)) = attachment.zip(node) else {
+                    continue;
+                };
+                peers.insert((&node.description.hostname, node.address));
+                tasks.push(json!({
+                    "Name": format!("{}.{}.{}", service.spec.name, task.slot, task.id),
+                    "EndpointID": task.id.to_string(),
+                    "EndpointIP": attachment.address.to_string(),
+                    "Info": { "Host IP": node.address.to_string() },
+                }));
+            }
+            let vip = service.vips.get(&network);
+            if vip.is_some() || !tasks.is_empty() {
+                let ports = service
+                    .ports
+                    .iter()
+                    .filter(|port| port.mode == PublishMode::Ingress);
+                let ports: Vec<_> = ports
+                    .map(|port| format!("Target: {}, Publish: {}", port.target, port.published))
+                    .collect();
+                let vip = vip.map(ToString::to_string).unwrap_or_default();
+                services.insert(
+                    service.spec.name.clone(),
+                    json!({ "VIP": vip, "Ports": ports, "Tasks": tasks }),
+                );
+            }
+        }
+        let peers = peers
+            .into_iter()
+            .map(|(name, address)| json!({ "Name": name, "IP": address.to_string() }));
+        (Value::Object(services), peers.collect())
+    }
+}

@@ -1,0 +1,164 @@
+//! Notifications of changes to links, addresses, routes, neighbours and nftables rules.
+//!
+//! Two sockets in the node's namespace receive those of all namespaces, each tagged with the namespace's id.
+
+use std::collections::BTreeSet;
+use std::io::{self, IoSliceMut};
+use std::os::fd::{AsRawFd, RawFd};
+use std::time::Duration;
+
+use netlink_packet_route::RouteNetlinkMessage;
+use netlink_packet_route::nsid::{NsidAttribute, NsidMessage};
+use netlink_sys::Socket;
+use netlink_sys::protocols::{NETLINK_NETFILTER, NETLINK_ROUTE};
+use nix::errno::Errno;
+use nix::sys::socket::{ControlMessageOwned, MsgFlags, recvmsg, setsockopt, sockopt};
+use tokio::io::unix::AsyncFd;
+
+use super::socket::{change, get};
+
+/// RTNLGRP_LINK, _NEIGH, _IPV4_IFADDR, _IPV4_ROUTE, _IPV4_RULE and _IPV4_NETCONF.
+const ROUTE_GROUPS: [u32; 6] = [1, 3, 5, 7, 8, 24];
+/// NFNLGRP_NFTABLES.
+const NFTABLES_GROUP: u32 = 7;
+/// Holds the notifications of some hundred container starts.
+const BUFFER: usize = 8 * 1024 * 1024;
+/// The pause after the first notification, so that a script's next commands are handled with it.
+const DEBOUNCE: Duration = Duration::from_millis(100);
+/// The limit for one read, so that a flood cannot occupy the thread.
+const MAX_MESSAGES: usize = 10_000;
+
+/// The subscribed sockets.
+pub(super) struct Watcher {
+    route: AsyncFd<Socket>,
+    netfilter: AsyncFd<Socket>,
+}
+
+/// The notifications since the last call. A namespace id of `None` is the node's namespace.
+#[derive(Default)]
+pub(super) struct Notifications {
+    pub(super) lost: bool,
+    /// The namespace of each, and for nftables the netlink port that made the change.
+    pub(super) sources: BTreeSet<(Option<i32>, Option<u32>)>,
+}
+
+/// Opens the sockets for [`Watcher::new`] in the calling thread's namespace.
+pub(super) fn subscribe() -> io::Result<(Socket, Socket)> {
+    let open = |protocol, groups: &[u32]| {
+        let mut socket = Socket::new(protocol)?;
+        socket.bind_auto()?;
+        socket.set_non_blocking(true)?;
+        socket.set_listen_all_namespaces(true)?;
+        setsockopt(&socket, sockopt::RcvBufForce, &BUFFER)?;
+        groups
+            .iter()
+            .try_for_each(|group| socket.add_membership(*group))?;
+        Ok::<_, io::Error>(socket)
+    };
+    Ok((
+        open(NETLINK_ROUTE, &ROUTE_GROUPS)?,
+        open(NETLINK_NETFILTER, &[NFTABLES_GROUP])?,
+    ))
+}
+
+/// Returns the id of the namespace `fd` in the namespace of `host`, after assigning one if it has none.
+pub(super) async fn id_of(host: &rtnetlink::Handle, fd: RawFd) -> io::Result<i32> {
+    let mut request = NsidMessage::default();
+    request.attributes = vec![NsidAttribute::Fd(fd.cast_unsigned())];
+    let mut assign = request.clone();
+    assign.attributes.push(NsidAttribute::Id(-1));
+    match change(host, RouteNetlinkMessage::NewNsId(assign), 0).await {
+        Err(error) if error.raw_os_error() != Some(libc::EEXIST) => return Err(error),
+        _ => {}
+    }
+    let RouteNetlinkMessage::NewNsId(found) =
+        get(host, RouteNetlinkMessage::GetNsId(request)).await?
+    else {
+        return Err(io::ErrorKind::InvalidData.into());
+    };
+    let id = found
+        .attributes
+        .iter()
+        .find_map(|attribute| match attribute {
+            NsidAttribute::Id(id) => Some(*id),
+            _ => None,
+        });
+    id.ok_or_else(|| io::ErrorKind::InvalidData.into())
+}
+
+impl Watcher {
+    #[expect(
+        deprecated,
+        reason = "each socket owns its descriptor and never replaces it"
+    )]
+    pub(super) fn new((route, netfilter): (Socket, Socket)) -> io::Result<Self> {
+        Ok(Self {
+            route: AsyncFd::new(route)?,
+            netfilter: AsyncFd::new(netfilter)?,
+        })
+    }
+
+    /// Waits for notifications, at most for `timeout`.
+    pub(super) async fn next(&self, timeout: Duration) -> io::Result<Notifications> {
+        let readable = async {
+            tokio::select! {
+                ready = self.route.readable() => ready.map(drop),
+                ready = self.netfilter.readable() => ready.map(drop),
+            }
+        };
+        if let Ok(ready) = tokio::time::timeout(timeout, readable).await {
+            ready?;
+            tokio::time::sleep(DEBOUNCE).await;
+        }
+        let mut found = Notifications::default();
+        for (socket, is_nftables) in [(&self.route, false), (&self.netfilter, true)] {
+            let drained = socket.try_io(tokio::io::Interest::READABLE, |socket| {
+                drain(socket, is_nftables, &mut found)
+            });
+            match drained {
+                Err(error) if error.kind() != io::ErrorKind::WouldBlock => return Err(error),
+                _ => {}
+            }
+        }
+        Ok(found)
+    }
+}
+
+/// Reads notifications until the socket would block. Only their headers matter, so the rest is discarded.
+fn drain(socket: &Socket, is_nftables: bool, found: &mut Notifications) -> io::Result<()> {
+    let mut control = nix::cmsg_space!(i32);
+    for _ in 0..MAX_MESSAGES {
+        let mut head = [0; 32];
+        let mut parts = [IoSliceMut::new(&mut head)];
+        let flags = MsgFlags::empty();
+        let id = match recvmsg::<()>(socket.as_raw_fd(), &mut parts, Some(&mut control), flags) {
+            Ok(message) => message.cmsgs()?.find_map(|part| match part {
+                ControlMessageOwned::Unknown(part) => part
+                    .data_bytes
+                    .first_chunk()
+                    .copied()
+                    .map(i32::from_ne_bytes),
+                _ => None,
+            }),
+            Err(Errno::ENOBUFS) => {
+                found.lost = true;
+                continue;
+            }
+            Err(errno) => return Err(errno.into()),
+        };
+        if is_nftables {
+            let port = u32::from_ne_bytes([head[12], head[13], head[14], head[15]]);
+            found.sources.insert((id, Some(port)));
+        } else if !is_learned_neighbour(&head) {
+            found.sources.insert((id, None));
+        }
+    }
+    Ok(())
+}
+
+/// Returns whether a message reports an ordinary ARP result, which every busy namespace produces.
+fn is_learned_neighbour(head: &[u8; 32]) -> bool {
+    let kind = u16::from_ne_bytes([head[4], head[5]]);
+    let state = u16::from_ne_bytes([head[24], head[25]]);
+    kind == libc::RTM_NEWNEIGH && state & (libc::NUD_PERMANENT | libc::NUD_NOARP) == 0
+}

@@ -1,0 +1,237 @@
+//! Measures which tunnel packets reach this node from the others, for `skep network doctor`.
+//!
+//! Every node joins a temporary overlay network, sends datagrams of several sizes to each other node, and records the
+//! largest that arrives from each. So the result names a direction, and no node depends on a response.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use ipnet::Ipv4Net;
+use skep_proto::error::with_causes;
+use skep_proto::ids::NodeId;
+use skep_proto::view::NodeView;
+use tokio::net::UdpSocket;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+
+use crate::error::NetError;
+use crate::kernel::{Kernel, KernelError};
+use crate::names::{BRIDGE, Mac, Ns};
+use crate::plan::{NetworkGoal, Underlay};
+use crate::reconcile::Netd;
+use crate::step::{Neighbour, Step, Tunnel};
+
+const NAMESPACE: &str = "probe";
+/// Below the identifiers that managers allocate.
+const VNI: u32 = 4095;
+const PORT: u16 = 7;
+/// The IPv4 and UDP headers of a probe.
+const HEADERS: u32 = 28;
+/// How long the network stays if its client disappears.
+const LIFETIME: Duration = Duration::from_secs(60);
+/// Each size is sent this often, so that a lost packet does not look like a limit.
+const ROUNDS: usize = 3;
+/// The pause after each round, in which the packets arrive.
+const ROUND_PAUSE: Duration = Duration::from_millis(200);
+/// Holds the probes of some hundred nodes.
+const BUFFER: usize = 32 * 1024 * 1024;
+
+/// The nodes of a diagnosis, and what they probe.
+#[derive(Clone, Debug)]
+pub struct ProbePlan {
+    /// Identifies the diagnosis.
+    pub run: u64,
+    /// All nodes, including this one.
+    pub nodes: Vec<NodeView>,
+    /// The UDP port of the tunnels.
+    pub port: u16,
+    /// The largest packet to try, in bytes.
+    pub mtu: u32,
+}
+
+/// What one node measured.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ProbeResults {
+    /// The largest packet that arrived from each node, by node number.
+    pub received: BTreeMap<u16, u32>,
+    /// The largest packet that this node sent.
+    pub sent: u32,
+    /// Why this node cannot repair its network.
+    pub fault: Option<String>,
+}
+
+/// The temporary network on this node.
+pub(crate) struct Probe {
+    run: u64,
+    started: Instant,
+    mtu: u32,
+    peers: Vec<Ipv4Addr>,
+    socket: Arc<UdpSocket>,
+    received: watch::Receiver<BTreeMap<u16, u32>>,
+    _receiver: JoinSet<()>,
+}
+
+fn namespace() -> Ns {
+    Ns::Named(NAMESPACE.to_owned())
+}
+
+fn address_of(node: &NodeView) -> Ipv4Addr {
+    let [high, low] = node.number.to_be_bytes();
+    Ipv4Addr::new(10, 0, high, low)
+}
+
+/// Returns the sizes to try: steps of 10 bytes in the range of common tunnels, and a few smaller ones.
+fn sizes(mtu: u32) -> impl Iterator<Item = u32> {
+    let all = [64, 576, 1000].into_iter().chain((1200..=1500).step_by(10));
+    all.filter(move |size| *size < mtu).chain([mtu])
+}
+
+async fn receive(socket: Arc<UdpSocket>, received: watch::Sender<BTreeMap<u16, u32>>) {
+    let mut buffer = vec![0; usize::from(u16::MAX)];
+    while let Ok((length, SocketAddr::V4(from))) = socket.recv_from(&mut buffer).await {
+        let [_, _, high, low] = from.ip().octets();
+        let size = u32::try_from(length).unwrap_or(0).saturating_add(HEADERS);
+        received.send_modify(|all| {
+            let largest = all.entry(u16::from_be_bytes([high, low])).or_default();
+            *largest = size.max(*largest);
+        });
+    }
+}
+
+impl<K: Kernel> Netd<K> {
+    /// Joins the temporary network of a diagnosis, and starts to record the probes that arrive.
+    ///
+    /// # Errors
+    /// Fails if another diagnosis is running, if `me` is not in the plan, or on a kernel error.
+    pub async fn listen_for_probes(&self, me: NodeId, plan: &ProbePlan) -> Result<(), NetError> {
+        let mut probe = self.probe.lock().await;
+        if let Some(probe) = &*probe {
+            return (probe.run == plan.run)
+                .then_some(())
+                .ok_or(NetError::ProbeBusy);
+        }
+        let own = plan.nodes.iter().find(|node| node.id == me);
+        let opened = self
+            .open_probe(own.ok_or(NetError::UnknownNode { node: me })?, plan)
+            .await;
+        *probe = Some(opened.map_err(|source| NetError::Probe { source })?);
+        Ok(())
+    }
+
+    async fn open_probe(&self, own: &NodeView, plan: &ProbePlan) -> Result<Probe, KernelError> {
+        let (ns, address) = (namespace(), address_of(own));
+        let goal = NetworkGoal {
+            tunnel: Tunnel {
+                vni: VNI,
+                port: plan.port,
+                local: own.address,
+            },
+            mtu: plan.mtu,
+            bridge_mac: Mac::of_address(address),
+            forwarding: Default::default(),
+            neighbours: Default::default(),
+        };
+        let mut goal = goal.over(&Underlay::of(&self.kernel.look(&Ns::Host).await?));
+        let others = plan
+            .nodes
+            .iter()
+            .filter(|node| node.id != own.id && node.address.is_ipv4() == own.address.is_ipv4());
+        let others: Vec<(Ipv4Addr, IpAddr)> = others
+            .map(|node| (address_of(node), node.address))
+            .collect();
+        let mut steps = vec![Step::AddAddress {
+            dev: BRIDGE.to_owned(),
+            address: Ipv4Net::new_assert(address, 8),
+        }];
+        for (peer, host) in &others {
+            goal.far(*peer, Mac::of_address(*peer), *host);
+            steps.push(Step::PutNeighbour(Neighbour::container(BRIDGE, *peer)));
+        }
+        self.program_switch(&ns, &goal).await?;
+        self.kernel.run(&ns, steps).await?;
+        let socket = self
+            .kernel
+            .udp(&ns, SocketAddr::from((address, PORT)))
+            .await?;
+        let open = || {
+            let socket = socket.ok_or(io::ErrorKind::Unsupported)?;
+            nix::sys::socket::setsockopt(&socket, nix::sys::socket::sockopt::RcvBufForce, &BUFFER)?;
+            UdpSocket::from_std(socket)
+        };
+        let socket =
+            Arc::new(open().map_err(|error| KernelError::new("open the probe socket", error))?);
+        let (sender, received) = watch::channel(BTreeMap::new());
+        let mut receiver = JoinSet::new();
+        receiver.spawn(receive(Arc::clone(&socket), sender));
+        Ok(Probe {
+            run: plan.run,
+            started: Instant::now(),
+            mtu: goal.mtu,
+            peers: others.into_iter().map(|(peer, _)| peer).collect(),
+            socket,
+            received,
+            _receiver: receiver,
+        })
+    }
+
+    /// Sends the probes to all other nodes.
+    ///
+    /// # Errors
+    /// Fails if this diagnosis is not running here.
+    pub async fn send_probes(&self, run: u64) -> Result<(), NetError> {
+        let (socket, peers, mtu) = match &*self.probe.lock().await {
+            Some(probe) if probe.run == run => {
+                (Arc::clone(&probe.socket), probe.peers.clone(), probe.mtu)
+            }
+            _ => return Err(NetError::ProbeBusy),
+        };
+        for _ in 0..ROUNDS {
+            for size in sizes(mtu) {
+                let probe = vec![0; size.saturating_sub(HEADERS) as usize];
+                for peer in &peers {
+                    // A packet that cannot be sent does not arrive, which is the result.
+                    drop(socket.try_send_to(&probe, SocketAddr::from((*peer, PORT))));
+                }
+                tokio::task::yield_now().await;
+            }
+            tokio::time::sleep(ROUND_PAUSE).await;
+        }
+        Ok(())
+    }
+
+    /// Ends a diagnosis and returns its results.
+    ///
+    /// # Errors
+    /// Fails if this diagnosis is not running here.
+    pub async fn collect_probes(&self, run: u64) -> Result<ProbeResults, NetError> {
+        let probe = self.probe.lock().await.take_if(|probe| probe.run == run);
+        let probe = probe.ok_or(NetError::ProbeBusy)?;
+        let (received, sent) = (probe.received.borrow().clone(), probe.mtu);
+        drop(probe);
+        self.expire_probe().await;
+        let fault = self.inner.lock().await.checks.fault.clone();
+        Ok(ProbeResults {
+            received,
+            sent,
+            fault,
+        })
+    }
+
+    /// Removes the temporary network unless a current diagnosis uses it. An earlier daemon may have left it.
+    pub(crate) async fn expire_probe(&self) {
+        let mut probe = self.probe.lock().await;
+        probe.take_if(|probe| probe.started.elapsed() > LIFETIME);
+        if probe.is_none()
+            && self.kernel.path_of(&namespace()).exists()
+            && let Err(error) = self.remove_network(&namespace()).await
+        {
+            tracing::debug!(
+                error = with_causes(&error),
+                "cannot remove the probe network"
+            );
+        }
+    }
+}

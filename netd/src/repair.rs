@@ -1,0 +1,170 @@
+//! Compares the kernel with what netd programmed, and repairs the differences.
+//!
+//! Netlink notifications say which namespaces to check, so an idle node costs almost nothing. In case one is missed,
+//! each pass also checks the next namespace in turn.
+
+mod pass;
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use skep_proto::error::with_causes;
+use skep_proto::ids::TaskId;
+
+use crate::error::NetError;
+use crate::kernel::{Changes, Kernel};
+use crate::metrics::metrics;
+use crate::names::{Ns, task_ns};
+use crate::plan::Underlay;
+use crate::reconcile::{Inner, Netd};
+use pass::Pass;
+
+/// The longest time between two passes.
+const INTERVAL: Duration = Duration::from_secs(1);
+/// The node's namespace is checked at least once in this many passes.
+const HOST_PERIOD: u64 = 5;
+/// How long repairs must keep failing before the node reports a fault. Another program may be in mid-change.
+const FAULT_AFTER: Duration = Duration::from_secs(2);
+
+/// What netd must leave as it is.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Limits {
+    /// Keep the container subnets in the main routing table, which a downgrade to feature level 5 needs.
+    pub keep_main_routes: bool,
+    /// Tasks that may configure their own interfaces and routes.
+    pub self_managed: BTreeSet<TaskId>,
+}
+
+/// The result of one pass.
+#[derive(Debug, Default)]
+pub struct Repairs {
+    /// One line for each repaired object.
+    pub repaired: Vec<String>,
+    /// The repairs that failed; the next pass tries them again.
+    pub failures: Vec<NetError>,
+    /// Why the node or one of its networks has stayed broken. A single task's namespace does not count.
+    pub fault: Option<String>,
+    /// The largest overlay MTU that the node's underlay allows, if it is known.
+    pub mtu: Option<u32>,
+}
+
+/// The state between passes.
+#[derive(Default)]
+pub(crate) struct Checks {
+    /// The namespaces to check next.
+    pending: BTreeSet<Ns>,
+    /// Namespaces whose desired state changed since their last check, so a difference in their links is no damage.
+    outdated: BTreeSet<Ns>,
+    /// The namespace that was last checked in turn.
+    cursor: Option<Ns>,
+    /// The repairs of the node's rules and sysctls that have not succeeded yet.
+    unfinished: Vec<String>,
+    /// The networks do not follow the last change of the underlay yet.
+    underlay_changed: bool,
+    passes: u64,
+    /// The pause before the next pass, which keeps a busy node from checking all the time.
+    pause: Duration,
+    failing_since: Option<Instant>,
+    pub(crate) fault: Option<String>,
+    /// The value of [`Limits::keep_main_routes`] in the last pass.
+    kept_main_routes: bool,
+}
+
+impl Checks {
+    /// Schedules these namespaces and the node's, because their desired state changed.
+    pub(crate) fn expect_changes(&mut self, namespaces: impl Iterator<Item = Ns>) {
+        self.outdated.extend(namespaces.chain([Ns::Host]));
+    }
+
+    /// Adds the namespaces that are due, and forgets those that are not in `all`.
+    fn schedule(&mut self, changes: Changes, all: &BTreeSet<Ns>) {
+        self.pending.extend(changes.namespaces);
+        self.pending.extend(self.outdated.iter().cloned());
+        if changes.all {
+            self.pending.clone_from(all);
+        }
+        let next = all.iter().find(|ns| Some(*ns) > self.cursor.as_ref());
+        self.cursor = next.or(all.first()).cloned();
+        self.pending.extend(self.cursor.clone());
+        self.passes = self.passes.wrapping_add(1);
+        if self.passes.is_multiple_of(HOST_PERIOD) {
+            self.pending.insert(Ns::Host);
+        }
+        self.pending.retain(|ns| all.contains(ns));
+        self.outdated.retain(|ns| all.contains(ns));
+    }
+
+    fn note_failure(&mut self, failure: Option<&NetError>) {
+        self.failing_since = failure.map(|_| self.failing_since.unwrap_or_else(Instant::now));
+        let lasts = self
+            .failing_since
+            .is_some_and(|since| since.elapsed() >= FAULT_AFTER);
+        self.fault = failure.filter(|_| lasts).map(|error| with_causes(error));
+    }
+}
+
+impl Inner {
+    pub(crate) fn set_underlay(&mut self, underlay: Underlay) {
+        if underlay.egress_mtu() != self.underlay.egress_mtu() {
+            self.expect_new_mtu();
+        }
+        self.underlay = underlay;
+    }
+
+    /// Schedules the interfaces of all tasks, which the next passes give their new MTU.
+    pub(crate) fn expect_new_mtu(&mut self) {
+        self.checks
+            .expect_changes(self.tasks.keys().map(|task| task_ns(&task.to_string())));
+    }
+}
+
+impl<K: Kernel> Netd<K> {
+    /// Sets what later changes must leave as it is.
+    pub fn set_limits(&self, limits: Limits) {
+        self.limits.send_replace(limits);
+    }
+
+    /// Waits until the kernel reports a change or a periodic check is due. Pass the result to [`Self::repair`].
+    pub async fn changes(&self) -> Changes {
+        let pause = self.inner.lock().await.checks.pause;
+        tokio::time::sleep(pause).await;
+        match self.kernel.changes(INTERVAL.saturating_sub(pause)).await {
+            Ok(changes) => changes,
+            Err(error) => {
+                tracing::warn!(error = with_causes(&error), "checking all networks instead");
+                tokio::time::sleep(INTERVAL).await;
+                Changes {
+                    all: true,
+                    ..Changes::default()
+                }
+            }
+        }
+    }
+
+    /// Checks the changed namespaces and repairs them. Does nothing before the first view.
+    pub async fn repair(&self, changes: Changes) -> Repairs {
+        self.expire_probe().await;
+        let mut inner = self.inner.lock().await;
+        let Some(current) = self.view.borrow().clone() else {
+            return Repairs::default();
+        };
+        let (begin, limits) = (Instant::now(), self.limits.borrow().clone());
+        if std::mem::replace(&mut inner.checks.kept_main_routes, limits.keep_main_routes)
+            != limits.keep_main_routes
+        {
+            inner.checks.expect_changes(std::iter::empty());
+        }
+        let mut repairs = Pass::new(self, &mut inner, &current, &limits)
+            .run(changes)
+            .await;
+        inner.checks.pause = begin.elapsed().saturating_mul(4).min(INTERVAL);
+        repairs.fault.clone_from(&inner.checks.fault);
+        repairs.mtu = inner
+            .address
+            .and_then(|own| inner.underlay.overlay_mtu(own));
+        metrics().repairs.inc_by(repairs.repaired.len() as u64);
+        metrics().failures.inc_by(repairs.failures.len() as u64);
+        metrics().fault.set(i64::from(repairs.fault.is_some()));
+        repairs
+    }
+}

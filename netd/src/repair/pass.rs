@@ -1,0 +1,428 @@
+//! One repair pass: the networks first, then the node, then the tasks that are attached to them.
+
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
+
+use skep_proto::ids::TaskId;
+use skep_proto::view::NetworkView;
+
+use super::{Limits, Repairs};
+use crate::error::NetError;
+use crate::kernel::{Changes, Kernel, KernelError, describe};
+use crate::names::{Ns, network_ns, task_ns};
+use crate::nft::Edit;
+use crate::plan::{self, Underlay, Wire, host};
+use crate::reconcile::{CurrentView, Inner, Netd};
+use crate::rules;
+use crate::ruleset::Ruleset;
+use crate::step::{ConntrackFilter, NamespaceSnapshot, Step};
+
+/// The number of task namespaces checked in one pass, which holds the lock. The others stay pending.
+const MAX_TASKS: usize = 128;
+
+pub(super) struct Pass<'a, K> {
+    netd: &'a Netd<K>,
+    inner: &'a mut Inner,
+    current: &'a CurrentView,
+    limits: &'a Limits,
+    /// The snapshots of namespaces that this pass has not changed since it took them.
+    snapshots: BTreeMap<Ns, NamespaceSnapshot>,
+    /// The namespaces of the node and of networks that this pass checks.
+    due: BTreeSet<Ns>,
+    repairs: Repairs,
+}
+
+impl<'a, K: Kernel> Pass<'a, K> {
+    pub(super) fn new(
+        netd: &'a Netd<K>,
+        inner: &'a mut Inner,
+        current: &'a CurrentView,
+        limits: &'a Limits,
+    ) -> Self {
+        Self {
+            netd,
+            inner,
+            current,
+            limits,
+            snapshots: BTreeMap::new(),
+            due: BTreeSet::new(),
+            repairs: Repairs::default(),
+        }
+    }
+
+    pub(super) async fn run(mut self, changes: Changes) -> Repairs {
+        let networks = self.current.view.networks.iter();
+        // A network that was never programmed is left to `apply`, which retries it.
+        let networks = networks.filter(|network| self.inner.networks.contains_key(&network.id));
+        let networks: Vec<_> = networks
+            .map(|network| (network_ns(&network.id.to_string()), network))
+            .collect();
+        let tasks: Vec<_> = self
+            .inner
+            .tasks
+            .keys()
+            .map(|task| (task_ns(&task.to_string()), *task))
+            .collect();
+        self.due = networks
+            .iter()
+            .map(|(ns, _)| ns.clone())
+            .chain([Ns::Host])
+            .collect();
+        let all = tasks
+            .iter()
+            .map(|(ns, _)| ns)
+            .chain(&self.due)
+            .cloned()
+            .collect();
+        self.inner.checks.schedule(changes, &all);
+        let pinned = self.pin(&all).await;
+        self.repairs
+            .failures
+            .extend(pinned.err().map(|source| NetError::Repair { source }));
+        self.due.retain(|ns| self.inner.checks.pending.contains(ns));
+        for (ns, network) in &networks {
+            if self.due.contains(ns) {
+                let checked = self.check_network(ns, network).await;
+                self.finish(
+                    ns,
+                    checked.map_err(|source| NetError::Network {
+                        network: network.name.clone(),
+                        source,
+                    }),
+                );
+                self.due.extend(network.ingress.then_some(Ns::Host));
+            }
+        }
+        if self.due.contains(&Ns::Host) {
+            let checked = self.check_host().await;
+            self.finish(&Ns::Host, checked);
+        }
+        self.inner
+            .checks
+            .note_failure(self.repairs.failures.first());
+        let mut budget = MAX_TASKS;
+        for (ns, task) in tasks {
+            let is_pending = budget > 0 && self.inner.checks.pending.contains(&ns);
+            if !is_pending && self.due.is_empty() {
+                continue;
+            }
+            let wires = self.wires(task);
+            if is_pending || self.is_detached(&wires).await {
+                budget = budget.saturating_sub(1);
+                let checked = self.check_task(task, &ns, &wires).await;
+                self.finish(&ns, checked);
+            }
+        }
+        self.repairs
+    }
+
+    fn finish(&mut self, ns: &Ns, result: Result<(), NetError>) {
+        let checks = &mut self.inner.checks;
+        match result {
+            Ok(()) => {
+                checks.pending.remove(ns);
+                checks.outdated.remove(ns);
+            }
+            Err(error) => {
+                checks.pending.insert(ns.clone());
+                self.repairs.failures.push(error);
+            }
+        }
+    }
+
+    /// Pins the namespaces that something unmounted. They would be lost when the daemon restarts.
+    async fn pin(&mut self, all: &BTreeSet<Ns>) -> Result<(), KernelError> {
+        let pinned = self.netd.kernel.namespaces().await?;
+        for ns in all
+            .iter()
+            .filter(|ns| matches!(ns, Ns::Named(file) if !pinned.contains(file)))
+        {
+            self.netd.kernel.make_namespace(ns).await?;
+            self.inner.checks.pending.insert(ns.clone());
+            self.repairs.repaired.push(format!("pin {ns}"));
+        }
+        Ok(())
+    }
+
+    async fn look(&mut self, ns: &Ns) -> Result<&NamespaceSnapshot, KernelError> {
+        Ok(match self.snapshots.entry(ns.clone()) {
+            Entry::Occupied(known) => known.into_mut(),
+            Entry::Vacant(free) => free.insert(self.netd.kernel.look(ns).await?),
+        })
+    }
+
+    /// Records a repair in `ns`, unless the desired state of `owner` changed.
+    fn note(&mut self, owner: &Ns, ns: &Ns, steps: &[Step]) {
+        let shown = steps
+            .iter()
+            .find(|step| !matches!(step, Step::DeleteLink { .. } | Step::AwaitCarrier { .. }));
+        if let Some(step) = shown.filter(|_| !self.inner.checks.outdated.contains(owner)) {
+            self.repairs
+                .repaired
+                .push(format!("{} in {ns}", describe(step)));
+        }
+    }
+
+    async fn correct(&mut self, ns: &Ns, steps: Vec<Step>) -> Result<(), KernelError> {
+        if !steps.is_empty() {
+            self.snapshots.remove(ns);
+            self.netd.kernel.run(ns, steps.clone()).await?;
+            self.note(ns, ns, &steps);
+        }
+        Ok(())
+    }
+
+    /// Returns the sysctl steps that would change a value.
+    async fn changed_settings(&self, ns: &Ns, steps: Vec<Step>) -> Result<Vec<Step>, KernelError> {
+        let wanted = steps.into_iter().filter_map(|step| match step {
+            Step::Sysctl { key, value } => Some((key, value)),
+            _ => None,
+        });
+        let wanted: BTreeMap<String, &'static str> = wanted.collect();
+        let values = self
+            .netd
+            .kernel
+            .settings(ns, wanted.keys().cloned().collect())
+            .await?;
+        let changed = wanted
+            .into_iter()
+            .zip(values)
+            .filter(|((_, value), now)| now.as_ref().is_some_and(|now| now != value));
+        Ok(changed
+            .map(|((key, value), _)| Step::Sysctl { key, value })
+            .collect())
+    }
+
+    /// Returns whether the tables are as `whole` writes them. A dump can skip elements while the kernel resizes a map,
+    /// so a difference must show twice.
+    async fn has_rules(&self, ns: &Ns, whole: &[Edit]) -> Result<bool, KernelError> {
+        let (kernel, desired) = (&self.netd.kernel, Ruleset::of(whole));
+        Ok(kernel.rules(ns).await?.has(&desired) || kernel.rules(ns).await?.has(&desired))
+    }
+
+    fn note_rules(&mut self, ns: &Ns) {
+        self.repairs
+            .repaired
+            .push(format!("rewrite the nftables rules in {ns}"));
+    }
+
+    async fn check_network(&mut self, ns: &Ns, network: &NetworkView) -> Result<(), KernelError> {
+        let Some(goal) = self.inner.networks.get(&network.id).cloned() else {
+            return Ok(());
+        };
+        let settings = self.changed_settings(ns, plan::network_settings()).await?;
+        // Loading br_netfilter creates its sysctls with other values.
+        self.netd.kernel.run(ns, settings).await?;
+        let whole = rules::switch(network);
+        if !self.has_rules(ns, &whole).await? {
+            self.netd.kernel.run(ns, vec![Step::Rules(whole)]).await?;
+            self.note_rules(ns);
+        }
+        let steps = plan::network_steps(&goal, self.look(ns).await?);
+        self.correct(ns, steps).await
+    }
+
+    async fn check_host(&mut self) -> Result<(), NetError> {
+        let failed = |source| NetError::Repair { source };
+        let (netd, current) = (self.netd, self.current);
+        let underlay = Underlay::of(self.look(&Ns::Host).await.map_err(failed)?);
+        self.inner.checks.underlay_changed |= underlay != self.inner.underlay;
+        if self.inner.checks.underlay_changed {
+            self.inner.set_underlay(underlay);
+            self.follow_underlay().await?;
+            self.inner.checks.underlay_changed = false;
+        }
+        self.check_host_links().await.map_err(failed)?;
+        let is_intact = self.check_host_settings().await.map_err(failed)?;
+        if !is_intact {
+            self.inner.node = None;
+        }
+        netd.program_node(self.inner, &current.view).await?;
+        let Some((rules, _)) = self.inner.node.as_ref().filter(|_| !is_intact) else {
+            return Ok(());
+        };
+        // While the rules were missing, these were tracked without NAT, and would stay so while the container sends.
+        let stuck = rules
+            .subnets()
+            .map(|(_, range)| ConntrackFilter::Unmasqueraded { range });
+        netd.kernel
+            .forget(&Ns::Host, stuck.collect())
+            .await
+            .map_err(failed)?;
+        self.snapshots.remove(&Ns::Host);
+        self.repairs
+            .repaired
+            .append(&mut self.inner.checks.unfinished);
+        Ok(())
+    }
+
+    /// Gives the networks the MTU and the source address that the underlay now requires.
+    async fn follow_underlay(&mut self) -> Result<(), NetError> {
+        self.snapshots.clear();
+        let CurrentView { me, view } = self.current;
+        for network in &view.networks {
+            let Some(before) = self.inner.networks.get(&network.id).cloned() else {
+                continue;
+            };
+            let programmed = self
+                .netd
+                .program(self.inner, view, network, *me, plan::own_node(view, *me))
+                .await;
+            // After a failure the next pass tries again.
+            self.inner.networks.entry(network.id).or_insert(before);
+            programmed?;
+        }
+        Ok(())
+    }
+
+    async fn check_host_links(&mut self) -> Result<(), KernelError> {
+        if let Some(pool) = self.inner.egress_pool {
+            let mtu = self.inner.underlay.egress_mtu();
+            let steps = host::egress_bridge_steps(pool, mtu, self.look(&Ns::Host).await?);
+            match steps.as_slice() {
+                // The kernel resets the MTU of a bridge when its last port goes.
+                [Step::SetMtu { .. }] => self.netd.kernel.run(&Ns::Host, steps).await?,
+                _ => self.correct(&Ns::Host, steps).await?,
+            }
+        }
+        if let Some((gateway, network)) = self.inner.gateway {
+            let ns = network_ns(&network.to_string());
+            let inside = self.look(&ns).await?.clone();
+            for (ns, steps) in gateway.steps(&ns, &inside, self.look(&Ns::Host).await?) {
+                self.correct(&ns, steps).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Repairs the routes, and returns whether the rules and sysctls are intact. Those are repaired together, because
+    /// the rules depend on who enabled forwarding.
+    async fn check_host_settings(&mut self) -> Result<bool, KernelError> {
+        let Some((rules, (_, backends))) = &self.inner.node else {
+            return Ok(self.inner.checks.unfinished.is_empty());
+        };
+        let (whole, rules) = (rules::node(rules, &backends.balanced), rules.clone());
+        let seen = self.look(&Ns::Host).await?.clone();
+        self.correct(&Ns::Host, self.netd.route_steps(self.inner, &rules, &seen))
+            .await?;
+        let settings = self
+            .changed_settings(&Ns::Host, host::settings(&rules))
+            .await?;
+        let mut damage: Vec<String> = settings.iter().map(describe).collect();
+        if !self.has_rules(&Ns::Host, &whole).await? {
+            damage.push(format!("rewrite the nftables rules in {}", Ns::Host));
+        }
+        self.inner.checks.unfinished.append(&mut damage);
+        Ok(self.inner.checks.unfinished.is_empty())
+    }
+
+    /// Returns the interfaces of a task on networks that are in the view, and its egress interface.
+    fn wires(&self, task: TaskId) -> Vec<Wire> {
+        let (inner, current) = (&*self.inner, self.current);
+        let Some(record) = inner.tasks.get(&task).map(|attached| &attached.record) else {
+            return Vec::new();
+        };
+        let overlays = record.plugs.iter().filter_map(|endpoint| {
+            let network = current
+                .view
+                .networks
+                .iter()
+                .find(|network| network.id == endpoint.network)?;
+            inner
+                .networks
+                .contains_key(&network.id)
+                .then(|| inner.overlay_wire(task, endpoint, network, current))
+        });
+        let egress = inner
+            .egress_pool
+            .and_then(|pool| Wire::egress(task, record, pool, inner.underlay.egress_mtu()));
+        overlays.chain(egress).collect()
+    }
+
+    /// Returns whether a bridge that this pass checks lacks a port of the task, or part of its settings.
+    async fn is_detached(&mut self, wires: &[Wire]) -> bool {
+        for wire in wires {
+            if self.due.contains(&wire.outer)
+                && let Ok(seen) = self.look(&wire.outer).await
+                && !seen.remaining(wire.outside()).is_empty()
+            {
+                return true;
+            }
+        }
+        false
+    }
+
+    async fn check_task(&mut self, task: TaskId, ns: &Ns, wires: &[Wire]) -> Result<(), NetError> {
+        let failed = |source| NetError::Repair { source };
+        let inside = self.netd.kernel.look(ns).await.map_err(failed)?;
+        let inside = Some(&inside).filter(|_| !self.limits.self_managed.contains(&task));
+        let mut recreated = false;
+        for wire in wires {
+            recreated |= self.check_wire(wire, inside).await.map_err(failed)?;
+        }
+        let Some(attached) = self.inner.tasks.get(&task) else {
+            return Ok(());
+        };
+        let is_damaged = match &attached.programmed {
+            Some((_, backends)) => !self
+                .has_rules(ns, &attached.rules(backends))
+                .await
+                .map_err(failed)?,
+            None => false,
+        };
+        if let Some(attached) = self.inner.tasks.get_mut(&task) {
+            // A chain of the return path is bound to its device.
+            if is_damaged || recreated {
+                attached.programmed = None;
+            }
+            if attached.programmed.is_none() {
+                self.netd
+                    .serve_task(task, attached, &self.current.view)
+                    .await?;
+            }
+        }
+        if is_damaged {
+            self.note_rules(ns);
+        }
+        Ok(())
+    }
+
+    /// Repairs both ends of an interface, or only the bridge's without a snapshot of the container. Returns whether it
+    /// had to be recreated. The snapshot of the bridge's namespace stays valid for its other ports.
+    async fn check_wire(
+        &mut self,
+        wire: &Wire,
+        inside: Option<&NamespaceSnapshot>,
+    ) -> Result<bool, KernelError> {
+        let (kernel, ns) = (&self.netd.kernel, &wire.peer.ns);
+        let outer = self.look(&wire.outer).await?;
+        let has_peer = inside.is_none_or(|seen| seen.links.contains_key(&wire.peer.name));
+        let is_missing = !has_peer || !outer.links.contains_key(&wire.port);
+        let steps = match is_missing {
+            true => [(&wire.outer, wire.create()), (ns, wire.configure())],
+            false => [
+                (&wire.outer, outer.remaining(wire.outside())),
+                (
+                    ns,
+                    inside.map_or_else(Vec::new, |seen| seen.remaining(wire.inside())),
+                ),
+            ],
+        };
+        if is_missing {
+            // A pair whose bridge end was renamed still has the container's interface name.
+            kernel
+                .run(
+                    ns,
+                    vec![Step::DeleteLink {
+                        name: wire.peer.name.clone(),
+                    }],
+                )
+                .await?;
+        }
+        for (place, steps) in steps {
+            kernel.run(place, steps.clone()).await?;
+            self.note(ns, place, &steps);
+        }
+        Ok(is_missing)
+    }
+}

@@ -1,0 +1,134 @@
+//! The node's tables, and its rules for published ports.
+//!
+//! Pure.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use ipnet::Ipv4Net;
+use skep_proto::spec::Protocol;
+
+use super::balance::{balance, drop_unbalanced, follow, load_key, maps, port_key};
+use super::expressions::{
+    base, chain, device, differs, load, local, meta, recreate, rule, verdict_map,
+};
+use super::{BalanceKey, BalanceTargets, IP, NAT_DESTINATION, guard, routing};
+use crate::names::{EGRESS_BRIDGE, GATEWAY};
+use crate::nft::{Datum, Edit, Expr, Header, Hook, Key, Kind, Meta, Policy, Reg, Side, Test};
+
+/// The map of ports that are published on one address, and the map of those ports with their addresses.
+const RESTRICTED: &str = "restricted";
+const ADDRESSED: &str = "addressed";
+/// The chain that balances a published port.
+const PORTS: &str = "ports";
+
+/// The inputs of the node's rules.
+#[derive(Clone, Debug, PartialEq, Eq, Default)]
+pub struct NodeRules {
+    /// The egress subnet.
+    pub way_out: Option<Ipv4Net>,
+    /// The ingress subnet, while the node has a gateway on it.
+    pub ingress: Option<Ipv4Net>,
+    /// UDP port of the overlay tunnels; zero if the node has neither tunnels nor container traffic.
+    pub tunnels: u16,
+    /// Whether the tunnels use IPv6.
+    pub ipv6_underlay: bool,
+    /// Set if the node forwards only container traffic. Holds the bridges of other programs.
+    pub restricted_forwarding: Option<BTreeSet<String>>,
+}
+
+impl NodeRules {
+    /// Returns the container subnets that the node routes, with their devices.
+    pub fn subnets(&self) -> impl Iterator<Item = (&'static str, Ipv4Net)> + use<> {
+        let egress = self.way_out.map(|range| (EGRESS_BRIDGE, range));
+        egress
+            .into_iter()
+            .chain(self.ingress.map(|range| (GATEWAY, range)))
+    }
+}
+
+/// Returns the edits that write the node's tables in full.
+#[must_use]
+pub fn node(rules: &NodeRules, balanced: &BalanceTargets) -> Vec<Edit> {
+    let mut edits = recreate(IP);
+    edits.extend(published_ports());
+    edits.extend(routing::marks(rules));
+    edits.extend(routing::masquerade(rules));
+    edits.extend(guard::from_containers(rules));
+    edits.extend(guard::forwarding(rules));
+    edits.extend(guard::tunnels(rules));
+    edits.extend(guard::egress_bridge(rules));
+    balance(&mut edits, balanced, BalanceKey::Port);
+    edits
+}
+
+impl BalanceTargets {
+    /// Limits a published port to one address of the node.
+    pub fn restrict_port(&mut self, protocol: Protocol, port: u16, address: IpAddr) {
+        let mut key = port_key(protocol, port);
+        self.add_element(IP, RESTRICTED, key.clone(), Datum::Accept);
+        if let IpAddr::V4(address) = address {
+            key.extend(address.octets());
+            self.add_element(IP, ADDRESSED, key, Datum::Goto(PORTS.to_owned()));
+        }
+    }
+}
+
+/// Returns the rules for published ports on the node's addresses.
+fn published_ports() -> Vec<Edit> {
+    let mut edits = maps(BalanceKey::Port);
+    edits.extend([
+        verdict_map(IP, RESTRICTED, Key::ProtocolPort),
+        verdict_map(IP, ADDRESSED, Key::ProtocolPortAddress),
+        chain(IP, PORTS, None),
+        rule(IP, PORTS, follow(BalanceKey::Port)),
+    ]);
+    let (key, next) = load_key(BalanceKey::Port);
+    let look_up = |map| vec![Expr::Follow { map, key: Reg(0) }];
+    let restricted = [key.clone(), look_up(RESTRICTED)].concat();
+    let addressed = [
+        key,
+        vec![load(Header::Network, 16, 4, next)],
+        look_up(ADDRESSED),
+    ]
+    .concat();
+    // The relay handles loopback, because packets from 127.0.0.1 cannot leave the node.
+    let not_loopback = vec![
+        load(Header::Network, 16, 1, Reg(0)),
+        differs(Reg(0), &[127]),
+    ];
+    let to_node = [not_loopback, local(Side::Destination, Test::Equal)].concat();
+    for (name, hook) in [("in", Hook::Prerouting), ("out", Hook::Output)] {
+        edits.extend([
+            chain(
+                IP,
+                name,
+                base(Kind::Nat, hook, NAT_DESTINATION, Policy::Accept),
+            ),
+            rule(IP, name, [to_node.clone(), addressed.clone()].concat()),
+            rule(IP, name, restricted.clone()),
+            rule(
+                IP,
+                name,
+                [to_node.clone(), follow(BalanceKey::Port)].concat(),
+            ),
+        ]);
+    }
+    // While targets change, a packet may briefly miss the map. Drop it so that it is retransmitted; otherwise it would
+    // be refused, since the sockets that hold the ports receive only loopback traffic.
+    let from_elsewhere = meta(Meta::InterfaceIn, Test::Differs, &device("lo"));
+    edits.extend([
+        chain(
+            IP,
+            "own",
+            base(Kind::Filter, Hook::Input, 0, Policy::Accept),
+        ),
+        rule(IP, "own", restricted),
+        rule(
+            IP,
+            "own",
+            [from_elsewhere, drop_unbalanced(BalanceKey::Port)].concat(),
+        ),
+    ]);
+    edits
+}

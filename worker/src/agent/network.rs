@@ -1,0 +1,149 @@
+//! Drives netd: programs each view, keeps the kernel repaired, and reports both to the managers.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use skep_netd::{Kernel, Limits, NetError};
+use skep_proto::assignment::Assignment;
+use skep_proto::error::with_causes;
+use skep_proto::ids::NodeId;
+use skep_proto::network::{NetworkHealth, OVERLAY_MTU};
+use skep_proto::spec::{Privileges, Protocol};
+use skep_proto::validate;
+use skep_proto::view::View;
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use crate::clock::wall_now;
+use crate::db::Db;
+use crate::task::{DriverDeps, Exec};
+
+/// Initial retry delay after a view could not be fully programmed; it doubles each time.
+const INITIAL_BACKOFF: Duration = Duration::from_millis(250);
+/// Maximum retry delay.
+const MAX_BACKOFF: Duration = Duration::from_secs(10);
+/// Minimum interval between two reports of repairs. Each is a Raft entry, and another program may undo every repair.
+const REPORT_INTERVAL: Duration = Duration::from_secs(5);
+/// The number of repairs that one report names.
+const MAX_NAMED: usize = 3;
+
+/// Returns the published port that cannot be opened, if that is the failure.
+fn taken_port(failure: &NetError) -> Option<(Protocol, u16)> {
+    let (NetError::PortTaken { port, protocol, .. } | NetError::PortLimit { port, protocol, .. }) =
+        failure
+    else {
+        return None;
+    };
+    let protocol = if *protocol == "udp" {
+        Protocol::Udp
+    } else {
+        Protocol::Tcp
+    };
+    Some((protocol, *port))
+}
+
+/// Programs the kernel to match the latest view and reports the applied revisions.
+pub(super) async fn program_views<E: Exec, K: Kernel>(
+    tools: Arc<DriverDeps<E, K>>,
+    me: NodeId,
+    mut views: watch::Receiver<Option<Arc<View>>>,
+) {
+    let mut pause: Option<Duration> = None;
+    loop {
+        let retry = async {
+            match pause {
+                Some(pause) => tokio::time::sleep(pause).await,
+                None => std::future::pending().await,
+            }
+        };
+        tokio::select! {
+            changed = views.changed() => {
+                if changed.is_err() {
+                    return;
+                }
+                pause = None;
+            }
+            () = retry => {}
+        }
+        let Some(view) = views.borrow_and_update().clone() else {
+            continue;
+        };
+        let acks = tools.netd.apply(me, view).await;
+        for failure in &acks.failures {
+            tracing::warn!(error = with_causes(failure), "cannot program a network");
+        }
+        tools
+            .outbox
+            .taken_ports(acks.failures.iter().filter_map(taken_port).collect());
+        tools.outbox.networks(acks.revisions);
+        pause = (!acks.failures.is_empty()).then(|| {
+            pause.map_or(INITIAL_BACKOFF, |pause| {
+                pause.saturating_mul(2).min(MAX_BACKOFF)
+            })
+        });
+    }
+}
+
+/// Returns what netd must leave as it is under this assignment.
+pub(super) fn limits(assignment: &Assignment, db: &Db) -> Limits {
+    let tasks = assignment.tasks.values();
+    let self_managed = tasks.filter(|task| may_configure_network(&task.spec.container.privileges));
+    Limits {
+        keep_main_routes: !db.is_migrated(),
+        self_managed: self_managed.map(|task| task.id).collect(),
+    }
+}
+
+fn may_configure_network(privileges: &Privileges) -> bool {
+    let allows = |name: &String| matches!(validate::capability(name), Some("NET_ADMIN" | "ALL"));
+    privileges.privileged || privileges.cap_add.iter().any(allows)
+}
+
+/// Repairs the node's network whenever something else changes it.
+pub(super) async fn repair<E: Exec, K: Kernel>(
+    tools: Arc<DriverDeps<E, K>>,
+    assignment: watch::Receiver<Option<Arc<Assignment>>>,
+) {
+    let mut health = NetworkHealth::default();
+    let (mut unreported, mut next_report, mut failures) = (Vec::new(), Instant::now(), Vec::new());
+    loop {
+        let changes = tools.netd.changes().await;
+        // The feature level can rise without a new assignment.
+        if let Some(assignment) = &*assignment.borrow() {
+            tools.netd.set_limits(limits(assignment, &tools.db));
+        }
+        let repairs = tools.netd.repair(changes).await;
+        for repair in &repairs.repaired {
+            tracing::warn!(
+                repair,
+                "repaired the network after something else changed it"
+            );
+        }
+        let failed: Vec<String> = repairs
+            .failures
+            .iter()
+            .map(|error| with_causes(error))
+            .collect();
+        for error in failed.iter().filter(|error| !failures.contains(*error)) {
+            tracing::warn!(error, "cannot repair the network; retrying");
+        }
+        failures = failed;
+        unreported.extend(repairs.repaired);
+        if !unreported.is_empty() && Instant::now() >= next_report {
+            (health.repaired, health.repaired_at) = (summary(&unreported), wall_now());
+            unreported.clear();
+            next_report = Instant::now() + REPORT_INTERVAL;
+        }
+        health.fault = repairs.fault.unwrap_or_default();
+        let mtu = repairs.mtu.and_then(|mtu| u16::try_from(mtu).ok());
+        health.mtu = mtu.filter(|mtu| *mtu < OVERLAY_MTU);
+        tools.outbox.network_health(&health);
+    }
+}
+
+fn summary(repairs: &[String]) -> String {
+    match repairs.split_at_checked(MAX_NAMED) {
+        Some((named, rest @ [_, ..])) => format!("{}; and {} more", named.join("; "), rest.len()),
+        _ => repairs.join("; "),
+    }
+}

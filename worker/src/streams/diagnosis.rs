@@ -1,0 +1,78 @@
+//! This node's part in `skep network doctor`.
+
+use std::sync::Weak;
+
+use skep_netd::{LinuxKernel, NetError, Netd, ProbePlan, firewall};
+use skep_proto::error::with_causes;
+use skep_proto::ids::NodeId;
+use skep_proto::wire::{self, WireError, v1};
+use tonic::Status;
+
+/// Runs the phases of network diagnoses. An open connection must not keep a stopped worker's ports bound, so the
+/// reference is weak.
+#[derive(Clone, Debug)]
+pub(crate) struct Diagnosis(pub(crate) Weak<Netd<LinuxKernel>>);
+
+impl Diagnosis {
+    pub(super) async fn run(
+        &self,
+        me: NodeId,
+        request: v1::DiagnoseNetworkRequest,
+    ) -> Result<v1::DiagnoseNetworkAnswer, Status> {
+        let failed = |error: NetError| Status::failed_precondition(with_causes(&error));
+        let netd = self
+            .0
+            .upgrade()
+            .ok_or_else(|| Status::unavailable("this node is stopping"))?;
+        let mut response = v1::DiagnoseNetworkAnswer::default();
+        match request.phase() {
+            v1::DiagnosisPhase::Listen => {
+                let plan =
+                    plan(request).map_err(|error| Status::invalid_argument(error.to_string()))?;
+                netd.listen_for_probes(me, &plan).await.map_err(failed)?;
+            }
+            v1::DiagnosisPhase::Send => netd.send_probes(request.run).await.map_err(failed)?,
+            v1::DiagnosisPhase::Collect => {
+                let results = netd.collect_probes(request.run).await.map_err(failed)?;
+                response.sent = results.sent;
+                response.received = results
+                    .received
+                    .into_iter()
+                    .map(|(node, size)| (node.into(), size))
+                    .collect();
+                let fix = "undo the change that causes this; the daemon keeps trying to repair it";
+                let fault = results.fault.map(|cause| (cause, fix.to_owned()));
+                let problems = fault.into_iter().chain(blocked_forwarding().await);
+                response.problems = problems
+                    .map(|(cause, fix)| v1::NetworkProblem { cause, fix })
+                    .collect();
+            }
+            v1::DiagnosisPhase::Unspecified => {
+                return Err(Status::invalid_argument("phase: the field is missing"));
+            }
+        }
+        Ok(response)
+    }
+}
+
+fn plan(request: v1::DiagnoseNetworkRequest) -> Result<ProbePlan, WireError> {
+    Ok(ProbePlan {
+        run: request.run,
+        nodes: wire::list(request.nodes, "nodes")?,
+        port: wire::network_port(request.data_path_port, "data_path_port")?,
+        mtu: wire::number::<_, u16>(request.mtu, "mtu")?.into(),
+    })
+}
+
+async fn blocked_forwarding() -> Option<(String, String)> {
+    match tokio::task::spawn_blocking(|| firewall::read(&[]))
+        .await
+        .ok()?
+    {
+        Ok(rules) => firewall::blocked_forwarding(&rules),
+        Err(error) => Some((
+            format!("cannot read the nftables rules: {error}"),
+            "check with: nft list ruleset".to_owned(),
+        )),
+    }
+}
