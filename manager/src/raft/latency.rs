@@ -11,6 +11,8 @@ const SAMPLES: usize = 3;
 const MAX_SAMPLE: Duration = Duration::from_secs(2);
 /// A response can wait for a write in progress, for its own write, and for a write on the side that asked.
 const WAITS: u32 = 3;
+/// The samples of a manager are dropped this long after its last response: it is gone, or this one no longer leads.
+const PEER_MEMORY: Duration = Duration::from_secs(30);
 /// A disk whose syncs take this long is reported.
 const SLOW_DISK: Duration = Duration::from_millis(100);
 /// Minimum time between two reports.
@@ -34,7 +36,18 @@ pub(crate) struct Latency(Arc<Mutex<Samples>>);
 #[derive(Default)]
 struct Samples {
     series: BTreeMap<Operation, VecDeque<Duration>>,
+    /// When each manager last responded.
+    heard: BTreeMap<u64, Instant>,
     reported: Option<Instant>,
+}
+
+impl Samples {
+    fn forget_silent_peers(&mut self, now: Instant) {
+        for (peer, _) in self.heard.extract_if(.., |_, at| now > *at + PEER_MEMORY) {
+            self.series.remove(&Operation::Heartbeat(peer));
+            self.series.remove(&Operation::Write(peer));
+        }
+    }
 }
 
 impl Latency {
@@ -45,6 +58,9 @@ impl Latency {
     /// Records the duration of an operation that succeeded, and warns of a slow disk.
     pub(crate) fn record(&self, operation: Operation, took: Duration) {
         let mut samples = self.lock();
+        if let Operation::Heartbeat(peer) | Operation::Write(peer) = operation {
+            samples.heard.insert(peer, Instant::now());
+        }
         let series = samples.series.entry(operation).or_default();
         if series.len() == SAMPLES {
             series.pop_front();
@@ -66,7 +82,9 @@ impl Latency {
 
     /// Returns the time to add to a timeout that suits fast machines.
     pub(crate) fn allowance(&self) -> Duration {
-        let slowest = self.lock().series.values().map(median).max();
+        let mut samples = self.lock();
+        samples.forget_silent_peers(Instant::now());
+        let slowest = samples.series.values().map(median).max();
         slowest.unwrap_or_default().min(MAX_SAMPLE) * WAITS
     }
 }
@@ -102,5 +120,9 @@ mod tests {
         assert_eq!(after(Operation::Sync, &[60_000]), 6_000);
         assert!(latency.lock().reported.is_some());
         assert_eq!(after(Operation::Sync, &[2, 2]), 1_200);
+        latency
+            .lock()
+            .forget_silent_peers(Instant::now() + PEER_MEMORY * 2);
+        assert_eq!(after(Operation::Sync, &[]), 6);
     }
 }

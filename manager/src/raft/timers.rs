@@ -95,7 +95,7 @@ impl Timers {
             (metrics.id, metrics.state)
         };
         contact.elapsed() < self.timeout.maximum()
-            || (state == ServerState::Leader && majority_answers(id, raft, self.alive_window()))
+            || (state == ServerState::Leader && majority_answers(id, raft, self.write_lease()))
     }
 
     /// Answers a vote request.
@@ -165,12 +165,9 @@ pub(crate) async fn run<S: Replicated>(
                 );
             }
         }
-        let membership = raft
-            .server_metrics()
-            .borrow_watched()
-            .membership_config
-            .clone();
-        let membership = membership.membership();
+        let metrics = raft.server_metrics().borrow_watched().clone();
+        let membership = metrics.membership_config.membership();
+        let committed = &metrics.committed_membership_config;
         let mut wait = tick;
         if own.state == ServerState::Leader {
             raft.trigger().heartbeat().await?;
@@ -178,7 +175,8 @@ pub(crate) async fn run<S: Replicated>(
             if own.state != ServerState::Candidate {
                 raft.trigger().elect(false).await?;
             }
-        } else if membership.voter_ids().any(|voter| voter == id) {
+        } else if (membership.voter_ids().chain(committed.voter_ids())).any(|voter| voter == id) {
+            // One whose removal is not committed may hold the only copy of that entry.
             wait = wait.min(timers.until_campaign(&own, elections, jitter).await);
         }
         if wait.is_zero() {
@@ -188,11 +186,12 @@ pub(crate) async fn run<S: Replicated>(
             let supported = tokio::time::timeout(limit, asked).await.unwrap_or(false);
             // A leader or another candidate may have appeared meanwhile.
             let now = view(&raft).await?;
-            let contact = *timers.contact.lock().await;
-            if supported && now.vote == own.vote && !timers.has_leader(&raft, contact) {
+            let contact = timers.contact.lock().await;
+            if supported && now.vote == own.vote && !timers.has_leader(&raft, *contact) {
                 raft.trigger().elect(false).await?;
                 continue;
             }
+            drop(contact);
             wait = tick + tick.mul_f64(2.0 * jitter);
         }
         tokio::time::sleep(wait).await;
