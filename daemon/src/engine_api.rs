@@ -70,6 +70,13 @@ impl Sockets {
     }
 
     fn listen(&mut self, exec_root: &Path) -> anyhow::Result<()> {
+        let dockers = Path::new(DOCKER_SOCKET).parent().map(fs::canonicalize);
+        if let (Some(Ok(dockers)), Ok(own)) = (dockers, fs::canonicalize(exec_root)) {
+            anyhow::ensure!(
+                dockers != own,
+                "its socket would replace {DOCKER_SOCKET}; use another --exec-root"
+            );
+        }
         let private = ApiSocket::private_root(exec_root);
         let created = fs::DirBuilder::new()
             .recursive(true)

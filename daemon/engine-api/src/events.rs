@@ -10,7 +10,7 @@ use skep_proto::wire::v1::{self, events_answer::Answer, moment::Moment};
 use crate::containers;
 use crate::error::Result;
 use crate::filters::Filters;
-use crate::request::{Call, now_ms};
+use crate::request::{Access, Call, now_ms};
 use crate::response::{JSON, Reply, Sink, line, streamed};
 use crate::rpc::{self, Backend, Responses};
 
@@ -157,6 +157,7 @@ fn changes(old: Option<&v1::ContainerEntry>, new: Option<&v1::ContainerEntry>) -
 /// One client's stream.
 struct Subscription {
     backend: Backend,
+    access: Access,
     filters: Filters,
     until_ms: Option<u64>,
     sink: Sink,
@@ -170,7 +171,11 @@ async fn by_id(backend: &Backend) -> Result<Containers> {
 }
 
 impl Subscription {
-    async fn send(&self, message: Message) {
+    async fn send(&self, mut message: Message) {
+        if self.access == Access::Discovery {
+            // It can quote the output of a health check.
+            message.attributes.remove("reason");
+        }
         if message.matches(&self.filters) {
             self.sink.send(message.encoded()).await;
         }
@@ -262,6 +267,7 @@ pub async fn stream(call: Call) -> Reply {
     streamed(JSON, |sink| async move {
         let subscription = Subscription {
             backend: call.backend,
+            access: call.access,
             filters,
             until_ms,
             sink,

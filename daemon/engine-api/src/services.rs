@@ -50,6 +50,10 @@ fn shown(service: &Service, networks: &Networks, access: Access) -> Value {
         }
         _ => {}
     }
+    if let Some(status) = shown["UpdateStatus"].as_object_mut() {
+        // It can quote the output of a health check.
+        status.retain(|key, _| access == Access::Full || key != "Message");
+    }
     if service.spec.mode.is_job() {
         shown["JobStatus"] = json!({
             "JobIteration": version(service.template),

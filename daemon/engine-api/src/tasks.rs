@@ -105,8 +105,10 @@ impl Encoder {
             || status.exit_code.is_some()
             || status.state == TaskState::Running;
         if let Some(fields) = shown["Status"].as_object_mut() {
+            // An error can quote the output of a health check.
+            let has_errors = self.access == Access::Full;
             fields.retain(|key, value| {
-                (ran || key != "ContainerStatus") && (key != "Err" || *value != "")
+                (ran || key != "ContainerStatus") && (key != "Err" || (has_errors && *value != ""))
             });
         }
         if let Some(fields) = shown.as_object_mut() {

@@ -107,6 +107,16 @@ pub fn discovery_hides_secrets(swarm: &Swarm) {
         "discover node ls; discover service ps box; discover network ls",
         "box.1",
     );
+    swarm.run(
+        "docker service create -dq --name sick --stop-signal KILL --restart-condition none \
+             --health-cmd 'echo hunter2; exit 1' --health-interval 100ms --health-retries 1 box:1",
+    );
+    let errors = "service ps --no-trunc sick | grep -c hunter2 || true";
+    swarm.until(&format!("docker {errors}"), "1");
+    let events = "discover events --since 10m --until 0s | grep -c hunter2 || true";
+    let seen = swarm.run(&format!("discover {errors}; {events}"));
+    assert_eq!(seen, "0\n0");
+    swarm.run("docker service rm sick");
     for command in [
         "service rm box",
         "service logs box",

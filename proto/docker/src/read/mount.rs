@@ -14,14 +14,20 @@ enum Kind {
     Tmpfs,
 }
 
-/// Reads a mount. What the request does not decide comes from the mount in `current` with the same target.
+/// Reads a mount. What the request does not decide comes from the mount in `current` of the same volume, or else
+/// with the same target.
 pub(super) fn read(
     reader: &mut Reader,
     mut fields: DockerFields,
     current: &[Mount],
 ) -> Result<Mount> {
     let target = fields.text("Target").unwrap_or_default();
-    let current = current.iter().find(|it| it.target == target);
+    let name = fields.text("Source");
+    let is_same_volume = |it: &&Mount| matches!(&it.source, MountSource::Volume(volume) if name.is_some() && volume.name == name);
+    let volumes = || current.iter().filter(is_same_volume);
+    let at_target = |it: &&Mount| it.target == target;
+    let current =
+        (volumes().find(at_target).or(volumes().next())).or(current.iter().find(at_target));
     let current = current.map(|it| &it.source);
     let kinds = [
         ("bind", Kind::Bind),
@@ -29,8 +35,8 @@ pub(super) fn read(
         ("tmpfs", Kind::Tmpfs),
     ];
     let source = choice(&mut fields, "Type", &kinds).and_then(|kind| match kind {
-        Kind::Bind => bind(reader, &mut fields, current),
-        Kind::Volume => volume(reader, &mut fields, current),
+        Kind::Bind => bind(reader, &mut fields, name.clone(), current),
+        Kind::Volume => volume(reader, &mut fields, name.clone(), current),
         Kind::Tmpfs => tmpfs(reader, fields.below("TmpfsOptions"), current),
     });
     let source = source.with_context(|| format!("the mount at {target}"))?;
@@ -48,13 +54,14 @@ pub(super) fn read(
 fn bind(
     reader: &mut Reader,
     mount: &mut DockerFields,
+    path: Option<String>,
     current: Option<&MountSource>,
 ) -> Result<MountSource> {
     use Propagation::{Private, Rprivate, Rshared, Rslave, Shared, Slave};
     let modes = [Rprivate, Private, Shared, Rshared, Slave, Rslave].map(|it| (propagation(it), it));
     let mut options = mount.below("BindOptions");
     let source = MountSource::Bind {
-        path: mount.text("Source").unwrap_or_default(),
+        path: path.unwrap_or_default(),
         propagation: choice(&mut options, "Propagation", &modes)?,
         recursive: match current {
             Some(MountSource::Bind { recursive, .. })
@@ -74,9 +81,9 @@ fn bind(
 fn volume(
     reader: &mut Reader,
     mount: &mut DockerFields,
+    name: Option<String>,
     current: Option<&MountSource>,
 ) -> Result<MountSource> {
-    let name = mount.text("Source");
     let mut volume = match current {
         Some(MountSource::Volume(current)) if current.name == name => current.clone(),
         _ => VolumeUse::default(),

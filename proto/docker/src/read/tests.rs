@@ -123,6 +123,11 @@ fn an_edit_keeps_the_settings_that_the_client_does_not_know() {
     let (spec, _) = read(json.clone(), Some(&expected), ApiVersion(1, 41)).unwrap();
     expected.task.container.env = vec!["A=2".into()];
     assert_eq!(spec, expected);
+    let mut moved = json.clone();
+    moved["TaskTemplate"]["ContainerSpec"]["Mounts"][0]["Target"] = json!("/elsewhere");
+    let (spec, _) = read(moved, Some(&expected), ApiVersion(1, 41)).unwrap();
+    let source = |spec: &ServiceSpec| spec.task.container.mounts[0].source.clone();
+    assert_eq!(source(&spec), source(&expected));
     // A client that knows these fields has removed them.
     let (spec, _) = read(json, Some(&expected), NEWEST).unwrap();
     assert_eq!(spec.task.container.oom_score_adj, 0);
