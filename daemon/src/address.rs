@@ -84,7 +84,7 @@ pub fn candidates() -> anyhow::Result<Vec<Candidate>> {
     Ok(found)
 }
 
-/// Returns the address to advertise: the requested one if this machine has it, or without a request the only candidate,
+/// Returns the address to advertise: the requested one, which may be a NAT gateway's, or without a request the only candidate,
 /// preferring IPv4.
 ///
 /// # Errors
@@ -95,14 +95,8 @@ pub fn choose(requested: Option<SocketAddr>, port: u16) -> anyhow::Result<Socket
 
 fn pick(requested: Option<SocketAddr>, port: u16, all: &[Candidate]) -> anyhow::Result<SocketAddr> {
     if let Some(requested) = requested {
-        if all.iter().any(|each| each.address == requested.ip()) || requested.ip().is_loopback() {
-            return Ok(requested);
-        }
-        bail!(
-            "--advertise-addr {}: no interface of this machine has it; choose from {}",
-            requested.ip(),
-            listed(all)
-        );
+        check_unicast(requested.ip()).context("--advertise-addr")?;
+        return Ok(requested);
     }
     let outward = preferred(all);
     let v4 = outward.iter().copied();
@@ -118,6 +112,18 @@ fn pick(requested: Option<SocketAddr>, port: u16, all: &[Candidate]) -> anyhow::
             listed(outward.iter().copied())
         ),
     }
+}
+
+/// Checks that an address can name one machine.
+///
+/// # Errors
+/// Fails for the unspecified, broadcast and multicast addresses.
+pub fn check_unicast(address: IpAddr) -> anyhow::Result<()> {
+    let is_broadcast = address == std::net::Ipv4Addr::BROADCAST;
+    if address.is_unspecified() || address.is_multicast() || is_broadcast {
+        bail!("{address} is not the address of one machine");
+    }
+    Ok(())
 }
 
 /// Returns the address of an interface, preferring IPv4.
@@ -227,14 +233,12 @@ mod tests {
     }
 
     #[test]
-    fn an_address_of_another_machine_is_refused() {
-        let requested = Some("203.0.113.9:2377".parse().unwrap());
-        let error = pick(requested, 2377, &[on("eth0", "192.0.2.1")])
-            .unwrap_err()
-            .to_string();
-        assert!(
-            error.contains("203.0.113.9") && error.contains("eth0"),
-            "{error}"
-        );
+    fn a_nat_address_is_accepted_but_no_wildcard() {
+        let all = [on("eth0", "192.0.2.1")];
+        let check = |address: &str| pick(address.parse().ok(), 2377, &all);
+        assert_eq!(check("203.0.113.9:1").unwrap().to_string(), "203.0.113.9:1");
+        for wrong in ["0.0.0.0:1", "[::]:1", "224.0.0.1:1", "255.255.255.255:1"] {
+            assert!(check(wrong).is_err(), "{wrong}");
+        }
     }
 }

@@ -112,17 +112,13 @@ pub fn membership(
         .iter()
         .find_map(|manager| own_address(*manager));
     let advertise = advertise.or(way.map(|ip| SocketAddr::new(ip, listen.port())));
+    let advertise = advertise
+        .context("no route to a manager; specify this node's address with --advertise-addr")?;
+    // The Raft log is created after this record is saved.
     Ok(Membership {
-        cluster: joined.cluster,
-        node: joined.node,
         raft: joined.raft,
-        // The Raft log is created after this record is saved.
-        begun: false,
-        at_home: false,
-        advertise: advertise
-            .context("no route to a manager; specify this node's address with --advertise-addr")?,
-        listen,
         managers: joined.managers.clone(),
+        ..Membership::new(joined.cluster, joined.node, advertise, listen)
     })
 }
 

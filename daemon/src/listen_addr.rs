@@ -13,7 +13,7 @@ pub const CONTROL_PORT: u16 = 2377;
 /// The advertise and listen addresses of this node.
 #[derive(Args, Debug, Default)]
 pub struct AddressArgs {
-    /// Address or interface at which other nodes reach this node [default: the only address, or for a join the one that
+    /// Address or interface at which other nodes reach this node, or its public NAT address [default: the only address, or for a join the one that
     /// reaches the manager].
     #[arg(long, value_name = "ADDRESS|INTERFACE[:PORT]", value_parser = host_port)]
     pub advertise_addr: Option<HostPort>,
@@ -23,8 +23,8 @@ pub struct AddressArgs {
     /// Port for control traffic between nodes [default: 2377].
     #[arg(long, value_name = "PORT")]
     pub control_port: Option<u16>,
-    /// Not supported.
-    #[arg(long, value_name = "ADDRESS|INTERFACE", value_parser = host_port, hide = true)]
+    /// Address or interface for overlay traffic [default: the advertise address].
+    #[arg(long, value_name = "ADDRESS|INTERFACE", value_parser = host_port)]
     pub data_path_addr: Option<HostPort>,
 }
 
@@ -106,12 +106,34 @@ pub fn read(args: &AddressArgs) -> anyhow::Result<(Option<SocketAddr>, SocketAdd
     of(args, &address::candidates()?)
 }
 
-fn of(args: &AddressArgs, all: &[Candidate]) -> anyhow::Result<(Option<SocketAddr>, SocketAddr)> {
-    let at = |option: &'static str, typed: &Option<HostPort>| {
-        let found = typed.as_ref().map(|place| match &place.host {
+/// Returns the address for overlay traffic, if one is given.
+///
+/// # Errors
+/// Fails if it has a port, or is neither an interface of this machine nor the address of one machine.
+pub fn data_path(args: &AddressArgs) -> anyhow::Result<Option<IpAddr>> {
+    let Some(given) = &args.data_path_addr else {
+        return Ok(None);
+    };
+    if given.port.is_some() {
+        bail!("--data-path-addr: the port is a cluster setting; use swarm init --data-path-port");
+    }
+    let found = given.address(&address::candidates()?);
+    let found = found.and_then(|found| address::check_unicast(found).map(|()| found));
+    found.map(Some).context("--data-path-addr")
+}
+
+impl HostPort {
+    fn address(&self, all: &[Candidate]) -> anyhow::Result<IpAddr> {
+        match &self.host {
             Host::Address(address) => Ok(*address),
             Host::Interface(name) => address::of_interface(name, all),
-        });
+        }
+    }
+}
+
+fn of(args: &AddressArgs, all: &[Candidate]) -> anyhow::Result<(Option<SocketAddr>, SocketAddr)> {
+    let at = |option: &'static str, typed: &Option<HostPort>| {
+        let found = typed.as_ref().map(|typed| typed.address(all));
         found.transpose().context(option)
     };
     let typed = at("--advertise-addr", &args.advertise_addr)?;
@@ -122,17 +144,12 @@ fn of(args: &AddressArgs, all: &[Candidate]) -> anyhow::Result<(Option<SocketAdd
     let advertise = typed.or(alone);
     if let (Some(listen), Some(advertise)) = (alone, advertise)
         && listen != advertise
+        // Any other address is a NAT gateway's.
+        && all.iter().any(|each| each.address == advertise)
     {
         bail!(
             "--listen-addr {listen}: other nodes would connect to {advertise}, where this node does not listen; \
              use the same address, or omit --listen-addr"
-        );
-    }
-    let packets = at("--data-path-addr", &args.data_path_addr)?;
-    if let Some(packets) = packets.filter(|packets| Some(*packets) != advertise) {
-        bail!(
-            "--data-path-addr {packets}: overlay networks always use the advertise address; omit it, or pass this \
-             address to --advertise-addr"
         );
     }
     let outward = address::preferred(all);
@@ -211,8 +228,8 @@ mod tests {
                 "[2001:db8::1]:2377 [::]:2377",
             ),
             (
-                "--advertise-addr eth0 --data-path-addr eth0",
-                "192.0.2.1:2377 0.0.0.0:2377",
+                "--advertise-addr 203.0.113.1 --listen-addr eth0",
+                "203.0.113.1:2377 192.0.2.1:2377",
             ),
         ] {
             assert_eq!(typed(options).as_deref(), Ok(expected), "{options}");
@@ -228,10 +245,6 @@ mod tests {
                 "192.0.2.1, where this node does not listen",
             ),
             ("--advertise-addr eth0:1 --control-port 2", "several ports"),
-            (
-                "--advertise-addr eth0 --data-path-addr eth1",
-                "overlay networks",
-            ),
         ] {
             let error = typed(options).expect_err(options);
             assert!(error.contains(words), "{error}");

@@ -90,6 +90,12 @@ impl NodeListener {
         })
     }
 
+    /// Replaces the socket, from the next call of `serve` on.
+    pub(crate) fn rebind(&mut self, listener: TcpListener) -> anyhow::Result<()> {
+        self.listener = Self::new(listener)?.listener;
+        Ok(())
+    }
+
     /// Serves `routes` until `stop` is cancelled. Calls in progress finish on the previous routes, and their clients
     /// are told to reconnect.
     ///

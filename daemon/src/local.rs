@@ -167,6 +167,16 @@ impl Local for LocalService {
         }))
     }
 
+    async fn set_data_path(
+        &self,
+        request: Request<v1::SetDataPathRequest>,
+    ) -> Result<Response<v1::SetDataPathAnswer>, Status> {
+        let address = wire::address(&request.into_inner().address, "address").map_err(malformed)?;
+        let node = self.node.clone();
+        run_to_completion(async move { node.set_data_path(address).await }).await?;
+        Ok(Response::new(v1::SetDataPathAnswer {}))
+    }
+
     async fn leave(
         &self,
         request: Request<v1::LeaveRequest>,

@@ -2,12 +2,14 @@
 
 use std::fs::{self, File};
 use std::io::Write;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
 use serde::{Deserialize, Serialize};
+use skep_proto::channel::{Credentials, Identity, has_address};
 use skep_proto::ids::{ClusterId, NodeId, RaftId};
+use skep_worker::{OwnAddress, interface_of};
 
 /// Version of the file's format.
 const VERSION: u32 = 1;
@@ -34,6 +36,12 @@ pub struct Membership {
     pub at_home: bool,
     /// The advertise address.
     pub advertise: SocketAddr,
+    /// The advertise address belongs to a NAT gateway.
+    pub nat: bool,
+    /// The hardware address of the interface that has had the advertise address.
+    pub interface: Option<[u8; 6]>,
+    /// The address for overlay traffic, if that is not the advertise address.
+    pub data_path: Option<IpAddr>,
     /// The listen address.
     pub listen: SocketAddr,
     /// The last known manager addresses.
@@ -52,11 +60,89 @@ struct Record {
     #[serde(default)]
     at_home: bool,
     advertise: SocketAddr,
+    #[serde(default)]
+    nat: bool,
+    interface: Option<[u8; 6]>,
+    data_path: Option<IpAddr>,
     listen: SocketAddr,
     managers: Vec<SocketAddr>,
 }
 
 impl Membership {
+    /// Returns the record of a new worker. An advertise address that the machine lacks is taken for a NAT gateway's.
+    pub fn new(
+        cluster: ClusterId,
+        node: NodeId,
+        advertise: SocketAddr,
+        listen: SocketAddr,
+    ) -> Self {
+        let mut new = Self {
+            cluster,
+            node,
+            raft: None,
+            begun: false,
+            at_home: false,
+            advertise,
+            nat: false,
+            interface: None,
+            data_path: None,
+            listen,
+            managers: Vec::new(),
+        };
+        new.note_address();
+        new
+    }
+
+    /// Returns this record for the only manager of a cluster.
+    pub(super) fn alone(self, raft: RaftId) -> Self {
+        Self {
+            raft: Some(raft),
+            begun: true,
+            at_home: !self.nat,
+            managers: vec![self.advertise],
+            ..self
+        }
+    }
+
+    /// Changes the advertise address, and the listen address with it.
+    pub(super) fn advertise_at(&mut self, address: SocketAddr) {
+        self.advertise = address;
+        self.note_address();
+        self.at_home &= !self.nat;
+        if !self.nat {
+            self.listen = crate::address::listen_address_for(self.listen, address.ip());
+        }
+    }
+
+    fn note_address(&mut self) {
+        self.nat = !has_address(self.advertise.ip());
+        self.interface = interface_of(self.advertise.ip());
+    }
+
+    /// Returns how other nodes reach this one.
+    pub(super) fn own_address(&self) -> OwnAddress {
+        OwnAddress {
+            advertise: self.advertise,
+            nat: self.nat,
+            interface: self.interface,
+            data_path: self.data_path,
+        }
+    }
+
+    /// Returns this node's TLS identity.
+    pub(super) fn identity(&self, credentials: &Credentials) -> anyhow::Result<Identity> {
+        let identity = Identity::new(credentials)?;
+        let local = match self.listen.ip() {
+            IpAddr::V4(ip) if ip.is_unspecified() => Ipv4Addr::LOCALHOST.into(),
+            IpAddr::V6(ip) if ip.is_unspecified() => Ipv6Addr::LOCALHOST.into(),
+            ip => ip,
+        };
+        Ok(match self.nat {
+            true => identity.behind_nat(self.advertise, SocketAddr::new(local, self.listen.port())),
+            false => identity,
+        })
+    }
+
     /// Reads the file in `root`; `None` if this node is not in a cluster.
     ///
     /// # Errors
@@ -118,6 +204,9 @@ impl Membership {
             begun: record.begun,
             at_home: record.at_home,
             advertise: record.advertise,
+            nat: record.nat,
+            interface: record.interface,
+            data_path: record.data_path,
             listen: record.listen,
             managers: record.managers,
         }))
@@ -136,6 +225,9 @@ impl Membership {
             begun: self.begun,
             at_home: self.at_home,
             advertise: self.advertise,
+            nat: self.nat,
+            interface: self.interface,
+            data_path: self.data_path,
             listen: self.listen,
             managers: self.managers.clone(),
         };
@@ -231,6 +323,9 @@ mod tests {
             begun: true,
             at_home: true,
             advertise: "192.0.2.1:2377".parse().unwrap(),
+            nat: false,
+            interface: Some([2, 0, 0, 0, 0, 1]),
+            data_path: "198.51.100.1".parse().ok(),
             listen: "0.0.0.0:2377".parse().unwrap(),
             managers: vec!["192.0.2.2:2377".parse().unwrap()],
         }

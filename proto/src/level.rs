@@ -65,6 +65,8 @@ pub enum Feature {
     PortAddresses,
     /// Nodes report repairs, faults and the MTU of their network stack.
     NetworkHealth,
+    /// Nodes whose overlay traffic uses another address than their control traffic.
+    DataPathAddress,
     /// Options of a tmpfs besides its size and mode.
     TmpfsOptions,
     /// A node's status has a field for a mass node loss.
@@ -82,6 +84,7 @@ impl Feature {
             | Self::Canaries
             | Self::RootRotation => 2,
             Self::ServicePatches => 6,
+            Self::DataPathAddress => 6,
             Self::Templates => 3,
             Self::LogDrivers | Self::HostGateway => 6,
             Self::AddressPools
@@ -115,6 +118,7 @@ impl fmt::Display for Feature {
             Self::Autolock => "autolock",
             Self::Canaries => "canaries",
             Self::RootRotation => "root CA rotations",
+            Self::DataPathAddress => "data path addresses",
             Self::Templates => "templates",
             Self::PacedNodes => "node statuses that record a mass node loss",
             Self::TmpfsOptions => "tmpfs options",

@@ -25,7 +25,7 @@ pub struct Node {
     pub spec: NodeSpec,
     /// The description that the node reports.
     pub description: NodeDescription,
-    /// Its advertised address, for both control and data path.
+    /// Its advertised address.
     pub address: IpAddr,
     /// Whether it is up.
     pub status: NodeStatus,
@@ -49,7 +49,12 @@ impl Node {
         self.spec.role == Role::Manager && self.manager.is_some()
     }
 
-    /// Returns the address of its cluster listener, if known. A manager's is the one it joined with; a worker's is
+    /// Returns the address at which it receives overlay traffic.
+    pub fn data_path_addr(&self) -> IpAddr {
+        self.description.data_path.unwrap_or(self.address)
+    }
+
+    /// Returns the address of its cluster listener, if known. A manager's is its Raft address; a worker's is
     /// reported when its session opens.
     pub fn listen_addr(&self) -> Option<SocketAddr> {
         let with_port = |port| SocketAddr::new(self.address, port);
@@ -147,6 +152,8 @@ pub struct NodeDescription {
     pub routes: Vec<ipnet::Ipv4Net>,
     /// The port of its cluster listener, if reported.
     pub door: Option<u16>,
+    /// The address for overlay traffic, if that is not the advertised one.
+    pub data_path: Option<IpAddr>,
     /// Names of its volumes, ascending. Updated by reports, and kept when a new session opens.
     pub volumes: Vec<String>,
     /// Its generic resources, by kind.

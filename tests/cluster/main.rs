@@ -6,6 +6,7 @@
     reason = "a test ends where an expectation is broken"
 )]
 
+mod addresses;
 mod archive;
 mod autolock;
 mod bad_input;

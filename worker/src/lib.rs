@@ -38,6 +38,7 @@ pub use crate::compat::in_root::*;
 pub use agent::{AgentError, AssignmentError};
 pub use dial::{CurrentRoots, Dial};
 pub use drill::RestartFn;
+pub use session::address::{OwnAddress, interface_of};
 pub use session::{ClusterInfo, REMOVED};
 pub use skep_image::unpack::{UNPACK_SUBCOMMAND, unpack_main};
 pub use task::Exec;

@@ -42,6 +42,7 @@ pub fn describe(labels: &BTreeMap<String, String>) -> NodeDescription {
         labels,
         routes,
         door: None,
+        data_path: None,
         volumes: Vec::new(),
         generic: BTreeMap::new(),
         level: level::KNOWN,

@@ -29,7 +29,7 @@ use crate::report::Outbox;
 use crate::task::Exec;
 use crate::{connect, resources};
 
-mod address;
+pub(crate) mod address;
 mod cluster_info;
 mod managers;
 mod removed;
@@ -66,7 +66,7 @@ enum SessionError {
     NoWelcome,
     #[error("a drill partitioned this node")]
     Drilled,
-    #[error("this node's host name changed")]
+    #[error("this node's host name or address changed")]
     Renamed,
     #[error("invalid message from the manager: {0}")]
     Wire(#[from] WireError),
@@ -113,8 +113,7 @@ pub(crate) struct Session<E, K> {
     pub(crate) peers: Peers,
     pub(crate) labels: BTreeMap<String, String>,
     pub(crate) generic: BTreeMap<String, u64>,
-    /// The address that this node advertised when it joined.
-    pub(crate) advertise: SocketAddr,
+    pub(crate) address: watch::Receiver<address::OwnAddress>,
     pub(crate) managers: Vec<SocketAddr>,
     /// A manager address supplied by a user.
     pub(crate) pointed: watch::Receiver<Option<SocketAddr>>,
@@ -224,9 +223,9 @@ impl<E: Exec, K: Kernel> Session<E, K> {
 
     /// Runs one session with the first of `managers` that responds.
     async fn one(&mut self, managers: Vec<SocketAddr>) -> SessionOutcome {
-        let managers = managers
-            .into_iter()
-            .chain(connect::loopback_fallback(self.advertise));
+        let own = *self.address.borrow_and_update();
+        let itself = connect::loopback_fallback(own.advertise).filter(|_| !own.nat);
+        let managers = managers.into_iter().chain(itself);
         let reached = connect::first(&self.dial, managers, CONNECT_TIMEOUT).await;
         let (manager, channel) = match reached {
             Ok(reached) => reached,
@@ -237,7 +236,7 @@ impl<E: Exec, K: Kernel> Session<E, K> {
         };
         // Read first: a name that changes while the session opens must count as changed.
         let hostname = resources::hostname();
-        let opened = self.open(channel).await;
+        let opened = self.open(channel, own).await;
         let (welcome, sender, mut stream) = match opened {
             Ok(opened) => opened,
             Err(error) => {
@@ -275,6 +274,7 @@ impl<E: Exec, K: Kernel> Session<E, K> {
     async fn open(
         &self,
         channel: Channel,
+        own: address::OwnAddress,
     ) -> Result<(v1::Welcome, Sender, Streaming<v1::ManagerMessage>), SessionError> {
         let mut client = v1::dispatch_client::DispatchClient::new(channel)
             .max_decoding_message_size(MAX_MESSAGE)
@@ -282,7 +282,8 @@ impl<E: Exec, K: Kernel> Session<E, K> {
         let (sender, receiver) = mpsc::channel(QUEUE);
         let images = self.exec.images();
         let description = NodeDescription {
-            door: Some(self.advertise.port()),
+            door: Some(own.advertise.port()),
+            data_path: own.data_path,
             generic: self.generic.clone(),
             roots: (self.worn)(),
             ..resources::describe(&self.labels)
@@ -292,7 +293,9 @@ impl<E: Exec, K: Kernel> Session<E, K> {
             description: Some((&description).into()),
             held: self.agent.held().await.map(Into::into),
             images: Some(images.as_slice().into()),
-            moved: address::has_moved(self.advertise.ip(), &self.db).await,
+            moved: !own.nat && address::has_moved(own.advertise.ip(), &self.db).await,
+            address_gone: own.is_gone(),
+            same_interface: own.is_gone() && own.has_interface(),
         };
         send(&sender, v1::worker_message::Message::Hello(hello))?;
         let greeted = async {
@@ -320,7 +323,7 @@ impl<E: Exec, K: Kernel> Session<E, K> {
         let mut ticker = tokio::time::interval(heartbeat);
         ticker.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let mut stopping = self.stopping.clone();
-        let outbox = Arc::clone(&self.outbox);
+        let (outbox, mut address) = (Arc::clone(&self.outbox), self.address.clone());
         let mut number = 0;
         let mut drills = self.drills.subscribe();
         let first = drills.borrow_and_update().clone();
@@ -343,6 +346,7 @@ impl<E: Exec, K: Kernel> Session<E, K> {
                     with_heartbeats(&mut ticker, sender, applied).await??;
                 }
                 () = outbox.wait() => {}
+                Ok(()) = address.changed() => return Err(SessionError::Renamed),
                 _ = ticker.tick() => {
                     send(sender, v1::worker_message::Message::Beat(v1::Beat {}))?;
                     sent_roots = send_roots(sender, (self.worn)(), sent_roots)?;

@@ -256,7 +256,13 @@ fn listen_behind(
         worn: Arc::new(|| None),
         labels: BTreeMap::new(),
         generic: BTreeMap::new(),
-        advertise: addr,
+        address: watch::channel(address::OwnAddress {
+            advertise: addr,
+            nat: false,
+            interface: None,
+            data_path: None,
+        })
+        .1,
         managers: managers.to_vec(),
         stopping,
         connected: watch::channel(None).0,

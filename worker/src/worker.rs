@@ -27,6 +27,7 @@ use crate::exec::container::ContainerExec;
 use crate::exec::containers;
 use crate::members::Members;
 use crate::report::Outbox;
+use crate::session::address::OwnAddress;
 use crate::session::{ClusterInfo, Session};
 use crate::streams::{Sources, StreamServer};
 use crate::volumes::{VolumeError, Volumes};
@@ -63,6 +64,8 @@ pub struct Config {
     pub managers: Vec<SocketAddr>,
     /// The address that this node advertised when it joined.
     pub door: SocketAddr,
+    /// More about how this node is reached; `None` is a local address for all traffic.
+    pub address: Option<OwnAddress>,
     /// Connects to other nodes.
     pub dial: Dial,
     /// Returns the roots that this node's identity chains to.
@@ -75,6 +78,17 @@ pub struct Config {
     pub again: RestartFn,
     /// Managers keep another machine with this node's identity, so no session is requested.
     pub aside: bool,
+}
+
+impl Config {
+    fn own_address(&self) -> OwnAddress {
+        self.address.unwrap_or(OwnAddress {
+            advertise: self.door,
+            nat: false,
+            interface: None,
+            data_path: None,
+        })
+    }
 }
 
 impl std::fmt::Debug for Config {
@@ -133,6 +147,7 @@ pub struct Worker {
     connected: watch::Receiver<Option<SocketAddr>>,
     info: watch::Receiver<ClusterInfo>,
     pointing: watch::Sender<Option<SocketAddr>>,
+    addressing: watch::Sender<OwnAddress>,
     session: JoinHandle<()>,
     data_root: PathBuf,
     dial: Dial,
@@ -177,6 +192,7 @@ impl Worker {
         let managers = known_managers(&db, &config.managers)?;
         let (stopping, stop) = watch::channel(false);
         let (pointing, pointed) = watch::channel(None);
+        let addressing = watch::Sender::new(config.own_address());
         let (info, updates) = watch::channel(ClusterInfo {
             managers: managers.clone(),
             rival: config.aside,
@@ -195,7 +211,7 @@ impl Worker {
             peers,
             labels: config.labels,
             generic: config.generic,
-            advertise: config.door,
+            address: addressing.subscribe(),
             managers,
             pointed,
             stopping: stop,
@@ -212,6 +228,7 @@ impl Worker {
             connected: seen,
             info: updates,
             pointing,
+            addressing,
             session: spawn_session(session, config.volumes),
             data_root: config.data_root,
             dial,
@@ -233,6 +250,14 @@ impl Worker {
     /// Fails if they cannot be opened.
     pub fn open_volumes(data_root: &std::path::Path) -> Result<Volumes, WorkerError> {
         Ok(Volumes::open(&data_root.join("volumes"))?)
+    }
+
+    /// Changes how this node is reached, and tells the managers in a new session.
+    pub fn set_address(&self, new: OwnAddress) {
+        self.addressing.send_if_modified(|own| {
+            let old = std::mem::replace(own, new);
+            (old.advertise, old.data_path) != (new.advertise, new.data_path)
+        });
     }
 
     /// Tells managers which volumes are here now.

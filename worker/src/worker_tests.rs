@@ -66,6 +66,7 @@ fn a_worker_runs_what_it_is_assigned_and_a_new_daemon_continues() {
             generic: BTreeMap::new(),
             managers: vec![manager.address],
             door: "127.0.0.1:2377".parse().unwrap(),
+            address: None,
             dial: plain_dial(),
             worn: Arc::new(|| None),
             volumes: Worker::open_volumes(&directory.path().join("data")).unwrap(),

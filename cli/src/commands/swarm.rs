@@ -1,5 +1,6 @@
 //! `skep swarm`.
 
+mod addresses;
 pub mod args;
 mod backup;
 mod ca;
@@ -11,7 +12,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::Context;
-use skep_daemon::listen_addr::{self, resolve};
+use skep_daemon::listen_addr::resolve;
 use skep_proto::cluster::ClusterSpec;
 use skep_proto::ids::NodeId;
 use skep_proto::node::Availability;
@@ -21,6 +22,7 @@ use super::client::{Client, request, rpc_error, with_retries};
 use super::objects::labels;
 use crate::check::warning;
 use crate::output;
+use addresses::Addresses;
 use args::{
     AvailabilityArg, ClusterArgs, InitArgs, JoinArgs, JoinTokenArgs, LeaveArgs, RoleArg,
     SwarmCommand,
@@ -73,7 +75,8 @@ fn settings(args: &InitArgs) -> ClusterSpec {
 }
 
 async fn init(client: &Client, args: InitArgs) -> anyhow::Result<ExitCode> {
-    let (advertise, listen) = listen_addr::read(&args.door)?;
+    let addresses = Addresses::read(&args.door)?;
+    let (advertise, listen) = (addresses.advertise, addresses.listen);
     // With `--force-new-cluster` the manager keeps its listen address; only an explicit port is checked against it.
     let place = args.door.advertise_addr.as_ref();
     let is_typed = place.is_some_and(|place| place.port.is_some());
@@ -92,6 +95,7 @@ async fn init(client: &Client, args: InitArgs) -> anyhow::Result<ExitCode> {
         .init(message)
         .await
         .map_err(|status| rpc_error(&status))?;
+    addresses.finish(client).await?;
     let response = response.into_inner();
     if args.force_new_cluster {
         return backup::report_recovered(&response);
@@ -122,7 +126,8 @@ async fn join(client: &Client, args: JoinArgs) -> anyhow::Result<ExitCode> {
     for remote in &args.remotes {
         managers.extend(resolve(remote).await?.into_iter().map(v1::Address::from));
     }
-    let (advertise, listen) = listen_addr::read(&args.door)?;
+    let addresses = Addresses::read(&args.door)?;
+    let (advertise, listen) = (addresses.advertise, addresses.listen);
     let message = v1::JoinClusterRequest {
         token: args.token,
         managers,
@@ -137,6 +142,7 @@ async fn join(client: &Client, args: JoinArgs) -> anyhow::Result<ExitCode> {
         .join(message)
         .await
         .map_err(|status| rpc_error(&status))?;
+    addresses.finish(client).await?;
     let role = match response.into_inner().role() {
         v1::Role::Manager => "manager",
         _ => "worker",

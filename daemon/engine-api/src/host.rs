@@ -22,6 +22,8 @@ pub struct Addresses {
 /// [`Addresses`], resolved on this machine.
 #[derive(Debug)]
 pub struct NodeAddresses {
+    /// The address for overlay traffic, if one was given.
+    pub data_path: Option<std::net::IpAddr>,
     /// `None` lets the daemon choose.
     pub advertise: Option<SocketAddr>,
     /// Where the node listens.

@@ -187,6 +187,14 @@ async fn until_reported(backend: &Backend, node: &str) -> Result<()> {
     }
 }
 
+async fn set_data_path(backend: &Backend, address: Option<std::net::IpAddr>) -> Result<()> {
+    if let Some(address) = address.map(wire::address_bytes) {
+        let request = v1::SetDataPathRequest { address };
+        backend.call(rpc::SET_DATA_PATH, &request).await?;
+    }
+    Ok(())
+}
+
 pub async fn init(mut call: Call) -> Reply {
     let mut fields = call.fields().await?;
     let mut spec = ClusterSpec::default();
@@ -213,6 +221,7 @@ pub async fn init(mut call: Call) -> Reply {
         .call(rpc::INIT, &request)
         .await
         .map_err(wrong_state)?;
+    set_data_path(&call.backend, addresses.data_path).await?;
     let node = wire::id::<NodeId>(&response.node, "node")?.to_string();
     // The cluster exists either way.
     drop(tokio::time::timeout(REPORT_TIMEOUT, until_reported(&call.backend, &node)).await);
@@ -241,6 +250,7 @@ pub async fn join(mut call: Call) -> Reply {
         .call(rpc::JOIN, &request)
         .await
         .map_err(wrong_state)?;
+    set_data_path(&call.backend, addresses.data_path).await?;
     empty(StatusCode::OK)
 }
 

@@ -16,12 +16,13 @@ impl Host for Node {
                 let parsed = text.as_deref().map(host_port).transpose();
                 parsed.map_err(anyhow::Error::msg).context(field)
             };
-            let (advertise, listen) = listen_addr::read(&AddressArgs {
+            let args = AddressArgs {
                 advertise_addr: parse("AdvertiseAddr", written.advertise)?,
                 listen_addr: parse("ListenAddr", written.listen)?,
                 data_path_addr: parse("DataPathAddr", written.data_path)?,
                 ..AddressArgs::default()
-            })?;
+            };
+            let (advertise, listen) = listen_addr::read(&args)?;
             let mut managers = Vec::new();
             for manager in &written.managers {
                 managers.extend(listen_addr::resolve(manager).await?);
@@ -29,6 +30,7 @@ impl Host for Node {
             Ok(NodeAddresses {
                 advertise,
                 listen,
+                data_path: listen_addr::data_path(&args)?,
                 managers,
             })
         })

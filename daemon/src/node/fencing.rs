@@ -5,6 +5,7 @@
 
 use std::fs::{self, File};
 use std::io::{self, Write};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -12,8 +13,10 @@ use anyhow::Context;
 use skep_manager::raft::has_log;
 use skep_proto::channel::has_address;
 use skep_proto::ids::RaftId;
+use skep_worker::interface_of;
 
 use super::state::{Active, MANAGER, Node, Phase};
+use crate::listener;
 use crate::membership::Membership;
 
 const LOG_LOST: &str = "this manager's log is gone, and with it what it voted for and acknowledged: it takes no part in the cluster's \
@@ -24,15 +27,43 @@ const LOG_LOST: &str = "this manager's log is gone, and with it what it voted fo
 const CLONE_MARKER: &str = "aside";
 
 impl Active {
-    /// Records that this node's manager, if any, has created its Raft log, and whether the machine has had its
+    /// Records that this node's manager, if any, has created its Raft log, and which interface has had its
     /// advertise address.
     pub(super) fn mark_started(&mut self, data_root: &Path) -> anyhow::Result<()> {
         let known = &mut self.membership;
         let at_home = known.at_home || has_address(known.advertise.ip());
-        if self.manager.is_none() || (known.begun && known.at_home == at_home) {
+        let interface = interface_of(known.advertise.ip()).or(known.interface);
+        let now = (true, at_home, interface);
+        if self.manager.is_none() || (known.begun, known.at_home, known.interface) == now {
             return Ok(());
         }
-        known.change(data_root, |it| (it.begun, it.at_home) = (true, at_home))
+        known.change(data_root, |it| (it.begun, it.at_home, it.interface) = now)?;
+        self.worker.set_address(known.own_address());
+        Ok(())
+    }
+
+    /// Adopts the address at which the leader expects this new manager, if the node has moved since it joined.
+    pub(super) async fn follow_address(
+        &mut self,
+        data_root: &Path,
+        managers: &[SocketAddr],
+    ) -> anyhow::Result<()> {
+        let old = self.membership.advertise;
+        let is_own = |it: &&SocketAddr| it.port() == old.port() && has_address(it.ip());
+        let new = managers.iter().find(is_own).copied();
+        let Some(new) = new.filter(|_| !managers.contains(&old)) else {
+            return Ok(());
+        };
+        let mut next = self.membership.clone();
+        next.advertise_at(new);
+        if next.listen != self.membership.listen {
+            let listener = listener::listen_soon(next.listen).await?;
+            self.listener.rebind(listener)?;
+        }
+        self.membership.change(data_root, |it| *it = next)?;
+        self.worker.set_address(self.membership.own_address());
+        tracing::info!(%old, %new, "this node has a new advertise address");
+        Ok(())
     }
 }
 
@@ -53,12 +84,13 @@ impl Node {
             return Ok(None);
         }
         let address = membership.advertise.ip();
-        if membership.raft.is_some() && !has_address(address) {
+        if membership.raft.is_some() && membership.own_address().is_gone() {
             tracing::warn!(
                 "this machine does not currently have {address}, the address at which other managers reach it; it \
-                 recovers when the address returns. If the address has changed permanently, run on another \
-                 manager: skep node demote, then skep node promote; if the other managers have no quorum: skep \
-                 swarm init --force-new-cluster --advertise-addr ADDRESS"
+                 recovers when the address returns, or when the same interface gets another one. Otherwise run on \
+                 another manager: skep node demote {node}, then skep node promote {node}; if the other managers have \
+                 no quorum, run here: skep swarm init --force-new-cluster --advertise-addr ADDRESS",
+                node = membership.node
             );
         }
         Ok(membership.raft)

@@ -99,6 +99,9 @@ impl Node {
             begun: false,
             at_home: false,
             advertise: nowhere,
+            nat: false,
+            interface: None,
+            data_path: None,
             listen: nowhere,
             managers: Vec::new(),
         };

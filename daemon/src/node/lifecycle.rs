@@ -93,7 +93,7 @@ impl Node {
         vault: Option<Vault>,
         listener: TcpListener,
     ) -> anyhow::Result<Active> {
-        let identity = Identity::new(credentials)?;
+        let identity = membership.identity(credentials)?;
         let manager = match (membership.raft, vault) {
             (Some(raft), Some(vault)) => {
                 let number = (&membership, raft);
@@ -185,6 +185,7 @@ impl Node {
             generic: self.config.generic.clone(),
             managers,
             door: membership.advertise,
+            address: Some(membership.own_address()),
             dial,
             worn: roots,
             registries: self.registries.clone(),
@@ -268,17 +269,9 @@ impl Node {
             named_by: None,
         };
         let plan = bootstrap::prepare(advertise, wanted, vec![built_in])?;
-        let membership = Membership {
-            cluster: plan.founding.cluster.id,
-            node: plan.founding.node.id,
-            raft: Some(plan.raft),
-            begun: true,
-            at_home: true,
-            advertise,
-            listen,
-            managers: vec![advertise],
-        };
-        let identity = Identity::new(&plan.credentials)?;
+        let (node, cluster) = (plan.founding.node.id, plan.founding.cluster.id);
+        let membership = Membership::new(cluster, node, advertise, listen).alone(plan.raft);
+        let identity = membership.identity(&plan.credentials)?;
         let vault = self.vault(&Autolock::from(&plan.founding.cluster))?;
         self.seal_with(Some(&vault));
         let number = (&membership, plan.raft);
@@ -289,7 +282,6 @@ impl Node {
         manager.found(plan.founding).await?;
         self.home.store(&plan_credentials)?;
         membership.save(&self.config.data_root)?;
-        let (node, cluster) = (membership.node, membership.cluster);
         let reach = (
             dial::by_identity(identity.clone()),
             dial::current_roots(identity.clone()),

@@ -69,16 +69,7 @@ impl Node {
             size: built_in.size,
             named_by: None,
         };
-        let membership = Membership {
-            cluster: cluster.id,
-            node,
-            raft: Some(raft),
-            begun: true,
-            at_home: true,
-            advertise,
-            listen,
-            managers: vec![advertise],
-        };
+        let membership = Membership::new(cluster.id, node, advertise, listen).alone(raft);
         let survivor = Survivor {
             node: Arc::new(bootstrap::first_node(
                 node,
@@ -135,8 +126,7 @@ impl Node {
         }
         if let Some(requested) = advertise {
             let requested = SocketAddr::new(requested.ip(), own);
-            membership.advertise = address::choose(Some(requested), own)?;
-            membership.listen = address::listen_address_for(membership.listen, requested.ip());
+            membership.advertise_at(address::choose(Some(requested), own)?);
         }
         *self
             .user_service

@@ -5,6 +5,7 @@
 //! that its Raft id was removed. Each step is on disk before the next starts, so a daemon that is killed in between
 //! resumes there.
 
+use std::net::IpAddr;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
@@ -158,6 +159,23 @@ impl Node {
         }
     }
 
+    /// Sets the address at which this member receives overlay traffic.
+    ///
+    /// # Errors
+    /// Fails if the node is in no cluster, or the address cannot be used or saved.
+    pub async fn set_data_path(&self, address: IpAddr) -> anyhow::Result<()> {
+        crate::address::check_unicast(address).context("--data-path-addr")?;
+        let mut phase = self.phase.lock().await;
+        let Phase::Active(active) = &mut *phase else {
+            anyhow::bail!("this node is not an active member of a cluster");
+        };
+        let own = Some(address).filter(|it| *it != active.membership.advertise.ip());
+        let root = &self.config.data_root;
+        active.membership.change(root, |it| it.data_path = own)?;
+        active.worker.set_address(active.membership.own_address());
+        Ok(())
+    }
+
     /// Updates this node's listeners to serve its current worker and manager.
     pub(super) fn update_listeners(self: &Arc<Self>, active: &mut Active) -> anyhow::Result<()> {
         let manager = active.manager.as_ref();
@@ -195,6 +213,8 @@ impl Node {
             }
             manager_state::clear(&directory)?;
         }
+        let root = &self.config.data_root;
+        active.follow_address(root, &renewed.managers).await?;
         let vault = self.vault(&renewed.lock)?;
         if active.membership.raft.is_none() {
             active.membership.change(&self.config.data_root, |it| {

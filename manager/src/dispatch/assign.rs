@@ -326,7 +326,7 @@ fn nodes(state: &State, networks: &[NetworkView]) -> Vec<NodeView> {
 pub(crate) fn node_view(state: &State, node: &Node) -> NodeView {
     NodeView {
         id: node.id,
-        address: node.address,
+        address: node.data_path_addr(),
         number: node.number,
         ingress: state.gateway(node.id),
     }

@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use skep_proto::ids::NodeId;
+use skep_proto::ids::{NodeId, RaftId};
 use skep_proto::level::Feature;
 use skep_proto::network::NetworkHealth;
 use skep_proto::node::{Node, NodeDescription, Roots};
@@ -19,27 +19,65 @@ const MAX_HEALTH_TEXT: usize = 1024;
 /// The smallest MTU of IPv4 hosts. No node can lower the MTU of the cluster's networks further.
 const MIN_MTU: u16 = 576;
 
-/// Commits a node's description if it has changed. Returns `false` on failure. Volumes arrive later, in a report.
-/// `moved` is the node's new address, if it has changed since the node joined.
+/// What a node reports about its advertise address when its session opens.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct AddressReport {
+    /// The source address of the session.
+    pub from: Option<IpAddr>,
+    /// The machine has lacked the address at some time.
+    pub moved: bool,
+    /// It lacks the address now.
+    pub gone: bool,
+    /// The interface that had the address has another one, so the machine is no clone.
+    pub same_interface: bool,
+}
+
+/// Commits a node's description and address if they have changed. Returns `false` on failure. Volumes arrive later, in a
+/// report.
 pub async fn describe(
     dispatch: &Dispatch,
     node: NodeId,
     description: NodeDescription,
-    moved: Option<IpAddr>,
+    report: AddressReport,
 ) -> bool {
+    let state = dispatch.store.stale();
+    let has_data_paths = reached(&state, Feature::DataPathAddress).is_ok();
+    let is_reached = dispatch.store.voters(&state).reachable.contains(&node);
+    let spare = RaftId(rand::random());
     let change = |known: &Node| Node {
         description: NodeDescription {
             volumes: known.description.volumes.clone(),
             network: known.description.network.clone(),
+            data_path: (description.data_path).filter(|_| has_data_paths),
             ..description.clone()
         },
-        // Managers identify each other by the address that each joined with.
-        address: moved
-            .filter(|_| known.manager.is_none())
-            .unwrap_or(known.address),
-        ..known.clone()
+        ..readdressed(known, report, (!is_reached).then_some(spare))
     };
     rewrite(dispatch, node, change).await
+}
+
+/// Returns a node at its current address. A manager that the leader does not reach at its old one gets the Raft id
+/// `spare`: it joins the group as a new member, so that no two machines can ever vote under one id.
+fn readdressed(known: &Node, report: AddressReport, spare: Option<RaftId>) -> Node {
+    let mut node = known.clone();
+    let from = report.from.map(|it| it.to_canonical());
+    let Some(manager) = &mut node.manager else {
+        node.address = from.filter(|_| report.moved).unwrap_or(known.address);
+        return node;
+    };
+    // A manager without its address reaches itself over loopback.
+    let from = from.filter(|it| report.gone && !it.is_loopback());
+    let old = manager.address.ip();
+    node.address = from.unwrap_or(old);
+    if let Some(raft) = spare
+        && report.same_interface
+        && known.manages()
+        && node.address != old
+    {
+        manager.raft = raft;
+        manager.address.set_ip(node.address);
+    }
+    node
 }
 
 /// Commits the list of a node's volumes.

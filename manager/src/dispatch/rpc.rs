@@ -56,13 +56,14 @@ impl v1::dispatch_server::Dispatch for Dispatch {
             .map_err(|error| Status::unavailable(error.to_string()))?;
         let known = state.node(node).ok_or_else(removed)?;
         let mut messages = request.into_inner();
-        let (description, images, moved) = hello(&mut messages).await?;
+        let (description, images, mut address) = hello(&mut messages).await?;
+        address.from = from;
         skep_proto::validate::node_description(&description, Some(&known.description))
             .map_err(|error| Status::invalid_argument(error.to_string()))?;
         if let Some(from) = from {
             self.reject_clone(node, from).await?;
         }
-        if !describe::describe(self, node, description, from.filter(|_| moved)).await {
+        if !describe::describe(self, node, description, address).await {
             return Err(Status::unavailable(
                 "cannot save the node's description; open the session again",
             ));
@@ -217,7 +218,14 @@ fn removed() -> Status {
 /// Reads the first message: the node's description, its images, and whether its address has changed.
 async fn hello(
     messages: &mut Streaming<v1::WorkerMessage>,
-) -> Result<(NodeDescription, Option<Vec<Digest>>, bool), Status> {
+) -> Result<
+    (
+        NodeDescription,
+        Option<Vec<Digest>>,
+        describe::AddressReport,
+    ),
+    Status,
+> {
     let first = tokio::time::timeout(HELLO_TIMEOUT, messages.message()).await;
     let first = first.map_err(|_| {
         Status::deadline_exceeded("timed out waiting for the worker's hello message")
@@ -246,7 +254,13 @@ async fn hello(
             Some(digests.collect::<Result<Vec<_>, _>>().map_err(malformed)?)
         }
     };
-    Ok((description, images, hello.moved))
+    let address = describe::AddressReport {
+        from: None,
+        moved: hello.moved,
+        gone: hello.address_gone,
+        same_interface: hello.same_interface,
+    };
+    Ok((description, images, address))
 }
 
 fn welcome(state: &State, session: u64) -> v1::ManagerMessage {

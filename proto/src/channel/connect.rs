@@ -87,7 +87,7 @@ pub async fn connect(
     identity: &Identity,
 ) -> Result<Channel, ConnectError> {
     let tls = node_connector(expected, identity).map_err(|error| foreign(&address, &error))?;
-    connected(address, tls).await
+    connected(identity.route(address), tls).await
 }
 
 /// Like [`connect`], but connects on the first call, for peers that may be down. A peer that is silent for `silence` is
@@ -102,6 +102,7 @@ pub fn connect_lazy(
     silence: Duration,
 ) -> Result<Channel, ConnectError> {
     let tls = node_connector(expected, identity).map_err(|error| foreign(&address, &error))?;
+    let address = identity.route(address);
     let dial = service_fn(move |_: Uri| dial(address, tls.clone()));
     let endpoint = keepalive_endpoint().keep_alive_timeout(silence);
     Ok(endpoint.connect_with_connector_lazy(dial))

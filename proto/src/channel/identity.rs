@@ -1,6 +1,7 @@
 //! This node's TLS identity: certificate, key and root, replaced atomically at run time.
 
 use std::fmt;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -61,7 +62,10 @@ pub enum IdentityError {
 
 /// This node's TLS identity. Clones share it.
 #[derive(Clone)]
-pub struct Identity(Arc<ArcSwap<LoadedIdentity>>);
+pub struct Identity(Arc<ArcSwap<LoadedIdentity>>, Option<Shortcut>);
+
+/// An advertised address of this node, and the local address that replaces it.
+type Shortcut = (SocketAddr, SocketAddr);
 
 pub(super) struct LoadedIdentity {
     pub(super) peer: Peer,
@@ -88,9 +92,21 @@ impl Identity {
     /// # Errors
     /// Fails if the credentials are inconsistent.
     pub fn new(credentials: &Credentials) -> Result<Self, IdentityError> {
-        Ok(Self(Arc::new(ArcSwap::from_pointee(LoadedIdentity::new(
-            credentials,
-        )?))))
+        let loaded = ArcSwap::from_pointee(LoadedIdentity::new(credentials)?);
+        Ok(Self(Arc::new(loaded), None))
+    }
+
+    /// Makes this node's connections to its own `advertised` address go to `local`. Many NAT gateways do not route a
+    /// connection back to the machine that opened it.
+    #[must_use]
+    pub fn behind_nat(self, advertised: SocketAddr, local: SocketAddr) -> Self {
+        Self(self.0, Some((advertised, local)))
+    }
+
+    /// Returns the address to dial for the node at `address`.
+    pub(super) fn route(&self, address: SocketAddr) -> SocketAddr {
+        let own = self.1.filter(|(advertised, _)| *advertised == address);
+        own.map_or(address, |(_, local)| local)
     }
 
     /// Uses these credentials for new connections; open ones are unaffected.

@@ -256,6 +256,7 @@ impl Generator {
                 engine: self.text(),
                 labels: self.map(),
                 routes: self.list(Self::subnet),
+                data_path: self.option(|draw| draw.0.random::<[u8; 4]>().into()),
                 door: self.option(|draw| draw.0.random_range(1..=u16::MAX)),
                 volumes: self.list(Self::text),
                 generic: self

@@ -102,6 +102,7 @@ impl From<&NodeDescription> for v1::NodeDescription {
             labels: description.labels.clone(),
             routes: description.routes.iter().map(|net| (*net).into()).collect(),
             door: description.door.map(u32::from),
+            data_path: description.data_path.map(address_bytes),
             volumes: description.volumes.clone(),
             generic: description.generic.clone(),
             level: description.level,
@@ -127,6 +128,7 @@ impl TryFrom<v1::NodeDescription> for NodeDescription {
                 .door
                 .map(|port| network_port(port, "door"))
                 .transpose()?,
+            data_path: (from.data_path.map(|it| address(&it, "data_path"))).transpose()?,
             volumes: from.volumes,
             generic: from.generic,
             level: from.level,

@@ -112,6 +112,7 @@ impl FakeWorker {
             held: None,
             images: None,
             moved: false,
+            ..Default::default()
         };
         sender
             .send(worker_message(ToManager::Hello(hello)))

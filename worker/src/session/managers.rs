@@ -45,6 +45,12 @@ impl<E: Exec, K: Kernel> Session<E, K> {
         {
             tracing::warn!(%error, "the worker database keeps its old format until the next session");
         }
+        if level < Feature::DataPathAddress.level() && self.address.borrow().data_path.is_some() {
+            tracing::warn!(
+                "overlay traffic uses the advertise address, not --data-path-addr: upgrade all managers, then restart \
+                 this daemon"
+            );
+        }
         self.info
             .send_if_modified(|info| std::mem::replace(&mut info.feature_level, level) != level);
     }

@@ -8,11 +8,11 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::{Context, bail};
-use skep_daemon::listen_addr;
 use skep_manager::recovery::Backup;
 use skep_proto::ids::{ClusterId, NodeId};
 use skep_proto::wire::{self, v1};
 
+use super::addresses::Addresses;
 use super::args::{BackupArgs, RestoreArgs};
 use crate::commands::client::{Client, rpc_error};
 use crate::output;
@@ -125,7 +125,8 @@ impl Drop for PartialFile {
 
 /// Verifies a backup and sends it to the daemon.
 pub async fn restore(client: &Client, args: &RestoreArgs) -> anyhow::Result<ExitCode> {
-    let (advertise, listen) = listen_addr::read(&args.door)?;
+    let addresses = Addresses::read(&args.door)?;
+    let (advertise, listen) = (addresses.advertise, addresses.listen);
     read(&args.file)?;
     let file =
         File::open(&args.file).with_context(|| format!("cannot open {}", args.file.display()))?;
@@ -140,7 +141,9 @@ pub async fn restore(client: &Client, args: &RestoreArgs) -> anyhow::Result<Exit
         .clone()
         .restore(tokio_stream::iter(chunks))
         .await;
-    report_recovered(&response.map_err(|status| rpc_error(&status))?.into_inner())
+    let response = response.map_err(|status| rpc_error(&status))?;
+    addresses.finish(client).await?;
+    report_recovered(&response.into_inner())
 }
 
 /// Returns the file in chunks. A read error ends them early, and the daemon rejects the truncated backup.

@@ -73,6 +73,7 @@ methods! {
     DESCRIBE = Local.Describe(DescribeRequest) -> DescribeAnswer;
     STORED = Local.Stored(StoredRequest) -> StoredAnswer;
     INIT = Local.Init(InitRequest) -> InitAnswer;
+    SET_DATA_PATH = Local.SetDataPath(SetDataPathRequest) -> SetDataPathAnswer;
     JOIN = Local.Join(JoinClusterRequest) -> JoinClusterAnswer;
     LEAVE = Local.Leave(LeaveRequest) -> LeaveAnswer;
     UNLOCK = Local.Unlock(UnlockRequest) -> UnlockAnswer;

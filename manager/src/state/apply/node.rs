@@ -57,7 +57,7 @@ impl State {
         let shown = |node: &Node| {
             (
                 node.status.state == NodeState::Up,
-                node.address,
+                node.data_path_addr(),
                 node.number,
             )
         };

@@ -1,0 +1,54 @@
+//! The addresses of a node that creates or joins a cluster.
+
+use std::net::{IpAddr, SocketAddr};
+
+use anyhow::Context;
+use skep_daemon::listen_addr::{self, AddressArgs};
+use skep_proto::channel::has_address;
+use skep_proto::wire::{self, v1};
+
+use crate::commands::client::{Client, rpc_error};
+use crate::output;
+
+/// The resolved address flags.
+pub(super) struct Addresses {
+    pub(super) advertise: Option<SocketAddr>,
+    pub(super) listen: SocketAddr,
+    data_path: Option<IpAddr>,
+}
+
+impl Addresses {
+    /// Resolves the flags, and warns of an address that this machine lacks, which may be a typo.
+    pub(super) fn read(args: &AddressArgs) -> anyhow::Result<Self> {
+        let (advertise, listen) = listen_addr::read(args)?;
+        let data_path = listen_addr::data_path(args)?;
+        for (flag, address) in [
+            ("--advertise-addr", advertise.map(|it| it.ip())),
+            ("--data-path-addr", data_path),
+        ] {
+            if let Some(address) = address.filter(|it| !has_address(*it)) {
+                output::notice(&format!(
+                    "WARNING: {flag} {address} is not an address of this machine; other nodes reach it only if a \
+                     NAT gateway forwards that address here"
+                ));
+            }
+        }
+        Ok(Self {
+            advertise,
+            listen,
+            data_path,
+        })
+    }
+
+    /// Applies what only a member can set. Call it once the node is one.
+    pub(super) async fn finish(&self, client: &Client) -> anyhow::Result<()> {
+        let Some(address) = self.data_path.map(wire::address_bytes) else {
+            return Ok(());
+        };
+        let request = v1::SetDataPathRequest { address };
+        let set = client.local.clone().set_data_path(request).await;
+        set.map(drop).map_err(|status| rpc_error(&status)).context(
+            "this node is in the cluster, but its overlay traffic uses the advertise address, not --data-path-addr",
+        )
+    }
+}
