@@ -79,6 +79,16 @@ impl Swarm {
         });
     }
 
+    /// Runs `docker node COMMAND`, again if a report of the node came between the client's read and its write.
+    fn change_node(&self, command: &str) {
+        self.cluster.until(command, || {
+            let output = self.attempt("node-1", &format!("docker node {command}"));
+            let is_conflict = output.err.contains("out of sequence");
+            assert!(output.code == 0 || is_conflict, "{command}: {output:?}");
+            !is_conflict
+        });
+    }
+
     /// Sends one request through `dial-stdio`, and returns the status and the body.
     fn request(&self, node: &str, options: &str, line: &str, body: &str) -> (u16, Value) {
         use std::io::{Read, Write};
@@ -147,18 +157,18 @@ fn form(swarm: &Swarm) {
         "docker node ls --format '{{.Status}}' | xargs",
         "Ready Ready Ready",
     );
-    swarm.run("docker node promote node-2");
+    swarm.change_node("promote node-2");
     let managers = "docker node ls -f role=manager --format '{{.ManagerStatus}}' | xargs";
     swarm.until(managers, "Leader Reachable");
-    swarm.run("docker node demote node-2");
+    swarm.change_node("demote node-2");
     swarm.until(managers, "Leader");
-    swarm.run("docker node update --label-add zone=a --availability pause node-3");
+    swarm.change_node("update --label-add zone=a --availability pause node-3");
     swarm.prints("docker node inspect --pretty node-3", "Pause");
     assert_eq!(
         swarm.run("docker node ls -f node.label=zone=a --format '{{.Hostname}}'"),
         "node-3"
     );
-    swarm.run("docker node update --availability active node-3");
+    swarm.change_node("update --availability active node-3");
     swarm.prints("docker info", "Task History Retention Limit: 3");
     // No node of a loaded machine should count as down.
     swarm.prints(

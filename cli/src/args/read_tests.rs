@@ -70,7 +70,7 @@ fn ports_are_read_in_both_forms() {
 }
 
 #[test]
-fn a_port_range_expands_and_a_host_address_is_refused() {
+fn a_port_range_expands_and_a_host_address_is_kept() {
     let pairs = |text: &str| -> Vec<_> {
         let ports = ports(text).unwrap();
         let pairs = ports.iter().map(|port| (port.published, port.target));
@@ -80,10 +80,11 @@ fn a_port_range_expands_and_a_host_address_is_refused() {
     assert_eq!(pairs("8081-8083:80-82"), three);
     assert_eq!(pairs("80-81"), [(None, 80), (None, 81)]);
     assert_eq!(pairs("0.0.0.0:8081:80"), [(Some(8081), 80)]);
+    let address = |text: &str| ports(text).unwrap()[0].address;
+    assert_eq!(address("[::1]:8081:80"), "::1".parse().ok());
     for (text, reason) in [
         ("8081-8083:80-81", "both ranges must be equally long"),
         ("localhost:8081:80", "not an IP address"),
-        ("[::1]:8081:80", "leave the address out"),
         ("published=8081-8083,target=80", "must both be ranges"),
         ("99999:80", "from 1 to 65535"),
     ] {

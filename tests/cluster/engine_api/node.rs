@@ -107,16 +107,7 @@ pub fn discovery_hides_secrets(swarm: &Swarm) {
         "discover node ls; discover service ps box; discover network ls",
         "box.1",
     );
-    swarm.run(
-        "docker service create -dq --name sick --stop-signal KILL --restart-condition none \
-             --health-cmd 'echo hunter2; exit 1' --health-interval 100ms --health-retries 1 box:1",
-    );
-    let errors = "service ps --no-trunc sick | grep -c hunter2 || true";
-    swarm.until(&format!("docker {errors}"), "1");
-    let events = "discover events --since 10m --until 0s | grep -c hunter2 || true";
-    let seen = swarm.run(&format!("discover {errors}; {events}"));
-    assert_eq!(seen, "0\n0");
-    swarm.run("docker service rm sick");
+    discovery_hides_health_check_output(swarm);
     for command in [
         "service rm box",
         "service logs box",
@@ -130,6 +121,29 @@ pub fn discovery_hides_secrets(swarm: &Swarm) {
         &format!("discover exec {container} busybox true"),
         "serves only discovery",
     );
+}
+
+fn discovery_hides_health_check_output(swarm: &Swarm) {
+    let test = ["CMD", "/bin/busybox", "sh", "-c", "echo hunter2; exit 1"];
+    let sick = json!({ "Name": "sick", "TaskTemplate": {
+        "ContainerSpec": {
+            "Image": "box:1",
+            "StopSignal": "KILL",
+            "Healthcheck": { "Test": test, "Interval": 100_000_000, "Retries": 1 },
+        },
+        "RestartPolicy": { "Condition": "none" },
+    } });
+    let created = swarm.request("node-1", "", "POST /services/create", &sick.to_string());
+    assert_eq!(created.0, 201, "{created:?}");
+    swarm.until("docker service ps --no-trunc sick | grep -c hunter2", "1");
+    for command in [
+        "service ps --no-trunc sick",
+        "events --since 10m --until $(($(date +%s) + 1))",
+    ] {
+        let seen = swarm.run(&format!("discover {command}"));
+        assert!(seen.contains("sick") && !seen.contains("hunter2"), "{seen}");
+    }
+    swarm.run("docker service rm sick");
 }
 
 /// The manager is locked, so this also unlocks it.

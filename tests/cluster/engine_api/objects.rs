@@ -65,9 +65,10 @@ pub fn services(swarm: &Swarm) {
         "docker service create -q --name job --mode replicated-job --replicas 2 skep/hello exit 0",
     );
     swarm.prints("docker service ls -f mode=replicated-job", "2/2 completed");
-    swarm.prints(
-        "docker events --since 1 --until 0s -f type=service -f service=job",
-        "service create",
+    // The client rounds `--until` down to a whole second.
+    swarm.until(
+        "docker events --since 1 --until 0s -f type=service -f service=job | grep -c 'service create'",
+        "1",
     );
     swarm.run("docker service rm web job; docker network rm back; docker secret rm password; docker config rm settings");
 }
