@@ -73,7 +73,6 @@ fn a_worker_runs_what_it_is_assigned_and_a_new_daemon_continues() {
             again: Arc::new(|| std::io::Error::other("not in a test")),
             aside: false,
         };
-        std::fs::create_dir_all(&config.data_root).unwrap();
         // As Debian and others mount /run.
         let run = config.exec_root.clone();
         std::fs::create_dir(&run).unwrap();
