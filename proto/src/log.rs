@@ -48,6 +48,8 @@ impl LogRetention {
 pub struct LogConfig {
     /// The files on the node. With a collector, they also hold what is not delivered yet.
     pub retention: LogRetention,
+    /// Whether rotated files are compressed.
+    pub compress: bool,
     /// The tag, labels and variables that accompany each line.
     pub attributes: Attributes,
     /// Where the lines are sent.
@@ -67,6 +69,7 @@ impl LogConfig {
     pub fn of(driver: Option<&LogDriver>) -> Result<Self, String> {
         let mut config = Self {
             retention: LogRetention::DEFAULT,
+            compress: false,
             attributes: Attributes::default(),
             collector: None,
             warnings: Vec::new(),
@@ -93,11 +96,11 @@ impl LogConfig {
                 config.warnings = unused.collect();
                 return Ok(config);
             }
-            "json-file" => config.retention = files(&mut options, FILES, (u64::MAX, 1))?,
-            "local" => config.retention = files(&mut options, FILES, LOCAL)?,
+            "json-file" => config.files(&mut options, FILES, (u64::MAX, 1))?,
+            "local" => config.files(&mut options, FILES, LOCAL)?,
             _ => {
                 config.collector = Some(Collector::of(name, &mut options)?);
-                config.retention = files(&mut options, CACHE, LOCAL)?;
+                config.files(&mut options, CACHE, LOCAL)?;
                 if options.flag("cache-disabled")? {
                     options.ignore("cache-disabled", "lines are sent from the node's log files");
                 }
@@ -111,6 +114,32 @@ impl LogConfig {
         options.ignore("max-buffer-size", "the node's log files are the buffer");
         config.warnings = options.finish(name)?;
         Ok(config)
+    }
+
+    fn files(
+        &mut self,
+        options: &mut Options<'_>,
+        [max_size, max_file, compress]: [&'static str; 3],
+        default: (u64, u32),
+    ) -> Result<(), String> {
+        let max_bytes = options.read(max_size, "10m", size)?.unwrap_or(default.0);
+        let number = |text: &str| text.parse().ok().filter(|it| (1..=10_000).contains(it));
+        let max_files = options.read(max_file, "3", number)?.unwrap_or(default.1);
+        if max_files > 1 && max_bytes == u64::MAX {
+            return Err(format!(
+                "the log option {max_file} needs {max_size}, such as {max_size}=10m"
+            ));
+        }
+        self.compress = options.flag(compress)?;
+        if self.compress && max_files == 1 {
+            let reason = format!("only rotated files are compressed; set {max_file} to 2 or more");
+            options.ignore(compress, &reason);
+        }
+        self.retention = LogRetention::Files {
+            max_bytes,
+            max_files,
+        };
+        Ok(())
     }
 }
 
@@ -205,29 +234,6 @@ impl<'a> Options<'a> {
 /// The options for the size, number and compression of files.
 const FILES: [&str; 3] = ["max-size", "max-file", "compress"];
 const CACHE: [&str; 3] = ["cache-max-size", "cache-max-file", "cache-compress"];
-
-fn files(
-    options: &mut Options<'_>,
-    [max_size, max_file, compress]: [&'static str; 3],
-    default: (u64, u32),
-) -> Result<LogRetention, String> {
-    let max_bytes = options.read(max_size, "10m", size)?.unwrap_or(default.0);
-    let number = |text: &str| text.parse().ok().filter(|it| (1..=10_000).contains(it));
-    let max_files = options.read(max_file, "3", number)?.unwrap_or(default.1);
-    if max_files > 1 && max_bytes == u64::MAX {
-        return Err(format!(
-            "the log option {max_file} needs {max_size}, such as {max_size}=10m"
-        ));
-    }
-    if options.flag(compress)? {
-        let reason = format!("rotated files stay uncompressed, within {max_size} times {max_file}");
-        options.ignore(compress, &reason);
-    }
-    Ok(LogRetention::Files {
-        max_bytes,
-        max_files,
-    })
-}
 
 /// Parses a size such as `10m`, in powers of 1024, or -1 for no limit. The minimum is 1 KiB, enough for a line.
 fn size(text: &str) -> Option<u64> {

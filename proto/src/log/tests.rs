@@ -92,7 +92,8 @@ fn unsupported_options_are_refused_by_name() {
 #[test]
 fn an_option_without_effect_gives_a_warning() {
     for (text, count) in [
-        ("local compress=true", 1),
+        ("local compress=true", 0),
+        ("json-file compress=true", 1),
         ("local compress=false mode=non-blocking", 0),
         ("none max-file=3", 1),
         ("fluentd fluentd-async=true", 0),

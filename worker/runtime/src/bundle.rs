@@ -162,6 +162,8 @@ pub struct Bundle {
     pub log: Option<LogLimits>,
     /// Written with each line of the log.
     pub log_attributes: BTreeMap<String, String>,
+    /// Whether rotated files of the log are compressed.
+    pub log_compress: bool,
 }
 
 impl Default for LogLimits {
@@ -234,6 +236,7 @@ impl ContainerPlan {
             writes_to: self.writes_to.clone(),
             log: self.log,
             log_attributes: BTreeMap::new(),
+            log_compress: false,
         }
     }
 

@@ -3,9 +3,10 @@
 //! A full or failing disk never stops the container: what cannot be written is dropped. A line longer than
 //! [`LINE_LIMIT`] is split into pieces between characters, and only the last ends in a newline.
 
+use crate::compress::Compression;
 use memchr::memchr;
 use skep_shim::plan;
-use std::fs::{File, OpenOptions, rename};
+use std::fs::{File, OpenOptions, remove_file, rename};
 use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -37,6 +38,8 @@ struct LogFile {
     bounds: plan::Log,
     file: File,
     written: u64,
+    /// That of the file which was rotated last, while it is in progress.
+    compression: Option<Compression>,
 }
 
 impl Log {
@@ -91,7 +94,21 @@ impl Log {
         open.write(&self.lines);
     }
 
-    /// Flushes unterminated lines.
+    /// Whether [`Self::compress`] has work to do.
+    pub fn is_compressing(&self) -> bool {
+        self.open
+            .as_ref()
+            .is_some_and(|it| it.compression.is_some())
+    }
+
+    /// Compresses a piece of a rotated file, if there is one.
+    pub fn compress(&mut self) {
+        if let Some(open) = &mut self.open {
+            open.compress();
+        }
+    }
+
+    /// Flushes unterminated lines, and completes the compression of a rotated file.
     pub fn finish(&mut self) {
         let Some(open) = &mut self.open else { return };
         let rests = [
@@ -107,6 +124,7 @@ impl Log {
                 open.write(&self.lines);
             }
         }
+        while open.compress() {}
     }
 }
 
@@ -118,6 +136,7 @@ impl LogFile {
             bounds: bounds.clone(),
             file,
             written,
+            compression: None,
         })
     }
 
@@ -142,15 +161,34 @@ impl LogFile {
         self.written > 0 && self.written.saturating_add(more) > self.bounds.max_bytes
     }
 
+    /// Returns whether there is more to compress. After a failure, such as a full disk, the file stays uncompressed.
+    fn compress(&mut self) -> bool {
+        self.compression.take_if(|it| !it.step().unwrap_or(false));
+        self.compression.is_some()
+    }
+
     /// Creates the new file first, then renames the older ones. On failure, logging continues in the current file: an
     /// oversized log is better than lost output.
     fn rotate(&mut self) {
+        while self.compress() {}
         let path = &self.bounds.path;
         let fresh = format!("{path}.new");
         let Ok(file) = open(&fresh) else { return };
         let oldest = self.bounds.max_files.saturating_sub(1);
+        let suffixes: &[&str] = if self.bounds.compress {
+            &["", ".gz"]
+        } else {
+            &[""]
+        };
+        let name = |number: u32, suffix: &str| format!("{path}.{number}{suffix}");
+        for suffix in suffixes.iter().filter(|_| self.bounds.compress) {
+            // The file that takes its number may have the other suffix.
+            let _ = remove_file(name(oldest, suffix));
+        }
         for number in (1..oldest).rev() {
-            let _ = rename(format!("{path}.{number}"), format!("{path}.{}", number + 1));
+            for suffix in suffixes {
+                let _ = rename(name(number, suffix), name(number + 1, suffix));
+            }
         }
         let moved = match oldest {
             // The new file replaces the current one.
@@ -165,6 +203,9 @@ impl LogFile {
         if moved.and_then(|()| rename(&fresh, path)).is_ok() {
             self.file = file;
             self.written = 0;
+            if self.bounds.compress && oldest > 0 {
+                self.compression = Compression::start(path).ok();
+            }
         }
     }
 }

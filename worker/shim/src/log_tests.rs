@@ -21,6 +21,7 @@ impl LogDir {
             max_bytes,
             max_files,
             attrs: None,
+            compress: false,
         }
     }
 
@@ -189,4 +190,55 @@ fn attributes_are_in_every_line_without_filling_the_memory() {
         text.lines().filter(|it| it.starts_with(&start)).count(),
         2000
     );
+}
+
+/// The files of a log, each with the first character of its text.
+fn files(place: &LogDir) -> Vec<String> {
+    let entries = std::fs::read_dir(&place.0).unwrap().map(Result::unwrap);
+    let files = entries.filter(|it| it.path().is_file()).map(|entry| {
+        let (name, file) = (
+            entry.file_name().into_string().unwrap(),
+            File::open(entry.path()).unwrap(),
+        );
+        let text = match name.rsplit('.').next() {
+            Some("gz") => io::read_to_string(flate2::read::GzDecoder::new(file)).unwrap(),
+            Some("new") => return name,
+            _ => io::read_to_string(file).unwrap(),
+        };
+        assert_eq!(text.lines().count(), 8_000, "{name}");
+        format!("{name}={}", &text[8..9])
+    });
+    let mut files: Vec<String> = files.collect();
+    files.sort();
+    files
+}
+
+#[test]
+fn every_line_is_in_a_whole_file_at_each_step_of_a_compression() {
+    let place = LogDir::new("gzip");
+    let bounds = plan::Log {
+        compress: true,
+        ..place.bounds(1024, 3)
+    };
+    let mut log = Log::open(Some(&bounds)).unwrap();
+    let write = |log: &mut Log, text: &str| log.take(Stream::Output, text.repeat(8_000).as_bytes());
+    write(&mut log, "a\n");
+    write(&mut log, "b\n");
+    log.compress();
+    assert_eq!(files(&place), ["log.1=a", "log.gz.new", "log=b"]);
+    while log.is_compressing() {
+        log.compress();
+    }
+    assert_eq!(files(&place), ["log.1.gz=a", "log=b"]);
+
+    // A file that cannot be compressed takes its turn like the others.
+    std::fs::create_dir(place.0.join("log.gz.new")).unwrap();
+    write(&mut log, "c\n");
+    assert_eq!(files(&place), ["log.1=b", "log.2.gz=a", "log=c"]);
+    std::fs::remove_dir(place.0.join("log.gz.new")).unwrap();
+    write(&mut log, "d\n");
+    assert_eq!(files(&place), ["log.1=c", "log.2=b", "log.gz.new", "log=d"]);
+    write(&mut log, "e\n");
+    log.finish();
+    assert_eq!(files(&place), ["log.1.gz=d", "log.2.gz=c", "log=e"]);
 }

@@ -6,6 +6,7 @@
 
 mod attach;
 mod child;
+mod compress;
 mod exec_process;
 mod join;
 mod kernel;

@@ -220,6 +220,8 @@ pub struct Log {
     pub max_files: u32,
     /// A JSON object that is written with each line.
     pub attrs: Option<String>,
+    /// Whether rotated files are compressed; they then end in `.1.gz` and so on.
+    pub compress: bool,
 }
 
 impl Step {

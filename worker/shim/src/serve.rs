@@ -90,6 +90,7 @@ pub fn serve(container: Container, mut first: UnixStream) -> ExitCode {
             return ExitCode::from(4);
         };
         supervisor.act(&ready);
+        supervisor.container.log.compress();
         if let Stage::Ended(exit) = &supervisor.stage {
             let exit = exit.clone();
             return supervisor.end(&exit);
@@ -166,7 +167,14 @@ impl Supervisor {
         );
         let programs = watches.len();
         watches.extend(self.execs.iter().flat_map(ExecProcess::watches));
-        wait::poll(&mut watches, -1)?;
+        wait::poll(
+            &mut watches,
+            if container.log.is_compressing() {
+                0
+            } else {
+                -1
+            },
+        )?;
         let woken = |index: usize| watches.get(index).is_some_and(|watch| watch.revents != 0);
         let execs = (programs..watches.len()).step_by(2);
         Ok(Ready {

@@ -183,6 +183,7 @@ impl<S: Source + 'static> ContainerExec<S> {
             let plan = plan::plan(&owned, &rootfs, &files, netns, acquired)?;
             Ok(Bundle {
                 log_attributes: logging::configure(&plan, &owned, image, &files)?,
+                log_compress: logging::compresses(&owned),
                 ..plan.bundle()
             })
         });

@@ -10,8 +10,7 @@ mod tests;
 mod wake;
 
 use std::collections::VecDeque;
-use std::fs::File;
-use std::io::{self, Read, Seek, SeekFrom};
+use std::io;
 use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 
@@ -112,10 +111,9 @@ impl Reader {
         let Some(open) = &mut self.file else {
             return Ok(Position::default());
         };
-        let read = open.file.stream_position()?;
         Ok(Position {
             file: open.fingerprint()?,
-            offset: read.saturating_sub(self.unfinished.len() as u64),
+            offset: open.offset().saturating_sub(self.unfinished.len() as u64),
         })
     }
 
@@ -135,7 +133,7 @@ impl Reader {
             self.file = self.newer.pop_front();
         }
         if let Some(open) = &mut self.file {
-            seek(&mut open.file, position.offset)?;
+            open.seek(position.offset)?;
         }
         Ok(true)
     }
@@ -189,13 +187,13 @@ impl Reader {
         let Some(file) = &mut self.file else {
             return Ok(None);
         };
-        let count = file.file.read(&mut self.chunk)?;
+        let count = file.read(&mut self.chunk)?;
         if count == 0 {
-            if file.file.metadata()?.len() >= file.file.stream_position()? {
+            if file.length()? >= file.offset() {
                 return Ok(None);
             }
             // The file was truncated, and the supervisor appends at its new end.
-            seek(&mut file.file, 0)?;
+            file.seek(0)?;
             self.unfinished.clear();
             return Ok(Some(Vec::new()));
         }
@@ -247,16 +245,10 @@ impl Reader {
         Ok(self.file.is_some())
     }
 
-    fn has_more(&mut self) -> io::Result<bool> {
-        let Some(present) = &mut self.file else {
+    fn has_more(&self) -> io::Result<bool> {
+        let Some(present) = &self.file else {
             return Ok(false);
         };
-        let at = present.file.stream_position()?;
-        Ok(present.file.metadata()?.len() > at)
+        Ok(present.length()? > present.offset())
     }
-}
-
-/// Seeks to an absolute offset.
-fn seek(file: &mut File, at: u64) -> io::Result<()> {
-    file.seek(SeekFrom::Start(at)).map(|_| ())
 }

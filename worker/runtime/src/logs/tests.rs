@@ -45,9 +45,29 @@ impl Log {
     fn rotate(&self, files: u32) {
         let name = |number: u32| format!("{}.{number}", self.path().display());
         for number in (1..files - 1).rev() {
+            let _ = fs::rename(name(number) + ".gz", name(number + 1) + ".gz");
             let _ = fs::rename(name(number), name(number + 1));
         }
         fs::rename(self.path(), name(1)).unwrap();
+    }
+
+    /// Compresses the newest rotated file as a supervisor does, but leaves it in place. Returns its path.
+    fn compress(&self) -> PathBuf {
+        use std::os::unix::fs::MetadataExt;
+        let source = self.path().with_extension("1");
+        let header = flate2::GzBuilder::new().comment(source.metadata().unwrap().ino().to_string());
+        let file = fs::File::create(self.path().with_extension("1.gz")).unwrap();
+        let mut encoder = header.write(file, flate2::Compression::fast());
+        encoder.write_all(&fs::read(&source).unwrap()).unwrap();
+        encoder.finish().unwrap();
+        source
+    }
+
+    /// Writes, rotates and compresses a file.
+    fn write_compressed(&mut self, lines: u32) {
+        self.write(lines);
+        self.rotate(9);
+        fs::remove_file(self.compress()).unwrap();
     }
 
     fn reader(&self, range: Range) -> Reader {
@@ -211,4 +231,61 @@ fn a_follower_continues_after_the_file_was_truncated() {
     fs::write(log.path(), "").unwrap();
     log.write(2);
     assert_eq!(drain(&mut reader), [5, 6]);
+}
+
+#[test]
+fn compressed_files_are_read_tailed_and_resumed() {
+    let mut log = Log::new();
+    log.write_compressed(1_500);
+    log.write_compressed(1_500);
+    log.write(10);
+    for tail in [0, 10, 11, 1_510, 2_000, 3_010, 9_999] {
+        let range = Range {
+            tail: Some(tail.into()),
+            ..Range::default()
+        };
+        let expected: Vec<u32> = (3_010_u32.saturating_sub(tail)..3_010).collect();
+        assert_eq!(drain(&mut log.reader(range)), expected, "{tail}");
+    }
+    let mut first = log.reader(Range::default());
+    assert!(matches!(first.read_on().unwrap(), Next::Records(_)));
+    let mut second = log.reader(Range::default());
+    assert!(second.resume(first.position().unwrap()).unwrap());
+    assert_eq!(drain(&mut second), drain(&mut first));
+}
+
+#[test]
+fn a_follower_reads_no_line_again_when_its_file_is_compressed() {
+    let mut log = Log::new();
+    log.write_compressed(2);
+    log.write(1);
+    let mut follower = log.reader(Range::default());
+    assert_eq!(drain(&mut follower), [0, 1, 2]);
+    let position = follower.position().unwrap();
+    log.write_compressed(1);
+    log.write_compressed(1);
+    assert_eq!(drain(&mut follower), [3, 4]);
+    log.write_compressed(1);
+    log.write(1);
+    assert_eq!(drain(&mut follower), [5, 6]);
+    let mut resumed = log.reader(Range::default());
+    assert!(resumed.resume(position).unwrap());
+    assert_eq!(drain(&mut resumed), [3, 4, 5, 6]);
+}
+
+#[test]
+fn what_a_killed_supervisor_leaves_is_read_once() {
+    let mut log = Log::new();
+    log.write_compressed(1);
+    log.write(1);
+    log.rotate(9);
+    log.compress();
+    log.write(1);
+    let all = |log: &Log| drain(&mut log.reader(Range::default()));
+    assert_eq!(all(&log), [0, 1, 2], "before the source is removed");
+    let name = |suffix| log.path().with_extension(suffix);
+    fs::rename(name("2.gz"), name("3.gz")).unwrap();
+    assert_eq!(all(&log), [0, 1, 2], "during a rotation");
+    fs::write(name("3.gz"), "damaged").unwrap();
+    assert_eq!(all(&log), [1, 2]);
 }

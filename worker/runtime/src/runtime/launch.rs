@@ -140,6 +140,7 @@ fn build(bundle: &Bundle, around: PlanInputs<'_>) -> Result<LaunchPlan, PlanErro
             path: path(&place.log()),
             max_bytes: bounds.max_bytes,
             max_files: bounds.max_files.max(1),
+            compress: bundle.log_compress,
             attrs: (!bundle.log_attributes.is_empty())
                 .then(|| serde_json::json!(bundle.log_attributes).to_string()),
         }),

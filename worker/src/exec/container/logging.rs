@@ -54,3 +54,8 @@ pub(super) fn configure(
     saved.map_err(|error| ExecError::new(format!("cannot save the log settings: {error}")))?;
     Ok(BTreeMap::new())
 }
+
+/// Whether the supervisor compresses rotated files.
+pub(super) fn compresses(request: &ContainerRequest) -> bool {
+    LogConfig::of(request.log.as_ref()).is_ok_and(|config| config.compress)
+}
