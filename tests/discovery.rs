@@ -2,14 +2,12 @@
 
 #![expect(
     clippy::unwrap_used,
-    clippy::expect_used,
     reason = "a test ends where an expectation is broken"
 )]
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use serde_json::{Value, json};
 use skep_cli::demo::client;
@@ -25,30 +23,6 @@ scrape_configs:
 - {job_name: services, dockerswarm_sd_configs: [{host: 'unix:///ro.sock', role: services, refresh_interval: 1s}]}
 - {job_name: tasks, dockerswarm_sd_configs: [{host: 'unix:///ro.sock', role: tasks, refresh_interval: 1s}]}
 ";
-
-/// Returns a directory with a program of conda-forge.
-fn conda_program(name: &str) -> PathBuf {
-    let (prefix, tree) = (
-        packages::cache().join("conda"),
-        packages::cache().join(format!("conda-{name}")),
-    );
-    if !tree.join(name).exists() {
-        let mut create = Command::new("micromamba");
-        create
-            .args(["create", "-q", "-y", "-c", "conda-forge", name, "-p"])
-            .arg(&prefix);
-        assert!(
-            create
-                .status()
-                .expect("this test needs micromamba")
-                .success()
-        );
-        std::fs::create_dir_all(&tree).unwrap();
-        std::fs::rename(prefix.join("bin").join(name), tree.join(name)).unwrap();
-        std::fs::remove_dir_all(prefix).unwrap();
-    }
-    tree
-}
 
 fn load(cluster: &Cluster, name: &str, trees: &[PathBuf], program: &str) {
     let layers = trees.iter().map(|tree| packages::layer(tree)).collect();
@@ -100,7 +74,10 @@ fn traefik(cluster: &Cluster) {
     load(
         cluster,
         "traefik:v3",
-        &[packages::tree(&["libc6"]), conda_program("traefik")],
+        &[
+            packages::tree(&["libc6"]),
+            packages::conda("traefik", "traefik"),
+        ],
         "/traefik",
     );
     let file =

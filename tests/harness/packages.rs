@@ -53,6 +53,26 @@ pub fn tree(packages: &[&str]) -> PathBuf {
     tree
 }
 
+/// A directory with one program of a package of conda-forge.
+///
+/// # Panics
+/// When micromamba is missing or fails.
+pub fn conda(package: &str, program: &str) -> PathBuf {
+    let tree = cache().join(format!("conda-{package}"));
+    if !tree.join(program).exists() {
+        let place = tempfile::tempdir_in(cache()).expect("a directory to install in");
+        let prefix = place.path().join("prefix");
+        let mut create = Command::new("micromamba");
+        create.args(["create", "-q", "-y", "-c", "conda-forge", package, "-p"]);
+        let status = create.arg(&prefix).status();
+        assert!(status.expect("this test needs micromamba").success());
+        fs::create_dir_all(&tree).expect("a directory for the program");
+        fs::copy(prefix.join("bin").join(program), tree.join("new")).expect("the program");
+        fs::rename(tree.join("new"), tree.join(program)).expect("a name for the program");
+    }
+    tree
+}
+
 /// An archive of one image, as `image load` takes it: the files of `tree`, run as `config` says (the object
 /// `config` of an image's configuration, such as `{"Cmd": […]}`).
 ///
