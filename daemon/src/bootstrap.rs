@@ -136,6 +136,7 @@ pub fn prepare(
 /// Returns a node record as it is before the node's first session, without a manager status.
 pub fn first_node(id: NodeId, created: WallTime, advertise: SocketAddr) -> Node {
     let spec = NodeSpec {
+        name: String::new(),
         labels: Default::default(),
         role: Role::Manager,
         availability: Availability::Active,

@@ -49,6 +49,7 @@ fn node((role, number): (Role, Option<RaftId>)) -> Change {
         version: 0,
         created: WallTime::default(),
         spec: NodeSpec {
+            name: String::new(),
             labels: BTreeMap::new(),
             role,
             availability: Availability::Active,

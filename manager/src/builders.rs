@@ -21,6 +21,7 @@ pub fn node(id: NodeId) -> Node {
         version: 0,
         created: WallTime::default(),
         spec: NodeSpec {
+            name: String::new(),
             labels: BTreeMap::new(),
             role: Role::Worker,
             availability: Availability::Active,

@@ -1,5 +1,6 @@
 //! The cluster object and its settings.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -96,6 +97,11 @@ const SPARE_POOLS: [Ipv4Net; 3] = [
     Ipv4Net::new_assert(Ipv4Addr::new(198, 18, 0, 0), 16),
 ];
 
+/// The default of [`ClusterSpec::snapshot_interval`].
+pub const SNAPSHOT_INTERVAL: u64 = 10_000;
+/// The default of [`ClusterSpec::kept_entries`].
+pub const KEPT_ENTRIES: u64 = 1_000;
+
 /// Settings of a cluster, with Docker's names where it has them.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ClusterSpec {
@@ -107,6 +113,14 @@ pub struct ClusterSpec {
     pub orphan_after: Duration,
     /// Number of finished tasks kept per slot; the default is 5.
     pub task_history: u32,
+    /// Number of Raft log entries between snapshots; `None` is the default.
+    pub snapshot_interval: Option<u64>,
+    /// Number of entries that stay in the log after a snapshot, for followers that lag; `None` is the default.
+    pub kept_entries: Option<u64>,
+    /// A counter that Docker's clients change to rotate the root CA.
+    pub force_rotate: u64,
+    /// The user's labels.
+    pub labels: BTreeMap<String, String>,
     /// Lifetime of node certificates; the default is 90 days.
     pub certificate_expiry: Duration,
     /// Address pool for the subnets of new networks; the default is 10.0.0.0/8.
@@ -128,6 +142,10 @@ impl Default for ClusterSpec {
             down_after: Duration::from_secs(3),
             orphan_after: Duration::from_secs(24 * 60 * 60),
             task_history: 5,
+            snapshot_interval: None,
+            kept_entries: None,
+            force_rotate: 0,
+            labels: BTreeMap::new(),
             certificate_expiry: Duration::from_secs(90 * 24 * 60 * 60),
             pool: Ipv4Net::new_assert(Ipv4Addr::new(10, 0, 0, 0), 8),
             pool_prefix: 24,

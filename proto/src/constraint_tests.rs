@@ -69,6 +69,7 @@ fn node() -> Node {
         version: 1,
         created: WallTime::default(),
         spec: NodeSpec {
+            name: String::new(),
             labels: BTreeMap::from([
                 ("zone".into(), "Berlin".into()),
                 ("cores".into(), "8".into()),

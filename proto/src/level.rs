@@ -69,6 +69,8 @@ pub enum Feature {
     DataPathAddress,
     /// Options of a tmpfs besides its size and mode.
     TmpfsOptions,
+    /// Names of nodes, labels and Raft settings of the cluster, and fields that are kept for Docker's clients.
+    DockerFields,
     /// A node's status has a field for a mass node loss.
     PacedNodes,
 }
@@ -86,6 +88,7 @@ impl Feature {
             Self::ServicePatches => 6,
             Self::DataPathAddress => 6,
             Self::Templates => 3,
+            Self::DockerFields => 6,
             Self::LogDrivers | Self::HostGateway => 6,
             Self::AddressPools
             | Self::AddressRanges
@@ -122,6 +125,7 @@ impl fmt::Display for Feature {
             Self::Templates => "templates",
             Self::PacedNodes => "node statuses that record a mass node loss",
             Self::TmpfsOptions => "tmpfs options",
+            Self::DockerFields => "node names, cluster labels, Raft settings and echoed fields",
             Self::JobsBefore => "jobs before updates",
             Self::PastNetworks => "removals of networks that only finished tasks used",
             Self::Removals => "records of removed nodes",

@@ -66,6 +66,8 @@ impl Node {
 /// The user's settings for a node.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct NodeSpec {
+    /// A name by which commands find the node besides its host name; usually empty.
+    pub name: String,
     /// The user's labels.
     pub labels: BTreeMap<String, String>,
     /// Its desired role. This is authoritative; a certificate's OU is only a claim.

@@ -49,6 +49,18 @@ pub struct ServiceSpec {
     /// How long a node may be unresponsive before the service's tasks on it count as lost; defaults to the cluster
     /// setting.
     pub lost_after: Option<Duration>,
+    /// Fields that are kept for Docker's clients, by JSON pointer.
+    pub echoes: BTreeMap<String, Echo>,
+}
+
+/// A field of Docker's JSON that a client set to a value which the spec does not hold, such as a duration of 5 ns.
+/// Clients compare what they read with what they wrote, so the Engine API shows it again. It has no other effect.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Echo {
+    /// The client's value, as JSON.
+    pub written: String,
+    /// What the spec had in its place, as JSON. The echo is obsolete once that changes.
+    pub applied: String,
 }
 
 impl ServiceSpec {
@@ -64,6 +76,7 @@ impl ServiceSpec {
             update: UpdateConfig::default(),
             rollback: UpdateConfig::default(),
             lost_after: None,
+            echoes: BTreeMap::new(),
         }
     }
 

@@ -11,6 +11,7 @@
 
 mod changes;
 mod cluster;
+mod engine;
 mod etcd;
 mod floor;
 mod images;
@@ -38,7 +39,7 @@ use anyhow::Context;
 use report::Line;
 
 /// What can be asked for; without a word, all of it but [`LONG`].
-const FIGURES: [&str; 18] = [
+const FIGURES: [&str; 19] = [
     "start",
     "rate",
     "memory",
@@ -56,6 +57,7 @@ const FIGURES: [&str; 18] = [
     "handover",
     "scale",
     "watchers",
+    "engine",
     LONG,
 ];
 /// Takes an hour.
@@ -112,6 +114,9 @@ fn run(words: &[String]) -> anyhow::Result<()> {
         several_nodes(&selected, &mut lines).await?;
         if selected("pull") {
             lines.extend(pull::measure().context("pull")?);
+        }
+        if selected("engine") {
+            lines.extend(engine::measure().context("engine")?);
         }
         anyhow::Ok(())
     });

@@ -3,9 +3,11 @@
 mod node;
 mod objects;
 
-use serde_json::Value;
+use serde_json::{Value, json};
 use skep_harness::cluster::{Cluster, CommandOutput};
 use skep_harness::packages;
+use skep_proto::channel;
+use skep_proto::wire::v1::{self, control_client::ControlClient};
 
 use crate::SKEP;
 
@@ -127,12 +129,15 @@ fn the_docker_client_forms_and_runs_a_cluster() {
     statuses(&swarm);
     objects::services(&swarm);
     objects::skep_settings_survive(&swarm);
+    objects::specs_are_shown_as_written(&swarm);
     objects::stacks(&swarm);
     node::images_and_volumes(&swarm);
     node::containers(&swarm);
+    node::logs(&swarm);
+    node::predefined_networks(&swarm);
     node::discovery_hides_secrets(&swarm);
     credentials(&swarm);
-    node::mounted_sockets_survive_a_restart(&swarm);
+    node::mounted_sockets_survive_an_upgrade(&swarm);
     dissolve(&swarm);
 }
 
@@ -141,15 +146,25 @@ fn form(swarm: &Swarm) {
     swarm.prints("docker info", "Swarm: inactive");
     swarm.refuses("docker node ls", "not in a cluster");
     swarm.prints(
-        "docker swarm init --task-history-limit 3",
+        "docker swarm init --task-history-limit 3 --default-addr-pool 10.64.0.0/16 --default-addr-pool 10.65.0.0/16",
         "is now a manager",
     );
     let address = swarm.cluster.lab.address("node-1").unwrap();
-    for node in ["node-2", "node-3"] {
+    let [a, b, c, _] = address.octets();
+    let second = std::net::Ipv4Addr::new(a, b, c, 200);
+    crate::addresses::configure(
+        &swarm.cluster,
+        "node-3",
+        &format!("ip address add {second}/24 dev eth0"),
+    );
+    for (node, more) in [
+        ("node-2", String::new()),
+        ("node-3", format!("--data-path-addr {second}")),
+    ] {
         let token = swarm.run("docker swarm join-token -q --rotate worker");
         let joined = swarm.on(
             node,
-            &format!("docker swarm join --token {token} {address}"),
+            &format!("docker swarm join --token {token} {more} {address}"),
         );
         assert!(joined.contains("as a worker"), "{joined}");
     }
@@ -157,6 +172,9 @@ fn form(swarm: &Swarm) {
         "docker node ls --format '{{.Status}}' | xargs",
         "Ready Ready Ready",
     );
+    swarm.cluster.until("the data path is reported", || {
+        data_path(swarm, "node-3") == Some(second.octets().into())
+    });
     swarm.change_node("promote node-2");
     let managers = "docker node ls -f role=manager --format '{{.ManagerStatus}}' | xargs";
     swarm.until(managers, "Leader Reachable");
@@ -175,10 +193,55 @@ fn form(swarm: &Swarm) {
         "docker swarm update --dispatcher-heartbeat 5s; docker info",
         "Heartbeat Period: 5 seconds",
     );
-    swarm.refuses(
-        "docker swarm update --snapshot-interval 5",
-        "Raft.SnapshotInterval is not supported",
+    settings(swarm);
+}
+
+fn settings(swarm: &Swarm) {
+    swarm.prints(
+        "docker swarm update --snapshot-interval 500; docker info",
+        "Snapshot Interval: 500",
     );
+    swarm.prints(
+        "skep swarm update --snapshot-interval 600; docker info",
+        "Snapshot Interval: 600",
+    );
+    swarm.refuses(
+        "docker swarm update --max-snapshots 5",
+        "Raft.KeepOldSnapshots is not supported",
+    );
+    let pools = swarm.run("docker info -f '{{.Swarm.Cluster.DefaultAddrPool}}'");
+    assert_eq!(pools, "[10.64.0.0/16 10.65.0.0/16]");
+    let named = |name: &str| {
+        let version = swarm.run("docker node inspect -f '{{.Version.Index}}' node-3");
+        let spec = json!({ "Name": name, "Role": "worker", "Availability": "active" });
+        let line = format!("POST /nodes/node-3/update?version={version}");
+        swarm.request("node-1", "", &line, &spec.to_string()).0
+    };
+    // A report of the node can come between the read and the write.
+    swarm
+        .cluster
+        .until("a name is taken", || named("node-2") == 409);
+    swarm
+        .cluster
+        .until("it has a name", || named("node-c") == 200);
+    assert_eq!(
+        swarm.run("docker node inspect -f '{{.Spec.Name}} {{.Description.Hostname}}' node-c"),
+        "node-c node-3"
+    );
+}
+
+/// The address that a node has reported for its overlay traffic.
+fn data_path(swarm: &Swarm, node: &str) -> Option<Vec<u8>> {
+    let socket = swarm.cluster.lab.socket("node-1").unwrap();
+    let request = v1::GetRequest {
+        reference: node.into(),
+        read: None,
+    };
+    let entry = tokio::runtime::Runtime::new().unwrap().block_on(async {
+        let mut control = ControlClient::new(channel::connect_unix(&socket).await.unwrap());
+        control.get_node(request).await.unwrap().into_inner()
+    });
+    entry.node?.description?.data_path
 }
 
 fn statuses(swarm: &Swarm) {
@@ -219,6 +282,10 @@ fn credentials(swarm: &Swarm) {
     assert_eq!(before, swarm.run("skep swarm ca"));
     swarm.run("docker swarm ca --rotate --quiet");
     assert_ne!(before, swarm.run("docker swarm ca"));
+    assert_eq!(
+        swarm.run("docker info -f '{{.Swarm.Cluster.Spec.CAConfig.ForceRotate}}'"),
+        "1"
+    );
     swarm.run("docker swarm update --autolock=true; docker swarm unlock-key -q > old");
     swarm.run("docker swarm unlock-key -q --rotate > key; ! cmp -s old key");
 }

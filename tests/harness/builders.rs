@@ -50,6 +50,7 @@ pub fn node(number: u8) -> Node {
         version: 0,
         created: WallTime::default(),
         spec: NodeSpec {
+            name: String::new(),
             labels: BTreeMap::new(),
             role: Role::Worker,
             availability: Availability::Active,

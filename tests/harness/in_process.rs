@@ -249,6 +249,7 @@ fn first_node(id: NodeId, address: SocketAddr) -> Node {
         version: 0,
         created: WallTime::default(),
         spec: NodeSpec {
+            name: String::new(),
             labels: BTreeMap::new(),
             role: Role::Manager,
             availability: Availability::Active,

@@ -14,6 +14,7 @@ use tonic::{Code, Status};
 
 async fn root(manager: &SingleManager, rotate: bool) -> Result<v1::SwarmRootAnswer, Status> {
     let message = v1::SwarmRootRequest {
+        force_rotate: None,
         request: request(),
         rotate,
         certificate_expiry_ms: None,

@@ -82,7 +82,8 @@ const API_BOUNDARY: [&str; 19] = [
 ];
 
 /// Files that may hold `unsafe`: they speak to the kernel.
-const KERNEL: [&str; 10] = [
+const KERNEL: [&str; 11] = [
+    "daemon/engine-api/src/kernel.rs",
     "cli/src/check/kernel.rs",
     "worker/src/unpack_tests.rs",
     "tests/bench/floor.rs",

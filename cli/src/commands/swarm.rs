@@ -61,6 +61,7 @@ fn settings(args: &InitArgs) -> ClusterSpec {
         // At least three heartbeats, as in Docker, whose users set only the period (such as 5s).
         down_after: usual.down_after.max(heartbeat.saturating_mul(3)),
         task_history: args.task_history_limit.unwrap_or(usual.task_history),
+        snapshot_interval: args.snapshot_interval,
         certificate_expiry: args.cert_expiry.unwrap_or(usual.certificate_expiry),
         pool: args
             .default_addr_pool
@@ -205,6 +206,9 @@ async fn update(client: &Client, args: ClusterArgs) -> anyhow::Result<ExitCode> 
         down_after_ms: millis(args.down_after),
         orphan_after_ms: millis(args.orphan_after),
         task_history: args.task_history_limit,
+        snapshot_interval: args.snapshot_interval,
+        kept_entries: None,
+        labels: None,
         certificate_expiry_ms: millis(args.cert_expiry),
         add_pools: args
             .default_addr_pool_add

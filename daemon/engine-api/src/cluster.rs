@@ -12,17 +12,22 @@ use skep_proto::service::Service;
 use skep_proto::wire::{self, v1};
 
 use crate::error::{Error, Result};
+use crate::rpc::pages::{ServiceEntry, ServicePage};
 use crate::rpc::{self, Backend};
 
-/// Reads all pages of the service list.
-pub async fn services(backend: &Backend) -> Result<Vec<v1::ServiceEntry>> {
+/// Reads all pages of the service list, with or without the task counts.
+pub async fn services(backend: &Backend, counts: bool) -> Result<Vec<ServiceEntry>> {
     let mut request = v1::ListServicesRequest {
         page_size: u32::try_from(SERVICE_PAGE.max).unwrap_or(u32::MAX),
+        without_counts: !counts,
+        without_templates: true,
         ..Default::default()
     };
     let mut services = Vec::new();
     loop {
-        let page = backend.call(rpc::LIST_SERVICES, &request).await?;
+        let page: ServicePage = backend
+            .call(rpc::LIST_SERVICES.decoded_as(), &request)
+            .await?;
         services.extend(page.services);
         request.page_token = page.next_page_token;
         if request.page_token.is_empty() {
@@ -103,9 +108,9 @@ pub async fn remove_when_released<'a>(
         Err(error) if error.is_refusal() => error,
         result => return result,
     };
-    let services = services(backend).await?.into_iter();
+    let services = services(backend, false).await?.into_iter();
     let names: BTreeSet<String> = services
-        .filter_map(|it| Some(it.service?.spec?.name))
+        .filter_map(|it| Some(rpc::decode::<v1::Service>(it.service).ok()?.spec?.name))
         .collect();
     if users.iter().any(|it| names.contains(it)) {
         return Err(refusal);

@@ -2,10 +2,13 @@
 
 use std::io::{self, Cursor};
 use std::os::fd::AsFd;
-use std::time::Duration;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, BufReader, Interest};
 use tokio::net::UnixStream;
+
+use crate::kernel::has_unread;
 
 /// hyper refuses a longer URL.
 const MAX_LINE: u64 = 64 << 10;
@@ -13,11 +16,33 @@ const MAX_LINE: u64 = 64 << 10;
 /// How long a client that has closed its end still gets its response, as in `echo REQUEST | nc -U SOCKET`.
 const LINGER: Duration = Duration::from_secs(3);
 
-/// Returns a future that completes a while after the client has stopped writing. Without it, a stream that has nothing
-/// to send would outlive its client.
-pub fn abandoned(stream: &UnixStream) -> io::Result<impl Future<Output = ()> + use<>> {
-    let stream = UnixStream::from_std(stream.as_fd().try_clone_to_owned()?.into())?;
-    Ok(async move {
+/// How long output waits for a client that does not read the head of its response, and how often it checks.
+const READ_TIMEOUT: Duration = Duration::from_secs(1);
+const READ_POLL: Duration = Duration::from_millis(1);
+
+/// A second handle of a connection, which only observes it.
+#[derive(Clone)]
+pub struct Observer(Arc<UnixStream>);
+
+impl Observer {
+    pub fn new(stream: &UnixStream) -> io::Result<Self> {
+        let stream = UnixStream::from_std(stream.as_fd().try_clone_to_owned()?.into())?;
+        Ok(Self(Arc::new(stream)))
+    }
+
+    /// Waits until the client has read what was sent. docker-py loses the output of an exec that arrives together with
+    /// the head of the response, because it reads the head through a buffer and the rest from the socket.
+    pub async fn until_read(self) {
+        let start = Instant::now();
+        while has_unread(self.0.as_fd()).unwrap_or(false) && start.elapsed() < READ_TIMEOUT {
+            tokio::time::sleep(READ_POLL).await;
+        }
+    }
+
+    /// Completes a while after the client has stopped writing. Without it, a stream that has nothing to send would
+    /// outlive its client.
+    pub async fn abandoned(self) {
+        let stream = self.0;
         while stream
             .ready(Interest::READABLE)
             .await
@@ -29,7 +54,7 @@ pub fn abandoned(stream: &UnixStream) -> io::Result<impl Future<Output = ()> + u
             }));
         }
         tokio::time::sleep(LINGER).await;
-    })
+    }
 }
 
 /// Returns the connection with the quotes in its first line escaped, as in `curl -g '…?filters={"name":["web"]}'`.
@@ -51,4 +76,22 @@ pub async fn escape_first(
         }
     }
     Ok(tokio::io::join(Cursor::new(escaped).chain(reader), writer))
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+    use tokio::io::AsyncWriteExt;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn output_waits_until_the_client_has_read() {
+        let (mut server, mut client) = UnixStream::pair().unwrap();
+        let observer = Observer::new(&server).unwrap();
+        server.write_all(b"head").await.unwrap();
+        assert!(observer.clone().until_read().now_or_never().is_none());
+        client.read_exact(&mut [0; 4]).await.unwrap();
+        assert!(observer.until_read().now_or_never().is_some());
+    }
 }

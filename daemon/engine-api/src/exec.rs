@@ -16,6 +16,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
+use crate::connection::Observer;
 use crate::containers;
 use crate::error::{Error, Result};
 use crate::request::Call;
@@ -256,7 +257,17 @@ pub async fn start(mut call: Call, execs: Execs) -> Reply {
         });
     }
     let upgrade = hyper::upgrade::on(&mut call.http);
-    tokio::spawn(hijack(upgrade, process, interactive.then_some(input)));
+    let observer = call.http.extensions_mut().remove();
+    tokio::spawn(hijack(
+        upgrade,
+        observer,
+        process,
+        interactive.then_some(input),
+    ));
+    switching_protocols(content_type)
+}
+
+fn switching_protocols(content_type: &'static str) -> Reply {
     let mut response = with_body(
         StatusCode::SWITCHING_PROTOCOLS,
         content_type,
@@ -274,6 +285,7 @@ pub async fn start(mut call: Call, execs: Execs) -> Reply {
 /// Connects a process to the client's connection until the process ends or the client stops reading.
 async fn hijack(
     upgrade: OnUpgrade,
+    observer: Option<Observer>,
     mut process: Process,
     input: Option<mpsc::Sender<exec_input::What>>,
 ) {
@@ -297,6 +309,9 @@ async fn hijack(
         std::future::pending().await
     };
     let forward_output = async {
+        if let Some(observer) = observer {
+            observer.until_read().await;
+        }
         while let Some(bytes) = process.read().await
             && writer.write_all(&bytes).await.is_ok()
         {}

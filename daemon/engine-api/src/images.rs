@@ -38,6 +38,7 @@ pub fn summary(image: &v1::NodeImage) -> Result<Value> {
         "RepoDigests": digests,
         "Created": seconds(&image.created),
         "Size": image.size,
+        "VirtualSize": image.size,
         "SharedSize": -1,
         "Containers": -1,
         "Labels": null,
@@ -92,7 +93,11 @@ fn named(call: &Call) -> v1::ImageRequest {
 
 async fn details(call: &Call) -> Result<Value> {
     match call.backend.call(rpc::INSPECT_IMAGE, &named(call)).await {
-        Ok(response) => serde_json::from_str(&response.json).map_err(Error::internal),
+        Ok(response) => {
+            let mut shown: Value = serde_json::from_str(&response.json).map_err(Error::internal)?;
+            shown["VirtualSize"] = shown["Size"].clone();
+            Ok(shown)
+        }
         // Clients recognise these words.
         Err(error) if error.is_refusal() => Err(Error::not_found(format!(
             "No such image: {}: {error}",

@@ -1,8 +1,9 @@
 //! The Docker Engine API: translates HTTP requests into calls of the gRPC services that the CLI uses.
 //!
-//! The calls stay in the process and carry the identity of the HTTP connection's peer. The only state is the list of
-//! exec instances, which Docker's clients create, start and inspect in separate requests.
+//! The calls stay in the process and carry the identity of the HTTP connection's peer. Besides a cache, the only state is
+//! the list of exec instances, which Docker's clients create, start and inspect in separate requests.
 
+mod cache;
 mod cluster;
 mod connection;
 mod containers;
@@ -13,6 +14,7 @@ mod files;
 mod filters;
 mod host;
 mod images;
+mod kernel;
 mod logs;
 mod networks;
 mod nodes;
@@ -33,7 +35,9 @@ use std::io;
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
-use http::Extensions;
+use http::header::UPGRADE;
+use http::{Extensions, Request};
+use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
@@ -43,6 +47,8 @@ use tonic::service::Routes;
 pub use host::{Addresses, Host, NodeAddresses};
 pub use request::Access;
 
+use cache::Caches;
+use connection::Observer;
 use exec::Execs;
 use request::Session;
 use rpc::Backend;
@@ -53,6 +59,7 @@ pub struct EngineApi {
     routes: Routes,
     host: Arc<dyn Host>,
     execs: Execs,
+    caches: Arc<Caches>,
 }
 
 impl EngineApi {
@@ -62,6 +69,7 @@ impl EngineApi {
             routes,
             host,
             execs: Execs::default(),
+            caches: Arc::default(),
         }
     }
 
@@ -75,19 +83,24 @@ impl EngineApi {
         let session = Session {
             backend: Backend::new(self.routes.clone(), identity),
             host: self.host.clone(),
+            caches: self.caches.clone(),
             access,
         };
         let execs = self.execs.clone();
-        let service = service_fn(move |request| {
-            let response = routes::respond(session.clone(), execs.clone(), request);
-            async move { Ok::<_, Infallible>(response.await) }
-        });
         let mut builder = http1::Builder::new();
         // Some clients look for headers in Docker's spelling.
         builder.title_case_headers(true);
         builder.half_close(true);
         let served = async move {
-            let abandoned = connection::abandoned(&stream)?;
+            let observer = Observer::new(&stream)?;
+            let abandoned = observer.clone().abandoned();
+            let service = service_fn(move |mut request: Request<Incoming>| {
+                if request.headers().contains_key(UPGRADE) {
+                    request.extensions_mut().insert(observer.clone());
+                }
+                let response = routes::respond(session.clone(), execs.clone(), request);
+                async move { Ok::<_, Infallible>(response.await) }
+            });
             let stream = TokioIo::new(connection::escape_first(stream).await?);
             tokio::select! {
                 served = builder.serve_connection(stream, service).with_upgrades() => served.map_err(io::Error::other),

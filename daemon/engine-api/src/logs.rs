@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use jiff::Timestamp;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use skep_proto::ids::{NodeId, ServiceId, TaskId};
 use skep_proto::task::Task;
 use skep_proto::wire::v1::logs_answer::What;
@@ -13,6 +14,29 @@ use crate::request::Call;
 use crate::response::{Channel, Framing, Reply, Sink, streamed};
 use crate::rpc::{self, Responses};
 use crate::{cluster, containers};
+
+type Attributes = BTreeMap<String, String>;
+
+/// What is escaped in the query of a URL.
+const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
+    .remove(b'-')
+    .remove(b'_')
+    .remove(b'.')
+    .remove(b'~');
+
+/// Formats the attributes of a line and of its task, sorted by name. Clients find the task by the latter, so they win.
+fn details(line: &Attributes, source: &Attributes) -> String {
+    let escaped = |text| {
+        utf8_percent_encode(text, ESCAPED)
+            .to_string()
+            .replace("%20", "+")
+    };
+    let all: BTreeMap<&String, &String> = line.iter().chain(source).collect();
+    let pairs = all
+        .iter()
+        .map(|(name, value)| format!("{}={}", escaped(name), escaped(value)));
+    pairs.collect::<Vec<_>>().join(",")
+}
 
 /// Which records are sent, and how.
 #[derive(Clone, Copy)]
@@ -42,7 +66,7 @@ impl Format {
     }
 
     /// Appends a record as one frame; clients parse the prefix of each.
-    fn write(self, out: &mut Vec<u8>, record: &v1::LogRecord, details: &str) {
+    fn write(self, out: &mut Vec<u8>, record: &v1::LogRecord, source: &Attributes) {
         let (channel, wanted) = match record.stream() {
             v1::OutputStream::Stderr => (Channel::Stderr, self.stderr),
             _ => (Channel::Stdout, self.stdout),
@@ -53,7 +77,7 @@ impl Format {
             prefix = format!("{at:.9} ");
         }
         if self.details {
-            prefix.extend([details, " "]);
+            prefix.extend([&details(&record.attrs, source), " "]);
         }
         if wanted {
             self.framing
@@ -125,13 +149,22 @@ async fn relay(
     while let Some(response) = responses.next().await? {
         match response.what {
             Some(What::Source(source)) => {
-                let details = format!(
-                    "com.docker.swarm.node.id={},com.docker.swarm.service.id={},com.docker.swarm.task.id={}",
-                    wire::id::<NodeId>(&source.node, "node")?,
-                    wire::id::<ServiceId>(&source.service, "service")?,
-                    wire::id::<TaskId>(&source.task, "task")?,
-                );
-                sources.insert(source.number, details);
+                let ids = [
+                    (
+                        "node",
+                        wire::id::<NodeId>(&source.node, "node")?.to_string(),
+                    ),
+                    (
+                        "service",
+                        wire::id::<ServiceId>(&source.service, "service")?.to_string(),
+                    ),
+                    (
+                        "task",
+                        wire::id::<TaskId>(&source.task, "task")?.to_string(),
+                    ),
+                ];
+                let ids = ids.map(|(kind, id)| (format!("com.docker.swarm.{kind}.id"), id));
+                sources.insert(source.number, Attributes::from(ids));
             }
             Some(What::Records(batch)) => {
                 let mut out = Vec::new();
@@ -139,7 +172,7 @@ async fn relay(
                     format.write(
                         &mut out,
                         record,
-                        sources.get(&record.source).map_or("", String::as_str),
+                        sources.get(&record.source).unwrap_or(&Attributes::new()),
                     );
                 }
                 sink.send(out).await;
@@ -175,7 +208,7 @@ pub async fn of_container(call: Call) -> Reply {
                 response
                     .records
                     .iter()
-                    .for_each(|it| format.write(&mut out, it, ""));
+                    .for_each(|it| format.write(&mut out, it, &Attributes::new()));
                 sink.send(out).await;
             }
             Ok(())
@@ -193,6 +226,9 @@ mod tests {
             at_ns: 1_500_000_000,
             stream: v1::OutputStream::Stderr.into(),
             line: b"hi\n".to_vec(),
+            attrs: [("tag", "a b,c=%20"), ("m", "line"), ("A", "")]
+                .map(|(k, v)| (k.into(), v.into()))
+                .into(),
             ..Default::default()
         };
         let written = |tty, stderr| {
@@ -204,12 +240,12 @@ mod tests {
                 details: true,
             };
             let mut out = Vec::new();
-            format.write(&mut out, &record, "a=b");
+            format.write(&mut out, &record, &[("m".into(), "task".into())].into());
             String::from_utf8(out).unwrap()
         };
-        let line = "1970-01-01T00:00:01.500000000Z a=b hi\n";
+        let line = "1970-01-01T00:00:01.500000000Z A=,m=task,tag=a+b%2Cc%3D%2520 hi\n";
         assert_eq!(written(true, true), line);
-        assert_eq!(written(false, true), format!("\x02\0\0\0\0\0\0\x26{line}"));
+        assert_eq!(written(false, true), format!("\x02\0\0\0\0\0\0\x40{line}"));
         assert_eq!(written(false, false), "");
     }
 }

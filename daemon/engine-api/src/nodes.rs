@@ -16,6 +16,10 @@ use crate::swarm;
 fn shown(entry: &v1::NodeEntry, tls: &Value) -> Result<Value> {
     let mut shown = skep_docker::node(entry).map_err(Error::internal)?;
     shown["UpdatedAt"] = shown["CreatedAt"].clone();
+    shown["Description"]["Engine"]["Plugins"] = json!([
+        { "Type": "Network", "Name": "overlay" },
+        { "Type": "Volume", "Name": "local" },
+    ]);
     shown["Description"]["TLSInfo"] = match entry.rooted {
         Some(true) => tls.clone(),
         _ => json!({}),
@@ -37,7 +41,8 @@ pub async fn list(call: Call) -> Reply {
     {
         let node: Node = wire::message(entry.node.clone(), "node")?;
         if filters.prefix("id", &node.id.to_string())
-            && filters.prefix("name", &node.description.hostname)
+            && (filters.prefix("name", &node.description.hostname)
+                || filters.prefix("name", &node.spec.name))
             && filters.exact("role", &node.spec.role.to_string())
             && filters.exact("membership", "accepted")
             && filters.labels("label", &node.description.labels)
@@ -83,6 +88,7 @@ pub async fn update(mut call: Call) -> Reply {
         (requested, _) => requested,
     };
     let spec = v1::NodeSpec {
+        name: fields.text("Name").unwrap_or_default(),
         labels: fields.table("Labels"),
         role: choice(&mut fields, "Role", &roles)?.into(),
         availability: availability.into(),

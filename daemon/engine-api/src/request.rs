@@ -14,6 +14,7 @@ use skep_docker::read::ApiVersion;
 use skep_proto::limits::REQUEST;
 use skep_proto::wire::v1;
 
+use crate::cache::Caches;
 use crate::error::{Error, Result};
 use crate::filters::Filters;
 use crate::host::Host;
@@ -33,6 +34,7 @@ pub enum Access {
 pub struct Session {
     pub backend: Backend,
     pub host: Arc<dyn Host>,
+    pub caches: Arc<Caches>,
     pub access: Access,
 }
 
@@ -40,6 +42,7 @@ pub struct Session {
 pub struct Call {
     pub backend: Backend,
     pub host: Arc<dyn Host>,
+    pub caches: Arc<Caches>,
     pub access: Access,
     pub version: ApiVersion,
     /// The name or ID in the path; empty if there is none.
@@ -59,6 +62,7 @@ impl Call {
         Ok(Self {
             backend: session.backend,
             host: session.host,
+            caches: session.caches,
             access: session.access,
             version,
             name,

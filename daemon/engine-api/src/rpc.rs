@@ -4,6 +4,7 @@
 //! and only the encoding of the messages is generic.
 
 mod methods;
+pub mod pages;
 
 use std::marker::PhantomData;
 use std::sync::Arc;
@@ -48,7 +49,7 @@ fn next(stream: &mut Streaming<Bytes>) -> BoxFuture<'_, Result<Option<Bytes>>> {
     async move { Ok(stream.message().await?) }.boxed()
 }
 
-fn decode<T: Message + Default>(bytes: Bytes) -> Result<T> {
+pub fn decode<T: Message + Default>(bytes: Bytes) -> Result<T> {
     T::decode(bytes).map_err(Error::internal)
 }
 

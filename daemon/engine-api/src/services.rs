@@ -3,11 +3,15 @@
 //! `Version.Index` is the revision of the spec. The stored version also changes with the progress of a rollout, which
 //! would refuse updates that conflict with nothing.
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
 use http::StatusCode;
 use serde_json::{Value, json};
 use skep_docker::read::{self, Reader, ServiceSource};
-use skep_docker::{omit_empty, version};
+use skep_docker::{Defaults, omit_empty, version};
 use skep_proto::ids::ServiceId;
+use skep_proto::level::Feature;
 use skep_proto::service::{Service, UpdateState};
 use skep_proto::spec::{Mode, ServiceSpec};
 use skep_proto::wire::{self, v1};
@@ -16,8 +20,9 @@ use crate::cluster::{self, Networks};
 use crate::error::{Error, Result};
 use crate::request::{Access, Call};
 use crate::response::{JSON, Reply, created, empty, ok, with_body, without_nulls};
+use crate::rpc::pages::ServiceEntry;
 use crate::rpc::{self, Backend, request_id};
-use crate::specs;
+use crate::{specs, swarm};
 
 fn mode_name(mode: Mode) -> &'static str {
     match mode {
@@ -28,12 +33,12 @@ fn mode_name(mode: Mode) -> &'static str {
     }
 }
 
-fn shown(service: &Service, networks: &Networks, access: Access) -> Value {
+fn shown(service: &Service, networks: &Networks, access: Access, defaults: Defaults) -> Value {
     let mut shown = skep_docker::service_of(service);
     shown["Version"] = version(service.revision);
-    shown["Spec"] = specs::service(shown["Spec"].take(), access);
+    shown["Spec"] = specs::service(&service.spec, access, defaults);
     if let Some(previous) = service.rollback_target() {
-        shown["PreviousSpec"] = specs::service(skep_docker::service_spec(&previous.spec), access);
+        shown["PreviousSpec"] = specs::service(&previous.spec, access, Defaults::Omitted);
     }
     let vips = service.vips.iter().map(|(network, address)| {
         json!({ "NetworkID": network.to_string(), "Addr": networks.cidr(*network, *address) })
@@ -63,38 +68,93 @@ fn shown(service: &Service, networks: &Networks, access: Access) -> Value {
     without_nulls(shown)
 }
 
+/// What a task's JSON and the filters need of its service.
+pub struct Summary {
+    pub id: ServiceId,
+    pub name: String,
+    pub labels: BTreeMap<String, String>,
+    pub mode: Mode,
+    pub template: u64,
+}
+
+impl From<&Service> for Summary {
+    fn from(service: &Service) -> Self {
+        Self {
+            id: service.id,
+            name: service.spec.name.clone(),
+            labels: service.spec.labels.clone(),
+            mode: service.spec.mode,
+            template: service.template,
+        }
+    }
+}
+
+/// A service of a list.
+pub struct Listed {
+    pub summary: Arc<Summary>,
+    json: Vec<u8>,
+}
+
+/// Converts the services of a list, unless they are cached.
+pub async fn listed(call: &Call, entries: &[ServiceEntry]) -> Result<Vec<Arc<Listed>>> {
+    let (cache, access) = (&call.caches.services, call.access);
+    let (mut all, mut networks) = (Vec::new(), None);
+    for entry in entries {
+        if let Some(known) = cache.get(access, &entry.service) {
+            all.push(known);
+            continue;
+        }
+        // Only the prefix length of a network is used, which never changes.
+        let networks = match &networks {
+            Some(networks) => networks,
+            None => networks.insert(Networks::read(&call.backend).await?),
+        };
+        let service = Service::try_from(rpc::decode::<v1::Service>(entry.service.clone())?)?;
+        let json = shown(&service, networks, access, Defaults::Omitted).to_string();
+        let bytes = json.len();
+        let listed = Listed {
+            summary: Arc::new((&service).into()),
+            json: json.into_bytes(),
+        };
+        all.push(cache.put(access, &entry.service, listed, bytes));
+    }
+    Ok(all)
+}
+
 pub async fn list(call: Call) -> Reply {
     let filters = call.filters(&["id", "name", "label", "mode", "runtime"])?;
     filters.check(
         "mode",
         &["replicated", "global", "replicated-job", "global-job"],
     )?;
-    let entries = cluster::services(&call.backend).await?;
-    let networks = Networks::read(&call.backend).await?;
-    let mut body = vec![b'['];
-    for entry in entries {
-        let service: Service = wire::message(entry.service, "service")?;
-        let spec = &service.spec;
-        if !(filters.prefix("id", &service.id.to_string())
-            && filters.prefix("name", &spec.name)
-            && filters.labels("label", &spec.labels)
-            && filters.exact("mode", mode_name(spec.mode))
+    let counts = call.flag("status");
+    let entries = cluster::services(&call.backend, counts).await?;
+    let all = listed(&call, &entries).await?;
+    let mut body = Vec::with_capacity(all.iter().map(|it| it.json.len() + 1).sum::<usize>() + 3);
+    body.push(b'[');
+    for (entry, listed) in entries.iter().zip(all) {
+        let service = &listed.summary;
+        if !(filters.any("id", |it| service.id.to_string().starts_with(it))
+            && filters.prefix("name", &service.name)
+            && filters.labels("label", &service.labels)
+            && filters.exact("mode", mode_name(service.mode))
             && filters.exact("runtime", "container"))
         {
             continue;
         }
-        let mut shown = shown(&service, &networks, call.access);
-        if call.flag("status") {
-            shown["ServiceStatus"] = json!({
-                "RunningTasks": entry.running,
-                "DesiredTasks": entry.desired,
-                "CompletedTasks": entry.completed.unwrap_or_default(),
-            });
-        }
         if body.len() > 1 {
             body.push(b',');
         }
-        serde_json::to_writer(&mut body, &shown).map_err(Error::internal)?;
+        body.extend_from_slice(&listed.json);
+        if counts {
+            // Reopens the object.
+            body.pop();
+            let status = format!(
+                r#","ServiceStatus":{{"RunningTasks":{},"DesiredTasks":{},"CompletedTasks":{}}}}}"#,
+                entry.running, entry.desired, entry.completed
+            );
+            body.extend_from_slice(status.as_bytes());
+        }
     }
     body.extend(b"]\n");
     Ok(with_body(StatusCode::OK, JSON, body.into()))
@@ -103,23 +163,35 @@ pub async fn list(call: Call) -> Reply {
 pub async fn inspect(call: Call) -> Reply {
     let service = cluster::service(&call.backend, &call.name).await?;
     let networks = Networks::read(&call.backend).await?;
-    ok(&shown(&service, &networks, call.access))
+    let defaults = match call.flag("insertDefaults") {
+        true => Defaults::Inserted,
+        false => Defaults::Omitted,
+    };
+    ok(&shown(&service, &networks, call.access, defaults))
 }
 
-/// Reads a spec, and returns it with the warnings about it.
+/// Reads a spec, and returns it with what else was learned from the request.
 async fn read_spec(
     call: &Call,
     json: Value,
     current: Option<&ServiceSpec>,
-) -> Result<(ServiceSpec, Vec<String>)> {
+) -> Result<(ServiceSpec, Reader)> {
     let networks = Networks::read(&call.backend).await?;
-    let source = ServiceSource {
-        current,
-        network: &|reference| Ok(networks.find(reference)?),
-    };
     let mut reader = Reader::new(call.version);
-    let spec = read::service(&mut reader, json, &source)?;
-    Ok((spec, reader.warnings))
+    let mut spec = {
+        let source = ServiceSource {
+            current,
+            network: &|reference| Ok(networks.find(reference)?),
+        };
+        read::service(&mut reader, json, &source)?
+    };
+    if !spec.echoes.is_empty()
+        && swarm::cluster(&call.backend).await?.feature_level < Feature::DockerFields.level()
+    {
+        // They have no effect, so the request is not refused for them.
+        spec.echoes.clear();
+    }
+    Ok((spec, reader))
 }
 
 /// Docker's clients resolve tags themselves, and one that leaves a tag wants each node to resolve it. For a digest, the
@@ -137,7 +209,8 @@ fn warnings(all: Vec<String>) -> Value {
 
 pub async fn create(mut call: Call) -> Reply {
     let json = call.json().await?;
-    let (mut spec, mut notes) = read_spec(&call, json, None).await?;
+    let (mut spec, reader) = read_spec(&call, json, None).await?;
+    let mut notes = reader.warnings;
     if spec.name.is_empty() {
         spec.name = format!("service_{:08x}", rand::random::<u32>());
     }
@@ -146,6 +219,7 @@ pub async fn create(mut call: Call) -> Reply {
         spec: Some((&spec).into()),
         registry_auth: call.registry_auth()?,
         no_resolve_image: !resolves(&spec),
+        keep_platforms: reader.names_platforms,
         ..Default::default()
     };
     let response = match call.backend.call(rpc::CREATE_SERVICE, &request).await {
@@ -194,7 +268,8 @@ async fn roll_back(backend: &Backend, service: &Service) -> Result<Vec<String>> 
 }
 
 async fn replace(call: &Call, service: &Service, json: Value) -> Result<Vec<String>> {
-    let (spec, mut notes) = read_spec(call, json, Some(&service.spec)).await?;
+    let (spec, reader) = read_spec(call, json, Some(&service.spec)).await?;
+    let mut notes = reader.warnings;
     if spec.name != service.spec.name {
         return Err(Error::unsupported("renaming services is not supported"));
     }
@@ -218,6 +293,7 @@ async fn replace(call: &Call, service: &Service, json: Value) -> Result<Vec<Stri
         registry_auth: call.registry_auth()?,
         registry_auth_from: from.into(),
         no_resolve_image: !resolves(&spec),
+        keep_platforms: reader.names_platforms,
         ..Default::default()
     };
     let response = match call.backend.call(rpc::UPDATE_SERVICE, &request).await {

@@ -1,8 +1,9 @@
 //! Service and task specs as the API shows them.
 
 use serde_json::{Value, json};
-use skep_docker::omit_empty;
+use skep_docker::{Defaults, omit_empty};
 use skep_proto::file::FileKind;
+use skep_proto::spec::ServiceSpec;
 
 use crate::request::Access;
 use crate::response::keep_only;
@@ -20,13 +21,18 @@ const DISCOVERED_TEMPLATE: [&str; 7] = [
 ];
 const DISCOVERED_CONTAINER: [&str; 3] = ["Image", "Labels", "Hostname"];
 
-/// Adapts the result of [`skep_docker::service_spec`].
-pub fn service(mut spec: Value, access: Access) -> Value {
-    let (labels, template) = (spec["Labels"].take(), spec["TaskTemplate"].take());
-    omit_empty(&mut spec);
-    spec["Labels"] = labels;
-    spec["TaskTemplate"] = task(template, access);
-    spec
+/// Converts a service spec.
+pub fn service(spec: &ServiceSpec, access: Access, defaults: Defaults) -> Value {
+    let mut shown = skep_docker::service_spec(spec);
+    let (labels, template) = (shown["Labels"].take(), shown["TaskTemplate"].take());
+    omit_empty(&mut shown);
+    shown["Labels"] = labels;
+    shown["TaskTemplate"] = task(template, access);
+    // An echo can be any field.
+    if access == Access::Full {
+        skep_docker::as_written(spec, &mut shown, defaults);
+    }
+    shown
 }
 
 /// Adapts the result of [`skep_docker::task_spec`].
@@ -46,6 +52,7 @@ pub fn task(mut template: Value, access: Access) -> Value {
     if container["Privileges"]["Seccomp"] == json!({ "Mode": "default" }) {
         container["Privileges"]["Seccomp"] = Value::Null;
     }
+    container["Isolation"] = "default".into();
     if access == Access::Discovery {
         keep_only(container, &DISCOVERED_CONTAINER);
         keep_only(&mut template, &DISCOVERED_TEMPLATE);

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, ensure};
+use anyhow::Context;
 use data_encoding::BASE64;
 use http::StatusCode;
 use serde_json::{Value, json};
 use skep_docker::read::{self, choice, finish_strictly};
 use skep_docker::{DockerFields, nanos};
-use skep_proto::cluster::ClusterSpec;
+use skep_proto::cluster::{ClusterSpec, KEPT_ENTRIES, SNAPSHOT_INTERVAL};
 use skep_proto::ids::{ClusterId, NodeId};
 use skep_proto::node::{Node, NodeState};
 use skep_proto::time::WallTime;
@@ -54,11 +54,15 @@ pub async fn cluster_info(backend: &Backend) -> Result<Value> {
         "UpdatedAt": created,
         "Spec": {
             "Name": "default",
-            "Labels": {},
+            "Labels": spec.labels,
             "Orchestration": { "TaskHistoryRetentionLimit": spec.task_history },
-            "Raft": {},
+            "Raft": {
+                "SnapshotInterval": spec.snapshot_interval.unwrap_or(SNAPSHOT_INTERVAL),
+                "KeepOldSnapshots": 0,
+                "LogEntriesForSlowFollowers": spec.kept_entries.unwrap_or(KEPT_ENTRIES),
+            },
             "Dispatcher": { "HeartbeatPeriod": nanos(spec.heartbeat) },
-            "CAConfig": { "NodeCertExpiry": nanos(spec.certificate_expiry) },
+            "CAConfig": { "NodeCertExpiry": nanos(spec.certificate_expiry), "ForceRotate": spec.force_rotate },
             "TaskDefaults": {},
             "EncryptionConfig": { "AutoLockManagers": cluster.autolock },
         },
@@ -88,7 +92,8 @@ async fn join_tokens(backend: &Backend, rotate: Vec<i32>) -> Result<v1::JoinToke
 /// What Docker's `Spec` of a swarm asks for besides the settings.
 struct Actions {
     autolock: Option<bool>,
-    rotate_root: bool,
+    /// The new value of the counter, if the root is to be rotated.
+    rotate_root: Option<u64>,
 }
 
 /// Applies Docker's `Spec` of a swarm. These requests have no warnings, so what cannot be honoured is an error.
@@ -113,14 +118,35 @@ fn read_spec(mut fields: DockerFields, spec: &mut ClusterSpec) -> anyhow::Result
         autolock: encryption
             .has("AutoLockManagers")
             .then(|| encryption.flag("AutoLockManagers")),
-        // The counter is always shown as zero, so any other value is an increment.
-        rotate_root: ca.positive("ForceRotate").is_some(),
+        rotate_root: read::nonzero(&mut ca, "ForceRotate")?.filter(|it| *it != spec.force_rotate),
     };
+    if fields.has("Labels") {
+        spec.labels = fields.table("Labels");
+    }
+    // Clients write back the defaults that they have read, which must not need a newer cluster.
+    let mut raft = fields.below("Raft");
+    for (key, setting, default) in [
+        (
+            "SnapshotInterval",
+            &mut spec.snapshot_interval,
+            SNAPSHOT_INTERVAL,
+        ),
+        (
+            "LogEntriesForSlowFollowers",
+            &mut spec.kept_entries,
+            KEPT_ENTRIES,
+        ),
+    ] {
+        let new = read::nonzero(&mut raft, key)?;
+        *setting = new
+            .filter(|it| *it != setting.unwrap_or(default))
+            .or(*setting);
+    }
     finish_strictly("Orchestration", orchestration)?;
     finish_strictly("Dispatcher", dispatcher)?;
     finish_strictly("CAConfig", ca)?;
     finish_strictly("EncryptionConfig", encryption)?;
-    finish_strictly("Raft", fields.below("Raft"))?;
+    finish_strictly("Raft", raft)?;
     finish_strictly("", fields)?;
     Ok(actions)
 }
@@ -145,14 +171,13 @@ pub fn availability(fields: &mut DockerFields) -> Result<v1::Availability> {
 
 fn read_pool(fields: &mut DockerFields, spec: &mut ClusterSpec) -> anyhow::Result<()> {
     let pools = fields.texts("DefaultAddrPool");
-    ensure!(
-        pools.len() <= 1,
-        "DefaultAddrPool: a cluster has one address pool"
-    );
-    if let Some(pool) = pools.first() {
-        spec.pool = pool
-            .parse()
-            .with_context(|| format!("DefaultAddrPool: \"{pool}\""))?;
+    let parse = |it: &String| {
+        it.parse()
+            .with_context(|| format!("DefaultAddrPool: \"{it}\""))
+    };
+    if let Some((first, others)) = pools.split_first() {
+        spec.pool = parse(first)?;
+        spec.extra_pools = others.iter().map(parse).collect::<anyhow::Result<_>>()?;
     }
     spec.pool_prefix = read::nonzero(fields, "SubnetSize")?.unwrap_or(spec.pool_prefix);
     spec.data_path_port = read::nonzero(fields, "DataPathPort")?.unwrap_or(spec.data_path_port);
@@ -198,8 +223,12 @@ async fn set_data_path(backend: &Backend, address: Option<std::net::IpAddr>) -> 
 pub async fn init(mut call: Call) -> Reply {
     let mut fields = call.fields().await?;
     let mut spec = ClusterSpec::default();
+    let Actions {
+        autolock,
+        rotate_root,
+    } = read_spec(fields.below("Spec"), &mut spec)?;
     // A new cluster has a new root anyway.
-    let Actions { autolock, .. } = read_spec(fields.below("Spec"), &mut spec)?;
+    spec.force_rotate = rotate_root.unwrap_or_default();
     read_pool(&mut fields, &mut spec)?;
     let addresses = call.host.addresses(addresses(&mut fields)).await?;
     let force_new_cluster = fields.flag("ForceNewCluster");
@@ -283,6 +312,11 @@ pub async fn update(mut call: Call) -> Reply {
         down_after_ms: changed(old.down_after, new.down_after),
         certificate_expiry_ms: changed(old.certificate_expiry, new.certificate_expiry),
         task_history: Some(new.task_history).filter(|it| *it != old.task_history),
+        snapshot_interval: new
+            .snapshot_interval
+            .filter(|it| Some(*it) != old.snapshot_interval),
+        kept_entries: new.kept_entries.filter(|it| Some(*it) != old.kept_entries),
+        labels: (new.labels != old.labels).then_some(v1::ClusterLabels { labels: new.labels }),
         autolock: actions.autolock.filter(|it| *it != current.autolock),
         ..Default::default()
     };
@@ -297,10 +331,11 @@ pub async fn update(mut call: Call) -> Reply {
     if call.flag("rotateManagerUnlockKey") {
         key(backend, true).await?;
     }
-    if actions.rotate_root {
+    if actions.rotate_root.is_some() {
         let request = v1::SwarmRootRequest {
             request: request_id(),
             rotate: true,
+            force_rotate: actions.rotate_root,
             ..Default::default()
         };
         backend.call(rpc::SWARM_ROOT, &request).await?;

@@ -88,6 +88,9 @@ pub async fn info(call: Call) -> Reply {
         .await?;
     let swarm = swarm_info(&call.backend, &status).await?;
     let has = |controller: &str| machine.controllers.iter().any(|it| it == controller);
+    let missing = machine.features.iter().filter(|it| !it.present);
+    let warnings = missing.map(|it| format!("WARNING: the kernel has no {}", it.name));
+    let warnings = Some(warnings.collect::<Vec<_>>()).filter(|it| !it.is_empty());
     let labels = machine
         .labels
         .iter()
@@ -107,6 +110,7 @@ pub async fn info(call: Call) -> Reply {
         "Plugins": { "Volume": ["local"], "Network": ["overlay"], "Authorization": null, "Log": null },
         "MemoryLimit": has("memory"),
         "CpuCfsQuota": has("cpu"),
+        "CpuCfsPeriod": has("cpu"),
         "PidsLimit": has("pids"),
         "LoggingDriver": "json-file",
         "CgroupDriver": "cgroupfs",
@@ -121,8 +125,10 @@ pub async fn info(call: Call) -> Reply {
         "IndexServerAddress": "https://index.docker.io/v1/",
         "Labels": labels.collect::<Value>(),
         "SecurityOptions": ["name=seccomp,profile=builtin"],
+        "Debug": false,
+        "ExperimentalBuild": false,
         "LiveRestoreEnabled": true,
-        "Warnings": null,
+        "Warnings": warnings,
         "Swarm": swarm,
     }))
 }

@@ -4,24 +4,30 @@
 //! does not grow with the number of tasks times the size of their spec.
 
 use std::collections::BTreeMap;
+use std::io::Write;
+use std::sync::Arc;
 
+use bytes::Bytes;
 use http::StatusCode;
+use prost::Message;
 use serde_json::{Value, json};
-use skep_docker::{port_binding, time, version};
+use skep_docker::{port_binding, version};
 use skep_proto::ids::{NetworkId, ServiceId};
 use skep_proto::limits::TASK_PAGE;
 use skep_proto::network::Network;
-use skep_proto::service::{PortBinding, Service};
+use skep_proto::service::PortBinding;
 use skep_proto::spec::{Mode, TaskSpec};
 use skep_proto::task::{Slot, Task, TaskState};
-use skep_proto::time::WallTime;
 use skep_proto::wire::{self, v1};
 
+use crate::cache::Caches;
 use crate::cluster::{self, Networks};
 use crate::error::{Error, Result};
 use crate::filters::Filters;
 use crate::request::{Access, Call};
 use crate::response::{JSON, Reply, streamed, with_body};
+use crate::rpc::pages::TaskPage;
+use crate::services::{self, Summary};
 use crate::{rpc, specs, swarm};
 
 /// Bytes of the list that are sent at a time.
@@ -32,128 +38,169 @@ struct Encoder {
     access: Access,
     /// The wall time at which the cluster's own clock started.
     epoch_ms: u64,
-    services: BTreeMap<ServiceId, Service>,
-    networks: Networks,
-    encoded_networks: BTreeMap<NetworkId, String>,
-    /// By service and template.
-    encoded_specs: BTreeMap<(ServiceId, u64), String>,
+    services: BTreeMap<ServiceId, Arc<Summary>>,
+    /// The JSON and the prefix length of each network.
+    networks: BTreeMap<NetworkId, (String, u8)>,
+    /// JSON, by service and template.
+    specs: BTreeMap<(ServiceId, u64), Arc<String>>,
+    caches: Arc<Caches>,
 }
 
 impl Encoder {
-    async fn new(call: &Call, services: Vec<Service>) -> Result<Self> {
-        let networks = Networks::read(&call.backend).await?;
-        let encoded = networks
-            .0
-            .iter()
-            .map(|(id, it)| (*id, attached_network(it).to_string()));
+    async fn new(call: &Call, services: Vec<Arc<Summary>>) -> Result<Self> {
+        let (networks, cluster) =
+            tokio::try_join!(Networks::read(&call.backend), swarm::cluster(&call.backend))?;
+        let networks = networks.0.iter().map(|(id, it)| {
+            (
+                *id,
+                (attached_network(it).to_string(), it.subnet.prefix_len()),
+            )
+        });
         Ok(Self {
             access: call.access,
-            encoded_networks: encoded.collect(),
-            epoch_ms: swarm::cluster(&call.backend).await?.created_ms,
+            epoch_ms: cluster.created_ms,
             services: services.into_iter().map(|it| (it.id, it)).collect(),
-            networks,
-            encoded_specs: BTreeMap::new(),
+            networks: networks.collect(),
+            specs: BTreeMap::new(),
+            caches: call.caches.clone(),
         })
     }
 
-    fn add_spec(&mut self, key: (ServiceId, u64), spec: Option<v1::TaskSpec>) -> Result<()> {
-        if let Some(spec) = spec.filter(|_| !self.encoded_specs.contains_key(&key)) {
-            let spec = specs::task(
-                skep_docker::task_spec(&TaskSpec::try_from(spec)?),
-                self.access,
-            );
-            self.encoded_specs.insert(key, spec.to_string());
-        }
+    fn add_spec(&mut self, key: (ServiceId, u64), message: &Bytes) -> Result<()> {
+        let cache = &self.caches.task_specs;
+        let json = match cache.get(self.access, message) {
+            Some(known) => known,
+            None => {
+                let spec = TaskSpec::try_from(rpc::decode::<v1::TaskSpec>(message.clone())?)?;
+                let json = specs::task(skep_docker::task_spec(&spec), self.access).to_string();
+                let bytes = json.len();
+                cache.put(self.access, message, json, bytes)
+            }
+        };
+        self.specs.insert(key, json);
         Ok(())
     }
 
+    /// Adds the spec that came with a single task, or with each task from a manager of release 0.1.0.
+    fn add_own_spec(&mut self, task: &Task, spec: Option<v1::TaskSpec>) -> Result<()> {
+        spec.map_or(Ok(()), |spec| {
+            self.add_spec((task.service, task.template), &spec.encode_to_vec().into())
+        })
+    }
+
     fn matches(&self, filters: &Filters, task: &Task, service_name: &str) -> bool {
-        let service = self.services.get(&task.service);
+        let service = || self.services.get(&task.service);
         let no_labels = BTreeMap::new();
         filters.any("id", |it| task.id.to_string().starts_with(it))
             && filters.any("name", |it| {
                 format!("{service_name}.{}.{}", task.slot, task.id).starts_with(it)
             })
             && filters.any("desired-state", |it| task.desired.to_string() == it)
-            && filters.labels("label", service.map_or(&no_labels, |it| &it.spec.labels))
+            && filters.labels("label", service().map_or(&no_labels, |it| &it.labels))
             && filters.exact("runtime", "container")
             && filters.any("_up-to-date", |_| {
-                service.is_some_and(|it| it.template == task.template)
+                service().is_some_and(|it| it.template == task.template)
             })
     }
 
-    /// The fields that differ between the tasks of a template, except for the networks.
-    fn own_fields(&self, task: &Task, ports: &[PortBinding]) -> Value {
-        let mut shown = skep_docker::task_of(task);
-        let mode = self.services.get(&task.service).map(|it| it.spec.mode);
-        let created = self.epoch_ms.saturating_add(task.created.millis());
-        shown["CreatedAt"] = time(WallTime::from_unix_millis(created));
-        shown["Labels"] = json!({});
-        shown["Status"]["PortStatus"] = match ports {
-            [] => json!({}),
-            _ => json!({ "Ports": ports.iter().map(port_binding).collect::<Value>() }),
-        };
-        if mode.is_some_and(Mode::is_job) {
-            shown["JobIteration"] = version(task.template);
-        }
-        if let (Some(Mode::ReplicatedJob { .. }), Slot::Replica(number)) = (mode, task.slot) {
-            // Docker numbers the slots of a job from zero.
-            shown["Slot"] = number.saturating_sub(1).into();
-        }
-        let status = &task.status;
-        let ran = status.pid.is_some()
-            || status.exit_code.is_some()
-            || status.state == TaskState::Running;
-        if let Some(fields) = shown["Status"].as_object_mut() {
-            // An error can quote the output of a health check.
-            let has_errors = self.access == Access::Full;
-            fields.retain(|key, value| {
-                (ran || key != "ContainerStatus") && (key != "Err" || (has_errors && *value != ""))
-            });
-        }
-        if let Some(fields) = shown.as_object_mut() {
-            fields.retain(|key, value| key != "NetworksAttachments" && *value != 0 && *value != "");
-        }
-        shown
+    fn write(&self, out: &mut Vec<u8>, task: &Task, ports: Vec<v1::PortBinding>) -> Result<()> {
+        let ports = wire::list(ports, "ports")?;
+        self.write_task(out, task, &ports).map_err(Error::internal)
     }
 
-    fn write(&self, out: &mut Vec<u8>, task: &Task, ports: Vec<v1::PortBinding>) -> Result<()> {
-        let own = self.own_fields(task, &wire::list(ports, "ports")?);
-        serde_json::to_writer(&mut *out, &own).map_err(Error::internal)?;
-        // Reopens the object.
-        out.pop();
-        let spec = self.encoded_specs.get(&(task.service, task.template));
-        // Clients expect a container spec even where the service no longer keeps it.
-        let spec = spec.map_or(r#"{"ContainerSpec":{}}"#, String::as_str);
-        let mut put = |parts: &[&str]| {
-            parts
-                .iter()
-                .for_each(|it| out.extend_from_slice(it.as_bytes()))
+    /// Writes the fields of [`skep_docker::task_of`] that Docker would, and the rest of a task. A tree of values would
+    /// take most of the time of a list.
+    fn write_task(
+        &self,
+        out: &mut Vec<u8>,
+        task: &Task,
+        ports: &[PortBinding],
+    ) -> std::io::Result<()> {
+        let Task {
+            id,
+            version,
+            service,
+            desired,
+            ..
+        } = task;
+        let created = timestamp(self.epoch_ms.saturating_add(task.created.millis()));
+        let updated = timestamp(task.status.at.unix_millis()).to_string();
+        write!(
+            out,
+            r#"{{"ID":"{id}","Version":{{"Index":{version}}},"CreatedAt":"{created}","UpdatedAt":"{updated}","Labels":{{}},"ServiceID":"{service}","DesiredState":"{desired}""#
+        )?;
+        let mode = self.services.get(service).map(|it| it.mode);
+        let slot = match (task.slot, mode) {
+            // Docker numbers the slots of a job from zero.
+            (Slot::Replica(number), Some(Mode::ReplicatedJob { .. })) => number.saturating_sub(1),
+            (Slot::Replica(number), _) => number,
+            (Slot::Node(_), _) => 0,
         };
-        put(&[r#","Spec":"#, spec]);
-        let mut attached = false;
-        for attachment in &task.attachments {
-            let Some(network) = self.encoded_networks.get(&attachment.network) else {
-                continue;
-            };
-            let address = self.networks.cidr(attachment.network, attachment.address);
-            put(&[if attached {
-                ","
-            } else {
-                r#","NetworksAttachments":["#
-            }]);
-            put(&[
-                r#"{"Network":"#,
-                network,
-                r#","Addresses":[""#,
-                &address,
-                r#""]}"#,
-            ]);
-            attached = true;
+        if slot > 0 {
+            write!(out, r#","Slot":{slot}"#)?;
         }
-        put(&[if attached { "]}" } else { "}" }]);
-        Ok(())
+        if let Some(node) = task.node {
+            write!(out, r#","NodeID":"{node}""#)?;
+        }
+        if mode.is_some_and(Mode::is_job) {
+            write!(out, r#","JobIteration":{{"Index":{}}}"#, task.template)?;
+        }
+        write!(out, r#","Status":{{"Timestamp":"{updated}","#)?;
+        self.write_status(out, task, ports)?;
+        // Clients expect a container spec even where the service no longer keeps it.
+        let spec = self.specs.get(&(*service, task.template));
+        let spec = spec.map_or(r#"{"ContainerSpec":{}}"#, |it| it.as_str());
+        write!(out, r#"}},"Spec":{spec}"#)?;
+        let (mut start, mut end) = (r#","NetworksAttachments":["#, "}");
+        for attachment in &task.attachments {
+            if let Some((network, prefix)) = self.networks.get(&attachment.network) {
+                let address = attachment.address;
+                write!(
+                    out,
+                    r#"{start}{{"Network":{network},"Addresses":["{address}/{prefix}"]}}"#
+                )?;
+                (start, end) = (",", "]}");
+            }
+        }
+        out.write_all(end.as_bytes())
     }
+
+    fn write_status(
+        &self,
+        out: &mut Vec<u8>,
+        task: &Task,
+        ports: &[PortBinding],
+    ) -> std::io::Result<()> {
+        let status = &task.status;
+        write!(out, r#""State":"{}","Message":"#, status.state)?;
+        serde_json::to_writer(&mut *out, &status.message)?;
+        // An error can quote the output of a health check.
+        if self.access == Access::Full && !status.error.is_empty() {
+            out.write_all(br#","Err":"#)?;
+            serde_json::to_writer(&mut *out, &status.error)?;
+        }
+        if status.pid.or(status.exit_code).is_some() || status.state == TaskState::Running {
+            let (id, pid, code) = (
+                task.id,
+                status.pid.unwrap_or(0),
+                status.exit_code.unwrap_or(0),
+            );
+            write!(
+                out,
+                r#","ContainerStatus":{{"ContainerID":"{id}","PID":{pid},"ExitCode":{code}}}"#
+            )?;
+        }
+        if ports.is_empty() {
+            return out.write_all(br#","PortStatus":{}"#);
+        }
+        let ports: Value = ports.iter().map(port_binding).collect();
+        write!(out, r#","PortStatus":{{"Ports":{ports}}}"#)
+    }
+}
+
+fn timestamp(unix_millis: u64) -> jiff::Timestamp {
+    let millis = i64::try_from(unix_millis).unwrap_or_default();
+    jiff::Timestamp::from_millisecond(millis).unwrap_or_default()
 }
 
 /// A network in the format that tasks have it in.
@@ -171,6 +218,7 @@ fn attached_network(network: &Network) -> Value {
             "Internal": shown["Internal"],
             "Attachable": shown["Attachable"],
             "Ingress": shown["Ingress"],
+            "IPAMOptions": { "Driver": { "Name": "default" } },
             "Scope": shown["Scope"],
         },
         "DriverState": { "Name": shown["Driver"], "Options": shown["Options"] },
@@ -179,17 +227,18 @@ fn attached_network(network: &Network) -> Value {
 }
 
 /// Returns the services that a filter names, or all.
-async fn services(call: &Call, named: &[String]) -> Result<Vec<Service>> {
-    let mut services = Vec::new();
-    for reference in named {
-        services.push(cluster::service(&call.backend, reference).await?);
-    }
+async fn summaries(call: &Call, named: &[String]) -> Result<Vec<Arc<Summary>>> {
     if named.is_empty() {
-        for entry in cluster::services(&call.backend).await? {
-            services.push(wire::message(entry.service, "service")?);
-        }
+        let entries = cluster::services(&call.backend, false).await?;
+        let all = services::listed(call, &entries).await?;
+        return Ok(all.iter().map(|it| it.summary.clone()).collect());
     }
-    Ok(services)
+    let mut found = Vec::new();
+    for reference in named {
+        let service = cluster::service(&call.backend, reference).await?;
+        found.push(Arc::new((&service).into()));
+    }
+    Ok(found)
 }
 
 pub async fn list(call: Call) -> Reply {
@@ -211,27 +260,31 @@ pub async fn list(call: Call) -> Reply {
         page_size: u32::try_from(TASK_PAGE.max).unwrap_or(u32::MAX),
         ..Default::default()
     };
-    let mut page = call.backend.call(rpc::LIST_TASKS, &request).await?;
-    let mut encoder = Encoder::new(&call, services(&call, &request.services).await?).await?;
+    let mut page: TaskPage = call
+        .backend
+        .call(rpc::LIST_TASKS.decoded_as(), &request)
+        .await?;
+    let mut encoder = Encoder::new(&call, summaries(&call, &request.services).await?).await?;
     streamed(JSON, |sink| async move {
         let (mut out, mut separator) = (vec![b'['], "");
         loop {
             for listed in page.specs {
                 encoder.add_spec(
                     (wire::id(&listed.service, "service")?, listed.template),
-                    listed.spec,
+                    &listed.spec,
                 )?;
             }
             for entry in page.tasks {
                 let task: Task = wire::message(entry.task, "task")?;
                 if encoder.matches(&filters, &task, &entry.service_name) {
-                    // A manager of release 0.1.0 sends the spec with each task.
-                    encoder.add_spec((task.service, task.template), entry.spec)?;
+                    encoder.add_own_spec(&task, entry.spec)?;
                     out.extend(std::mem::replace(&mut separator, ",").bytes());
                     encoder.write(&mut out, &task, entry.ports)?;
                 }
                 if out.len() >= CHUNK {
-                    sink.send(std::mem::take(&mut out)).await;
+                    // With room for the task that fills it.
+                    let next = Vec::with_capacity(CHUNK + CHUNK / 8);
+                    sink.send(std::mem::replace(&mut out, next)).await;
                 }
             }
             request.page_token = page.next_page_token;
@@ -240,7 +293,10 @@ pub async fn list(call: Call) -> Reply {
                 sink.send(out).await;
                 return Ok(());
             }
-            page = call.backend.call(rpc::LIST_TASKS, &request).await?;
+            page = call
+                .backend
+                .call(rpc::LIST_TASKS.decoded_as(), &request)
+                .await?;
         }
     })
 }
@@ -252,15 +308,71 @@ pub async fn inspect(call: Call) -> Reply {
         .await?;
     let task: Task = wire::message(entry.task, "task")?;
     let service = match cluster::service(&call.backend, &task.service.to_string()).await {
-        Ok(service) => vec![service],
+        Ok(service) => vec![Arc::new((&service).into())],
         // Its service is being removed.
         Err(error) if error.status == StatusCode::NOT_FOUND => Vec::new(),
         Err(error) => return Err(error),
     };
     let mut encoder = Encoder::new(&call, service).await?;
-    encoder.add_spec((task.service, task.template), entry.spec)?;
+    encoder.add_own_spec(&task, entry.spec)?;
     let mut out = Vec::new();
     encoder.write(&mut out, &task, entry.ports)?;
     out.push(b'\n');
     Ok(with_body(StatusCode::OK, JSON, out.into()))
+}
+
+#[cfg(test)]
+mod tests {
+    use skep_proto::ids::{NodeId, TaskId};
+    use skep_proto::wire::WireId;
+
+    use super::*;
+
+    #[test]
+    fn a_task_is_written_as_inspect_shows_it() {
+        let network = NetworkId::new(4);
+        let attachment = v1::NetworkAddress {
+            network: network.to_bytes(),
+            address: vec![10, 0, 0, 5],
+        };
+        let task = Task::try_from(v1::Task {
+            id: TaskId::new(1).to_bytes(),
+            version: 7,
+            service: ServiceId::new(2).to_bytes(),
+            slot: Some(v1::Slot {
+                place: Some(v1::slot::Place::Replica(6)),
+            }),
+            node: Some(NodeId::new(3).to_bytes()),
+            desired: v1::TaskState::Shutdown.into(),
+            status: Some(v1::TaskStatus {
+                state: v1::TaskState::Failed.into(),
+                at_ms: 1_500,
+                message: "a \"quote\"".into(),
+                error: "two\nlines".into(),
+                exit_code: Some(-1),
+                pid: Some(8),
+            }),
+            attachments: vec![attachment.clone(), attachment],
+            ..Default::default()
+        })
+        .unwrap();
+        let encoder = Encoder {
+            access: Access::Full,
+            epoch_ms: 1_000,
+            services: BTreeMap::new(),
+            networks: [(network, ("{}".to_owned(), 24))].into(),
+            specs: BTreeMap::new(),
+            caches: Arc::default(),
+        };
+        let mut out = Vec::new();
+        encoder.write(&mut out, &task, Vec::new()).unwrap();
+        let mut expected = skep_docker::task_of(&task);
+        let attached = json!({ "Network": {}, "Addresses": ["10.0.0.5/24"] });
+        expected["NetworksAttachments"] = json!([attached, attached]);
+        expected["CreatedAt"] = "1970-01-01T00:00:01Z".into();
+        expected["Labels"] = json!({});
+        expected["Spec"] = json!({ "ContainerSpec": {} });
+        expected["Status"]["PortStatus"] = json!({});
+        assert_eq!(serde_json::from_slice::<Value>(&out).unwrap(), expected);
+    }
 }

@@ -384,6 +384,7 @@ impl Plan {
             }
             spec.task.force = old.force;
             spec.lost_after = there.spec.lost_after;
+            spec.echoes.clone_from(&there.spec.echoes);
         }
         Some(spec)
     }

@@ -173,6 +173,7 @@ fn new_node(id: NodeId, role: Role, message: &v1::JoinRequest, at: SocketAddr) -
         version: 0,
         created: wall_time(),
         spec: NodeSpec {
+            name: String::new(),
             labels: message
                 .labels
                 .iter()

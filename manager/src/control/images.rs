@@ -100,6 +100,8 @@ pub struct ImageOptions {
     pub kept: StoredLogin,
     /// Where the tag is resolved.
     pub by: ResolvedBy,
+    /// The platforms of the spec stay, whatever the image supports.
+    pub keep_platforms: bool,
 }
 
 /// Selects among the registry credentials that a service already has.
@@ -133,7 +135,7 @@ impl Control {
         options: &ImageOptions,
     ) -> Result<Resolution, Status> {
         // The platforms of the previous image do not apply to this one.
-        let chosen = spec.labels.contains_key(PLATFORM_LABEL);
+        let chosen = options.keep_platforms || spec.labels.contains_key(PLATFORM_LABEL);
         if !chosen {
             spec.task.platforms.clear();
         }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use skep_proto::cluster::{Cluster, JoinSecrets};
 use skep_proto::ids::{NodeId, RequestId};
+use skep_proto::level::Feature;
 use skep_proto::node::{ManagerStatus, Node, NodeSpec, NodeState, Role};
 use skep_proto::validate;
 use tonic::Status;
@@ -33,6 +34,10 @@ impl Control {
         }
         validate::labels("--label-add", &spec.labels, Some(&old.spec.labels))
             .map_err(|error| errors::invalid(&error))?;
+        if !spec.name.is_empty() && spec.name != old.spec.name {
+            self.known(&state, Feature::DockerFields)?;
+            check_name(&state, old.id, &spec.name)?;
+        }
         if (old.spec.role, spec.role) == (Role::Manager, Role::Worker) {
             return self.demote(request, old.id, version, spec).await;
         }
@@ -146,6 +151,21 @@ impl Control {
         .await?;
         self.cluster(&self.store.stale())
     }
+}
+
+/// A name must not take references away from another node.
+fn check_name(state: &State, id: NodeId, name: &str) -> Result<(), Status> {
+    validate::name("name", name).map_err(|error| errors::invalid(&error))?;
+    let mut others = state.nodes().filter(|it| it.id != id);
+    let has_it = |it: &&Arc<Node>| {
+        it.spec.name == name || it.description.hostname == name || it.id.to_string() == name
+    };
+    others.find(has_it).map_or(Ok(()), |other| {
+        Err(Status::already_exists(format!(
+            "the name \"{name}\" refers to node {} already; choose another",
+            other.id
+        )))
+    })
 }
 
 pub(super) fn answered(state: &State, request: RequestId) -> Result<Option<NodeId>, Status> {

@@ -86,9 +86,10 @@ pub fn file(state: &State, kind: FileKind, reference: &str) -> Result<Arc<File>,
 /// # Errors
 /// Fails if no node matches, or more than one.
 pub fn node(state: &State, reference: &str) -> Result<Arc<Node>, Status> {
-    let mut named = state
-        .nodes()
-        .filter(|node| node.description.hostname == reference);
+    let mut named = state.nodes().filter(|node| {
+        node.description.hostname == reference
+            || (!reference.is_empty() && node.spec.name == reference)
+    });
     match (named.next(), named.next()) {
         (Some(only), None) => Ok(only.clone()),
         (Some(_), Some(_)) => Err(Status::failed_precondition(format!(

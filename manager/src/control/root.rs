@@ -35,7 +35,11 @@ impl Control {
                 let old = self.cluster(&state)?;
                 self.known(&state, Feature::RootRotation)?;
                 ready(&state, &old)?;
-                let new = start_rotation(&old, expiry)?;
+                let mut new = start_rotation(&old, expiry)?;
+                // The rotation does not depend on the counter, so it is not refused for it.
+                if self.known(&state, Feature::DockerFields).is_ok() {
+                    new.spec.force_rotate = message.force_rotate.unwrap_or(old.spec.force_rotate);
+                }
                 let changes = vec![Change::PutCluster(Arc::new(new))];
                 let response = Answer::Cluster(old.id);
                 self.commit(request, response, changes).await.map(drop)

@@ -3,7 +3,6 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Duration;
 
 use skep_proto::ids::RequestId;
 use skep_proto::image::{Image, RegistryAuth};
@@ -53,6 +52,7 @@ pub(super) fn image_options(
             true => ResolvedBy::Nodes,
             false => ResolvedBy::Manager,
         },
+        keep_platforms: false,
     })
 }
 
@@ -94,7 +94,8 @@ impl v1::control_server::Control for Control {
         let spec: ServiceSpec = spec(message.spec)?;
         limits::images(&spec, None)?;
         let from = v1::RegistryAuthFrom::Spec;
-        let image = image_options(message.registry_auth, from, message.no_resolve_image)?;
+        let mut image = image_options(message.registry_auth, from, message.no_resolve_image)?;
+        image.keep_platforms = message.keep_platforms;
         let author = author(message.by, message.why)?;
         let request = request_id(&message.request)?;
         let mut warnings = super::warnings::of_new(&spec);
@@ -113,7 +114,8 @@ impl v1::control_server::Control for Control {
         let message = request.into_inner();
         let from = message.registry_auth_from();
         let spec: ServiceSpec = spec(message.spec)?;
-        let image = image_options(message.registry_auth, from, message.no_resolve_image)?;
+        let mut image = image_options(message.registry_auth, from, message.no_resolve_image)?;
+        image.keep_platforms = message.keep_platforms;
         limits::images(&spec, message.before.as_ref())?;
         let how = RolloutOptions::of(message.canary, message.before, message.newest_files);
         let req = ChangeRequest {
@@ -439,18 +441,8 @@ impl v1::control_server::Control for Control {
         request: Request<v1::UpdateClusterRequest>,
     ) -> RpcResult<v1::ClusterEntry> {
         let message = request.into_inner();
-        let duration = |millis: Option<u64>| millis.map(Duration::from_millis);
-        let settings = Settings {
-            heartbeat: duration(message.heartbeat_ms),
-            down_after: duration(message.down_after_ms),
-            orphan_after: duration(message.orphan_after_ms),
-            task_history: message.task_history,
-            certificate_expiry: duration(message.certificate_expiry_ms),
-            autolock: message.autolock,
-            add_pools: wire::list(message.add_pools, "add_pools")
-                .map_err(|error| errors::malformed(&error))?,
-        };
         let request = request_id(&message.request)?;
+        let settings = Settings::try_from(message).map_err(|error| errors::malformed(&error))?;
         let cluster = self.update_clu(request, settings).await?;
         Ok(Response::new(self.show_cluster(&cluster)))
     }

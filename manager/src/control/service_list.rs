@@ -33,7 +33,7 @@ pub(super) fn list(
             page.next_page_token = last.map(ServiceId::to_bytes).unwrap_or_default();
             break;
         }
-        let entry = show::without_history(show::service(state, service));
+        let entry = entry(state, service, request);
         bytes += entry.encoded_len();
         page.services.push(entry);
         last = Some(service.id);
@@ -41,9 +41,21 @@ pub(super) fn list(
     Ok(page)
 }
 
+/// Lists omit the history.
+fn entry(state: &State, service: &Service, request: &v1::ListServicesRequest) -> v1::ServiceEntry {
+    let mut listed = service.clone();
+    listed.history.clear();
+    if request.without_templates {
+        listed.templates.clear();
+    }
+    let counted = (!request.without_counts).then_some(service);
+    show::service_entry(state, &listed, counted)
+}
+
 fn matches(request: &v1::ListServicesRequest, service: &Arc<Service>) -> bool {
-    let (id, spec) = (service.id.to_string(), &service.spec);
-    let named = |text: &String| spec.name.starts_with(text) || id.starts_with(text);
+    let spec = &service.spec;
+    let named =
+        |text: &String| spec.name.starts_with(text) || service.id.to_string().starts_with(text);
     let labelled = |(name, value): (&String, &String)| {
         let found = spec.labels.get(name);
         found.is_some_and(|it| value.is_empty() || it == value)

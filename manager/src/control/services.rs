@@ -173,6 +173,9 @@ pub(super) fn validate_spec(
     if spec.task.container.uses_host_gateway() {
         reached(state, Feature::HostGateway).map_err(|below| errors::below(&below))?;
     }
+    if !spec.echoes.is_empty() {
+        reached(state, Feature::DockerFields).map_err(|below| errors::below(&below))?;
+    }
     let new = |it: &&Constraint| old.is_none_or(|old| !old.task.constraints.contains(it));
     if spec.task.constraints.iter().filter(new).any(names_range) {
         reached(state, Feature::Ranges).map_err(|below| errors::below(&below))?;

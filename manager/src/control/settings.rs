@@ -1,5 +1,6 @@
 //! Cluster-wide settings.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,7 +10,7 @@ use skep_proto::ids::RequestId;
 use skep_proto::level::Feature;
 use skep_proto::node::NodeState;
 use skep_proto::unlock::UnlockKey;
-use skep_proto::wire::v1;
+use skep_proto::wire::{self, WireError, v1};
 use tonic::Status;
 
 use super::Control;
@@ -38,6 +39,29 @@ pub(super) struct Settings {
     pub(super) autolock: Option<bool>,
     /// Address pools to add.
     pub(super) add_pools: Vec<Ipv4Net>,
+    pub(super) snapshot_interval: Option<u64>,
+    pub(super) kept_entries: Option<u64>,
+    pub(super) labels: Option<BTreeMap<String, String>>,
+}
+
+impl TryFrom<v1::UpdateClusterRequest> for Settings {
+    type Error = WireError;
+
+    fn try_from(message: v1::UpdateClusterRequest) -> Result<Self, WireError> {
+        let duration = |millis: Option<u64>| millis.map(Duration::from_millis);
+        Ok(Self {
+            heartbeat: duration(message.heartbeat_ms),
+            down_after: duration(message.down_after_ms),
+            orphan_after: duration(message.orphan_after_ms),
+            task_history: message.task_history,
+            certificate_expiry: duration(message.certificate_expiry_ms),
+            autolock: message.autolock,
+            add_pools: wire::list(message.add_pools, "add_pools")?,
+            snapshot_interval: message.snapshot_interval,
+            kept_entries: message.kept_entries,
+            labels: message.labels.map(|it| it.labels),
+        })
+    }
 }
 
 impl Control {
@@ -59,6 +83,9 @@ impl Control {
         if spec.extra_pools != old.spec.extra_pools {
             self.known(&state, Feature::AddressPools)?;
             check_pools("--default-addr-pool-add", &spec)?;
+        }
+        if spec.snapshot_interval.or(spec.kept_entries).is_some() || !spec.labels.is_empty() {
+            self.known(&state, Feature::DockerFields)?;
         }
         let unlock = match (settings.autolock, &old.unlock) {
             (Some(true), None) => Some(UnlockKey::new(rand::random())),
@@ -136,6 +163,9 @@ fn changed(old: &ClusterSpec, settings: &Settings) -> ClusterSpec {
     }
     ClusterSpec {
         extra_pools,
+        snapshot_interval: settings.snapshot_interval.or(old.snapshot_interval),
+        kept_entries: settings.kept_entries.or(old.kept_entries),
+        labels: settings.labels.as_ref().unwrap_or(&old.labels).clone(),
         heartbeat: settings.heartbeat.unwrap_or(old.heartbeat),
         down_after: settings.down_after.unwrap_or(old.down_after),
         orphan_after: settings.orphan_after.unwrap_or(old.orphan_after),
@@ -191,6 +221,13 @@ pub(super) fn checked(spec: &ClusterSpec) -> Result<(), Status> {
     ] {
         skep_proto::validate::duration(field, duration)
             .map_err(|it| super::errors::invalid(&it))?;
+    }
+    skep_proto::validate::labels("labels", &spec.labels, None)
+        .map_err(|it| super::errors::invalid(&it))?;
+    if spec.snapshot_interval == Some(0) {
+        return Err(Status::invalid_argument(
+            "--snapshot-interval: must be at least 1",
+        ));
     }
     let missed = spec.heartbeat.saturating_mul(MIN_MISSED_HEARTBEATS);
     if spec.down_after < missed {
@@ -279,6 +316,13 @@ mod tests {
                     ..Settings::default()
                 },
                 Some("--cert-expiry"),
+            ),
+            (
+                Settings {
+                    snapshot_interval: Some(0),
+                    ..Settings::default()
+                },
+                Some("--snapshot-interval"),
             ),
         ] {
             let error = checked(&changed(&ClusterSpec::default(), &settings));

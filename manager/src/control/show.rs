@@ -25,22 +25,23 @@ const MAX_PROBLEMS: usize = 100;
 
 /// Returns a service with its task counts.
 pub(super) fn service(state: &State, service: &Service) -> v1::ServiceEntry {
-    let summary = service_summary(state, service);
-    v1::ServiceEntry {
-        service: Some(v1::Service::from(service)),
-        running: summary.running,
-        desired: summary.desired,
-        completed: summary.completed,
-        feature_level: state.cluster().map_or(0, |it| it.feature_level),
-    }
+    service_entry(state, service, Some(service))
 }
 
-/// Drops the revision history, which lists omit.
-pub(super) fn without_history(mut entry: v1::ServiceEntry) -> v1::ServiceEntry {
-    if let Some(service) = &mut entry.service {
-        service.history.clear();
+/// Returns `shown` with the task counts of `counted`.
+pub(super) fn service_entry(
+    state: &State,
+    shown: &Service,
+    counted: Option<&Service>,
+) -> v1::ServiceEntry {
+    let summary = counted.map(|it| service_summary(state, it));
+    v1::ServiceEntry {
+        service: Some(v1::Service::from(shown)),
+        running: summary.as_ref().map_or(0, |it| it.running),
+        desired: summary.as_ref().map_or(0, |it| it.desired),
+        completed: summary.and_then(|it| it.completed),
+        feature_level: state.cluster().map_or(0, |it| it.feature_level),
     }
-    entry
 }
 
 /// Builds the response to a service update.

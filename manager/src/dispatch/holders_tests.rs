@@ -17,6 +17,7 @@ fn node(number: u8, state: NodeState) -> Change {
         version: 0,
         created: Default::default(),
         spec: NodeSpec {
+            name: String::new(),
             labels: BTreeMap::new(),
             role: Role::Worker,
             availability: Availability::Active,

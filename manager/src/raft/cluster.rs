@@ -19,6 +19,14 @@ impl Replicated for State {
         Self::apply(self, index, entry)
     }
 
+    fn snapshot_interval(&self) -> Option<u64> {
+        self.cluster()?.spec.snapshot_interval
+    }
+
+    fn kept_entries(&self) -> Option<u64> {
+        self.cluster()?.spec.kept_entries
+    }
+
     fn encode_entry(entry: &Entry) -> Result<Bytes, CodecFailure> {
         Ok(record::encode_entry(entry).into())
     }

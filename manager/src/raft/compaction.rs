@@ -4,15 +4,19 @@
 use openraft::Raft;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::Fatal;
+use tokio::sync::watch;
 
 use super::Config;
 use super::log::{LogStore, NoSpace, Retention};
-use super::machine::{Machine, Replicated};
+use super::machine::{Machine, Published, Replicated};
 use super::sending::{SnapshotSchedule, SnapshotTransfers};
 use super::types::{LogId, Types};
 
 /// The progress of log compaction.
-pub(crate) struct Compactor {
+pub(crate) struct Compactor<S> {
+    /// The state, whose settings override `interval` and `kept`.
+    published: watch::Receiver<Published<S>>,
+    interval: u64,
     due: SnapshotSchedule,
     sending: SnapshotTransfers,
     kept: Retention,
@@ -20,9 +24,15 @@ pub(crate) struct Compactor {
     cut: u64,
 }
 
-impl Compactor {
-    pub(crate) fn new(config: &Config, sending: SnapshotTransfers) -> Self {
+impl<S: Replicated> Compactor<S> {
+    pub(crate) fn new(
+        config: &Config,
+        sending: SnapshotTransfers,
+        published: watch::Receiver<Published<S>>,
+    ) -> Self {
         Self {
+            published,
+            interval: config.snapshot_each,
             due: SnapshotSchedule::new(config.snapshot_each),
             sending,
             kept: Retention {
@@ -34,7 +44,7 @@ impl Compactor {
     }
 
     /// Purges the log and takes a snapshot, if either is due.
-    pub(crate) async fn look<S: Replicated>(
+    pub(crate) async fn look(
         &mut self,
         raft: &Raft<Types, Machine<S>>,
         log: &LogStore,
@@ -48,10 +58,16 @@ impl Compactor {
                 index(metrics.snapshot.as_ref()),
             )
         };
+        let mut kept = self.kept;
+        {
+            let state = &self.published.borrow().state;
+            self.due.each = state.snapshot_interval().unwrap_or(self.interval);
+            kept.entries = state.kept_entries().unwrap_or(kept.entries);
+        }
         if covered > self.cut {
             self.cut = covered;
             // Raft defers the purge while it is replicating these entries, so one request is enough.
-            if let Some(upto) = log.surplus(covered, self.kept) {
+            if let Some(upto) = log.surplus(covered, kept) {
                 raft.trigger().purge_log(upto).await?;
             }
         }

@@ -45,6 +45,14 @@ pub trait Replicated: Clone + Default + Send + Sync + 'static {
     fn encode_snapshot(&self, out: &mut dyn Write) -> io::Result<()>;
     /// Reads what `encode_snapshot` wrote.
     fn decode_snapshot(input: &mut dyn Read) -> io::Result<Self>;
+    /// Overrides the configured number of entries between snapshots.
+    fn snapshot_interval(&self) -> Option<u64> {
+        None
+    }
+    /// Overrides the configured number of entries that stay in the log after a snapshot.
+    fn kept_entries(&self) -> Option<u64> {
+        None
+    }
 }
 
 /// A state and its applied index.

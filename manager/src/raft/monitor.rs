@@ -113,7 +113,7 @@ pub(crate) async fn supervise<S: Replicated>(
     raft: Raft<Types, Machine<S>>,
     log: LogStore,
     timers: Arc<Timers>,
-    mut trim: Compactor,
+    mut trim: Compactor<S>,
     fatal: watch::Sender<Option<Arc<str>>>,
 ) {
     let mut failed = log.failed();

@@ -7,6 +7,7 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use openraft::{Raft, SnapshotPolicy};
+use skep_proto::cluster::{KEPT_ENTRIES, SNAPSHOT_INTERVAL};
 use skep_proto::unlock::Autolock;
 use tokio::sync::watch;
 
@@ -25,9 +26,6 @@ use super::vault::{Vault, VaultError};
 use super::{Consensus, Leadership, Parts, Threads, key_rotation, monitor};
 
 const ID_FILE: &str = "id";
-/// Number of entries between snapshots; `KEPT_ENTRIES` stay in the log for lagging followers.
-const ENTRIES_PER_SNAPSHOT: u64 = 10_000;
-const KEPT_ENTRIES: u64 = 1_000;
 /// Size limit for the retained entries, because an entry may have 1 MiB and every manager holds them in memory. It
 /// covers a manager that is away for 5 s at a write rate of 6 MiB per second.
 const KEPT_BYTES: usize = 32 << 20;
@@ -66,7 +64,7 @@ impl Config {
             vault: None,
             election_timeout: ElectionTimeout::default(),
             segment_len: SEGMENT_LEN,
-            snapshot_each: ENTRIES_PER_SNAPSHOT,
+            snapshot_each: SNAPSHOT_INTERVAL,
             kept_entries: KEPT_ENTRIES,
             kept_bytes: KEPT_BYTES,
             snapshot_bound: SNAPSHOT_TIMEOUT,
@@ -251,7 +249,7 @@ impl<S: Replicated> Consensus<S> {
             vault,
             sending.clone(),
         ));
-        let trim = Compactor::new(config, sending);
+        let trim = Compactor::new(config, sending, parts.published.clone());
         spawner.spawn(monitor::supervise(id, raft, log, timers, trim, fatal));
         Ok(Self(Arc::new(parts)))
     }

@@ -84,7 +84,7 @@ impl Drop for TransferGuard {
 /// Decides when the next snapshot is due.
 pub(crate) struct SnapshotSchedule {
     /// Number of entries between snapshots.
-    each: u64,
+    pub(crate) each: u64,
     /// The last entry covered by the most recently requested snapshot, which need not be requested again while it is
     /// being built.
     asked: u64,

@@ -76,6 +76,7 @@ fn node() -> Arc<Node> {
         version: 3,
         created: WallTime::from_unix_millis(6),
         spec: NodeSpec {
+            name: String::new(),
             labels: [("rack".into(), "a".into())].into(),
             role: Role::Manager,
             availability: Availability::Drain,

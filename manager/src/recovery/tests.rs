@@ -36,6 +36,7 @@ fn node(id: NodeId, role: Role, last: u8) -> Arc<Node> {
         version: 0,
         created: WallTime::default(),
         spec: NodeSpec {
+            name: String::new(),
             labels: Default::default(),
             role,
             availability: Availability::Active,

@@ -33,6 +33,7 @@ fn service(old: &ServiceSpec, new: &ServiceSpec, found: &mut Vec<&'static str>) 
         update,
         rollback,
         lost_after,
+        echoes,
     } = new;
     differ!(found, old,
         name => "name",
@@ -43,6 +44,7 @@ fn service(old: &ServiceSpec, new: &ServiceSpec, found: &mut Vec<&'static str>) 
         update => "--update-*",
         rollback => "--rollback-*",
         lost_after => "--lost-after",
+        echoes => "the fields that are kept for Docker's clients",
     );
     self::task(&old.task, task, found);
 }

@@ -81,6 +81,7 @@ mod tests {
             version: 0,
             created: WallTime::default(),
             spec: NodeSpec {
+                name: String::new(),
                 labels: [].into(),
                 role: Role::Worker,
                 availability: Availability::Active,

@@ -3,8 +3,8 @@
 use serde_json::{Value, json};
 use skep_proto::image::ImageRef;
 use skep_proto::spec::{
-    ContainerSpec, FileUse, HealthCheck, HealthTest, Mount, MountSource, Propagation, Seccomp,
-    Ulimit,
+    ContainerSpec, Device, FileUse, HealthCheck, HealthTest, Mount, MountSource, Propagation,
+    Seccomp, Ulimit,
 };
 
 use super::values::{nanos, texts};
@@ -15,6 +15,16 @@ pub fn image(image: &ImageRef) -> String {
         Some(digest) => format!("{}@{digest}", image.name),
         None => image.name.clone(),
     }
+}
+
+/// Warns of a bind mount that expects Docker's data.
+pub fn docker_root_warning(source: &str) -> Option<String> {
+    std::path::Path::new(source).starts_with("/var/lib/docker").then(|| {
+        format!(
+            "skep keeps nothing in {source}; its logs are containers/ID/log and its volumes volumes/NAME below the data \
+             root, /var/lib/skep by default; logs can also be shipped with logging.driver syslog, journald, gelf or fluentd"
+        )
+    })
 }
 
 pub(super) fn container(spec: &ContainerSpec) -> Value {
@@ -52,11 +62,7 @@ pub(super) fn container(spec: &ContainerSpec) -> Value {
             } },
         },
         "Privileged": privileges.privileged,
-        "Devices": privileges.devices.iter().map(|device| json!({
-            "PathOnHost": device.source,
-            "PathInContainer": device.target,
-            "CgroupPermissions": device.permissions,
-        })).collect::<Value>(),
+        "Devices": devices(&privileges.devices),
         "CapabilityAdd": privileges.cap_add,
         "CapabilityDrop": privileges.cap_drop,
         "Sysctls": spec.sysctls,
@@ -64,6 +70,17 @@ pub(super) fn container(spec: &ContainerSpec) -> Value {
         "OomScoreAdj": spec.oom_score_adj,
         "ShmSize": spec.shm_size,
     })
+}
+
+pub(super) fn devices(devices: &[Device]) -> Value {
+    let shown = devices.iter().map(|device| {
+        json!({
+            "PathOnHost": device.source,
+            "PathInContainer": device.target,
+            "CgroupPermissions": device.permissions,
+        })
+    });
+    shown.collect()
 }
 
 pub(super) fn ulimits(limits: &[Ulimit]) -> Value {

@@ -9,6 +9,8 @@ use serde_json::{Map, Value};
 pub struct DockerFields {
     fields: Map<String, Value>,
     mistyped: Option<String>,
+    /// The JSON pointer of the object in its document.
+    pub(crate) pointer: String,
 }
 
 impl DockerFields {
@@ -17,10 +19,15 @@ impl DockerFields {
         match value {
             Value::Object(fields) => Self {
                 fields,
-                mistyped: None,
+                ..Self::default()
             },
             _ => Self::default(),
         }
+    }
+
+    /// Returns the JSON pointer of a field.
+    pub(crate) fn pointer_to(&self, key: &str) -> String {
+        format!("{}/{key}", self.pointer)
     }
 
     /// Returns the key as the object spells it.
@@ -102,8 +109,10 @@ impl DockerFields {
 
     /// Takes an object, if present.
     pub fn object(&mut self, key: &str) -> Option<Self> {
-        self.take(key, |value| {
-            value.is_object().then(|| Self::new(value.clone()))
+        let object = self.take(key, |value| value.is_object().then(|| value.clone()))?;
+        Some(Self {
+            pointer: self.pointer_to(key),
+            ..Self::new(object)
         })
     }
 
@@ -127,7 +136,11 @@ impl DockerFields {
             let items = value.as_array()?;
             items.iter().all(Value::is_object).then(|| items.clone())
         });
-        items.into_iter().flatten().map(Self::new).collect()
+        let item = |(at, item)| Self {
+            pointer: format!("{}/{key}/{at}", self.pointer),
+            ..Self::new(item)
+        };
+        items.into_iter().flatten().enumerate().map(item).collect()
     }
 
     /// Discards fields that have no meaning for the reader.

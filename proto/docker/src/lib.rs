@@ -5,6 +5,7 @@
 //! is the other direction.
 
 mod container;
+mod echo;
 mod fields;
 mod file;
 mod network;
@@ -18,7 +19,8 @@ mod task;
 mod tests;
 mod values;
 
-pub use container::{image, propagation, signal};
+pub use container::{docker_root_warning, image, propagation, signal};
+pub use echo::{Defaults, as_written};
 pub use fields::DockerFields;
 pub use file::file;
 pub use network::{network, network_of};

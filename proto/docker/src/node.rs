@@ -5,6 +5,7 @@ use serde_json::{Value, json};
 use skep_proto::node::{Availability, Node};
 use skep_proto::wire::v1;
 
+use super::service::generic;
 use super::values::{time, version};
 
 /// Converts a node entry.
@@ -21,7 +22,7 @@ pub fn node(entry: &v1::NodeEntry) -> anyhow::Result<Value> {
         })
     });
     let described = &it.description;
-    Ok(json!({
+    let mut shown = json!({
         "ID": it.id.to_string(),
         "Version": version(it.version),
         "CreatedAt": time(it.created),
@@ -49,5 +50,12 @@ pub fn node(entry: &v1::NodeEntry) -> anyhow::Result<Value> {
             "Addr": it.address.to_string(),
         },
         "ManagerStatus": manager,
-    }))
+    });
+    if !described.generic.is_empty() {
+        shown["Description"]["Resources"]["GenericResources"] = generic(&described.generic);
+    }
+    if !it.spec.name.is_empty() {
+        shown["Spec"]["Name"] = it.spec.name.into();
+    }
+    Ok(shown)
 }

@@ -6,7 +6,7 @@ use serde_json::Value;
 const USER_MAPS: [&str; 3] = ["Labels", "Options", "Sysctls"];
 
 /// Fields that Docker writes even when they are zero or empty, because that differs from leaving them out.
-const KEPT: [&str; 16] = [
+const KEPT: [&str; 17] = [
     "Global",
     "GlobalJob",
     "Replicas",
@@ -18,6 +18,7 @@ const KEPT: [&str; 16] = [
     "StopGracePeriod",
     "Delay",
     "MaxAttempts",
+    "Window",
     "Resources",
     "Soft",
     "Hard",

@@ -6,6 +6,7 @@
 mod container;
 mod mount;
 mod network;
+mod placement;
 mod service;
 #[cfg(test)]
 mod tests;
@@ -13,6 +14,7 @@ mod tests;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
+use serde_json::Value;
 
 use crate::DockerFields;
 
@@ -35,6 +37,10 @@ pub struct Reader {
     version: ApiVersion,
     /// What was not honoured.
     pub warnings: Vec<String>,
+    /// The request names the platforms of its tasks, so they are not taken from the image.
+    pub names_platforms: bool,
+    /// The values that the spec does not hold, by JSON pointer.
+    written: Vec<(String, Value)>,
 }
 
 impl Reader {
@@ -43,6 +49,8 @@ impl Reader {
         Self {
             version,
             warnings: Vec::new(),
+            names_platforms: false,
+            written: Vec::new(),
         }
     }
 
@@ -52,16 +60,28 @@ impl Reader {
         fields.has(key) || self.version >= ApiVersion(1, minor)
     }
 
-    /// Ends reading the object at `path`, with a warning for each field that is set and was not read.
+    /// Ends reading the object at `path`, with a warning and an echo for each field that is set and was not read.
     ///
     /// # Errors
     /// Fails if a field had the wrong type.
     pub fn finish(&mut self, path: &str, fields: DockerFields) -> Result<()> {
-        for name in unread(path, fields)? {
+        let parent = fields.pointer.clone();
+        for (key, value) in unread(path, fields)? {
+            let name = named(path, &key);
             self.warnings
-                .push(format!("{name} is not supported and was ignored"));
+                .push(format!("{name} is not supported and has no effect"));
+            // Docker has no other keys, and a pointer would have to escape them.
+            if key.starts_with(char::is_alphabetic) && key.chars().all(char::is_alphanumeric) {
+                self.written.push((format!("{parent}/{key}"), value));
+            }
         }
         Ok(())
+    }
+
+    /// Records that the spec differs from the request's `value` at `pointer`, and why.
+    fn deviate(&mut self, pointer: String, value: Value, warning: String) {
+        self.written.push((pointer, value));
+        self.warnings.push(warning);
     }
 
     /// Takes a duration in nanoseconds. Specs hold milliseconds, so a fraction of one is rounded up.
@@ -71,8 +91,8 @@ impl Reader {
         };
         let millis = nanos.div_ceil(1_000_000);
         if !nanos.is_multiple_of(1_000_000) {
-            self.warnings
-                .push(format!("{key}: {nanos} ns was rounded up to {millis} ms"));
+            let warning = format!("{key}: {nanos} ns was rounded up to {millis} ms");
+            self.deviate(fields.pointer_to(key), nanos.into(), warning);
         }
         Ok(Some(Duration::from_millis(millis)))
     }
@@ -93,20 +113,23 @@ impl Reader {
 /// Names a field that had the wrong type, or that is set and was not read.
 pub fn finish_strictly(path: &str, fields: DockerFields) -> Result<()> {
     match unread(path, fields)?.first() {
-        Some(name) => bail!("{name} is not supported; omit it"),
+        Some((key, _)) => bail!("{} is not supported; omit it", named(path, key)),
         None => Ok(()),
     }
 }
 
-fn unread(path: &str, fields: DockerFields) -> Result<Vec<String>> {
-    let named = |key: &str| match path {
+fn named(path: &str, key: &str) -> String {
+    match path {
         "" => key.to_owned(),
         _ => format!("{path}.{key}"),
-    };
-    if let Some(key) = fields.mistyped() {
-        bail!("{}: the value has the wrong JSON type", named(key));
     }
-    Ok(fields.rest().map(|(key, _)| named(&key)).collect())
+}
+
+fn unread(path: &str, fields: DockerFields) -> Result<Vec<(String, Value)>> {
+    if let Some(key) = fields.mistyped() {
+        bail!("{}: the value has the wrong JSON type", named(path, key));
+    }
+    Ok(fields.rest().collect())
 }
 
 /// Takes an integer.

@@ -3,12 +3,13 @@
 use anyhow::Context;
 use serde_json::{Map, Value, json};
 use skep_proto::ids::NetworkId;
+use skep_proto::network::Predefined;
 use skep_proto::service::PortBinding;
-use skep_proto::spec::{Protocol, TaskSpec};
+use skep_proto::spec::{Protocol, Seccomp, TaskSpec};
 use skep_proto::time::WallTime;
 use skep_proto::wire::{self, v1};
 
-use super::container::{health, signal, ulimits};
+use super::container::{devices, health, signal, ulimits};
 use super::values::{texts, time};
 
 /// Docker's value for an unset time.
@@ -46,12 +47,20 @@ pub fn running(response: &v1::InspectContainerAnswer) -> anyhow::Result<Value> {
         "RestartCount": 0,
         "Driver": "overlay",
         "Platform": "linux",
+        "AppArmorProfile": "",
+        "MountLabel": "",
+        "ProcessLabel": "",
         "Mounts": it.mounts.iter().map(mount).collect::<Value>(),
         "Config": config(it, response, spec),
         "HostConfig": host(it, spec, &ports),
         "NetworkSettings": {
             "Ports": ports,
             "Networks": networks,
+            // Those of Docker's default bridge.
+            "IPAddress": "",
+            "IPPrefixLen": 0,
+            "Gateway": "",
+            "MacAddress": "",
         },
     }))
 }
@@ -189,7 +198,13 @@ fn config(
         .find_map(|it| it.strip_prefix("HOSTNAME="));
     json!({
         "Hostname": hostname.unwrap_or_default(),
+        "Domainname": "",
         "User": response.user,
+        "AttachStdin": false,
+        "AttachStdout": false,
+        "AttachStderr": false,
+        "OpenStdin": false,
+        "StdinOnce": false,
         "Tty": container.is_some_and(|it| it.tty),
         "Env": response.env,
         "Entrypoint": entrypoint,
@@ -213,16 +228,34 @@ fn host(it: &v1::ContainerEntry, spec: Option<&TaskSpec>, ports: &Value) -> Valu
         let access = if mount.read_only { ":ro" } else { "" };
         format!("{from}:{}{access}", mount.target)
     });
+    let predefined = spec.and_then(Predefined::of_task).map(Predefined::name);
     let mut shown = json!({
         "Binds": texts(binds),
         "PortBindings": ports,
-        "NetworkMode": it.networks.first().map_or("none", |it| it.name.as_str()),
+        "NetworkMode": it.networks.first().map_or(predefined.unwrap_or("none"), |it| it.name.as_str()),
+        "AutoRemove": false,
+        "PublishAllPorts": false,
+        "IpcMode": "private",
+        "PidMode": "",
+        "UTSMode": "",
+        "UsernsMode": "",
         "RestartPolicy": { "Name": "no", "MaximumRetryCount": 0 },
     });
     let Some(spec) = spec else { return shown };
     let (limits, container) = (&spec.limits, &spec.container);
     let privileges = &container.privileges;
+    let security = [
+        (privileges.no_new_privileges, "no-new-privileges"),
+        (
+            privileges.seccomp == Seccomp::Unconfined,
+            "seccomp=unconfined",
+        ),
+    ];
     let asked = json!({
+        "SecurityOpt": texts(security.into_iter().filter_map(|(is_set, name)| is_set.then_some(name))),
+        "Devices": devices(&privileges.devices),
+        "GroupAdd": container.groups,
+        "MemorySwap": limits.memory.unwrap_or_default(),
         "Memory": limits.memory.unwrap_or_default(),
         "MemoryReservation": spec.reservations.memory,
         "NanoCpus": limits.nano_cpus.unwrap_or_default(),

@@ -1,5 +1,7 @@
 //! A service in the format of Docker's API.
 
+use std::collections::BTreeMap;
+
 use anyhow::Context;
 use serde_json::{Value, json};
 use skep_proto::service::{PortBinding, Service};
@@ -84,9 +86,7 @@ pub fn task_spec(spec: &TaskSpec) -> Value {
             "Reservations": {
                 "NanoCPUs": reserved.nano_cpus,
                 "MemoryBytes": reserved.memory,
-                "GenericResources": spec.generic.iter().map(|(kind, value)| json!({
-                    "DiscreteResourceSpec": { "Kind": kind, "Value": value },
-                })).collect::<Value>(),
+                "GenericResources": generic(&spec.generic),
             },
         },
         "RestartPolicy": {
@@ -121,6 +121,11 @@ pub fn task_spec(spec: &TaskSpec) -> Value {
         "ForceUpdate": spec.force,
         "Runtime": "container",
     })
+}
+
+pub(super) fn generic(amounts: &BTreeMap<String, u64>) -> Value {
+    let shown = |(kind, value)| json!({ "DiscreteResourceSpec": { "Kind": kind, "Value": value } });
+    amounts.iter().map(shown).collect()
 }
 
 fn mode(mode: Mode) -> Value {

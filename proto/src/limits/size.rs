@@ -17,7 +17,9 @@ const ENTRY: usize = 48;
 
 /// The size of a service spec in bytes.
 pub fn spec_size(spec: &ServiceSpec) -> usize {
-    map(&spec.labels) + spec.ports.len() * PORT + task_size(&spec.task)
+    let echoes = spec.echoes.iter();
+    let echoes = echoes.map(|(pointer, it)| texts([pointer, &it.written, &it.applied]));
+    map(&spec.labels) + spec.ports.len() * PORT + task_size(&spec.task) + echoes.sum::<usize>()
 }
 
 /// The size of a task spec in bytes.

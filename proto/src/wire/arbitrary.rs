@@ -239,6 +239,7 @@ impl Generator {
             version: self.0.random(),
             created: self.wall(),
             spec: NodeSpec {
+                name: self.text(),
                 labels: self.map(),
                 role: self.pick(&[Role::Worker, Role::Manager]),
                 availability: self.pick(&[
@@ -301,6 +302,10 @@ impl Generator {
                 data_path_port: self.0.random(),
                 extra_pools: self.list(Self::subnet),
                 ingress_removed: self.0.random(),
+                snapshot_interval: self.option(|draw| draw.0.random()),
+                kept_entries: self.option(|draw| draw.0.random()),
+                force_rotate: self.0.random(),
+                labels: self.map(),
             },
             authority: self.authority(),
             tokens: self.join_secrets(),

@@ -8,7 +8,7 @@ use crate::constraint::{Constraint, Key, Operator};
 use crate::image::ImageRef;
 use crate::resources::Limits;
 use crate::spec::{
-    ContainerSpec, Device, DnsConfig, EndpointMode, FailureAction, FileUse, HealthCheck,
+    ContainerSpec, Device, DnsConfig, Echo, EndpointMode, FailureAction, FileUse, HealthCheck,
     HealthTest, LogDriver, Mode, Mount, MountSource, NetworkUse, Platform, PortSpec, Privileges,
     Propagation, PullPolicy, RestartCondition, RestartPolicy, Seccomp, ServiceSpec, TaskSpec,
     Ulimit, UpdateConfig, UpdateOrder, VolumeUse,
@@ -263,6 +263,10 @@ impl Generator {
             update: self.update_config(),
             rollback: self.update_config(),
             lost_after: self.option(Self::duration),
+            echoes: std::collections::BTreeMap::from_iter(self.list(|draw| {
+                let (written, applied) = (draw.text(), draw.text());
+                (draw.text(), Echo { written, applied })
+            })),
         }
     }
 }

@@ -70,6 +70,7 @@ impl TryFrom<v1::Place> for NodeMembership {
 impl From<&NodeSpec> for v1::NodeSpec {
     fn from(spec: &NodeSpec) -> Self {
         Self {
+            name: spec.name.clone(),
             labels: spec.labels.clone(),
             role: v1::Role::from(spec.role).into(),
             availability: v1::Availability::from(spec.availability).into(),
@@ -82,6 +83,7 @@ impl TryFrom<v1::NodeSpec> for NodeSpec {
 
     fn try_from(from: v1::NodeSpec) -> Result<Self, WireError> {
         Ok(Self {
+            name: from.name,
             labels: from.labels,
             role: enumeration::<v1::Role, _>(from.role, "role")?,
             availability: enumeration::<v1::Availability, _>(from.availability, "availability")?,

@@ -8,8 +8,8 @@ use crate::constraint::{Constraint, Key};
 use crate::image::{Image, ImageRef};
 use crate::resources::{Limits, Resources};
 use crate::spec::{
-    EndpointMode, LogDriver, Mode, NetworkUse, Platform, PortSpec, RestartPolicy, ServiceSpec,
-    TaskSpec, UpdateConfig,
+    Echo, EndpointMode, LogDriver, Mode, NetworkUse, Platform, PortSpec, RestartPolicy,
+    ServiceSpec, TaskSpec, UpdateConfig,
 };
 
 impl From<&ServiceSpec> for v1::ServiceSpec {
@@ -24,6 +24,9 @@ impl From<&ServiceSpec> for v1::ServiceSpec {
             update: Some((&spec.update).into()),
             rollback: Some((&spec.rollback).into()),
             lost_after_ms: spec.lost_after.map(millis),
+            echoes: (spec.echoes.iter())
+                .map(|(pointer, echo)| (pointer.clone(), echo.into()))
+                .collect(),
         }
     }
 }
@@ -46,7 +49,23 @@ impl TryFrom<v1::ServiceSpec> for ServiceSpec {
             update: optional(from.update, "update")?.unwrap_or_default(),
             rollback: optional(from.rollback, "rollback")?.unwrap_or_default(),
             lost_after: from.lost_after_ms.map(Duration::from_millis),
+            echoes: (from.echoes.into_iter())
+                .map(|(pointer, echo)| (pointer, echo.into()))
+                .collect(),
         })
+    }
+}
+
+impl From<&Echo> for v1::Echo {
+    fn from(echo: &Echo) -> Self {
+        let Echo { written, applied } = echo.clone();
+        Self { written, applied }
+    }
+}
+
+impl From<v1::Echo> for Echo {
+    fn from(v1::Echo { written, applied }: v1::Echo) -> Self {
+        Self { written, applied }
     }
 }
 

@@ -33,7 +33,7 @@ pub fn containers(swarm: &Swarm) {
     swarm.run(
         "(exec > events 2>&1; docker events -f event=pause --format '{{.Actor.Attributes.name}}') &
          docker service create -q --name box --constraint node.hostname==node-1 --update-monitor 10ms \
-             --stop-signal KILL -e PASSWORD=hunter2 \
+             --stop-signal KILL -e PASSWORD=hunter2 --host gateway:host-gateway \
              --mount type=bind,src=/var/run/docker.sock,dst=/var/run/docker.sock \
              --mount type=bind,src=/run/skep/docker-ro.sock,dst=/ro.sock,readonly --read-only \
              box:1",
@@ -50,6 +50,13 @@ pub fn containers(swarm: &Swarm) {
     assert_eq!(
         swarm.run(&with("docker logs $c 2>err; echo -; cat err")),
         "out\n-\nerr"
+    );
+    let gateway = swarm.run(&with(
+        "docker exec $c busybox awk '$2 == \"gateway\" { print $1 }' /etc/hosts",
+    ));
+    swarm.prints(
+        &with("docker exec $c busybox ip route"),
+        &format!("default via {gateway} "),
     );
     swarm.prints(&with("docker top $c"), "sleep 9999");
     swarm.prints(
@@ -79,6 +86,58 @@ pub fn containers(swarm: &Swarm) {
     swarm.until("cut -c-6 events", "box.1.");
     swarm.run(&with("docker unpause $c"));
     swarm.run(&with("docker kill -s CONT $c"));
+}
+
+pub fn logs(swarm: &Swarm) {
+    swarm.run(
+        "docker service create -d --name talk --constraint node.hostname==node-1 --stop-signal KILL \
+             --container-label 'team=a b' -e ZONE=x,y --log-driver json-file --log-opt max-size=64k --log-opt max-file=99 \
+             --log-opt compress=true --log-opt labels=team --log-opt env=ZONE --log-opt tag=talk \
+             box:1 busybox sh -c 'busybox seq 25000; exec busybox sleep 9999'",
+    );
+    swarm.until("docker service logs --raw --tail 1 talk", "25000");
+    let container = "c=$(docker ps -q -f name=^talk)\n";
+    let files = format!("{container}cd $(dirname $(docker inspect -f '{{{{.LogPath}}}}' $c))\n");
+    swarm.until(
+        &format!("{files}gzip -t log.*.gz; ls | grep -x 'log.1\\(.gz\\)*'"),
+        "log.1.gz",
+    );
+    swarm.run("seq 25000 > lines; skep service logs --raw talk | cmp - lines");
+    let details = swarm.run(&format!("{container}docker logs --details --tail 1 $c"));
+    assert_eq!(details, "ZONE=x%2Cy,tag=talk,team=a+b 25000");
+    swarm.prints("docker service logs --details --tail 1 talk", "tag=talk");
+    swarm.prints(
+        "skep service logs --details --tail 1 talk",
+        "ZONE=x%2Cy,tag=talk,team=a%20b 25000",
+    );
+    swarm.run("docker service rm talk");
+}
+
+pub fn predefined_networks(swarm: &Swarm) {
+    for (network, has_uplink) in [("host", true), ("none", false)] {
+        swarm.run(&format!(
+            "docker service create -d --name on-{network} --network {network} --constraint node.hostname==node-1 \
+                 --stop-signal KILL box:1"
+        ));
+        let inside = |script: &str| format!("c=$(docker ps -q -f name=^on-{network})\n{script}");
+        swarm.until(
+            &inside("docker inspect -f '{{.HostConfig.NetworkMode}}' $c"),
+            network,
+        );
+        let address = swarm.cluster.lab.address("node-1").unwrap();
+        let addresses = swarm.run(&inside("docker exec $c busybox ip address"));
+        assert_eq!(
+            addresses.contains(&format!("{address}/")),
+            has_uplink,
+            "{addresses}"
+        );
+        assert_eq!(addresses.contains("eth0"), has_uplink, "{addresses}");
+        let targets = "'{{range .Spec.TaskTemplate.Networks}}{{.Target}}{{end}}'";
+        let id = swarm.run(&format!("docker service inspect -f {targets} on-{network}"));
+        let name = swarm.run(&format!("docker network inspect -f '{{{{.Name}}}}' {id}"));
+        assert_eq!(name, network);
+        swarm.run(&format!("docker service rm on-{network}"));
+    }
 }
 
 pub fn discovery_hides_secrets(swarm: &Swarm) {
@@ -147,7 +206,7 @@ fn discovery_hides_health_check_output(swarm: &Swarm) {
 }
 
 /// The manager is locked, so this also unlocks it.
-pub fn mounted_sockets_survive_a_restart(swarm: &Swarm) {
+pub fn mounted_sockets_survive_an_upgrade(swarm: &Swarm) {
     let statuses = format!(
         "{CONTAINER}echo $c
          ask() {{ printf 'GET %s HTTP/1.0\\r\\n\\r\\n' $3 | docker exec -i -u $1 $c nc.openbsd -U $2 | head -1 | cut -c10-12; }}
@@ -155,6 +214,12 @@ pub fn mounted_sockets_survive_a_restart(swarm: &Swarm) {
     );
     let before = swarm.run(&statuses);
     assert!(before.ends_with("\n200\n200\n403"), "{before}");
+    // A copy with a byte more stands for the next release, which is installed while the old daemon runs.
+    let program = swarm.cluster.lab.program().unwrap();
+    let program = program.display();
+    swarm.run(&format!(
+        "new=/run/lab/store/next; cp {program} $new; echo >> $new; mount --bind $new {program}"
+    ));
     swarm.cluster.lab.kill_daemon("node-1").unwrap();
     swarm
         .cluster
@@ -164,4 +229,7 @@ pub fn mounted_sockets_survive_a_restart(swarm: &Swarm) {
     swarm.refuses("docker swarm unlock < old", "key");
     swarm.run("docker swarm unlock < key");
     swarm.until(&statuses, &before);
+    swarm.run(
+        "for exe in /proc/[0-9]*/exe; do test $exe -ef /run/lab/store/next && exit; done; false",
+    );
 }

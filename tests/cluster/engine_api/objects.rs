@@ -1,12 +1,14 @@
 //! Services and stacks, with their networks, secrets and configs.
 
+use serde_json::json;
+
 use super::Swarm;
 
 const RUNNING: &str = "docker service ps -q -f desired-state=running";
 
 pub fn services(swarm: &Swarm) {
     swarm.run(
-        "docker network create -d overlay --subnet 10.77.0.0/24 --label tier=back back
+        "docker network create -d overlay --subnet 10.77.0.0/24 --ip-range 10.77.0.128/25 --label tier=back back
          echo hunter2 | docker secret create password -
          echo 'debug = true' | docker config create settings -
          docker service create -q --name web --replicas 2 --network back -p 8080:80 --update-monitor 10ms \
@@ -17,9 +19,11 @@ pub fn services(swarm: &Swarm) {
         "2/2 *:8080->80/tcp"
     );
     swarm.prints("docker service inspect --pretty web", "MODE=one");
-    swarm.prints(
-        "docker service inspect -f '{{.Endpoint.VirtualIPs}}' web",
-        "10.77.0.2/24",
+    let vip =
+        swarm.run("docker service inspect -f '{{range .Endpoint.VirtualIPs}}{{.Addr}}{{end}}' web");
+    assert!(
+        ["10.77.0.128/24", "10.77.0.129/24"].contains(&&*vip),
+        "{vip}"
     );
     swarm.prints(
         "docker inspect $(docker service ps -q web)",
@@ -30,6 +34,10 @@ pub fn services(swarm: &Swarm) {
         "back swarm",
     );
     swarm.prints("docker network inspect back", "10.77.0.0/24");
+    swarm.prints(
+        "docker network inspect back",
+        r#""IPRange": "10.77.0.128/25""#,
+    );
     swarm.prints(
         "docker config inspect --pretty settings; docker config ls",
         "debug = true",
@@ -109,6 +117,32 @@ pub fn skep_settings_survive(swarm: &Swarm) {
     );
     swarm.prints("skep service inspect --pretty own", "1m17s");
     swarm.run("docker service rm own");
+}
+
+pub fn specs_are_shown_as_written(swarm: &Swarm) {
+    let placement = json!({ "Platforms": [{ "Architecture": "s390x", "OS": "linux" }] });
+    let spec = json!({
+        "Name": "far",
+        "TaskTemplate": { "ContainerSpec": { "Image": "skep/hello" }, "Placement": placement },
+        "UpdateConfig": { "Parallelism": 1, "Delay": 5 },
+    });
+    let (_, created) = swarm.request("node-1", "", "POST /services/create", &spec.to_string());
+    assert_eq!(
+        created["Warnings"],
+        json!(["Delay: 5 ns was rounded up to 1 ms"])
+    );
+    swarm.until(
+        "docker service ps --no-trunc --format '{{.Error}}' far | grep -c 'cannot run linux/s390x'",
+        "1",
+    );
+    let listed = || swarm.request("node-1", "", "GET /services", "").1[0]["Spec"].take();
+    let shown = listed();
+    assert_eq!(shown["TaskTemplate"]["Placement"], placement);
+    assert_eq!(shown["UpdateConfig"]["Delay"], 5);
+    assert!(shown.get("RollbackConfig").is_none(), "{shown}");
+    swarm.run("skep service update -d --update-delay 1s far");
+    assert_eq!(listed()["UpdateConfig"]["Delay"], 1_000_000_000);
+    swarm.run("docker service rm far");
 }
 
 const STACK: &str = r#"version: "3.8"

@@ -77,8 +77,8 @@ const OPTIONS: [(&[&str], &str); 8] = [
         "it applies only to Windows containers, and skep runs Linux containers; remove the option",
     ),
     (
-        &["--max-snapshots", "--snapshot-interval"],
-        "managers write and prune Raft snapshots automatically; remove the option",
+        &["--max-snapshots"],
+        "managers keep only the newest Raft snapshot; remove the option",
     ),
     (
         &["--memory"],

@@ -25,6 +25,7 @@ pub(super) async fn run(client: &Client, args: CreateArgs) -> anyhow::Result<Exi
     let registry_auth = for_image(args.image(), &origin)?;
     let spec = v1::ServiceSpec::from(&spec(client, args).await?);
     let message = v1::CreateServiceRequest {
+        keep_platforms: false,
         request: request(),
         spec: Some(spec),
         registry_auth,

@@ -32,6 +32,8 @@ pub fn typed(spec: &ServiceSpec, names: &NetworkNames) -> Vec<CliOption> {
         update,
         rollback,
         lost_after,
+        // They have no effect, and no option.
+        echoes: _,
     } = spec;
     let mut options = Options::default();
     options.container(&task.container);

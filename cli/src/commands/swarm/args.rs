@@ -96,6 +96,7 @@ pub struct InitArgs {
         conflicts_with_all = [
             "autolock", "control_port", "listen_addr", "availability", "task_history_limit", "cert_expiry",
             "heartbeat_period", "data_path_port", "default_addr_pool", "default_addr_pool_mask_length",
+            "snapshot_interval",
         ]
     )]
     pub force_new_cluster: bool,
@@ -111,6 +112,9 @@ pub struct InitArgs {
     /// Finished tasks to keep for each slot [default: 5].
     #[arg(long, value_name = "NUMBER")]
     pub task_history_limit: Option<u32>,
+    /// Raft log entries between snapshots [default: 10000].
+    #[arg(long, value_name = "NUMBER")]
+    pub snapshot_interval: Option<u64>,
     /// Lifetime of node certificates [default: 2160h].
     #[arg(long, value_name = "DURATION", value_parser = read::duration)]
     pub cert_expiry: Option<Duration>,
@@ -192,6 +196,9 @@ pub struct ClusterArgs {
     /// Finished tasks to keep for each slot.
     #[arg(long, value_name = "NUMBER")]
     pub task_history_limit: Option<u32>,
+    /// Raft log entries between snapshots.
+    #[arg(long, value_name = "NUMBER")]
+    pub snapshot_interval: Option<u64>,
     /// Lifetime of node certificates, from their next renewal.
     #[arg(long, value_name = "DURATION", value_parser = read::duration)]
     pub cert_expiry: Option<Duration>,

@@ -36,6 +36,7 @@ pub async fn print(client: &Client) -> anyhow::Result<ExitCode> {
 pub async fn rotate(client: &Client, args: &CaArgs) -> anyhow::Result<ExitCode> {
     let expiry = args.cert_expiry.map(|it| it.as_millis());
     let begin = v1::SwarmRootRequest {
+        force_rotate: None,
         request: request(),
         rotate: true,
         certificate_expiry_ms: expiry.map(|it| u64::try_from(it).unwrap_or(u64::MAX)),

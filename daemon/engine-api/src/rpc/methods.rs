@@ -10,6 +10,16 @@ pub struct Method<Request, Response> {
     messages: PhantomData<fn(Request) -> Response>,
 }
 
+impl<Request, Response> Method<Request, Response> {
+    /// The same method, with its response decoded as another message that has the same field numbers.
+    pub const fn decoded_as<Other>(self) -> Method<Request, Other> {
+        Method {
+            path: self.path,
+            messages: PhantomData,
+        }
+    }
+}
+
 macro_rules! methods {
     ($($name:ident = $service:ident.$method:ident($request:ident) -> $response:ident;)+) => {
         $(pub const $name: Method<v1::$request, v1::$response> = Method {

@@ -178,6 +178,7 @@ pub async fn create_service(
 ) -> anyhow::Result<ServiceId> {
     let client = session.client;
     let message = v1::CreateServiceRequest {
+        keep_platforms: false,
         request: request(),
         registry_auth: origin.auth,
         no_resolve_image: origin.no_resolve_image,

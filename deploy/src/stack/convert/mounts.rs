@@ -85,11 +85,8 @@ fn mount(item: &Fields<'_>, names: &Names<'_>) -> Result<Mount, ComposeError> {
 
 fn bind(item: &Fields<'_>) -> Result<MountSource, ComposeError> {
     let path = item.needed("source")?.to_owned();
-    if Path::new(&path).starts_with("/var/lib/docker") {
-        item.warn("source", format!(
-            "skep keeps nothing in {path}; its logs are containers/ID/log and its volumes volumes/NAME below the data \
-             root, /var/lib/skep by default; logs can also be shipped with logging.driver syslog, journald, gelf or fluentd"
-        ));
+    if let Some(warning) = skep_docker::docker_root_warning(&path) {
+        item.warn("source", warning);
     }
     let options = item.below("bind")?;
     let words = [

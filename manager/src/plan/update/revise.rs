@@ -157,6 +157,7 @@ pub(super) fn undone(
         update: merged(&now.update, &to.update, &from.update),
         rollback: merged(&now.rollback, &to.rollback, &from.rollback),
         lost_after: merged(&now.lost_after, &to.lost_after, &from.lost_after),
+        echoes: merged(&now.echoes, &to.echoes, &from.echoes),
     };
     if spec.same_tasks(now) {
         return None;

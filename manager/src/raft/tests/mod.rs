@@ -48,6 +48,14 @@ impl Replicated for Numbers {
         Arc::make_mut(&mut self.0).insert(entry.0.clone(), entry.1)
     }
 
+    fn snapshot_interval(&self) -> Option<u64> {
+        self.get("snapshot interval")
+    }
+
+    fn kept_entries(&self) -> Option<u64> {
+        self.get("kept entries")
+    }
+
     fn encode_entry(entry: &(String, u64)) -> Result<Bytes, CodecFailure> {
         Ok(Bytes::from(format!("{} {}", entry.1, entry.0)))
     }

@@ -78,3 +78,20 @@ async fn a_follower_within_log_retention_needs_no_snapshot() {
         .await;
     assert_eq!(world.switch.snapshots(), before, "it was sent a snapshot");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn settings_in_the_state_override_the_configuration() {
+    let never = |config| Config {
+        snapshot_each: u64::MAX / 4,
+        kept_entries: u64::MAX / 4,
+        ..config
+    };
+    let world = World::new(1, never).await;
+    world.write(&"x".repeat(LARGE), 1).await;
+    let consensus = world.manager(world.leader().await).consensus.clone();
+    world.write("snapshot interval", 5).await;
+    write_until(&world, "a snapshot is taken", || covered(&consensus) > 0).await;
+    assert!(consensus.0.log.bytes() > LARGE);
+    world.write("kept entries", 2).await;
+    write_until(&world, "the log is cut", || consensus.0.log.bytes() < LARGE).await;
+}

@@ -3,6 +3,7 @@
 use std::str::FromStr;
 
 use anyhow::{Context, Result, bail};
+use serde_json::json;
 use skep_proto::file::FileKind;
 use skep_proto::ids::IdError;
 use skep_proto::image::{ImageRef, familiar};
@@ -176,13 +177,17 @@ fn resolver(
     let servers = dns.texts("Nameservers");
     let servers = servers.iter().map(|it| parse("Nameservers", it));
     spec.dns.servers = servers.collect::<Result<_>>()?;
+    if spec.dns.servers.len() > 3 {
+        let warning = "DNSConfig.Nameservers: only the first three servers are queried";
+        reader.warnings.push(warning.to_owned());
+    }
     spec.dns.search = dns.texts("Search");
     spec.dns.options = dns.texts("Options");
     reader.finish("DNSConfig", dns)
 }
 
 fn privileges(
-    reader: &Reader,
+    reader: &mut Reader,
     container: &mut DockerFields,
     privileges: &mut Privileges,
 ) -> Result<()> {
@@ -213,10 +218,19 @@ fn privileges(
         finish_strictly("Privileges.Seccomp", seccomp)?;
     }
     // Containers have no AppArmor profile and no SELinux label, so requests to go without them are met.
-    let modes = [("default", ()), ("disabled", ())];
-    choice(&mut fields.below("AppArmor"), "Mode", &modes).context("AppArmor")?;
+    if let Some(mut profile) = fields.object("AppArmor") {
+        let modes = ["default", "disabled"].map(|it| (it, it));
+        let mode = choice(&mut profile, "Mode", &modes).context("AppArmor")?;
+        reader
+            .written
+            .push((profile.pointer, json!({ "Mode": mode })));
+    }
     let mut selinux = fields.below("SELinuxContext");
-    selinux.forget(&["Disable"]);
+    if selinux.flag("Disable") {
+        reader
+            .written
+            .push((selinux.pointer_to("Disable"), true.into()));
+    }
     finish_strictly("Privileges.SELinuxContext", selinux)?;
     finish_strictly("Privileges", fields)
 }

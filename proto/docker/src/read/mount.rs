@@ -5,7 +5,7 @@ use skep_proto::spec::{Mount, MountSource, Propagation, VolumeUse};
 use skep_proto::validate;
 
 use super::{Reader, choice, finish_strictly, nonzero};
-use crate::{DockerFields, propagation};
+use crate::{DockerFields, docker_root_warning, propagation};
 
 #[derive(Clone, Copy)]
 enum Kind {
@@ -60,6 +60,9 @@ fn bind(
     use Propagation::{Private, Rprivate, Rshared, Rslave, Shared, Slave};
     let modes = [Rprivate, Private, Shared, Rshared, Slave, Rslave].map(|it| (propagation(it), it));
     let mut options = mount.below("BindOptions");
+    reader
+        .warnings
+        .extend(path.as_deref().and_then(docker_root_warning));
     let source = MountSource::Bind {
         path: path.unwrap_or_default(),
         propagation: choice(&mut options, "Propagation", &modes)?,

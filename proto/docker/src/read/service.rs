@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use skep_proto::ids::NetworkId;
 use skep_proto::spec::{
@@ -10,7 +10,8 @@ use skep_proto::spec::{
     PublishMode, RestartCondition, RestartPolicy, ServiceSpec, TaskSpec, UpdateConfig, UpdateOrder,
 };
 
-use super::{Reader, choice, container, finish_strictly, nonzero, number, parse};
+use super::{Reader, choice, container, finish_strictly, nonzero, number, parse, placement};
+use crate::echo::{self, OPTIONAL};
 use crate::{DockerFields, omit_empty, service_spec};
 
 /// What a service spec is read against.
@@ -31,16 +32,40 @@ pub fn service(
     json: Value,
     source: &ServiceSource<'_>,
 ) -> Result<ServiceSpec> {
+    let explicit = explicit(&json);
     let mut spec = read(reader, json, source)?;
     if let Some(current) = source.current {
         let mut written = service_spec(current);
         omit_empty(&mut written);
-        let echo = read(&mut Reader::new(reader.version), written, source);
-        if echo.is_ok_and(|echo| echo.task == spec.task) {
+        let again = read(&mut Reader::new(reader.version), written, source);
+        if again.is_ok_and(|again| again.task == spec.task) {
             spec.task = current.task.clone();
         }
     }
-    Ok(spec)
+    echo::record(&mut spec, std::mem::take(&mut reader.written), &explicit);
+    // Spelling out a default is no change: clients write back what they have read with `insertDefaults`.
+    let essential = |spec: &ServiceSpec| {
+        let mut spec = spec.clone();
+        spec.echoes
+            .retain(|pointer, it| !echo::is_default(pointer, it));
+        spec
+    };
+    let same = source
+        .current
+        .filter(|it| essential(it) == essential(&spec));
+    Ok(same.cloned().unwrap_or(spec))
+}
+
+/// Returns the optional settings that a request has.
+fn explicit(json: &Value) -> Vec<&'static str> {
+    let has = |pointer: &&str| {
+        let found = pointer.split('/').skip(1).try_fold(json, |parent, key| {
+            let mut fields = parent.as_object()?.iter();
+            Some(fields.find(|(name, _)| name.eq_ignore_ascii_case(key))?.1)
+        });
+        found.is_some_and(|it| !it.is_null())
+    };
+    OPTIONAL.into_iter().filter(has).collect()
 }
 
 fn read(reader: &mut Reader, json: Value, source: &ServiceSource<'_>) -> Result<ServiceSpec> {
@@ -53,14 +78,62 @@ fn read(reader: &mut Reader, json: Value, source: &ServiceSource<'_>) -> Result<
     let mut template = fields.below("TaskTemplate");
     // Before version 1.25, networks were a field of the service.
     let (own, legacy) = (template.items("Networks"), fields.items("Networks"));
-    let used = if own.is_empty() { legacy } else { own };
-    spec.task.networks = networks(reader, used, source)?;
+    let is_legacy = own.is_empty() && !legacy.is_empty();
+    let has_both = !own.is_empty() && !legacy.is_empty();
+    spec.task.networks = networks(reader, if is_legacy { legacy } else { own }, source)?;
+    // A client that writes a spec back sends both fields.
+    let echoed = spec.echoes.contains_key("/Networks")
+        && source
+            .current
+            .is_some_and(|it| it.task.networks == spec.task.networks);
+    if is_legacy || (has_both && echoed) {
+        let mut used = crate::task_spec(&spec.task)["Networks"].take();
+        omit_empty(&mut used);
+        reader.written.push(("/Networks".to_owned(), used));
+    }
     task(reader, template, &mut spec.task)?;
     update(reader, "UpdateConfig", &mut fields, &mut spec.update)?;
     update(reader, "RollbackConfig", &mut fields, &mut spec.rollback)?;
     endpoint(reader, fields.below("EndpointSpec"), &mut spec)?;
+    drop_inapplicable(reader, &mut spec);
     reader.finish("", fields)?;
     Ok(spec)
+}
+
+/// Drops the settings that Docker accepts although they mean nothing in the service's mode.
+fn drop_inapplicable(reader: &mut Reader, spec: &mut ServiceSpec) {
+    let mut json = service_spec(spec);
+    omit_empty(&mut json);
+    let mut dropped = |pointer: &str, reason: &str| {
+        let value = json.pointer(pointer).cloned().unwrap_or_default();
+        let name = pointer.trim_start_matches('/').replace('/', ".");
+        let warning = format!("{name} has no effect: {reason}");
+        // An echo that is there already has the request's own value.
+        reader.written.insert(0, (pointer.to_owned(), value));
+        reader.warnings.push(warning);
+    };
+    let global = "a global service has one task on each node";
+    if spec.mode.is_global() && spec.task.max_per_node.take().is_some() {
+        dropped("/TaskTemplate/Placement/MaxReplicas", global);
+    }
+    if spec.mode.is_global() && !std::mem::take(&mut spec.task.spread).is_empty() {
+        dropped("/TaskTemplate/Placement/Preferences", global);
+    }
+    for (pointer, config) in [
+        ("/UpdateConfig", &mut spec.update),
+        ("/RollbackConfig", &mut spec.rollback),
+    ] {
+        if spec.mode.is_job() && std::mem::take(config) != UpdateConfig::default() {
+            dropped(pointer, "a change restarts the whole job");
+        }
+    }
+    if spec.rollback.failure_action == FailureAction::Rollback {
+        spec.rollback.failure_action = FailureAction::Pause;
+        dropped(
+            "/RollbackConfig/FailureAction",
+            "a rollback that fails is paused",
+        );
+    }
 }
 
 fn mode(mut fields: DockerFields) -> Result<Mode> {
@@ -107,9 +180,9 @@ fn task(reader: &mut Reader, mut fields: DockerFields, task: &mut TaskSpec) -> R
     let container = fields.object("ContainerSpec");
     let container = container.context("TaskTemplate.ContainerSpec: an object is required")?;
     container::read(reader, container, &mut task.container)?;
-    resources(reader, fields.below("Resources"), task)?;
+    placement::resources(reader, fields.below("Resources"), task)?;
     task.restart = restart(reader, fields.below("RestartPolicy"))?;
-    placement(reader, fields.below("Placement"), task)?;
+    placement::read(reader, fields.below("Placement"), task)?;
     let mut log = fields.below("LogDriver");
     let (name, options) = (log.text("Name"), log.table("Options"));
     task.log = (name.is_some() || !options.is_empty()).then(|| LogDriver {
@@ -119,40 +192,6 @@ fn task(reader: &mut Reader, mut fields: DockerFields, task: &mut TaskSpec) -> R
     reader.finish("LogDriver", log)?;
     task.force = number(&mut fields, "ForceUpdate")?.unwrap_or_default();
     reader.finish("TaskTemplate", fields)
-}
-
-fn resources(reader: &mut Reader, mut fields: DockerFields, task: &mut TaskSpec) -> Result<()> {
-    let mut limits = fields.below("Limits");
-    task.limits.nano_cpus = nonzero(&mut limits, "NanoCPUs")?;
-    task.limits.memory = nonzero(&mut limits, "MemoryBytes")?;
-    if reader.decides(&limits, "Pids", 41) {
-        // -1 also means no limit.
-        task.limits.pids = limits.positive("Pids").map(i64::unsigned_abs);
-    }
-    reader.finish("Resources.Limits", limits)?;
-    let mut reserved = fields.below("Reservations");
-    task.reservations.nano_cpus = number(&mut reserved, "NanoCPUs")?.unwrap_or_default();
-    task.reservations.memory = number(&mut reserved, "MemoryBytes")?.unwrap_or_default();
-    if reader.decides(&reserved, "GenericResources", 32) {
-        task.generic = generic(reserved.items("GenericResources"))?;
-    }
-    reader.finish("Resources.Reservations", reserved)?;
-    reader.finish("Resources", fields)
-}
-
-fn generic(items: Vec<DockerFields>) -> Result<BTreeMap<String, u64>> {
-    let mut amounts = BTreeMap::new();
-    for mut item in items {
-        let mut amount = item.below("DiscreteResourceSpec");
-        finish_strictly("GenericResources", item)?;
-        let kind = amount.text("Kind").unwrap_or_default();
-        let value = number(&mut amount, "Value")?.unwrap_or_default();
-        finish_strictly("DiscreteResourceSpec", amount)?;
-        if amounts.insert(kind.clone(), value).is_some() {
-            bail!("GenericResources: \"{kind}\" is given twice");
-        }
-    }
-    Ok(amounts)
 }
 
 fn restart(reader: &mut Reader, mut fields: DockerFields) -> Result<RestartPolicy> {
@@ -174,31 +213,6 @@ fn restart(reader: &mut Reader, mut fields: DockerFields) -> Result<RestartPolic
     };
     reader.finish("RestartPolicy", fields)?;
     Ok(policy)
-}
-
-fn placement(reader: &mut Reader, mut fields: DockerFields, task: &mut TaskSpec) -> Result<()> {
-    let constraints = fields.texts("Constraints");
-    let constraints = constraints.iter().map(|it| parse("Constraints", it));
-    task.constraints = constraints.collect::<Result<_>>()?;
-    if reader.decides(&fields, "Preferences", 27) {
-        task.spread.clear();
-    }
-    for mut preference in fields.items("Preferences") {
-        let key = preference.below("Spread").text("SpreadDescriptor");
-        let key = parse("SpreadDescriptor", &key.unwrap_or_default())?;
-        task.spread.push(key);
-        reader.finish("Placement.Preferences", preference)?;
-    }
-    if reader.decides(&fields, "MaxReplicas", 40) {
-        task.max_per_node = nonzero(&mut fields, "MaxReplicas")?;
-    }
-    // Clients copy the platforms from the image when they pin its digest, and so does the manager.
-    let derived = task.container.image.digest.is_some() || !task.platforms.is_empty();
-    if !fields.items("Platforms").is_empty() && !derived {
-        let warning = "Placement.Platforms was ignored: platforms come from the image; use a node.platform constraint";
-        reader.warnings.push(warning.to_owned());
-    }
-    reader.finish("Placement", fields)
 }
 
 fn update(
@@ -254,28 +268,21 @@ fn endpoint(reader: &mut Reader, mut fields: DockerFields, spec: &mut ServiceSpe
         ("host", PublishMode::Host),
     ];
     spec.endpoint = choice(&mut fields, "Mode", &modes)?;
-    let mut ports = Vec::new();
+    let (mut ports, mut rests) = (Vec::new(), Vec::new());
     for mut port in fields.items("Ports") {
-        ports.push(PortSpec {
+        let read = PortSpec {
             protocol: choice(&mut port, "Protocol", &protocols)?,
             target: number(&mut port, "TargetPort")?.unwrap_or_default(),
             published: nonzero(&mut port, "PublishedPort")?,
             mode: choice(&mut port, "PublishMode", &publish)?,
             address: None,
-        });
-        reader.finish("EndpointSpec.Ports", port)?;
+        };
+        ports.push(read.clone());
+        rests.push((read, port));
     }
     // Clients sort the ports, and another order would replace the tasks.
     let sorted = |ports: &[PortSpec]| {
-        let key = |it: &PortSpec| {
-            (
-                it.target,
-                it.published,
-                it.protocol,
-                it.mode == PublishMode::Host,
-            )
-        };
-        let mut keys: Vec<_> = ports.iter().map(key).collect();
+        let mut keys: Vec<_> = ports.iter().map(identity).collect();
         keys.sort_unstable();
         keys
     };
@@ -286,11 +293,28 @@ fn endpoint(reader: &mut Reader, mut fields: DockerFields, spec: &mut ServiceSpe
             .ports
             .iter()
             .filter_map(|it| Some((key(it), it.address?)));
-        let limited: std::collections::BTreeMap<_, _> = limited.collect();
+        let limited: BTreeMap<_, _> = limited.collect();
         for port in &mut ports {
             port.address = limited.get(&key(port)).copied();
         }
         spec.ports = ports;
     }
+    let positions = spec.ports.iter().enumerate();
+    let positions: BTreeMap<_, _> = positions.map(|(at, it)| (identity(it), at)).collect();
+    for (port, mut rest) in rests {
+        let at = positions.get(&identity(&port)).copied().unwrap_or_default();
+        rest.pointer = format!("/EndpointSpec/Ports/{at}");
+        reader.finish("EndpointSpec.Ports", rest)?;
+    }
     reader.finish("EndpointSpec", fields)
+}
+
+/// What Docker's JSON has of a port.
+fn identity(port: &PortSpec) -> (u16, Option<u16>, Protocol, bool) {
+    (
+        port.target,
+        port.published,
+        port.protocol,
+        port.mode == PublishMode::Host,
+    )
 }

@@ -1,11 +1,12 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
+use skep_proto::constraint::Key;
 use skep_proto::ids::NetworkId;
 use skep_proto::spec::{HealthCheck, Mode, MountSource, PullPolicy, ServiceSpec};
 
 use super::*;
-use crate::{omit_empty, service_spec};
+use crate::{Defaults, as_written, omit_empty, service_spec};
 
 const NEWEST: ApiVersion = ApiVersion(1, 50);
 const ID: &str = "0000000000000000000000009";
@@ -169,6 +170,8 @@ fn what_cannot_be_honoured_is_an_error_or_a_warning() {
     let cases = r#"~ OpenStdin true warning: ContainerSpec.OpenStdin is not
         ~ StopGracePeriod 5 warning: StopGracePeriod: 5 ns was rounded up to 1 ms
         /TaskTemplate/Networks/0 DriverOpts {"a":"b"} warning: Networks.DriverOpts
+        ~/Mounts/1 Source "/var/lib/docker/volumes" warning: skep keeps nothing in
+        ~/DNSConfig Nameservers ["::1","::2","::3","::4"] warning: DNSConfig.Nameservers
         ~ Env "A=1" error: ContainerSpec.Env: the value has the wrong
         ~ Mounts [1] error: ContainerSpec.Mounts: the value has the wrong
         ~ StopGracePeriod -1 error: StopGracePeriod: -1 is out of range
@@ -183,6 +186,125 @@ fn what_cannot_be_honoured_is_an_error_or_a_warning() {
         let found = outcome(words[0], words[1], words[2]);
         assert!(found.starts_with(words[3]), "{case}: {found}");
     }
+}
+
+fn shown(spec: &ServiceSpec, defaults: Defaults) -> Value {
+    let mut json = written(spec);
+    as_written(spec, &mut json, defaults);
+    json
+}
+
+#[test]
+fn a_value_that_the_spec_cannot_hold_is_shown_as_written() {
+    // The object (`~` is the container, `^` the template), a key, its value, and the number of warnings.
+    let cases = r#"~ OpenStdin true 1
+        ~ StopGracePeriod 9999999999 1
+        ~/Healthcheck Timeout 1500000 1
+        ~/Mounts/1/BindOptions CreateMountpoint true 1
+        ~/Privileges SELinuxContext {"Disable":true} 0
+        ~/Privileges AppArmor {"Mode":"disabled"} 0
+        ^/Networks/0 DriverOpts {"a":"b"} 1
+        ^/RestartPolicy Delay 5 1
+        ^/Resources/Limits NanoCPUs 4000000 1
+        ^/Resources/Reservations GenericResources [{"NamedResourceSpec":{"Kind":"gpu","Value":"a"}}] 1
+        ^/Placement Preferences [{"Spread":{"SpreadDescriptor":"rack"}}] 1
+        ^/Placement Preferences [{"Spread":{"SpreadDescriptor":"Node.Labels.Rack"}}] 0
+        ^/Placement Platforms [{"Architecture":"x86_64","OS":"linux"}] 0
+        /UpdateConfig Delay 5 1
+        /RollbackConfig FailureAction "rollback" 1
+        /EndpointSpec/Ports/0 Name "dns" 1
+        . Mode {"Global":{}} 2
+        . Mode {"ReplicatedJob":{"MaxConcurrent":1,"TotalCompletions":1}} 2"#;
+    for case in cases.lines() {
+        let words: Vec<&str> = case.split_whitespace().collect();
+        let object = words[0]
+            .replace('~', "^/ContainerSpec")
+            .replace('^', "/TaskTemplate");
+        let mut json = full();
+        json.pointer_mut(object.trim_matches('.')).unwrap()[words[1]] =
+            serde_json::from_str(words[2]).unwrap();
+        let (spec, warnings) = read(json.clone(), None, NEWEST).unwrap();
+        assert_eq!(warnings.len().to_string(), words[3], "{case}: {warnings:?}");
+        assert_eq!(shown(&spec, Defaults::Omitted), json, "{case}");
+        assert_eq!(read(json, Some(&spec), NEWEST).unwrap().0, spec, "{case}");
+    }
+}
+
+#[test]
+fn the_nearest_value_applies_and_its_echo_ends_with_it() {
+    let mut json = full();
+    json["UpdateConfig"]["Delay"] = 5.into();
+    let template = &mut json["TaskTemplate"];
+    template["Networks"][0]["DriverOpts"] = json!({"a": "b"});
+    template["Placement"]["Preferences"][0]["Spread"]["SpreadDescriptor"] =
+        "NODE.labels.Zone".into();
+    let generic = &mut template["Resources"]["Reservations"]["GenericResources"];
+    generic
+        .as_array_mut()
+        .unwrap()
+        .push(json!({"NamedResourceSpec": {"Kind": "gpu", "Value": "a"}}));
+    let (mut spec, _) = read(json, None, NEWEST).unwrap();
+    assert_eq!(spec.update.delay, Duration::from_millis(1));
+    assert_eq!(spec.task.spread, [Key::Label("Zone".into())]);
+    assert_eq!(spec.task.generic["gpu"], 3);
+    spec.update.delay = Duration::from_secs(1);
+    spec.task.networks[0].network = NetworkId::new(10);
+    spec.task.spread.clear();
+    spec.task.generic.clear();
+    assert_eq!(shown(&spec, Defaults::Inserted), written(&spec));
+}
+
+#[test]
+fn defaults_are_shown_if_they_were_written_or_are_asked_for() {
+    let json = json!({"TaskTemplate": {"ContainerSpec": {"Image": "a"}}, "updateconfig": {"Parallelism": 1},
+        "Networks": [{"Target": "by-name"}]});
+    let (spec, _) = read(json, None, NEWEST).unwrap();
+    let (brief, whole) = (
+        shown(&spec, Defaults::Omitted),
+        shown(&spec, Defaults::Inserted),
+    );
+    let has = |json: &Value| crate::echo::OPTIONAL.map(|it| json.pointer(it).is_some());
+    assert_eq!(
+        (has(&brief), has(&whole)),
+        ([true, false, false, false], [true; 4])
+    );
+    assert_eq!(brief["Networks"], json!([{"Target": ID}]));
+    for json in [brief, whole] {
+        assert_eq!(read(json, Some(&spec), NEWEST).unwrap().0, spec);
+    }
+}
+
+#[test]
+fn the_platforms_of_a_pinned_image_change_only_with_their_meaning() {
+    let with = |platforms: &[&str], current: Option<&ServiceSpec>| {
+        let platforms = platforms.iter().map(|it| it.split_once('/').unwrap());
+        let platforms = platforms.map(|(os, arch)| json!({"OS": os, "Architecture": arch}));
+        let json = json!({"TaskTemplate": {
+            "ContainerSpec": {"Image": format!("a@sha256:{}", "0".repeat(64))},
+            "Placement": {"Platforms": platforms.collect::<Value>()},
+        }});
+        read(json, current, NEWEST).unwrap().0
+    };
+    let current = with(&["linux/amd64", "linux/arm"], None);
+    for same in [&[][..], &["linux/", "unknown/unknown", "linux/amd64"]] {
+        assert_eq!(with(same, Some(&current)), current);
+    }
+    assert_eq!(
+        with(&["linux/amd64"], Some(&current)).task.platforms.len(),
+        1
+    );
+}
+
+#[test]
+fn host_gateway_and_ip_ranges_are_read_and_written() {
+    let mut json = full();
+    json["TaskTemplate"]["ContainerSpec"]["Hosts"] = json!(["host-gateway node"]);
+    let (spec, _) = read(json.clone(), None, NEWEST).unwrap();
+    assert!(spec.task.container.uses_host_gateway());
+    assert_eq!(written(&spec), json);
+    let range = json!({"Subnet": "10.9.0.0/24", "IPRange": "10.9.0.128/25"});
+    let spec = network(json!({"Driver": "overlay", "IPAM": {"Config": [range]}})).unwrap();
+    assert_eq!(spec.ip_range, "10.9.0.128/25".parse().ok());
 }
 
 #[test]

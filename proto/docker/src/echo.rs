@@ -1,0 +1,125 @@
+//! Shows a service spec as its client wrote it. Pure.
+//!
+//! Docker returns a spec unchanged, and tools that manage services take any difference for drift. Where skep holds
+//! another value or none, the client's is stored as an [`Echo`].
+
+use serde_json::{Value, json};
+use skep_proto::spec::{Echo, RestartPolicy, STOP_GRACE, ServiceSpec, UpdateConfig};
+
+use crate::{omit_empty, service_spec};
+
+/// The settings that Docker shows only if they were set, or with `insertDefaults`.
+pub(crate) const OPTIONAL: [&str; 4] = [
+    "/UpdateConfig",
+    "/RollbackConfig",
+    "/TaskTemplate/RestartPolicy",
+    "/TaskTemplate/ContainerSpec/StopGracePeriod",
+];
+
+/// Whether settings that were left at their defaults are shown.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Defaults {
+    /// As with `insertDefaults`.
+    Inserted,
+    /// Only what a client has set.
+    Omitted,
+}
+
+/// The part of a spec's JSON that must stay the same for the echo at `pointer` to hold: the field, or the list item
+/// that it is in, since another item can take its place.
+fn anchor<'a>(json: &'a Value, pointer: &str) -> &'a Value {
+    let mut keys: Vec<&str> = pointer.split('/').collect();
+    if keys.get(1) == Some(&"Networks") {
+        keys = vec!["", "TaskTemplate", "Networks"];
+    } else if let Some(item) = keys.iter().position(|it| it.parse::<usize>().is_ok()) {
+        keys.truncate(item + 1);
+    }
+    json.pointer(&keys.join("/")).unwrap_or(&Value::Null)
+}
+
+/// The [`OPTIONAL`] settings that have their defaults.
+fn defaults(spec: &ServiceSpec) -> impl Iterator<Item = &'static str> {
+    let is_default = |config: &UpdateConfig| {
+        // Docker's JSON does not have it.
+        let progress_deadline = config.progress_deadline;
+        *config
+            == UpdateConfig {
+                progress_deadline,
+                ..UpdateConfig::default()
+            }
+    };
+    let are_default = [
+        is_default(&spec.update),
+        is_default(&spec.rollback),
+        spec.task.restart == RestartPolicy::default(),
+        spec.task.container.stop_grace == STOP_GRACE,
+    ];
+    let all = OPTIONAL.into_iter().zip(are_default);
+    all.filter_map(|(pointer, is_default)| is_default.then_some(pointer))
+}
+
+/// Whether an echo only records that a default was spelled out.
+pub(crate) fn is_default(pointer: &str, echo: &Echo) -> bool {
+    let parsed = |text: &str| {
+        let mut value = serde_json::from_str(text).unwrap_or_default();
+        omit_empty(&mut value);
+        value
+    };
+    OPTIONAL.contains(&pointer) && parsed(&echo.written) == parsed(&echo.applied)
+}
+
+/// Replaces the echoes of `spec` by the values in `written`, and by those defaults that are in `explicit`.
+pub(crate) fn record(spec: &mut ServiceSpec, written: Vec<(String, Value)>, explicit: &[&str]) {
+    let json = service_spec(spec);
+    let defaults = defaults(spec).filter(|pointer| explicit.contains(pointer));
+    let defaults = defaults.map(|pointer| {
+        let mut value = anchor(&json, pointer).clone();
+        omit_empty(&mut value);
+        (pointer.to_owned(), value)
+    });
+    let echoes = defaults.chain(written).map(|(pointer, value)| {
+        let echo = Echo {
+            written: value.to_string(),
+            applied: anchor(&json, &pointer).to_string(),
+        };
+        (pointer, echo)
+    });
+    spec.echoes = echoes.collect();
+}
+
+/// Puts what a client wrote into `shown`, the JSON of `spec` without its empty fields.
+pub fn as_written(spec: &ServiceSpec, shown: &mut Value, mode: Defaults) {
+    for pointer in defaults(spec).filter(|_| mode == Defaults::Omitted) {
+        let (parent, key) = pointer.rsplit_once('/').unwrap_or_default();
+        if let Some(Value::Object(fields)) = shown.pointer_mut(parent) {
+            fields.remove(key);
+        }
+    }
+    if spec.echoes.is_empty() {
+        return;
+    }
+    let json = service_spec(spec);
+    for (pointer, echo) in &spec.echoes {
+        let applied = anchor(&json, pointer).to_string();
+        if applied == echo.applied
+            && let Ok(written) = serde_json::from_str(&echo.written)
+            && let Some(field) = field(shown, pointer)
+        {
+            *field = written;
+        }
+    }
+}
+
+/// More levels than a spec has. A stored pointer could otherwise nest the JSON until it overflows the stack.
+const MAX_DEPTH: usize = 10;
+
+/// Finds the field at `pointer`, and creates it and the objects above it if they are missing.
+fn field<'a>(json: &'a mut Value, pointer: &str) -> Option<&'a mut Value> {
+    let keys: Vec<&str> = pointer.strip_prefix('/')?.split('/').collect();
+    let keys = Some(keys).filter(|it| it.len() <= MAX_DEPTH)?;
+    keys.into_iter().try_fold(json, |parent, key| match parent {
+        Value::Array(items) => items.get_mut(key.parse::<usize>().ok()?),
+        Value::Object(fields) => Some(fields.entry(key).or_insert(json!({}))),
+        _ => None,
+    })
+}
