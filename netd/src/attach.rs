@@ -185,6 +185,15 @@ impl<K: Kernel> Netd<K> {
         // A newer view may have arrived while waiting for the lock.
         let current = self.view.borrow().clone().unwrap_or(awaited);
         let networks = networks_of(attachments, &current)?;
+        let encrypted = networks.iter().find(|(_, network)| network.encrypted);
+        if let Some(((_, network), reason)) = encrypted.zip(inner.encryption.failure()) {
+            let (network, reason) = (network.name.clone(), reason.to_owned());
+            return Err(NetError::NotEncrypted {
+                task,
+                network,
+                reason,
+            });
+        }
         let mut record = record_of(&networks, ports);
         record.servers.clone_from(&dns.servers);
         record.search = Some(dns.search.clone());

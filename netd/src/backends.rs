@@ -237,6 +237,7 @@ mod tests {
             mtu: 1450,
             internal: false,
             ingress: false,
+            encrypted: false,
             endpoints: tasks.iter().map(endpoint).collect(),
             services: vec![service],
         };

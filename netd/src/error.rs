@@ -46,6 +46,28 @@ pub enum NetError {
         source: KernelError,
     },
 
+    #[error(
+        "encrypted networks need WireGuard, which this node's kernel lacks; install the module wireguard"
+    )]
+    NoWireguard,
+
+    #[error("cannot set up WireGuard for encrypted networks, on UDP port {first} or {second}")]
+    Wireguard {
+        first: u16,
+        second: u16,
+        source: KernelError,
+    },
+
+    #[error("cannot remove the WireGuard devices")]
+    RemoveWireguard { source: KernelError },
+
+    #[error("cannot attach task {task} to the encrypted network {network}: {reason}")]
+    NotEncrypted {
+        task: TaskId,
+        network: String,
+        reason: String,
+    },
+
     #[error("cannot set the node's nftables rules")]
     NodeRules { source: KernelError },
 

@@ -18,6 +18,7 @@ mod route;
 mod socket;
 mod sysctl;
 mod watch;
+mod wireguard;
 
 use std::collections::BTreeSet;
 use std::future::Future;
@@ -98,6 +99,9 @@ pub trait Kernel: Send + Sync + 'static {
 
     /// Returns a snapshot of a namespace's network state.
     fn look(&self, ns: &Ns) -> impl Future<Output = Result<NamespaceSnapshot, KernelError>> + Send;
+
+    /// Returns whether the kernel has WireGuard. Loads its module if necessary.
+    fn has_wireguard(&self) -> impl Future<Output = bool> + Send;
 
     /// Returns the content of netd's nftables tables in a namespace.
     fn rules(&self, ns: &Ns) -> impl Future<Output = Result<Ruleset, KernelError>> + Send;

@@ -9,6 +9,7 @@ mod compat;
 pub mod descriptors;
 mod detach;
 mod dns;
+mod encryption;
 mod error;
 pub mod firewall;
 mod forwarding;
@@ -16,6 +17,7 @@ pub mod kernel;
 pub mod metrics;
 pub mod names;
 pub mod nft;
+mod overlay;
 mod plan;
 mod probe;
 mod publish;
@@ -27,6 +29,7 @@ mod rules;
 pub mod ruleset;
 mod serve;
 pub mod step;
+pub mod wireguard;
 
 #[doc(hidden)]
 pub use crate::compat::in_root::*;

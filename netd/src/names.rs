@@ -7,6 +7,8 @@ pub use crate::compat::in_names::*;
 use std::fmt;
 use std::net::Ipv4Addr;
 
+use skep_proto::network::KeySlot;
+
 /// The bridge in a network's namespace.
 pub const BRIDGE: &str = "br0";
 /// The VXLAN port in a network's namespace.
@@ -106,6 +108,21 @@ const TASK: &str = "task-";
 #[must_use]
 pub fn network_ns(network: &str) -> Ns {
     Ns::Named(format!("{NETWORK}{network}"))
+}
+
+/// The namespace with the node's WireGuard devices, which is the underlay of its encrypted networks.
+#[must_use]
+pub fn wireguard_ns() -> Ns {
+    Ns::Named("wireguard".to_owned())
+}
+
+/// The WireGuard device of a key slot.
+#[must_use]
+pub fn wireguard_device(slot: KeySlot) -> &'static str {
+    match slot {
+        KeySlot::First => "wg0",
+        KeySlot::Second => "wg1",
+    }
 }
 
 /// The namespace of a container.

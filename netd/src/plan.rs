@@ -5,14 +5,16 @@
 pub mod host;
 mod underlay;
 mod veth;
+pub mod wireguard;
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
 
 use skep_proto::ids::NodeId;
+use skep_proto::network::WIREGUARD_OVERHEAD;
 use skep_proto::view::{NetworkView, NodeView, View};
 
-use crate::names::{BRIDGE, Mac, VXLAN};
+use crate::names::{BRIDGE, Mac, Ns, VXLAN, wireguard_ns};
 use crate::step::{
     Forwarding, LinkKind, LinkState, NamespaceSnapshot, Neighbour, Port, PortOptions, Step, Tunnel,
 };
@@ -23,6 +25,8 @@ pub use veth::Wire;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NetworkGoal {
     pub tunnel: Tunnel,
+    /// The namespace in which the tunnel sends and receives: the node's, or that of WireGuard.
+    pub underlay: Ns,
     pub mtu: u32,
     pub bridge_mac: Mac,
     pub forwarding: BTreeSet<Forwarding>,
@@ -39,12 +43,21 @@ pub fn own_node(view: &View, me: NodeId) -> Option<&NodeView> {
 #[must_use]
 pub fn network_goal(view: &View, network: &NetworkView, me: NodeId) -> Option<NetworkGoal> {
     let own = own_node(view, me)?;
+    let (underlay, port) = match network.encrypted {
+        true => (wireguard_ns(), wireguard::VXLAN_PORT),
+        false => (Ns::Host, view.data_path_port),
+    };
+    let host_of = |node: &NodeView| match network.encrypted {
+        true => wireguard::node_address(node.number).into(),
+        false => node.address,
+    };
     let mut goal = NetworkGoal {
         tunnel: Tunnel {
             vni: network.vni,
-            port: view.data_path_port,
+            port,
             local: own.address,
         },
+        underlay,
         mtu: u32::from(network.mtu),
         bridge_mac: Mac::of_address(network.gateway),
         forwarding: BTreeSet::new(),
@@ -59,28 +72,45 @@ pub fn network_goal(view: &View, network: &NetworkView, me: NodeId) -> Option<Ne
             goal.far(
                 endpoint.address,
                 Mac::of_address(endpoint.address),
-                node.address,
+                host_of(node),
             );
         }
     }
     if network.ingress {
         for node in view.nodes.iter().filter(|node| node.id != me) {
             if let Some(address) = node.ingress {
-                goal.far(address, Mac::of_gateway(node.number), node.address);
+                goal.far(address, Mac::of_gateway(node.number), host_of(node));
             }
         }
     }
     Some(goal)
 }
 
+/// Returns a network's MTU on a node with the tunnel address `own`.
+fn limited_mtu(mtu: u32, is_encrypted: bool, underlay: &Underlay, own: IpAddr) -> u32 {
+    let overhead = if is_encrypted { WIREGUARD_OVERHEAD } else { 0 };
+    let limit = underlay.overlay_mtu(own).unwrap_or(u32::MAX);
+    mtu.min(limit.saturating_sub(overhead.into()))
+}
+
 impl NetworkGoal {
     /// Adapts it to the node's interfaces.
     #[must_use]
     pub fn over(mut self, underlay: &Underlay) -> Self {
-        let limit = underlay.overlay_mtu(self.tunnel.local);
-        self.mtu = self.mtu.min(limit.unwrap_or(u32::MAX));
-        self.tunnel.local = underlay.tunnel_source(self.tunnel.local);
+        let own = self.tunnel.local;
+        self.mtu = limited_mtu(self.mtu, self.is_encrypted(), underlay, own);
+        self.tunnel.local = match self.is_encrypted() {
+            // The route selects the address of the WireGuard device in use.
+            true => Ipv4Addr::UNSPECIFIED.into(),
+            false => underlay.tunnel_source(own),
+        };
         self
+    }
+
+    /// Returns whether its tunnel goes through WireGuard.
+    #[must_use]
+    pub fn is_encrypted(&self) -> bool {
+        self.underlay != Ns::Host
     }
 
     /// Adds an address that is behind the tunnel address `host`.
@@ -151,6 +181,7 @@ pub fn network_steps(goal: &NetworkGoal, seen: &NamespaceSnapshot) -> Vec<Step> 
             steps.push(Step::AddVxlan {
                 name: VXLAN.to_owned(),
                 bridge: BRIDGE.to_owned(),
+                underlay: goal.underlay.clone(),
                 tunnel: goal.tunnel,
                 mtu: goal.mtu,
             });

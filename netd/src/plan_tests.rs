@@ -18,6 +18,7 @@ fn view() -> View {
         address: IpAddr::V4(Ipv4Addr::new(192, 0, 2, last)),
         number: u16::from(last),
         ingress: None,
+        keys: Vec::new(),
     };
     let endpoint = |task: u8, node| EndpointView {
         task: TaskId::new(u128::from(task)),
@@ -39,6 +40,7 @@ fn view() -> View {
         mtu: 1450,
         internal: false,
         ingress: false,
+        encrypted: false,
         endpoints: vec![endpoint(3, ME), endpoint(4, OTHER)],
         services: Vec::new(),
     };
@@ -71,6 +73,7 @@ fn after(steps: Vec<Step>, mut snapshot: NamespaceSnapshot) -> NamespaceSnapshot
                 bridge,
                 tunnel,
                 mtu,
+                ..
             } => {
                 snapshot
                     .links

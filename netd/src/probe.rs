@@ -1,11 +1,12 @@
 //! Measures which tunnel packets reach this node from the others, for `skep network doctor`.
 //!
 //! Every node joins a temporary overlay network, sends datagrams of several sizes to each other node, and records the
-//! largest that arrives from each. So the result names a direction, and no node depends on a response.
+//! largest that arrives from each. So the result names a direction, and no node depends on a response. Nodes
+//! that share an encrypted network also send each other a datagram through WireGuard.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -19,8 +20,8 @@ use tokio::task::JoinSet;
 
 use crate::error::NetError;
 use crate::kernel::{Kernel, KernelError};
-use crate::names::{BRIDGE, Mac, Ns};
-use crate::plan::{NetworkGoal, Underlay};
+use crate::names::{BRIDGE, Mac, Ns, wireguard_ns};
+use crate::plan::{NetworkGoal, Underlay, wireguard};
 use crate::reconcile::Netd;
 use crate::step::{Neighbour, Step, Tunnel};
 
@@ -59,6 +60,8 @@ pub struct ProbeResults {
     pub received: BTreeMap<u16, u32>,
     /// The largest packet that this node sent.
     pub sent: u32,
+    /// The numbers of the nodes on its encrypted networks whose WireGuard packets do not arrive.
+    pub wireguard_blocked: BTreeSet<u16>,
     /// Why this node cannot repair its network.
     pub fault: Option<String>,
 }
@@ -68,10 +71,38 @@ pub(crate) struct Probe {
     run: u64,
     started: Instant,
     mtu: u32,
-    peers: Vec<Ipv4Addr>,
+    plain: Listener,
+    /// The socket in the WireGuard namespace, if the node has one.
+    encrypted: Option<Listener>,
+}
+
+/// A socket that sends probes and records those that arrive.
+struct Listener {
+    /// The nodes to probe, by number.
+    peers: BTreeMap<u16, Ipv4Addr>,
     socket: Arc<UdpSocket>,
     received: watch::Receiver<BTreeMap<u16, u32>>,
     _receiver: JoinSet<()>,
+}
+
+impl Listener {
+    /// Returns a function that sends each peer a packet of the given size.
+    fn sender(&self) -> impl Fn(u32) + use<> {
+        let (socket, peers) = (Arc::clone(&self.socket), self.peers.clone());
+        move |size| {
+            let probe = vec![0; size.saturating_sub(HEADERS) as usize];
+            for peer in peers.values() {
+                // A packet that cannot be sent does not arrive, which is the result.
+                drop(socket.try_send_to(&probe, SocketAddr::from((*peer, PORT))));
+            }
+        }
+    }
+
+    /// Returns the peers from which nothing arrived.
+    fn silent(&self) -> BTreeSet<u16> {
+        let (peers, received) = (self.peers.keys().copied(), self.received.borrow());
+        peers.filter(|peer| !received.contains_key(peer)).collect()
+    }
 }
 
 fn namespace() -> Ns {
@@ -129,6 +160,7 @@ impl<K: Kernel> Netd<K> {
                 port: plan.port,
                 local: own.address,
             },
+            underlay: Ns::Host,
             mtu: plan.mtu,
             bridge_mac: Mac::of_address(address),
             forwarding: Default::default(),
@@ -139,22 +171,50 @@ impl<K: Kernel> Netd<K> {
             .nodes
             .iter()
             .filter(|node| node.id != own.id && node.address.is_ipv4() == own.address.is_ipv4());
-        let others: Vec<(Ipv4Addr, IpAddr)> = others
-            .map(|node| (address_of(node), node.address))
-            .collect();
+        let others: Vec<&NodeView> = others.collect();
         let mut steps = vec![Step::AddAddress {
             dev: BRIDGE.to_owned(),
             address: Ipv4Net::new_assert(address, 8),
         }];
-        for (peer, host) in &others {
-            goal.far(*peer, Mac::of_address(*peer), *host);
-            steps.push(Step::PutNeighbour(Neighbour::container(BRIDGE, *peer)));
+        for node in &others {
+            let peer = address_of(node);
+            goal.far(peer, Mac::of_address(peer), node.address);
+            steps.push(Step::PutNeighbour(Neighbour::container(BRIDGE, peer)));
         }
         self.program_switch(&ns, &goal).await?;
         self.kernel.run(&ns, steps).await?;
+        let peers = others.iter().map(|node| (node.number, address_of(node)));
+        Ok(Probe {
+            run: plan.run,
+            started: Instant::now(),
+            mtu: goal.mtu,
+            plain: self.listen(&ns, address, peers.collect()).await?,
+            encrypted: self.listen_encrypted().await?,
+        })
+    }
+
+    async fn listen_encrypted(&self) -> Result<Option<Listener>, KernelError> {
+        let Some(mesh) = self.inner.lock().await.encryption.mesh().cloned() else {
+            return Ok(None);
+        };
+        let peers = mesh
+            .peers
+            .iter()
+            .map(|node| (node.number, wireguard::node_address(node.number)));
+        self.listen(&wireguard_ns(), Ipv4Addr::UNSPECIFIED, peers.collect())
+            .await
+            .map(Some)
+    }
+
+    async fn listen(
+        &self,
+        ns: &Ns,
+        address: Ipv4Addr,
+        peers: BTreeMap<u16, Ipv4Addr>,
+    ) -> Result<Listener, KernelError> {
         let socket = self
             .kernel
-            .udp(&ns, SocketAddr::from((address, PORT)))
+            .udp(ns, SocketAddr::from((address, PORT)))
             .await?;
         let open = || {
             let socket = socket.ok_or(io::ErrorKind::Unsupported)?;
@@ -166,11 +226,8 @@ impl<K: Kernel> Netd<K> {
         let (sender, received) = watch::channel(BTreeMap::new());
         let mut receiver = JoinSet::new();
         receiver.spawn(receive(Arc::clone(&socket), sender));
-        Ok(Probe {
-            run: plan.run,
-            started: Instant::now(),
-            mtu: goal.mtu,
-            peers: others.into_iter().map(|(peer, _)| peer).collect(),
+        Ok(Listener {
+            peers,
             socket,
             received,
             _receiver: receiver,
@@ -182,19 +239,20 @@ impl<K: Kernel> Netd<K> {
     /// # Errors
     /// Fails if this diagnosis is not running here.
     pub async fn send_probes(&self, run: u64) -> Result<(), NetError> {
-        let (socket, peers, mtu) = match &*self.probe.lock().await {
-            Some(probe) if probe.run == run => {
-                (Arc::clone(&probe.socket), probe.peers.clone(), probe.mtu)
-            }
+        let (plain, encrypted, mtu) = match &*self.probe.lock().await {
+            Some(probe) if probe.run == run => (
+                probe.plain.sender(),
+                probe.encrypted.as_ref().map(Listener::sender),
+                probe.mtu,
+            ),
             _ => return Err(NetError::ProbeBusy),
         };
         for _ in 0..ROUNDS {
+            if let Some(send) = &encrypted {
+                send(HEADERS);
+            }
             for size in sizes(mtu) {
-                let probe = vec![0; size.saturating_sub(HEADERS) as usize];
-                for peer in &peers {
-                    // A packet that cannot be sent does not arrive, which is the result.
-                    drop(socket.try_send_to(&probe, SocketAddr::from((*peer, PORT))));
-                }
+                plain(size);
                 tokio::task::yield_now().await;
             }
             tokio::time::sleep(ROUND_PAUSE).await;
@@ -209,14 +267,21 @@ impl<K: Kernel> Netd<K> {
     pub async fn collect_probes(&self, run: u64) -> Result<ProbeResults, NetError> {
         let probe = self.probe.lock().await.take_if(|probe| probe.run == run);
         let probe = probe.ok_or(NetError::ProbeBusy)?;
-        let (received, sent) = (probe.received.borrow().clone(), probe.mtu);
+        let (received, sent) = (probe.plain.received.borrow().clone(), probe.mtu);
+        let silent = probe
+            .encrypted
+            .as_ref()
+            .map(Listener::silent)
+            .unwrap_or_default();
         drop(probe);
         self.expire_probe().await;
-        let fault = self.inner.lock().await.checks.fault.clone();
+        let inner = self.inner.lock().await;
+        let fault = inner.checks.fault.as_deref().or(inner.encryption.failure());
         Ok(ProbeResults {
             received,
             sent,
-            fault,
+            wireguard_blocked: &silent | &inner.encryption.overdue(),
+            fault: fault.map(str::to_owned),
         })
     }
 

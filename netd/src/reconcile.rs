@@ -16,11 +16,12 @@ use tokio::sync::{Mutex, watch};
 
 use crate::backends::Backends;
 use crate::dns::{Directory, Forwarder, Resolver};
+use crate::encryption::{Encryption, EncryptionStatus};
 use crate::error::NetError;
 use crate::forwarding::{self, EnabledBy};
 use crate::kernel::{Kernel, KernelError};
 use crate::metrics::metrics;
-use crate::names::{EGRESS_BRIDGE, GATEWAY, Ns, VXLAN, network_ns, network_of_ns};
+use crate::names::{EGRESS_BRIDGE, GATEWAY, Ns, network_ns, network_of_ns};
 use crate::plan::host::{self, Gateway};
 use crate::plan::{self, NetworkGoal, Underlay};
 use crate::probe::Probe;
@@ -28,7 +29,7 @@ use crate::publish::{NodePort, PortFailures};
 use crate::record::{self, Record};
 use crate::repair::{Checks, Limits};
 use crate::rules::{self, NodeRules, ProgrammedTable};
-use crate::step::{LinkKind, Step, Tunnel};
+use crate::step::Step;
 
 /// The paths and address pools of netd.
 #[derive(Clone, Debug)]
@@ -94,6 +95,7 @@ pub struct Netd<K> {
     pub(crate) published: crate::publish::PublishedPorts<K>,
     pub(crate) limits: watch::Sender<Limits>,
     pub(crate) probe: Mutex<Option<Probe>>,
+    pub(crate) encryption: EncryptionStatus,
 }
 
 /// A view and the id of this node.
@@ -124,6 +126,7 @@ pub(crate) struct Inner {
     /// Who enabled IP forwarding; `None` until the node needs it.
     pub(crate) forwarding: Option<EnabledBy>,
     pub(crate) checks: Checks,
+    pub(crate) encryption: Encryption,
     /// The last allocated egress address.
     pub(crate) last_egress: Option<Ipv4Addr>,
     /// The last fully programmed revision of each network.
@@ -164,6 +167,7 @@ impl<K: Kernel> Netd<K> {
         let mut inner = Inner {
             egress_pool: host::current_egress_pool(&seen),
             underlay: Underlay::of(&seen),
+            encryption: Encryption::adopt(&config, &pinned),
             ..Inner::default()
         };
         for (task, record) in record::load_all(&config.records)? {
@@ -215,6 +219,7 @@ impl<K: Kernel> Netd<K> {
             published: crate::publish::PublishedPorts::new(Arc::clone(&kernel), view.subscribe()),
             kernel,
             config,
+            encryption: inner.encryption.status(),
             inner: Mutex::new(inner),
             directory: watch::channel(Arc::default()).0,
             view,
@@ -264,7 +269,6 @@ impl<K: Kernel> Netd<K> {
     async fn match_view(&self, me: NodeId, view: Arc<View>, own: Option<NodeView>) -> Acks {
         let mut acks = Acks::default();
         let mut inner = self.inner.lock().await;
-        let mut failed = BTreeSet::new();
         inner.address = own.as_ref().map(|own| own.address).or(inner.address);
         if inner.networks.is_empty() && !view.networks.is_empty() {
             // Afterwards `repair` keeps it current.
@@ -273,15 +277,9 @@ impl<K: Kernel> Netd<K> {
                 Err(source) => acks.failures.push(NetError::NodeRules { source }),
             }
         }
-        for network in &view.networks {
-            let done = self
-                .program(&mut inner, &view, network, me, own.as_ref())
-                .await;
-            if let Err(error) = done {
-                failed.insert(network.id);
-                acks.failures.push(error);
-            }
-        }
+        let mut failed = self
+            .program_networks(&mut inner, &view, me, &mut acks)
+            .await;
         self.directory.send_replace(Arc::new(Directory::of(&view)));
         for (networks, error) in self.serve_tasks(&mut inner, &view).await {
             failed.extend(networks);
@@ -326,6 +324,29 @@ impl<K: Kernel> Netd<K> {
         self.view.send_replace(Some(CurrentView { me, view }));
         self.published.follow_tasks().await;
         acks
+    }
+
+    /// Programs all networks of a view, and returns those that failed.
+    async fn program_networks(
+        &self,
+        inner: &mut Inner,
+        view: &View,
+        me: NodeId,
+        acks: &mut Acks,
+    ) -> BTreeSet<NetworkId> {
+        let mut failed = BTreeSet::new();
+        acks.failures
+            .extend(self.program_encryption(inner, view, me).await.err());
+        let own = plan::own_node(view, me);
+        for network in &view.networks {
+            if network.encrypted && inner.encryption.failure().is_some() {
+                failed.insert(network.id);
+            } else if let Err(error) = self.program(inner, view, network, me, own).await {
+                failed.insert(network.id);
+                acks.failures.push(error);
+            }
+        }
+        failed
     }
 
     pub(crate) async fn program(
@@ -380,55 +401,6 @@ impl<K: Kernel> Netd<K> {
         Ok(())
     }
 
-    /// Programs a network's namespace: its bridge, tunnel, and FDB and ARP entries.
-    pub(crate) async fn program_switch(
-        &self,
-        ns: &Ns,
-        goal: &NetworkGoal,
-    ) -> Result<(), KernelError> {
-        self.kernel.make_namespace(ns).await?;
-        self.kernel.run(ns, plan::network_settings()).await?;
-        let steps = plan::network_steps(goal, &self.kernel.look(ns).await?);
-        match self.kernel.run(ns, steps).await {
-            Err(error) if error.is_exists() => {
-                if !self.clear_tunnel(ns, goal.tunnel).await? {
-                    return Err(error);
-                }
-                let steps = plan::network_steps(goal, &self.kernel.look(ns).await?);
-                self.kernel.run(ns, steps).await
-            }
-            done => done,
-        }
-    }
-
-    /// Deletes a stale tunnel with the same VNI and port from our other namespaces. Returns whether there was one.
-    async fn clear_tunnel(&self, ours: &Ns, tunnel: Tunnel) -> Result<bool, KernelError> {
-        let mut found = false;
-        let pinned = self.kernel.namespaces().await?;
-        let networks = pinned
-            .into_iter()
-            .filter(|file| network_of_ns(file).is_some());
-        for ns in networks.map(Ns::Named).filter(|ns| ns != ours) {
-            let seen = self.kernel.look(&ns).await?;
-            let same = seen.links.get(VXLAN).is_some_and(|link| {
-                matches!(link.kind, LinkKind::Vxlan(other)
-                    if other.vni == tunnel.vni && other.port == tunnel.port)
-            });
-            if same {
-                self.kernel
-                    .run(
-                        &ns,
-                        vec![Step::DeleteLink {
-                            name: VXLAN.to_owned(),
-                        }],
-                    )
-                    .await?;
-                found = true;
-            }
-        }
-        Ok(found)
-    }
-
     async fn gateway_steps(
         &self,
         gateway: Gateway,
@@ -472,15 +444,5 @@ impl<K: Kernel> Netd<K> {
                     .push(NetError::RemoveNetwork { network, source });
             }
         }
-    }
-
-    pub(crate) async fn remove_network(&self, ns: &Ns) -> Result<(), KernelError> {
-        // The kernel destroys a namespace's devices later, in batches; deleting each here would hold the RTNL lock for
-        // about 30 ms. Only the tunnel must go now, because its VNI may be reused.
-        let tunnel = Step::DeleteLink {
-            name: VXLAN.to_owned(),
-        };
-        self.kernel.run(ns, vec![tunnel]).await?;
-        self.kernel.remove_namespace(ns).await
     }
 }

@@ -247,13 +247,14 @@ impl Inner {
         let ingress = self.gateway.filter(|(_, id)| in_view(*id));
         let ingress = ingress.map(|(gateway, _)| gateway.address.trunc());
         let routes = self.egress_pool.is_some() || ingress.is_some();
-        let tunnel = self.networks.values().next().map(|goal| goal.tunnel);
+        let plain = self.networks.values().find(|goal| !goal.is_encrypted());
+        let is_used = routes || !self.networks.is_empty();
         let restricted = self.forwarding == Some(EnabledBy::Skep);
         NodeRules {
             way_out: self.egress_pool,
             ingress,
-            tunnels: tunnel.map_or(if routes { view.data_path_port } else { 0 }, |tunnel| {
-                tunnel.port
+            tunnels: plain.map_or(if is_used { view.data_path_port } else { 0 }, |goal| {
+                goal.tunnel.port
             }),
             ipv6_underlay: self.address.is_some_and(|address| address.is_ipv6()),
             restricted_forwarding: restricted.then(|| self.underlay.bridges.clone()),

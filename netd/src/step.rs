@@ -13,6 +13,7 @@ use ipnet::Ipv4Net;
 pub use crate::compat::in_step::*;
 use crate::names::{Mac, Ns, ROUTE_TABLE};
 use crate::nft::Edit;
+use crate::wireguard::{DeviceState, KeyPair, PeerConfig, PublicKey};
 
 /// One operation in one network namespace.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -23,12 +24,30 @@ pub enum Step {
         mac: Mac,
         mtu: u32,
     },
-    /// Creates a VXLAN port on the bridge and sets it up. Its socket is in the node's namespace.
+    /// Creates a VXLAN port on the bridge and sets it up. Its socket is in the namespace `underlay`.
     AddVxlan {
         name: String,
         bridge: String,
+        underlay: Ns,
         tunnel: Tunnel,
         mtu: u32,
+    },
+    /// Creates a WireGuard device that is down. Its socket is in the node's namespace.
+    AddWireguard {
+        name: String,
+        key: KeyPair,
+        port: u16,
+        mtu: u32,
+    },
+    /// Adds or changes a peer. It keeps its allowed addresses, and takes these from any other peer.
+    PutWireguardPeer {
+        dev: String,
+        key: PublicKey,
+        config: PeerConfig,
+    },
+    DropWireguardPeer {
+        dev: String,
+        key: PublicKey,
     },
     /// Creates a veth pair with the other end in the peer's namespace, and sets this end up.
     AddVeth {
@@ -251,6 +270,8 @@ pub struct NamespaceSnapshot {
     /// Default routes, the routes of netd's table, and all routes through netd's host devices.
     pub table_routes: BTreeSet<TableRoute>,
     pub policies: BTreeSet<RoutingPolicy>,
+    /// The WireGuard devices by name; only in netd's namespace for them.
+    pub wireguard: BTreeMap<String, DeviceState>,
 }
 
 impl NamespaceSnapshot {
@@ -322,6 +343,7 @@ pub enum LinkKind {
     Bridge,
     Vxlan(Tunnel),
     Veth,
+    Wireguard,
     Other,
 }
 

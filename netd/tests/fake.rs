@@ -3,12 +3,14 @@
 #![expect(clippy::unwrap_used, reason = "a test stops where it fails")]
 
 use std::net::{IpAddr, Ipv4Addr};
+use std::os::unix::fs::PermissionsExt;
 use std::sync::Arc;
 
-use skep_netd::names::{VXLAN, network_ns, task_ns};
+use skep_netd::names::{VXLAN, network_ns, task_ns, wireguard_ns};
 use skep_netd::{Config, FakeKernel, Kernel, NetError, Netd};
 use skep_proto::assignment::AssignedAttachment;
 use skep_proto::ids::{NetworkId, NodeId, ServiceId, TaskId};
+use skep_proto::network::{KeySlot, WireguardKey};
 use skep_proto::view::{EndpointState, EndpointView, NetworkView, NodeView, ServiceView, View};
 
 const ME: NodeId = NodeId::new(1);
@@ -34,6 +36,7 @@ fn view(far_tasks: u8) -> View {
         address: IpAddr::V4(Ipv4Addr::new(192, 0, 2, last)),
         number,
         ingress: None,
+        keys: Vec::new(),
     };
     let service = ServiceView {
         id: WEB,
@@ -51,6 +54,7 @@ fn view(far_tasks: u8) -> View {
         mtu: 1450,
         internal: false,
         ingress: false,
+        encrypted: false,
         endpoints: std::iter::once(own).chain(far).collect(),
         services: vec![service],
     };
@@ -153,4 +157,56 @@ async fn a_view_without_this_node_is_refused() {
     let acks = netd.apply(NodeId::new(9), view(1).into()).await;
     assert!(matches!(acks.failures[..], [NetError::UnknownNode { .. }]));
     assert!(acks.revisions.is_empty());
+}
+
+/// Like `view(1)` with an encrypted network, in which the other node has a key.
+fn encrypted_view() -> View {
+    let mut view = view(1);
+    (view.networks[0].encrypted, view.networks[0].mtu) = (true, 1390);
+    view.nodes[1].keys = vec![WireguardKey {
+        public: [2; 32],
+        slot: KeySlot::Second,
+    }];
+    view
+}
+
+#[tokio::test]
+async fn wireguard_exists_only_for_an_encrypted_network_and_survives_a_restart() {
+    let (kernel, dir) = (Arc::new(FakeKernel::new()), tempfile::tempdir().unwrap());
+    let first = netd(&kernel, dir.path()).await;
+    let apply = async |netd: &Netd<FakeKernel>, view| {
+        let failures = netd.apply(ME, Arc::new(view)).await.failures;
+        assert!(failures.is_empty(), "{failures:?}");
+        kernel
+            .look(&wireguard_ns())
+            .await
+            .ok()
+            .map(|seen| seen.wireguard)
+    };
+    assert_eq!(apply(&first, view(1)).await, None);
+    let devices = apply(&first, encrypted_view()).await.unwrap();
+    let keys = first.wireguard_keys();
+    assert_eq!(devices["wg0"].key, Some(keys[0].public));
+    assert_eq!(
+        devices["wg0"].peers[&[2; 32]].config.endpoint,
+        "192.0.2.2:4798".parse().ok()
+    );
+    let overlay = kernel.look(&network_ns(&NET.to_string())).await.unwrap();
+    let remotes: Vec<_> = overlay
+        .forwarding
+        .iter()
+        .map(|entry| entry.remote)
+        .collect();
+    assert_eq!(remotes, ["10.0.0.2".parse().ok()]);
+    let file = dir.path().join("tasks/wireguard.keys");
+    assert_eq!(file.metadata().unwrap().permissions().mode() & 0o777, 0o600);
+
+    let second = netd(&kernel, dir.path()).await;
+    assert_eq!(second.wireguard_keys(), keys);
+    assert_eq!(apply(&second, encrypted_view()).await, Some(devices));
+    let mut alone = encrypted_view();
+    alone.nodes.truncate(1);
+    assert!(apply(&second, alone).await.unwrap()["wg0"].peers.is_empty());
+    assert_eq!(apply(&second, View::default()).await, None);
+    assert!(second.wireguard_keys().is_empty() && !file.exists());
 }

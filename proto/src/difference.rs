@@ -59,6 +59,8 @@ pub struct NetworkHead {
     pub internal: bool,
     /// Whether this is the ingress network.
     pub ingress: bool,
+    /// Whether its traffic between nodes goes through WireGuard.
+    pub encrypted: bool,
 }
 
 impl NetworkHead {
@@ -74,6 +76,7 @@ impl NetworkHead {
             mtu: network.mtu,
             internal: network.internal,
             ingress: network.ingress,
+            encrypted: network.encrypted,
         }
     }
 
@@ -89,6 +92,7 @@ impl NetworkHead {
             mtu: self.mtu,
             internal: self.internal,
             ingress: self.ingress,
+            encrypted: self.encrypted,
             endpoints,
             services,
         }

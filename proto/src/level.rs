@@ -65,6 +65,8 @@ pub enum Feature {
     PortAddresses,
     /// Nodes report repairs, faults and the MTU of their network stack.
     NetworkHealth,
+    /// Networks whose traffic between nodes goes through WireGuard.
+    EncryptedNetworks,
     /// Nodes whose overlay traffic uses another address than their control traffic.
     DataPathAddress,
     /// Options of a tmpfs besides its size and mode.
@@ -95,6 +97,7 @@ impl Feature {
             | Self::CustomIngress
             | Self::NetworkModes
             | Self::PortAddresses
+            | Self::EncryptedNetworks
             | Self::NetworkHealth => 6,
             Self::JobsBefore | Self::PastNetworks => 4,
             Self::TmpfsOptions | Self::PacedNodes => 6,
@@ -117,6 +120,7 @@ impl fmt::Display for Feature {
             Self::CustomIngress => "custom ingress networks",
             Self::NetworkModes => "the networks host and none",
             Self::PortAddresses => "ports on one host address",
+            Self::EncryptedNetworks => "encrypted networks",
             Self::NetworkHealth => "network health reports",
             Self::Autolock => "autolock",
             Self::Canaries => "canaries",

@@ -32,12 +32,21 @@ pub struct NetworkSpec {
     pub mtu: Option<u16>,
     /// The part of the subnet from which addresses are allocated; by default all of it.
     pub ip_range: Option<Ipv4Net>,
+    /// Traffic between nodes goes through WireGuard.
+    pub encrypted: bool,
 }
 
 /// The default of [`NetworkSpec::mtu`]: 1500 less the 50 bytes of VXLAN overhead.
 pub const OVERLAY_MTU: u16 = 1450;
 /// The name of Docker's driver option for the MTU.
 pub const MTU_OPTION: &str = "com.docker.network.driver.mtu";
+/// The name of Docker's driver option for encryption.
+pub const ENCRYPTED_OPTION: &str = "encrypted";
+/// The bytes by which the MTU of an encrypted network is smaller: WireGuard's 32, and a second IPv4 and UDP header.
+pub const WIREGUARD_OVERHEAD: u16 = 60;
+/// The distance from the data path port to the first WireGuard port. The ports right after 4789 are assigned to
+/// VXLAN-GPE and RoCE.
+const WIREGUARD_PORT_OFFSET: u16 = 8;
 
 /// A network as stored in the cluster state.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -121,6 +130,7 @@ impl Predefined {
                 gateway: None,
                 mtu: None,
                 ip_range: None,
+                encrypted: false,
             },
             subnet: Ipv4Net::default(),
             gateway: Ipv4Addr::UNSPECIFIED,
@@ -141,6 +151,51 @@ pub struct NetworkHealth {
     pub repaired_at: WallTime,
     /// The largest overlay MTU that its underlay allows, if that is below [`OVERLAY_MTU`].
     pub mtu: Option<u16>,
+    /// Whether its kernel has WireGuard, which encrypted networks need.
+    pub wireguard: bool,
+    /// Its keys, oldest first: one while it is on an encrypted network, and two during a rotation.
+    pub keys: Vec<WireguardKey>,
+}
+
+/// The public key of one of a node's WireGuard devices.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct WireguardKey {
+    /// The X25519 public key.
+    pub public: [u8; 32],
+    /// The device that has it.
+    pub slot: KeySlot,
+}
+
+/// One of a node's two WireGuard devices. A device has one key, so successive keys alternate between them.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum KeySlot {
+    /// The device on the first port.
+    First,
+    /// The device on the next port.
+    Second,
+}
+
+impl KeySlot {
+    /// Both of them.
+    pub const ALL: [Self; 2] = [Self::First, Self::Second];
+
+    /// Returns the other one.
+    #[must_use]
+    pub fn other(self) -> Self {
+        match self {
+            Self::First => Self::Second,
+            Self::Second => Self::First,
+        }
+    }
+
+    /// Returns its UDP port in a cluster with this data path port. It is below that port if there is no space above.
+    pub fn port(self, data_path_port: u16) -> u16 {
+        let first = match data_path_port.checked_add(WIREGUARD_PORT_OFFSET) {
+            Some(port) if port < u16::MAX => port,
+            _ => data_path_port.saturating_sub(WIREGUARD_PORT_OFFSET),
+        };
+        first.saturating_add(u16::from(self == Self::Second))
+    }
 }
 
 /// Returns why no overlay network can have this name, if it is one of Docker's per-host networks.

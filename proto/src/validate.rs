@@ -14,7 +14,7 @@ pub use container::{CAPABILITIES, ULIMITS, capability, is_namespaced_sysctl};
 pub use file::{content, file, file_labels};
 pub use image::{image, image_path, image_tag};
 pub use mount::{add_tmpfs_option, volume_driver, volume_name};
-pub use network::{network, network_options};
+pub use network::{encryption_warning, is_encrypted, network, network_options};
 pub use sizes::{duration, labels, node_description, node_volumes, service_sizes, volume_sizes};
 pub use token::token;
 

@@ -7,6 +7,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use ipnet::Ipv4Net;
 
 use crate::ids::{NetworkId, NodeId, ServiceId, TaskId};
+use crate::network::WireguardKey;
 use crate::spec::{Protocol, PublishMode};
 
 /// The networks of one node. A network is included while the node has a task on it; the ingress network is included
@@ -34,6 +35,8 @@ pub struct NodeView {
     pub number: u16,
     /// Its address on the ingress network, once it has one.
     pub ingress: Option<Ipv4Addr>,
+    /// Its WireGuard keys, oldest first; empty unless it has an endpoint on an encrypted network of this view.
+    pub keys: Vec<WireguardKey>,
 }
 
 /// The desired state of one network on a node.
@@ -57,6 +60,8 @@ pub struct NetworkView {
     pub internal: bool,
     /// Whether it is the ingress network, which carries published ports.
     pub ingress: bool,
+    /// Whether its traffic between nodes goes through WireGuard.
+    pub encrypted: bool,
     /// Tasks on it anywhere in the cluster, ascending by task.
     pub endpoints: Vec<EndpointView>,
     /// Services on it, ascending by id.

@@ -167,8 +167,21 @@ fn a_network_has_the_requested_mtu() {
         let create = ["network", "create", "-d", "overlay"];
         cluster.attempt("node-1", &[&create[..], options, &["small"]].concat())
     };
-    let sealed = create(&["--opt", "encrypted"]);
-    assert!(sealed.err.contains("cannot encrypt"), "{}", sealed.err);
+    let ingress = create(&["--opt", "encrypted", "--ingress"]);
+    assert!(
+        ingress.err.contains("cannot be encrypted"),
+        "{}",
+        ingress.err
+    );
+    let encrypted = create(&["--opt", "encrypted"]);
+    // A lab has the kernel of its machine. `tests/vm` has one with WireGuard.
+    if std::path::Path::new("/sys/module/wireguard").exists() {
+        assert_eq!(encrypted.code, 0, "{}", encrypted.err);
+        cluster.skep("node-1", &["network", "rm", "small"]);
+    } else {
+        let reason = "no node can run an encrypted network: node-1 (kernel lacks WireGuard";
+        assert!(encrypted.err.contains(reason), "{}", encrypted.err);
+    }
     let six = create(&["--ipv6"]);
     assert!(six.err.contains("only IPv4"), "{}", six.err);
     let mtu = "com.docker.network.driver.mtu";

@@ -132,6 +132,7 @@ pub fn network_spec(name: &str) -> NetworkSpec {
         gateway: None,
         mtu: None,
         ip_range: None,
+        encrypted: false,
     }
 }
 

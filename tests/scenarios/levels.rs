@@ -34,6 +34,18 @@ async fn autolock(manager: &SingleManager) -> Result<(), Status> {
     manager.user().update_cluster(message).await.map(drop)
 }
 
+async fn encrypted_network(manager: &SingleManager) -> Result<(), Status> {
+    let spec = v1::NetworkSpec {
+        encrypted: true,
+        ..(&skep_harness::builders::network_spec("secret")).into()
+    };
+    let message = v1::CreateNetworkRequest {
+        request: request(),
+        spec: Some(spec),
+    };
+    manager.user().create_network(message).await.map(drop)
+}
+
 /// A join with the token of managers or workers, by a release that says no level.
 async fn old_joins(manager: &SingleManager, as_manager: bool) -> Result<(), Status> {
     let req = v1::JoinTokensRequest {
@@ -74,6 +86,11 @@ async fn new_features_are_refused_until_all_managers_support_them() {
         .await
         .expect_err("no locked managers yet");
     assert_eq!(refused.code(), Code::FailedPrecondition);
+    let refused = encrypted_network(&manager).await.expect_err("too early");
+    assert!(
+        refused.message().contains("need feature level 6"),
+        "{refused}"
+    );
     // Its own worker tells which release it is.
     let _worker = manager.at_home().await;
     let level = || {
@@ -83,6 +100,8 @@ async fn new_features_are_refused_until_all_managers_support_them() {
     until("the level is raised", async || level()).await;
     secret(&manager).await.expect("a secret");
     autolock(&manager).await.expect("locked managers");
+    let refused = encrypted_network(&manager).await.expect_err("no WireGuard");
+    assert!(refused.message().starts_with("no node can"), "{refused}");
     let refused = old_joins(&manager, true)
         .await
         .expect_err("no manager of before");

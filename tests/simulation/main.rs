@@ -22,6 +22,7 @@ mod bench;
 mod canary;
 mod contents;
 mod drills;
+mod encryption;
 mod events;
 mod failures;
 mod guards;

@@ -20,12 +20,14 @@ const SHELL_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Another one after each start.
 const BOOT: &str = "cat /proc/sys/kernel/random/boot_id";
-/// What a machine has of memory, in MiB.
-const MEMORY: &str = "768";
+/// The default memory of a machine, in MiB.
+const MEMORY: u32 = 768;
 
 /// A machine. Its power and its disk go with this value.
 pub struct Machine {
     number: usize,
+    /// Its memory in MiB, from the next power-on.
+    pub memory: u32,
     /// Where the machines of this test hear each other.
     port: u16,
     directory: tempfile::TempDir,
@@ -54,6 +56,7 @@ impl Machine {
         assert!(copied.expect("cp runs").success(), "no copy of the disk");
         Self {
             number,
+            memory: MEMORY,
             port: 20_000 + u16::try_from(std::process::id() % 20_000).unwrap_or_default(),
             directory,
             kernel: base.kernel.clone(),
@@ -77,7 +80,8 @@ impl Machine {
     pub fn power_on(&self) {
         let console = fs::File::create(self.path("console")).expect("a console");
         let mut qemu = Command::new("qemu-system-x86_64");
-        qemu.args(["-accel", "tcg", "-cpu", "max", "-m", MEMORY, "-nodefaults"])
+        qemu.args(["-accel", "tcg", "-cpu", "max", "-nodefaults"])
+            .args(["-m", &self.memory.to_string()])
             .args([
                 "-display",
                 "none",
@@ -219,7 +223,8 @@ impl Machine {
     /// The last output of the machine and its daemon, for a test that fails.
     fn journal(&self) -> String {
         let mut message = format!("\n== node-{}\n", self.number);
-        self.ask("journalctl -u skep -n 60 --no-pager -o cat", |line| {
+        let logs = "journalctl -u skep -n 60 --no-pager -o cat; tail -n 30 /var/lib/skep-lab/*/*/daemon.log 2>/dev/null";
+        self.ask(logs, |line| {
             message.push_str(line);
             message.push('\n');
         });

@@ -11,10 +11,12 @@
 )]
 
 mod disk;
+mod encryption;
 mod machine;
 mod nfs;
 mod package;
 
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::Duration;
 
@@ -27,10 +29,17 @@ const WRITES: usize = 400;
 /// The power goes when so many were acknowledged.
 const WRITES_BEFORE_POWER_LOSS: usize = 20;
 
+/// Runs the tests one at a time, since they share the disk image and the machines' addresses.
+fn take_turn() -> MutexGuard<'static, ()> {
+    static TURN: Mutex<()> = Mutex::new(());
+    TURN.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
 /// Three machines with the package form a cluster that shares volumes by NFS and survives a reboot of each, and a power cut of all of them while a user
 /// writes: what was acknowledged is there, and so are the service's tasks.
 #[test]
 fn three_machines_survive_reboots_and_power_cuts() {
+    let _turn = take_turn();
     let package = package::build();
     let base = disk::debian();
     let machines: Vec<Machine> = (1..=MACHINES)

@@ -28,3 +28,17 @@ pub fn build() -> PathBuf {
     );
     archive
 }
+
+/// Returns an archive that holds only the binary, stripped, as `skep`.
+pub fn binary() -> PathBuf {
+    let script = "strip -o skep \"$0\" && tar -cf binary.tar --remove-files skep";
+    let ended = Command::new("sh")
+        .args(["-c", script, env!("CARGO_BIN_EXE_skep-tested")])
+        .current_dir(packages::cache())
+        .status();
+    assert!(
+        ended.expect("sh runs").success(),
+        "no archive of the binary"
+    );
+    packages::cache().join("binary.tar")
+}

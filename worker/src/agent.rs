@@ -168,6 +168,11 @@ impl<E: Exec, K: Kernel> Agent<E, K> {
         Arc::downgrade(&self.tools.netd)
     }
 
+    /// Returns whether this node can run encrypted networks.
+    pub(crate) async fn has_wireguard(&self) -> bool {
+        self.tools.netd.has_wireguard().await
+    }
+
     /// Returns the health of its containers.
     pub(crate) fn healths(&self) -> HealthLog {
         self.tools.healths.clone()

@@ -156,6 +156,7 @@ fn accepting() -> View {
         address: [192, 0, 2, number].into(),
         number: number.into(),
         ingress: Some([10, 0, 0, number].into()),
+        keys: Vec::new(),
     };
     let far = EndpointView {
         task: TASK,
@@ -177,6 +178,7 @@ fn accepting() -> View {
         mtu: 1450,
         internal: false,
         ingress: true,
+        encrypted: false,
         endpoints: vec![far],
         services: Vec::new(),
     };

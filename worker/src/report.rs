@@ -11,7 +11,7 @@ pub use crate::compat::in_report::*;
 use skep_proto::assignment::Report;
 use skep_proto::ids::{NetworkId, TaskId};
 use skep_proto::image::Digest;
-use skep_proto::network::NetworkHealth;
+use skep_proto::network::{NetworkHealth, WireguardKey};
 use skep_proto::spec::Protocol;
 use skep_proto::task::TaskStatus;
 use tokio::sync::Notify;
@@ -134,6 +134,20 @@ impl Outbox {
         if self.inner().health.replace(health.clone()).as_ref() != Some(health) {
             self.changed.notify_one();
         }
+    }
+
+    /// Sets this node's WireGuard keys ahead of the next check of its network stack.
+    pub fn wireguard_keys(&self, keys: Vec<WireguardKey>) {
+        if let Some(health) = &mut self.inner().health {
+            health.keys = keys;
+        }
+        self.changed.notify_one();
+    }
+
+    /// Resends the state of the network stack, which managers discard until the feature level has risen.
+    pub fn resend_network_health(&self) {
+        self.inner().health_sent = None;
+        self.changed.notify_one();
     }
 
     /// Starts a new session whose `Hello` lists these images. The report in flight may not have been committed, and

@@ -281,13 +281,14 @@ impl<E: Exec, K: Kernel> Session<E, K> {
             .max_encoding_message_size(MAX_MESSAGE);
         let (sender, receiver) = mpsc::channel(QUEUE);
         let images = self.exec.images();
-        let description = NodeDescription {
+        let mut description = NodeDescription {
             door: Some(own.advertise.port()),
             data_path: own.data_path,
             generic: self.generic.clone(),
             roots: (self.worn)(),
             ..resources::describe(&self.labels)
         };
+        description.network.wireguard = self.agent.has_wireguard().await;
         let hello = v1::Hello {
             version: VERSION,
             description: Some((&description).into()),

@@ -123,6 +123,7 @@ fn links(far: &Ns) -> Vec<(KernelFeature, Ns, Vec<Step>)> {
     let tunnel = Step::AddVxlan {
         name: "check3".to_owned(),
         bridge: BRIDGE.to_owned(),
+        underlay: Ns::Host,
         tunnel: Tunnel {
             vni: 4096,
             port: 4789,

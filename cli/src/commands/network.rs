@@ -9,12 +9,15 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use skep_proto::ids::NetworkId;
+use skep_proto::level::Feature;
 use skep_proto::network::NetworkSpec;
 use skep_proto::validate;
 use skep_proto::wire::{self, v1};
 use tonic::Code;
 
-use super::client::{Client, RpcError, is_not_found, request, with_retries};
+use super::client::{
+    Client, RpcError, is_not_found, request, require_cluster_feature, with_retries,
+};
 use super::objects::{for_each, labels};
 use super::rows::{NetworkRow, stamp};
 use super::{docker, image};
@@ -44,7 +47,8 @@ pub async fn run(client: &Client, command: NetworkCommand) -> anyhow::Result<Exi
 
 async fn create(client: &Client, args: CreateArgs) -> anyhow::Result<ExitCode> {
     args.foreign.refuse()?;
-    let mtu = validate::network_options(&labels(&args.opt)?);
+    let options = labels(&args.opt)?;
+    let mtu = validate::network_options(&options);
     let spec = NetworkSpec {
         name: args.name,
         labels: labels(&args.label)?,
@@ -55,7 +59,11 @@ async fn create(client: &Client, args: CreateArgs) -> anyhow::Result<ExitCode> {
         gateway: args.gateway,
         mtu: mtu.map_err(anyhow::Error::msg).context("--opt")?,
         ip_range: args.ip_range,
+        encrypted: validate::is_encrypted(&options),
     };
+    if spec.encrypted {
+        require_cluster_feature(client, Feature::EncryptedNetworks).await?;
+    }
     let message = v1::CreateNetworkRequest {
         request: request(),
         spec: Some(v1::NetworkSpec::from(&spec)),
@@ -65,6 +73,13 @@ async fn create(client: &Client, args: CreateArgs) -> anyhow::Result<ExitCode> {
         async move { control.create_network(message).await }
     })
     .await?;
+    for warning in response
+        .warnings
+        .iter()
+        .chain(&validate::encryption_warning(&options))
+    {
+        output::notice(&format!("Warning: {warning}"));
+    }
     output::line(&wire::id::<NetworkId>(&response.id, "id")?.to_string())?;
     Ok(ExitCode::SUCCESS)
 }

@@ -222,6 +222,8 @@ pub struct NodeRow {
     /// Why it cannot repair its network and takes no new tasks.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub network_fault: String,
+    /// Whether its kernel has WireGuard, which encrypted networks need.
+    pub wireguard: bool,
     /// `active`, `pause` or `drain`.
     pub availability: String,
     /// `manager` or `worker`.
@@ -270,6 +272,7 @@ impl NodeRow {
             state: node.status.state.to_string(),
             message: node.status.message,
             network_fault: description.network.fault,
+            wireguard: description.network.wireguard,
             availability: node.spec.availability.to_string(),
             role: node.spec.role.to_string(),
             manager: manager.into(),
@@ -313,6 +316,8 @@ pub struct NetworkRow {
     pub internal: bool,
     /// Whether it is the ingress network, which carries published ports.
     pub ingress: bool,
+    /// Whether its traffic between nodes is encrypted.
+    pub encrypted: bool,
     /// The number of addresses in use.
     pub addresses: u32,
     /// Names of the services on it.
@@ -339,6 +344,7 @@ impl NetworkRow {
             created: time(network.created),
             internal: network.spec.internal,
             ingress: network.spec.ingress,
+            encrypted: network.spec.encrypted,
             addresses: entry.addresses,
             services: entry.services,
             labels: network.spec.labels,

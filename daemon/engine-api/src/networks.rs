@@ -4,6 +4,7 @@ use futures_util::{FutureExt, TryFutureExt};
 use http::StatusCode;
 use serde_json::{Map, Value, json};
 use skep_proto::ids::NetworkId;
+use skep_proto::level::Feature;
 use skep_proto::network::Network;
 use skep_proto::wire::{self, WireId, v1};
 
@@ -107,6 +108,14 @@ pub async fn inspect(call: Call) -> Reply {
 
 pub async fn create(mut call: Call) -> Reply {
     let spec = skep_docker::read::network(call.json().await?)?;
+    // An older leader would ignore the field and create a network without encryption.
+    if spec.encrypted {
+        let level = crate::swarm::cluster(&call.backend).await?.feature_level;
+        if level < Feature::EncryptedNetworks.level() {
+            let text = "not all managers support encrypted networks yet: upgrade them first";
+            return Err(tonic::Status::failed_precondition(text).into());
+        }
+    }
     let request = v1::CreateNetworkRequest {
         request: request_id(),
         spec: Some((&spec).into()),

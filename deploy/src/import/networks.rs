@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use ipnet::Ipv4Net;
 use serde_json::Value;
 use skep_docker::DockerFields;
+use skep_proto::network::ENCRYPTED_OPTION;
 use skep_proto::validate;
 
 use super::draft::Draft;
@@ -37,8 +38,7 @@ pub fn written(name: &str, network: &Value, keys: &Keys<'_>, notes: &mut Notes) 
     for (key, name) in [("internal", "Internal"), ("attachable", "Attachable")] {
         draft.put_plain(&[key], Some(true).filter(|_| taken.flag(name)));
     }
-    let mut options = taken.table("Options");
-    options.remove(VNI);
+    let options = driver_options(&mut taken);
     draft.put_table(&["driver_opts"], options);
     let mut labels = taken.table("Labels");
     labels.retain(|name, _| is_own_label(name));
@@ -46,6 +46,17 @@ pub fn written(name: &str, network: &Value, keys: &Keys<'_>, notes: &mut Notes) 
     ranges(&mut draft, &mut taken);
     draft.lose_rest("", taken);
     draft.finish()
+}
+
+/// Takes the driver options that apply to another cluster.
+fn driver_options(network: &mut DockerFields) -> BTreeMap<String, String> {
+    let mut options = network.table("Options");
+    options.remove(VNI);
+    // Docker encrypts the network even if the value is `false`.
+    if let Some(value) = options.get_mut(ENCRYPTED_OPTION) {
+        "true".clone_into(value);
+    }
+    options
 }
 
 /// Notes a network that no service uses, since the compose file omits it.
@@ -63,8 +74,7 @@ pub fn tell_unused(name: &str, network: &Value, notes: &mut Notes) {
 fn command(name: &str, mut network: DockerFields, notes: &mut Notes) -> String {
     let mut ipam = network.below("IPAM");
     let mut ranges = ipam.items("Config");
-    let mut options = network.table("Options");
-    options.remove(VNI);
+    let mut options = driver_options(&mut network);
     options.retain(|option, value| {
         let taken = validate::network_options(&BTreeMap::from([(option.clone(), value.clone())]));
         if taken.is_err() {

@@ -450,6 +450,8 @@ fn fits(wanted: &DesiredNetwork, there: &Network) -> Result<(), ComposeError> {
         "the IP range"
     } else if new.mtu != old.mtu {
         "the mtu"
+    } else if new.encrypted != old.encrypted {
+        "encryption"
     } else {
         return Ok(());
     };

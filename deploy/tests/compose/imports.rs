@@ -209,9 +209,11 @@ fn a_swarm_imports_as_one_file_with_names_preserved() {
         &imported.left_out,
         &["services.backup.deploy", "--max-concurrent 2"],
     );
-    assert_noted(
-        &imported.left_out,
-        &["networks.sealed.driver_opts", "cannot encrypt"],
+    let encrypted = desired.networks.iter().filter(|it| it.spec.encrypted);
+    let encrypted: Vec<&str> = encrypted.map(|it| it.spec.name.as_str()).collect();
+    assert!(
+        matches!(encrypted[..], [name] if name.ends_with("sealed")),
+        "{encrypted:?}"
     );
     let odd = &service(&desired, "shop_odd").spec;
     assert!(odd.ports.is_empty() && service(&desired, "shop_odd").networks.is_empty());
@@ -263,7 +265,7 @@ fn a_refused_value_does_not_affect_the_others() {
 #[test]
 fn unsupported_network_settings_are_noted() {
     let network = json!({"Name": "sea", "Id": "n1", "Driver": "overlay", "EnableIPv6": true, "Attachable": true,
-        "Options": {"com.docker.network.driver.overlay.vxlanid_list": "4097", "encrypted": "",
+        "Options": {"com.docker.network.driver.overlay.vxlanid_list": "4097", "encrypted": "false", "odd": "1",
             "com.docker.network.driver.mtu": "1400"},
         "IPAM": {"Driver": "default", "Config": [{"Subnet": "10.44.0.0/24", "IPRange": "10.44.0.0/25"},
             {"Subnet": "10.45.0.0/24"}]}});
@@ -271,15 +273,14 @@ fn unsupported_network_settings_are_noted() {
     external.services[0]["Spec"]["TaskTemplate"]["Networks"] = json!([{"Target": "n1"}]);
     external.networks.push(network.clone());
     let external = external.import(Some("shop")).unwrap();
-    let command =
-        "skep network create --subnet 10.44.0.0/24 --opt com.docker.network.driver.mtu=1400 sea";
+    let command = "skep network create --subnet 10.44.0.0/24 --opt com.docker.network.driver.mtu=1400 --opt encrypted=true sea";
     assert_noted(&external.first, &["network sea", command]);
     let mut unused = with(json!({"Image": "a"}));
     unused.networks.push(network);
     let unused = unused.import(None).unwrap();
     assert_noted(&unused.left_out, &["no service is on it", command]);
     for left_out in [external.left_out, unused.left_out] {
-        for words in ["encrypted", "EnableIPv6", "IPRange", "10.45.0.0/24"] {
+        for words in ["odd=1", "EnableIPv6", "IPRange", "10.45.0.0/24"] {
             assert_noted(&left_out, &["network sea: ", words]);
         }
         let kept = |line: &String| line.contains("vxlanid") || line.contains("Attachable");

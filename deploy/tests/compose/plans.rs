@@ -86,6 +86,16 @@ fn host_networking_needs_no_network_of_the_stack() {
 }
 
 #[test]
+fn a_network_is_encrypted_by_its_driver_option() {
+    for (value, expected) in [("''", true), ("", true), ("true", true), ("'false'", false)] {
+        let present = deployed(&format!(
+            "services: {{a: {{image: x}}}}\nnetworks:\n  default:\n    driver_opts:\n      encrypted: {value}\n"
+        ));
+        assert_eq!(present.networks[0].spec.encrypted, expected, "{value}");
+    }
+}
+
+#[test]
 fn an_ip_range_and_a_port_address_are_applied() {
     let present = deployed(
         "services: {a: {image: x, ports: ['127.0.0.1:80:80']}}\n\

@@ -293,10 +293,6 @@ fn invalid_shared_objects_are_refused() {
     for (text, expected) in [
         (shared("networks", "{name: host}"), "predefined network"),
         (
-            shared("networks", "{driver_opts: {encrypted: 'true'}}"),
-            "cannot encrypt",
-        ),
-        (
             shared("networks", "{driver_opts: {odd: 1}}"),
             "unknown option \"odd\"",
         ),

@@ -11,7 +11,7 @@ use skep_proto::spec::{PublishMode, ServiceSpec};
 use skep_proto::validate;
 use tonic::Status;
 
-use super::{Control, errors, resolve, retry_on_conflict};
+use super::{Control, errors, resolve, retry_on_conflict, warnings};
 use crate::plan;
 use crate::plan::level::reached;
 use crate::raft_store::wall_time;
@@ -121,6 +121,10 @@ pub(super) fn creation(state: &State, id: NetworkId, spec: &NetworkSpec) -> Resu
     if spec.ip_range.is_some() {
         needs(state, Feature::AddressRanges)?;
     }
+    if spec.encrypted {
+        needs(state, Feature::EncryptedNetworks)?;
+        check_some_node_encrypts(state)?;
+    }
     if state.network_named(&spec.name).is_some() {
         return Err(Status::already_exists(format!(
             "a network named \"{}\" exists already; choose another name",
@@ -130,6 +134,18 @@ pub(super) fn creation(state: &State, id: NetworkId, spec: &NetworkSpec) -> Resu
     let network = plan::new_network(state, id, spec.clone(), wall_time())
         .map_err(|error| Status::failed_precondition(error.to_string()))?;
     Ok(Change::PutNetwork(Arc::new(network)))
+}
+
+fn check_some_node_encrypts(state: &State) -> Result<(), Status> {
+    match warnings::nodes_without_encryption(state) {
+        (count, Some(nodes)) if count == state.nodes().count() => {
+            Err(Status::failed_precondition(format!(
+                "no node can run an encrypted network: {nodes}; use a kernel with WireGuard (modprobe wireguard), or omit \
+             the option encrypted"
+            )))
+        }
+        _ => Ok(()),
+    }
 }
 
 fn needs(state: &State, feature: Feature) -> Result<(), Status> {

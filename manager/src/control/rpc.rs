@@ -316,7 +316,7 @@ impl v1::control_server::Control for Control {
         let id = self.create_net(request_id(&message.request)?, spec).await?;
         Ok(Response::new(v1::CreateNetworkAnswer {
             id: id.to_bytes(),
-            warnings: Vec::new(),
+            warnings: super::warnings::of_network(&self.store.stale(), id),
         }))
     }
 

@@ -1,14 +1,18 @@
-//! Warnings about a service that is created or changed. Pure.
+//! Warnings about a service or network that is created or changed. Pure.
 
+use skep_proto::ids::NetworkId;
 use skep_proto::log::LogConfig;
 use skep_proto::service::Service;
 use skep_proto::spec::ServiceSpec;
 
-use crate::plan::revoked;
+use crate::plan::{lacks_encryption, revoked};
 use crate::state::State;
 
 const UNMONITORED: &str = "with an update monitor of 0s, a task that crashes after its start goes unnoticed and the \
                            rollout succeeds; set --update-monitor (update_config.monitor in a stack)";
+
+/// The number of nodes that one message names.
+const MAX_NAMED: usize = 5;
 
 /// Warnings about a new service.
 pub(super) fn of_new(spec: &ServiceSpec) -> Vec<String> {
@@ -30,4 +34,77 @@ pub(super) fn of_change(state: &State, old: &Service, new: &Service) -> Vec<Stri
         warnings.extend(revoked(state, old, &new.spec));
     }
     warnings
+}
+
+/// Warnings about a new network.
+pub(super) fn of_network(state: &State, network: NetworkId) -> Vec<String> {
+    let nodes = state
+        .is_encrypted(network)
+        .then(|| nodes_without_encryption(state).1);
+    let warning = nodes
+        .flatten()
+        .map(|nodes| format!("tasks on this network will not run on {nodes}"));
+    warning.into_iter().collect()
+}
+
+/// Returns the number of nodes that cannot run encrypted networks, and a list of them with the reasons. A node that has
+/// not described itself yet does not count.
+pub(super) fn nodes_without_encryption(state: &State) -> (usize, Option<String>) {
+    let described = state
+        .nodes()
+        .filter(|node| !node.description.engine.is_empty());
+    let named = described.filter_map(|node| {
+        let reason = lacks_encryption(node)?.text();
+        Some(format!("{} ({reason})", node.description.hostname))
+    });
+    let mut named: Vec<String> = named.collect();
+    let count = named.len();
+    named.sort();
+    if count > MAX_NAMED {
+        named.truncate(MAX_NAMED);
+        named.push(format!("and {} more", count.saturating_sub(MAX_NAMED)));
+    }
+    (count, (count > 0).then(|| named.join(", ")))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use skep_proto::ids::NodeId;
+
+    use super::*;
+    use crate::state::{Change, Entry};
+
+    #[test]
+    fn nodes_that_cannot_encrypt_are_named_once_they_are_described() {
+        let nodes = [
+            ("a", "1", 6, true),
+            ("b", "1", 6, false),
+            ("c", "1", 5, false),
+            ("d", "", 6, false),
+        ];
+        let changes = (1..)
+            .zip(nodes)
+            .map(|(id, (name, engine, level, wireguard))| {
+                let mut node = crate::builders::node(NodeId::new(id));
+                let it = &mut node.description;
+                (it.hostname, it.engine) = (name.to_owned(), engine.to_owned());
+                (it.level, it.network.wireguard) = (level, wireguard);
+                Change::PutNode(Arc::new(node))
+            });
+        let mut state = State::default();
+        state.apply(
+            1,
+            &Entry {
+                changes: changes.collect(),
+                ..Entry::default()
+            },
+        );
+        let named = "b (kernel lacks WireGuard for encrypted networks), c (release lacks encrypted networks)";
+        assert_eq!(
+            nodes_without_encryption(&state),
+            (2, Some(named.to_owned()))
+        );
+    }
 }

@@ -157,6 +157,11 @@ fn view_by(state: &State, node: NodeId, alike: &dyn Fn(&Network) -> NetworkView)
     if state.uses_ingress() {
         networks.extend(state.ingress().map(|network| network.id));
     }
+    // An older release would send their traffic without encryption.
+    let knows = |it: &Arc<Node>| it.description.knows(Feature::EncryptedNetworks);
+    if !state.node(node).is_some_and(knows) {
+        networks.retain(|id| !state.is_encrypted(*id));
+    }
     let up = is_up(state, node);
     let networks = networks.into_iter().filter_map(|id| state.network(id));
     let networks: Vec<NetworkView> = networks
@@ -230,6 +235,7 @@ fn network_view(state: &State, network: &Network, viewer: Option<NodeId>) -> Net
         mtu: state.mtu_of(network),
         internal: network.spec.internal,
         ingress: network.spec.ingress,
+        encrypted: network.spec.encrypted,
         services: services(state, network, &endpoints),
         endpoints,
     }
@@ -319,16 +325,27 @@ fn nodes(state: &State, networks: &[NetworkView]) -> Vec<NodeView> {
         found.extend(state.nodes().map(|node| node.id));
     }
     let found = found.into_iter().filter_map(|id| state.node(id));
-    found.map(|node| node_view(state, node)).collect()
+    let encrypted = networks.iter().filter(|network| network.encrypted);
+    let endpoints = encrypted.flat_map(|network| &network.endpoints);
+    let peers: BTreeSet<NodeId> = endpoints.map(|endpoint| endpoint.node).collect();
+    let views = found.map(|node| {
+        let mut view = node_view(state, node);
+        if peers.contains(&node.id) {
+            view.keys.clone_from(&node.description.network.keys);
+        }
+        view
+    });
+    views.collect()
 }
 
-/// Returns a node's identity on overlay networks.
+/// Returns a node's identity on overlay networks, without its keys.
 pub(crate) fn node_view(state: &State, node: &Node) -> NodeView {
     NodeView {
         id: node.id,
         address: node.data_path_addr(),
         number: node.number,
         ingress: state.gateway(node.id),
+        keys: Vec::new(),
     }
 }
 

@@ -5,12 +5,12 @@ use std::sync::Arc;
 
 use skep_proto::ids::{NodeId, RaftId};
 use skep_proto::level::Feature;
-use skep_proto::network::NetworkHealth;
+use skep_proto::network::{NetworkHealth, WireguardKey};
 use skep_proto::node::{Node, NodeDescription, Roots};
 
 use super::Dispatch;
 use crate::plan::level::reached;
-use crate::state::{Change, Entry};
+use crate::state::{Change, Entry, State};
 
 /// Maximum number of attempts to commit a description while others modify the node.
 const MAX_ATTEMPTS: usize = 5;
@@ -42,12 +42,16 @@ pub async fn describe(
 ) -> bool {
     let state = dispatch.store.stale();
     let has_data_paths = reached(&state, Feature::DataPathAddress).is_ok();
+    let has_encryption = reached(&state, Feature::EncryptedNetworks).is_ok();
     let is_reached = dispatch.store.voters(&state).reachable.contains(&node);
     let spare = RaftId(rand::random());
     let change = |known: &Node| Node {
         description: NodeDescription {
             volumes: known.description.volumes.clone(),
-            network: known.description.network.clone(),
+            network: NetworkHealth {
+                wireguard: has_encryption && description.network.wireguard,
+                ..known.description.network.clone()
+            },
             data_path: (description.data_path).filter(|_| has_data_paths),
             ..description.clone()
         },
@@ -103,6 +107,7 @@ pub async fn keep_network_health(
     if reached(&dispatch.store.stale(), Feature::NetworkHealth).is_err() {
         return true;
     }
+    let keys = usable_keys(&dispatch.store.stale(), node, &health.keys);
     let short = |text: &str| text[..text.floor_char_boundary(MAX_HEALTH_TEXT)].to_owned();
     let change = |known: &NodeDescription| {
         // A restarted daemon has made no repair yet.
@@ -116,6 +121,8 @@ pub async fn keep_network_health(
             repaired: short(&last.repaired),
             repaired_at: last.repaired_at,
             mtu: health.mtu.map(|mtu| mtu.max(MIN_MTU)),
+            wireguard: health.wireguard,
+            keys: keys.clone(),
         };
         NodeDescription {
             network,
@@ -123,6 +130,22 @@ pub async fn keep_network_health(
         }
     };
     redescribe(dispatch, node, change).await
+}
+
+/// Returns at most one key for each slot, and none that another node has: WireGuard identifies a peer by its key, so a
+/// copy would divert that node's traffic.
+fn usable_keys(state: &State, node: NodeId, reported: &[WireguardKey]) -> Vec<WireguardKey> {
+    let mut keys: Vec<WireguardKey> = Vec::new();
+    for key in reported.iter().take(2) {
+        let others = state.nodes().filter(|other| other.id != node);
+        let mut taken = others
+            .flat_map(|other| &other.description.network.keys)
+            .chain(&keys);
+        if !taken.any(|it| it.public == key.public) && keys.iter().all(|it| it.slot != key.slot) {
+            keys.push(*key);
+        }
+    }
+    keys
 }
 
 /// Commits the root CAs that a node's certificate chains to and that it trusts.
@@ -167,4 +190,41 @@ async fn rewrite(dispatch: &Dispatch, node: NodeId, change: impl Fn(&Node) -> No
         }
     }
     false
+}
+
+#[cfg(test)]
+mod tests {
+    use skep_proto::network::KeySlot::{First, Second};
+
+    use super::*;
+
+    #[test]
+    fn a_node_gets_one_key_for_each_slot_and_none_of_another_node() {
+        let key = |byte, slot| WireguardKey {
+            public: [byte; 32],
+            slot,
+        };
+        let mut other = crate::builders::node(NodeId::new(1));
+        other.description.network.keys = vec![key(1, First)];
+        let mut state = State::default();
+        let changes = vec![Change::PutNode(Arc::new(other))];
+        state.apply(
+            1,
+            &Entry {
+                changes,
+                ..Entry::default()
+            },
+        );
+        for (node, reported, kept) in [
+            (1, [key(1, First), key(2, Second)], 0..2),
+            (2, [key(1, First), key(2, Second)], 1..2),
+            (2, [key(2, First), key(3, First)], 0..1),
+            (2, [key(2, First), key(2, Second)], 0..1),
+        ] {
+            assert_eq!(
+                usable_keys(&state, NodeId::new(node), &reported),
+                reported[kept]
+            );
+        }
+    }
 }

@@ -93,6 +93,7 @@ mod tests {
                 gateway: None,
                 mtu: None,
                 ip_range: None,
+                encrypted: false,
             },
             subnet: "10.0.1.0/24".parse().unwrap(),
             gateway,

@@ -55,6 +55,7 @@ fn make_ingress(draft: &mut Draft<'_>) {
         gateway: None,
         mtu: None,
         ip_range: None,
+        encrypted: false,
     };
     let id = draft.ids.network();
     // If no subnet is free, every pass tries again.

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use skep_proto::drill::{DrillKind, Fill, PartitionPorts, START_DELAY};
 use skep_proto::ids::{NetworkId, NodeId, ServiceId, TaskId};
+use skep_proto::network::KeySlot;
 use skep_proto::node::{Node, NodeState};
 use skep_proto::service::Service;
 use skep_proto::task::{Task, TaskState};
@@ -134,9 +135,16 @@ pub fn cluster_ports(state: &State) -> PartitionPorts {
         .filter_map(|node| Some(node.listen_addr()?.port()));
     let addrs: BTreeSet<u16> = addrs.collect();
     let overlay = state.cluster().map(|cluster| cluster.spec.data_path_port);
+    let encrypts = state.networks().any(|network| network.spec.encrypted);
+    let wireguard = overlay
+        .filter(|_| encrypts)
+        .map(|port| KeySlot::ALL.map(|slot| slot.port(port)));
     PartitionPorts {
         tcp: addrs.into_iter().collect(),
-        udp: overlay.into_iter().collect(),
+        udp: overlay
+            .into_iter()
+            .chain(wireguard.into_iter().flatten())
+            .collect(),
     }
 }
 

@@ -28,6 +28,8 @@ pub enum Unfit {
     NetworkFault,
     /// Its release lacks a feature that the task needs.
     Release(Feature),
+    /// The task is on an encrypted network, and the node's kernel has no WireGuard.
+    NoWireguard,
     /// This constraint is not met.
     Constraint(String),
     /// The node runs none of the image's platforms, which are listed here.
@@ -56,6 +58,7 @@ impl Unfit {
             Self::NotActive => "paused or drained".to_owned(),
             Self::NetworkFault => "network fault".to_owned(),
             Self::Release(feature) => format!("release lacks {feature}"),
+            Self::NoWireguard => "kernel lacks WireGuard for encrypted networks".to_owned(),
             Self::Constraint(text) => format!("{text} not met"),
             Self::Platform(wanted) => format!("cannot run {wanted}"),
             Self::Cpu => "insufficient cpu".to_owned(),
@@ -79,6 +82,7 @@ pub(super) fn unfit(
     unready(node)
         .next()
         .or_else(|| too_old(state, spec, node))
+        .or_else(|| cannot_encrypt(state, spec, node))
         .or_else(|| unsuitable(spec, node))
         .or_else(|| occupied(state, service, spec, node))
         .or_else(|| lacks_volume(state, service, spec, node))
@@ -93,6 +97,7 @@ pub(super) fn all_unfit(
 ) -> Vec<Unfit> {
     let mut found: Vec<Unfit> = unready(node).collect();
     found.extend(too_old(state, spec, node));
+    found.extend(cannot_encrypt(state, spec, node));
     found.extend(unmet(spec, node).map(Unfit::Constraint));
     found.extend(wrong_platform(spec, node));
     found.extend(short_of(state, spec, node));
@@ -133,6 +138,19 @@ fn too_old(state: &State, spec: &TaskSpec, node: &Node) -> Option<Unfit> {
     // Nearly every node knows all: then the spec is not looked at.
     let missing = all.find(|feature| !node.description.knows(*feature) && needs(*feature));
     missing.map(Unfit::Release)
+}
+
+fn cannot_encrypt(state: &State, spec: &TaskSpec, node: &Node) -> Option<Unfit> {
+    let mut networks = spec.networks.iter();
+    lacks_encryption(node).filter(|_| networks.any(|used| state.is_encrypted(used.network)))
+}
+
+/// Returns why a node cannot run tasks on encrypted networks, if so.
+pub fn lacks_encryption(node: &Node) -> Option<Unfit> {
+    match node.description.knows(Feature::EncryptedNetworks) {
+        true => (!node.description.network.wireguard).then_some(Unfit::NoWireguard),
+        false => Some(Unfit::Release(Feature::EncryptedNetworks)),
+    }
 }
 
 /// Whether this spec uses templates that are expanded for each task.

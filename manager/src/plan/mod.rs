@@ -46,7 +46,7 @@ use draft::Draft;
 
 #[doc(hidden)]
 pub use crate::compat::in_plan::*;
-pub use filter::{no_suitable_node, templated};
+pub use filter::{lacks_encryption, no_suitable_node, templated};
 pub use ids::Ids;
 pub use liveness::{Liveness, NodeLiveness, SessionState};
 pub use outcome::outcome;

@@ -118,7 +118,7 @@ fn cost(unfit: &Unfit) -> u32 {
         Unfit::Port(_) => 3,
         Unfit::Cpu | Unfit::Memory | Unfit::Generic(_) => 4,
         Unfit::NotUp => 6,
-        Unfit::Release(_) => 7,
+        Unfit::Release(_) | Unfit::NoWireguard => 7,
         Unfit::Volume(_) => 8,
         Unfit::Platform(_) => 20,
     }
@@ -173,9 +173,11 @@ impl Explainer<'_> {
                 let release = &node.description.engine;
                 format!("its release {release} does not support {feature}")
             }
-            Unfit::Constraint(_) | Unfit::Platform(_) | Unfit::MaxPerNode(_) | Unfit::Former => {
-                unfit.text()
-            }
+            Unfit::Constraint(_)
+            | Unfit::Platform(_)
+            | Unfit::MaxPerNode(_)
+            | Unfit::NoWireguard
+            | Unfit::Former => unfit.text(),
         }
     }
 
@@ -195,6 +197,7 @@ impl Explainer<'_> {
                 format!("activate {name}: skep node update --availability active {name}")
             }
             Unfit::NetworkFault => format!("fix the network of {name}: skep network doctor"),
+            Unfit::NoWireguard => format!("install the kernel module wireguard on {name}"),
             Unfit::Release(_) => format!("install this release of skep on {name}"),
             Unfit::Constraint(text) => self.meet(name, text),
             Unfit::Platform(wanted) => format!("add a node that runs {wanted}"),

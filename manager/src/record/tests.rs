@@ -185,6 +185,7 @@ fn network() -> Arc<Network> {
             gateway: None,
             mtu: None,
             ip_range: None,
+            encrypted: false,
         },
         subnet,
         gateway: Ipv4Addr::new(10, 0, 0, 1),

@@ -50,6 +50,7 @@ fn a_token_sees_only_the_networks_of_its_services() {
                 gateway: None,
                 mtu: None,
                 ip_range: None,
+                encrypted: false,
             },
             subnet: Ipv4Net::new(gateway, 24).expect("a subnet").trunc(),
             gateway,

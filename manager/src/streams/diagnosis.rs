@@ -1,7 +1,7 @@
 //! Relays the phases of `skep network doctor` to nodes.
 
 use skep_proto::level::Feature;
-use skep_proto::network::OVERLAY_MTU;
+use skep_proto::network::{OVERLAY_MTU, WIREGUARD_OVERHEAD};
 use skep_proto::wire::{self, v1};
 use tonic::Status;
 
@@ -25,7 +25,13 @@ impl Relay {
             ));
         }
         if request.phase() == v1::DiagnosisPhase::Listen {
-            let mtus = state.networks().map(|network| state.mtu_of(network));
+            // Probes are not encrypted, so they are larger by what encryption adds.
+            let mtus = state
+                .networks()
+                .map(|network| match network.spec.encrypted {
+                    true => state.mtu_of(network).saturating_add(WIREGUARD_OVERHEAD),
+                    false => state.mtu_of(network),
+                });
             request.mtu = mtus.max().unwrap_or(OVERLAY_MTU).into();
             request.nodes = state
                 .nodes()

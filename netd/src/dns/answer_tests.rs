@@ -51,6 +51,7 @@ fn directory(tasks: u128) -> Directory {
         mtu: 1450,
         internal: false,
         ingress: false,
+        encrypted: false,
         endpoints,
         services: vec![service],
     };

@@ -12,6 +12,14 @@ pub(crate) fn describe(step: &Step) -> String {
                 tunnel.vni, tunnel.port
             )
         }
+        Step::AddWireguard { name, port, .. } => {
+            format!("create {name} (WireGuard, UDP port {port})")
+        }
+        Step::PutWireguardPeer { dev, config, .. } => match config.endpoint {
+            Some(endpoint) => format!("set the WireGuard peer {endpoint} on {dev}"),
+            None => format!("set a WireGuard peer on {dev}"),
+        },
+        Step::DropWireguardPeer { dev, .. } => format!("delete a WireGuard peer on {dev}"),
         Step::AddVeth { name, peer, .. } => format!("create {name} with peer {}", peer.name),
         Step::DeleteLink { name } => format!("delete {name}"),
         Step::SetUp { name } => format!("set {name} up"),

@@ -12,7 +12,10 @@ use super::{Changes, Kernel, KernelError};
 use crate::names::{Mac, Ns};
 use crate::nft::{Datum, Edit, Table};
 use crate::ruleset::Ruleset;
-use crate::step::{ConntrackFilter, LinkKind, LinkState, NamespaceSnapshot, Peer, Port, Step};
+use crate::step::{
+    ConntrackFilter, LinkKind, LinkState, MAIN_TABLE, NamespaceSnapshot, Peer, Port, Route,
+    RouteKind, Step, TableRoute,
+};
 
 /// A node's network stack that exists only as data.
 #[derive(Default)]
@@ -96,9 +99,11 @@ impl World {
             Step::AddVxlan {
                 name,
                 bridge,
+                underlay,
                 tunnel,
                 mtu,
             } => {
+                self.space(&underlay, "open")?;
                 let taken = self.spaces.values().flat_map(|space| space.snapshot.links.values()).any(
                     |link| matches!(link.kind, LinkKind::Vxlan(other) if other.vni == tunnel.vni && other.port == tunnel.port),
                 );
@@ -168,6 +173,7 @@ impl FakeNamespace {
 
     fn delete_link(&mut self, name: &str) -> Option<(Ns, String)> {
         self.snapshot.links.remove(name);
+        self.snapshot.wireguard.remove(name);
         self.snapshot.addresses.retain(|(dev, _)| dev != name);
         self.snapshot.forwarding.retain(|entry| entry.dev != name);
         self.snapshot.neighbours.retain(|entry| entry.dev != name);
@@ -194,9 +200,7 @@ impl FakeNamespace {
             Step::AddAddress { dev, address } => {
                 self.snapshot.addresses.insert((dev, address));
             }
-            Step::AddRoute(route) => {
-                self.snapshot.routes.insert(route.to);
-            }
+            Step::AddRoute(route) => self.add_route(route),
             Step::PutTableRoute(route) => drop(self.snapshot.table_routes.insert(route)),
             Step::DropTableRoute(route) => drop(self.snapshot.table_routes.remove(&route)),
             Step::PutPolicy(policy) => drop(self.snapshot.policies.insert(policy)),
@@ -219,6 +223,68 @@ impl FakeNamespace {
                 self.snapshot.neighbours.remove(&entry);
             }
             Step::Rules(edits) => return edits.into_iter().try_for_each(|edit| self.edit(edit)),
+            other => return self.wireguard_step(other),
+        }
+        Ok(())
+    }
+
+    fn add_route(&mut self, Route { dev, to, via }: Route) {
+        self.snapshot.routes.insert(to);
+        let routes = &mut self.snapshot.table_routes;
+        if to.prefix_len() == 0 {
+            routes.retain(|route| (route.table, route.to) != (MAIN_TABLE, to));
+            let (table, kind) = (MAIN_TABLE, RouteKind::Unicast);
+            routes.insert(TableRoute {
+                table,
+                kind,
+                to,
+                dev,
+                via,
+            });
+        }
+    }
+
+    /// No handshake ever completes, because there are no packets.
+    fn wireguard_step(&mut self, step: Step) -> Result<(), KernelError> {
+        match step {
+            Step::AddWireguard {
+                name,
+                key,
+                port,
+                mtu,
+            } => {
+                let link = LinkState {
+                    up: false,
+                    ..up(LinkKind::Wireguard, mtu, None, None)
+                };
+                self.add_link(name.clone(), link)?;
+                let device = self.snapshot.wireguard.entry(name).or_default();
+                (device.key, device.port) = (Some(key.public), port);
+            }
+            Step::PutWireguardPeer {
+                dev,
+                key,
+                mut config,
+            } => {
+                let peers = &mut self.snapshot.wireguard.entry(dev).or_default().peers;
+                for peer in peers.values_mut() {
+                    peer.config
+                        .allowed
+                        .retain(|range| !config.allowed.contains(range));
+                }
+                let peer = peers.entry(key).or_default();
+                config.allowed.append(&mut peer.config.allowed);
+                config.endpoint = config.endpoint.or(peer.config.endpoint);
+                peer.config = config;
+            }
+            Step::DropWireguardPeer { dev, key } => {
+                self.snapshot
+                    .wireguard
+                    .entry(dev)
+                    .or_default()
+                    .peers
+                    .remove(&key);
+            }
             _ => {}
         }
         Ok(())
@@ -312,6 +378,10 @@ impl Kernel for FakeKernel {
 
     async fn look(&self, ns: &Ns) -> Result<NamespaceSnapshot, KernelError> {
         Ok(self.world().space(ns, "inspect")?.snapshot.clone())
+    }
+
+    async fn has_wireguard(&self) -> bool {
+        true
     }
 
     async fn rules(&self, ns: &Ns) -> Result<Ruleset, KernelError> {

@@ -1,4 +1,4 @@
-//! Devices: bridges, VXLAN ports and veth pairs, created, set and listed over rtnetlink.
+//! Devices: bridges, VXLAN ports, WireGuard devices and veth pairs, created, set and listed over rtnetlink.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -63,6 +63,18 @@ pub(super) async fn add_vxlan(
         IpAddr::V6(local) => link.local6(local).udp_zero_csum6_rx(true),
     };
     let link = link.mtu(mtu).setns_by_fd(into).build();
+    change(underlay, RouteNetlinkMessage::NewLink(link), NEW).await
+}
+
+/// Creates a WireGuard device in the namespace `into`. Its UDP socket belongs to the namespace of `underlay`.
+pub(super) async fn add_wireguard(
+    underlay: &Handle,
+    into: RawFd,
+    name: &str,
+    mtu: u32,
+) -> io::Result<()> {
+    let link = LinkMessageBuilder::<LinkUnspec>::new_with_info_kind(InfoKind::Wireguard);
+    let link = link.name(name).mtu(mtu).setns_by_fd(into).build();
     change(underlay, RouteNetlinkMessage::NewLink(link), NEW).await
 }
 
@@ -237,6 +249,7 @@ fn kind(about: &[LinkInfo]) -> LinkKind {
         match part {
             LinkInfo::Kind(InfoKind::Bridge) => found = LinkKind::Bridge,
             LinkInfo::Kind(InfoKind::Veth) => found = LinkKind::Veth,
+            LinkInfo::Kind(InfoKind::Wireguard) => found = LinkKind::Wireguard,
             LinkInfo::Data(InfoData::Vxlan(parts)) => {
                 if let Some(tunnel) = tunnel(parts) {
                     found = LinkKind::Vxlan(tunnel);

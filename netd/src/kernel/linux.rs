@@ -16,9 +16,9 @@ use super::describe::describe;
 use super::watch::{self, Watcher};
 use super::{
     Changes, Kernel, KernelError, conntrack, link, neighbour, netns, nft, nft_dump, route, socket,
-    sysctl,
+    sysctl, wireguard,
 };
-use crate::names::Ns;
+use crate::names::{Ns, wireguard_ns};
 use crate::ruleset::Ruleset;
 use crate::step::{ConntrackFilter, NamespaceSnapshot, Port, Step};
 
@@ -113,11 +113,12 @@ impl LinuxKernel {
             Step::AddVxlan {
                 name,
                 bridge,
+                underlay,
                 tunnel,
                 mtu,
             } => {
-                let host = self.handle(&Ns::Host)?;
-                let underlay = host.route().await.map_err(failed)?;
+                let underlay = self.handle(underlay)?;
+                let underlay = underlay.route().await.map_err(failed)?;
                 let made = async {
                     link::add_vxlan(underlay, handle.ns.as_raw_fd(), name, *tunnel, *mtu).await?;
                     let port = Port::Computed {
@@ -141,6 +142,15 @@ impl LinuxKernel {
                     link::add_veth(route, name, *mac, *mtu, peer).await?;
                     link::join_bridge(route, name, port).await?;
                     link::set_up(route, name).await
+                };
+                made.await.map_err(failed)
+            }
+            Step::AddWireguard { name, mtu, .. } => {
+                let host = self.handle(&Ns::Host)?;
+                let made = async {
+                    link::add_wireguard(host.route().await?, handle.ns.as_raw_fd(), name, *mtu)
+                        .await?;
+                    handle.configure_wireguard(step).await
                 };
                 made.await.map_err(failed)
             }
@@ -219,6 +229,9 @@ async fn other_step(
         }
         Step::PutNeighbour(it) => neighbour::put(handle, index(&it.dev).await?, it).await,
         Step::DropNeighbour(it) => neighbour::drop(handle, index(&it.dev).await?, it).await,
+        Step::PutWireguardPeer { .. } | Step::DropWireguardPeer { .. } => {
+            netlink.configure_wireguard(step).await
+        }
         Step::Sysctl { key, value } => {
             let (key, value) = (key.clone(), *value);
             netns::inside(Arc::clone(&netlink.ns), move || sysctl::write(&key, value)).await
@@ -246,6 +259,11 @@ impl NetlinkHandle {
         self.route
             .get_or_try_init(|| socket::open_route(Arc::clone(&self.ns)))
             .await
+    }
+
+    async fn configure_wireguard(&self, step: &Step) -> io::Result<()> {
+        let step = step.clone();
+        netns::inside(Arc::clone(&self.ns), move || wireguard::configure(&step)).await
     }
 
     /// Uses the netfilter socket on a blocking thread, because a commit waits for readers of the old rules.
@@ -348,10 +366,20 @@ impl Kernel for LinuxKernel {
             seen.addresses = route::list_addresses(handle, &names).await?;
             seen.policies = route::list_policies(handle).await?;
             seen.neighbours = neighbour::list(handle, &names).await?;
+            if *ns == wireguard_ns() {
+                let read = move || wireguard::add_devices(seen);
+                return netns::inside(Arc::clone(&netlink.ns), read).await;
+            }
             Ok(seen)
         };
         look.await
             .map_err(|error: io::Error| KernelError::new(format!("inspect {ns}"), error))
+    }
+
+    async fn has_wireguard(&self) -> bool {
+        netns::inside(Arc::clone(&self.host), wireguard::family)
+            .await
+            .is_ok()
     }
 
     async fn rules(&self, ns: &Ns) -> Result<Ruleset, KernelError> {

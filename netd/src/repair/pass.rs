@@ -1,4 +1,4 @@
-//! One repair pass: the networks first, then the node, then the tasks that are attached to them.
+//! One repair pass: WireGuard and the networks first, then the node, then the tasks that are attached to them.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -9,8 +9,9 @@ use skep_proto::view::NetworkView;
 use super::{Limits, Repairs};
 use crate::error::NetError;
 use crate::kernel::{Changes, Kernel, KernelError, describe};
-use crate::names::{Ns, network_ns, task_ns};
+use crate::names::{Ns, network_ns, task_ns, wireguard_ns};
 use crate::nft::Edit;
+use crate::plan::wireguard::{self, Mesh};
 use crate::plan::{self, Underlay, Wire, host};
 use crate::reconcile::{CurrentView, Inner, Netd};
 use crate::rules;
@@ -79,6 +80,8 @@ impl<'a, K: Kernel> Pass<'a, K> {
         self.repairs
             .failures
             .extend(pinned.err().map(|source| NetError::Repair { source }));
+        let checked = self.check_encryption().await;
+        self.repairs.failures.extend(checked.err());
         self.due.retain(|ns| self.inner.checks.pending.contains(ns));
         for (ns, network) in &networks {
             if self.due.contains(ns) {
@@ -204,6 +207,32 @@ impl<'a, K: Kernel> Pass<'a, K> {
         self.repairs
             .repaired
             .push(format!("rewrite the nftables rules in {ns}"));
+    }
+
+    /// Runs in every pass, because the kernel does not notify of changes to WireGuard peers or of handshakes.
+    async fn check_encryption(&mut self) -> Result<(), NetError> {
+        let CurrentView { me, view } = self.current;
+        let mesh = Mesh::of(view, *me, &self.inner.underlay);
+        // Devices that were never programmed are left to `apply`, which retries them.
+        let Some(mesh) = mesh.filter(|_| self.inner.encryption.mesh().is_some()) else {
+            return Ok(());
+        };
+        let (ns, failed) = (wireguard_ns(), |source| NetError::Repair { source });
+        self.pin(&BTreeSet::from([ns.clone()]))
+            .await
+            .map_err(failed)?;
+        let settings = self.changed_settings(&ns, wireguard::settings()).await;
+        self.netd
+            .kernel
+            .run(&ns, settings.map_err(failed)?)
+            .await
+            .map_err(failed)?;
+        let steps = self
+            .netd
+            .maintain_encryption(&mut self.inner.encryption, &mesh)
+            .await?;
+        self.note(&ns, &ns, &steps);
+        Ok(())
     }
 
     async fn check_network(&mut self, ns: &Ns, network: &NetworkView) -> Result<(), KernelError> {

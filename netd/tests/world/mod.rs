@@ -129,6 +129,7 @@ impl World {
                 address: IpAddr::V4(address),
                 number: 256 + u16::from(number),
                 ingress: Some(Ipv4Addr::new(10, 78, 0, 10 + number)),
+                keys: Vec::new(),
             });
         }
         world
@@ -278,6 +279,7 @@ impl World {
             mtu: 1450,
             internal: false,
             ingress,
+            encrypted: false,
             endpoints: Vec::new(),
             services: vec![web],
         });

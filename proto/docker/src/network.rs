@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use anyhow::Context;
 use serde_json::{Value, json};
-use skep_proto::network::{MTU_OPTION, Network};
+use skep_proto::network::{ENCRYPTED_OPTION, MTU_OPTION, Network};
 use skep_proto::wire::v1;
 
 use super::values::time;
@@ -24,7 +24,8 @@ pub fn network_of(it: &Network) -> Value {
     let vni = "com.docker.network.driver.overlay.vxlanid_list";
     let mtu = it.spec.mtu.map(|mtu| (MTU_OPTION, mtu.to_string()));
     let options = [(vni, it.vni.to_string())].into_iter().chain(mtu);
-    let options: BTreeMap<&str, String> = options.collect();
+    let encrypted = it.spec.encrypted.then(|| (ENCRYPTED_OPTION, String::new()));
+    let options: BTreeMap<&str, String> = options.chain(encrypted).collect();
     let mut config = json!({ "Subnet": it.subnet.to_string(), "Gateway": it.gateway.to_string() });
     if let Some(range) = it.spec.ip_range {
         config["IPRange"] = range.to_string().into();

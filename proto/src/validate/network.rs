@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use ipnet::Ipv4Net;
 
 use super::{Invalid, invalid, labels, name};
-use crate::network::{MTU_OPTION, NetworkSpec, Predefined, unsupported_reason};
+use crate::network::{ENCRYPTED_OPTION, MTU_OPTION, NetworkSpec, Predefined, unsupported_reason};
 use crate::spec::{PortSpec, PublishMode, ServiceSpec};
 
 /// Checks a network's spec.
@@ -59,6 +59,13 @@ pub fn network(spec: &NetworkSpec) -> Result<(), Invalid> {
             "cannot be combined with --internal or --attachable",
         ));
     }
+    if spec.ingress && spec.encrypted {
+        return Err(invalid(
+            "--ingress",
+            "the ingress network cannot be encrypted; publish a proxy with mode=host, and connect it to the services \
+             over an encrypted network",
+        ));
+    }
     match spec.mtu {
         Some(mtu) if mtu < 576 => Err(invalid(
             "--opt mtu",
@@ -81,21 +88,32 @@ pub fn network_options(options: &BTreeMap<String, String>) -> Result<Option<u16>
                 let invalid = |_| format!("{option}: \"{value}\" is not a number of bytes");
                 mtu = Some(number.map_err(invalid)?);
             }
-            "com.docker.network.driver.overlay.vxlanid_list" => {}
-            "encrypted" if matches!(value.as_str(), "false" | "0") => {}
-            "encrypted" => {
-                return Err(
-                    "encrypted: this release cannot encrypt a network; omit the option".to_owned(),
-                );
-            }
+            "com.docker.network.driver.overlay.vxlanid_list" | ENCRYPTED_OPTION => {}
             other => {
                 return Err(format!(
-                    "unknown option \"{other}\"; supported: {MTU_OPTION}"
+                    "unknown option \"{other}\"; supported: {MTU_OPTION}, {ENCRYPTED_OPTION}"
                 ));
             }
         }
     }
     Ok(mtu)
+}
+
+/// Returns whether Docker's network driver options request encryption. Docker ignores the option's value. `false` and
+/// `0` are exceptions, because networks that skep created with them are not encrypted.
+pub fn is_encrypted(options: &BTreeMap<String, String>) -> bool {
+    let value = options.get(ENCRYPTED_OPTION);
+    value.is_some_and(|value| !value.eq_ignore_ascii_case("false") && value != "0")
+}
+
+/// Returns a warning if Docker would encrypt a network with these options, and skep does not.
+pub fn encryption_warning(options: &BTreeMap<String, String>) -> Option<String> {
+    let value = options.get(ENCRYPTED_OPTION)?;
+    (!is_encrypted(options)).then(|| {
+        format!(
+            "{ENCRYPTED_OPTION}={value}: the network is not encrypted, although Docker encrypts it whatever the value is"
+        )
+    })
 }
 
 /// Checks a service's port addresses, and the limits of the predefined networks.
@@ -154,13 +172,39 @@ mod tests {
         assert_eq!(read(MTU_OPTION, "1400"), Ok(Some(1400)));
         assert_eq!(read("encrypted", "false"), Ok(None));
         for (option, value, words) in [
-            ("encrypted", "", "cannot encrypt"),
             (MTU_OPTION, "big", "not a number of bytes"),
             ("odd", "1", "supported: com.docker.network.driver.mtu"),
         ] {
             let error = read(option, value).expect_err(option);
             assert!(error.contains(words), "{error}");
         }
+    }
+
+    #[test]
+    fn every_value_but_false_encrypts() {
+        for (value, expected) in [
+            ("", true),
+            ("true", true),
+            ("yes", true),
+            ("false", false),
+            ("False", false),
+            ("0", false),
+        ] {
+            let options = BTreeMap::from([(ENCRYPTED_OPTION.to_owned(), value.to_owned())]);
+            assert_eq!(network_options(&options), Ok(None));
+            assert_eq!(is_encrypted(&options), expected, "{value}");
+            assert_eq!(encryption_warning(&options).is_none(), expected, "{value}");
+        }
+        assert!(!is_encrypted(&BTreeMap::new()));
+        assert_eq!(encryption_warning(&BTreeMap::new()), None);
+    }
+
+    #[test]
+    fn wireguard_has_two_ports_beside_any_data_path_port() {
+        let ports = |port| crate::network::KeySlot::ALL.map(|slot| slot.port(port));
+        assert_eq!(ports(4789), [4797, 4798]);
+        assert_eq!(ports(65_526), [65_534, 65_535]);
+        assert_eq!(ports(65_527), [65_519, 65_520]);
     }
 
     #[test]
@@ -175,6 +219,7 @@ mod tests {
             gateway: None,
             mtu: None,
             ip_range: None,
+            encrypted: false,
         };
         for name in ["host", "bridge", "none"] {
             let error = network(&named(name)).expect_err(name);

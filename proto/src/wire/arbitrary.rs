@@ -435,6 +435,7 @@ impl Generator {
                     address: draw.ip(),
                     number: draw.pick(&[1, 2]),
                     ingress: draw.option(Self::ipv4),
+                    keys: draw.list(Self::wireguard_key),
                 },
             ),
             networks: self.ascending(|net: &NetworkView| net.id, Self::network_view),
@@ -460,6 +461,7 @@ impl Generator {
             mtu: self.0.random(),
             internal: self.0.random(),
             ingress: self.0.random(),
+            encrypted: self.0.random(),
             endpoints: self.ascending(
                 |endpoint: &EndpointView| endpoint.task,
                 |draw| EndpointView {

@@ -3,7 +3,7 @@
 use rand::RngExt;
 
 use super::Generator;
-use crate::network::{Network, NetworkHealth, NetworkSpec};
+use crate::network::{KeySlot, Network, NetworkHealth, NetworkSpec, WireguardKey};
 use crate::view::PortTarget;
 
 impl Generator {
@@ -22,6 +22,7 @@ impl Generator {
                 gateway: self.option(Self::ipv4),
                 mtu: self.option(|draw| draw.0.random()),
                 ip_range: self.option(Self::subnet),
+                encrypted: self.0.random(),
             },
             subnet: self.subnet(),
             gateway: self.ipv4(),
@@ -36,6 +37,15 @@ impl Generator {
             repaired: self.text(),
             repaired_at: self.wall(),
             mtu: self.option(|draw| draw.0.random()),
+            wireguard: self.0.random(),
+            keys: self.list(Self::wireguard_key),
+        }
+    }
+
+    pub(super) fn wireguard_key(&mut self) -> WireguardKey {
+        WireguardKey {
+            public: self.0.random(),
+            slot: self.pick(&KeySlot::ALL),
         }
     }
 

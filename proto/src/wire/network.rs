@@ -1,8 +1,8 @@
 //! Wire conversions for networks and their specs.
 
-use super::field::{id, ipv4, message, number, optional};
+use super::field::{bytes, id, ipv4, list, message, number, optional};
 use super::{WireError, WireId, v1};
-use crate::network::{Network, NetworkHealth, NetworkSpec};
+use crate::network::{KeySlot, Network, NetworkHealth, NetworkSpec, WireguardKey};
 use crate::time::WallTime;
 
 impl From<&NetworkSpec> for v1::NetworkSpec {
@@ -17,6 +17,7 @@ impl From<&NetworkSpec> for v1::NetworkSpec {
             gateway: spec.gateway.map(|address| address.octets().to_vec()),
             mtu: spec.mtu.map(u32::from),
             ip_range: spec.ip_range.map(Into::into),
+            encrypted: spec.encrypted,
         }
     }
 }
@@ -38,6 +39,7 @@ impl TryFrom<v1::NetworkSpec> for NetworkSpec {
                 .transpose()?,
             mtu: from.mtu.map(|mtu| number(mtu, "mtu")).transpose()?,
             ip_range: optional(from.ip_range, "ip_range")?,
+            encrypted: from.encrypted,
         })
     }
 }
@@ -81,6 +83,8 @@ impl From<&NetworkHealth> for v1::NetworkHealth {
             repaired: health.repaired.clone(),
             repaired_ms: health.repaired_at.unix_millis(),
             mtu: health.mtu.map(u32::from),
+            wireguard: health.wireguard,
+            keys: health.keys.iter().map(Into::into).collect(),
         }
     }
 }
@@ -93,7 +97,32 @@ impl TryFrom<v1::NetworkHealth> for NetworkHealth {
             fault: from.fault,
             repaired: from.repaired,
             repaired_at: WallTime::from_unix_millis(from.repaired_ms),
+            wireguard: from.wireguard,
+            keys: list(from.keys, "keys")?,
             mtu: from.mtu.map(|mtu| number(mtu, "mtu")).transpose()?,
+        })
+    }
+}
+
+impl From<&WireguardKey> for v1::WireguardKey {
+    fn from(key: &WireguardKey) -> Self {
+        Self {
+            public: key.public.to_vec(),
+            second_port: key.slot == KeySlot::Second,
+        }
+    }
+}
+
+impl TryFrom<v1::WireguardKey> for WireguardKey {
+    type Error = WireError;
+
+    fn try_from(from: v1::WireguardKey) -> Result<Self, WireError> {
+        Ok(Self {
+            public: bytes(&from.public, "public")?,
+            slot: match from.second_port {
+                true => KeySlot::Second,
+                false => KeySlot::First,
+            },
         })
     }
 }

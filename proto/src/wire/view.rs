@@ -38,6 +38,7 @@ impl From<&NodeView> for v1::NodeView {
             address: address_bytes(node.address),
             number: u32::from(node.number),
             ingress: node.ingress.map(|address| address.octets().to_vec()),
+            keys: node.keys.iter().map(Into::into).collect(),
         }
     }
 }
@@ -54,6 +55,7 @@ impl TryFrom<v1::NodeView> for NodeView {
                 .ingress
                 .map(|bytes| ipv4(&bytes, "ingress"))
                 .transpose()?,
+            keys: list(from.keys, "keys")?,
         })
     }
 }
@@ -70,6 +72,7 @@ impl From<&NetworkHead> for v1::NetworkHead {
             mtu: u32::from(head.mtu),
             internal: head.internal,
             ingress: head.ingress,
+            encrypted: head.encrypted,
         }
     }
 }
@@ -88,6 +91,7 @@ impl TryFrom<v1::NetworkHead> for NetworkHead {
             mtu: number(from.mtu, "mtu")?,
             internal: from.internal,
             ingress: from.ingress,
+            encrypted: from.encrypted,
         })
     }
 }

@@ -75,6 +75,8 @@ pub(super) async fn program_views<E: Exec, K: Kernel>(
         tools
             .outbox
             .taken_ports(acks.failures.iter().filter_map(taken_port).collect());
+        // Before the status of the first task, so that its peers can reach it once it runs.
+        tools.outbox.wireguard_keys(tools.netd.wireguard_keys());
         tools.outbox.networks(acks.revisions);
         pause = (!acks.failures.is_empty()).then(|| {
             pause.map_or(INITIAL_BACKOFF, |pause| {
@@ -137,6 +139,8 @@ pub(super) async fn repair<E: Exec, K: Kernel>(
         health.fault = repairs.fault.unwrap_or_default();
         let mtu = repairs.mtu.and_then(|mtu| u16::try_from(mtu).ok());
         health.mtu = mtu.filter(|mtu| *mtu < OVERLAY_MTU);
+        health.wireguard = tools.netd.has_wireguard().await;
+        health.keys = tools.netd.wireguard_keys();
         tools.outbox.network_health(&health);
     }
 }

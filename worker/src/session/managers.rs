@@ -7,7 +7,7 @@ use skep_proto::ids::NodeId;
 use skep_proto::level::Feature;
 use skep_proto::wire::{self, v1};
 
-use super::{Session, SessionError};
+use super::{ClusterInfo, Session, SessionError};
 use crate::task::Exec;
 
 impl<E: Exec, K: Kernel> Session<E, K> {
@@ -51,7 +51,10 @@ impl<E: Exec, K: Kernel> Session<E, K> {
                  this daemon"
             );
         }
-        self.info
-            .send_if_modified(|info| std::mem::replace(&mut info.feature_level, level) != level);
+        let is_new =
+            |info: &mut ClusterInfo| std::mem::replace(&mut info.feature_level, level) != level;
+        if self.info.send_if_modified(is_new) {
+            self.outbox.resend_network_health();
+        }
     }
 }

@@ -35,6 +35,11 @@ impl Diagnosis {
             v1::DiagnosisPhase::Collect => {
                 let results = netd.collect_probes(request.run).await.map_err(failed)?;
                 response.sent = results.sent;
+                response.wireguard_blocked = results
+                    .wireguard_blocked
+                    .into_iter()
+                    .map(u32::from)
+                    .collect();
                 response.received = results
                     .received
                     .into_iter()

@@ -92,7 +92,8 @@ pub struct CreateArgs {
     /// Stored for Docker compatibility; it has no effect, because all containers belong to services.
     #[arg(long)]
     pub attachable: bool,
-    /// Driver option; com.docker.network.driver.mtu=BYTES sets the MTU [default: 1450, or less on a small underlay].
+    /// Driver option: encrypted, or com.docker.network.driver.mtu=BYTES [default MTU: 1450, less if encrypted or on a
+    /// small underlay].
     #[arg(long, short, value_name = "NAME=VALUE")]
     pub opt: Vec<String>,
     /// Unsupported Docker options.

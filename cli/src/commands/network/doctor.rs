@@ -7,6 +7,7 @@ use anyhow::Context;
 use futures_util::future::join_all;
 use serde::Serialize;
 use skep_proto::cluster::ClusterSpec;
+use skep_proto::network::KeySlot;
 use skep_proto::node::Node;
 use skep_proto::wire::{self, WireId, v1};
 use tonic::{Code, Status};
@@ -137,6 +138,13 @@ fn findings((node, result): &Outcome, all: &[Outcome], port: u16) -> Vec<Finding
         received: own.received.get(&u32::from(peer.number)).copied(),
     });
     problems.extend(path_problems(&paths.collect::<Vec<_>>(), port));
+    let blocked = peers
+        .iter()
+        .filter(|(peer, _)| own.wireguard_blocked.contains(&peer.number.into()));
+    let blocked: Vec<_> = blocked
+        .map(|(peer, _)| peer.description.hostname.as_str())
+        .collect();
+    problems.extend(wireguard_problem(&blocked, port));
     if problems.is_empty() {
         let found = match peers.len() {
             0 => "no other node to probe".to_owned(),
@@ -151,6 +159,17 @@ fn findings((node, result): &Outcome, all: &[Outcome], port: u16) -> Vec<Finding
         .into_iter()
         .map(|(found, fix)| finding(FAILED, found, Some(fix)))
         .collect()
+}
+
+/// Returns the cause and the fix if the WireGuard packets of some nodes do not arrive.
+fn wireguard_problem(from: &[&str], data_path_port: u16) -> Option<(String, String)> {
+    let [first, second] = KeySlot::ALL.map(|slot| slot.port(data_path_port));
+    (!from.is_empty()).then(|| {
+        (
+            format!("{first}/udp or {second}/udp is blocked: WireGuard packets from {} do not arrive", from.join(", ")),
+            format!("allow {first}/udp and {second}/udp between all nodes; encrypted networks use them in turn"),
+        )
+    })
 }
 
 /// What arrived from one node.

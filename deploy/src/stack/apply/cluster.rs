@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use anyhow::Context;
 use skep_proto::ids::{NetworkId, ServiceId};
+use skep_proto::level::Feature;
 use skep_proto::network::{Network, NetworkSpec};
 use skep_proto::service::Service;
 use skep_proto::spec::ServiceSpec;
@@ -13,7 +14,7 @@ use super::call::{RejectReason, call_with_retries};
 use super::origin::Origin;
 use super::session::Session;
 use super::stored;
-use crate::client::{Client, request};
+use crate::client::{Client, request, require_cluster_feature};
 use crate::query;
 use crate::stack::desired::{DesiredStack, NAMESPACE};
 use crate::stack::plan::{ExistingObjects, ExistingService};
@@ -157,6 +158,9 @@ fn get(reference: &str) -> v1::GetRequest {
 /// Creates a network.
 pub async fn create_network(session: Session<'_>, spec: &NetworkSpec) -> anyhow::Result<NetworkId> {
     let client = session.client;
+    if spec.encrypted {
+        require_cluster_feature(client, Feature::EncryptedNetworks).await?;
+    }
     let message = v1::CreateNetworkRequest {
         request: request(),
         spec: Some(v1::NetworkSpec::from(spec)),

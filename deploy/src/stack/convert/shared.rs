@@ -58,6 +58,7 @@ pub fn network(
         ));
     }
     let (subnet, gateway, ip_range) = ranges(fields)?;
+    let (mtu, encrypted) = driver_options(fields)?;
     let spec = NetworkSpec {
         name,
         labels: labels(fields, names)?,
@@ -66,8 +67,9 @@ pub fn network(
         ingress: false,
         subnet,
         gateway,
-        mtu: mtu(fields)?,
+        mtu,
         ip_range,
+        encrypted,
     };
     if !external || Predefined::named(&spec.name).is_none() {
         validate::network(&spec).map_err(|error| fields.wrong(error))?;
@@ -79,7 +81,8 @@ pub fn network(
     })
 }
 
-fn mtu(fields: &Fields<'_>) -> Result<Option<u16>, ComposeError> {
+/// Returns the MTU, and whether the network is encrypted.
+fn driver_options(fields: &Fields<'_>) -> Result<(Option<u16>, bool), ComposeError> {
     let mut options = fields.table("driver_opts")?;
     options.retain(|name, _| {
         let of_bridges = name.starts_with("com.docker.network.bridge.");
@@ -91,7 +94,12 @@ fn mtu(fields: &Fields<'_>) -> Result<Option<u16>, ComposeError> {
         }
         !of_bridges
     });
-    validate::network_options(&options).map_err(|reason| fields.wrong_at("driver_opts", reason))
+    if let Some(warning) = validate::encryption_warning(&options) {
+        fields.warn("driver_opts", warning);
+    }
+    let mtu = validate::network_options(&options)
+        .map_err(|reason| fields.wrong_at("driver_opts", reason))?;
+    Ok((mtu, validate::is_encrypted(&options)))
 }
 
 /// The subnet, the gateway, and the range from which addresses are allocated.

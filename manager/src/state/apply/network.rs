@@ -6,7 +6,7 @@ use std::sync::Arc;
 use ipnet::Ipv4Net;
 use skep_proto::ids::NetworkId;
 use skep_proto::level::{FIRST, Feature};
-use skep_proto::network::{Network, OVERLAY_MTU};
+use skep_proto::network::{Network, OVERLAY_MTU, WIREGUARD_OVERHEAD};
 use skep_proto::service::Service;
 
 use super::check_version;
@@ -19,10 +19,19 @@ impl State {
             .nodes
             .values()
             .filter_map(|node| node.description.network.mtu);
-        network
-            .spec
-            .mtu
-            .unwrap_or_else(|| limits.fold(OVERLAY_MTU, u16::min))
+        let overhead = if network.spec.encrypted {
+            WIREGUARD_OVERHEAD
+        } else {
+            0
+        };
+        let largest = || limits.fold(OVERLAY_MTU, u16::min).saturating_sub(overhead);
+        network.spec.mtu.unwrap_or_else(largest)
+    }
+
+    /// Returns whether a network exists and is encrypted.
+    pub fn is_encrypted(&self, id: NetworkId) -> bool {
+        self.network(id)
+            .is_some_and(|network| network.spec.encrypted)
     }
 
     /// Bumps the revision of every network, because a node's limit on their MTU changed.
@@ -68,6 +77,9 @@ impl State {
             }
             if old.spec.ingress != network.spec.ingress {
                 return set_once("the ingress flag");
+            }
+            if old.spec.encrypted != network.spec.encrypted {
+                return set_once("encryption");
             }
         }
         if self

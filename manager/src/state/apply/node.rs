@@ -66,6 +66,13 @@ impl State {
         if old.and_then(|old| old.description.network.mtu) != node.description.network.mtu {
             self.touch_all_networks();
         }
+        if old.is_some_and(|old| old.description.network.keys != node.description.network.keys) {
+            for network in self.networks_of(id) {
+                if self.is_encrypted(network) {
+                    self.touch(network);
+                }
+            }
+        }
         self.index_node(id, Some(Arc::new(node)));
         self.mark(Mark::Node(id));
         if !same {
@@ -126,11 +133,16 @@ impl State {
         }
     }
 
-    /// Bumps the revision of every network on which this node has an endpoint.
-    fn touch_networks_of(&mut self, id: NodeId) {
+    /// Returns the networks on which this node has an endpoint.
+    fn networks_of(&self, id: NodeId) -> BTreeSet<NetworkId> {
         let on = self.tasks_on(id).filter(|task| !task.status.state.ended());
         let attached = on.flat_map(|task| task.attachments.iter().map(|at| at.network));
-        let mut networks: BTreeSet<NetworkId> = attached.collect();
+        attached.collect()
+    }
+
+    /// Bumps the revision of every network on which this node has an endpoint.
+    fn touch_networks_of(&mut self, id: NodeId) {
+        let mut networks = self.networks_of(id);
         networks.extend(self.ingress().map(|network| network.id));
         for network in networks {
             self.touch(network);

@@ -28,7 +28,8 @@ pub fn network(json: Value) -> Result<NetworkSpec> {
     let mut ranges = ipam.items("Config");
     ensure!(ranges.len() <= 1, "IPAM.Config: a network has one subnet");
     let mut range = ranges.pop().unwrap_or_default();
-    let mtu = validate::network_options(&fields.table("Options"));
+    let options = fields.table("Options");
+    let mtu = validate::network_options(&options);
     let spec = NetworkSpec {
         name: fields.text("Name").unwrap_or_default(),
         labels: fields.table("Labels"),
@@ -48,6 +49,7 @@ pub fn network(json: Value) -> Result<NetworkSpec> {
             .map(|it| parse("IPRange", &it))
             .transpose()?,
         mtu: mtu.map_err(anyhow::Error::msg).context("Options")?,
+        encrypted: validate::is_encrypted(&options),
     };
     finish_strictly("IPAM.Config", range)?;
     finish_strictly("IPAM", ipam)?;
