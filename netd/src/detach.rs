@@ -26,6 +26,7 @@ impl<K: Kernel> Netd<K> {
     pub(crate) async fn take_off(&self, inner: &mut Inner, task: TaskId) -> Result<(), NetError> {
         let failed = |source| NetError::Detach { task, source };
         let ns = task_ns(&task.to_string());
+        drop(self.take_dns_sockets(task));
         let cut = match inner.tasks.remove(&task) {
             Some(attached) => self.cut(task, &attached.record).await,
             None => self.clear(task).await,

@@ -5,9 +5,11 @@
 mod answer;
 mod directory;
 mod forward;
+mod handover;
 mod search;
 mod server;
 
 pub use directory::Directory;
 pub(crate) use forward::{Forwarder, Upstream};
+pub(crate) use handover::Handover;
 pub(crate) use server::{Resolver, serve};

@@ -15,7 +15,7 @@ use skep_proto::view::{NetworkView, NodeView, View};
 use tokio::sync::{Mutex, watch};
 
 use crate::backends::Backends;
-use crate::dns::{Directory, Forwarder, Resolver};
+use crate::dns::{Directory, Forwarder, Handover, Resolver};
 use crate::error::NetError;
 use crate::forwarding::{self, EnabledBy};
 use crate::kernel::{Kernel, KernelError};
@@ -91,6 +91,7 @@ pub struct Netd<K> {
     /// The latest view, for attachments that wait for a network.
     pub(crate) view: watch::Sender<Option<CurrentView>>,
     pub(crate) forwarder: Arc<Forwarder<K>>,
+    pub(crate) handover: Handover,
     pub(crate) published: crate::publish::PublishedPorts<K>,
     pub(crate) limits: watch::Sender<Limits>,
     pub(crate) probe: Mutex<Option<Probe>>,
@@ -219,6 +220,7 @@ impl<K: Kernel> Netd<K> {
             directory: watch::channel(Arc::default()).0,
             view,
             forwarder,
+            handover: Handover::default(),
             limits: watch::Sender::default(),
             probe: Mutex::default(),
         })

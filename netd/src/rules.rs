@@ -119,7 +119,7 @@ fn drop_untranslated() -> [Edit; 2] {
     [chain(IP, "astray", after), rule(IP, "astray", astray)]
 }
 
-/// Drops the refusals that the kernel sends for the resolver while the daemon restarts. A client fails at once on a
+/// Drops the refusals that the kernel sends for a resolver whose sockets are closed. A client fails at once on a
 /// refusal, but repeats a query that gets no response.
 fn hide_closed_resolver() -> [Edit; 3] {
     const UNREACHABLE: u8 = 3;

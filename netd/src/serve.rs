@@ -85,7 +85,9 @@ impl<K: Kernel> Netd<K> {
         if attached.resolver.is_none() {
             let (kernel, directory) = (self.kernel.as_ref(), self.directory.subscribe());
             let upstream = Upstream::new(Arc::clone(&self.forwarder), &ns, &attached.record);
-            attached.resolver = crate::dns::serve(kernel, &ns, scope, directory, upstream).await?;
+            let inherited = self.take_dns_sockets(task);
+            let served = crate::dns::serve(kernel, &ns, scope, directory, upstream, inherited);
+            attached.resolver = served.await?;
         }
         let had = attached.programmed.take();
         if had.as_ref().is_some_and(|(_, before)| *before == next) {

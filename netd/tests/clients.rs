@@ -183,9 +183,11 @@ async fn with_resolver(place: PathBuf, delay: Duration) -> World {
         aliases: Vec::new(),
         ingress: false,
     };
+    let own = std::net::IpAddr::from(attachment.address);
     let search = vec!["other.test".to_owned(), "corp.test".to_owned()];
     let dns = DnsConfig {
-        servers: vec![resolver.into()],
+        // Nothing listens at the first three.
+        servers: [[own; 3].as_slice(), &[resolver.into()]].concat(),
         search,
         ..DnsConfig::default()
     };
@@ -293,5 +295,41 @@ fn a_query_is_not_refused_while_the_daemon_restarts() {
         assert_eq!(error.kind(), std::io::ErrorKind::TimedOut);
         world.take_up(0).await;
         assert_eq!(resolve(&world, "web.", TIMEOUT).await.unwrap(), [VIP]);
+    });
+}
+
+#[test]
+fn each_query_is_answered_across_a_restart_if_the_sockets_are_held() {
+    run(|place| async {
+        let mut world = with_resolver(place, Duration::from_millis(200)).await;
+        let held = world.nodes[0].netd.take_dns_sockets(task_id(9));
+        let (ns, any) = (task_ns(&task_id(9).to_string()), ([0; 4], 0).into());
+        let client = world.kernel_of(9).udp(&ns, any).await.unwrap().unwrap();
+        client.connect("127.0.0.11:53").unwrap();
+        let client = tokio::net::UdpSocket::from_std(client).unwrap();
+        let send = async |name: &str| {
+            let mut query = Message::query();
+            query.add_query(Query::query(Name::from_ascii(name).unwrap(), RecordType::A));
+            client.send(&query.to_vec().unwrap()).await.unwrap();
+        };
+        let receive = async || {
+            let mut buffer = [0; 512];
+            let length = tokio::time::timeout(TIMEOUT, client.recv(&mut buffer)).await;
+            let response = Message::from_vec(&buffer[..length.unwrap().unwrap()]).unwrap();
+            response.answers[0].data.to_string()
+        };
+        // Queries are read in order, so the first is being forwarded when the second is answered.
+        send("db.corp.test.").await;
+        send("web.").await;
+        let mut answers = vec![receive().await];
+        world.nodes[0].netd.stop_dns().await;
+        world.restart(0).await;
+        answers.push(receive().await);
+        answers.sort();
+        assert_eq!(answers, [VIP.to_string(), DATABASE.to_string()]);
+        send("web.").await;
+        world.nodes[0].netd.reuse_dns_sockets(task_id(9), held);
+        world.take_up(0).await;
+        assert_eq!(receive().await, VIP.to_string());
     });
 }

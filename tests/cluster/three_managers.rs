@@ -124,9 +124,19 @@ fn a_restarting_leader_keeps_its_tasks() {
     };
     let before = ids();
     cluster.lab.stop_daemon(&old).unwrap();
+    // One DNS query for `web` with the id "OK", which is never repeated.
+    let query = r"OK\1\0\0\1\0\0\0\0\0\0\3web\0\0\1\0\1";
+    let client = format!(
+        "exec 3<>/dev/udp/127.0.0.11/53; printf \"{query}\" >&3; head -c2 <&3 >/run/response &"
+    );
+    let enter = "nsenter --net=$(ls /run/skep/netns/task-* | head -1)";
+    cluster.shell(&old, &format!("{enter} bash -c '{client}' >/dev/null 2>&1"));
     // A node that has said nothing is lost after three seconds of silence.
     std::thread::park_timeout(Duration::from_secs(5));
     cluster.start(&old);
+    cluster.until("the query is answered", || {
+        cluster.shell(&old, "cat /run/response").trim() == "OK"
+    });
     cluster.until("all nodes are ready", || cluster.ready() == 3);
     assert_eq!(before, ids());
 }

@@ -122,6 +122,7 @@ impl<E: Exec, K: Kernel> Agent<E, K> {
                 tracing::warn!(task.id = %task, error = with_causes(&error), "cannot detach a leftover task from its networks");
             }
         }
+        network::resume_dns(&tools).await;
         let assignment = tools.db.assignment()?;
         let agent = Arc::new(Self {
             tools,
@@ -341,6 +342,7 @@ impl<E: Exec, K: Kernel> Agent<E, K> {
         let mut state = self.state.lock().await;
         state.stopped = true;
         state.running.shutdown().await;
+        self.tools.netd.stop_dns().await;
     }
 }
 

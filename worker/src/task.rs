@@ -125,10 +125,7 @@ impl<E: Exec, K: Kernel> Driver<E, K> {
             (Action::Attach, Some(order)) => self.attach(order).await,
             (Action::Create, Some(order)) => self.create(order).await,
             (Action::Give, Some(order)) => self.give(order).await,
-            (Action::Start, _) => match self.tools.exec.start(self.id).await {
-                Ok(pid) => self.reached(Stage::Running { pid }),
-                Err(error) => self.could_not_begin(&error).await,
-            },
+            (Action::Start, _) => self.start().await,
             (Action::LearnCheck, Some(order)) => {
                 let known = match self.local.health.is_well() {
                     true => PriorHealth::Well,
@@ -269,6 +266,18 @@ impl<E: Exec, K: Kernel> Driver<E, K> {
                 }
                 self.reached(Stage::Created);
             }
+            Err(error) => self.could_not_begin(&error).await,
+        }
+    }
+
+    async fn start(&mut self) {
+        let sockets = self.tools.netd.take_dns_sockets(self.id);
+        if !sockets.is_empty() {
+            let held = self.tools.exec.hold(self.id, sockets).await;
+            self.warn("cannot pass the DNS sockets to the supervisor", held);
+        }
+        match self.tools.exec.start(self.id).await {
+            Ok(pid) => self.reached(Stage::Running { pid }),
             Err(error) => self.could_not_begin(&error).await,
         }
     }

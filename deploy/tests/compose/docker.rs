@@ -200,7 +200,7 @@ fn what_swarm_would_not_grant_or_skep_does_not_have_gets_a_warning() {
             "4:17: services.web.privileged: it is applied",
         ),
         ("privileged: false", ""),
-        ("dns: [1.0.0.1, 1.0.0.2, 1.0.0.3, 1.0.0.4]", "first three"),
+        ("dns: [1.0.0.1, 1.0.0.2, 1.0.0.3, 1.0.0.4]", ""),
         (
             "devices: [/dev/fuse]",
             "services.web.devices: it is applied",

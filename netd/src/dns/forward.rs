@@ -24,7 +24,7 @@ use crate::record::Record;
 const QUERY_TIMEOUT: Duration = Duration::from_secs(4);
 /// How long a resolver may be silent before the next one is queried too.
 const NEXT_AFTER: Duration = Duration::from_millis(1500);
-/// Maximum number of resolvers tried, as in the C library.
+/// Maximum number of resolvers read from resolv.conf, as in the C library.
 const MAX_RESOLVERS: usize = 3;
 /// Maximum concurrent queries on the whole node; each holds a socket.
 const IN_FLIGHT: usize = 512;
@@ -57,7 +57,7 @@ impl<K: Kernel> Upstream<K> {
             .servers
             .iter()
             .filter(|server| record.outside || is_near(server));
-        let own = own.take(MAX_RESOLVERS).map(|server| {
+        let own = own.map(|server| {
             let from = if is_near(server) {
                 ns.clone()
             } else {

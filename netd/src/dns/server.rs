@@ -2,6 +2,7 @@
 
 use std::io;
 use std::net::SocketAddr;
+use std::os::fd::{AsFd, OwnedFd};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -32,7 +33,24 @@ const MAX_QUERY_LEN: usize = 4096;
 pub(crate) struct Resolver {
     /// UDP and TCP port at 127.0.0.11.
     pub(crate) ports: (u16, u16),
-    _tasks: JoinSet<()>,
+    sockets: (Arc<UdpSocket>, Arc<TcpListener>),
+    draining: watch::Sender<bool>,
+    tasks: JoinSet<()>,
+}
+
+impl Resolver {
+    /// Returns copies of its sockets; none if descriptors are short.
+    pub(crate) fn sockets(&self) -> Vec<OwnedFd> {
+        let both = [self.sockets.0.as_fd(), self.sockets.1.as_fd()];
+        let copies = both.iter().map(|socket| socket.try_clone_to_owned());
+        copies.collect::<io::Result<_>>().unwrap_or_default()
+    }
+
+    /// Stops once the queries that it has read are answered.
+    pub(crate) async fn drain(self) {
+        self.draining.send_replace(true);
+        self.tasks.join_all().await;
+    }
 }
 
 /// The container that a resolver serves.
@@ -41,22 +59,59 @@ struct Client<K> {
     directory: watch::Receiver<Arc<Directory>>,
     upstream: Upstream<K>,
     places: Arc<Semaphore>,
+    draining: watch::Receiver<bool>,
 }
 
-/// Starts a resolver in a container's namespace. Returns `None` if the kernel has no real sockets.
+/// Starts a resolver in a container's namespace, on the `inherited` sockets if there are any. Returns `None` if the
+/// kernel has no real sockets.
 pub(crate) async fn serve<K: Kernel>(
     kernel: &K,
     ns: &Ns,
     scope: Vec<NetworkId>,
     directory: watch::Receiver<Arc<Directory>>,
     upstream: Upstream<K>,
+    inherited: Vec<OwnedFd>,
 ) -> Result<Option<Resolver>, KernelError> {
     let failed =
         |error: io::Error| KernelError::new(format!("start the DNS server in {ns}"), error);
-    let (fixed, any) = (
-        SocketAddr::from((RESOLVER, PORT)),
-        SocketAddr::from((RESOLVER, 0)),
+    let (udp, tcp) = match <[OwnedFd; 2]>::try_from(inherited) {
+        Ok([udp, tcp]) => (udp.into(), tcp.into()),
+        Err(_) => match bind(kernel, ns).await? {
+            Some(sockets) => sockets,
+            None => return Ok(None),
+        },
+    };
+    let udp = Arc::new(UdpSocket::from_std(udp).map_err(failed)?);
+    let tcp = Arc::new(TcpListener::from_std(tcp).map_err(failed)?);
+    let ports = (
+        udp.local_addr().map_err(failed)?.port(),
+        tcp.local_addr().map_err(failed)?.port(),
     );
+    let permits = Arc::new(Semaphore::new(IN_FLIGHT));
+    let draining = watch::Sender::new(false);
+    let client = Arc::new(Client {
+        scope,
+        directory,
+        upstream,
+        places: permits,
+        draining: draining.subscribe(),
+    });
+    let mut tasks = JoinSet::new();
+    tasks.spawn(serve_udp(Arc::clone(&udp), Arc::clone(&client)));
+    tasks.spawn(serve_tcp(Arc::clone(&tcp), client));
+    Ok(Some(Resolver {
+        ports,
+        sockets: (udp, tcp),
+        draining,
+        tasks,
+    }))
+}
+
+async fn bind<K: Kernel>(
+    kernel: &K,
+    ns: &Ns,
+) -> Result<Option<(std::net::UdpSocket, std::net::TcpListener)>, KernelError> {
+    let [fixed, any] = [PORT, 0].map(|port| SocketAddr::from((RESOLVER, port)));
     let udp = match kernel.udp(ns, fixed).await {
         Err(_) => kernel.udp(ns, any).await?,
         bound => bound?,
@@ -65,38 +120,16 @@ pub(crate) async fn serve<K: Kernel>(
         Err(_) => kernel.tcp(ns, any).await?,
         bound => bound?,
     };
-    let (Some(udp), Some(tcp)) = (udp, tcp) else {
-        return Ok(None);
-    };
-    let udp = UdpSocket::from_std(udp).map_err(failed)?;
-    let tcp = TcpListener::from_std(tcp).map_err(failed)?;
-    let ports = (
-        udp.local_addr().map_err(failed)?.port(),
-        tcp.local_addr().map_err(failed)?.port(),
-    );
-    let permits = Arc::new(Semaphore::new(IN_FLIGHT));
-    let client = Arc::new(Client {
-        scope,
-        directory,
-        upstream,
-        places: permits,
-    });
-    let mut tasks = JoinSet::new();
-    tasks.spawn(serve_udp(Arc::new(udp), Arc::clone(&client)));
-    tasks.spawn(serve_tcp(tcp, client));
-    Ok(Some(Resolver {
-        ports,
-        _tasks: tasks,
-    }))
+    Ok(udp.zip(tcp))
 }
 
 async fn serve_udp<K: Kernel>(socket: Arc<UdpSocket>, client: Arc<Client<K>>) {
     let mut in_flight = JoinSet::new();
     let mut buffer = vec![0; MAX_QUERY_LEN];
-    loop {
+    while let Some(received) = client.unless_draining(socket.recv_from(&mut buffer)).await {
         while in_flight.try_join_next().is_some() {}
         // An error here is an ICMP report about an earlier, undelivered response.
-        let Ok((length, from)) = socket.recv_from(&mut buffer).await else {
+        let Ok((length, from)) = received else {
             continue;
         };
         let query = buffer.get(..length).unwrap_or_default();
@@ -119,18 +152,20 @@ async fn serve_udp<K: Kernel>(socket: Arc<UdpSocket>, client: Arc<Client<K>>) {
             }
         }
     }
+    in_flight.join_all().await;
 }
 
-async fn serve_tcp<K: Kernel>(listener: TcpListener, client: Arc<Client<K>>) {
+async fn serve_tcp<K: Kernel>(listener: Arc<TcpListener>, client: Arc<Client<K>>) {
     let mut in_flight = JoinSet::new();
     loop {
         while in_flight.try_join_next().is_some() {}
         let Ok(place) = Arc::clone(&client.places).acquire_owned().await else {
             return;
         };
-        let stream = match listener.accept().await {
-            Ok((stream, _)) => stream,
-            Err(_) => {
+        let stream = match client.unless_draining(listener.accept()).await {
+            None => break,
+            Some(Ok((stream, _))) => stream,
+            Some(Err(_)) => {
                 // Out of descriptors, most likely: let others finish.
                 drop(in_flight.join_next().await);
                 tokio::task::yield_now().await;
@@ -144,9 +179,19 @@ async fn serve_tcp<K: Kernel>(listener: TcpListener, client: Arc<Client<K>>) {
             drop(place);
         });
     }
+    in_flight.join_all().await;
 }
 
 impl<K: Kernel> Client<K> {
+    async fn unless_draining<T>(&self, work: impl Future<Output = T>) -> Option<T> {
+        let mut draining = self.draining.clone();
+        tokio::select! {
+            biased;
+            _ = draining.wait_for(|draining| *draining) => None,
+            done = work => Some(done),
+        }
+    }
+
     fn judge(&self, query: &[u8], transport: Transport) -> Verdict {
         let directory = Arc::clone(&self.directory.borrow());
         judge(query, transport, &directory, &self.scope)

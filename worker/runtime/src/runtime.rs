@@ -8,6 +8,7 @@ mod descendants;
 mod ended;
 mod error;
 mod exec_start;
+mod held;
 mod launch;
 mod paths;
 mod process;

@@ -269,6 +269,11 @@ fn frame(request: &Request) -> Result<Vec<u8>, ShimError> {
 /// # Errors
 /// Fails on a socket error.
 pub async fn receive_descriptor(socket: UnixStream) -> io::Result<Option<OwnedFd>> {
+    next_descriptor(&socket).await
+}
+
+/// Receives the next descriptor from a socket; `None` once the peer has closed it.
+pub(crate) async fn next_descriptor(socket: &UnixStream) -> io::Result<Option<OwnedFd>> {
     socket
         .async_io(Interest::READABLE, || {
             let mut space = [MaybeUninit::uninit(); DESCRIPTOR_SPACE];
@@ -276,7 +281,7 @@ pub async fn receive_descriptor(socket: UnixStream) -> io::Result<Option<OwnedFd
             let mut byte = [0];
             let flags = RecvFlags::CMSG_CLOEXEC;
             rustix::net::recvmsg(
-                &socket,
+                socket,
                 &mut [IoSliceMut::new(&mut byte)],
                 &mut control,
                 flags,

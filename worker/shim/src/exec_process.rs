@@ -5,7 +5,7 @@ use crate::kernel::wait::{self, Side, WaitStatus};
 use crate::kernel::{self, Errno, identity};
 use crate::launch::Container;
 use crate::report::{self, Report};
-use crate::serve::now_ms;
+use crate::state_file::now_ms;
 use crate::streams::Streams;
 use skep_shim::plan::{Capabilities, Program};
 use skep_shim::protocol::{Exec, Exit, Failure, Reply};

@@ -78,7 +78,7 @@ pub fn launch(plan: LaunchPlan) -> Result<Container, (LaunchPlan, Failure)> {
                 errors,
                 log,
             };
-            match serve::write_state_file(&container.plan.notes.created, &note) {
+            match state_file::write_state_file(&container.plan.notes.created, &note) {
                 Ok(()) => Ok(container),
                 Err(error) => {
                     let _ = wait::signal(container.pidfd.as_fd(), libc::SIGKILL);

@@ -13,6 +13,7 @@ mod launch;
 mod log;
 mod report;
 mod serve;
+mod state_file;
 mod steps;
 mod streams;
 
@@ -44,8 +45,8 @@ fn main() -> ExitCode {
     match launch::launch(plan) {
         Ok(container) => serve::serve(container, first),
         Err((plan, failure)) => {
-            let exit = serve::never_ran(failure.clone());
-            let _ = serve::write_state_file(&plan.notes.ended, &StateRecord::Ended(exit));
+            let exit = state_file::never_ran(failure.clone());
+            let _ = state_file::write_state_file(&plan.notes.ended, &StateRecord::Ended(exit));
             let _ = std::fs::remove_file(&plan.notes.socket);
             send(&mut first, &Reply::Failed(failure));
             ExitCode::from(1)

@@ -33,6 +33,10 @@ pub enum Request {
     Exec(Box<Exec>),
     /// Send a signal to this connection's exec process.
     Signal(i32),
+    /// Keep the descriptors that are passed with the frame open until the container exits, in place of earlier ones.
+    Hold,
+    /// Send each held descriptor, with one byte, to the socket that is passed with the frame; then close that socket.
+    Held,
 }
 
 /// An exec process. It gets the container's rlimits, capabilities and seccomp filter.

@@ -8,9 +8,10 @@ use crate::kernel::pass;
 use crate::kernel::wait::{self, WaitStatus, Watch};
 use crate::kernel::{self, Errno};
 use crate::launch::Container;
-use crate::log::{self, Stream};
+use crate::log::Stream;
 use crate::report::{self, Report};
 use crate::send;
+use crate::state_file::{never_ran, now_ms, write_state_file};
 use skep_shim::protocol::{
     self, Exec, Exit, Failure, FrameError, Reply, Request, Stage, StateRecord,
 };
@@ -53,6 +54,8 @@ struct Supervisor {
     delivered: bool,
     /// True once SIGKILL was sent on request: then the memory limit is not what ended the container.
     killed: bool,
+    /// The daemon's descriptors that must outlive it.
+    held: Vec<OwnedFd>,
     chunk: Vec<u8>,
 }
 
@@ -82,6 +85,7 @@ pub fn serve(container: Container, mut first: UnixStream) -> ExitCode {
         failure: None,
         delivered: false,
         killed: false,
+        held: Vec::new(),
         chunk: vec![0; CHUNK],
     };
     supervisor.add(first);
@@ -95,30 +99,6 @@ pub fn serve(container: Container, mut first: UnixStream) -> ExitCode {
             return supervisor.end(&exit);
         }
     }
-}
-
-/// Returns the exit status of a container whose program never ran.
-pub fn never_ran(failure: Failure) -> Exit {
-    let code = failure.code;
-    Exit {
-        code,
-        signal: None,
-        oom_kills: 0,
-        at_ms: now_ms(),
-        failure: Some(failure),
-    }
-}
-
-/// Writes a state file atomically.
-pub fn write_state_file(path: &str, note: &StateRecord) -> io::Result<()> {
-    let unfinished = format!("{path}.new");
-    std::fs::write(&unfinished, protocol::encode_state(note))?;
-    std::fs::rename(&unfinished, path)
-}
-
-/// Milliseconds since 1970 by the host's clock.
-pub fn now_ms() -> u64 {
-    u64::try_from(log::since_epoch().as_millis()).unwrap_or(u64::MAX)
 }
 
 impl Supervisor {
@@ -375,6 +355,16 @@ impl Supervisor {
             Request::Start => self.start(index),
             Request::Exec(exec) => self.begin(index, exec).err().map(Reply::Refused),
             Request::Signal(signal) => Some(self.signal(index, *signal)),
+            Request::Hold => {
+                self.held = std::mem::take(&mut self.connections.get_mut(index)?.descriptors);
+                Some(Reply::Done)
+            }
+            Request::Held => {
+                let to = self.connections.get_mut(index)?.descriptors.pop()?;
+                // The daemon sees from the count whether all arrived.
+                let _ = (self.held.iter()).try_for_each(|fd| pass::send(to.as_fd(), fd.as_fd()));
+                None
+            }
         }
     }
 

@@ -26,6 +26,8 @@ const MAX_BACKOFF: Duration = Duration::from_secs(10);
 const REPORT_INTERVAL: Duration = Duration::from_secs(5);
 /// The number of repairs that one report names.
 const MAX_NAMED: usize = 3;
+/// Supervisors that are asked for their sockets at once, so that one that hangs does not delay the others.
+const CONCURRENT_RESUMES: usize = 32;
 
 /// Returns the published port that cannot be opened, if that is the failure.
 fn taken_port(failure: &NetError) -> Option<(Protocol, u16)> {
@@ -40,6 +42,18 @@ fn taken_port(failure: &NetError) -> Option<(Protocol, u16)> {
         Protocol::Tcp
     };
     Some((protocol, *port))
+}
+
+/// Gives netd the DNS sockets that the supervisors kept open, with the queries that arrived while no daemon ran.
+pub(super) async fn resume_dns<E: Exec, K: Kernel>(tools: &DriverDeps<E, K>) {
+    let resume = |task| async move {
+        match tools.exec.held(task).await {
+            Ok(sockets) => tools.netd.reuse_dns_sockets(task, sockets),
+            Err(error) => tracing::debug!(task.id = %task, %error, "no DNS sockets to reuse"),
+        }
+    };
+    let tasks = futures_util::stream::iter(tools.netd.attached().await);
+    futures_util::StreamExt::for_each_concurrent(tasks, CONCURRENT_RESUMES, resume).await;
 }
 
 /// Programs the kernel to match the latest view and reports the applied revisions.

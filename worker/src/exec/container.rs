@@ -110,7 +110,7 @@ impl<S: Source + 'static> ContainerExec<S> {
         self.containers.lock()
     }
 
-    fn container(&self, task: TaskId) -> Result<Container, ExecError> {
+    pub(crate) fn container(&self, task: TaskId) -> Result<Container, ExecError> {
         let found = self.containers().get(&task).cloned();
         found.ok_or_else(|| ExecError::new(format!("task {task} has no container")))
     }

@@ -1,6 +1,7 @@
 //! [`Exec`], the agent's interface to what runs its tasks, and its implementation for the node's containers.
 
 use std::future::Future;
+use std::os::fd::OwnedFd;
 use std::path::Path;
 use std::time::Duration;
 
@@ -35,6 +36,20 @@ pub trait Exec: Send + Sync + 'static {
         task: TaskId,
         files: Vec<InjectedFile>,
     ) -> impl Future<Output = Result<(), ExecError>> + Send;
+
+    /// Keeps descriptors open until the container exits, also while no daemon runs.
+    fn hold(
+        &self,
+        _task: TaskId,
+        _descriptors: Vec<OwnedFd>,
+    ) -> impl Future<Output = Result<(), ExecError>> + Send {
+        std::future::ready(Ok(()))
+    }
+
+    /// Returns the descriptors that a previous daemon passed to [`Self::hold`].
+    fn held(&self, _task: TaskId) -> impl Future<Output = Result<Vec<OwnedFd>, ExecError>> + Send {
+        std::future::ready(Ok(Vec::new()))
+    }
 
     /// Starts the container's program and returns its process id.
     fn start(&self, task: TaskId) -> impl Future<Output = Result<i32, ExecError>> + Send;
@@ -112,6 +127,16 @@ impl<S: Source + 'static> Exec for ContainerExec<S> {
 
     async fn create(&self, task: &AssignedTask, netns: &Path) -> Result<(), ExecError> {
         self.create_container(&container_request(task), netns).await
+    }
+
+    async fn hold(&self, task: TaskId, descriptors: Vec<OwnedFd>) -> Result<(), ExecError> {
+        let held = self.container(task)?.hold(&descriptors).await;
+        held.map_err(|error| ExecError::from_chain(&error))
+    }
+
+    async fn held(&self, task: TaskId) -> Result<Vec<OwnedFd>, ExecError> {
+        let held = self.container(task)?.held().await;
+        held.map_err(|error| ExecError::from_chain(&error))
     }
 
     async fn check(&self, task: &AssignedTask) -> Option<Check> {

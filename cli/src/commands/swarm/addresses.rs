@@ -42,7 +42,10 @@ impl Addresses {
 
     /// Applies what only a member can set. Call it once the node is one.
     pub(super) async fn finish(&self, client: &Client) -> anyhow::Result<()> {
-        let Some(address) = self.data_path.map(wire::address_bytes) else {
+        // The advertise address is the default, and the only one that a daemon of release 08d0bc4 can use.
+        let advertise = self.advertise.map(|it| it.ip());
+        let own = self.data_path.filter(|it| Some(*it) != advertise);
+        let Some(address) = own.map(wire::address_bytes) else {
             return Ok(());
         };
         let request = v1::SetDataPathRequest { address };

@@ -73,7 +73,7 @@ pub fn container(fields: &Fields<'_>, names: &Names<'_>) -> Result<ContainerSpec
         configs: Vec::new(),
         hosts: hosts(fields)?,
         dns: DnsConfig {
-            servers: name_servers(fields)?,
+            servers: fields.each("dns", address)?,
             search: fields.each("dns_search", |it| Ok(it.to_owned()))?,
             options: fields.each("dns_opt", |it| Ok(it.to_owned()))?,
         },
@@ -226,14 +226,6 @@ fn health(fields: &Fields<'_>) -> Result<Option<HealthCheck>, ComposeError> {
 fn address(text: &str) -> Result<IpAddr, String> {
     text.parse()
         .map_err(|_| format!("\"{text}\" is not an address such as 10.0.0.1"))
-}
-
-fn name_servers(fields: &Fields<'_>) -> Result<Vec<IpAddr>, ComposeError> {
-    let servers = fields.each("dns", address)?;
-    if servers.len() > 3 {
-        fields.warn("dns", "only the first three servers are queried");
-    }
-    Ok(servers)
 }
 
 fn hosts(fields: &Fields<'_>) -> Result<Vec<(String, IpAddr)>, ComposeError> {

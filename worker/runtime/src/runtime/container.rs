@@ -16,7 +16,7 @@ use std::time::{Duration, SystemTime};
 use tokio::sync::watch;
 
 /// Timeout for a simple supervisor request, allowing for an overloaded machine.
-const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
+pub(super) const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the kernel may take to end killed processes and release their cgroups.
 const KILL_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -361,7 +361,7 @@ impl Container {
         exchange.await.map_err(|source| self.failed(act, source))
     }
 
-    fn failed(&self, act: &'static str, source: ShimError) -> RuntimeError {
+    pub(super) fn failed(&self, act: &'static str, source: ShimError) -> RuntimeError {
         RuntimeError::Shim {
             act,
             id: self.id().to_owned(),

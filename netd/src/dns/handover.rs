@@ -1,0 +1,50 @@
+//! Lets the resolvers' sockets outlive the daemon.
+//!
+//! While another process keeps a socket open, the kernel queues the queries, and the next daemon answers them.
+
+use std::collections::BTreeMap;
+use std::os::fd::OwnedFd;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use skep_proto::ids::TaskId;
+
+use crate::kernel::Kernel;
+use crate::reconcile::Netd;
+
+/// How long a stopping daemon waits for upstream servers. New queries are queued meanwhile.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Sockets on their way to or from the process that keeps them open: for each task, UDP and then TCP.
+#[derive(Default)]
+pub(crate) struct Handover(Mutex<BTreeMap<TaskId, Vec<OwnedFd>>>);
+
+impl Handover {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<TaskId, Vec<OwnedFd>>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl<K: Kernel> Netd<K> {
+    /// Returns copies of the DNS sockets of a task that was just attached, once. Keep them open in another process.
+    pub fn take_dns_sockets(&self, task: TaskId) -> Vec<OwnedFd> {
+        self.handover.lock().remove(&task).unwrap_or_default()
+    }
+
+    /// Serves an adopted task on the sockets that [`Self::take_dns_sockets`] returned to a previous daemon. Call it
+    /// before the first view.
+    pub fn reuse_dns_sockets(&self, task: TaskId, sockets: Vec<OwnedFd>) {
+        self.handover.lock().insert(task, sockets);
+    }
+
+    /// Stops reading queries, and answers those that were read.
+    pub async fn stop_dns(&self) {
+        let mut inner = self.inner.lock().await;
+        let resolvers = inner.tasks.values_mut().filter_map(|it| it.resolver.take());
+        let drained = join_all(resolvers.map(super::Resolver::drain));
+        if tokio::time::timeout(DRAIN_TIMEOUT, drained).await.is_err() {
+            tracing::debug!("an upstream DNS server did not respond before the daemon stopped");
+        }
+    }
+}
