@@ -282,6 +282,10 @@ fn next_when_kept(lab: &Lab) -> anyhow::Result<()> {
     let address = lab.address(FIRST)?;
     narrate("\nThe cluster is running. Next steps:\n")?;
     narrate(&format!(
+        "    skep -H unix://{} dashboard   watch it in a browser",
+        lab.socket(FIRST)?.display()
+    ))?;
+    narrate(&format!(
         "    skep lab start {VICTIM}                              restart the killed node"
     ))?;
     narrate(&format!(

@@ -56,6 +56,8 @@ pub fn service(id: ServiceId, spec: ServiceSpec) -> Service {
         history: Vec::new(),
         update: None,
         moving: BTreeSet::new(),
+        rebalance: None,
+        scale_reason: String::new(),
     }
 }
 
@@ -72,6 +74,7 @@ pub fn task(id: TaskId, service: ServiceId) -> Task {
         status: TaskStatus::of(TaskState::New, WallTime::default()),
         created: ClusterTime::ZERO,
         start_at: None,
+        lease_end: None,
         attachments: Vec::new(),
     }
 }

@@ -32,7 +32,7 @@ use crate::dispatch::{Dispatch, Notifier, reports};
 use crate::leader::{self, LeaderState, LiveState};
 use crate::peers::Peers;
 use crate::raft::{
-    self, Consensus, ElectionTimeout, GrpcTransport, Lane, Leadership, MembershipError, OpenError,
+    self, Consensus, ElectionTimeout, GrpcTransport, Lane, MembershipError, OpenError,
     ProposeError, RaftService, ReadError, Target, TransportError, Vault,
 };
 use crate::raft_store::RaftStore;
@@ -165,7 +165,7 @@ impl Manager {
             LiveState::default(),
             JoinSet::new(),
         );
-        let leader_state = follow_leadership(&consensus, &mut parts);
+        let leader_state = leader::follow_leadership(&consensus, &mut parts);
         let ((report, gatherer), changed) = (reports::channel(), Notifier::default());
         parts.spawn(leader::run(
             store.clone(),
@@ -178,15 +178,17 @@ impl Manager {
         parts.spawn(keep_locked(store.clone(), config.vault.clone()));
         let relay = Relay::new(store.clone(), config.identity.clone());
         let (node, peers) = (config.node, Peers::new(config.identity));
-        let resolver = config.resolver;
+        let control = Control::new(
+            store.clone(),
+            consensus.clone(),
+            live.clone(),
+            node,
+            config.resolver,
+        )
+        .with_relay(relay.clone());
+        parts.spawn(control.clone().automate(leader_state.clone()));
         Ok(Self {
-            control: Control::new(
-                store.clone(),
-                consensus.clone(),
-                live.clone(),
-                node,
-                resolver,
-            ),
+            control,
             dispatch: Dispatch::new(
                 store.clone(),
                 live.clone(),
@@ -457,40 +459,5 @@ fn connector(
         };
         channel::connect_lazy(address, Some(Role::Manager), &identity, silence)
             .map_err(|error| unreachable(error.to_string()))
-    }
-}
-
-/// Publishes the current leader to the other modules.
-fn follow_leadership(
-    consensus: &Consensus<State>,
-    parts: &mut JoinSet<()>,
-) -> watch::Receiver<LeaderState> {
-    let mut leadership = consensus.leader();
-    let (sender, receiver) = watch::channel(leader_state_of(&leadership.borrow_and_update()));
-    parts.spawn(async move {
-        while leadership.changed().await.is_ok() {
-            let now = leader_state_of(&leadership.borrow_and_update());
-            sender.send_if_modified(|leader_state| {
-                let changed = *leader_state != now;
-                *leader_state = now;
-                changed
-            });
-        }
-    });
-    receiver
-}
-
-fn leader_state_of(leadership: &Leadership) -> LeaderState {
-    match &leadership.leader {
-        _ if leadership.own => LeaderState::Leading {
-            term: leadership.term,
-        },
-        Some(leader) => leader
-            .address
-            .parse()
-            .map_or(LeaderState::Unknown, |leader| LeaderState::Following {
-                leader,
-            }),
-        None => LeaderState::Unknown,
     }
 }

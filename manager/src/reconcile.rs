@@ -10,7 +10,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::leader::LiveState;
 use crate::metrics::{metrics, seconds_since};
-use crate::plan::{Ids, Plan, Scope, plan_within};
+use crate::plan::{Ids, Liveness, Plan, Scope, plan_within};
 use crate::raft::ProposeError;
 use crate::raft_store::{RaftStore, wall_time};
 use crate::state::{Change, Entry, State};
@@ -36,6 +36,7 @@ pub async fn run(
     let mut ids = Ids::new(rand::random());
     let (mut changes, mut wakeups) = (store.watch(), live.watch());
     let (mut scope, mut looked) = (Scope::Full, 0);
+    let leading_since = store.now();
     while !end.is_cancelled() {
         changes.mark_unchanged();
         wakeups.mark_unchanged();
@@ -43,7 +44,10 @@ pub async fn run(
         live.ran(instant);
         let (state, now) = (store.stale(), store.now());
         forget_removed(&state, &live);
-        let seen = live.seen(instant, looked);
+        let seen = Liveness {
+            leading_since,
+            ..live.seen(instant, looked)
+        };
         let pass = plan_within(scope, &state, &seen, (now, wall_time()), &mut ids);
         metrics().plans.observe(seconds_since(instant));
         let littered = pass.looked.is_some() && state.marks().nth(MAX_MARKS).is_some();

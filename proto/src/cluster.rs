@@ -105,6 +105,11 @@ pub struct ClusterSpec {
     pub down_after: Duration,
     /// How long a node may be down before its tasks are orphaned; the default is 24 h.
     pub orphan_after: Duration,
+    /// How long a node may be silent before its tasks with a local volume are replaced. The default is 60 s; clusters
+    /// created by release 0.1.0 have none, and replace them like other tasks.
+    pub stateful_lost_after: Option<Duration>,
+    /// If set, all services are rebalanced once a node that joined or returned has been available for this long.
+    pub rebalance_after: Option<Duration>,
     /// Number of finished tasks kept per slot; the default is 5.
     pub task_history: u32,
     /// Lifetime of node certificates; the default is 90 days.
@@ -127,6 +132,8 @@ impl Default for ClusterSpec {
             heartbeat: Duration::from_millis(500),
             down_after: Duration::from_secs(3),
             orphan_after: Duration::from_secs(24 * 60 * 60),
+            stateful_lost_after: Some(Duration::from_secs(60)),
+            rebalance_after: None,
             task_history: 5,
             certificate_expiry: Duration::from_secs(90 * 24 * 60 * 60),
             pool: Ipv4Net::new_assert(Ipv4Addr::new(10, 0, 0, 0), 8),

@@ -179,6 +179,11 @@ impl TemplateContext {
 
     /// Returns the context of a sample task of this service.
     pub fn sample(spec: &ServiceSpec) -> Self {
+        Self::sample_in(spec, 1)
+    }
+
+    /// Returns the context of a sample task with this replica number.
+    pub fn sample_in(spec: &ServiceSpec, replica: u32) -> Self {
         let node = NodeId::new(1);
         let around = TemplateInputs {
             node,
@@ -194,7 +199,7 @@ impl TemplateContext {
             task: TaskId::new(1),
             slot: match spec.mode.is_global() {
                 true => Slot::Node(node),
-                false => Slot::Replica(1),
+                false => Slot::Replica(replica),
             },
         })
     }

@@ -67,6 +67,14 @@ pub enum Feature {
     NetworkHealth,
     /// Nodes whose overlay traffic uses another address than their control traffic.
     DataPathAddress,
+    /// Tasks that run only while they hold a lease.
+    Fencing,
+    /// Replica counts that follow CPU use.
+    Autoscaling,
+    /// Moves of running tasks for an even spread.
+    Rebalancing,
+    /// A longer wait for the node of a task with a local volume.
+    StatefulWait,
     /// Options of a tmpfs besides its size and mode.
     TmpfsOptions,
     /// A node's status has a field for a mass node loss.
@@ -85,6 +93,7 @@ impl Feature {
             | Self::RootRotation => 2,
             Self::ServicePatches => 6,
             Self::DataPathAddress => 6,
+            Self::Fencing | Self::Autoscaling | Self::Rebalancing | Self::StatefulWait => 6,
             Self::Templates => 3,
             Self::LogDrivers | Self::HostGateway => 6,
             Self::AddressPools
@@ -117,6 +126,10 @@ impl fmt::Display for Feature {
             Self::NetworkHealth => "network health reports",
             Self::Autolock => "autolock",
             Self::Canaries => "canaries",
+            Self::Fencing => "fenced tasks",
+            Self::Autoscaling => "autoscaled services",
+            Self::Rebalancing => "rebalances",
+            Self::StatefulWait => "waits for stateful tasks",
             Self::RootRotation => "root CA rotations",
             Self::DataPathAddress => "data path addresses",
             Self::Templates => "templates",

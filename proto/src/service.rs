@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 #[doc(hidden)]
 pub use crate::compat::in_service::*;
-use crate::ids::{NetworkId, ServiceId, TaskId};
+use crate::ids::{NetworkId, NodeId, ServiceId, TaskId};
 use crate::login::Logins;
 use crate::spec::{Protocol, PublishMode, ServiceSpec, TaskSpec, UpdateConfig};
 use crate::task::Slot;
@@ -50,8 +50,34 @@ pub struct Service {
     pub history: Vec<Revision>,
     /// The most recent update, with all the state needed to resume it.
     pub update: Option<Update>,
-    /// Tasks that stop once a replacement runs on another node, to keep the service spread after a scale-down.
+    /// Tasks that stop once a replacement runs on another node, to spread the service evenly.
     pub moving: BTreeSet<TaskId>,
+    /// The rebalance in progress.
+    pub rebalance: Option<Rebalance>,
+    /// Why the autoscaler last changed the replica count; empty if it never has.
+    pub scale_reason: String,
+}
+
+/// The progress of a rebalance.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Rebalance {
+    /// The moves that have not begun, in order.
+    pub waiting: Vec<TaskMove>,
+    /// The current batch.
+    pub active: Vec<TaskMove>,
+    /// When it started. A task failure after this stops it.
+    pub started: ClusterTime,
+    /// The earliest start of the next batch.
+    pub next: ClusterTime,
+}
+
+/// The replacement of a running task by one on another node.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct TaskMove {
+    /// The task to replace.
+    pub task: TaskId,
+    /// The node for its replacement.
+    pub to: NodeId,
 }
 
 impl Service {

@@ -1,5 +1,6 @@
 //! The service spec: the desired state that a user declares. Names and defaults follow Docker.
 
+mod autoscale;
 mod container;
 pub mod health;
 pub mod host;
@@ -11,10 +12,12 @@ use std::time::Duration;
 
 use crate::constraint::{Constraint, Key};
 use crate::ids::NetworkId;
+use crate::level::Feature;
 use crate::resources::{Limits, Resources};
 
 #[doc(hidden)]
 pub use crate::compat::in_spec::*;
+pub use autoscale::Autoscale;
 pub use container::{
     ContainerSpec, Device, DnsConfig, FileUse, Privileges, PullPolicy, STOP_GRACE, Seccomp, Ulimit,
 };
@@ -36,6 +39,8 @@ pub struct ServiceSpec {
     pub labels: BTreeMap<String, String>,
     /// The scheduling mode, which determines the number of tasks.
     pub mode: Mode,
+    /// Lets the managers set the replica count by CPU use.
+    pub autoscale: Option<Autoscale>,
     /// What each task runs.
     pub task: TaskSpec,
     /// Published ports.
@@ -58,6 +63,7 @@ impl ServiceSpec {
             name: name.into(),
             labels: BTreeMap::new(),
             mode: Mode::Replicated { replicas: 1 },
+            autoscale: None,
             task,
             ports: Vec::new(),
             endpoint: EndpointMode::Vip,
@@ -65,6 +71,14 @@ impl ServiceSpec {
             rollback: UpdateConfig::default(),
             lost_after: None,
         }
+    }
+
+    /// Returns the features whose settings an older manager would drop without notice.
+    pub fn required_features(&self) -> impl Iterator<Item = Feature> {
+        let autoscaling = self.autoscale.map(|_| Feature::Autoscaling);
+        autoscaling
+            .into_iter()
+            .chain(self.task.fenced.then_some(Feature::Fencing))
     }
 
     /// Whether going from this spec to `other` replaces no task.
@@ -150,6 +164,8 @@ pub struct TaskSpec {
     pub log: Option<LogDriver>,
     /// Changing this counter replaces the tasks even if nothing else changed.
     pub force: u64,
+    /// `--on-partition stop`: a task runs only while it holds a lease from the managers.
+    pub fenced: bool,
 }
 
 impl Platform {
@@ -193,6 +209,11 @@ impl TaskSpec {
         self.constraints != other.constraints && aligned() == *other
     }
 
+    /// Whether its tasks write to a named volume whose data is on their node.
+    pub fn is_stateful(&self) -> bool {
+        self.container.local_volumes().next().is_some()
+    }
+
     /// Creates a task spec with default settings.
     pub fn new(container: ContainerSpec) -> Self {
         Self {
@@ -208,6 +229,7 @@ impl TaskSpec {
             generic: BTreeMap::new(),
             log: None,
             force: 0,
+            fenced: false,
         }
     }
 }

@@ -2,9 +2,14 @@
 
 use std::fmt;
 use std::net::Ipv4Addr;
+use std::time::Duration;
 
 use crate::ids::{NetworkId, NodeId, ServiceId, TaskId};
 use crate::time::{ClusterTime, WallTime};
+
+/// How long a fenced task may run after its node requested a lease. An election or a daemon restart is much shorter.
+/// Managers and nodes of different releases must agree on it, so it never changes.
+pub const LEASE: Duration = Duration::from_secs(15);
 
 /// A task as stored in the cluster state.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -29,6 +34,8 @@ pub struct Task {
     pub created: ClusterTime,
     /// Earliest start time, which implements the restart delay.
     pub start_at: Option<ClusterTime>,
+    /// For a fenced task that gets no more leases: when the last one has expired.
+    pub lease_end: Option<ClusterTime>,
     /// Its addresses, in the order of the spec's networks, then on the ingress network if the service publishes ports
     /// there.
     pub attachments: Vec<Attachment>,

@@ -1,6 +1,7 @@
 //! Validation of specs that needs no cluster state. Pure.
 
 mod container;
+mod failover;
 mod file;
 mod image;
 mod mount;
@@ -127,6 +128,8 @@ pub fn changed_service(spec: &ServiceSpec, old: Option<&ServiceSpec>) -> Result<
     }
     placement(&spec.task)?;
     updates(spec)?;
+    failover::autoscale(spec)?;
+    failover::fencing(spec)?;
     ports(&spec.ports)?;
     network::check_service(spec)?;
     let ingress = |port: &&PortSpec| port.mode == PublishMode::Ingress;

@@ -27,7 +27,10 @@ pub fn cluster() -> Cluster {
         id: ClusterId::new(1),
         version: 0,
         created: WallTime::default(),
-        spec: ClusterSpec::default(),
+        spec: ClusterSpec {
+            stateful_lost_after: None,
+            ..ClusterSpec::default()
+        },
         authority: Authority {
             certificate: Vec::new(),
             key: Vec::new(),
@@ -116,6 +119,8 @@ pub fn service(id: u128, spec: ServiceSpec) -> Service {
         history: Vec::new(),
         update: None,
         moving: BTreeSet::new(),
+        rebalance: None,
+        scale_reason: String::new(),
     }
 }
 

@@ -78,6 +78,7 @@ fn task(id: u128, node: Option<u8>) -> Task {
         status: TaskStatus::of(TaskState::New, WallTime::default()),
         created: ClusterTime::ZERO,
         start_at: None,
+        lease_end: None,
         attachments: Vec::new(),
     }
 }

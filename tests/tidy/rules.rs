@@ -59,7 +59,8 @@ const OCI_TYPES: &str = "worker/runtime/src/bundle.rs";
 const FORBIDDEN: [&str; 5] = ["util", "utils", "helper", "helpers", "common"];
 
 /// The API boundary, where generated types are converted.
-const API_BOUNDARY: [&str; 19] = [
+const API_BOUNDARY: [&str; 20] = [
+    "deploy/dashboard/src/",
     "daemon/src/",
     "daemon/engine-api/src/",
     "proto/",

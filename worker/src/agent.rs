@@ -20,6 +20,7 @@ use crate::clock::Clock;
 use crate::db::{Db, DbError};
 use crate::exec::{ExecError, RecoveredContainer, RecoveredStage};
 use crate::health_log::HealthLog;
+use crate::lease::Leases;
 use crate::report::Outbox;
 use crate::step::{Cause, Ending, Local, Mounts, Stage};
 use crate::task::{Contents, DesiredTask, Driver, DriverDeps, Exec, TaskAssignment};
@@ -100,6 +101,7 @@ impl<E: Exec, K: Kernel> Agent<E, K> {
             db,
             outbox,
             healths: HealthLog::default(),
+            leases: Leases::default(),
             clock: Clock::new(),
         });
         let now = tools.clock.now();
@@ -167,6 +169,11 @@ impl<E: Exec, K: Kernel> Agent<E, K> {
     /// Returns this node's networking.
     pub(crate) fn netd(&self) -> std::sync::Weak<Netd<K>> {
         Arc::downgrade(&self.tools.netd)
+    }
+
+    /// Returns the leases of its fenced tasks.
+    pub(crate) fn leases(&self) -> &Leases {
+        &self.tools.leases
     }
 
     /// Returns the health of its containers.

@@ -81,6 +81,13 @@ impl v1::dispatch_server::Dispatch for Leader {
         Ok(Response::new(v1::HoldersAnswer { holders }))
     }
 
+    async fn renew_leases(
+        &self,
+        _: Request<v1::LeasedTasks>,
+    ) -> Result<Response<v1::LeasedTasks>, Status> {
+        Err(Status::unimplemented("no task is fenced"))
+    }
+
     async fn belongs(
         &self,
         request: Request<v1::BelongsRequest>,

@@ -19,6 +19,7 @@ pub mod health;
 mod health_log;
 mod holders;
 pub mod identity;
+mod lease;
 mod members;
 pub mod metrics;
 pub mod probe;

@@ -236,7 +236,7 @@ impl<E: Exec, K: Kernel> Session<E, K> {
         };
         // Read first: a name that changes while the session opens must count as changed.
         let hostname = resources::hostname();
-        let opened = self.open(channel, own).await;
+        let opened = self.open(channel.clone(), own).await;
         let (welcome, sender, mut stream) = match opened {
             Ok(opened) => opened,
             Err(error) => {
@@ -258,6 +258,8 @@ impl<E: Exec, K: Kernel> Session<E, K> {
             .send_if_modified(|info| std::mem::take(&mut info.removed));
         let heartbeat = Duration::from_millis(welcome.heartbeat_ms);
         let heartbeat = heartbeat.clamp(HEARTBEAT_RANGE.0, HEARTBEAT_RANGE.1);
+        let mut renewal = tokio::task::JoinSet::new();
+        renewal.spawn(crate::lease::renew(Arc::clone(&self.agent), channel));
         let ended = match self.learn(welcome.managers).await {
             Ok(()) => {
                 self.converse(heartbeat, &hostname, &sender, &mut stream)

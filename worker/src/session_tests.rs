@@ -71,6 +71,13 @@ impl v1::dispatch_server::Dispatch for Service {
         Ok(Response::new(v1::HoldersAnswer::default()))
     }
 
+    async fn renew_leases(
+        &self,
+        _: Request<v1::LeasedTasks>,
+    ) -> Result<Response<v1::LeasedTasks>, Status> {
+        Err(Status::unimplemented("no task is fenced"))
+    }
+
     async fn belongs(
         &self,
         _: Request<v1::BelongsRequest>,

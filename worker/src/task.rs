@@ -75,6 +75,7 @@ pub(crate) struct DriverDeps<E, K> {
     pub(crate) db: Db,
     pub(crate) outbox: Arc<Outbox>,
     pub(crate) healths: HealthLog,
+    pub(crate) leases: crate::lease::Leases,
     pub(crate) clock: Clock,
 }
 
@@ -125,7 +126,7 @@ impl<E: Exec, K: Kernel> Driver<E, K> {
             (Action::Attach, Some(order)) => self.attach(order).await,
             (Action::Create, Some(order)) => self.create(order).await,
             (Action::Give, Some(order)) => self.give(order).await,
-            (Action::Start, _) => self.start().await,
+            (Action::Start, Some(order)) => self.start(order).await,
             (Action::LearnCheck, Some(order)) => {
                 let known = match self.local.health.is_well() {
                     true => PriorHealth::Well,
@@ -270,7 +271,18 @@ impl<E: Exec, K: Kernel> Driver<E, K> {
         }
     }
 
-    async fn start(&mut self) {
+    async fn start(&mut self, order: &TaskAssignment) {
+        if order.task.spec.fenced {
+            let until = tokio::select! {
+                until = self.tools.leases.acquire(self.id) => until,
+                // It may have to stop instead.
+                Ok(()) = self.wanted.changed() => return,
+            };
+            if let Err(error) = self.tools.exec.lease(self.id, until).await {
+                self.kill().await;
+                return self.could_not_begin(&error).await;
+            }
+        }
         let sockets = self.tools.netd.take_dns_sockets(self.id);
         if !sockets.is_empty() {
             let held = self.tools.exec.hold(self.id, sockets).await;

@@ -3,6 +3,7 @@
 pub mod client;
 pub mod container;
 pub mod context;
+pub mod dashboard;
 pub mod docker;
 pub mod drill;
 pub mod events;
@@ -84,6 +85,7 @@ pub async fn run(command: Command, options: &TargetOptions) -> anyhow::Result<Ex
         Command::Image(command) => image::run(&client, command).await,
         Command::Login(args) => login::log_in(&client, args).await,
         Command::Drill(command) => drill::run(&client, command).await,
+        Command::Dashboard(args) => dashboard::run(&client, args).await,
         Command::Events(args) => events::run(&client, args).await,
         Command::System(command) => system::run(&client, command).await,
         // These need no daemon, or were handled above.

@@ -15,6 +15,7 @@ use anyhow::Context;
 use skep_daemon::listen_addr::resolve;
 use skep_proto::cluster::ClusterSpec;
 use skep_proto::ids::NodeId;
+use skep_proto::level::Feature;
 use skep_proto::node::Availability;
 use skep_proto::wire::{self, v1};
 
@@ -199,11 +200,17 @@ async fn update(client: &Client, args: ClusterArgs) -> anyhow::Result<ExitCode> 
     let millis = |duration: Option<Duration>| {
         duration.map(|it| u64::try_from(it.as_millis()).unwrap_or(u64::MAX))
     };
+    let stateful = args.stateful_lost_after.map(|_| Feature::StatefulWait);
+    if let Some(feature) = stateful.or(args.rebalance_after.map(|_| Feature::Rebalancing)) {
+        super::client::require_cluster_feature(client, feature).await?;
+    }
     let message = v1::UpdateClusterRequest {
         request: request(),
         heartbeat_ms: millis(args.heartbeat_period),
         down_after_ms: millis(args.down_after),
         orphan_after_ms: millis(args.orphan_after),
+        stateful_lost_after_ms: millis(args.stateful_lost_after),
+        rebalance_after_ms: millis(args.rebalance_after),
         task_history: args.task_history_limit,
         certificate_expiry_ms: millis(args.cert_expiry),
         add_pools: args

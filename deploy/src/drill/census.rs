@@ -242,17 +242,13 @@ impl Census {
     }
 }
 
-/// The volumes whose data is on the node, with their targets. A driver or a device may hold it elsewhere.
+/// The volumes whose data is on the node, with their targets.
 fn local_volumes(spec: &ServiceSpec) -> impl Iterator<Item = (&str, &VolumeUse)> {
     spec.task.container.mounts.iter().filter_map(|mount| {
         let MountSource::Volume(volume) = &mount.source else {
             return None;
         };
-        let local = volume
-            .driver
-            .as_deref()
-            .is_none_or(|driver| driver == "local");
-        (local && !volume.options.contains_key("device")).then_some((mount.target.as_str(), volume))
+        volume.is_local().then_some((mount.target.as_str(), volume))
     })
 }
 

@@ -42,6 +42,8 @@ fn service(revision: u64, by: &str, update: Option<(UpdateState, u64, u64)>) -> 
         removed: None,
         logins: Logins::default(),
         moving: BTreeSet::new(),
+        rebalance: None,
+        scale_reason: String::new(),
         update: update.map(|(state, from, to)| Update {
             state,
             from,
@@ -77,6 +79,7 @@ fn code(request: Request, service: &Service, seen: &[(u64, u128, TaskState)]) ->
             },
             created: ClusterTime::ZERO,
             start_at: None,
+            lease_end: None,
             attachments: Vec::new(),
         };
         let (runs, done) = (

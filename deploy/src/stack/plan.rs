@@ -383,8 +383,10 @@ impl Plan {
                 spec.task.platforms.clone_from(&old.platforms);
             }
             spec.task.force = old.force;
-            spec.lost_after = there.spec.lost_after;
+            spec.lost_after = spec.lost_after.or(there.spec.lost_after);
         }
+        spec.lost_after = spec.lost_after.filter(|it| !it.is_zero());
+        spec.keep_autoscaled_count(present.map(|there| &*there.spec));
         Some(spec)
     }
 

@@ -15,6 +15,9 @@ use super::location::{ComposeError, SourceLocation};
 const KEYS: &[(&str, &[&str])] = &[
     ("IMAGE", &["image"]),
     ("ARGS", &["command", "entrypoint"]),
+    ("--autoscale", &["x-skep.autoscale"]),
+    ("--lost-after", &["x-skep.lost_after"]),
+    ("--on-partition", &["x-skep.on_partition"]),
     ("--cap-add", &["cap_add"]),
     ("--cap-drop", &["cap_drop"]),
     ("--config", &["configs"]),

@@ -4,6 +4,7 @@
 //! The leader handles all calls (`forward`). A command carries a request id, and a repeat gets the first response. A
 //! command that changes nothing returns immediately, without a log entry.
 
+mod automation;
 mod drain;
 mod drills;
 mod drills_rpc;
@@ -19,6 +20,7 @@ pub(crate) mod limits;
 mod networks;
 mod nodes;
 mod pre_update;
+mod rebalance;
 pub(crate) mod resolve;
 mod roles;
 mod rollout;
@@ -46,6 +48,7 @@ use crate::plan::level;
 use crate::raft::Consensus;
 use crate::raft_store::RaftStore;
 use crate::state::{Answer, Change, State};
+use crate::streams::Relay;
 
 #[doc(hidden)]
 pub use crate::compat::in_control::*;
@@ -68,6 +71,8 @@ pub struct Control {
     departures: Arc<Mutex<()>>,
     /// Serializes network creation: concurrent calls would pick the same free subnet and network number.
     networks: Arc<Mutex<()>>,
+    /// Reaches the nodes' containers; without it, nothing is autoscaled or rebalanced.
+    relay: Option<Relay>,
 }
 
 impl Control {
@@ -87,7 +92,13 @@ impl Control {
             resolver,
             departures: Arc::default(),
             networks: Arc::default(),
+            relay: None,
         }
+    }
+
+    pub(crate) fn with_relay(mut self, relay: Relay) -> Self {
+        self.relay = Some(relay);
+        self
     }
 
     /// Linearizable read: includes every write acknowledged before this call.

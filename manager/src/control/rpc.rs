@@ -123,7 +123,10 @@ impl v1::control_server::Control for Control {
             author: author(message.by, message.why)?,
             run: run(message.only_try),
         };
-        let changed = self.update(req, spec, image, how).await?;
+        let requested = spec.mode;
+        let mut changed = self.update(req, spec, image, how).await?;
+        let kept = super::warnings::of_count(requested, &changed.service.spec);
+        changed.warnings.extend(kept);
         Ok(Response::new(show::changed(&changed)))
     }
 
@@ -181,6 +184,16 @@ impl v1::control_server::Control for Control {
         let request = request_id(&message.request)?;
         let response = retry_on_conflict(|| self.remove(request, &message.reference)).await?;
         Ok(Response::new(response))
+    }
+
+    async fn rebalance_services(
+        &self,
+        request: Request<v1::RebalanceServicesRequest>,
+    ) -> RpcResult<v1::RebalanceServicesAnswer> {
+        let message = request.into_inner();
+        limits::filters("references", &message.references)?;
+        let response = self.rebalance(&message.references, run(message.only_try));
+        response.await.map(Response::new)
     }
 
     async fn list_services(
@@ -444,6 +457,8 @@ impl v1::control_server::Control for Control {
             heartbeat: duration(message.heartbeat_ms),
             down_after: duration(message.down_after_ms),
             orphan_after: duration(message.orphan_after_ms),
+            stateful_lost_after: duration(message.stateful_lost_after_ms),
+            rebalance_after: duration(message.rebalance_after_ms),
             task_history: message.task_history,
             certificate_expiry: duration(message.certificate_expiry_ms),
             autolock: message.autolock,

@@ -36,6 +36,7 @@ impl Control {
         // The next step repeats names in its errors.
         validate::service_sizes(&spec, None).map_err(|error| errors::invalid(&error))?;
         files::pin(&state, &mut spec, None)?;
+        spec.keep_autoscaled_count(None);
         checked(&state, &spec)?;
         let warning = match self.resolve_image(&state, &mut spec, &image).await? {
             super::images::Resolution::RateLimited(reason) => Some(format!(
@@ -119,6 +120,8 @@ pub(super) fn new_service(
         history: vec![first_revision(&spec, author)],
         update: None,
         moving: BTreeSet::new(),
+        rebalance: None,
+        scale_reason: String::new(),
         spec,
     }
 }
@@ -176,6 +179,9 @@ pub(super) fn validate_spec(
     let new = |it: &&Constraint| old.is_none_or(|old| !old.task.constraints.contains(it));
     if spec.task.constraints.iter().filter(new).any(names_range) {
         reached(state, Feature::Ranges).map_err(|below| errors::below(&below))?;
+    }
+    for feature in spec.required_features() {
+        reached(state, feature).map_err(|below| errors::below(&below))?;
     }
     check_lost_after(state, spec)?;
     check_reserved_ports(state, spec, old)?;

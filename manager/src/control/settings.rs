@@ -32,6 +32,9 @@ pub(super) struct Settings {
     pub(super) heartbeat: Option<Duration>,
     pub(super) down_after: Option<Duration>,
     pub(super) orphan_after: Option<Duration>,
+    /// Zero turns the setting off, as for the next field.
+    pub(super) stateful_lost_after: Option<Duration>,
+    pub(super) rebalance_after: Option<Duration>,
     pub(super) task_history: Option<u32>,
     pub(super) certificate_expiry: Option<Duration>,
     /// Whether managers start locked. Enabling this generates an unlock key.
@@ -59,6 +62,12 @@ impl Control {
         if spec.extra_pools != old.spec.extra_pools {
             self.known(&state, Feature::AddressPools)?;
             check_pools("--default-addr-pool-add", &spec)?;
+        }
+        if spec.stateful_lost_after != old.spec.stateful_lost_after {
+            self.known(&state, Feature::StatefulWait)?;
+        }
+        if spec.rebalance_after != old.spec.rebalance_after {
+            self.known(&state, Feature::Rebalancing)?;
         }
         let unlock = match (settings.autolock, &old.unlock) {
             (Some(true), None) => Some(UnlockKey::new(rand::random())),
@@ -134,7 +143,10 @@ fn changed(old: &ClusterSpec, settings: &Settings) -> ClusterSpec {
             extra_pools.push(pool);
         }
     }
+    let optional = |new: Option<Duration>, old| new.or(old).filter(|it| !it.is_zero());
     ClusterSpec {
+        stateful_lost_after: optional(settings.stateful_lost_after, old.stateful_lost_after),
+        rebalance_after: optional(settings.rebalance_after, old.rebalance_after),
         extra_pools,
         heartbeat: settings.heartbeat.unwrap_or(old.heartbeat),
         down_after: settings.down_after.unwrap_or(old.down_after),
@@ -187,6 +199,14 @@ pub(super) fn checked(spec: &ClusterSpec) -> Result<(), Status> {
     for (field, duration) in [
         ("--down-after", spec.down_after),
         ("--orphan-after", spec.orphan_after),
+        (
+            "--stateful-lost-after",
+            spec.stateful_lost_after.unwrap_or_default(),
+        ),
+        (
+            "--rebalance-after",
+            spec.rebalance_after.unwrap_or_default(),
+        ),
         ("--cert-expiry", spec.certificate_expiry),
     ] {
         skep_proto::validate::duration(field, duration)

@@ -22,6 +22,7 @@ use super::session::{self, FromWorker, ToWorker};
 use super::{Dispatch, describe};
 use crate::leader::LeaderState;
 use crate::leader::live::ClaimVerdict;
+use crate::plan::fence;
 use crate::state::State;
 
 /// The protocol version that this manager supports.
@@ -119,6 +120,19 @@ impl v1::dispatch_server::Dispatch for Dispatch {
         self.term()?;
         let belongs = self.store.stale().node(node).is_some();
         Ok(Response::new(v1::BelongsAnswer { belongs }))
+    }
+
+    async fn renew_leases(
+        &self,
+        request: Request<v1::LeasedTasks>,
+    ) -> Result<Response<v1::LeasedTasks>, Status> {
+        let node = channel::caller(&request)?.node;
+        let state = self.store.read().await;
+        let state = state.map_err(|error| Status::unavailable(error.to_string()))?;
+        let mut tasks = request.into_inner().tasks;
+        tasks
+            .retain(|id| wire::id(id, "tasks").is_ok_and(|task| fence::grants(&state, node, task)));
+        Ok(Response::new(v1::LeasedTasks { tasks }))
     }
 
     async fn name_image(

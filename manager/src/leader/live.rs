@@ -410,7 +410,11 @@ impl LiveState {
             .iter()
             .map(|(node, entry)| (*node, entry.seen(now)))
             .collect();
-        Liveness { nodes, looked }
+        Liveness {
+            nodes,
+            looked,
+            ..Liveness::default()
+        }
     }
 
     /// Returns the nodes that have the complete image.

@@ -16,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::dispatch::reports::ReportBatcher;
 use crate::dispatch::{Notifier, session_deadline};
-use crate::raft::Consensus;
+use crate::raft::{Consensus, Leadership};
 use crate::raft_store::RaftStore;
 use crate::reconcile;
 use crate::state::State;
@@ -95,6 +95,41 @@ pub async fn run(
         tracing::info!("leader tasks stopped");
     }
     gatherer.abort();
+}
+
+/// Publishes the current leader to the other modules.
+pub(crate) fn follow_leadership(
+    consensus: &Consensus<State>,
+    parts: &mut JoinSet<()>,
+) -> watch::Receiver<LeaderState> {
+    let mut leadership = consensus.leader();
+    let (sender, receiver) = watch::channel(leader_state_of(&leadership.borrow_and_update()));
+    parts.spawn(async move {
+        while leadership.changed().await.is_ok() {
+            let now = leader_state_of(&leadership.borrow_and_update());
+            sender.send_if_modified(|leader_state| {
+                let changed = *leader_state != now;
+                *leader_state = now;
+                changed
+            });
+        }
+    });
+    receiver
+}
+
+fn leader_state_of(leadership: &Leadership) -> LeaderState {
+    match &leadership.leader {
+        _ if leadership.own => LeaderState::Leading {
+            term: leadership.term,
+        },
+        Some(leader) => leader
+            .address
+            .parse()
+            .map_or(LeaderState::Unknown, |leader| LeaderState::Following {
+                leader,
+            }),
+        None => LeaderState::Unknown,
+    }
 }
 
 /// Periodically records that this manager is running, to detect stalls.

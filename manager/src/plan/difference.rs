@@ -187,10 +187,11 @@ fn of_task(draft: &Draft<'_>, id: TaskId) -> Vec<Change> {
         };
         changes.push(Change::PutTask(Arc::new(task)));
     } else {
-        if (old.slot, old.template) != (new.slot, new.template) {
+        if (old.slot, old.template, old.lease_end) != (new.slot, new.template, new.lease_end) {
             changes.push(Change::PutTask(Arc::new(Task {
                 slot: new.slot,
                 template: new.template,
+                lease_end: new.lease_end,
                 ..Task::clone(old)
             })));
         }

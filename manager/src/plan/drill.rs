@@ -189,12 +189,37 @@ pub fn steps(state: &State, options: &DrillOptions, drilled: &DrillImpact) -> Ve
         steps.push(format!(
             "managers mark it as down after about {down:?} and reschedule its tasks on other nodes"
         ));
+        steps.extend(waiting_tasks(state, drilled.node, duration));
         steps.push(format!(
             "after {duration:?} {node} restores the traffic, even if the client has disconnected; it also does so if \
              its daemon exits earlier"
         ));
     }
     steps
+}
+
+/// Describes the services whose tasks are not replaced as soon as their node is down.
+fn waiting_tasks(state: &State, node: NodeId, fault: Duration) -> BTreeSet<String> {
+    let tasks = state.tasks_on(node);
+    let tasks = tasks.filter(|it| it.desired == TaskState::Running && !it.status.state.ended());
+    let steps = tasks.filter_map(|task| {
+        let spec = &state.service(task.service)?.spec;
+        let wait = super::stateful::lost_after(state, task).filter(|_| !spec.mode.is_global());
+        let name = &spec.name;
+        match wait {
+            Some(wait) if wait > fault => Some(format!(
+                "{name} waits {wait:?} for this node, so it recovers only after the node returns; allow for that with \
+                 --max-recovery"
+            )),
+            _ if super::fence::is_fenced(state, task) => Some(format!(
+                "{name} is fenced: a replacement starts only after {:?} more; allow for that with --max-recovery",
+                wait.unwrap_or_default().saturating_add(super::fence::WAIT)
+            )),
+            Some(wait) => Some(format!("{name} is replaced only after {wait:?}; allow for that with --max-recovery")),
+            None => None,
+        }
+    });
+    steps.collect()
 }
 
 fn fills(node: &str, options: &DrillOptions) -> [String; 3] {

@@ -118,12 +118,14 @@ fn too_old(state: &State, spec: &TaskSpec, node: &Node) -> Option<Unfit> {
         Feature::TmpfsOptions => spec.container.mounts.iter().any(Mount::has_tmpfs_options),
         Feature::LogDrivers => spec.log.as_ref().is_some_and(|it| it.is_extended()),
         Feature::HostGateway => spec.container.uses_host_gateway(),
+        Feature::Fencing => spec.fenced,
         Feature::NetworkModes => Predefined::of_task(spec).is_some(),
         _ => templated(state, spec),
     };
     let mut all = [
         Feature::Files,
         Feature::Templates,
+        Feature::Fencing,
         Feature::TmpfsOptions,
         Feature::NetworkModes,
         Feature::LogDrivers,
@@ -242,7 +244,7 @@ pub(super) fn former(state: &State, task: &Task, node: NodeId) -> Option<Unfit> 
     slot.any(still_there).then_some(Unfit::Former)
 }
 
-/// Whether a task writes to files that outlive it. The next task of its slot may use the same files, even on another
+/// Whether a task is fenced, or writes to files that outlive it. The next task of its slot may use the same files, even on another
 /// node: managers do not know which volumes and directories nodes share.
 pub(super) fn writes(state: &State, task: &Task) -> bool {
     let outlives = |mount: &Mount| match &mount.source {
@@ -253,7 +255,7 @@ pub(super) fn writes(state: &State, task: &Task) -> bool {
     let spec = state.template(task.service, task.template);
     spec.is_some_and(|spec| {
         let mut mounts = spec.container.mounts.iter();
-        mounts.any(|mount| !mount.read_only && outlives(mount))
+        spec.fenced || mounts.any(|mount| !mount.read_only && outlives(mount))
     })
 }
 

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use skep_proto::ids::{NetworkId, NodeId};
 use skep_proto::image::Digest;
+use skep_proto::time::ClusterTime;
 
 /// A snapshot of the liveness data from the leader's sessions.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -16,6 +17,8 @@ pub struct Liveness {
     pub nodes: BTreeMap<NodeId, NodeLiveness>,
     /// This leader has planned for all changes up to this index, including passes that produced no entry.
     pub looked: u64,
+    /// When this manager became the leader, by its own clock.
+    pub leading_since: ClusterTime,
 }
 
 /// The liveness data of one node.

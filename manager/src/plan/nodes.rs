@@ -12,7 +12,7 @@ use skep_proto::time::ClusterTime;
 
 use super::draft::Draft;
 use super::liveness::SessionState;
-use super::{attempt, filter, node_loss, orchestrate};
+use super::{attempt, fence, filter, node_loss, orchestrate, stateful};
 use crate::state::Change;
 
 /// A task that is never restarted stays wanted for this long on a node that is down. Nothing takes its place, so giving it
@@ -32,6 +32,9 @@ pub(super) fn update_and_evict(draft: &mut Draft<'_>) {
             None => give_up_all(draft, id, "its node is no longer in the cluster"),
             Some(node) if node.status.state == NodeState::Down => {
                 evict_from_down_node(draft, &node, turns.get(&id).copied(), help);
+                for task in live_on(draft, id) {
+                    fence::revoke(draft, task.id);
+                }
             }
             Some(node) if node.spec.availability.drains() => drain(draft, &node),
             Some(node) => enforce(draft, &node),
@@ -133,8 +136,7 @@ fn evict_from_down_node(
         if task.desired > TaskState::Running || at_home {
             continue;
         }
-        let service = draft.state.service(task.service);
-        let timeout = service.and_then(|service| service.spec.lost_after);
+        let timeout = stateful::lost_after(&draft.state, &task);
         let more = timeout.unwrap_or(period).saturating_sub(period);
         let started =
             task.desired == TaskState::Running && task.status.state >= TaskState::Accepted;
@@ -226,6 +228,10 @@ fn give_up_all(draft: &mut Draft<'_>, node: NodeId, why: &str) {
     for task in live_on(draft, node) {
         if task.desired <= TaskState::Running {
             orchestrate::end(draft, task.id);
+        }
+        if fence::is_fenced(&draft.state, &task) {
+            fence::revoke(draft, task.id);
+            continue;
         }
         let mut status = TaskStatus::of(TaskState::Orphaned, draft.wall);
         status.error = why.to_owned();

@@ -301,6 +301,7 @@ fn put_from(
         status: TaskStatus::of(TaskState::New, draft.wall),
         created: draft.now,
         start_at,
+        lease_end: None,
         attachments: Vec::new(),
     };
     draft.change(Change::PutTask(Arc::new(task)));

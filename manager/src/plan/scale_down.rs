@@ -72,7 +72,7 @@ fn running_above(state: &State, service: &Service, replicas: u32) -> Vec<Arc<Tas
 }
 
 /// Whether tasks may have data on their node that another node lacks.
-fn has_local_data(spec: &TaskSpec) -> bool {
+pub(super) fn has_local_data(spec: &TaskSpec) -> bool {
     spec.container
         .mounts
         .iter()
@@ -100,7 +100,7 @@ fn keep_running(draft: &mut Draft<'_>, service: &Service, replicas: u32, surplus
     let holds_back = service.unfinished().is_some_and(|it| it.holds_back());
     let templates: BTreeSet<u64> = surplus.iter().map(|it| it.template).collect();
     let mut specs = templates.iter().filter_map(|it| service.templates.get(it));
-    if holds_back || specs.any(|it| depends_on_slot(state, it)) {
+    if holds_back || specs.any(|it| it.fenced || depends_on_slot(state, it)) {
         return;
     }
     let local = has_local_data(&service.spec.task);
@@ -150,7 +150,7 @@ fn to_move(state: &State, service: &Service, replicas: u32) -> BTreeSet<TaskId> 
     let spec = &service.spec.task;
     let mut moving = BTreeSet::new();
     let once = spec.restart.condition == RestartCondition::None;
-    if once || has_local_data(spec) || service.unfinished().is_some() {
+    if once || spec.fenced || has_local_data(spec) || service.unfinished().is_some() {
         return moving;
     }
     let mut hosts: BTreeMap<NodeId, Host<'_>> = BTreeMap::new();

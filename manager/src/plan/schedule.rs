@@ -17,6 +17,7 @@ use skep_proto::time::ClusterTime;
 use super::draft::Draft;
 use super::filter::{self, Unfit, count};
 use super::spread::{Candidates, Leaf, Rank};
+use super::stateful::{self, Home};
 use crate::state::{Change, FAILURES_KEPT, State};
 
 /// How long a service's failures on a node count against it.
@@ -45,7 +46,11 @@ pub(super) fn place(draft: &mut Draft<'_>) {
         if service.spec.mode.is_global() {
             place_global(draft, &service, &spec, &tasks);
         } else {
-            place_group(draft, &service, &spec, &tasks);
+            let mut tasks = tasks;
+            tasks.retain(|id| !place_directed(draft, &service, &spec, *id));
+            if !tasks.is_empty() {
+                place_group(draft, &service, &spec, &tasks);
+            }
         }
     }
 }
@@ -86,6 +91,36 @@ fn place_global(draft: &mut Draft<'_>, service: &Service, spec: &TaskSpec, tasks
             }
         }
     }
+}
+
+/// Handles a task that belongs on one node: the target of a rebalance, or the node with its volume. Returns `false` if
+/// any node will do.
+fn place_directed(draft: &mut Draft<'_>, service: &Service, spec: &TaskSpec, id: TaskId) -> bool {
+    if service.rebalance.is_none() && !spec.is_stateful() {
+        return false;
+    }
+    let state = &draft.state;
+    let Some(task) = state.task(id).cloned() else {
+        return false;
+    };
+    let place = match super::rebalance::target(state, service, task.slot) {
+        Some(node) => filter::unfit(state, service, spec, node).map_or(Ok(node.id), Err),
+        None => match stateful::home(state, service, spec, &task) {
+            Home::Node(node) => Ok(node.id),
+            Home::Busy => Err(Unfit::Former),
+            Home::Anywhere => return false,
+        },
+    };
+    match place {
+        _ if draft.full_for(id) => {}
+        Ok(node) => assign(draft, &task, node),
+        Err(unfit) => set_pending_reason(
+            draft,
+            &task,
+            &filter::explain(&BTreeMap::from([(unfit, 1)])),
+        ),
+    }
+    true
 }
 
 /// Places tasks with the same spec: if one finds no node, none does, unless only its predecessor was blocking it.

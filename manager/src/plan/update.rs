@@ -291,6 +291,7 @@ fn replace(draft: &mut Draft<'_>, service: &Service, update: &Update, slot_tasks
         status: TaskStatus::of(TaskState::New, draft.wall),
         created: draft.now,
         start_at: None,
+        lease_end: None,
         attachments: Vec::new(),
     };
     draft.change(Change::PutTask(Arc::new(task)));

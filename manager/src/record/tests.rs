@@ -125,6 +125,8 @@ fn service() -> Arc<Service> {
         }],
         update: Some(update()),
         moving: [].into(),
+        rebalance: None,
+        scale_reason: String::new(),
     })
 }
 
@@ -164,6 +166,7 @@ fn task() -> Arc<Task> {
         status: status(),
         created: time(1),
         start_at: None,
+        lease_end: None,
         attachments: vec![],
     })
 }

@@ -27,6 +27,7 @@ fn service(old: &ServiceSpec, new: &ServiceSpec, found: &mut Vec<&'static str>) 
         name,
         labels,
         mode,
+        autoscale,
         task,
         ports,
         endpoint,
@@ -38,6 +39,7 @@ fn service(old: &ServiceSpec, new: &ServiceSpec, found: &mut Vec<&'static str>) 
         name => "name",
         labels => "--label",
         mode => "--replicas",
+        autoscale => "--autoscale",
         ports => "--publish",
         endpoint => "--endpoint-mode",
         update => "--update-*",
@@ -61,6 +63,7 @@ fn task(old: &TaskSpec, new: &TaskSpec, found: &mut Vec<&'static str>) {
         generic,
         log,
         force,
+        fenced,
     } = new;
     differ!(found, old,
         limits => "--limit-*",
@@ -74,6 +77,7 @@ fn task(old: &TaskSpec, new: &TaskSpec, found: &mut Vec<&'static str>) {
         generic => "--generic-resource",
         log => "--log-driver",
         force => "--force",
+        fenced => "--on-partition",
     );
     self::container(&old.container, container, found);
 }

@@ -47,6 +47,8 @@ fn service(id: ServiceId, history: &[ServiceSpec]) -> Change {
         created: WallTime::default(),
         updated: WallTime::default(),
         moving: [].into(),
+        rebalance: None,
+        scale_reason: String::new(),
         revision,
         template: revision,
         templates: BTreeMap::from([(revision, Arc::new(spec.task.clone()))]),
@@ -80,6 +82,7 @@ fn task(id: u128, service: ServiceId, template: u64) -> Change {
         status: TaskStatus::of(TaskState::New, WallTime::default()),
         created: ClusterTime::ZERO,
         start_at: None,
+        lease_end: None,
         attachments: Vec::new(),
     }))
 }

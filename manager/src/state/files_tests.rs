@@ -78,6 +78,8 @@ fn service(version: u64, templates: &[(u64, u64)]) -> Change {
         created: WallTime::default(),
         updated: WallTime::default(),
         moving: [].into(),
+        rebalance: None,
+        scale_reason: String::new(),
         spec: Arc::new(ServiceSpec::new("web", spec(*pinned))),
         revision: *newest,
         template: *newest,
@@ -103,6 +105,7 @@ fn task(id: u128, template: u64) -> Change {
         status: TaskStatus::of(TaskState::New, WallTime::default()),
         created: ClusterTime::ZERO,
         start_at: None,
+        lease_end: None,
         attachments: Vec::new(),
     }))
 }

@@ -100,6 +100,7 @@ impl State {
             }
             self.index.removed.remove(&id);
             self.index.updating.remove(&id);
+            self.index.rebalancing.remove(&id);
             self.index.lacking.remove(&id);
             self.index.global.remove(&id);
         }
@@ -129,6 +130,9 @@ impl State {
                 }
                 if service.updating().is_some() {
                     self.index.updating.insert(id);
+                }
+                if service.rebalance.is_some() {
+                    self.index.rebalancing.insert(id);
                 }
                 if needs_allocation(&service) {
                     self.index.lacking.insert(id);
@@ -176,6 +180,11 @@ impl State {
             if let Some((service, template)) = is.pending {
                 index.pending.insert((service, template, id));
             }
+        }
+        if was.revoked && !is.revoked {
+            index.revoked.remove(&id);
+        } else if is.revoked && !was.revoked {
+            index.revoked.insert(id);
         }
         if was.delayed != is.delayed {
             if let Some(at) = was.delayed {
@@ -345,6 +354,7 @@ struct Waits {
     held: bool,
     draining: bool,
     releasing: bool,
+    revoked: bool,
     delayed: Option<ClusterTime>,
 }
 
@@ -358,6 +368,7 @@ impl Waits {
             held: task.desired == TaskState::Ready && task.start_at.is_none() && !ended,
             draining: !to_run && !ended && task.node.is_some() && !times.drained,
             releasing: ended && !task.attachments.is_empty(),
+            revoked: task.lease_end.is_some() && !ended,
             delayed: task.start_at.filter(|_| task.desired == TaskState::Ready),
         }
     }
@@ -403,6 +414,7 @@ fn same_index_keys(old: &Service, new: &Service) -> bool {
             it.spec.mode.is_global(),
             removed,
             updating,
+            it.rebalance.is_some(),
             needs_allocation(it),
         )
     };

@@ -148,6 +148,8 @@ struct Index {
     pending: OrdSet<(ServiceId, u64, TaskId)>,
     /// Ready tasks with a delayed start, ascending by start time.
     delayed: OrdSet<(ClusterTime, TaskId)>,
+    /// Tasks that get no more leases and have not ended.
+    revoked: OrdSet<TaskId>,
     /// Ready tasks waiting for the previous task in their slot to finish.
     held: OrdSet<TaskId>,
     /// Tasks that should stop but must be drained before they get the stop signal.
@@ -162,6 +164,8 @@ struct Index {
     removed: OrdSet<ServiceId>,
     /// Services with an update in progress.
     updating: OrdSet<ServiceId>,
+    /// Services with a rebalance in progress.
+    rebalancing: OrdSet<ServiceId>,
     /// Services that still need a VIP or port allocated.
     lacking: OrdSet<ServiceId>,
     /// Nodes that are down.

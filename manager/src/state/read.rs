@@ -170,6 +170,17 @@ impl State {
             .filter_map(|id| self.services.get(id))
     }
 
+    /// Returns the services with a rebalance in progress, ascending by id.
+    pub fn rebalancing(&self) -> impl Iterator<Item = &Arc<Service>> {
+        let ids = self.index.rebalancing.iter();
+        ids.filter_map(|id| self.services.get(id))
+    }
+
+    /// Returns the tasks that get no more leases and have not ended.
+    pub fn revoked(&self) -> impl Iterator<Item = &Arc<Task>> {
+        self.index.revoked.iter().filter_map(|id| self.task(*id))
+    }
+
     /// Returns the services that still need a VIP or port allocated, ascending by id.
     pub fn lacking(&self) -> impl Iterator<Item = ServiceId> + '_ {
         self.index.lacking.iter().copied()

@@ -9,6 +9,7 @@ mod logs;
 mod merge;
 mod source;
 mod tasks;
+mod usage;
 mod volumes;
 
 use std::time::Duration;
@@ -24,6 +25,8 @@ use tonic::{Request, Response, Status, Streaming};
 
 use crate::raft_store::RaftStore;
 use crate::state::State;
+
+pub(crate) use usage::CpuSampler;
 
 /// Timeout for a linearizable read, after which the local state is used.
 const READ_TIMEOUT: Duration = Duration::from_secs(1);
@@ -115,6 +118,14 @@ impl v1::streams_server::Streams for Relay {
     ) -> Result<Response<v1::AnonymousVolumesAnswer>, Status> {
         let targets = self.anonymous_targets(&request.get_ref().service).await?;
         Ok(Response::new(v1::AnonymousVolumesAnswer { targets }))
+    }
+
+    async fn usage(
+        &self,
+        _: Request<v1::UsageRequest>,
+    ) -> Result<Response<v1::UsageAnswer>, Status> {
+        let nodes = self.node_usage().await;
+        Ok(Response::new(v1::UsageAnswer { nodes }))
     }
 
     async fn diagnose_network(

@@ -20,7 +20,7 @@ const GENERATED_NAME: usize = 64;
 
 impl Relay {
     /// The paths at which a running container of `service` has an anonymous volume.
-    pub(super) async fn anonymous_targets(&self, service: &str) -> Result<Vec<String>, Status> {
+    pub(crate) async fn anonymous_targets(&self, service: &str) -> Result<Vec<String>, Status> {
         let state = self.state().await;
         let service = resolve::service(&state, service)?;
         let running = state.tasks_of(service.id);

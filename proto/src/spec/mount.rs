@@ -45,6 +45,28 @@ impl Mount {
     }
 }
 
+impl super::ContainerSpec {
+    /// Returns the writable named volumes whose data is on the node.
+    pub fn local_volumes(&self) -> impl Iterator<Item = (&str, &VolumeUse)> {
+        self.mounts.iter().filter_map(|mount| match &mount.source {
+            MountSource::Volume(volume) if !mount.read_only && volume.is_local() => {
+                Some((volume.name.as_deref()?, volume))
+            }
+            _ => None,
+        })
+    }
+}
+
+impl VolumeUse {
+    /// Whether its data is on the node. A driver or a device may hold it elsewhere.
+    pub fn is_local(&self) -> bool {
+        self.driver
+            .as_deref()
+            .is_none_or(|driver| driver == "local")
+            && !self.options.contains_key("device")
+    }
+}
+
 /// The options of a volume mount.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct VolumeUse {

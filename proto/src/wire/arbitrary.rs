@@ -161,6 +161,19 @@ impl Generator {
             history: self.list(Self::revision),
             update: self.option(Self::update),
             moving: self.list(Self::id).into_iter().collect(),
+            rebalance: self.option(|draw| {
+                let one = |draw: &mut Self| crate::service::TaskMove {
+                    task: draw.id(),
+                    to: draw.id(),
+                };
+                crate::service::Rebalance {
+                    waiting: draw.list(one),
+                    active: draw.list(one),
+                    started: draw.time(),
+                    next: draw.time(),
+                }
+            }),
+            scale_reason: self.text(),
         }
     }
 
@@ -226,6 +239,7 @@ impl Generator {
             status: self.status(),
             created: self.time(),
             start_at: self.option(Self::time),
+            lease_end: self.option(Self::time),
             attachments: self.list(|draw| Attachment {
                 network: draw.id(),
                 address: draw.ipv4(),
@@ -294,6 +308,8 @@ impl Generator {
                 heartbeat: self.duration(),
                 down_after: self.duration(),
                 orphan_after: self.duration(),
+                stateful_lost_after: self.option(Self::duration),
+                rebalance_after: self.option(Self::duration),
                 task_history: self.0.random(),
                 certificate_expiry: self.duration(),
                 pool: self.subnet(),

@@ -213,6 +213,7 @@ impl Generator {
                 options: draw.map(),
             }),
             force: self.0.random(),
+            fenced: self.0.random(),
         }
     }
 
@@ -251,6 +252,12 @@ impl Generator {
             name: self.text(),
             labels: self.map(),
             mode: self.mode(),
+            autoscale: self.option(|draw| crate::spec::Autoscale {
+                min: draw.0.random(),
+                max: draw.0.random(),
+                cpu_percent: draw.0.random(),
+                window: draw.duration(),
+            }),
             task: self.task_spec(),
             ports: self.list(|draw| PortSpec {
                 protocol: draw.protocol(),

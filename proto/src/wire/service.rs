@@ -8,7 +8,7 @@ use super::field::{enumeration, id, ipv4, list, message, number, optional};
 use super::registry::logins;
 use super::{WireError, WireId, v1};
 use crate::ids::NetworkId;
-use crate::service::{PortBinding, PreUpdateJob, Revision, Service, Update};
+use crate::service::{PortBinding, PreUpdateJob, Rebalance, Revision, Service, TaskMove, Update};
 use crate::spec::{ServiceSpec, TaskSpec};
 use crate::task::Slot;
 use crate::time::{ClusterTime, WallTime};
@@ -41,6 +41,8 @@ impl From<&Service> for v1::Service {
             history: service.history.iter().map(Into::into).collect(),
             update: service.update.as_ref().map(Into::into),
             moving: service.moving.iter().map(|id| id.to_bytes()).collect(),
+            rebalance: service.rebalance.as_ref().map(Into::into),
+            scale_reason: service.scale_reason.clone(),
         }
     }
 }
@@ -91,6 +93,47 @@ impl TryFrom<v1::Service> for Service {
                 .iter()
                 .map(|task| id(task, "moving"))
                 .collect::<Result<_, _>>()?,
+            rebalance: optional(from.rebalance, "rebalance")?,
+            scale_reason: from.scale_reason,
+        })
+    }
+}
+
+impl From<&Rebalance> for v1::Rebalance {
+    fn from(rebalance: &Rebalance) -> Self {
+        let message = |it: &TaskMove| v1::TaskMove {
+            task: it.task.to_bytes(),
+            to: it.to.to_bytes(),
+        };
+        Self {
+            waiting: rebalance.waiting.iter().map(message).collect(),
+            active: rebalance.active.iter().map(message).collect(),
+            started_ms: rebalance.started.millis(),
+            next_ms: rebalance.next.millis(),
+        }
+    }
+}
+
+impl TryFrom<v1::Rebalance> for Rebalance {
+    type Error = WireError;
+
+    fn try_from(from: v1::Rebalance) -> Result<Self, WireError> {
+        Ok(Self {
+            waiting: list(from.waiting, "waiting")?,
+            active: list(from.active, "active")?,
+            started: ClusterTime::from_millis(from.started_ms),
+            next: ClusterTime::from_millis(from.next_ms),
+        })
+    }
+}
+
+impl TryFrom<v1::TaskMove> for TaskMove {
+    type Error = WireError;
+
+    fn try_from(from: v1::TaskMove) -> Result<Self, WireError> {
+        Ok(Self {
+            task: id(&from.task, "task")?,
+            to: id(&from.to, "to")?,
         })
     }
 }

@@ -8,8 +8,8 @@ use crate::constraint::{Constraint, Key};
 use crate::image::{Image, ImageRef};
 use crate::resources::{Limits, Resources};
 use crate::spec::{
-    EndpointMode, LogDriver, Mode, NetworkUse, Platform, PortSpec, RestartPolicy, ServiceSpec,
-    TaskSpec, UpdateConfig,
+    Autoscale, EndpointMode, LogDriver, Mode, NetworkUse, Platform, PortSpec, RestartPolicy,
+    ServiceSpec, TaskSpec, UpdateConfig,
 };
 
 impl From<&ServiceSpec> for v1::ServiceSpec {
@@ -18,6 +18,7 @@ impl From<&ServiceSpec> for v1::ServiceSpec {
             name: spec.name.clone(),
             labels: spec.labels.clone(),
             mode: Some(spec.mode.into()),
+            autoscale: spec.autoscale.map(Into::into),
             task: Some((&spec.task).into()),
             ports: spec.ports.iter().map(Into::into).collect(),
             endpoint: Some(v1::EndpointMode::from(spec.endpoint).into()),
@@ -40,6 +41,7 @@ impl TryFrom<v1::ServiceSpec> for ServiceSpec {
             name: from.name,
             labels: from.labels,
             mode: mode.into(),
+            autoscale: from.autoscale.map(Into::into),
             task: message(from.task, "task")?,
             ports: list(from.ports, "ports")?,
             endpoint: endpoint.transpose()?.unwrap_or(EndpointMode::Vip),
@@ -47,6 +49,29 @@ impl TryFrom<v1::ServiceSpec> for ServiceSpec {
             rollback: optional(from.rollback, "rollback")?.unwrap_or_default(),
             lost_after: from.lost_after_ms.map(Duration::from_millis),
         })
+    }
+}
+
+impl From<Autoscale> for v1::Autoscale {
+    fn from(from: Autoscale) -> Self {
+        Self {
+            min: from.min,
+            max: from.max,
+            cpu_percent: from.cpu_percent,
+            window_ms: millis(from.window),
+        }
+    }
+}
+
+impl From<v1::Autoscale> for Autoscale {
+    fn from(from: v1::Autoscale) -> Self {
+        let window = Duration::from_millis(from.window_ms);
+        Self {
+            min: from.min,
+            max: from.max,
+            cpu_percent: from.cpu_percent,
+            window,
+        }
     }
 }
 
@@ -133,6 +158,7 @@ impl From<&TaskSpec> for v1::TaskSpec {
             generic: spec.generic.clone(),
             log: spec.log.as_ref().map(Into::into),
             force: spec.force,
+            fenced: spec.fenced,
         }
     }
 }
@@ -154,6 +180,7 @@ impl TryFrom<v1::TaskSpec> for TaskSpec {
             generic: from.generic,
             log: from.log.map(Into::into),
             force: from.force,
+            fenced: from.fenced,
         })
     }
 }

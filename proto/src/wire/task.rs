@@ -19,6 +19,7 @@ impl From<&Task> for v1::Task {
             status: Some((&task.status).into()),
             created_ms: task.created.millis(),
             start_at_ms: task.start_at.map(ClusterTime::millis),
+            lease_end_ms: task.lease_end.map(ClusterTime::millis),
             attachments: task.attachments.iter().map(Into::into).collect(),
         }
     }
@@ -39,6 +40,7 @@ impl TryFrom<v1::Task> for Task {
             status: message(from.status, "status")?,
             created: ClusterTime::from_millis(from.created_ms),
             start_at: from.start_at_ms.map(ClusterTime::from_millis),
+            lease_end: from.lease_end_ms.map(ClusterTime::from_millis),
             attachments: list(from.attachments, "attachments")?,
         })
     }

@@ -5,7 +5,7 @@ use crate::kernel::wait::{self, Side};
 use crate::kernel::{self, Errno, pass};
 use crate::log::Log;
 use crate::report::{self, Report};
-use crate::serve;
+use crate::state_file;
 use crate::streams::Streams;
 use skep_shim::plan::LaunchPlan;
 use skep_shim::protocol::{Failure, StateRecord};

@@ -10,6 +10,7 @@ mod exec_process;
 mod join;
 mod kernel;
 mod launch;
+mod lease;
 mod log;
 mod report;
 mod serve;

@@ -37,6 +37,8 @@ pub enum Request {
     Hold,
     /// Send each held descriptor, with one byte, to the socket that is passed with the frame; then close that socket.
     Held,
+    /// Kill the container when `CLOCK_BOOTTIME` reaches this many milliseconds, unless a later time is given before.
+    Lease(u64),
 }
 
 /// An exec process. It gets the container's rlimits, capabilities and seccomp filter.
@@ -119,7 +121,7 @@ pub struct Exit {
     pub oom_kills: u64,
     /// When, in milliseconds since 1970 by the host's clock.
     pub at_ms: u64,
-    /// Why the program never ran, if it did not.
+    /// Why the program never ran, or why the supervisor killed it.
     pub failure: Option<Failure>,
 }
 

@@ -38,6 +38,7 @@ fn released_bytes_never_change() {
     );
     assert_eq!(bytes(&Request::Signal(15)), [2, 0, 0, 0, 6, 30]);
     assert_eq!(bytes(&Request::Hold), [1, 0, 0, 0, 7]);
+    assert_eq!(bytes(&Request::Lease(5)), [2, 0, 0, 0, 9, 5]);
     assert_eq!(bytes(&Request::Held), [1, 0, 0, 0, 8]);
     assert_eq!(bytes(&Reply::Started { pid: 7 }), [2, 0, 0, 0, 6, 14]);
     let exec = Exec {

@@ -8,6 +8,7 @@ use crate::kernel::pass;
 use crate::kernel::wait::{self, WaitStatus, Watch};
 use crate::kernel::{self, Errno};
 use crate::launch::Container;
+use crate::lease::{self, Lease};
 use crate::log::Stream;
 use crate::report::{self, Report};
 use crate::send;
@@ -56,6 +57,7 @@ struct Supervisor {
     killed: bool,
     /// The daemon's descriptors that must outlive it.
     held: Vec<OwnedFd>,
+    lease: Option<Lease>,
     chunk: Vec<u8>,
 }
 
@@ -86,6 +88,7 @@ pub fn serve(container: Container, mut first: UnixStream) -> ExitCode {
         delivered: false,
         killed: false,
         held: Vec::new(),
+        lease: None,
         chunk: vec![0; CHUNK],
     };
     supervisor.add(first);
@@ -98,6 +101,13 @@ pub fn serve(container: Container, mut first: UnixStream) -> ExitCode {
             let exit = exit.clone();
             return supervisor.end(&exit);
         }
+    }
+}
+
+fn reply_to(done: kernel::Result<()>) -> Reply {
+    match done {
+        Ok(()) => Reply::Done,
+        Err(errno) => Reply::Refused(io::Error::from_raw_os_error(errno.0).to_string()),
     }
 }
 
@@ -266,6 +276,12 @@ impl Supervisor {
             Ok(WaitStatus::Signal(signal)) => (128 + signal, Some(signal)),
             Err(_) => (255, None),
         };
+        let expired = self.lease.as_ref().is_some_and(Lease::has_expired);
+        let fenced = (expired && signal == Some(libc::SIGKILL)).then(|| Failure {
+            act: lease::EXPIRED.to_owned(),
+            errno: 0,
+            code,
+        });
         self.stage = Stage::Ended(match self.failure.take() {
             Some(failure) => never_ran(failure),
             None => Exit {
@@ -273,7 +289,7 @@ impl Supervisor {
                 signal,
                 oom_kills,
                 at_ms: now_ms(),
-                failure: None,
+                failure: fenced,
             },
         });
     }
@@ -344,10 +360,7 @@ impl Supervisor {
         match request {
             Request::Create(_) => Some(Reply::Refused("the container already exists".into())),
             Request::State => Some(Reply::State(self.stage.clone())),
-            Request::Kill(signal) => Some(match self.kill(*signal) {
-                Ok(()) => Reply::Done,
-                Err(errno) => Reply::Refused(io::Error::from_raw_os_error(errno.0).to_string()),
-            }),
+            Request::Kill(signal) => Some(reply_to(self.kill(*signal))),
             Request::Wait => {
                 self.connections.get_mut(index)?.waits = true;
                 None
@@ -355,6 +368,7 @@ impl Supervisor {
             Request::Start => self.start(index),
             Request::Exec(exec) => self.begin(index, exec).err().map(Reply::Refused),
             Request::Signal(signal) => Some(self.signal(index, *signal)),
+            Request::Lease(until_ms) => Some(reply_to(self.lease(*until_ms))),
             Request::Hold => {
                 self.held = std::mem::take(&mut self.connections.get_mut(index)?.descriptors);
                 Some(Reply::Done)
@@ -398,8 +412,7 @@ impl Supervisor {
         let number = self.connections.get(index).map(|known| known.number);
         let found = self.execs.iter().find(|one| one.connection == number);
         match found.map(|one| one.signal(signal)) {
-            Some(Ok(())) => Reply::Done,
-            Some(Err(errno)) => Reply::Refused(io::Error::from_raw_os_error(errno.0).to_string()),
+            Some(sent) => reply_to(sent),
             None => Reply::Refused("this connection has no exec process".into()),
         }
     }
@@ -423,6 +436,13 @@ impl Supervisor {
             for reply in replies {
                 send(&mut known.stream, &reply);
             }
+        }
+    }
+
+    fn lease(&mut self, until_ms: u64) -> kernel::Result<()> {
+        match &mut self.lease {
+            Some(lease) => lease.extend(until_ms),
+            none => Lease::begin(self.container.pidfd.as_fd(), until_ms).map(|it| *none = Some(it)),
         }
     }
 

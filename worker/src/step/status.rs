@@ -31,6 +31,9 @@ pub(super) fn status(task: &AssignedTask, local: &Local, next: Action) -> TaskSt
                 ..of(TaskState::Preparing, "waiting for its secrets and configs")
             }
         }
+        Stage::Created if next == Action::Start && task.spec.fenced => {
+            of(TaskState::Starting, "waiting for its lease")
+        }
         Stage::Created if next == Action::Start => of(TaskState::Starting, "starting"),
         Stage::Created => of(TaskState::Ready, "waiting to be started"),
         Stage::Running { pid } => TaskStatus {

@@ -91,6 +91,7 @@ fn figures(container: &Container, usage: &Usage, percent: f64, machine: u64) -> 
         id: container.id().to_owned(),
         name: list::name(container),
         cpu_percent: percent,
+        cpu_time_ns: u64::try_from(usage.cpu.as_nanos()).ok(),
         memory: usage.memory_bytes,
         memory_limit: usage
             .memory_limit

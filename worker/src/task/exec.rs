@@ -51,6 +51,15 @@ pub trait Exec: Send + Sync + 'static {
         std::future::ready(Ok(Vec::new()))
     }
 
+    /// Has the container killed when `CLOCK_BOOTTIME` reaches `until`, unless this is called again with a later time.
+    fn lease(
+        &self,
+        _task: TaskId,
+        _until: Duration,
+    ) -> impl Future<Output = Result<(), ExecError>> + Send {
+        std::future::ready(Err(ExecError::new("this executor cannot fence containers")))
+    }
+
     /// Starts the container's program and returns its process id.
     fn start(&self, task: TaskId) -> impl Future<Output = Result<i32, ExecError>> + Send;
 
@@ -132,6 +141,11 @@ impl<S: Source + 'static> Exec for ContainerExec<S> {
     async fn hold(&self, task: TaskId, descriptors: Vec<OwnedFd>) -> Result<(), ExecError> {
         let held = self.container(task)?.hold(&descriptors).await;
         held.map_err(|error| ExecError::from_chain(&error))
+    }
+
+    async fn lease(&self, task: TaskId, until: Duration) -> Result<(), ExecError> {
+        let leased = self.container(task)?.lease(until).await;
+        leased.map_err(|error| ExecError::from_chain(&error))
     }
 
     async fn held(&self, task: TaskId) -> Result<Vec<OwnedFd>, ExecError> {

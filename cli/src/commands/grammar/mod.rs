@@ -90,6 +90,8 @@ pub enum Command {
     Logout(super::image::args::LogoutArgs),
     /// Stream cluster events.
     Events(super::events::args::EventsArgs),
+    /// Serve a read-only web page of the cluster.
+    Dashboard(super::dashboard::DashboardArgs),
     /// Show and clean up this node.
     #[command(subcommand)]
     System(SystemCommand),

@@ -23,7 +23,11 @@ use crate::output;
 pub(super) async fn run(client: &Client, args: CreateArgs) -> anyhow::Result<ExitCode> {
     let (wait, why, origin) = (args.wait, args.reason.clone(), args.origin.clone());
     let registry_auth = for_image(args.image(), &origin)?;
-    let spec = v1::ServiceSpec::from(&spec(client, args).await?);
+    let spec = spec(client, args).await?;
+    for feature in spec.required_features() {
+        crate::commands::client::require_cluster_feature(client, feature).await?;
+    }
+    let spec = v1::ServiceSpec::from(&spec);
     let message = v1::CreateServiceRequest {
         request: request(),
         spec: Some(spec),

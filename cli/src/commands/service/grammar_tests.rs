@@ -51,6 +51,8 @@ const SAME: &str = r#"
 --replicas-max-per-node=2 => --replicas-max-per-node=2 => --replicas-max-per-node=0
 --generic-resource=gpu=2 => --generic-resource-add=gpu=2 => --generic-resource-rm=gpu
 --lost-after=20s => --lost-after=20s => --lost-after=0s
+--on-partition=stop => --on-partition=stop => --on-partition=keep
+--autoscale=min=1,max=3,cpu=50 => --autoscale=min=1,max=3,cpu=50 => --autoscale=off
 --endpoint-mode=dnsrr => --endpoint-mode=dnsrr => --endpoint-mode=vip
 --env=A=1 => --env-add=A=1 => --env-rm=A
 --label=a=1 => --label-add=a=1 => --label-rm=a

@@ -13,6 +13,7 @@ pub mod files;
 mod grammar_tests;
 mod networks;
 mod options;
+mod rebalance;
 mod shared;
 mod update;
 mod values;
@@ -58,6 +59,7 @@ pub async fn run(client: &Client, command: ServiceCommand) -> anyhow::Result<Exi
         ServiceCommand::Update(args) => update::run(client, *args).await,
         ServiceCommand::Rollback(args) => rollback(client, args).await,
         ServiceCommand::Scale(args) => scale(client, args).await,
+        ServiceCommand::Rebalance(args) => rebalance::run(client, args).await,
         ServiceCommand::Rm(args) => rm(client, args).await,
     }
 }
@@ -133,6 +135,7 @@ async fn scale(client: &Client, args: ScaleArgs) -> anyhow::Result<ExitCode> {
             .service
             .ok_or_else(|| anyhow::anyhow!("the response has no service"))?;
         let service = Service::try_from(service)?;
+        update::refuse_autoscaled(&service.spec)?;
         let (name, mode) = (&service.spec.name, service.spec.mode);
         let spec = ServiceSpec {
             mode: change_placement::scaled(name, mode, *replicas)?,

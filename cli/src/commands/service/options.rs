@@ -26,6 +26,7 @@ pub fn typed(spec: &ServiceSpec, names: &NetworkNames) -> Vec<CliOption> {
         name: _,
         labels,
         mode,
+        autoscale,
         task,
         ports,
         endpoint,
@@ -36,6 +37,7 @@ pub fn typed(spec: &ServiceSpec, names: &NetworkNames) -> Vec<CliOption> {
     let mut options = Options::default();
     options.container(&task.container);
     options.mode(*mode);
+    options.each("autoscale", *autoscale);
     options.each("label", labels.iter().map(pair));
     options.each("publish", ports.iter().map(port));
     options.flag("endpoint-mode=dnsrr", *endpoint == EndpointMode::Dnsrr);
@@ -129,7 +131,9 @@ impl Options {
             generic,
             log,
             force,
+            fenced,
         } = task;
+        self.flag("on-partition=stop", *fenced);
         self.each("network", networks.iter().map(|used| network(used, names)));
         self.each("constraint", constraints);
         let preferences = spread.iter().map(|key| format!("spread={key}"));

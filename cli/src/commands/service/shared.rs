@@ -4,8 +4,8 @@ use anyhow::ensure;
 use skep_proto::spec::{ContainerSpec, HealthCheck, HealthTest, ServiceSpec, TaskSpec};
 
 use super::args::{
-    CreateArgs, HealthArgs, RolloutArgs, SharedContainerArgs, SharedPlacementArgs, SharedTaskArgs,
-    UpdateArgs,
+    CreateArgs, HealthArgs, PartitionArg, RolloutArgs, SharedContainerArgs, SharedPlacementArgs,
+    SharedTaskArgs, UpdateArgs,
 };
 use crate::commands::container::args::LogDriverArgs;
 use crate::commands::image::args::OriginArgs;
@@ -54,6 +54,11 @@ impl<'a> SharedOptions<'a> {
     pub(super) fn apply(&self, spec: &mut ServiceSpec) -> anyhow::Result<()> {
         let args = self.placement;
         set_optional(&mut spec.lost_after, args.lost_after);
+        set(&mut spec.autoscale, args.autoscale.map(|it| it.0));
+        set(
+            &mut spec.task.fenced,
+            args.on_partition.map(|it| it == PartitionArg::Stop),
+        );
         set(&mut spec.endpoint, args.endpoint_mode.map(Into::into));
         set_optional(&mut spec.task.max_per_node, args.replicas_max_per_node);
         self.rollout.fill(&mut spec.update, &mut spec.rollback);

@@ -26,7 +26,7 @@ use crate::commands::watch::args::{OutputArg, WaitArgs};
 use crate::output;
 
 /// The exit code of `--plan` if there are changes.
-const WOULD_CHANGE: u8 = 2;
+pub(super) const WOULD_CHANGE: u8 = 2;
 
 /// Updates a service and, unless detached, waits for the rollout.
 pub(super) async fn run(client: &Client, args: UpdateArgs) -> anyhow::Result<ExitCode> {
@@ -65,12 +65,19 @@ async fn update(client: &Client, args: UpdateArgs) -> anyhow::Result<ExitCode> {
     if before.is_some() {
         require_feature(Feature::JobsBefore, entry.feature_level)?;
     }
+    let level = entry.feature_level;
     let old = query::service_of(entry)?;
     let networks = networks(client, &args).await?;
     let container = &args.container;
     let added = files::find(client, &container.secret_add, &container.config_add).await?;
     let mut new = changed(&old.spec, &args, networks)?;
     files::change(&mut new.task.container, container, added);
+    for feature in new.required_features() {
+        require_feature(feature, level)?;
+    }
+    if args.replicas.is_some() && new.autoscale.is_some() {
+        refuse_autoscaled(&old.spec)?;
+    }
     let scales = only_scales(&old.spec, &new, &args);
     // Sent even without `--image`, as in Docker, so that a running service can be given a missing login.
     let registry_auth = for_image(&new.task.container.image.name, &args.origin)?;
@@ -104,6 +111,18 @@ async fn update(client: &Client, args: UpdateArgs) -> anyhow::Result<ExitCode> {
         RequestKind::Change
     };
     follow(client, &old, &response, kind, args.wait).await
+}
+
+/// Refuses a replica count for a service whose count the autoscaler sets.
+pub(super) fn refuse_autoscaled(spec: &ServiceSpec) -> anyhow::Result<()> {
+    match spec.autoscale {
+        Some(settings) => bail!(
+            "service \"{0}\" is autoscaled ({settings}); change its limits, or use: skep service update --autoscale off \
+             --replicas NUMBER {0}",
+            spec.name
+        ),
+        None => Ok(()),
+    }
 }
 
 /// Whether the command asks for no more than replicas and labels. One that names an option of the tasks asks for that

@@ -111,6 +111,13 @@ async fn build_plan(
         }
         present => present?,
     };
+    let mut features = desired
+        .services
+        .iter()
+        .flat_map(|it| it.spec.required_features());
+    if let Some(feature) = features.next() {
+        crate::client::require_cluster_feature(session.client, feature).await?;
+    }
     let mut plan = plan(desired, &present)?;
     let changing = plan.changing();
     for step in plan.files.iter_mut().filter(|step| step.present) {

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use skep_proto::constraint::{Constraint, Key};
 use skep_proto::spec::{
-    EndpointMode, FailureAction, Mode, RestartCondition, ServiceSpec, TaskSpec, UpdateConfig,
-    UpdateOrder,
+    Autoscale, EndpointMode, FailureAction, Mode, RestartCondition, ServiceSpec, TaskSpec,
+    UpdateConfig, UpdateOrder,
 };
 use skep_proto::unit;
 
@@ -51,6 +51,25 @@ pub fn apply(deploy: &Fields<'_>, spec: &mut ServiceSpec) -> Result<(), ComposeE
         placement(&fields, &mut spec.task)?;
     }
     drop_inapplicable(deploy, spec);
+    Ok(())
+}
+
+/// Applies the `x-skep` section to the spec.
+pub fn apply_extension(fields: &Fields<'_>, spec: &mut ServiceSpec) -> Result<(), ComposeError> {
+    let actions = [("keep", false), ("stop", true)];
+    spec.task.fenced = fields.word("on_partition", &actions)?.unwrap_or_default();
+    spec.lost_after = fields.duration("lost_after")?;
+    if let Some(fields) = fields.below("autoscale")? {
+        let missing = |key: &str| fields.wrong(format!("{key} is missing"));
+        spec.autoscale = Some(Autoscale {
+            min: fields.number("min")?.unwrap_or(1),
+            max: fields.number("max")?.ok_or_else(|| missing("max"))?,
+            cpu_percent: fields
+                .read("cpu", Autoscale::percent)?
+                .ok_or_else(|| missing("cpu"))?,
+            window: fields.duration("window")?.unwrap_or(Autoscale::WINDOW),
+        });
+    }
     Ok(())
 }
 

@@ -109,6 +109,9 @@ fn one(key: &str, fields: &Fields<'_>, names: &Names<'_>) -> Result<DesiredServi
     if let Some(deploy) = &deploy {
         deploy::apply(deploy, &mut spec)?;
     }
+    if let Some(extension) = fields.below("x-skep")? {
+        deploy::apply_extension(&extension, &mut spec)?;
+    }
     spec.ports = ports(fields)?;
     if spec.endpoint == EndpointMode::Dnsrr
         && spec

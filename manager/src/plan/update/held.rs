@@ -11,8 +11,8 @@ use skep_proto::spec::UpdateOrder;
 use skep_proto::task::{Slot, Task, TaskState};
 
 use super::canary;
-use crate::plan::attempt;
 use crate::plan::draft::{Draft, SlotFilter};
+use crate::plan::{attempt, fence};
 use crate::state::{Change, State};
 
 /// In a slot with two tasks desired to run, stops the old one once the new one runs. A task that was started and is no
@@ -94,7 +94,7 @@ pub(super) fn start(draft: &mut Draft<'_>) {
     }
 }
 
-/// Whether no other task of the slot runs on a node that is not down. With start-first, a task that has not been told
+/// Whether no other task of the slot may hold a lease, or runs on a node that is not down. With start-first, a task that has not been told
 /// to stop does not block: it started running just as it was about to be replaced, and stops after this one starts.
 fn alone(state: &State, task: &Task) -> bool {
     let starts_first = state.service(task.service).is_some_and(|service| {
@@ -107,7 +107,8 @@ fn alone(state: &State, task: &Task) -> bool {
     others.all(|other| {
         let node = other.node.and_then(|id| state.node(id));
         let beside = starts_first && other.desired == TaskState::Running;
-        beside || node.is_none_or(|node| node.status.state == NodeState::Down)
+        let leased = other.node.is_some() && fence::is_fenced(state, other);
+        beside || !leased && node.is_none_or(|node| node.status.state == NodeState::Down)
     })
 }
 

@@ -151,6 +151,7 @@ pub(super) fn undone(
         name: now.name.clone(),
         labels: merged(&now.labels, &to.labels, &from.labels),
         mode: merged(&now.mode, &to.mode, &before),
+        autoscale: merged(&now.autoscale, &to.autoscale, &from.autoscale),
         task: merged(&now.task, &to.task, &from.task),
         ports: merged(&now.ports, &to.ports, &from.ports),
         endpoint: merged(&now.endpoint, &to.endpoint, &from.endpoint),
@@ -183,10 +184,11 @@ enum Direction {
 fn follow(
     state: &State,
     old: &Service,
-    spec: ServiceSpec,
+    mut spec: ServiceSpec,
     author: Author,
     direction: Direction,
 ) -> Service {
+    spec.keep_autoscaled_count(Some(&old.spec));
     let revision = old.revision.saturating_add(1);
     let spec = Arc::new(spec);
     let mut new = Service {

@@ -427,6 +427,9 @@ fn check_transition(old: &Task, new: &Task) -> Result<(), ApplyError> {
     if old.status.state.ended() && old.status != new.status {
         return set_once("the final status");
     }
+    if old.lease_end.is_some() && old.lease_end != new.lease_end {
+        return set_once("the end of the lease");
+    }
     if old.node.is_some() && old.node != new.node {
         return set_once("the node");
     }

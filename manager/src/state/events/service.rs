@@ -35,6 +35,18 @@ pub(super) fn notes(old: Option<&Service>, new: Option<&Service>) -> Vec<Pending
                     image(&is.task.container.image),
                 )
                 .turned("revision", old.revision, new.revision);
+            // Only the autoscaler changes a spec without a new revision.
+            let scaled = old.revision == new.revision;
+            let update = update.attr("reason", if scaled { &new.scale_reason } else { "" });
+            vec![with_update_state(update, old, new)]
+        }
+        (Some(old), Some(new)) if old.rebalance.is_some() != new.rebalance.is_some() => {
+            let rebalance = if new.rebalance.is_some() {
+                "started"
+            } else {
+                "ended"
+            };
+            let update = note(Action::Update, new).attr("rebalance", rebalance);
             vec![with_update_state(update, old, new)]
         }
         (Some(old), Some(new)) if state(old) != state(new) => {

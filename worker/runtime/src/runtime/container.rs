@@ -256,6 +256,18 @@ impl Container {
         }
     }
 
+    /// Has it killed when `CLOCK_BOOTTIME` reaches `until`, unless this is called again with a later time.
+    ///
+    /// # Errors
+    /// [`RuntimeError::Shim`].
+    pub async fn lease(&self, until: Duration) -> Result<(), RuntimeError> {
+        let request = Request::Lease(u64::try_from(until.as_millis()).unwrap_or(u64::MAX));
+        match self.ask("renew the lease of", &request).await? {
+            Reply::Done => Ok(()),
+            _ => Err(self.failed("renew the lease of", ShimError::Garbled)),
+        }
+    }
+
     /// Unpauses it if it is paused. In cgroup v1 not even SIGKILL ends a frozen process.
     async fn resume(&self) -> Result<(), RuntimeError> {
         let group = self.record.group.clone();

@@ -8,6 +8,7 @@ pub mod identity;
 pub mod mount;
 pub mod pass;
 pub mod terminal;
+pub mod timer;
 pub mod wait;
 
 use std::ffi::CStr;
@@ -41,9 +42,9 @@ pub(crate) fn owned(ret: libc::c_long) -> Result<OwnedFd> {
     Ok(unsafe { OwnedFd::from_raw_fd(raw) })
 }
 
-/// Takes ownership of a descriptor inherited at startup.
+/// Takes ownership of a descriptor that was inherited at startup, or made by [`place`].
 ///
-/// Call at most once per number, before anything else is opened.
+/// Call at most once per number.
 pub fn inherited(number: RawFd) -> Result<OwnedFd> {
     // SAFETY: only reads the descriptor's flags.
     done(i64::from(unsafe { libc::fcntl(number, libc::F_GETFD) }))?;
@@ -131,9 +132,9 @@ pub fn close_at_exec(first: u32) -> Result<()> {
 
 /// Closes descriptors leaked by the parent, from number `first` on.
 ///
-/// Call before anything is opened.
+/// Call before anything is opened, or in a child that exits without using or dropping them.
 pub fn close_from(first: u32) -> Result<()> {
-    // SAFETY: by contract this program owns no such descriptor yet.
+    // SAFETY: by contract this program uses no such descriptor afterwards.
     done(unsafe { libc::syscall(libc::SYS_close_range, first, u32::MAX, 0) })
 }
 

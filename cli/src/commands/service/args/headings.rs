@@ -6,7 +6,7 @@ use clap::Arg;
 const HEADINGS: [(&str, &str); 9] = [
     (
         "Placement",
-        "mode replicas max-concurrent constraint placement-pref lost-after",
+        "mode replicas max-concurrent constraint placement-pref lost-after on-partition autoscale",
     ),
     (
         "Resources",

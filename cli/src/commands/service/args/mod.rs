@@ -27,7 +27,8 @@ pub use rollout::{
     RolloutResumeArgs, RolloutWaitArgs,
 };
 pub use shared::{
-    ConditionArg, EndpointArg, SharedContainerArgs, SharedPlacementArgs, SharedTaskArgs,
+    AutoscaleArg, ConditionArg, EndpointArg, PartitionArg, SharedContainerArgs,
+    SharedPlacementArgs, SharedTaskArgs,
 };
 pub use update::UpdateArgs;
 pub use update_container::UpdateContainerArgs;
@@ -53,6 +54,8 @@ pub enum ServiceCommand {
     Rollback(RollbackArgs),
     /// Scale services and wait until they run.
     Scale(ScaleArgs),
+    /// Move tasks so that they are spread evenly, and wait until they have moved.
+    Rebalance(RebalanceArgs),
     /// Remove services and their tasks.
     #[command(alias = "remove")]
     Rm(RemoveArgs),
@@ -78,4 +81,25 @@ pub struct ScaleArgs {
     /// Wait options.
     #[command(flatten)]
     pub wait: watch::args::WaitArgs,
+}
+
+/// Arguments of `skep service rebalance`.
+#[derive(Args, Debug)]
+pub struct RebalanceArgs {
+    /// IDs, ID prefixes or names.
+    #[arg(
+        value_name = "SERVICE",
+        required_unless_present = "all",
+        conflicts_with = "all"
+    )]
+    pub services: Vec<String>,
+    /// Rebalance all services, and even out the total number of tasks on each node.
+    #[arg(long, short)]
+    pub all: bool,
+    /// Show the moves without making them; exit with 2 if there are any.
+    #[arg(long)]
+    pub plan: bool,
+    /// Return without waiting for the moves.
+    #[arg(long, short, conflicts_with = "plan")]
+    pub detach: bool,
 }

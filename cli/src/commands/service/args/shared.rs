@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use clap::{Arg, Args, ValueEnum};
-use skep_proto::spec::{EndpointMode, RestartCondition};
+use skep_proto::spec::{Autoscale, EndpointMode, RestartCondition};
 
 use crate::args::read;
 
@@ -16,6 +16,7 @@ const CREATE_DEFAULTS: &[(&str, &str)] = &[
     ("restart_window", "0s"),
     ("oom_score_adj", "0"),
     ("endpoint_mode", "vip"),
+    ("on_partition", "keep"),
 ];
 
 /// The help of `update`, where it differs.
@@ -46,7 +47,7 @@ const UPDATE_HELP: &[(&str, &str)] = &[
     ),
     (
         "lost_after",
-        "Replace tasks after their node has been silent for this long; 0s is the cluster's --down-after",
+        "Replace tasks after their node has been silent for this long; 0s restores the cluster's setting",
     ),
 ];
 
@@ -56,12 +57,37 @@ pub struct SharedPlacementArgs {
     /// Maximum number of tasks per node; 0 is unlimited.
     #[arg(long, value_name = "NUMBER")]
     pub replicas_max_per_node: Option<u32>,
-    /// Replace tasks after their node has been silent for this long [default: the cluster's --down-after].
+    /// Replace tasks after their node has been silent for this long [default: the cluster's --down-after, or with
+    /// a local volume its --stateful-lost-after].
     #[arg(long, value_name = "DURATION", value_parser = read::duration)]
     pub lost_after: Option<Duration>,
+    /// What happens to a task whose node cannot reach the managers.
+    #[arg(long, value_enum, value_name = "ACTION")]
+    pub on_partition: Option<PartitionArg>,
+    /// Scale by CPU use: min=NUMBER,max=NUMBER,cpu=PERCENT and optionally window=DURATION; or off.
+    #[arg(long, value_name = "SETTINGS", value_parser = autoscale)]
+    pub autoscale: Option<AutoscaleArg>,
     /// How clients find the service on its networks.
     #[arg(long, value_enum)]
     pub endpoint_mode: Option<EndpointArg>,
+}
+
+/// The values of `--on-partition`.
+#[derive(ValueEnum, Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PartitionArg {
+    /// It keeps running, also beside its replacement.
+    Keep,
+    /// It is killed after 15 s, before its replacement may start.
+    Stop,
+}
+
+/// The value of `--autoscale`; `None` for `off`.
+#[derive(Clone, Copy, Debug)]
+pub struct AutoscaleArg(pub Option<Autoscale>);
+
+fn autoscale(text: &str) -> Result<AutoscaleArg, String> {
+    let settings = (text != "off").then(|| text.parse());
+    settings.transpose().map(AutoscaleArg)
 }
 
 /// The shared options for a task's name, resources and restarts.

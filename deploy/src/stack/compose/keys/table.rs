@@ -36,6 +36,7 @@ const SERVICE: MapSchema = MapSchema {
         ("cpus", Value),
         ("depends_on", Named(&DEPENDENCY)),
         ("deploy", Map(&DEPLOY)),
+        ("x-skep", Map(&EXTENSION)),
         ("devices", Listed(&DEVICE)),
         ("dns", Value),
         ("dns_opt", Value),
@@ -229,6 +230,26 @@ const MOUNT_VOLUME: MapSchema = MapSchema {
 
 const MOUNT_TMPFS: MapSchema = MapSchema {
     applies: &[("size", Value), ("mode", Value), ("options", Value)],
+    ignored: &[],
+};
+
+/// The options that Docker does not have. Its tools ignore this key.
+const EXTENSION: MapSchema = MapSchema {
+    applies: &[
+        ("autoscale", Map(&AUTOSCALE)),
+        ("lost_after", Value),
+        ("on_partition", Value),
+    ],
+    ignored: &[],
+};
+
+const AUTOSCALE: MapSchema = MapSchema {
+    applies: &[
+        ("min", Value),
+        ("max", Value),
+        ("cpu", Value),
+        ("window", Value),
+    ],
     ignored: &[],
 };
 

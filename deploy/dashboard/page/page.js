@@ -1,0 +1,245 @@
+// The dashboard's views. Data from the cluster enters the page only as text nodes, through `element`.
+"use strict";
+
+/** @typedef {Node | string | number | null | undefined | false | Child[]} Child */
+/** @typedef {Record<string, string>} Labels */
+/** @typedef {{id: string, name: string, address: string, role: string, state: string, availability: string,
+ *   problem: string, labels: Labels, nanoCpus: number, memory: number}} ClusterNode */
+/** @typedef {{id: string, name: string, mode: string, image: string, running: number, desired: number,
+ *   update: ?string, ports: string[], morePorts: number}} Service */
+/** @typedef {{service: string, node: ?string, state: string}} LiveTask */
+/** @typedef {{nodes: ClusterNode[], services: Service[], tasks: LiveTask[]}} Overview */
+/** @typedef {Record<string, {cpuPercent: number, memory: number}>} Usage */
+/** @typedef {{data?: any, text?: string, error?: string, at: number, next: number, busy: boolean}} Source */
+
+const POLL_MS = 1000;
+/** For logs and resource use, which involve every node. */
+const SLOW_POLL_MS = 5000;
+const STALE_MS = 5000;
+const REQUEST_TIMEOUT_MS = 10000;
+
+/** @type {Record<string, string>} */
+const TONES = {
+  ready: "good", running: "good", completed: "good", complete: "good", passed: "good", up: "good",
+  down: "bad", failed: "bad", rejected: "bad", orphaned: "bad", paused: "bad", rollback_paused: "bad",
+  shutdown: "muted", remove: "muted",
+};
+
+const view = /** @type {HTMLElement} */ (document.getElementById("view"));
+const filter = /** @type {HTMLInputElement} */ (document.getElementById("filter"));
+/** The responses for the current view, by path. @type {Map<string, Source>} */
+const sources = new Map();
+let outdated = true;
+
+/** @type {(tag: string, attributes: Record<string, string | number>, ...children: Child[]) => HTMLElement} */
+function element(tag, attributes, ...children) {
+  const node = document.createElement(tag);
+  for (const [name, value] of Object.entries(attributes)) node.setAttribute(name, String(value));
+  for (const child of children.flat(Infinity)) if (child || child === 0) node.append(child);
+  return node;
+}
+
+/** @type {(columns: string[], rows: Child[][], empty: string) => HTMLElement} */
+function table(columns, rows, empty) {
+  const body = rows.map((row) => element("tr", {}, row.map((cell) => element("td", {}, cell))));
+  const shown = body.filter((row) => matches(row.textContent));
+  if (shown.length === 0) return note(rows.length ? "Nothing matches the filter." : empty);
+  return element("table", {}, element("tr", {}, columns.map((name) => element("th", {}, name))), shown);
+}
+
+/** @type {(text: ?string) => boolean} */
+const matches = (text) => (text ?? "").toLowerCase().includes(filter.value.trim().toLowerCase());
+/** @type {(text: Child) => HTMLElement} */
+const note = (text) => element("p", { class: "muted" }, text);
+/** @type {(text: string) => HTMLElement} */
+const heading = (text) => element("h2", {}, text);
+/** @type {(word: ?string) => Child} */
+const status = (word) => word && element("span", { class: TONES[word] ?? "warn" }, word.replace("_", " "));
+/** @type {(ms: number) => HTMLElement} */
+const time = (ms) => element("time", {}, new Date(ms).toLocaleString());
+/** @type {(labels: Labels) => string} */
+const pairs = (labels) => Object.entries(labels).map(([name, value]) => `${name}=${value}`).join(", ");
+/** @type {(a: {name: string}, b: {name: string}) => number} */
+const byName = (a, b) => a.name.localeCompare(b.name, undefined, { numeric: true });
+/** @type {(bytes: number) => string} */
+const size = (bytes) => (bytes < 2 ** 30 ? `${Math.round(bytes / 2 ** 20)} MiB` : `${(bytes / 2 ** 30).toFixed(1)} GiB`);
+/** @type {(service: Service) => HTMLElement} */
+const replicas = ({ running, desired }) =>
+  element("span", { class: running >= desired ? "good" : "warn" }, `${running}/${desired}`);
+
+/** One chip for each service and state. @type {(tasks: LiveTask[], names: Map<string, string>) => HTMLElement} */
+function taskChips(tasks, names) {
+  /** @type {Map<string, LiveTask & {name: string, count: number}>} */
+  const groups = new Map();
+  for (const task of tasks) {
+    const key = `${task.service} ${task.state}`;
+    const count = (groups.get(key)?.count ?? 0) + 1;
+    groups.set(key, { ...task, name: names.get(task.service) ?? task.service, count });
+  }
+  const chips = [...groups.values()].sort(byName).map(({ service, name, count, state }) =>
+    element("a", { class: "chip", href: `#services/${service}` }, `${name} \u00d7${count}`,
+      state !== "running" && [" ", element("span", { class: "warn" }, state)]));
+  return element("div", { class: "chips" }, chips.length ? chips : element("span", { class: "muted" }, "No tasks"));
+}
+
+/** @type {(node: ClusterNode, used: Usage[string] | undefined, chips: HTMLElement) => HTMLElement} */
+function nodeCard(node, used, chips) {
+  const cores = node.nanoCpus / 1e9;
+  const load = used && node.state === "ready" && element("div", { class: "load" },
+    "CPU", element("progress", { max: cores * 100, value: used.cpuPercent }),
+    element("span", {}, `${(used.cpuPercent / 100).toFixed(2)} of ${cores}`),
+    element("span", {}, "Memory"), element("progress", { max: node.memory, value: used.memory }),
+    element("span", {}, `${size(used.memory)} of ${size(node.memory)}`));
+  const facts = [node.role, node.address, node.availability !== "active" && node.availability, pairs(node.labels)];
+  return element("section", { class: node.state === "down" ? "card down" : "card", "data-node": node.name },
+    element("h3", {}, element("span", {}, node.name), status(node.state)),
+    element("div", { class: "muted" }, facts.filter(Boolean).join(" \u00b7 ")),
+    node.problem && element("div", { class: "bad" }, node.problem), load, chips);
+}
+
+/** @type {(overview: Overview, usage: Source) => Child} */
+function nodesView(overview, usage) {
+  const names = new Map(overview.services.map(({ id, name }) => [id, name]));
+  /** @type {Map<?string, LiveTask[]>} */
+  const byNode = new Map([[null, []]]);
+  for (const node of overview.nodes) byNode.set(node.id, []);
+  for (const task of overview.tasks) byNode.get(task.node)?.push(task);
+  const pending = byNode.get(null) ?? [];
+  const cards = overview.nodes.sort(byName).map((node) =>
+    nodeCard(node, usage.error ? undefined : usage.data?.[node.id], taskChips(byNode.get(node.id) ?? [], names)));
+  const ready = overview.nodes.filter((node) => node.state === "ready").length;
+  return [
+    heading(`${ready} of ${cards.length} nodes ready, ${overview.tasks.length} tasks`),
+    usage.error && note(`The load is not available: ${usage.error}`),
+    element("div", { class: "cards" }, cards.filter((card) => matches(card.textContent))),
+    pending.length > 0 && [heading("Waiting for a node"), taskChips(pending, names)],
+    servicesView(overview),
+  ];
+}
+
+/** @type {(overview: Overview) => Child} */
+function servicesView({ services }) {
+  const rows = services.sort(byName).map((service) => [
+    element("a", { href: `#services/${service.id}` }, service.name), replicas(service), service.mode, service.image,
+    service.ports.join(", ") + (service.morePorts ? ` and ${service.morePorts} more` : ""), status(service.update),
+  ]);
+  return [heading("Services"), table(["Name", "Running", "Mode", "Image", "Ports", "Last update"], rows, "No services.")];
+}
+
+/** @type {(logs: Source) => Child} */
+function logLines({ data, error }) {
+  if (error || !data) return note(error ?? "Loading\u2026");
+  const lines = data.lines.filter((line) => matches(`${line.source} ${line.text}`)).map((line) =>
+    [element("span", { class: "muted" }, `${new Date(line.at).toLocaleTimeString()} ${line.source} `), `${line.text}\n`]);
+  return [data.notices.map(note), lines.length ? element("pre", {}, lines) : note("No log lines.")];
+}
+
+/** @type {(details: Record<string, any>, logs: Source) => Child} */
+function serviceView({ service, labels, rollout, revisions, tasks, moreTasks, pending }, logs) {
+  return [
+    element("h1", {}, service.name, " ", replicas(service)),
+    note([service.mode, service.image, pairs(labels)].filter(Boolean).join(" \u00b7 ")),
+    rollout && [heading("Rollout"), element("div", { class: "card" }, status(rollout.state),
+      ` revision ${rollout.from} to ${rollout.to}, ${rollout.updated} of ${service.desired} tasks. ${rollout.message}`,
+      element("progress", { max: service.desired || 1, value: rollout.updated }))],
+    pending.length > 0 && [heading("Why tasks are pending"), table(["Slot", "Reason", "What would place it"],
+      pending.map((task) => [task.slot, task.reason, task.changes.join("; ")]), "")],
+    heading("Tasks"),
+    table(["Slot", "Node", "Revision", "Desired", "State", "Since", "Message"], tasks.map((task) =>
+      [task.slot, task.node, task.revision, task.desired, status(task.state), time(task.at), task.message]), "No tasks."),
+    moreTasks > 0 && note(`${moreTasks} more; skep service ps lists all.`),
+    heading("Revisions"),
+    table(["Revision", "Time", "By", "Image", "Mode", "Reason"], revisions.map((revision) =>
+      [revision.number, time(revision.at), revision.by, revision.image, revision.mode, revision.reason]), "None."),
+    heading("Logs"), logLines(logs),
+  ];
+}
+
+/** @type {(events: {at: number, type: string, action: string, by: string, attributes: Labels}[]) => Child} */
+function eventsView(events) {
+  const rows = events.map(({ at, type, action, by, attributes: { name, ...rest } }) =>
+    [time(at), type, TONES[action] ? status(action) : action, name, by, pairs(rest)]);
+  return [heading("Events"), table(["Time", "Type", "Event", "Name", "By", "Details"], rows, "No events.")];
+}
+
+/** @type {(drills: {at: number, kind: string, target: string, by: string, verdict: string, report: ?string}[]) => Child} */
+function drillsView(drills) {
+  const reports = drills.map(({ at, kind, target, by, verdict, report }) => element("section", {},
+    element("h2", {}, `Drill ${kind} of ${target}: `, status(verdict)), note([time(at), ` by ${by}`]),
+    report && element("pre", {}, report)));
+  return reports.length ? reports.filter((it) => matches(it.textContent)) : note("No drills yet. Try: skep drill task");
+}
+
+/** The paths that the current view reads, the main one first.
+ * @type {() => {tab: string, paths: string[], draw: (main: any, second: Source) => Child}} */
+function route() {
+  const [tab, id] = location.hash.slice(1).split("/");
+  if (tab === "services" && /^[\w.-]+$/.test(id ?? "")) {
+    return { tab, paths: [`services/${id}`, `services/${id}/logs`], draw: serviceView };
+  }
+  if (tab === "services") return { tab, paths: ["overview"], draw: servicesView };
+  if (tab === "events") return { tab, paths: ["events"], draw: eventsView };
+  if (tab === "drills") return { tab, paths: ["drills"], draw: drillsView };
+  return { tab: "nodes", paths: ["overview", "usage"], draw: nodesView };
+}
+
+/** @type {(path: string, source: Source, pause: number) => Promise<void>} */
+async function refresh(path, source, pause) {
+  source.busy = true;
+  const before = [source.text, source.error].join();
+  try {
+    const response = await fetch(`api/${path}`, { signal: AbortSignal.timeout(REQUEST_TIMEOUT_MS) });
+    const text = await response.text();
+    Object.assign(source, response.ok ? { text, data: JSON.parse(text), error: undefined, at: Date.now() } : { error: text });
+  } catch {
+    source.error = "skep dashboard does not respond";
+  }
+  Object.assign(source, { busy: false, next: Date.now() + pause });
+  outdated ||= before !== [source.text, source.error].join();
+  tick();
+}
+
+/** @type {(source: Source) => void} */
+function showFreshness({ data, error, at }) {
+  const age = Date.now() - at;
+  const banner = /** @type {HTMLElement} */ (document.getElementById("stale"));
+  const since = data ? `Stale: the data is from ${new Date(at).toLocaleTimeString()}` : "No data";
+  const text = error || age > STALE_MS ? `${since}. ${error ?? "Waiting for the managers."}` : "";
+  if (banner.textContent !== text) banner.textContent = text;
+  banner.hidden = !text;
+  /** @type {HTMLElement} */ (document.getElementById("freshness")).textContent = data && !text ? "Live" : "";
+}
+
+/** Starts the requests that are due, and redraws if anything changed. @type {() => void} */
+function tick() {
+  const { tab, paths, draw } = route();
+  for (const path of sources.keys()) if (!paths.includes(path)) sources.delete(path);
+  const [main, second] = paths.map((path, index) => {
+    const source = sources.get(path) ?? { at: Date.now(), next: 0, busy: false };
+    sources.set(path, source);
+    if (!source.busy && !document.hidden && Date.now() >= source.next) refresh(path, source, index ? SLOW_POLL_MS : POLL_MS);
+    return source;
+  });
+  showFreshness(main);
+  // A redraw would drop text that is being selected.
+  const selecting = getSelection()?.isCollapsed === false && view.contains(getSelection()?.anchorNode ?? null);
+  if (!outdated || selecting) return;
+  outdated = false;
+  for (const link of document.querySelectorAll("nav a")) link.toggleAttribute("aria-current", link.hash === `#${tab}`);
+  view.replaceChildren(element("div", {}, main.data ? draw(main.data, second) : !main.error && note("Loading\u2026")));
+}
+
+/** @type {() => void} */
+function redraw() {
+  outdated = true;
+  getSelection()?.anchorNode && view.contains(getSelection().anchorNode) && getSelection().removeAllRanges();
+  tick();
+}
+
+addEventListener("hashchange", () => {
+  filter.value = "";
+  redraw();
+});
+filter.addEventListener("input", redraw);
+setInterval(tick, POLL_MS / 4);
+tick();

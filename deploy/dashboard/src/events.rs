@@ -1,0 +1,93 @@
+//! Follows the cluster's events, and keeps the latest.
+
+use std::collections::VecDeque;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, SystemTime};
+
+use serde_json::{Value, json};
+use skep_deploy::client::{Client, text_of};
+use skep_proto::event::Event;
+use skep_proto::wire::v1::{self, events_answer::Answer, moment};
+use tonic::Status;
+
+/// The number of events that the page shows.
+const KEPT: usize = 300;
+/// How far back the first request goes.
+const HISTORY: Duration = Duration::from_secs(24 * 60 * 60);
+const RECONNECT_DELAY: Duration = Duration::from_secs(1);
+
+#[derive(Default)]
+pub(crate) struct RecentEvents(Mutex<State>);
+
+#[derive(Default)]
+struct State {
+    /// Newest first.
+    events: VecDeque<Event>,
+    /// Why the stream is broken, while it is.
+    error: Option<String>,
+}
+
+impl RecentEvents {
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns the events, or an error while new ones may be missing.
+    pub(crate) fn list(&self) -> anyhow::Result<Value> {
+        let state = self.lock();
+        if let Some(error) = &state.error {
+            anyhow::bail!("{error}");
+        }
+        let events = state.events.iter().map(|it| {
+            json!({
+                "at": it.at.unix_millis(),
+                "type": it.kind.to_string(),
+                "action": it.action.to_string(),
+                "by": it.by,
+                "attributes": it.attributes.to_map(),
+            })
+        });
+        Ok(events.collect())
+    }
+
+    /// Never returns.
+    pub(crate) async fn follow(&self, client: &Client) {
+        let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+        let mut since =
+            moment::Moment::WallMs(skep_proto::wire::millis(now.saturating_sub(HISTORY)));
+        loop {
+            let error = self.read(client, &mut since).await.err();
+            self.lock().error =
+                Some(error.map_or_else(|| "the event stream ended".to_owned(), |it| text_of(&it)));
+            tokio::time::sleep(RECONNECT_DELAY).await;
+        }
+    }
+
+    async fn read(&self, client: &Client, since: &mut moment::Moment) -> Result<(), Status> {
+        let request = v1::EventsRequest {
+            since: Some(v1::Moment {
+                moment: Some(*since),
+            }),
+            ..Default::default()
+        };
+        let mut stream = client.control.clone().events(request).await?.into_inner();
+        self.lock().error = None;
+        while let Some(response) = stream.message().await? {
+            let Some(Answer::Batch(batch)) = response.answer else {
+                continue;
+            };
+            let mut state = self.lock();
+            // An event of a newer release may be unknown.
+            for event in batch
+                .events
+                .into_iter()
+                .filter_map(|it| Event::try_from(it).ok())
+            {
+                state.events.push_front(event);
+            }
+            state.events.truncate(KEPT);
+            *since = batch.looked.map_or(*since, moment::Moment::Revision);
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,263 @@
+//! Reads the cluster for the page's views.
+
+use std::collections::BTreeMap;
+
+use anyhow::Result;
+use serde_json::{Value, json};
+use skep_deploy::client::{Client, rpc_error};
+use skep_deploy::{drill, query};
+use skep_proto::drill::Drill;
+use skep_proto::ids::NodeId;
+use skep_proto::node::Node;
+use skep_proto::service::Service;
+use skep_proto::spec::{Mode, ServiceSpec};
+use skep_proto::task::{Task, TaskState};
+use skep_proto::wire::{self, v1};
+use tonic::{Response, Status};
+
+/// The tasks of a service that are listed: first those that do not run, then the newest.
+const MAX_TASKS: usize = 200;
+/// The pending tasks of a service that are explained. The others usually wait for the same reason.
+const MAX_EXPLAINED: usize = 3;
+/// The newest log lines that are shown.
+const LOG_LINES: usize = 200;
+
+fn message<T>(response: Result<Response<T>, Status>) -> Result<T> {
+    response
+        .map(Response::into_inner)
+        .map_err(|status| rpc_error(&status))
+}
+
+/// The nodes, the services, and the tasks that have not stopped.
+pub(crate) async fn overview(client: &Client) -> Result<Value> {
+    let mut control = client.control.clone();
+    let live = v1::ListTasksRequest {
+        only_live: true,
+        ..Default::default()
+    };
+    let (nodes, services, tasks) = tokio::join!(
+        control.list_nodes(v1::ListNodesRequest::default()),
+        query::service_pages(client, v1::ListServicesRequest::default()),
+        query::task_pages(client, live),
+    );
+    let nodes: Result<Vec<Value>> = message(nodes)?.nodes.into_iter().map(node).collect();
+    let services = message(services)?.services.into_iter().map(|entry| {
+        let counts = (entry.running, entry.desired);
+        Ok(summary(&query::service_of(entry)?, counts))
+    });
+    let services: Vec<Value> = services.collect::<Result<_>>()?;
+    let tasks = message(tasks)?.tasks.into_iter().map(|entry| {
+        let task: Task = wire::message(entry.task, "task")?;
+        Ok(json!({
+            "service": task.service.to_string(),
+            "node": task.node.map(|it| it.to_string()),
+            "state": task.status.state.to_string(),
+        }))
+    });
+    let tasks: Vec<Value> = tasks.collect::<Result<_>>()?;
+    Ok(json!({ "nodes": nodes?, "services": services, "tasks": tasks }))
+}
+
+fn node(entry: v1::NodeEntry) -> Result<Value> {
+    let node: Node = wire::message(entry.node, "node")?;
+    let has = &node.description;
+    Ok(json!({
+        "id": node.id.to_string(),
+        "name": has.hostname,
+        "address": node.address.to_string(),
+        "role": if entry.leader { "leader".to_owned() } else { node.spec.role.to_string() },
+        "state": node.status.state.to_string(),
+        "availability": node.spec.availability.to_string(),
+        "problem": if has.network.fault.is_empty() { &node.status.message } else { &has.network.fault },
+        "labels": node.spec.labels,
+        "nanoCpus": has.resources.nano_cpus,
+        "memory": has.resources.memory,
+    }))
+}
+
+fn summary(service: &Service, (running, desired): (u32, u32)) -> Value {
+    let spec = &service.spec;
+    let ports = service
+        .ports
+        .iter()
+        .take(8)
+        .map(|it| format!("{}:{}", it.published, it.target));
+    json!({
+        "id": service.id.to_string(),
+        "name": spec.name,
+        "mode": mode(spec),
+        "image": spec.task.container.image.name,
+        "running": running,
+        "desired": desired,
+        "update": service.update.as_ref().map(|it| it.state.to_string()),
+        "ports": ports.collect::<Vec<_>>(),
+        "morePorts": service.ports.len().saturating_sub(8),
+    })
+}
+
+fn mode(spec: &ServiceSpec) -> String {
+    match (spec.mode, spec.autoscale) {
+        (_, Some(settings)) => format!("autoscaled ({settings})"),
+        (Mode::Replicated { replicas }, _) => format!("replicated ({replicas})"),
+        (Mode::Global, _) => "global".to_owned(),
+        (Mode::ReplicatedJob { .. }, _) => "replicated job".to_owned(),
+        (Mode::GlobalJob, _) => "global job".to_owned(),
+    }
+}
+
+/// What the containers of each node use, by node id.
+pub(crate) async fn usage(client: &Client) -> Result<Value> {
+    let nodes = message(client.streams.clone().usage(v1::UsageRequest {}).await)?.nodes;
+    let nodes = nodes.into_iter().map(|it| {
+        let id: NodeId = wire::id(&it.node, "node")?;
+        Ok((
+            id.to_string(),
+            json!({ "cpuPercent": it.cpu_percent, "memory": it.memory }),
+        ))
+    });
+    Ok(Value::Object(nodes.collect::<Result<_>>()?))
+}
+
+/// One service with its rollout, revisions and tasks.
+pub(crate) async fn service(client: &Client, reference: &str) -> Result<Value> {
+    let entry = query::service_entry(client, reference).await?;
+    let counts = (entry.running, entry.desired);
+    let service = query::service_of(entry)?;
+    let request = v1::ListTasksRequest {
+        services: vec![service.id.to_string()],
+        ..Default::default()
+    };
+    let mut tasks = Vec::new();
+    for entry in message(query::task_pages(client, request).await)?.tasks {
+        tasks.push((
+            wire::message::<_, Task>(entry.task, "task")?,
+            entry.node_name,
+        ));
+    }
+    let wanted = |task: &Task| task.desired <= TaskState::Running;
+    let runs = |task: &Task| task.status.state == TaskState::Running;
+    let updated = tasks
+        .iter()
+        .filter(|(it, _)| wanted(it) && runs(it) && it.template == service.template)
+        .count();
+    tasks.sort_by_key(|(it, _)| {
+        (
+            !wanted(it),
+            runs(it),
+            wanted(it).then_some(it.slot),
+            std::cmp::Reverse(it.created),
+        )
+    });
+    let pending = tasks
+        .iter()
+        .filter(|(it, _)| wanted(it) && it.node.is_none());
+    let mut reasons = Vec::new();
+    for (task, _) in pending.take(MAX_EXPLAINED).collect::<Vec<_>>() {
+        reasons.extend(why(client, task).await);
+    }
+    let revisions = service.history.iter().rev().map(|it| {
+        json!({
+            "number": it.number, "at": it.at.unix_millis(), "by": it.by, "reason": it.why,
+            "image": it.spec.task.container.image.name, "mode": mode(&it.spec),
+        })
+    });
+    let rows = tasks.iter().take(MAX_TASKS).map(|(it, node)| {
+        json!({
+            "slot": it.slot.to_string(), "node": node, "revision": it.template, "at": it.status.at.unix_millis(),
+            "desired": it.desired.to_string(), "state": it.status.state.to_string(),
+            "message": if it.status.error.is_empty() { &it.status.message } else { &it.status.error },
+        })
+    });
+    Ok(json!({
+        "service": summary(&service, counts),
+        "labels": service.spec.labels,
+        "rollout": service.update.as_ref().map(|it| json!({
+            "state": it.state.to_string(), "message": it.message, "from": it.from, "to": it.to, "updated": updated,
+        })),
+        "revisions": revisions.collect::<Vec<_>>(),
+        "tasks": rows.collect::<Vec<_>>(),
+        "moreTasks": tasks.len().saturating_sub(MAX_TASKS),
+        "pending": reasons,
+    }))
+}
+
+/// Explains a pending task; `None` if it is gone already.
+async fn why(client: &Client, task: &Task) -> Option<Value> {
+    let request = v1::GetRequest {
+        reference: task.id.to_string(),
+        read: None,
+    };
+    let why = client
+        .control
+        .clone()
+        .why_task(request)
+        .await
+        .ok()?
+        .into_inner();
+    Some(json!({ "slot": task.slot.to_string(), "reason": why.reason, "changes": why.changes }))
+}
+
+/// The newest log lines of a service, oldest first.
+pub(crate) async fn logs(client: &Client, reference: &str) -> Result<Value> {
+    use v1::logs_answer::What;
+    let range = v1::LogRange {
+        tail: u64::try_from(LOG_LINES).ok(),
+        ..Default::default()
+    };
+    let request = v1::LogsRequest {
+        references: vec![reference.to_owned()],
+        range: Some(range),
+        tasks: false,
+    };
+    let mut stream = message(client.streams.clone().logs(request).await)?;
+    let (mut sources, mut records, mut notices) = (BTreeMap::new(), Vec::new(), Vec::new());
+    while let Some(response) = stream
+        .message()
+        .await
+        .map_err(|status| rpc_error(&status))?
+    {
+        match response.what {
+            Some(What::Source(it)) => {
+                drop(sources.insert(it.number, format!("{}@{}", it.name, it.node_name)))
+            }
+            Some(What::Records(more)) => {
+                records.extend(more.records);
+                records.sort_by_key(|it| it.at_ns);
+                records.drain(..records.len().saturating_sub(LOG_LINES));
+            }
+            Some(What::Notice(text)) => notices.push(text),
+            None => {}
+        }
+    }
+    let lines = records.iter().map(|it| {
+        let text = String::from_utf8_lossy(&it.line);
+        json!({ "at": it.at_ns / 1_000_000, "source": sources.get(&it.source), "text": text.trim_end_matches('\n') })
+    });
+    Ok(json!({ "lines": lines.collect::<Vec<_>>(), "notices": notices }))
+}
+
+/// The stored drills with their reports, newest first.
+pub(crate) async fn drills(client: &Client) -> Result<Value> {
+    let listed = client
+        .drills
+        .clone()
+        .list_drills(v1::ListDrillsRequest::default())
+        .await;
+    let mut drills = Vec::new();
+    for entry in message(listed)?.drills {
+        drills.push((
+            wire::message::<_, Drill>(entry.drill, "drill")?,
+            entry.state,
+        ));
+    }
+    drills.sort_by_key(|(it, _)| std::cmp::Reverse(it.begun_at));
+    let rows = drills.iter().map(|(it, state)| {
+        let report = it.end.as_ref().and_then(|end| serde_json::from_str(&end.report).ok());
+        json!({
+            "at": it.begun.unix_millis(), "kind": it.kind.to_string(), "target": it.target, "by": it.by,
+            "verdict": it.end.as_ref().map_or(state, |end| &end.verdict),
+            "report": report.as_ref().map(drill::text::text),
+        })
+    });
+    Ok(rows.collect())
+}

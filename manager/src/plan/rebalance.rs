@@ -1,0 +1,155 @@
+//! Carries out a rebalance: moves tasks start-first, in batches of the update's parallelism and with its delay. Pure.
+//!
+//! It stops at the first task failure, at a move that is called off, and when an update begins.
+
+mod moves;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use skep_proto::ids::NodeId;
+use skep_proto::node::{Availability, Node, NodeState};
+use skep_proto::service::{Rebalance, Service, TaskMove};
+use skep_proto::task::{Slot, TaskState};
+use skep_proto::time::ClusterTime;
+
+use super::draft::Draft;
+use super::filter;
+use crate::state::{Change, State};
+
+pub use moves::{MAX_MOVES, Reach, moves, obstacle};
+
+/// Returns the change that starts to carry out `moves`.
+pub fn start(service: &Service, moves: Vec<TaskMove>, now: ClusterTime) -> Change {
+    let rebalance = Rebalance {
+        waiting: moves,
+        active: Vec::new(),
+        started: now,
+        next: now,
+    };
+    Change::PutService(Arc::new(Service {
+        rebalance: Some(rebalance),
+        ..service.clone()
+    }))
+}
+
+pub(super) fn advance_all(draft: &mut Draft<'_>) {
+    let services: Vec<Arc<Service>> = draft.state.rebalancing().cloned().collect();
+    for service in services {
+        if draft.full() {
+            return;
+        }
+        let Some(old) = &service.rebalance else {
+            continue;
+        };
+        if !service.moving.is_empty() && service.unfinished().is_none() {
+            continue;
+        }
+        let rebalance = advance(draft, &service, old.clone());
+        if rebalance.as_ref() != Some(old) {
+            let mut new = Service::clone(&service);
+            new.moving
+                .extend(rebalance.iter().flat_map(|it| &it.active).map(|it| it.task));
+            new.rebalance = rebalance;
+            draft.change(Change::PutService(Arc::new(new)));
+        }
+    }
+}
+
+/// Returns the next state of a rebalance whose current batch is over; `None` if it has ended.
+fn advance(
+    draft: &mut Draft<'_>,
+    service: &Service,
+    mut rebalance: Rebalance,
+) -> Option<Rebalance> {
+    let state = &draft.state;
+    let runs = |it: &TaskMove| {
+        let task = state.task(it.task);
+        task.is_some_and(|task| {
+            (task.status.state, task.desired) == (TaskState::Running, TaskState::Running)
+        })
+    };
+    let failed = |node: &Arc<Node>| {
+        state
+            .failures(service.id, node.id)
+            .iter()
+            .any(|at| *at > rebalance.started)
+    };
+    if service.unfinished().is_some()
+        || rebalance.active.iter().any(runs)
+        || state.nodes().any(failed)
+    {
+        return None;
+    }
+    let config = &service.spec.update;
+    if !std::mem::take(&mut rebalance.active).is_empty() {
+        rebalance.next = draft.now.after(config.delay);
+    }
+    let template = |it: &TaskMove| state.task(it.task).map(|task| task.template);
+    let has_room = |it: &TaskMove| {
+        let node = state.node(it.to);
+        node.is_some_and(|node| filter::unfit(state, service, &service.spec.task, node).is_none())
+    };
+    rebalance
+        .waiting
+        .retain(|it| runs(it) && template(it) == Some(service.template) && has_room(it));
+    if rebalance.waiting.is_empty() {
+        return None;
+    }
+    if rebalance.next > draft.now {
+        draft.wake(rebalance.next);
+        return Some(rebalance);
+    }
+    let all = rebalance.waiting.len();
+    let batch = usize::try_from(config.parallelism)
+        .ok()
+        .filter(|it| *it > 0);
+    rebalance.active = rebalance
+        .waiting
+        .drain(..batch.unwrap_or(all).min(all))
+        .collect();
+    Some(rebalance)
+}
+
+/// Returns the node to which the task of a slot is being moved.
+pub(super) fn target<'a>(state: &'a State, service: &Service, slot: Slot) -> Option<&'a Node> {
+    let active = &service.rebalance.as_ref()?.active;
+    let mut tasks = state.tasks_in(service.id, slot);
+    let old =
+        tasks.find(|it| it.desired == TaskState::Running && service.moving.contains(&it.id))?;
+    let to = active.iter().find(|it| it.task == old.id)?.to;
+    state.node(to).map(AsRef::as_ref)
+}
+
+fn is_available(node: &Node) -> bool {
+    node.status.state == NodeState::Up
+        && node.spec.availability == Availability::Active
+        && node.description.network.fault.is_empty()
+}
+
+/// Decides when to rebalance automatically. It lives in the leader's memory, so to a new leader every node is new.
+#[derive(Default)]
+pub struct Arrivals {
+    /// Each available node: when it came up, and since when it waits for a rebalance, if it still does.
+    nodes: BTreeMap<NodeId, (ClusterTime, Option<ClusterTime>)>,
+}
+
+impl Arrivals {
+    /// Returns `true` once for each time that a node has been available for `stable` without a break.
+    pub fn is_due(&mut self, state: &State, stable: Duration, now: ClusterTime) -> bool {
+        let before = std::mem::take(&mut self.nodes);
+        let mut due = false;
+        for node in state.nodes().filter(|node| is_available(node)) {
+            let known = before
+                .get(&node.id)
+                .filter(|(up, _)| *up == node.status.since);
+            let waits = known.map_or(Some(now), |(_, waits)| *waits);
+            let ready = waits.is_some_and(|since| now.since(since) >= stable);
+            due |= ready;
+            self.nodes
+                .insert(node.id, (node.status.since, waits.filter(|_| !ready)));
+        }
+        due
+    }
+}

@@ -1,0 +1,126 @@
+//! Measures what containers use, for the autoscaler and the dashboard. Nothing is stored.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use futures_util::StreamExt;
+use skep_proto::ids::{NodeId, TaskId};
+use skep_proto::task::TaskState;
+use skep_proto::wire::{WireId, v1};
+
+use super::{NodeConnection, Relay};
+use crate::plan::autoscale::Usage;
+use crate::state::State;
+
+/// A node measures for half a second.
+const STATS_TIMEOUT: Duration = Duration::from_secs(4);
+/// Nodes that are asked at once.
+const CONCURRENT_NODES: usize = 256;
+
+impl Relay {
+    /// Returns the statistics of a node's containers, or of all without `references`, and the connection for reuse.
+    async fn stats(
+        &self,
+        state: &State,
+        (node, references): (NodeId, Vec<String>),
+        known: Option<NodeConnection>,
+    ) -> Option<(NodeConnection, Vec<v1::ContainerStats>)> {
+        let request = async {
+            let mut connection = match known {
+                Some(known) => known,
+                None => self.reach_node(state.node(node)?).await.ok()?,
+            };
+            let stream = connection.client.stats(v1::ContainerStatsRequest {
+                references,
+                once: true,
+            });
+            let response = stream.await.ok()?.into_inner().message().await.ok()??;
+            Some((connection, response.containers))
+        };
+        tokio::time::timeout(STATS_TIMEOUT, request).await.ok()?
+    }
+
+    /// Sums the use of each node's containers.
+    pub(super) async fn node_usage(&self) -> Vec<v1::NodeUsage> {
+        let state = &self.store.stale();
+        let measure = |node: NodeId| async move {
+            let (_, all) = self.stats(state, (node, Vec::new()), None).await?;
+            Some(v1::NodeUsage {
+                node: node.to_bytes(),
+                cpu_percent: all.iter().map(|it| it.cpu_percent).sum(),
+                memory: all.iter().map(|it| it.memory).fold(0, u64::saturating_add),
+            })
+        };
+        let nodes: Vec<NodeId> = state.nodes().map(|it| it.id).collect();
+        let measured = futures_util::stream::iter(nodes)
+            .map(measure)
+            .buffer_unordered(CONCURRENT_NODES);
+        measured.filter_map(std::future::ready).collect().await
+    }
+}
+
+/// Samples the CPU use of the tasks of autoscaled services.
+#[derive(Default)]
+pub(crate) struct CpuSampler {
+    connections: BTreeMap<NodeId, NodeConnection>,
+    /// The CPU time of each task at the last sample.
+    readings: BTreeMap<TaskId, (Instant, u64)>,
+}
+
+impl CpuSampler {
+    /// Returns the use since the previous call. A new task has none yet, so its start does not count as load.
+    pub(crate) async fn sample(&mut self, relay: &Relay, state: &State) -> Usage {
+        let mut wanted: BTreeMap<NodeId, Vec<String>> = BTreeMap::new();
+        let mut ids = BTreeMap::new();
+        for service in state.services().filter(|it| it.spec.autoscale.is_some()) {
+            for task in state
+                .tasks_of(service.id)
+                .filter(|it| it.status.state == TaskState::Running)
+            {
+                let Some(node) = task.node else { continue };
+                wanted.entry(node).or_default().push(task.id.to_string());
+                ids.insert(task.id.to_string(), task.id);
+            }
+        }
+        let Self {
+            mut connections,
+            readings,
+        } = std::mem::take(self);
+        let mut requests = Vec::new();
+        for (node, references) in wanted {
+            let stats = relay.stats(state, (node, references), connections.remove(&node));
+            requests.push(async move { (node, stats.await) });
+        }
+        let mut responses = futures_util::stream::iter(requests).buffer_unordered(CONCURRENT_NODES);
+        let mut usage = Usage::new();
+        while let Some((node, response)) = responses.next().await {
+            let Some((connection, containers)) = response else {
+                continue;
+            };
+            self.connections.insert(node, connection);
+            let now = Instant::now();
+            for stats in containers {
+                let Some(task) = ids.get(&stats.id) else {
+                    continue;
+                };
+                let time = stats.cpu_time_ns;
+                self.readings.insert(*task, (now, time.unwrap_or_default()));
+                let Some((then, before)) = readings.get(task) else {
+                    continue;
+                };
+                let cores = match time {
+                    Some(time) => Duration::from_nanos(time.saturating_sub(*before))
+                        .div_duration_f64(now - *then),
+                    // An older node reports only the last half second.
+                    None => stats.cpu_percent / 100.0,
+                };
+                let per_second = Duration::try_from_secs_f64(cores).unwrap_or_default();
+                usage.insert(
+                    *task,
+                    u64::try_from(per_second.as_nanos()).unwrap_or(u64::MAX),
+                );
+            }
+        }
+        usage
+    }
+}

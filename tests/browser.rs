@@ -1,0 +1,209 @@
+//! The dashboard in headless Chromium, driven through WebDriver.
+
+#![expect(
+    clippy::unwrap_used,
+    reason = "a test ends where an expectation is broken"
+)]
+
+use std::io::{BufRead, BufReader};
+use std::process::{Child, Command, Stdio};
+
+use serde_json::{Value, json};
+use skep_harness::cluster::Cluster;
+
+const SKEP: &str = env!("CARGO_BIN_EXE_skep-tested");
+const MARKUP: &str = "<img/src=x/onerror=document.title='owned'>";
+
+/// A process that is killed when this is dropped.
+struct Process(Child);
+
+impl Process {
+    /// Starts it, and returns the first line of its output that contains `wanted`.
+    fn start(command: &mut Command, wanted: &str) -> (Self, String) {
+        let mut process = Self(command.stdout(Stdio::piped()).spawn().unwrap());
+        let mut lines = BufReader::new(process.0.stdout.as_mut().unwrap())
+            .lines()
+            .map(Result::unwrap);
+        let line = lines.find(|line| line.contains(wanted)).unwrap();
+        drop(lines);
+        (process, line)
+    }
+}
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        let _ = self.0.kill().and_then(|()| self.0.wait());
+    }
+}
+
+struct Browser {
+    session: String,
+    _driver: Process,
+}
+
+fn webdriver(method: &str, url: &str, body: &Value) -> Value {
+    let mut curl = Command::new("curl");
+    curl.args([
+        "-sS",
+        "--noproxy",
+        "*",
+        "-X",
+        method,
+        "--json",
+        &body.to_string(),
+        url,
+    ]);
+    let mut response: Value = serde_json::from_slice(&curl.output().unwrap().stdout).unwrap();
+    assert!(response["value"].get("error").is_none(), "{response}");
+    response["value"].take()
+}
+
+impl Browser {
+    fn open(page: &str) -> Self {
+        let (driver, line) = Process::start(
+            Command::new("chromedriver").arg("--port=0"),
+            "successfully on port",
+        );
+        let url = format!(
+            "http://127.0.0.1:{}/session",
+            line.trim_end_matches('.').rsplit(' ').next().unwrap()
+        );
+        // Labs need root, and Chromium has no sandbox for root.
+        let args = "--headless --no-sandbox --disable-gpu --disable-quic --no-first-run --disable-background-networking \
+                    --disable-component-update --disable-sync --no-proxy-server --window-size=1100,720";
+        let options = json!({ "goog:chromeOptions": { "args": args.split_whitespace().collect::<Vec<_>>() } });
+        let created = webdriver(
+            "POST",
+            &url,
+            &json!({ "capabilities": { "alwaysMatch": options } }),
+        );
+        let session = format!("{url}/{}", created["sessionId"].as_str().unwrap());
+        let browser = Self {
+            session,
+            _driver: driver,
+        };
+        webdriver(
+            "POST",
+            &format!("{}/url", browser.session),
+            &json!({ "url": page }),
+        );
+        browser
+    }
+
+    fn run(&self, script: &str) -> Value {
+        webdriver(
+            "POST",
+            &format!("{}/execute/sync", self.session),
+            &json!({ "script": script, "args": [] }),
+        )
+    }
+
+    fn text(&self, selector: &str) -> String {
+        let text = self.run(&format!(
+            "return document.querySelector('{selector}')?.innerText ?? ''"
+        ));
+        text.as_str().unwrap().to_owned()
+    }
+
+    fn screenshot(&self, name: &str) {
+        if let Ok(directory) = std::env::var("SKEP_SCREENSHOTS") {
+            let encoded = webdriver("GET", &format!("{}/screenshot", self.session), &json!({}));
+            let png = data_encoding::BASE64.decode(encoded.as_str().unwrap().as_bytes());
+            std::fs::write(format!("{directory}/{name}.png"), png.unwrap()).unwrap();
+        }
+    }
+}
+
+impl Drop for Browser {
+    fn drop(&mut self) {
+        let _ = Command::new("curl")
+            .args(["-s", "--noproxy", "*", "-X", "DELETE", &self.session])
+            .output();
+    }
+}
+
+/// Replaces the responses with 100 nodes and 5,000 tasks of 500 services.
+const LARGE: &str = "
+    const count = (n, make) => Array.from({length: n}, (_, i) => make(i));
+    const data = JSON.stringify({
+      nodes: count(100, i => ({id: 'n' + i, name: 'large-' + i, address: '192.0.2.1', role: 'worker', state: 'ready',
+        availability: 'active', problem: '', labels: {}, nanoCpus: 4e9, memory: 8e9})),
+      services: count(500, i => ({id: 's' + i, name: 'app-' + i, mode: 'replicated (10)', image: 'app:1', running: 10,
+        desired: 10, update: null, ports: [], morePorts: 0})),
+      tasks: count(5000, i => ({service: 's' + Math.floor(i / 10), node: 'n' + i % 100, state: 'running'}))});
+    window.fetch = async path => new Response(path.endsWith('overview') ? data : '{}');
+    location.hash = 'nodes';";
+
+#[test]
+fn the_page_follows_a_node_loss_shows_text_as_text_and_says_when_it_is_stale() {
+    let cluster = Cluster::up(SKEP, 1, 2);
+    cluster.typed(
+        "node-1",
+        "service create --name web --replicas 6 --publish 8080:80 skep/hello",
+    );
+    cluster.typed(
+        "node-1",
+        "service create --name metrics --mode global skep/hello",
+    );
+    cluster.typed(
+        "node-1",
+        "service create --name api --autoscale min=2,max=8,cpu=70 skep/hello",
+    );
+    let socket = format!("unix://{}", cluster.lab.socket("node-1").unwrap().display());
+    let (_dashboard, url) = Process::start(
+        Command::new(SKEP).args(["-H", &socket, "dashboard", "-p", "0"]),
+        "http://",
+    );
+    let browser = Browser::open(&url);
+    let shows = |selector: &str, text: &str| {
+        cluster.until(&format!("{selector} shows {text}"), || {
+            browser.text(selector).contains(text)
+        });
+    };
+    shows("[data-node=node-3]", "web \u{d7}2");
+    shows("[data-node=node-3]", "Memory");
+    browser.run("window.loadedOnce = true");
+    browser.screenshot("nodes");
+    cluster.typed("node-1", "drill task web --no-probe");
+    cluster.lab.kill("node-3").unwrap();
+    shows("[data-node=node-3]", "down");
+    shows("[data-node=node-1]", "web \u{d7}3");
+    shows("[data-node=node-2]", "web \u{d7}3");
+    assert!(!browser.text("[data-node=node-3]").contains("web"));
+    browser.screenshot("node-lost");
+
+    let options =
+        format!("--label note={MARKUP} --replicas 3 --replicas-max-per-node 1 --reason {MARKUP}");
+    cluster.typed(
+        "node-1",
+        &format!("service create -d --name odd {options} skep/hello"),
+    );
+    for (view, text) in [
+        ("services/odd", MARKUP),
+        ("services/odd", "max replicas per node"),
+        ("events", "odd"),
+        ("drills", "passed"),
+    ] {
+        browser.run(&format!("location.hash = '{view}'"));
+        shows("main", text);
+        assert_eq!(browser.run("return document.images.length"), 0);
+        browser.screenshot(view.split('/').next().unwrap());
+    }
+    cluster.lab.stop_daemon("node-1").unwrap();
+    shows("#stale", "Stale");
+    browser.screenshot("stale");
+    cluster.start("node-1");
+    shows("#freshness", "Live");
+    browser.run(LARGE);
+    shows("main", "100 of 100 nodes ready, 5000 tasks");
+    browser.screenshot("large");
+    browser.run("filter.value = 'large-42'; filter.dispatchEvent(new Event('input'))");
+    assert_eq!(
+        browser.run("return document.querySelectorAll('.card').length"),
+        1
+    );
+    assert_eq!(
+        browser.run("return [window.loadedOnce, document.title]"),
+        json!([true, "skep"])
+    );
+}
