@@ -57,7 +57,7 @@ impl Sockets {
             && config.exec_root == Path::new(DEFAULT_EXEC_ROOT)
             && !DOCKERD.iter().any(|path| Path::new(path).exists());
         let opened = sockets.listen(&config.exec_root).and_then(|()| {
-            set_link(Path::new(DOCKER_SOCKET), &sockets.full, link)
+            link_docker_socket(&sockets.full, link)
                 .with_context(|| format!("cannot link {DOCKER_SOCKET} to it"))
         });
         if let Err(error) = opened {
@@ -117,13 +117,23 @@ impl Sockets {
 impl Drop for Sockets {
     fn drop(&mut self) {
         if self.files.contains(&self.full) {
-            drop(set_link(Path::new(DOCKER_SOCKET), &self.full, false));
+            drop(link_docker_socket(&self.full, false));
         }
         // The next daemon replaces what is left.
         self.files
             .iter()
             .for_each(|path| drop(fs::remove_file(path)));
     }
+}
+
+/// Creates or removes the link at Docker's path. It is relative where it can be, so that it also works in a container that
+/// mounts the directory elsewhere.
+fn link_docker_socket(socket: &Path, wanted: bool) -> io::Result<()> {
+    let path = Path::new(DOCKER_SOCKET);
+    let directory = path.parent().and_then(|it| fs::canonicalize(it).ok());
+    let relative = directory.and_then(|it| socket.strip_prefix(it).ok());
+    set_link(path, socket, wanted && relative.is_none())?;
+    relative.map_or(Ok(()), |target| set_link(path, target, wanted))
 }
 
 /// Creates or removes a link to `target`. Anything else at `path` belongs to another program, and stays.

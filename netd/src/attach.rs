@@ -226,9 +226,6 @@ impl<K: Kernel> Netd<K> {
             served: false,
         };
         self.serve_task(task, &mut attached, &current.view).await?;
-        if let Some(resolver) = &attached.resolver {
-            self.reuse_dns_sockets(task, resolver.sockets());
-        }
         inner.tasks.insert(task, attached);
         // Bind the ports before rules route them here, since another program may be using them.
         self.open_ports(&inner, &current, ports).await?;

@@ -2,6 +2,9 @@
 //! those to tasks. The sockets detect conflicts with other programs, and serve IPv6 and the node's loopback addresses
 //! through a relay, since such packets cannot reach a task. Without a backend, they reserve the port but receive
 //! nothing, so the kernel refuses connections.
+//!
+//! While a firewall reload has removed the rules, external packets do reach the sockets. A filter drops them there;
+//! without a matching socket the kernel would reset their connections.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -14,7 +17,7 @@ use nix::sys::socket::{setsockopt, sockopt};
 use skep_proto::ids::{ServiceId, TaskId};
 use skep_proto::spec::{Protocol, PublishMode};
 use skep_proto::view::{EndpointState, PortView, View};
-use socket2::{Domain, SockRef, Socket, Type};
+use socket2::{Domain, SockFilter, SockRef, Socket, Type};
 use tokio::sync::{Mutex, watch};
 use tokio::task::JoinSet;
 
@@ -31,8 +34,16 @@ use crate::step::ConntrackFilter;
 const EPHEMERAL_START: u16 = 32_768;
 /// Connections that may wait to be relayed.
 const BACKLOG: i32 = 1024;
-/// Interface index of the loopback device in every namespace.
-const LOOPBACK: Option<NonZeroU32> = NonZeroU32::new(1);
+/// A socket filter that accepts only packets from the loopback device, whose index is 1 in every namespace.
+const FROM_LOOPBACK: [SockFilter; 4] = [
+    // Load the index of the incoming interface (SKF_AD_IFINDEX).
+    SockFilter::new(0x20, 0, 0, 0xffff_f008),
+    // Skip one instruction unless it is 1.
+    SockFilter::new(0x15, 0, 1, 1),
+    // Return how many bytes to keep.
+    SockFilter::new(0x06, 0, 0, u32::MAX),
+    SockFilter::new(0x06, 0, 0, 0),
+];
 /// The highest possible interface index. Indexes are assigned upwards, so no packet ever arrives on it.
 const NO_DEVICE: Option<NonZeroU32> = NonZeroU32::new(0x7fff_ffff);
 
@@ -80,21 +91,16 @@ struct BoundPort {
     /// Whether its sockets receive packets. Otherwise they are bound to a device that does not exist: the kernel
     /// responds as if the port were closed, but no other program can bind it.
     accepts: bool,
-    /// Each with the device that it is bound to while it receives.
-    sockets: Vec<(Arc<dyn AsFd + Send + Sync>, Option<NonZeroU32>)>,
+    sockets: Vec<Arc<dyn AsFd + Send + Sync>>,
     relays: JoinSet<()>,
 }
 
 impl BoundPort {
     fn accept(&mut self, accepts: bool) -> io::Result<()> {
         if self.accepts != accepts {
-            for (socket, device) in &self.sockets {
+            for socket in &self.sockets {
                 // Despite its name, this option covers both IPv4 and IPv6 on Linux.
-                SockRef::from(socket).bind_device_by_index_v4(if accepts {
-                    *device
-                } else {
-                    NO_DEVICE
-                })?;
+                SockRef::from(socket).bind_device_by_index_v4(NO_DEVICE.filter(|_| !accepts))?;
             }
             self.accepts = accepts;
         }
@@ -335,15 +341,14 @@ impl<K: Kernel> PublishedPorts<K> {
             node_port,
             held.wanted.behind,
         );
-        let device = LOOPBACK.filter(|_| at.is_ipv4());
         if node_port.udp {
             let socket = Arc::new(tokio::net::UdpSocket::from_std(socket.into()).map_err(failed)?);
-            held.sockets.push((Arc::clone(&socket) as _, device));
+            held.sockets.push(Arc::clone(&socket) as _);
             held.relays.spawn(relay_udp(socket, relay));
         } else {
             let socket =
                 Arc::new(tokio::net::TcpListener::from_std(socket.into()).map_err(failed)?);
-            held.sockets.push((Arc::clone(&socket) as _, device));
+            held.sockets.push(Arc::clone(&socket) as _);
             held.relays.spawn(relay_tcp(socket, relay));
         }
         Ok(())
@@ -355,6 +360,9 @@ fn reserve(socket: &Socket, at: SocketAddr, udp: bool) -> io::Result<()> {
     if at.is_ipv6() {
         socket.set_only_v6(true)?;
         setsockopt(socket, sockopt::Ipv6RecvPacketInfo, &udp)?;
+    } else {
+        socket.attach_filter(&FROM_LOOPBACK)?;
+        setsockopt(socket, sockopt::Ipv4PacketInfo, &udp)?;
     }
     setsockopt(socket, sockopt::IpFreebind, &true)?;
     socket.set_reuse_address(!udp)?;

@@ -114,11 +114,17 @@ fn evict_least_recent(sessions: &mut HashMap<SocketAddr, Session>) {
     }
 }
 
-/// The sender of a datagram and, for IPv6, the address that it was sent to. Replies must come from that address.
+/// The sender of a datagram and the address that it was sent to. Replies must come from that address.
 #[derive(Clone, Copy)]
 struct Client {
     address: SocketAddr,
-    local: Option<libc::in6_pktinfo>,
+    local: Option<Local>,
+}
+
+#[derive(Clone, Copy)]
+enum Local {
+    V4(libc::in_pktinfo),
+    V6(libc::in6_pktinfo),
 }
 
 fn receive(socket: &UdpSocket) -> io::Result<(Vec<u8>, Client)> {
@@ -133,10 +139,15 @@ fn receive(socket: &UdpSocket) -> io::Result<(Vec<u8>, Client)> {
         MsgFlags::empty(),
     )?;
     let local = message.cmsgs()?.find_map(|part| match part {
-        ControlMessageOwned::Ipv6PacketInfo(info) => Some(libc::in6_pktinfo {
+        ControlMessageOwned::Ipv4PacketInfo(info) => Some(Local::V4(libc::in_pktinfo {
+            ipi_ifindex: 0,
+            ipi_spec_dst: info.ipi_addr,
+            ..info
+        })),
+        ControlMessageOwned::Ipv6PacketInfo(info) => Some(Local::V6(libc::in6_pktinfo {
             ipi6_ifindex: 0,
             ..info
-        }),
+        })),
         _ => None,
     });
     let address = message.address.and_then(|from| {
@@ -200,7 +211,10 @@ async fn relay_replies(session: Arc<UdpSocket>, socket: Arc<UdpSocket>, client: 
     let to = SockaddrStorage::from(client.address);
     while let Ok(Ok(length)) = timeout(IDLE, session.recv(&mut buffer)).await {
         let reply = [IoSlice::new(buffer.get(..length).unwrap_or_default())];
-        let from = client.local.as_ref().map(ControlMessage::Ipv6PacketInfo);
+        let from = client.local.as_ref().map(|local| match local {
+            Local::V4(info) => ControlMessage::Ipv4PacketInfo(info),
+            Local::V6(info) => ControlMessage::Ipv6PacketInfo(info),
+        });
         // A datagram that cannot be sent is lost, as in any router.
         sendmsg(
             socket.as_raw_fd(),

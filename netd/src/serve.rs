@@ -86,8 +86,12 @@ impl<K: Kernel> Netd<K> {
             let (kernel, directory) = (self.kernel.as_ref(), self.directory.subscribe());
             let upstream = Upstream::new(Arc::clone(&self.forwarder), &ns, &attached.record);
             let inherited = self.take_dns_sockets(task);
+            let is_new = inherited.is_empty();
             let served = crate::dns::serve(kernel, &ns, scope, directory, upstream, inherited);
             attached.resolver = served.await?;
+            if let Some(resolver) = attached.resolver.as_ref().filter(|_| is_new) {
+                self.reuse_dns_sockets(task, resolver.sockets());
+            }
         }
         let had = attached.programmed.take();
         if had.as_ref().is_some_and(|(_, before)| *before == next) {

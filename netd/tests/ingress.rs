@@ -88,7 +88,9 @@ fn the_node_connects_by_its_address_and_by_loopback() {
         let world = published(place, &[(1, 0), (2, 1)]).await;
         for node in [0, 2] {
             let loopback = SocketAddr::from(([127, 0, 0, 1], 8080));
-            for to in [port_of(&world, node), loopback] {
+            // Debian's address for the host's own name.
+            let own_name = SocketAddr::from(([127, 0, 1, 1], 8080));
+            for to in [port_of(&world, node), loopback, own_name] {
                 let kernel = &world.nodes[node].kernel;
                 request_from(kernel, &Ns::Host, to).await.unwrap();
                 let response = udp_from(kernel, &Ns::Host, to, b"?").await;

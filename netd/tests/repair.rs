@@ -335,3 +335,20 @@ fn a_node_that_cannot_repair_itself_reports_a_fault_until_it_can() {
         assert!(works(&world).await);
     });
 }
+
+#[test]
+fn a_connection_to_a_published_port_survives_a_flush() {
+    run(|place| async {
+        use std::io::Write;
+        let world = published(place, &[(1, 0)]).await;
+        let mut stream = open_from(&world.router, &client_ns(), port_of(&world, 0))
+            .await
+            .unwrap();
+        tokio::task::block_in_place(|| line(&mut stream)).unwrap();
+        world.on("node-1", "nft flush ruleset").await;
+        stream.write_all(b"sent without rules\n").unwrap();
+        world.check_all(0).await;
+        let echo = tokio::task::block_in_place(|| line(&mut stream)).unwrap();
+        assert_eq!(echo.trim(), "sent without rules");
+    });
+}

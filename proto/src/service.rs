@@ -67,7 +67,7 @@ pub struct Rebalance {
     pub active: Vec<TaskMove>,
     /// When it started. A task failure after this stops it.
     pub started: ClusterTime,
-    /// The earliest start of the next batch.
+    /// When the current batch began; between batches, the earliest start of the next.
     pub next: ClusterTime,
 }
 

@@ -339,7 +339,9 @@ fn ports(ports: &[PortSpec]) -> Result<(), Invalid> {
         if !taken.insert((port.protocol, published)) {
             return Err(invalid(
                 "--publish",
-                format!("port {published} is published twice"),
+                format!(
+                    "port {published} is published twice; a port can be published on one address or on all"
+                ),
             ));
         }
     }

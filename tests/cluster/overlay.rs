@@ -302,6 +302,11 @@ fn predefined_networks_share_or_lack_interfaces(cluster: &Cluster) {
     cluster.until("the task listens on its node", || {
         answers(cluster, "node-1", port_of(cluster, "node-2", 80))
     });
+    let pid = &cluster.running("node-1", "host")[0]["pid"];
+    assert_eq!(
+        cluster.shell("node-2", &format!("cat /proc/{pid}/root/etc/hostname")),
+        "node-2\n"
+    );
     let pid = &cluster.running("node-1", "none")[0]["pid"];
     let devices = cluster.shell("node-2", &format!("cat /proc/{pid}/net/dev"));
     assert!(

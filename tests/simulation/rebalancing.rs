@@ -171,7 +171,7 @@ fn the_update_delay_separates_the_batches() {
 }
 
 #[test]
-fn a_failed_replacement_a_lost_target_or_an_update_stops_it() {
+fn a_failed_or_stuck_replacement_a_lost_target_or_an_update_stops_it() {
     let fails: fn(&mut Bench) = |bench| {
         let new = bench.tasks(|it| it.node == Some(NodeId::new(2))).remove(0);
         bench.reports(&new, TaskState::Rejected, None);
@@ -179,6 +179,7 @@ fn a_failed_replacement_a_lost_target_or_an_update_stops_it() {
     let updates: fn(&mut Bench) = |bench| bench.new_version();
     for (interrupt, stays) in [
         (fails, true),
+        (|it| drop(it.at(601_000)), true),
         (|it| it.session(2, SessionState::Silent), true),
         (updates, false),
     ] {
@@ -187,7 +188,7 @@ fn a_failed_replacement_a_lost_target_or_an_update_stops_it() {
         start(&mut bench, Reach::Services);
         bench.at(1_000);
         interrupt(&mut bench);
-        bench.at(2_000);
+        bench.at(bench.now + 1_000);
         bench.converge();
         assert!(bench.service().rebalance.is_none() && bench.service().moving.is_empty());
         assert_eq!((bench.wanted().len(), bench.wanted() == before), (6, stays));

@@ -112,3 +112,19 @@ fn new_slots_find_their_own_volumes_and_replicas_of_one_name_stay_spread() {
         assert_eq!(bench.places(), [1, 2, 3]);
     }
 }
+
+#[test]
+fn a_task_that_fails_while_its_node_comes_up_waits_for_that_node() {
+    let mut bench = running(2, 1, |spec| with_volume(spec, "rows"));
+    bench.edit_cluster(|it| it.spec.stateful_lost_after = Some(Duration::from_secs(60)));
+    holds(&mut bench, 1, "rows");
+    bench.session(1, SessionState::Silent);
+    bench.at(3_000);
+    bench.session(1, SessionState::Opening);
+    bench.reports(&bench.only(), TaskState::Failed, None);
+    bench.at(30_000);
+    assert_eq!(bench.places(), [0]);
+    bench.session(1, SessionState::Open);
+    bench.at(31_000);
+    assert_eq!(bench.places(), [1]);
+}

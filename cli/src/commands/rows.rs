@@ -92,7 +92,11 @@ impl ServiceRow {
             update: (service.update.as_ref())
                 .map_or_else(String::new, |update| update.state.to_string()),
             image: service.spec.task.container.image.name.clone(),
-            ports: service.ports.iter().map(port).collect(),
+            ports: service
+                .ports
+                .iter()
+                .map(|it| service_port(&service, it))
+                .collect(),
             labels: service.spec.labels.clone(),
         })
     }
@@ -105,6 +109,23 @@ pub fn mode(mode: Mode) -> &'static str {
         Mode::Global => "global",
         Mode::ReplicatedJob { .. } => "replicated-job",
         Mode::GlobalJob => "global-job",
+    }
+}
+
+/// As [`port`], with the address if the port is published on only one.
+fn service_port(service: &Service, binding: &PortBinding) -> String {
+    let key = (binding.protocol, binding.target);
+    let mut ports = service.spec.ports.iter();
+    let spec = ports.find(|it| {
+        (it.protocol, it.target) == key && it.published.is_none_or(|it| it == binding.published)
+    });
+    let text = port(binding);
+    match (spec.and_then(|it| it.address), text.split_once("->")) {
+        (Some(address), Some((_, inside))) => format!(
+            "{}->{inside}",
+            std::net::SocketAddr::new(address, binding.published)
+        ),
+        _ => text,
     }
 }
 

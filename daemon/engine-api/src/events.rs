@@ -254,7 +254,10 @@ pub async fn stream(call: Call) -> Reply {
     let millis = |name| call.time(name).map(|nanos| nanos.map(|it| it / 1_000_000));
     let until_ms = millis("until")?;
     let request = v1::EventsRequest {
-        since: millis("since")?.map(|it| moment(Moment::WallMs(it))),
+        // Here 0 is a time, which replays all events.
+        since: millis("since")?
+            .or(call.param("since").map(|_| 0))
+            .map(|it| moment(Moment::WallMs(it))),
         until: until_ms.map(|it| moment(Moment::WallMs(it))),
         filters: Vec::new(),
     };

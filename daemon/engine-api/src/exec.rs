@@ -30,6 +30,8 @@ const MAX_INSTANCES: usize = 1024;
 const QUEUE_LEN: usize = 4;
 /// Bytes read from a client at a time.
 const CHUNK: usize = 32 << 10;
+/// How long input is discarded after the process has ended.
+const DISCARD_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
 /// The exit code of a process that is killed because its client disconnected.
 const KILLED: i32 = 137;
 
@@ -308,6 +310,9 @@ async fn hijack(
     // The client asks for the exit code as soon as the connection closes.
     drop(process);
     drop(writer.shutdown().await);
+    // Closing with unread input would reset the connection, and the client would not ask.
+    let discard = async { tokio::io::copy(&mut reader, &mut tokio::io::sink()).await };
+    drop(tokio::time::timeout(DISCARD_TIMEOUT, discard).await);
 }
 
 pub async fn resize(call: Call, execs: Execs) -> Reply {

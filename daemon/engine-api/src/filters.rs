@@ -2,14 +2,19 @@
 
 use std::collections::BTreeMap;
 
+use regex::{Regex, RegexBuilder};
 use serde_json::Value;
 use skep_proto::{unit, wire};
 
 use crate::error::{Error, Result};
 use crate::request::{now_ms, unix_nanos};
 
+/// The size limit of a compiled pattern, in bytes.
+const MAX_PATTERN_SIZE: usize = 256 << 10;
+
+/// The values by key, and the patterns of those for `name` and `id`.
 #[derive(Clone, Debug, Default)]
-pub struct Filters(BTreeMap<String, Vec<String>>);
+pub struct Filters(BTreeMap<String, Vec<String>>, BTreeMap<String, Regex>);
 
 impl Filters {
     /// Parses `{"key": {"value": true}}` or the older `{"key": ["value"]}`.
@@ -21,7 +26,7 @@ impl Filters {
             Ok(Value::Null) => return Ok(Self::default()),
             _ => return Err(malformed()),
         };
-        let mut filters = BTreeMap::new();
+        let mut filters: BTreeMap<String, Vec<String>> = BTreeMap::new();
         for (key, values) in keys {
             if !known.contains(&key.as_str()) {
                 return Err(Error::invalid(format!(
@@ -35,7 +40,23 @@ impl Filters {
             };
             filters.insert(key, values);
         }
-        Ok(Self(filters))
+        let names = ["name", "id"]
+            .into_iter()
+            .filter_map(|key| filters.get(key))
+            .flatten();
+        let patterns = names
+            .filter(|it: &&String| !it.chars().all(|c| c.is_alphanumeric() || "-_".contains(c)));
+        let patterns = patterns.filter_map(|it| {
+            Some((
+                it.clone(),
+                RegexBuilder::new(it)
+                    .size_limit(MAX_PATTERN_SIZE)
+                    .build()
+                    .ok()?,
+            ))
+        });
+        let patterns = patterns.collect();
+        Ok(Self(filters, patterns))
     }
 
     pub fn values(&self, key: &str) -> &[String] {
@@ -56,18 +77,11 @@ impl Filters {
         self.any(key, |value| text.starts_with(value))
     }
 
-    /// Matches a part of `text`. Of Docker's regular expressions, the anchors `^` and `$` are supported.
+    /// Searches `text` for a regular expression, or for the value itself if it is none.
     pub fn part(&self, key: &str, text: &str) -> bool {
-        self.any(key, |value| {
-            let (start, value) = value
-                .strip_prefix('^')
-                .map_or((false, value), |it| (true, it));
-            match (start, value.strip_suffix('$')) {
-                (true, Some(whole)) => text == whole,
-                (true, None) => text.starts_with(value),
-                (false, Some(end)) => text.ends_with(end),
-                (false, None) => text.contains(value),
-            }
+        self.any(key, |value| match self.1.get(value) {
+            Some(pattern) => pattern.is_match(text),
+            None => text.contains(value),
         })
     }
 
@@ -130,6 +144,27 @@ impl Filters {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_name_is_a_regular_expression() {
+        for (pattern, expected) in [
+            (r"^web\.1\.", true),
+            ("^(db|web)", true),
+            ("b.1", true),
+            ("web$", false),
+            ("web(", false),
+        ] {
+            let filters = Filters::parse(
+                &serde_json::json!({ "name": [pattern] }).to_string(),
+                &["name"],
+            );
+            assert_eq!(
+                filters.unwrap().part("name", "web.1.abc"),
+                expected,
+                "{pattern}"
+            );
+        }
+    }
 
     #[test]
     fn both_encodings_are_read_and_unknown_keys_are_refused() {

@@ -211,6 +211,7 @@ async fn replace(call: &Call, service: &Service, json: Value) -> Result<Vec<Stri
         }
     };
     let mut request = v1::UpdateServiceRequest {
+        client_level: skep_proto::level::KNOWN,
         request: request_id(),
         reference: service.id.to_string(),
         revision: Some(service.revision),

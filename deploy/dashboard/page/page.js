@@ -199,15 +199,16 @@ async function refresh(path, source, pause) {
   tick();
 }
 
-/** @type {(source: Source) => void} */
-function showFreshness({ data, error, at }) {
+/** @type {(source: Source, paused: boolean) => void} */
+function showFreshness({ data, error, at }, paused) {
   const age = Date.now() - at;
   const banner = /** @type {HTMLElement} */ (document.getElementById("stale"));
   const since = data ? `Stale: the data is from ${new Date(at).toLocaleTimeString()}` : "No data";
   const text = error || age > STALE_MS ? `${since}. ${error ?? "Waiting for the managers."}` : "";
   if (banner.textContent !== text) banner.textContent = text;
   banner.hidden = !text;
-  /** @type {HTMLElement} */ (document.getElementById("freshness")).textContent = data && !text ? "Live" : "";
+  const state = paused ? "Paused while text is selected" : "Live";
+  /** @type {HTMLElement} */ (document.getElementById("freshness")).textContent = data && !text ? state : "";
 }
 
 /** Starts the requests that are due, and redraws if anything changed. @type {() => void} */
@@ -220,9 +221,9 @@ function tick() {
     if (!source.busy && !document.hidden && Date.now() >= source.next) refresh(path, source, index ? SLOW_POLL_MS : POLL_MS);
     return source;
   });
-  showFreshness(main);
   // A redraw would drop text that is being selected.
   const selecting = getSelection()?.isCollapsed === false && view.contains(getSelection()?.anchorNode ?? null);
+  showFreshness(main, selecting);
   if (!outdated || selecting) return;
   outdated = false;
   for (const link of document.querySelectorAll("nav a")) link.toggleAttribute("aria-current", link.hash === `#${tab}`);

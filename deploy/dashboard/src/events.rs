@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use skep_deploy::client::{Client, text_of};
 use skep_proto::event::Event;
 use skep_proto::wire::v1::{self, events_answer::Answer, moment};
-use tonic::Status;
+use tonic::{Code, Status};
 
 /// The number of events that the page shows.
 const KEPT: usize = 300;
@@ -25,6 +25,11 @@ struct State {
     events: VecDeque<Event>,
     /// Why the stream is broken, while it is.
     error: Option<String>,
+}
+
+fn history_start() -> moment::Moment {
+    let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+    moment::Moment::WallMs(skep_proto::wire::millis(now.saturating_sub(HISTORY)))
 }
 
 impl RecentEvents {
@@ -52,11 +57,17 @@ impl RecentEvents {
 
     /// Never returns.
     pub(crate) async fn follow(&self, client: &Client) {
-        let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
-        let mut since =
-            moment::Moment::WallMs(skep_proto::wire::millis(now.saturating_sub(HISTORY)));
+        let mut since = history_start();
         loop {
             let error = self.read(client, &mut since).await.err();
+            // The cluster was restored from before that position.
+            if error
+                .as_ref()
+                .is_some_and(|it| it.code() == Code::OutOfRange)
+            {
+                self.lock().events.clear();
+                since = history_start();
+            }
             self.lock().error =
                 Some(error.map_or_else(|| "the event stream ended".to_owned(), |it| text_of(&it)));
             tokio::time::sleep(RECONNECT_DELAY).await;

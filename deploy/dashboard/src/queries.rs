@@ -256,7 +256,7 @@ pub(crate) async fn drills(client: &Client) -> Result<Value> {
         json!({
             "at": it.begun.unix_millis(), "kind": it.kind.to_string(), "target": it.target, "by": it.by,
             "verdict": it.end.as_ref().map_or(state, |end| &end.verdict),
-            "report": report.as_ref().map(drill::text::text),
+            "report": report.as_ref().map(drill::text),
         })
     });
     Ok(rows.collect())

@@ -60,6 +60,11 @@ const MERGES: &[(&str, &str, &str)] = &[
         "ports:\n  - mode: ingress\n    protocol: tcp\n    published: \"80\"\n    target: 80\n  - mode: ingress\n    protocol: tcp\n    published: \"81\"\n    target: 81\n  - mode: ingress\n    protocol: tcp\n    published: \"82\"\n    target: 82",
     ),
     (
+        "ports: ['80:80']",
+        "ports: ['80:8080']",
+        "ports:\n  - mode: ingress\n    protocol: tcp\n    published: \"80\"\n    target: 8080",
+    ),
+    (
         "volumes: ['/a:/data', '/b:/b']",
         "volumes: ['/c:/data:ro']",
         "volumes:\n  - read_only: true\n    source: /c\n    target: /data\n    type: bind\n  - source: /b\n    target: /b\n    type: bind",

@@ -54,6 +54,7 @@ use crate::streams::Relay;
 pub use crate::compat::in_control::*;
 pub use forward::Forward;
 pub use images::{ImageResolver, NoRegistry, ResolvedImage, SharedResolver, Unresolved};
+pub(crate) use services::keep_unknown_settings;
 pub use settings::validate_init_spec;
 
 /// Maximum number of attempts for a change that conflicts with another.

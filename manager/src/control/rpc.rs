@@ -110,7 +110,10 @@ impl v1::control_server::Control for Control {
         &self,
         request: Request<v1::UpdateServiceRequest>,
     ) -> RpcResult<v1::UpdateServiceAnswer> {
-        let message = request.into_inner();
+        let mut message = request.into_inner();
+        if let Ok(old) = resolve::service(&self.store.stale(), &message.reference) {
+            super::keep_unknown_settings(&mut message, &old.spec);
+        }
         let from = message.registry_auth_from();
         let spec: ServiceSpec = spec(message.spec)?;
         let image = image_options(message.registry_auth, from, message.no_resolve_image)?;

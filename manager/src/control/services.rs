@@ -126,6 +126,17 @@ pub(super) fn new_service(
     }
 }
 
+/// Restores the settings of `old` that an older client has dropped from its request.
+pub(crate) fn keep_unknown_settings(request: &mut v1::UpdateServiceRequest, old: &ServiceSpec) {
+    let is_older = request.client_level < Feature::Fencing.level();
+    if let Some(spec) = request.spec.as_mut().filter(|_| is_older) {
+        spec.autoscale = spec.autoscale.or(old.autoscale.map(Into::into));
+        spec.task
+            .iter_mut()
+            .for_each(|task| task.fenced |= old.task.fenced);
+    }
+}
+
 pub(super) fn answered(state: &State, request: RequestId) -> Result<Option<ServiceId>, Status> {
     match state.answered(request).map(|answered| &answered.answer) {
         None => Ok(None),

@@ -1,6 +1,6 @@
 //! Carries out a rebalance: moves tasks start-first, in batches of the update's parallelism and with its delay. Pure.
 //!
-//! It stops at the first task failure, at a move that is called off, and when an update begins.
+//! It stops at the first task failure, at a move that is called off or takes too long, and when an update begins.
 
 mod moves;
 
@@ -15,10 +15,13 @@ use skep_proto::task::{Slot, TaskState};
 use skep_proto::time::ClusterTime;
 
 use super::draft::Draft;
-use super::filter;
+use super::{filter, orchestrate};
 use crate::state::{Change, State};
 
 pub use moves::{MAX_MOVES, Reach, moves, obstacle};
+
+/// How long a batch may take if the service has no progress deadline.
+const BATCH_DEADLINE: Duration = Duration::from_secs(10 * 60);
 
 /// Returns the change that starts to carry out `moves`.
 pub fn start(service: &Service, moves: Vec<TaskMove>, now: ClusterTime) -> Change {
@@ -44,6 +47,7 @@ pub(super) fn advance_all(draft: &mut Draft<'_>) {
             continue;
         };
         if !service.moving.is_empty() && service.unfinished().is_none() {
+            enforce_deadline(draft, &service, old);
             continue;
         }
         let rebalance = advance(draft, &service, old.clone());
@@ -55,6 +59,33 @@ pub(super) fn advance_all(draft: &mut Draft<'_>) {
             draft.change(Change::PutService(Arc::new(new)));
         }
     }
+}
+
+/// Stops a rebalance whose replacements do not start. The tasks that they were to replace stay.
+fn enforce_deadline(draft: &mut Draft<'_>, service: &Service, rebalance: &Rebalance) {
+    let deadline = service
+        .spec
+        .update
+        .progress_deadline
+        .unwrap_or(BATCH_DEADLINE);
+    let at = rebalance.next.after(deadline);
+    if at > draft.now {
+        return draft.wake(at);
+    }
+    let state = &draft.state;
+    let old = service.moving.iter().filter_map(|id| state.task(*id));
+    let old = old.filter(|it| it.desired == TaskState::Running && state.gives_way(it));
+    let slots = old.flat_map(|old| state.tasks_in(service.id, old.slot));
+    let new = slots.filter(|it| it.desired <= TaskState::Running && !state.gives_way(it));
+    for task in new.map(|it| it.id).collect::<Vec<_>>() {
+        orchestrate::end(draft, task);
+    }
+    let stopped = Service {
+        rebalance: None,
+        moving: [].into(),
+        ..service.clone()
+    };
+    draft.change(Change::PutService(Arc::new(stopped)));
 }
 
 /// Returns the next state of a rebalance whose current batch is over; `None` if it has ended.
@@ -101,6 +132,7 @@ fn advance(
         draft.wake(rebalance.next);
         return Some(rebalance);
     }
+    rebalance.next = draft.now;
     let all = rebalance.waiting.len();
     let batch = usize::try_from(config.parallelism)
         .ok()

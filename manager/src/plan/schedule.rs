@@ -105,9 +105,9 @@ fn place_directed(draft: &mut Draft<'_>, service: &Service, spec: &TaskSpec, id:
     };
     let place = match super::rebalance::target(state, service, task.slot) {
         Some(node) => filter::unfit(state, service, spec, node).map_or(Ok(node.id), Err),
-        None => match stateful::home(state, service, spec, &task) {
+        None => match stateful::home((state, draft.seen), service, spec, &task) {
             Home::Node(node) => Ok(node.id),
-            Home::Busy => Err(Unfit::Former),
+            Home::Busy(unfit) => Err(unfit),
             Home::Anywhere => return false,
         },
     };

@@ -9,7 +9,7 @@ use skep_proto::service::Service;
 use skep_proto::spec::TaskSpec;
 use skep_proto::task::{Slot, Task, TaskState};
 
-use super::filter;
+use super::{Liveness, SessionState, filter};
 use crate::state::{FAILURES_KEPT, State};
 
 /// How long the node of a task may be silent before the task is replaced; `None` for as soon as the node is down.
@@ -29,14 +29,14 @@ pub(super) fn lost_after(state: &State, task: &Task) -> Option<Duration> {
 pub(super) enum Home<'a> {
     /// To this node.
     Node(&'a Node),
-    /// Nowhere yet: its predecessor is still stopping on the node with the volume.
-    Busy,
+    /// Nowhere yet: the node with the volume is coming up, or its predecessor is still stopping there.
+    Busy(filter::Unfit),
     /// To any node.
     Anywhere,
 }
 
 pub(super) fn home<'a>(
-    state: &'a State,
+    (state, seen): (&'a State, &Liveness),
     service: &Service,
     spec: &TaskSpec,
     task: &Task,
@@ -49,13 +49,18 @@ pub(super) fn home<'a>(
     else {
         return Home::Node(node);
     };
+    // A rebooted node may report its failed task before it counts as up.
+    let session = seen.nodes.get(&node.id).map(|it| it.session);
+    if unfit == filter::Unfit::NotUp && session == Some(SessionState::Opening) {
+        return Home::Busy(unfit);
+    }
     let stops = |it: &Arc<Task>| {
         it.node == Some(node.id) && it.desired > TaskState::Running && !it.status.state.ended()
     };
     let passes = unfit == filter::Unfit::Former
         || Some(unfit) == filter::occupied(state, service, spec, node);
     match passes && state.tasks_in(task.service, task.slot).any(stops) {
-        true => Home::Busy,
+        true => Home::Busy(filter::Unfit::Former),
         false => Home::Anywhere,
     }
 }
@@ -95,7 +100,10 @@ fn holder<'a>(
     let own_name = service.spec.mode.replicas() == Some(1) || expand::may_name_slot(written);
     let node = match last.filter(|node| templated || has(node)) {
         Some(node) => node,
-        None if own_name => state.nodes().find(|node| has(node))?,
+        None if own_name => {
+            let holders = state.nodes().filter(|node| has(node));
+            holders.min_by_key(|node| filter::unfit(state, service, spec, node).is_some())?
+        }
         None => return None,
     };
     // A program that crashes stays with its data, but a node that cannot start it at all is given up.

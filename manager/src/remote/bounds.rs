@@ -67,7 +67,10 @@ pub fn check_update(
     old: &ServiceSpec,
     new: &ServiceSpec,
 ) -> Result<(), BoundsError> {
-    let mut rest = new.clone();
+    // The manager ignores the count that an autoscaled service is given.
+    let mut new = new.clone();
+    new.keep_autoscaled_count(Some(old));
+    let (mut rest, new) = (new.clone(), &new);
     if !bounds.images.is_empty() {
         rest.task.container.image = old.task.container.image.clone();
         keep_label(old, new, &mut rest);

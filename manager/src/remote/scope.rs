@@ -189,6 +189,7 @@ impl Bearer<'_> {
         message.revision = Some(base_revision(&old, message.revision)?);
         // A deploy token may not change the content of secrets and configs.
         message.newest_files = false;
+        crate::control::keep_unknown_settings(&mut message, &old.spec);
         let spec = message.spec.clone();
         let new: ServiceSpec = wire::message(spec, "spec").map_err(malformed)?;
         let job = message.before.as_ref().map_or(0, |job| job.image.len());

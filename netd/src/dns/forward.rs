@@ -231,14 +231,29 @@ pub(super) async fn write_message(stream: &mut TcpStream, bytes: &[u8]) -> io::R
     stream.write_all(&framed).await
 }
 
-/// Parses the nameservers of a `resolv.conf`.
+/// Parses the nameservers of a `resolv.conf`. Without any, the C library asks the machine itself.
 fn nameservers(text: &str) -> Vec<SocketAddr> {
-    text.lines()
-        .filter_map(|line| line.trim().strip_prefix("nameserver"))
-        .filter_map(|rest| rest.split_whitespace().next()?.parse::<IpAddr>().ok())
-        .map(|address| SocketAddr::new(address, PORT))
-        .take(MAX_RESOLVERS)
-        .collect()
+    let lines = text
+        .lines()
+        .filter_map(|line| line.trim().strip_prefix("nameserver"));
+    let found = lines.filter_map(|rest| nameserver(rest.split_whitespace().next()?));
+    let found: Vec<_> = found.take(MAX_RESOLVERS).collect();
+    match found.is_empty() {
+        true => vec![(Ipv4Addr::LOCALHOST, PORT).into()],
+        false => found,
+    }
+}
+
+/// Parses an address. A link-local one names its interface, as in `fe80::1%eth0`.
+fn nameserver(text: &str) -> Option<SocketAddr> {
+    let Some((address, zone)) = text.split_once('%') else {
+        return Some(SocketAddr::new(text.parse::<IpAddr>().ok()?, PORT));
+    };
+    let index = zone
+        .parse()
+        .or_else(|_| nix::net::if_::if_nametoindex(zone))
+        .ok()?;
+    Some(std::net::SocketAddrV6::new(address.parse().ok()?, PORT, 0, index).into())
 }
 
 #[cfg(test)]

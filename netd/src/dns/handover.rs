@@ -27,7 +27,7 @@ impl Handover {
 }
 
 impl<K: Kernel> Netd<K> {
-    /// Returns copies of the DNS sockets of a task that was just attached, once. Keep them open in another process.
+    /// Returns copies of the DNS sockets that this daemon opened for a task, once. Keep them open in another process.
     pub fn take_dns_sockets(&self, task: TaskId) -> Vec<OwnedFd> {
         self.handover.lock().remove(&task).unwrap_or_default()
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use anyhow::Context;
 use serde_json::{Value, json};
-use skep_proto::network::{MTU_OPTION, Network};
+use skep_proto::network::{MTU_OPTION, Network, Predefined};
 use skep_proto::wire::v1;
 
 use super::values::time;
@@ -21,6 +21,20 @@ pub fn network(entry: &v1::NetworkEntry) -> anyhow::Result<Value> {
 
 /// Converts a network.
 pub fn network_of(it: &Network) -> Value {
+    let mut shown = overlay(it);
+    if let Some(predefined) = Predefined::of(it.id) {
+        shown["Driver"] = if predefined == Predefined::Host {
+            "host"
+        } else {
+            "null"
+        }
+        .into();
+        (shown["IPAM"]["Config"], shown["Options"]) = (json!([]), json!({}));
+    }
+    shown
+}
+
+fn overlay(it: &Network) -> Value {
     let vni = "com.docker.network.driver.overlay.vxlanid_list";
     let mtu = it.spec.mtu.map(|mtu| (MTU_OPTION, mtu.to_string()));
     let options = [(vni, it.vni.to_string())].into_iter().chain(mtu);

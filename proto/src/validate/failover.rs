@@ -24,7 +24,7 @@ pub(super) fn autoscale(spec: &ServiceSpec) -> Result<(), Invalid> {
         "window must be at most 24h".to_owned()
     } else if cannot_reach(spec, it.cpu_percent) {
         format!(
-            "a task cannot use more than cpu={} under its CPU limit, so it would never scale up",
+            "a task cannot exceed cpu={} by a tenth under its CPU limit, so it would never scale up",
             it.cpu_percent
         )
     } else {
@@ -33,10 +33,11 @@ pub(super) fn autoscale(spec: &ServiceSpec) -> Result<(), Invalid> {
     Err(invalid("--autoscale", reason))
 }
 
+/// Use within a tenth of the target changes nothing.
 fn cannot_reach(spec: &ServiceSpec, percent: u32) -> bool {
     let target = u128::from(spec.task.cpu_basis()) * u128::from(percent);
     let limit = spec.task.limits.nano_cpus;
-    limit.is_some_and(|limit| u128::from(limit) * 100 <= target)
+    limit.is_some_and(|limit| u128::from(limit) * 1000 <= target * 11)
 }
 
 pub(super) fn fencing(spec: &ServiceSpec) -> Result<(), Invalid> {
@@ -68,8 +69,8 @@ mod tests {
             |it| (it.task.fenced, it.rollback.order) = (true, UpdateOrder::StartFirst);
         for (found, expected) in [
             (check("max=2,cpu=150", |_| {}), "ok"),
-            (check("max=2,cpu=99", limited), "ok"),
-            (check("max=2,cpu=100", limited), "never scale up"),
+            (check("max=2,cpu=90", limited), "ok"),
+            (check("max=2,cpu=91", limited), "never scale up"),
             (check("min=0,max=2,cpu=50", |_| {}), "min must be"),
             (check("min=3,max=2,cpu=50", |_| {}), "max must be"),
             (check("max=2,cpu=0", |_| {}), "cpu must be"),

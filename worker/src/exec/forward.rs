@@ -18,7 +18,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::{self, Thread};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use serde::{Deserialize, Serialize};
 use skep_proto::ids::TaskId;
@@ -134,6 +134,8 @@ impl Forwarders {
             encoder: Encoder::new(settings, &collector),
             collector,
             connection: None,
+            probation: None,
+            rewinds: 0,
             failing: false,
             signals: signals.clone(),
         };
@@ -143,7 +145,7 @@ impl Forwarders {
             .spawn(move || {
                 let _running: oneshot::Sender<()> = running;
                 while let Err(error) = forwarder.run() {
-                    if !forwarder.pause("cannot read the log to forward it", &error) {
+                    if !forwarder.pause(FAILURE, &error) {
                         break;
                     }
                 }
@@ -175,6 +177,13 @@ impl Forwarders {
         }
     }
 }
+
+const FAILURE: &str = "cannot send a log to its collector; it is kept on the node and sent later";
+/// A proxy, such as the relay of a published port, accepts a connection before it knows whether the collector listens.
+/// If a connection is reset within this time, everything that it carried is sent again.
+const PROBATION: Duration = Duration::from_secs(4);
+/// Then the lines are given up: a collector may reset every connection that carries a certain line.
+const MAX_REWINDS: u32 = 60;
 
 /// How far a log was delivered.
 #[derive(Clone, Copy, Default)]
@@ -215,6 +224,10 @@ struct Forwarder {
     collector: Collector,
     encoder: Encoder,
     connection: Option<Connection>,
+    /// While the connection is new: when it was opened, and how far the log was delivered then.
+    probation: Option<(Instant, Cursor)>,
+    /// Consecutive connections that failed their probation.
+    rewinds: u32,
     /// The current failure was logged.
     failing: bool,
     signals: Arc<Signals>,
@@ -223,13 +236,15 @@ struct Forwarder {
 impl Forwarder {
     /// Forwards from the saved position until the log is complete or a signal says so.
     fn run(&mut self) -> io::Result<()> {
-        let saved = Cursor::read(&self.cursor).unwrap_or_default();
+        let mut saved = Cursor::read(&self.cursor).unwrap_or_default();
         let mut reader = Reader::open(self.log.clone(), Range::default())?;
         // If the file was rotated away or truncated, the time tells which lines of the others were delivered.
         let mut delivered = (!reader.resume(saved.position)?).then_some(saved.time);
         while !self.signals.stop.load(Ordering::Relaxed) {
             // Checked before reading, so that everything written before the exit is read.
-            let complete = self.signals.drain.load(Ordering::Relaxed) || (self.ended)();
+            let drains = self.signals.drain.load(Ordering::Relaxed);
+            let complete = drains || self.probation.is_none() && (self.ended)();
+            self.check_probation()?;
             let Next::Records(mut records) = reader.read_on()? else {
                 if complete {
                     break;
@@ -245,29 +260,83 @@ impl Forwarder {
                 continue;
             };
             let (batch, position) = (self.encoder.batch(&records), reader.position()?);
-            while let Err(error) = self.send(&batch) {
-                if !self.pause(
-                    "cannot send a log to its collector; it is kept on the node and sent later",
-                    &error,
-                ) {
+            while let Err(error) = self.send(&batch, saved) {
+                if self.rewind() {
+                    return Err(error);
+                }
+                if !self.pause(FAILURE, &error) {
                     return Ok(());
                 }
             }
-            if std::mem::take(&mut self.failing) {
-                tracing::info!(task.id = %self.task, "a log is sent to its collector again");
+            if self.rewinds == 0 {
+                self.recovered();
             }
-            // Without it, the next daemon only sends some lines again.
-            let _ = self
-                .cursor
-                .write_all_at(&Cursor { position, time }.bytes(), 0);
+            saved = Cursor { position, time };
+            self.save(saved);
         }
         Ok(())
     }
 
-    fn send(&mut self, batch: &Batch) -> io::Result<()> {
-        let mut connection = match self.connection.take().and_then(Connection::if_open) {
+    fn save(&self, cursor: Cursor) {
+        // Without it, the next daemon only sends some lines again.
+        let _ = self.cursor.write_all_at(&cursor.bytes(), 0);
+    }
+
+    fn recovered(&mut self) {
+        if std::mem::take(&mut self.failing) {
+            tracing::info!(task.id = %self.task, "a log is sent to its collector again");
+        }
+    }
+
+    /// Ends the probation of a connection once it is old enough or was closed in order.
+    ///
+    /// # Errors
+    /// Fails if it was reset and the saved position was moved back.
+    fn check_probation(&mut self) -> io::Result<()> {
+        let (Some((opened, _)), Some(connection)) = (self.probation, &mut self.connection) else {
+            return Ok(());
+        };
+        match connection.is_open() {
+            Ok(true) if opened.elapsed() < PROBATION => return Ok(()),
+            Ok(_) => {}
+            Err(error) => {
+                self.connection = None;
+                return if self.rewind() { Err(error) } else { Ok(()) };
+            }
+        }
+        (self.probation, self.rewinds) = (None, 0);
+        self.recovered();
+        Ok(())
+    }
+
+    /// Moves the saved position back to where a failed new connection began. Returns whether it did.
+    fn rewind(&mut self) -> bool {
+        let Some((_, cursor)) = self.probation.take() else {
+            return false;
+        };
+        self.rewinds = (self.rewinds + 1) % MAX_REWINDS;
+        if self.rewinds > 0 {
+            self.save(cursor);
+        }
+        self.rewinds > 0
+    }
+
+    /// Sends a batch that follows the position `from`.
+    fn send(&mut self, batch: &Batch, from: Cursor) -> io::Result<()> {
+        let mut known = self.connection.take();
+        let is_open = match known.as_mut().map_or(Ok(false), Connection::is_open) {
+            Err(error) if self.probation.is_some() => return Err(error),
+            open => open.unwrap_or(false),
+        };
+        let mut connection = match known.filter(|_| is_open) {
             Some(connection) => connection,
-            None => Connection::open(&self.collector.address)?,
+            None => {
+                self.probation = None;
+                let connection = Connection::open(&self.collector.address)?;
+                let unconfirmed = connection.is_stream() && batch.ack.is_none();
+                self.probation = unconfirmed.then(|| (Instant::now(), from));
+                connection
+            }
         };
         connection.send(batch, &self.signals.stop)?;
         self.connection = Some(connection);

@@ -15,15 +15,19 @@ impl Worker {
     /// Stops all containers, each with its stop signal and grace period, and then itself.
     ///
     /// Managers are not asked to wait for the daemon: once the session ends they route no traffic here, and other nodes take
-    /// over the tasks. Tasks on a block device therefore stop and unmount it first, while the session lasts. No exit is
+    /// over the tasks. Tasks on a block device therefore stop and unmount it first, while the session lasts. So do fenced
+    /// tasks, whose leases end with it. No exit is
     /// reported, since no container ends by itself.
     pub async fn halt(self) {
         self.agent.stop().await;
         let exec = self.agent.exec();
         let on_disk = exec.on_block_devices().await;
+        let assignment = self.agent.assignment().borrow().clone().unwrap_or_default();
+        let is_fenced = |task| assignment.tasks.get(&task).is_some_and(|it| it.spec.fenced);
         let containers = self.containers().all().into_iter();
-        let (first, rest) =
-            containers.partition(|it| task_of(it).is_some_and(|task| on_disk.contains(&task)));
+        let (first, rest) = containers.partition(|it| {
+            task_of(it).is_some_and(|task| on_disk.contains(&task) || is_fenced(task))
+        });
         self.interrupt(first).await;
         self.session.abort();
         self.interrupt(rest).await;

@@ -142,6 +142,7 @@ async fn scale(client: &Client, args: ScaleArgs) -> anyhow::Result<ExitCode> {
             ..ServiceSpec::clone(&service.spec)
         };
         let message = v1::UpdateServiceRequest {
+            client_level: skep_proto::level::KNOWN,
             request: request(),
             reference: service.id.to_string(),
             version: None,

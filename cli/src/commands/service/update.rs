@@ -82,6 +82,7 @@ async fn update(client: &Client, args: UpdateArgs) -> anyhow::Result<ExitCode> {
     // Sent even without `--image`, as in Docker, so that a running service can be given a missing login.
     let registry_auth = for_image(&new.task.container.image.name, &args.origin)?;
     let message = v1::UpdateServiceRequest {
+        client_level: skep_proto::level::KNOWN,
         registry_auth,
         registry_auth_from: auth_from(args.registry_auth_from).into(),
         no_resolve_image: args.origin.no_resolve_image,

@@ -204,6 +204,7 @@ pub async fn update_service(
 ) -> anyhow::Result<v1::UpdateServiceAnswer> {
     let client = session.client;
     let message = v1::UpdateServiceRequest {
+        client_level: skep_proto::level::KNOWN,
         request: request(),
         registry_auth: origin.auth,
         no_resolve_image: origin.no_resolve_image,

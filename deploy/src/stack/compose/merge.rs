@@ -46,6 +46,7 @@ fn join(base: Node, over: Node, path: &mut Vec<String>) -> Node {
         (Value::List(base), Value::List(over)) => match rule {
             Rule::Replace => Value::List(over),
             Rule::By(keys) => Value::List(join_by(base, over, |node| texts_of(node, keys))),
+            Rule::Port => Value::List(join_by(base, over, port_key)),
             Rule::File(folder) => Value::List(join_by(base, over, |node| shown(node, folder))),
             Rule::Set => Value::List(join_set(base, over)),
             Rule::Natural | Rule::Driver => Value::List(base.into_iter().chain(over).collect()),
@@ -98,6 +99,14 @@ fn texts_of(node: &Node, keys: &[&str]) -> Vec<Option<String>> {
     keys.iter().map(text).collect()
 }
 
+fn port_key(node: &Node) -> Vec<Option<String>> {
+    let published = node.get("published").and_then(Node::as_text);
+    match published.filter(|it| !matches!(*it, "" | "0")) {
+        Some(_) => texts_of(node, &["host_ip", "published", "protocol"]),
+        None => texts_of(node, &["host_ip", "target", "published", "protocol"]),
+    }
+}
+
 /// Returns the path of a secret or config in the container.
 fn shown(node: &Node, folder: &str) -> String {
     let text = |key| node.get(key).and_then(Node::as_text);
@@ -129,6 +138,8 @@ enum Rule {
     Replace,
     /// A list of maps that are identified by these keys.
     By(&'static [&'static str]),
+    /// A list of ports. Two cannot share a published port, so only one without that is identified by its target.
+    Port,
     /// A list of files identified by their target path; a relative target is in this directory.
     File(&'static str),
     /// A list without duplicates.
@@ -144,7 +155,7 @@ fn rule(path: &[String]) -> Rule {
     };
     match rest {
         ["command" | "entrypoint"] | ["healthcheck", "test"] | ["environment", _] => Rule::Replace,
-        ["ports"] => Rule::By(&["host_ip", "target", "published", "protocol"]),
+        ["ports"] => Rule::Port,
         ["volumes"] => Rule::By(&["target"]),
         ["secrets"] => Rule::File("/run/secrets/"),
         ["configs"] => Rule::File("/"),

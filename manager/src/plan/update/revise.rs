@@ -8,7 +8,7 @@ use std::sync::Arc;
 use skep_proto::level::Feature;
 use skep_proto::limits::{HISTORY, spec_size};
 use skep_proto::service::{REVISIONS_KEPT, Revision, Service, Update, UpdateState};
-use skep_proto::spec::{EndpointMode, ServiceSpec};
+use skep_proto::spec::{EndpointMode, ServiceSpec, UpdateOrder};
 use skep_proto::task::{Slot, Task, TaskState};
 use skep_proto::time::{ClusterTime, WallTime};
 
@@ -264,7 +264,7 @@ fn begin(
     direction: Direction,
 ) -> Update {
     let unfinished = old.unfinished();
-    let (update_state, config, message) = match direction {
+    let (update_state, mut config, message) = match direction {
         Direction::Forth => (
             UpdateState::Updating,
             new.spec.update.clone(),
@@ -276,6 +276,10 @@ fn begin(
             "rollback in progress",
         ),
     };
+    if new.spec.task.fenced {
+        // A rollback has the settings of the spec that it leaves, which may not be fenced.
+        config.order = UpdateOrder::StopFirst;
+    }
     Update {
         state: update_state,
         from: old.revision,

@@ -44,7 +44,13 @@ pub(super) fn read(
     spec.health = health(reader, fields.below("Healthcheck"), spec.health.as_ref())?;
     let mounts = fields.items("Mounts").into_iter();
     let mounts = mounts.map(|it| mount::read(reader, it, &spec.mounts));
-    spec.mounts = mounts.collect::<Result<_>>()?;
+    let mounts: Vec<_> = mounts.collect::<Result<_>>()?;
+    // `docker service update` sorts them, which must replace no task.
+    let reordered =
+        mounts.len() == spec.mounts.len() && spec.mounts.iter().all(|it| mounts.contains(it));
+    if !reordered {
+        spec.mounts = mounts;
+    }
     spec.secrets = files(FileKind::Secret, fields.items("Secrets"), &spec.secrets)?;
     spec.configs = files(FileKind::Config, fields.items("Configs"), &spec.configs)?;
     resolver(reader, &mut fields, spec)?;

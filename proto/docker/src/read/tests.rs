@@ -80,10 +80,24 @@ fn every_shared_field_is_written_as_it_was_read() {
     assert_eq!(warnings, [""; 0]);
 }
 
+#[test]
+fn mounts_in_another_order_change_nothing() {
+    let (spec, _) = read(full(), None, NEWEST).unwrap();
+    let mut json = full();
+    let mounts = json["TaskTemplate"]["ContainerSpec"]["Mounts"]
+        .as_array_mut()
+        .unwrap();
+    assert!(mounts.len() > 1);
+    mounts.reverse();
+    assert_eq!(read(json, Some(&spec), NEWEST).unwrap().0.task, spec.task);
+}
+
 /// The full spec with the settings that only skep has.
 fn extended() -> ServiceSpec {
     let (mut spec, _) = read(full(), None, NEWEST).unwrap();
     spec.lost_after = Some(Duration::from_secs(9));
+    spec.autoscale = "max=3,cpu=50".parse().ok();
+    spec.task.fenced = true;
     spec.update.progress_deadline = Some(Duration::from_secs(8));
     spec.rollback.monitor = Duration::ZERO;
     let container = &mut spec.task.container;

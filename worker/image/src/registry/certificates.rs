@@ -10,6 +10,7 @@ use rustls::crypto::{CryptoProvider, aws_lc_rs};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, Error, SignatureScheme};
 
 use super::settings::Trust;
@@ -70,9 +71,26 @@ impl HostCerts {
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(verifier));
         match self.identity {
-            Some((chain, key)) => builder.with_client_auth_cert(chain, key),
+            Some((chain, key)) => {
+                Ok(builder.with_client_cert_resolver(client_identity(chain, key)?))
+            }
             None => Ok(builder.with_no_client_auth()),
         }
+    }
+}
+
+/// Returns a client identity without parsing its certificate: rustls refuses version 1, which `openssl x509 -req` makes.
+///
+/// # Errors
+/// Fails if the key is unusable.
+pub fn client_identity(
+    chain: Vec<CertificateDer<'static>>,
+    key: PrivateKeyDer<'static>,
+) -> Result<Arc<SingleCertAndKey>, Error> {
+    let identity = CertifiedKey::new(chain, aws_lc_rs::sign::any_supported_type(&key)?);
+    match identity.keys_match() {
+        Err(error @ Error::InconsistentKeys(rustls::InconsistentKeys::KeyMismatch)) => Err(error),
+        _ => Ok(Arc::new(identity.into())),
     }
 }
 
@@ -147,5 +165,25 @@ fn check_validity(certificate: &[u8], now: UnixTime) -> Result<(), CertificateEr
         validity if now < validity.not_before.timestamp() => Err(CertificateError::NotValidYet),
         validity if now > validity.not_after.timestamp() => Err(CertificateError::Expired),
         _ => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_client_certificate_is_not_parsed_but_must_not_have_another_key() {
+        let issue = || rcgen::generate_simple_self_signed(["client".to_owned()]).unwrap();
+        let (own, other) = (issue(), issue());
+        let key = || PrivateKeyDer::try_from(own.signing_key.serialize_der()).unwrap();
+        let mut version_1 = own.cert.der().to_vec();
+        let at = version_1
+            .windows(5)
+            .position(|it| it == [0xa0, 3, 2, 1, 2])
+            .unwrap();
+        version_1[at + 4] = 0;
+        assert!(client_identity(vec![version_1.into()], key()).is_ok());
+        assert!(client_identity(vec![other.cert.der().clone()], key()).is_err());
     }
 }

@@ -86,15 +86,30 @@ impl Container {
         let requested = user.clone().unwrap_or_else(|| base.uid.to_string());
         let looked = tokio::task::spawn_blocking(move || {
             let root = RootSource::Directory(format!("/proc/{pid}/root").into());
-            (group.is_frozen(), User::find(&root, &requested))
+            let usual = User::find(&root, &base.uid.to_string()).map(|(it, _)| it.groups);
+            (
+                group.is_frozen(),
+                User::find(&root, &requested),
+                usual.unwrap_or_default(),
+            )
         });
-        let (frozen, found) = looked
+        let (frozen, found, usual) = looked
             .await
             .map_err(|_| refused("the daemon is shutting down"))?;
         if frozen {
             return Err(refused("it is paused; resume it with container unpause"));
         }
-        let (found, home) = found.map_err(|error| self.refused(error.to_string()))?;
+        let (mut found, home) = found.map_err(|error| self.refused(error.to_string()))?;
+        // The groups that the container has beyond those of its user apply to every user, as in Docker.
+        for added in base
+            .groups
+            .iter()
+            .filter(|it| **it != base.gid && !usual.contains(it))
+        {
+            if !found.groups.contains(added) {
+                found.groups.push(*added);
+            }
+        }
         let own = User {
             uid: base.uid,
             gid: base.gid,

@@ -132,7 +132,16 @@ pub(super) fn write(
     let nodes = fs::read_to_string(HOST_RESOLV_CONF).unwrap_or_default();
     let contents = [
         format!("{hostname}\n"),
-        hosts(spec, &own, hostname),
+        match request.host_network {
+            // The first match counts, so the node's own entries come before the fallback address.
+            true => format!(
+                "{}{}\n{}",
+                hosts(spec, &[], hostname),
+                fs::read_to_string("/etc/hosts").unwrap_or_default(),
+                own_hosts(&own, hostname)
+            ),
+            false => hosts(spec, &own, hostname),
+        },
         match request.host_network {
             true => host_resolv_conf(&spec.dns, &nodes),
             false => resolv_conf(&spec.dns, &nodes),
@@ -176,15 +185,18 @@ fn hosts(spec: &ContainerSpec, own: &[String], hostname: &str) -> String {
             .unwrap_or(*address);
         text.push_str(&format!("{address}\t{name}\n"));
     }
+    text + &own_hosts(own, hostname)
+}
+
+fn own_hosts(own: &[String], hostname: &str) -> String {
     // RabbitMQ and others look up the short name before the first dot, which no DNS server knows.
     let names = match hostname.split_once('.') {
         Some((short, _)) => format!("{hostname} {short}"),
         None => hostname.to_owned(),
     };
-    for address in own {
-        text.push_str(&format!("{address}\t{names}\n"));
-    }
-    text
+    own.iter()
+        .map(|address| format!("{address}\t{names}\n"))
+        .collect()
 }
 
 /// Builds the resolv.conf of a container on the network `host`: the node's, with the service's own settings instead.

@@ -31,10 +31,7 @@ pub(super) fn plan(
         work: rootfs.work.clone(),
     };
     let id = request.id.to_string();
-    let hostname = spec
-        .hostname
-        .clone()
-        .unwrap_or_else(|| request.id.hostname());
+    let hostname = hostname(request);
     let (user, home) = user(&root, spec, image)?;
     let (limits, reservations) = (request.limits, request.reservations);
     let some = |amount: u64| (amount > 0).then_some(amount);
@@ -107,6 +104,14 @@ fn user(
     user.join(root, &spec.groups)
         .map_err(|error| ExecError::from_chain(&error))?;
     Ok((user, home))
+}
+
+fn hostname(request: &ContainerRequest) -> String {
+    match &request.spec.hostname {
+        Some(own) => own.clone(),
+        None if request.host_network => crate::resources::hostname(),
+        None => request.id.hostname(),
+    }
 }
 
 /// Returns the working directory. If it passes a link to nothing, this is the link's target, which the runtime creates.

@@ -58,16 +58,34 @@ impl Connection {
         Ok(Self { socket, stream })
     }
 
-    /// Returns the connection unless the collector has closed it: the next write would succeed, and be lost.
-    pub(super) fn if_open(mut self) -> Option<Self> {
+    /// Returns `false` if the collector has closed the connection: the next write would succeed, and be lost.
+    ///
+    /// # Errors
+    /// Fails if the peer closed it without reading everything.
+    pub(super) fn is_open(&mut self) -> io::Result<bool> {
         let Some(stream) = &mut self.stream else {
-            return Some(self);
+            return Ok(true);
         };
-        self.socket.set_nonblocking(true).ok()?;
+        self.socket.set_nonblocking(true)?;
         let read = stream.read(&mut [0; 1024]);
-        self.socket.set_nonblocking(false).ok()?;
-        read.map_or_else(|error| is_timeout(&error), |count| count > 0)
-            .then_some(self)
+        self.socket.set_nonblocking(false)?;
+        match self.socket.take_error()?.map_or(read, Err) {
+            Ok(count) => Ok(count > 0),
+            Err(error)
+                if matches!(
+                    error.kind(),
+                    ErrorKind::ConnectionReset | ErrorKind::BrokenPipe
+                ) =>
+            {
+                Err(error)
+            }
+            Err(error) => Ok(is_timeout(&error)),
+        }
+    }
+
+    /// Whether a successful write may only have reached a proxy.
+    pub(super) fn is_stream(&self) -> bool {
+        self.stream.is_some()
     }
 
     /// Sends a batch. A collector that is slow is waited for, since a new connection would repeat lines.

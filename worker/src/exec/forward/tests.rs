@@ -293,6 +293,20 @@ fn no_line_goes_into_a_connection_that_the_collector_closed() {
     }
 }
 
+#[test]
+fn lines_that_only_reached_a_proxy_are_sent_again() {
+    let (mut rig, listener) = (Rig::new(), TcpListener::bind("127.0.0.1:0").unwrap());
+    rig.configure(&format!(
+        "syslog syslog-address=tcp://{}",
+        listener.local_addr().unwrap()
+    ));
+    let _running = rig.start();
+    rig.write("stdout", "one\n");
+    // It closes the connection with the line unread.
+    accept(&listener).peek(&mut [0]).unwrap();
+    assert!(first_line(accept(&listener)).ends_with("one"));
+}
+
 #[tokio::test]
 async fn a_collector_that_does_not_read_does_not_hold_up_a_removal() {
     let mut rig = Rig::new();

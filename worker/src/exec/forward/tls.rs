@@ -55,9 +55,8 @@ fn config(settings: &Tls) -> io::Result<ClientConfig> {
         return Ok(builder.with_no_client_auth());
     };
     let key = PrivateKeyDer::from_pem_slice(&read(key)?).map_err(|error| unusable(key, &error))?;
-    builder
-        .with_client_auth_cert(certificates(chain)?, key)
-        .map_err(io::Error::other)
+    let identity = skep_image::registry::client_identity(certificates(chain)?, key);
+    Ok(builder.with_client_cert_resolver(identity.map_err(io::Error::other)?))
 }
 
 fn unusable(path: &str, error: &dyn std::error::Error) -> io::Error {

@@ -116,7 +116,7 @@ async fn user_environment_and_directory_are_applied() {
     output.env = vec!["COLOUR=blue".into(), "SIZE".into()];
     assert_eq!(
         run(&container, &output).await.1,
-        "Uid: 33 33 33 33\nGid: 34 34 34 34\nGroups: 34 40\n/etc blue /srv\n"
+        "Uid: 33 33 33 33\nGid: 34 34 34 34\nGroups: 9 34 40\n/etc blue /srv\n"
     );
     output.user = Some("nobody-here".into());
     let error = container.exec(&output).await.unwrap_err();
