@@ -57,6 +57,8 @@ pub fn service(id: ServiceId, spec: ServiceSpec) -> Service {
         history: Vec::new(),
         update: None,
         moving: BTreeSet::new(),
+        rebalance: None,
+        scale_reason: String::new(),
     }
 }
 
@@ -73,6 +75,7 @@ pub fn task(id: TaskId, service: ServiceId) -> Task {
         status: TaskStatus::of(TaskState::New, WallTime::default()),
         created: ClusterTime::ZERO,
         start_at: None,
+        lease_end: None,
         attachments: Vec::new(),
     }
 }

@@ -15,7 +15,7 @@ use skep_proto::view::{NetworkView, NodeView, View};
 use tokio::sync::{Mutex, watch};
 
 use crate::backends::Backends;
-use crate::dns::{Directory, Forwarder, Resolver};
+use crate::dns::{Directory, Forwarder, Handover, Resolver};
 use crate::encryption::{Encryption, EncryptionStatus};
 use crate::error::NetError;
 use crate::forwarding::{self, EnabledBy};
@@ -92,6 +92,7 @@ pub struct Netd<K> {
     /// The latest view, for attachments that wait for a network.
     pub(crate) view: watch::Sender<Option<CurrentView>>,
     pub(crate) forwarder: Arc<Forwarder<K>>,
+    pub(crate) handover: Handover,
     pub(crate) published: crate::publish::PublishedPorts<K>,
     pub(crate) limits: watch::Sender<Limits>,
     pub(crate) probe: Mutex<Option<Probe>>,
@@ -195,10 +196,8 @@ impl<K: Kernel> Netd<K> {
                 .any(|name| seen.links.contains_key(*name))
         {
             // An older release kept no record. Whatever else routes on this node has rules for it.
-            let rules = kernel
-                .rules(&Ns::Host)
-                .await
-                .map_err(|source| NetError::Adopt { source })?;
+            let rules = kernel.rules(&Ns::Host).await;
+            let rules = rules.map_err(|source| NetError::Adopt { source })?;
             let origin = if rules.foreign_forwarding {
                 EnabledBy::Others
             } else {
@@ -224,6 +223,7 @@ impl<K: Kernel> Netd<K> {
             directory: watch::channel(Arc::default()).0,
             view,
             forwarder,
+            handover: Handover::default(),
             limits: watch::Sender::default(),
             probe: Mutex::default(),
         })

@@ -1,6 +1,7 @@
 //! Validation of specs that needs no cluster state. Pure.
 
 mod container;
+mod failover;
 mod file;
 mod image;
 mod mount;
@@ -127,6 +128,8 @@ pub fn changed_service(spec: &ServiceSpec, old: Option<&ServiceSpec>) -> Result<
     }
     placement(&spec.task)?;
     updates(spec)?;
+    failover::autoscale(spec)?;
+    failover::fencing(spec)?;
     ports(&spec.ports)?;
     network::check_service(spec)?;
     let ingress = |port: &&PortSpec| port.mode == PublishMode::Ingress;
@@ -336,7 +339,9 @@ fn ports(ports: &[PortSpec]) -> Result<(), Invalid> {
         if !taken.insert((port.protocol, published)) {
             return Err(invalid(
                 "--publish",
-                format!("port {published} is published twice"),
+                format!(
+                    "port {published} is published twice; a port can be published on one address or on all"
+                ),
             ));
         }
     }

@@ -111,7 +111,10 @@ impl v1::control_server::Control for Control {
         &self,
         request: Request<v1::UpdateServiceRequest>,
     ) -> RpcResult<v1::UpdateServiceAnswer> {
-        let message = request.into_inner();
+        let mut message = request.into_inner();
+        if let Ok(old) = resolve::service(&self.store.stale(), &message.reference) {
+            super::keep_unknown_settings(&mut message, &old.spec);
+        }
         let from = message.registry_auth_from();
         let spec: ServiceSpec = spec(message.spec)?;
         let mut image = image_options(message.registry_auth, from, message.no_resolve_image)?;
@@ -125,7 +128,10 @@ impl v1::control_server::Control for Control {
             author: author(message.by, message.why)?,
             run: run(message.only_try),
         };
-        let changed = self.update(req, spec, image, how).await?;
+        let requested = spec.mode;
+        let mut changed = self.update(req, spec, image, how).await?;
+        let kept = super::warnings::of_count(requested, &changed.service.spec);
+        changed.warnings.extend(kept);
         Ok(Response::new(show::changed(&changed)))
     }
 
@@ -183,6 +189,16 @@ impl v1::control_server::Control for Control {
         let request = request_id(&message.request)?;
         let response = retry_on_conflict(|| self.remove(request, &message.reference)).await?;
         Ok(Response::new(response))
+    }
+
+    async fn rebalance_services(
+        &self,
+        request: Request<v1::RebalanceServicesRequest>,
+    ) -> RpcResult<v1::RebalanceServicesAnswer> {
+        let message = request.into_inner();
+        limits::filters("references", &message.references)?;
+        let response = self.rebalance(&message.references, run(message.only_try));
+        response.await.map(Response::new)
     }
 
     async fn list_services(

@@ -33,6 +33,9 @@ pub(super) struct Settings {
     pub(super) heartbeat: Option<Duration>,
     pub(super) down_after: Option<Duration>,
     pub(super) orphan_after: Option<Duration>,
+    /// Zero turns the setting off, as for the next field.
+    pub(super) stateful_lost_after: Option<Duration>,
+    pub(super) rebalance_after: Option<Duration>,
     pub(super) task_history: Option<u32>,
     pub(super) certificate_expiry: Option<Duration>,
     /// Whether managers start locked. Enabling this generates an unlock key.
@@ -53,6 +56,8 @@ impl TryFrom<v1::UpdateClusterRequest> for Settings {
             heartbeat: duration(message.heartbeat_ms),
             down_after: duration(message.down_after_ms),
             orphan_after: duration(message.orphan_after_ms),
+            stateful_lost_after: duration(message.stateful_lost_after_ms),
+            rebalance_after: duration(message.rebalance_after_ms),
             task_history: message.task_history,
             certificate_expiry: duration(message.certificate_expiry_ms),
             autolock: message.autolock,
@@ -83,6 +88,12 @@ impl Control {
         if spec.extra_pools != old.spec.extra_pools {
             self.known(&state, Feature::AddressPools)?;
             check_pools("--default-addr-pool-add", &spec)?;
+        }
+        if spec.stateful_lost_after != old.spec.stateful_lost_after {
+            self.known(&state, Feature::StatefulWait)?;
+        }
+        if spec.rebalance_after != old.spec.rebalance_after {
+            self.known(&state, Feature::Rebalancing)?;
         }
         if spec.snapshot_interval.or(spec.kept_entries).is_some() || !spec.labels.is_empty() {
             self.known(&state, Feature::DockerFields)?;
@@ -161,7 +172,10 @@ fn changed(old: &ClusterSpec, settings: &Settings) -> ClusterSpec {
             extra_pools.push(pool);
         }
     }
+    let optional = |new: Option<Duration>, old| new.or(old).filter(|it| !it.is_zero());
     ClusterSpec {
+        stateful_lost_after: optional(settings.stateful_lost_after, old.stateful_lost_after),
+        rebalance_after: optional(settings.rebalance_after, old.rebalance_after),
         extra_pools,
         snapshot_interval: settings.snapshot_interval.or(old.snapshot_interval),
         kept_entries: settings.kept_entries.or(old.kept_entries),
@@ -217,6 +231,14 @@ pub(super) fn checked(spec: &ClusterSpec) -> Result<(), Status> {
     for (field, duration) in [
         ("--down-after", spec.down_after),
         ("--orphan-after", spec.orphan_after),
+        (
+            "--stateful-lost-after",
+            spec.stateful_lost_after.unwrap_or_default(),
+        ),
+        (
+            "--rebalance-after",
+            spec.rebalance_after.unwrap_or_default(),
+        ),
         ("--cert-expiry", spec.certificate_expiry),
     ] {
         skep_proto::validate::duration(field, duration)

@@ -126,6 +126,8 @@ fn service() -> Arc<Service> {
         }],
         update: Some(update()),
         moving: [].into(),
+        rebalance: None,
+        scale_reason: String::new(),
     })
 }
 
@@ -165,6 +167,7 @@ fn task() -> Arc<Task> {
         status: status(),
         created: time(1),
         start_at: None,
+        lease_end: None,
         attachments: vec![],
     })
 }

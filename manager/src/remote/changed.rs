@@ -27,6 +27,7 @@ fn service(old: &ServiceSpec, new: &ServiceSpec, found: &mut Vec<&'static str>) 
         name,
         labels,
         mode,
+        autoscale,
         task,
         ports,
         endpoint,
@@ -39,6 +40,7 @@ fn service(old: &ServiceSpec, new: &ServiceSpec, found: &mut Vec<&'static str>) 
         name => "name",
         labels => "--label",
         mode => "--replicas",
+        autoscale => "--autoscale",
         ports => "--publish",
         endpoint => "--endpoint-mode",
         update => "--update-*",
@@ -63,6 +65,7 @@ fn task(old: &TaskSpec, new: &TaskSpec, found: &mut Vec<&'static str>) {
         generic,
         log,
         force,
+        fenced,
     } = new;
     differ!(found, old,
         limits => "--limit-*",
@@ -76,6 +79,7 @@ fn task(old: &TaskSpec, new: &TaskSpec, found: &mut Vec<&'static str>) {
         generic => "--generic-resource",
         log => "--log-driver",
         force => "--force",
+        fenced => "--on-partition",
     );
     self::container(&old.container, container, found);
 }

@@ -106,7 +106,7 @@ impl Generator {
         WallTime::from_unix_millis(self.0.random())
     }
 
-    fn time(&mut self) -> ClusterTime {
+    pub(super) fn time(&mut self) -> ClusterTime {
         ClusterTime::from_millis(self.0.random())
     }
 
@@ -161,6 +161,8 @@ impl Generator {
             history: self.list(Self::revision),
             update: self.option(Self::update),
             moving: self.list(Self::id).into_iter().collect(),
+            rebalance: self.option(Self::rebalance),
+            scale_reason: self.text(),
         }
     }
 
@@ -226,6 +228,7 @@ impl Generator {
             status: self.status(),
             created: self.time(),
             start_at: self.option(Self::time),
+            lease_end: self.option(Self::time),
             attachments: self.list(|draw| Attachment {
                 network: draw.id(),
                 address: draw.ipv4(),
@@ -295,6 +298,8 @@ impl Generator {
                 heartbeat: self.duration(),
                 down_after: self.duration(),
                 orphan_after: self.duration(),
+                stateful_lost_after: self.option(Self::duration),
+                rebalance_after: self.option(Self::duration),
                 task_history: self.0.random(),
                 certificate_expiry: self.duration(),
                 pool: self.subnet(),

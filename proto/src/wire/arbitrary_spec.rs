@@ -7,6 +7,7 @@ use super::Generator;
 use crate::constraint::{Constraint, Key, Operator};
 use crate::image::ImageRef;
 use crate::resources::Limits;
+use crate::service::{Rebalance, TaskMove};
 use crate::spec::{
     ContainerSpec, Device, DnsConfig, Echo, EndpointMode, FailureAction, FileUse, HealthCheck,
     HealthTest, LogDriver, Mode, Mount, MountSource, NetworkUse, Platform, PortSpec, Privileges,
@@ -213,6 +214,7 @@ impl Generator {
                 options: draw.map(),
             }),
             force: self.0.random(),
+            fenced: self.0.random(),
         }
     }
 
@@ -246,11 +248,30 @@ impl Generator {
         }
     }
 
+    pub(super) fn rebalance(&mut self) -> Rebalance {
+        let one = |draw: &mut Self| TaskMove {
+            task: draw.id(),
+            to: draw.id(),
+        };
+        Rebalance {
+            waiting: self.list(one),
+            active: self.list(one),
+            started: self.time(),
+            next: self.time(),
+        }
+    }
+
     pub(super) fn service_spec(&mut self) -> ServiceSpec {
         ServiceSpec {
             name: self.text(),
             labels: self.map(),
             mode: self.mode(),
+            autoscale: self.option(|draw| crate::spec::Autoscale {
+                min: draw.0.random(),
+                max: draw.0.random(),
+                cpu_percent: draw.0.random(),
+                window: draw.duration(),
+            }),
             task: self.task_spec(),
             ports: self.list(|draw| PortSpec {
                 protocol: draw.protocol(),

@@ -8,7 +8,7 @@ use crate::constraint::{Constraint, Key};
 use crate::image::{Image, ImageRef};
 use crate::resources::{Limits, Resources};
 use crate::spec::{
-    Echo, EndpointMode, LogDriver, Mode, NetworkUse, Platform, PortSpec, RestartPolicy,
+    Autoscale, Echo, EndpointMode, LogDriver, Mode, NetworkUse, Platform, PortSpec, RestartPolicy,
     ServiceSpec, TaskSpec, UpdateConfig,
 };
 
@@ -18,6 +18,7 @@ impl From<&ServiceSpec> for v1::ServiceSpec {
             name: spec.name.clone(),
             labels: spec.labels.clone(),
             mode: Some(spec.mode.into()),
+            autoscale: spec.autoscale.map(Into::into),
             task: Some((&spec.task).into()),
             ports: spec.ports.iter().map(Into::into).collect(),
             endpoint: Some(v1::EndpointMode::from(spec.endpoint).into()),
@@ -43,6 +44,7 @@ impl TryFrom<v1::ServiceSpec> for ServiceSpec {
             name: from.name,
             labels: from.labels,
             mode: mode.into(),
+            autoscale: from.autoscale.map(Into::into),
             task: message(from.task, "task")?,
             ports: list(from.ports, "ports")?,
             endpoint: endpoint.transpose()?.unwrap_or(EndpointMode::Vip),
@@ -53,6 +55,29 @@ impl TryFrom<v1::ServiceSpec> for ServiceSpec {
                 .map(|(pointer, echo)| (pointer, echo.into()))
                 .collect(),
         })
+    }
+}
+
+impl From<Autoscale> for v1::Autoscale {
+    fn from(from: Autoscale) -> Self {
+        Self {
+            min: from.min,
+            max: from.max,
+            cpu_percent: from.cpu_percent,
+            window_ms: millis(from.window),
+        }
+    }
+}
+
+impl From<v1::Autoscale> for Autoscale {
+    fn from(from: v1::Autoscale) -> Self {
+        let window = Duration::from_millis(from.window_ms);
+        Self {
+            min: from.min,
+            max: from.max,
+            cpu_percent: from.cpu_percent,
+            window,
+        }
     }
 }
 
@@ -152,6 +177,7 @@ impl From<&TaskSpec> for v1::TaskSpec {
             generic: spec.generic.clone(),
             log: spec.log.as_ref().map(Into::into),
             force: spec.force,
+            fenced: spec.fenced,
         }
     }
 }
@@ -173,6 +199,7 @@ impl TryFrom<v1::TaskSpec> for TaskSpec {
             generic: from.generic,
             log: from.log.map(Into::into),
             force: from.force,
+            fenced: from.fenced,
         })
     }
 }

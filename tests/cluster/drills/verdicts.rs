@@ -47,6 +47,34 @@ fn an_image_volume_comes_back_empty(cluster: &Cluster) {
     cluster.typed("node-1", "service rm db");
 }
 
+fn a_local_volume_comes_back_empty_without_the_wait(cluster: &Cluster) {
+    // The task starts on the worker and is free to move, but its volume is not.
+    let prefer =
+        "--label drill.minimum=0 --mount source=rows,target=/data --constraint node.labels.db==yes";
+    cluster.typed("node-1", "node update --label-add db=yes node-4");
+    service(cluster, "db", &words(prefer));
+    cluster.typed("node-1", "node update --label-add db=yes node-3");
+    let short = words("node node-4 --for 6s --max-recovery 100s --no-probe");
+    let (code, report) = drill(cluster, || "node-1".to_owned(), &short);
+    assert_eq!(code, 0, "{report:#}");
+    assert_eq!(cluster.running("node-1", "db")[0]["node"], "node-4");
+    whole(cluster, "node-1", 4);
+    cluster.typed("node-1", "swarm update --stateful-lost-after 0s");
+    let plan = cluster.tried("node-1", "drill plan node node-4");
+    assert!(
+        plan.out
+            .contains("db.1 may come back with the volume rows empty"),
+        "{plan:?}"
+    );
+    fails(
+        cluster,
+        "node-1",
+        "node node-4 --for 6s --max-recovery 100s",
+        "came back on node-3 with the volume rows empty",
+    );
+    cluster.typed("node-1", "service rm db");
+}
+
 #[test]
 fn each_drill_kind_fails_when_the_cluster_does_not_recover() {
     let cluster = Cluster::up(SKEP, 3, 1);
@@ -58,26 +86,7 @@ fn each_drill_kind_fails_when_the_cluster_does_not_recover() {
     );
     let settled = || whole(&cluster, "node-1", 4);
 
-    // The task starts on the worker and is free to move, but its volume is not.
-    let prefer =
-        "--label drill.minimum=0 --mount source=rows,target=/data --constraint node.labels.db==yes";
-    cluster.typed("node-1", "node update --label-add db=yes node-4");
-    service(&cluster, "db", &words(prefer));
-    cluster.typed("node-1", "node update --label-add db=yes node-3");
-    let plan = cluster.tried("node-1", "drill plan node node-4");
-    assert!(
-        plan.out
-            .contains("db.1 may come back with the volume rows empty"),
-        "{plan:?}"
-    );
-    fails(
-        &cluster,
-        "node-1",
-        "node node-4 --for 6s --max-recovery 100s",
-        "came back on node-3 with the volume rows empty",
-    );
-    cluster.typed("node-1", "service rm db");
-
+    a_local_volume_comes_back_empty_without_the_wait(&cluster);
     an_image_volume_comes_back_empty(&cluster);
 
     // Nothing listens on this port.

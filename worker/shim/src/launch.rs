@@ -5,7 +5,7 @@ use crate::kernel::wait::{self, Side};
 use crate::kernel::{self, Errno, pass};
 use crate::log::Log;
 use crate::report::{self, Report};
-use crate::serve;
+use crate::state_file;
 use crate::streams::Streams;
 use skep_shim::plan::LaunchPlan;
 use skep_shim::protocol::{Failure, StateRecord};
@@ -78,7 +78,7 @@ pub fn launch(plan: LaunchPlan) -> Result<Container, (LaunchPlan, Failure)> {
                 errors,
                 log,
             };
-            match serve::write_state_file(&container.plan.notes.created, &note) {
+            match state_file::write_state_file(&container.plan.notes.created, &note) {
                 Ok(()) => Ok(container),
                 Err(error) => {
                     let _ = wait::signal(container.pidfd.as_fd(), libc::SIGKILL);

@@ -8,9 +8,11 @@ use crate::kernel::pass;
 use crate::kernel::wait::{self, WaitStatus, Watch};
 use crate::kernel::{self, Errno};
 use crate::launch::Container;
-use crate::log::{self, Stream};
+use crate::lease::{self, Lease};
+use crate::log::Stream;
 use crate::report::{self, Report};
 use crate::send;
+use crate::state_file::{never_ran, now_ms, oom_kills, write_state_file};
 use skep_shim::protocol::{
     self, Exec, Exit, Failure, FrameError, Reply, Request, Stage, StateRecord,
 };
@@ -53,6 +55,9 @@ struct Supervisor {
     delivered: bool,
     /// True once SIGKILL was sent on request: then the memory limit is not what ended the container.
     killed: bool,
+    /// The daemon's descriptors that must outlive it.
+    held: Vec<OwnedFd>,
+    lease: Option<Lease>,
     chunk: Vec<u8>,
 }
 
@@ -82,6 +87,8 @@ pub fn serve(container: Container, mut first: UnixStream) -> ExitCode {
         failure: None,
         delivered: false,
         killed: false,
+        held: Vec::new(),
+        lease: None,
         chunk: vec![0; CHUNK],
     };
     supervisor.add(first);
@@ -98,28 +105,11 @@ pub fn serve(container: Container, mut first: UnixStream) -> ExitCode {
     }
 }
 
-/// Returns the exit status of a container whose program never ran.
-pub fn never_ran(failure: Failure) -> Exit {
-    let code = failure.code;
-    Exit {
-        code,
-        signal: None,
-        oom_kills: 0,
-        at_ms: now_ms(),
-        failure: Some(failure),
+fn reply_to(done: kernel::Result<()>) -> Reply {
+    match done {
+        Ok(()) => Reply::Done,
+        Err(errno) => Reply::Refused(io::Error::from_raw_os_error(errno.0).to_string()),
     }
-}
-
-/// Writes a state file atomically.
-pub fn write_state_file(path: &str, note: &StateRecord) -> io::Result<()> {
-    let unfinished = format!("{path}.new");
-    std::fs::write(&unfinished, protocol::encode_state(note))?;
-    std::fs::rename(&unfinished, path)
-}
-
-/// Milliseconds since 1970 by the host's clock.
-pub fn now_ms() -> u64 {
-    u64::try_from(log::since_epoch().as_millis()).unwrap_or(u64::MAX)
 }
 
 impl Supervisor {
@@ -280,7 +270,11 @@ impl Supervisor {
             self.learn_start();
         }
         let end = wait::reap(self.container.pidfd.as_fd());
-        let oom_kills = if self.killed { 0 } else { self.oom_kills() };
+        let oom_kills = if self.killed {
+            0
+        } else {
+            oom_kills(&self.container.plan)
+        };
         for stream in [Stream::Output, Stream::Errors] {
             for _ in 0..MAX_DRAIN_READS {
                 if !self.is_readable(stream) || !self.copy(stream) {
@@ -294,6 +288,12 @@ impl Supervisor {
             Ok(WaitStatus::Signal(signal)) => (128 + signal, Some(signal)),
             Err(_) => (255, None),
         };
+        let expired = self.lease.as_ref().is_some_and(Lease::has_expired);
+        let fenced = (expired && signal == Some(libc::SIGKILL)).then(|| Failure {
+            act: lease::EXPIRED.to_owned(),
+            errno: 0,
+            code,
+        });
         self.stage = Stage::Ended(match self.failure.take() {
             Some(failure) => never_ran(failure),
             None => Exit {
@@ -301,7 +301,7 @@ impl Supervisor {
                 signal,
                 oom_kills,
                 at_ms: now_ms(),
-                failure: None,
+                failure: fenced,
             },
         });
     }
@@ -314,17 +314,6 @@ impl Supervisor {
         let Some(pipe) = pipe else { return false };
         let mut watches = [wait::watch(pipe.as_fd())];
         wait::poll(&mut watches, 0).is_ok() && watches[0].revents != 0
-    }
-
-    fn oom_kills(&self) -> u64 {
-        let path = self.container.plan.groups.oom.as_ref();
-        let text = path
-            .and_then(|path| std::fs::read_to_string(path).ok())
-            .unwrap_or_default();
-        let count = text.lines().find_map(|line| line.strip_prefix("oom_kill "));
-        count
-            .and_then(|count| count.trim().parse().ok())
-            .unwrap_or(0)
     }
 
     /// Reads from a connection and handles its complete requests. Returns false if it should be closed.
@@ -372,10 +361,7 @@ impl Supervisor {
         match request {
             Request::Create(_) => Some(Reply::Refused("the container already exists".into())),
             Request::State => Some(Reply::State(self.stage.clone())),
-            Request::Kill(signal) => Some(match self.kill(*signal) {
-                Ok(()) => Reply::Done,
-                Err(errno) => Reply::Refused(io::Error::from_raw_os_error(errno.0).to_string()),
-            }),
+            Request::Kill(signal) => Some(reply_to(self.kill(*signal))),
             Request::Wait => {
                 self.connections.get_mut(index)?.waits = true;
                 None
@@ -383,6 +369,17 @@ impl Supervisor {
             Request::Start => self.start(index),
             Request::Exec(exec) => self.begin(index, exec).err().map(Reply::Refused),
             Request::Signal(signal) => Some(self.signal(index, *signal)),
+            Request::Lease(until_ms) => Some(reply_to(self.lease(*until_ms))),
+            Request::Hold => {
+                self.held = std::mem::take(&mut self.connections.get_mut(index)?.descriptors);
+                Some(Reply::Done)
+            }
+            Request::Held => {
+                let to = self.connections.get_mut(index)?.descriptors.pop()?;
+                // The daemon sees from the count whether all arrived.
+                let _ = (self.held.iter()).try_for_each(|fd| pass::send(to.as_fd(), fd.as_fd()));
+                None
+            }
         }
     }
 
@@ -416,8 +413,7 @@ impl Supervisor {
         let number = self.connections.get(index).map(|known| known.number);
         let found = self.execs.iter().find(|one| one.connection == number);
         match found.map(|one| one.signal(signal)) {
-            Some(Ok(())) => Reply::Done,
-            Some(Err(errno)) => Reply::Refused(io::Error::from_raw_os_error(errno.0).to_string()),
+            Some(sent) => reply_to(sent),
             None => Reply::Refused("this connection has no exec process".into()),
         }
     }
@@ -441,6 +437,13 @@ impl Supervisor {
             for reply in replies {
                 send(&mut known.stream, &reply);
             }
+        }
+    }
+
+    fn lease(&mut self, until_ms: u64) -> kernel::Result<()> {
+        match &mut self.lease {
+            Some(lease) => lease.extend(until_ms),
+            none => Lease::begin(self.container.pidfd.as_fd(), until_ms).map(|it| *none = Some(it)),
         }
     }
 

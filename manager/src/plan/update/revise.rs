@@ -8,7 +8,7 @@ use std::sync::Arc;
 use skep_proto::level::Feature;
 use skep_proto::limits::{HISTORY, spec_size};
 use skep_proto::service::{REVISIONS_KEPT, Revision, Service, Update, UpdateState};
-use skep_proto::spec::{EndpointMode, ServiceSpec};
+use skep_proto::spec::{EndpointMode, ServiceSpec, UpdateOrder};
 use skep_proto::task::{Slot, Task, TaskState};
 use skep_proto::time::{ClusterTime, WallTime};
 
@@ -151,6 +151,7 @@ pub(super) fn undone(
         name: now.name.clone(),
         labels: merged(&now.labels, &to.labels, &from.labels),
         mode: merged(&now.mode, &to.mode, &before),
+        autoscale: merged(&now.autoscale, &to.autoscale, &from.autoscale),
         task: merged(&now.task, &to.task, &from.task),
         ports: merged(&now.ports, &to.ports, &from.ports),
         endpoint: merged(&now.endpoint, &to.endpoint, &from.endpoint),
@@ -184,10 +185,11 @@ enum Direction {
 fn follow(
     state: &State,
     old: &Service,
-    spec: ServiceSpec,
+    mut spec: ServiceSpec,
     author: Author,
     direction: Direction,
 ) -> Service {
+    spec.keep_autoscaled_count(Some(&old.spec));
     let revision = old.revision.saturating_add(1);
     let spec = Arc::new(spec);
     let mut new = Service {
@@ -263,7 +265,7 @@ fn begin(
     direction: Direction,
 ) -> Update {
     let unfinished = old.unfinished();
-    let (update_state, config, message) = match direction {
+    let (update_state, mut config, message) = match direction {
         Direction::Forth => (
             UpdateState::Updating,
             new.spec.update.clone(),
@@ -275,6 +277,10 @@ fn begin(
             "rollback in progress",
         ),
     };
+    if new.spec.task.fenced {
+        // A rollback has the settings of the spec that it leaves, which may not be fenced.
+        config.order = UpdateOrder::StopFirst;
+    }
     Update {
         state: update_state,
         from: old.revision,

@@ -81,10 +81,24 @@ fn every_shared_field_is_written_as_it_was_read() {
     assert_eq!(warnings, [""; 0]);
 }
 
+#[test]
+fn mounts_in_another_order_change_nothing() {
+    let (spec, _) = read(full(), None, NEWEST).unwrap();
+    let mut json = full();
+    let mounts = json["TaskTemplate"]["ContainerSpec"]["Mounts"]
+        .as_array_mut()
+        .unwrap();
+    assert!(mounts.len() > 1);
+    mounts.reverse();
+    assert_eq!(read(json, Some(&spec), NEWEST).unwrap().0.task, spec.task);
+}
+
 /// The full spec with the settings that only skep has.
 fn extended() -> ServiceSpec {
     let (mut spec, _) = read(full(), None, NEWEST).unwrap();
     spec.lost_after = Some(Duration::from_secs(9));
+    spec.autoscale = "max=3,cpu=50".parse().ok();
+    spec.task.fenced = true;
     spec.update.progress_deadline = Some(Duration::from_secs(8));
     spec.rollback.monitor = Duration::ZERO;
     let container = &mut spec.task.container;
@@ -171,7 +185,6 @@ fn what_cannot_be_honoured_is_an_error_or_a_warning() {
         ~ StopGracePeriod 5 warning: StopGracePeriod: 5 ns was rounded up to 1 ms
         /TaskTemplate/Networks/0 DriverOpts {"a":"b"} warning: Networks.DriverOpts
         ~/Mounts/1 Source "/var/lib/docker/volumes" warning: skep keeps nothing in
-        ~/DNSConfig Nameservers ["::1","::2","::3","::4"] warning: DNSConfig.Nameservers
         ~ Env "A=1" error: ContainerSpec.Env: the value has the wrong
         ~ Mounts [1] error: ContainerSpec.Mounts: the value has the wrong
         ~ StopGracePeriod -1 error: StopGracePeriod: -1 is out of range

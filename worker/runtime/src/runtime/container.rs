@@ -16,7 +16,7 @@ use std::time::{Duration, SystemTime};
 use tokio::sync::watch;
 
 /// Timeout for a simple supervisor request, allowing for an overloaded machine.
-const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
+pub(super) const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the kernel may take to end killed processes and release their cgroups.
 const KILL_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -256,6 +256,18 @@ impl Container {
         }
     }
 
+    /// Has it killed when `CLOCK_BOOTTIME` reaches `until`, unless this is called again with a later time.
+    ///
+    /// # Errors
+    /// [`RuntimeError::Shim`].
+    pub async fn lease(&self, until: Duration) -> Result<(), RuntimeError> {
+        let request = Request::Lease(u64::try_from(until.as_millis()).unwrap_or(u64::MAX));
+        match self.ask("renew the lease of", &request).await? {
+            Reply::Done => Ok(()),
+            _ => Err(self.failed("renew the lease of", ShimError::Garbled)),
+        }
+    }
+
     /// Unpauses it if it is paused. In cgroup v1 not even SIGKILL ends a frozen process.
     async fn resume(&self) -> Result<(), RuntimeError> {
         let group = self.record.group.clone();
@@ -361,7 +373,7 @@ impl Container {
         exchange.await.map_err(|source| self.failed(act, source))
     }
 
-    fn failed(&self, act: &'static str, source: ShimError) -> RuntimeError {
+    pub(super) fn failed(&self, act: &'static str, source: ShimError) -> RuntimeError {
         RuntimeError::Shim {
             act,
             id: self.id().to_owned(),
