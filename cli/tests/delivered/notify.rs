@@ -22,7 +22,13 @@ impl Drop for Daemon {
 
 fn receive(socket: &UnixDatagram) -> String {
     let mut message = [0; 200];
-    let length = socket.recv(&mut message).unwrap();
+    // With a timeout, the kernel does not restart the call when another test's child exits.
+    let length = loop {
+        match socket.recv(&mut message) {
+            Err(error) if error.kind() == std::io::ErrorKind::Interrupted => {}
+            received => break received.unwrap(),
+        }
+    };
     let text = String::from_utf8(message[..length].to_vec()).unwrap();
     text.lines().next().unwrap_or_default().to_owned()
 }

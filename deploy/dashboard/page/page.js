@@ -17,6 +17,8 @@ const POLL_MS = 1000;
 const SLOW_POLL_MS = 5000;
 const STALE_MS = 5000;
 const REQUEST_TIMEOUT_MS = 10000;
+/** Services named on a node's card. Those that match the filter or do not run come first. */
+const MAX_CHIPS = 10;
 
 /** @type {Record<string, string>} */
 const TONES = {
@@ -56,7 +58,7 @@ const heading = (text) => element("h2", {}, text);
 /** @type {(word: ?string) => Child} */
 const status = (word) => word && element("span", { class: TONES[word] ?? "warn" }, word.replace("_", " "));
 /** @type {(ms: number) => HTMLElement} */
-const time = (ms) => element("time", {}, new Date(ms).toLocaleString());
+const time = (ms) => element("time", {}, ms > 0 && new Date(ms).toLocaleString());
 /** @type {(labels: Labels) => string} */
 const pairs = (labels) => Object.entries(labels).map(([name, value]) => `${name}=${value}`).join(", ");
 /** @type {(a: {name: string}, b: {name: string}) => number} */
@@ -76,9 +78,13 @@ function taskChips(tasks, names) {
     const count = (groups.get(key)?.count ?? 0) + 1;
     groups.set(key, { ...task, name: names.get(task.service) ?? task.service, count });
   }
-  const chips = [...groups.values()].sort(byName).map(({ service, name, count, state }) =>
+  const all = [...groups.values()].sort((a, b) =>
+    matches(b.name) - matches(a.name) || (a.state === "running") - (b.state === "running") || byName(a, b));
+  const chips = all.slice(0, MAX_CHIPS).map(({ service, name, count, state }) =>
     element("a", { class: "chip", href: `#services/${service}` }, `${name} \u00d7${count}`,
       state !== "running" && [" ", element("span", { class: "warn" }, state)]));
+  const more = all.slice(MAX_CHIPS).reduce((sum, { count }) => sum + count, 0);
+  if (more > 0) chips.push(element("span", { class: "muted" }, `and ${more} more tasks`));
   return element("div", { class: "chips" }, chips.length ? chips : element("span", { class: "muted" }, "No tasks"));
 }
 
@@ -103,7 +109,8 @@ function nodesView(overview, usage) {
   /** @type {Map<?string, LiveTask[]>} */
   const byNode = new Map([[null, []]]);
   for (const node of overview.nodes) byNode.set(node.id, []);
-  for (const task of overview.tasks) byNode.get(task.node)?.push(task);
+  const down = new Set(overview.nodes.filter((node) => node.state === "down").map((node) => node.id));
+  for (const task of overview.tasks) byNode.get(task.node)?.push(down.has(task.node) ? { ...task, state: "unknown" } : task);
   const pending = byNode.get(null) ?? [];
   const cards = overview.nodes.sort(byName).map((node) =>
     nodeCard(node, usage.error ? undefined : usage.data?.[node.id], taskChips(byNode.get(node.id) ?? [], names)));

@@ -146,7 +146,11 @@ impl Site {
         };
         match tokio::time::timeout(QUERY_TIMEOUT, query).await {
             Ok(Ok(value)) => response(StatusCode::OK, "application/json", value.to_string()),
-            Ok(Err(error)) => response(StatusCode::BAD_GATEWAY, TEXT, format!("{error:#}")),
+            Ok(Err(error)) => response(
+                StatusCode::BAD_GATEWAY,
+                TEXT,
+                format!("Cannot read the cluster: {error:#}"),
+            ),
             Err(_) => response(
                 StatusCode::GATEWAY_TIMEOUT,
                 TEXT,

@@ -194,7 +194,9 @@ async fn why(client: &Client, task: &Task) -> Option<Value> {
         .await
         .ok()?
         .into_inner();
-    Some(json!({ "slot": task.slot.to_string(), "reason": why.reason, "changes": why.changes }))
+    Some(
+        json!({ "slot": task.slot.to_string(), "reason": if task.status.error.is_empty() { &why.reason } else { &task.status.error }, "changes": why.changes }),
+    )
 }
 
 /// The newest log lines of a service, oldest first.
