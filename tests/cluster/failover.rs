@@ -66,7 +66,9 @@ fn a_task_with_a_volume_rides_out_a_cut_and_stays_with_its_data() {
         cluster.typed("node-1", &format!("task exec {next} cat /rows/file")),
         "kept\n"
     );
-    let plan = cluster.typed("node-1", &format!("drill plan node {home}"));
+    let plan = cluster
+        .tried("node-1", &format!("drill plan node {home}"))
+        .out;
     assert!(plan.contains("db waits 60s for this node"), "{plan}");
     cluster.typed("node-1", "swarm update --stateful-lost-after 0s");
     cluster.lab.kill(&home).unwrap();
