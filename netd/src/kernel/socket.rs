@@ -20,6 +20,9 @@ use super::netns;
 
 /// Number of attempts at a dump before it fails.
 pub(super) const DUMP_TRIES: usize = 16;
+/// How often, and at what interval, a dump is requested while another is running.
+const BUSY_TRIES: usize = 5000;
+const BUSY_DELAY: std::time::Duration = std::time::Duration::from_millis(1);
 /// Socket buffer size, for one batch of rules and its responses.
 pub(super) const NETFILTER_BUFFER: usize = 8 * 1024 * 1024;
 
@@ -103,7 +106,7 @@ pub(super) async fn dump(
     message: RouteNetlinkMessage,
 ) -> io::Result<Vec<RouteNetlinkMessage>> {
     for _ in 0..DUMP_TRIES {
-        if let Some(all) = dump_once(handle, message.clone()).await? {
+        if let Some(all) = dump_in_turn(handle, &message).await? {
             return Ok(all);
         }
     }
@@ -111,6 +114,22 @@ pub(super) async fn dump(
         io::ErrorKind::Interrupted,
         format!("the kernel interrupted the dump {DUMP_TRIES} times"),
     ))
+}
+
+/// A socket runs one dump at a time, and the kernel refuses others until it has ended, also if its caller is gone.
+async fn dump_in_turn(
+    handle: &rtnetlink::Handle,
+    message: &RouteNetlinkMessage,
+) -> io::Result<Option<Vec<RouteNetlinkMessage>>> {
+    for _ in 0..BUSY_TRIES {
+        match dump_once(handle, message.clone()).await {
+            Err(error) if error.kind() == io::ErrorKind::ResourceBusy => {
+                tokio::time::sleep(BUSY_DELAY).await;
+            }
+            other => return other,
+        }
+    }
+    Err(io::ErrorKind::ResourceBusy.into())
 }
 
 async fn dump_once(
@@ -138,4 +157,23 @@ fn gone(_: rtnetlink::Error) -> io::Error {
         io::ErrorKind::BrokenPipe,
         "the netlink connection is closed",
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use rtnetlink::packet_route::link::LinkMessage;
+
+    use super::*;
+
+    /// All requests are sent before the first response is read.
+    #[tokio::test]
+    async fn concurrent_dumps_on_one_socket_all_succeed() {
+        let (mut connection, handle, _) = rtnetlink::new_connection().unwrap();
+        connection.set_forward_done(true);
+        tokio::spawn(connection);
+        let links = || dump(&handle, RouteNetlinkMessage::GetLink(LinkMessage::default()));
+        for found in futures_util::future::join_all((0..200).map(|_| links())).await {
+            assert!(!found.unwrap().is_empty());
+        }
+    }
 }
