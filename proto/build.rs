@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-const FILES: [&str; 18] = [
+const FILES: [&str; 19] = [
     "system.proto",
     "events.proto",
     "files.proto",
@@ -20,6 +20,7 @@ const FILES: [&str; 18] = [
     "local.proto",
     "store.proto",
     "volume.proto",
+    "volume_move.proto",
     "streams.proto",
 ];
 

@@ -111,6 +111,7 @@ pub fn prepare(
         feature_level: level::KNOWN,
         incarnation: FIRST_INCARNATION,
         rotation: None,
+        volume_moves: Vec::new(),
         unlock: match wanted.autolock {
             Autolock::On => Some(UnlockKey::new(rand::random())),
             Autolock::Off => None,

@@ -19,6 +19,7 @@ use skep_fs::input;
 
 /// The configuration file that is read by default, if it exists.
 pub const DEFAULT_FILE: &str = "/etc/skep/skep.toml";
+const DEFAULT_IMAGE_GC_THRESHOLD: u32 = 85;
 const DEFAULT_DATA_ROOT: &str = "/var/lib/skep";
 
 /// Arguments of `skep daemon`. They override the configuration file.
@@ -48,10 +49,13 @@ pub struct DaemonArgs {
     /// Serve metrics for Prometheus at http://ADDRESS/metrics, such as 127.0.0.1:9323 [default: off].
     #[arg(long, value_name = "ADDRESS")]
     pub metrics_addr: Option<std::net::SocketAddr>,
-    /// Raft election timeout, from 100ms to 2s [default: 150ms]. Use the same value on all managers, at least four
-    /// times the longest round trip.
+    /// Raft election timeout, from 100ms to 2s [default: 150ms]. Use the same value on all managers, at least three
+    /// quarters of the longest round trip.
     #[arg(long, value_name = "DURATION", value_parser = unit::duration)]
     pub election_timeout: Option<Duration>,
+    /// Remove unused pulled images while the disk is fuller than this; 100 turns that off [default: 85].
+    #[arg(long, value_name = "PERCENT")]
+    pub image_gc_threshold: Option<u32>,
     /// Log level: error, warn, info, debug or trace [default: info]. Levels per module may follow, as in
     /// info,openraft=debug.
     #[arg(long, value_name = "LEVEL", env = "SKEP_LOG_LEVEL")]
@@ -86,6 +90,8 @@ pub struct Config {
     pub metrics: Option<SocketAddr>,
     /// The Raft election timeout.
     pub election_timeout: ElectionTimeout,
+    /// The disk use, in percent, above which unused pulled images are removed.
+    pub image_gc_threshold: u8,
     /// The log filter.
     pub log_level: String,
     /// The log file; `None` is standard error.
@@ -114,6 +120,7 @@ struct File {
     registry_mirrors: Mirrors,
     metrics_addr: Option<SocketAddr>,
     election_timeout: Option<String>,
+    image_gc_threshold: Option<u32>,
 }
 
 /// Registry mirrors: a list for docker.io, as in Docker, or a list for each registry.
@@ -183,10 +190,23 @@ pub fn read(args: DaemonArgs, host: Option<&str>) -> anyhow::Result<Config> {
         labels,
         generic,
         election_timeout: election_timeout(args.election_timeout, file.election_timeout)?,
+        image_gc_threshold: image_gc_threshold(
+            args.image_gc_threshold.or(file.image_gc_threshold),
+        )?,
         metrics: args.metrics_addr.or(file.metrics_addr),
         log_level,
         log_file: args.log_file.or(file.log_file),
         registries,
+    })
+}
+
+fn image_gc_threshold(given: Option<u32>) -> anyhow::Result<u8> {
+    let percent = given.unwrap_or(DEFAULT_IMAGE_GC_THRESHOLD);
+    let valid = u8::try_from(percent)
+        .ok()
+        .filter(|it| (1..=100).contains(it));
+    valid.with_context(|| {
+        format!("image-gc-threshold {percent}: expected a percentage from 1 to 100")
     })
 }
 

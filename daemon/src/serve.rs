@@ -15,6 +15,7 @@ use skep_proto::wire::v1::drills_server::DrillsServer;
 use skep_proto::wire::v1::images_server::ImagesServer;
 use skep_proto::wire::v1::local_server::LocalServer;
 use skep_proto::wire::v1::tokens_server::TokensServer;
+use skep_proto::wire::v1::volume_moves_server::VolumeMovesServer;
 use skep_proto::wire::v1::volumes_server::VolumesServer;
 use skep_worker::resources::hostname;
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -60,6 +61,7 @@ pub async fn serve(config: Config) -> anyhow::Result<()> {
         .add_service(ManagerProxy::<ControlServer<Control>>::new(&node))
         .add_service(ManagerProxy::<TokensServer<Control>>::new(&node))
         .add_service(ManagerProxy::<DrillsServer<Control>>::new(&node))
+        .add_service(ManagerProxy::<VolumeMovesServer<Control>>::new(&node))
         .add_service(ContainersService(node.streams()))
         .add_service(RelayService(node.streams()));
     engine_api.serve(routes.clone(), node.clone());

@@ -11,6 +11,7 @@ use skep_proto::channel;
 use skep_proto::wire::v1::blobs_server::BlobsServer;
 use skep_proto::wire::v1::containers_server::ContainersServer;
 use skep_proto::wire::v1::streams_server::StreamsServer;
+use skep_proto::wire::v1::volume_transfer_server::VolumeTransferServer;
 use skep_worker::Worker;
 use skep_worker::streams::StreamServer;
 use tonic::Status;
@@ -29,12 +30,15 @@ const NOT_A_MANAGER: &str = "this node is a worker; ask a manager instead, or us
 pub fn node_routes(worker: &Worker, manager: Option<&Manager>) -> Routes {
     let blobs = BlobsServer::new(worker.blobs());
     let containers = ContainersServer::new(worker.streams());
+    let volumes = VolumeTransferServer::new(worker.volume_transfer());
     match manager {
         Some(manager) => {
-            let routes = Routes::new(manager.for_nodes(blobs));
+            let routes =
+                Routes::new(manager.for_nodes(blobs)).add_service(manager.for_nodes(volumes));
             manager.node_routes(routes.add_service(manager.for_managers(containers)))
         }
         None => Routes::new(InterceptedService::new(blobs, nodes_only))
+            .add_service(InterceptedService::new(volumes, nodes_only))
             .add_service(InterceptedService::new(containers, nodes_only)),
     }
 }

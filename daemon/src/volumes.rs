@@ -50,6 +50,7 @@ fn shown(volume: Volume) -> v1::Volume {
         created_ms: volume.created.unix_millis(),
         anonymous: volume.anonymous,
         users: volume.users,
+        status: volume.status,
         node: skep_worker::resources::hostname(),
     }
 }

@@ -18,6 +18,7 @@ use skep_proto::wire::v1::images_client::ImagesClient;
 use skep_proto::wire::v1::local_client::LocalClient;
 use skep_proto::wire::v1::streams_client::StreamsClient;
 use skep_proto::wire::v1::tokens_client::TokensClient;
+use skep_proto::wire::v1::volume_moves_client::VolumeMovesClient;
 use skep_proto::wire::v1::volumes_client::VolumesClient;
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::service::Interceptor;
@@ -80,6 +81,8 @@ pub struct Client {
     pub images: ImagesClient<AuthTransport>,
     /// Volumes of this node.
     pub volumes: VolumesClient<AuthTransport>,
+    /// Moves of volumes between nodes.
+    pub volume_moves: VolumeMovesClient<AuthTransport>,
     /// The containers of this node.
     pub containers: ContainersClient<AuthTransport>,
     /// Failover drills.
@@ -137,6 +140,7 @@ impl Client {
             volumes: VolumesClient::new(with(node)),
             containers: ContainersClient::new(with(node)),
             drills: DrillsClient::new(with(cluster)),
+            volume_moves: VolumeMovesClient::new(with(cluster)),
             streams: StreamsClient::new(with(cluster)),
         }
     }

@@ -39,6 +39,7 @@ fn cluster() -> Change {
         incarnation: INCARNATION,
         unlock: None,
         rotation: None,
+        volume_moves: Vec::new(),
     }))
 }
 

@@ -18,6 +18,7 @@ use skep_proto::wire::v1::dispatch_server::DispatchServer;
 use skep_proto::wire::v1::drills_server::DrillsServer;
 use skep_proto::wire::v1::streams_server::StreamsServer;
 use skep_proto::wire::v1::tokens_server::TokensServer;
+use skep_proto::wire::v1::volume_moves_server::VolumeMovesServer;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
@@ -278,6 +279,8 @@ impl Manager {
             routes.add_service(self.with_auth::<ControlServer<Control>, _>(self.user_service()));
         let routes =
             routes.add_service(self.with_auth::<DrillsServer<Control>, _>(self.user_service()));
+        let routes = routes
+            .add_service(self.with_auth::<VolumeMovesServer<Control>, _>(self.user_service()));
         let routes =
             routes.add_service(self.with_auth::<TokensServer<Control>, _>(self.user_service()));
         let routes = routes.add_service(self.with_auth::<StreamsServer<Relay>, _>(self.streams()));
@@ -318,6 +321,7 @@ impl Manager {
     pub fn user_service(&self) -> UserService {
         let services = Routes::new(ControlServer::new(self.control.clone()))
             .add_service(TokensServer::new(self.control.clone()))
+            .add_service(VolumeMovesServer::new(self.control.clone()))
             .add_service(DrillsServer::new(self.control.clone()));
         Forward::new(services, self.leader_state.clone(), self.peers.clone())
     }

@@ -12,6 +12,7 @@ use crate::ids::ClusterId;
 use crate::node::Roots;
 use crate::time::WallTime;
 use crate::unlock::UnlockKey;
+use crate::volume_move::VolumeMove;
 
 /// The cluster object.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -36,6 +37,8 @@ pub struct Cluster {
     pub unlock: Option<UnlockKey>,
     /// The current or last root rotation; `None` if the root was never rotated.
     pub rotation: Option<Rotation>,
+    /// The moves of volumes that are in progress or still affect placement, oldest first.
+    pub volume_moves: Vec<VolumeMove>,
 }
 
 impl Cluster {

@@ -75,6 +75,8 @@ pub enum Feature {
     Autoscaling,
     /// Moves of running tasks for an even spread.
     Rebalancing,
+    /// Moves of volumes between nodes.
+    VolumeMoves,
     /// A longer wait for the node of a task with a local volume.
     StatefulWait,
     /// Options of a tmpfs besides its size and mode.
@@ -99,6 +101,7 @@ impl Feature {
             Self::DataPathAddress => 6,
             Self::Fencing | Self::Autoscaling | Self::Rebalancing | Self::StatefulWait => 6,
             Self::Templates => 3,
+            Self::VolumeMoves => 6,
             Self::DockerFields => 6,
             Self::LogDrivers | Self::HostGateway => 6,
             Self::AddressPools
@@ -136,6 +139,7 @@ impl fmt::Display for Feature {
             Self::Fencing => "fenced tasks",
             Self::Autoscaling => "autoscaled services",
             Self::Rebalancing => "rebalances",
+            Self::VolumeMoves => "volume moves",
             Self::StatefulWait => "waits for stateful tasks",
             Self::RootRotation => "root CA rotations",
             Self::DataPathAddress => "data path addresses",

@@ -40,6 +40,7 @@ pub mod unit;
 pub mod unlock;
 pub mod validate;
 pub mod view;
+pub mod volume_move;
 pub mod wire;
 #[doc(hidden)]
 pub use crate::compat::in_root::*;

@@ -65,6 +65,7 @@ mod tokens;
 mod tour;
 mod unpacked;
 mod updates;
+mod volume_moves;
 mod volumes;
 mod watching;
 

@@ -30,7 +30,7 @@ pub(crate) const CHECK: [&str; 10] = [
     "200ms",
 ];
 
-fn load_image(cluster: &Cluster, archive: &Path) {
+pub(crate) fn load_image(cluster: &Cluster, archive: &Path) {
     let file = archive.to_str().unwrap();
     let loaded = cluster.skep("node-1", &["image", "load", "-i", file]);
     assert!(loaded.contains("Loaded image: "), "{loaded}");

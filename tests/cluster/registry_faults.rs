@@ -198,3 +198,61 @@ fn a_custom_ca_is_trusted_only_for_its_registry() {
                 .contains("registry outside:5443 cannot be reached")
     });
 }
+
+#[test]
+fn a_filling_disk_loses_its_oldest_images_that_can_be_pulled_again() {
+    let cluster = Cluster::up_with(SKEP, 1, 1, &["--insecure-registry=outside:5000"]);
+    let mut registry = Registry::new(5000, Kind::Plain);
+    let images: Vec<OciImage> = (0..7).map(|number| image((2 << 20) + 8 * number)).collect();
+    for (tag, image) in images.iter().enumerate() {
+        image.put(
+            &registry.store(),
+            if tag == 1 { "gone" } else { "app" },
+            &tag.to_string(),
+        );
+    }
+    registry.start(&cluster);
+    cluster.lab.kill_daemon("node-2").unwrap();
+    let own = format!(
+        "cp -a {STORE} {STORE}.old && mount -t tmpfs -o size=100m tmpfs {STORE} && cp -a {STORE}.old/. {STORE}/ && rm -rf {STORE}.old"
+    );
+    shell(&cluster, "node-2", &own);
+    cluster.start("node-2");
+    cluster.until("it is back", || cluster.ready() == 2);
+    // By age: a rollback target, one that the registry loses, and then four that nothing needs.
+    for name in ["app:0", "gone:1", "app:2", "app:3", "app:4", "app:5"] {
+        cluster.typed("node-2", &format!("image pull outside:5000/{name}"));
+    }
+    std::fs::remove_dir_all(
+        registry
+            .store()
+            .join("docker/registry/v2/repositories/gone"),
+    )
+    .unwrap();
+    cluster.typed(
+        "node-1",
+        "service create -d --name app --replicas 0 outside:5000/app:0",
+    );
+    cluster.typed("node-1", "service update --image outside:5000/app:6 app");
+    let held = || {
+        let here = cluster.list("node-2", &["image", "ls"]);
+        let has = |image: &OciImage| {
+            here.iter()
+                .any(|it| it["digest"] == image.digest() && it["here"] == true)
+        };
+        images.iter().map(has).collect::<Vec<_>>()
+    };
+    assert_eq!(held(), [true, true, true, true, true, true, false]);
+
+    let age = format!("for it in {STORE}/images/pulled/*; do touch -r $it -d '-1 hour' $it; done");
+    shell(&cluster, "node-2", &age);
+    // 86 % are used then, and each image takes 4 %.
+    let fill = format!(
+        "fallocate -l $(( $(df --output=avail -k {STORE} | tail -n 1) - 14 * 1024 ))k {STORE}/filler"
+    );
+    shell(&cluster, "node-2", &fill);
+    cluster.until("space is freed", || !held()[3]);
+    assert_eq!(held(), [true, true, false, false, true, true, false]);
+    shell(&cluster, "node-2", &format!("rm {STORE}/filler"));
+    cluster.typed("node-2", "image pull outside:5000/app:2");
+}

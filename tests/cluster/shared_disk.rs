@@ -14,7 +14,7 @@ const WORKERS: [&str; 2] = ["node-2", "node-3"];
 
 /// The server, and beside it a client that inserts without a pause and appends each committed id to `/out/committed`. Each
 /// start first notes how the last run ended.
-const DATABASE: &str = "set -e; PATH=/usr/lib/postgresql/15/bin:$PATH; export PGDATA=/rows/db PGHOST=/tmp
+pub(crate) const DATABASE: &str = "set -e; PATH=/usr/lib/postgresql/15/bin:$PATH; export PGDATA=/rows/db PGHOST=/tmp
 if test ! -d $PGDATA; then
   initdb --auth=trust --no-locale --no-sync --wal-segsize=1
   echo 'create table kept (id bigserial primary key)' | postgres --single postgres
@@ -43,7 +43,7 @@ fn shell(script: &str, path: &Path) -> String {
     String::from_utf8(ended.stdout).unwrap()
 }
 
-fn lines(path: &Path) -> Vec<String> {
+pub(crate) fn lines(path: &Path) -> Vec<String> {
     let text = fs::read_to_string(path).unwrap_or_default();
     text.lines().map(str::to_owned).collect()
 }
@@ -101,26 +101,7 @@ pub(crate) fn survives_drains_and_a_leave(cluster: &Cluster) {
         assert_eq!([mounts(from), mounts(to)], ["0\n", "1\n"], "round {round}");
     }
 
-    let committed = lines(&out.join("committed"));
-    let container = cluster.typed("node-3", "container ls -q");
-    let psql = "/usr/lib/postgresql/15/bin/psql";
-    let select = [
-        "exec",
-        container.trim(),
-        psql,
-        "-h",
-        "/tmp",
-        "-Atc",
-        "select id from kept",
-    ];
-    let rows = cluster.skep("node-3", &[&["container"], &select[..]].concat());
-    let mut rows: BTreeSet<&str> = rows.lines().collect();
-    // An id that was lost and given again is missing the second time.
-    let lost: Vec<_> = committed
-        .iter()
-        .filter(|id| !rows.remove(id.as_str()))
-        .collect();
-    assert!(lost.is_empty(), "{lost:?}");
+    has_every_commit(cluster, "node-3", &out);
     assert_eq!(
         lines(&out.join("starts")),
         ["Database cluster state: shut down"; MOVES + 2]
@@ -131,4 +112,28 @@ pub(crate) fn survives_drains_and_a_leave(cluster: &Cluster) {
         cluster.typed("node-3", "container ls -aq").is_empty()
     });
     shell("e2fsck -fn $0", &disk);
+}
+
+/// Checks that the only container of a node has every row that the client saw committed.
+pub(crate) fn has_every_commit(cluster: &Cluster, node: &str, out: &Path) {
+    let committed = lines(&out.join("committed"));
+    let container = cluster.typed(node, "container ls -q");
+    let psql = "/usr/lib/postgresql/15/bin/psql";
+    let select = [
+        "exec",
+        container.trim(),
+        psql,
+        "-h",
+        "/tmp",
+        "-Atc",
+        "select id from kept",
+    ];
+    let rows = cluster.skep(node, &[&["container"], &select[..]].concat());
+    let mut rows: BTreeSet<&str> = rows.lines().collect();
+    // An id that was lost and given again is missing the second time.
+    let lost: Vec<_> = committed
+        .iter()
+        .filter(|id| !rows.remove(id.as_str()))
+        .collect();
+    assert!(lost.is_empty(), "{lost:?}");
 }

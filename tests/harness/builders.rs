@@ -43,6 +43,7 @@ pub fn cluster() -> Cluster {
         incarnation: 1,
         unlock: None,
         rotation: None,
+        volume_moves: Vec::new(),
     }
 }
 

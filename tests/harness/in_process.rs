@@ -98,13 +98,8 @@ impl SingleManager {
             down_after: Duration::from_secs(1),
             ..ClusterSpec::default()
         };
-        let signed = ca::sign(
-            &authority,
-            &request.csr,
-            (&peer, None),
-            spec.certificate_expiry,
-            now,
-        );
+        let expiry = spec.certificate_expiry;
+        let signed = ca::sign(&authority, &request.csr, (&peer, None), expiry, now);
         let credentials = Credentials {
             chain: vec![signed.expect("a certificate")],
             key: request.key,
@@ -127,6 +122,7 @@ impl SingleManager {
                 incarnation: 1,
                 unlock: None,
                 rotation: None,
+                volume_moves: Vec::new(),
             },
             node: first_node(node, address),
             address,

@@ -49,6 +49,7 @@ mod turns;
 mod unmarked;
 mod updates;
 mod views;
+mod volume_moves;
 mod writers;
 
 /// Seeds of a run when `SKEP_SEEDS` does not say.

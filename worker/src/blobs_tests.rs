@@ -97,6 +97,13 @@ impl v1::dispatch_server::Dispatch for Leader {
         Ok(Response::new(v1::BelongsAnswer { belongs }))
     }
 
+    async fn needed_images(
+        &self,
+        request: Request<v1::ImageCandidates>,
+    ) -> Result<Response<v1::ImageCandidates>, Status> {
+        Ok(Response::new(request.into_inner()))
+    }
+
     async fn name_image(
         &self,
         _: Request<v1::NameImageRequest>,

@@ -85,6 +85,13 @@ impl v1::dispatch_server::Dispatch for Service {
         Ok(Response::new(v1::BelongsAnswer { belongs: true }))
     }
 
+    async fn needed_images(
+        &self,
+        request: Request<v1::ImageCandidates>,
+    ) -> Result<Response<v1::ImageCandidates>, Status> {
+        Ok(Response::new(request.into_inner()))
+    }
+
     async fn name_image(
         &self,
         _: Request<v1::NameImageRequest>,

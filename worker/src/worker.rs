@@ -1,6 +1,7 @@
 //! The worker's public interface: assembles its components and shuts them down.
 
 mod halt;
+mod upkeep;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -30,7 +31,7 @@ use crate::report::Outbox;
 use crate::session::address::OwnAddress;
 use crate::session::{ClusterInfo, Session};
 use crate::streams::{Sources, StreamServer};
-use crate::volumes::{VolumeError, Volumes};
+use crate::volumes::{TransferServer, VolumeError, Volumes};
 use skep_image::registry::Registries;
 use skep_image::{ImageError, Store};
 use skep_runtime::runtime::{Runtime, RuntimeError, RuntimePaths};
@@ -39,8 +40,6 @@ use skep_runtime::runtime::{Runtime, RuntimeError, RuntimePaths};
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The directory of per-container files, below the data root.
 const FILES: &str = "files";
-/// From one look for volumes that were copied in to the next; it costs one `stat`.
-const VOLUME_SCAN_INTERVAL: Duration = Duration::from_secs(2);
 /// Time allowed for the session to announce that the daemon is stopping.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -152,6 +151,7 @@ pub struct Worker {
     data_root: PathBuf,
     dial: Dial,
     streams: StreamServer,
+    transfer: TransferServer,
 }
 
 impl Worker {
@@ -168,10 +168,8 @@ impl Worker {
     async fn open(config: Config, store: Store) -> Result<Self, WorkerError> {
         let (connected, seen) = watch::channel(None);
         let peers = Peers::new(Arc::clone(&config.dial), seen.clone());
-        let db = {
-            let root = config.data_root.clone();
-            off_runtime(move || Ok(Db::open(&root)?)).await?
-        };
+        let root = config.data_root.clone();
+        let db = off_runtime(move || Ok(Db::open(&root)?)).await?;
         let exec = {
             let (config, store, peers) = (config.clone(), store.clone(), peers.clone());
             Arc::new(off_runtime(move || open_exec(&config, store, peers)).await?)
@@ -179,14 +177,8 @@ impl Worker {
         let netd = Arc::new(open_netd(&config.exec_root).await?);
         let outbox = Arc::new(Outbox::default());
         outbox.volumes(config.volumes.names()?);
-        let agent = Agent::open(
-            config.node,
-            Arc::clone(&exec),
-            netd,
-            db.clone(),
-            Arc::clone(&outbox),
-        )
-        .await?;
+        let agent = Agent::open(config.node, exec.clone(), netd, db.clone(), outbox.clone());
+        let agent = agent.await?;
         let sources = sources(&config, &agent);
         let drills = Drills::open(&agent, &db, fault_injectors(&config)).await?;
         let managers = known_managers(&db, &config.managers)?;
@@ -198,7 +190,13 @@ impl Worker {
             rival: config.aside,
             ..ClusterInfo::default()
         });
-        let dial = Arc::clone(&config.dial);
+        let upkeep = upkeep::run(&config, &store, &outbox, &seen);
+        let transfer = TransferServer::new(
+            config.volumes,
+            Arc::clone(&outbox),
+            updates.clone(),
+            Arc::clone(&config.dial),
+        );
         let streams = StreamServer::new(exec.shared(), updates.clone(), sources);
         let session = Session {
             agent: Arc::clone(&agent),
@@ -206,7 +204,7 @@ impl Worker {
             exec,
             outbox: Arc::clone(&outbox),
             db: db.clone(),
-            dial: config.dial,
+            dial: Arc::clone(&config.dial),
             worn: config.worn,
             peers,
             labels: config.labels,
@@ -229,10 +227,11 @@ impl Worker {
             info: updates,
             pointing,
             addressing,
-            session: spawn_session(session, config.volumes),
+            session: spawn_session(session, upkeep),
             data_root: config.data_root,
-            dial,
+            dial: config.dial,
             streams,
+            transfer,
         })
     }
 
@@ -310,6 +309,11 @@ impl Worker {
         self.streams.clone()
     }
 
+    /// Returns the service that moves volumes from and to this node, to be served with the node's other services.
+    pub fn volume_transfer(&self) -> TransferServer {
+        self.transfer.clone()
+    }
+
     /// Returns this node's containers, for inspection.
     pub fn containers(&self) -> containers::Containers {
         self.streams.containers().clone()
@@ -377,31 +381,16 @@ impl Worker {
     }
 }
 
-fn spawn_session(session: Session<Containers, LinuxKernel>, volumes: Volumes) -> JoinHandle<()> {
-    let adopting = report_adopted(volumes, Arc::clone(&session.outbox));
+fn spawn_session(
+    session: Session<Containers, LinuxKernel>,
+    upkeep: BoxFuture<'static, ()>,
+) -> JoinHandle<()> {
     tokio::spawn(async move {
         tokio::select! {
             () = session.run() => {}
-            () = adopting => {}
+            () = upkeep => {}
         }
     })
-}
-
-/// Tells managers of volumes that are copied in or removed by hand. Never returns.
-async fn report_adopted(volumes: Volumes, outbox: Arc<Outbox>) {
-    let mut seen = None;
-    loop {
-        tokio::time::sleep(VOLUME_SCAN_INTERVAL).await;
-        let volumes = volumes.clone();
-        let changed = tokio::task::spawn_blocking(move || {
-            let modified = volumes.modified().filter(|at| Some(*at) != seen)?;
-            Some((modified, volumes.names().ok()?))
-        });
-        if let Ok(Some((modified, names))) = changed.await {
-            seen = Some(modified);
-            outbox.volumes(names);
-        }
-    }
 }
 
 /// Returns the stored managers plus the additional ones.

@@ -16,6 +16,7 @@ pub mod login;
 pub mod logs;
 pub mod network;
 pub mod node;
+mod node_lookup;
 mod objects;
 pub mod rollout;
 pub mod rows;

@@ -1,7 +1,6 @@
 //! `skep node`.
 
 mod drain;
-mod lookup;
 
 use std::collections::BTreeSet;
 use std::process::ExitCode;
@@ -14,6 +13,7 @@ use skep_proto::wire::v1;
 use tonic::Code;
 
 use super::client::{Client, RpcError, request, with_retries};
+use super::node_lookup::{get, reference};
 use super::objects::{for_each, labels};
 use super::rows::NodeRow;
 use super::swarm::args::{NodeCommand, NodePsArgs, NodeRmArgs, NodeUpdateArgs, RoleArg};
@@ -21,7 +21,6 @@ use super::task::capital;
 use super::{docker, task};
 use crate::args::objects::{InspectArgs, ListArgs};
 use crate::output::{self, Column, ListLayout};
-use lookup::{get, reference};
 
 /// The maximum number of attempts to update a node that keeps changing.
 const MAX_ATTEMPTS: u32 = 5;

@@ -1,6 +1,7 @@
 //! `skep volume`.
 
 pub mod args;
+pub(super) mod moves;
 
 use std::collections::BTreeMap;
 use std::io::{IsTerminal, Write};
@@ -30,6 +31,7 @@ pub async fn run(client: &Client, command: VolumeCommand) -> anyhow::Result<Exit
         VolumeCommand::Inspect(args) => inspect(client, args).await,
         VolumeCommand::Rm(args) => rm(client, args).await,
         VolumeCommand::Prune(args) => prune(client, args).await,
+        VolumeCommand::Move(args) => moves::run(client, args).await,
     }
 }
 
@@ -48,6 +50,9 @@ struct VolumeRow {
     created: String,
     /// Names of the tasks that use it.
     users: Vec<String>,
+    /// Why a move keeps it from being used.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    status: String,
     /// Whether it is unused.
     dangling: bool,
 }
@@ -65,6 +70,7 @@ impl VolumeRow {
             created: time(WallTime::from_unix_millis(volume.created_ms)),
             dangling: volume.users.is_empty(),
             users: volume.users,
+            status: volume.status,
         }
     }
 
@@ -87,7 +93,10 @@ impl VolumeRow {
 const COLUMNS: &[Column<VolumeRow>] = &[
     ("DRIVER", |row, _| row.driver.clone()),
     ("VOLUME NAME", |row, _| row.name.clone()),
-    ("USED BY", |row, _| row.users.join(", ")),
+    ("USED BY", |row, _| match row.status.is_empty() {
+        true => row.users.join(", "),
+        false => format!("({})", row.status),
+    }),
 ];
 
 async fn create(client: &Client, args: CreateArgs) -> anyhow::Result<ExitCode> {

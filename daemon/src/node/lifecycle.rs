@@ -39,6 +39,7 @@ impl Node {
     /// Fails if any state cannot be opened; nothing is deleted.
     pub async fn open(config: Config) -> anyhow::Result<Arc<Self>> {
         let store = Worker::open_store(&config.data_root).context("cannot open the image store")?;
+        store.set_threshold(config.image_gc_threshold);
         let volumes = Worker::open_volumes(&config.data_root)?;
         volumes.offer_engine_api(&config.exec_root);
         let node = Arc::new(Self {

@@ -79,7 +79,9 @@ impl Node {
         let reference = Reference::parse(name)?;
         let resolved = self.registries.resolve(&reference, auth.as_ref()).await?;
         let present = self.store.image(&resolved.digest).is_some();
-        let source = self.registries.source(reference.at(resolved.digest), auth);
+        let source = self
+            .registries
+            .source(reference.at(resolved.digest), auth.clone());
         let held = self
             .store
             .fetch_telling(&source, resolved.digest, progress)
@@ -89,6 +91,8 @@ impl Node {
         let named = name.clone();
         let (digest, by_digest) = (held.digest, reference.digest.is_some());
         self.on_store(move |store| {
+            store.note_pull(&digest, &reference, auth.as_ref());
+            store.await_use(&digest);
             // A pull by digest does not move a tag that already refers to an image.
             if by_digest && store.named(&named).is_some() {
                 return Ok(());

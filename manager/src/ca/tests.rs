@@ -49,6 +49,7 @@ fn cluster(authority: Authority) -> Cluster {
         incarnation: 1,
         unlock: None,
         rotation: None,
+        volume_moves: Vec::new(),
     }
 }
 

@@ -1,4 +1,4 @@
-//! The leader's periodic work that needs data from the nodes: autoscaling and automatic rebalancing.
+//! The leader's periodic work that needs data from the nodes: autoscaling, automatic rebalancing and volume moves.
 
 use std::time::Duration;
 
@@ -23,7 +23,13 @@ impl Control {
     pub(crate) async fn automate(self, mut leader: watch::Receiver<LeaderState>) {
         loop {
             let leads = matches!(*leader.borrow_and_update(), LeaderState::Leading { .. });
-            let work = async { tokio::join!(self.autoscale(), self.rebalance_for_arrivals()) };
+            let work = async {
+                tokio::join!(
+                    self.autoscale(),
+                    self.rebalance_for_arrivals(),
+                    self.move_volumes()
+                )
+            };
             tokio::select! {
                 changed = leader.changed() => if changed.is_err() { return },
                 _ = work, if leads => return,

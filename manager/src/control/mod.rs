@@ -32,6 +32,7 @@ mod settings;
 mod show;
 mod tasks;
 mod tokens;
+mod volume_moves;
 mod warnings;
 mod watch;
 
@@ -72,8 +73,9 @@ pub struct Control {
     departures: Arc<Mutex<()>>,
     /// Serializes network creation: concurrent calls would pick the same free subnet and network number.
     networks: Arc<Mutex<()>>,
-    /// Reaches the nodes' containers; without it, nothing is autoscaled or rebalanced.
+    /// Reaches the nodes' containers; without it, nothing is autoscaled, rebalanced or moved.
     relay: Option<Relay>,
+    transfers: volume_moves::Transfers,
 }
 
 impl Control {
@@ -94,6 +96,7 @@ impl Control {
             departures: Arc::default(),
             networks: Arc::default(),
             relay: None,
+            transfers: volume_moves::Transfers::default(),
         }
     }
 

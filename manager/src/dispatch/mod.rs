@@ -8,6 +8,7 @@ mod describe;
 mod drills;
 mod holders;
 mod images;
+mod needed_images;
 mod notify;
 pub mod reports;
 mod rpc;

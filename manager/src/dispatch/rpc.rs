@@ -18,6 +18,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::holders::{Holder, HolderState, holders};
 use super::images::name_image;
+use super::needed_images::NeededImages;
 use super::session::{self, FromWorker, ToWorker};
 use super::{Dispatch, describe};
 use crate::leader::LeaderState;
@@ -133,6 +134,22 @@ impl v1::dispatch_server::Dispatch for Dispatch {
         tasks
             .retain(|id| wire::id(id, "tasks").is_ok_and(|task| fence::grants(&state, node, task)));
         Ok(Response::new(v1::LeasedTasks { tasks }))
+    }
+
+    async fn needed_images(
+        &self,
+        request: Request<v1::ImageCandidates>,
+    ) -> Result<Response<v1::ImageCandidates>, Status> {
+        channel::caller(&request)?;
+        let state = self.store.read().await;
+        let needed =
+            NeededImages::of(&state.map_err(|error| Status::unavailable(error.to_string()))?);
+        let mut images = request.into_inner().images;
+        images.retain(|it| {
+            wire::digest(&it.digest, "digest")
+                .is_ok_and(|digest| needed.contains(&digest, &it.names))
+        });
+        Ok(Response::new(v1::ImageCandidates { images }))
     }
 
     async fn name_image(

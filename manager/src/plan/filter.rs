@@ -15,6 +15,7 @@ use skep_proto::service::{PortBinding, Service};
 use skep_proto::spec::{Mount, MountSource, Platform, PublishMode, TaskSpec};
 use skep_proto::task::{Task, TaskState};
 
+use super::volume_move;
 use crate::state::{State, uses};
 
 /// Why a node cannot take a task, in the order in which the filters run.
@@ -48,6 +49,10 @@ pub enum Unfit {
     Volume(String),
     /// The task being replaced came back with this node and has not stopped yet.
     Former,
+    /// This volume of the task is being moved from or to the node.
+    VolumeMoving(String),
+    /// The node has an old copy of this volume, which was moved away.
+    VolumeMoved(String),
 }
 
 impl Unfit {
@@ -67,6 +72,8 @@ impl Unfit {
             Self::MaxPerNode(max) => format!("max replicas per node ({max}) reached"),
             Self::Port(port) => format!("port {port} in use"),
             Self::Volume(volume) => format!("sticky volume {volume} missing"),
+            Self::VolumeMoving(volume) => format!("volume {volume} is being moved"),
+            Self::VolumeMoved(volume) => format!("old copy of volume {volume}"),
             Self::Former => "previous task not stopped yet".to_owned(),
         }
     }
@@ -85,6 +92,7 @@ pub(super) fn unfit(
         .or_else(|| cannot_encrypt(state, spec, node))
         .or_else(|| unsuitable(spec, node))
         .or_else(|| occupied(state, service, spec, node))
+        .or_else(|| volume_move::unusable(state, spec, node))
         .or_else(|| lacks_volume(state, service, spec, node))
 }
 
@@ -103,6 +111,7 @@ pub(super) fn all_unfit(
     found.extend(short_of(state, spec, node));
     found.extend(too_many(state, service, spec, node));
     found.extend(ports_in_use(state, service, node).map(Unfit::Port));
+    found.extend(volume_move::unusable(state, spec, node));
     found.extend(lacks_volume(state, service, spec, node));
     found
 }

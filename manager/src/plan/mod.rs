@@ -38,6 +38,7 @@ mod spread;
 mod stateful;
 mod summary;
 mod update;
+pub mod volume_move;
 pub mod why;
 
 use std::collections::BTreeSet;
@@ -133,6 +134,7 @@ pub fn plan_within(
     rotation::end(&mut draft);
     nodes::update_and_evict(&mut draft);
     fence::end_expired(&mut draft);
+    volume_move::stop_users(&mut draft);
     scale_down::prepare(&mut draft);
     rebalance::advance_all(&mut draft);
     orchestrate::fill_slots(&mut draft);

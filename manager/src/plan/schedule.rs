@@ -18,6 +18,7 @@ use super::draft::Draft;
 use super::filter::{self, Unfit, count};
 use super::spread::{Candidates, Leaf, Rank};
 use super::stateful::{self, Home};
+use super::volume_move;
 use crate::state::{Change, FAILURES_KEPT, State};
 
 /// How long a service's failures on a node count against it.
@@ -96,20 +97,25 @@ fn place_global(draft: &mut Draft<'_>, service: &Service, spec: &TaskSpec, tasks
 /// Handles a task that belongs on one node: the target of a rebalance, or the node with its volume. Returns `false` if
 /// any node will do.
 fn place_directed(draft: &mut Draft<'_>, service: &Service, spec: &TaskSpec, id: TaskId) -> bool {
-    if service.rebalance.is_none() && !spec.is_stateful() {
+    let state = &draft.state;
+    if service.rebalance.is_none() && !spec.is_stateful() && volume_move::all(state).is_empty() {
         return false;
     }
-    let state = &draft.state;
     let Some(task) = state.task(id).cloned() else {
         return false;
     };
-    let place = match super::rebalance::target(state, service, task.slot) {
-        Some(node) => filter::unfit(state, service, spec, node).map_or(Ok(node.id), Err),
-        None => match stateful::home((state, draft.seen), service, spec, &task) {
-            Home::Node(node) => Ok(node.id),
-            Home::Busy(unfit) => Err(unfit),
-            Home::Anywhere => return false,
-        },
+    let place = volume_move::place(state, service, spec, &task).or_else(|| {
+        if let Some(node) = super::rebalance::target(state, service, task.slot) {
+            return Some(filter::unfit(state, service, spec, node).map_or(Ok(node.id), Err));
+        }
+        match stateful::home((state, draft.seen), service, spec, &task) {
+            Home::Node(node) => Some(Ok(node.id)),
+            Home::Busy(unfit) => Some(Err(unfit)),
+            Home::Anywhere => None,
+        }
+    });
+    let Some(place) = place else {
+        return false;
     };
     match place {
         _ if draft.full_for(id) => {}

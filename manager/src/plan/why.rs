@@ -119,7 +119,8 @@ fn cost(unfit: &Unfit) -> u32 {
         Unfit::Cpu | Unfit::Memory | Unfit::Generic(_) => 4,
         Unfit::NotUp => 6,
         Unfit::Release(_) | Unfit::NoWireguard => 7,
-        Unfit::Volume(_) => 8,
+        Unfit::VolumeMoving(_) => 0,
+        Unfit::Volume(_) | Unfit::VolumeMoved(_) => 8,
         Unfit::Platform(_) => 20,
     }
 }
@@ -176,6 +177,8 @@ impl Explainer<'_> {
             Unfit::Constraint(_)
             | Unfit::Platform(_)
             | Unfit::MaxPerNode(_)
+            | Unfit::VolumeMoving(_)
+            | Unfit::VolumeMoved(_)
             | Unfit::NoWireguard
             | Unfit::Former => unfit.text(),
         }
@@ -226,6 +229,10 @@ impl Explainer<'_> {
                 ),
                 None => format!("publish a port other than {port}"),
             },
+            Unfit::VolumeMoving(volume) => format!("wait until volume {volume} has been moved"),
+            Unfit::VolumeMoved(volume) => {
+                format!("remove the old copy on {name}: skep volume rm {volume}")
+            }
             Unfit::Former => format!("wait until the previous task has stopped on {name}"),
             Unfit::Volume(volume) => format!(
                 "make the node that has volume {volume} available for the task, or move the volume to {name}: \

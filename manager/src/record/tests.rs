@@ -58,6 +58,7 @@ fn cluster() -> Arc<Cluster> {
         incarnation: 2,
         unlock: None,
         rotation: None,
+        volume_moves: Vec::new(),
     })
 }
 

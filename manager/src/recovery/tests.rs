@@ -72,6 +72,7 @@ fn entry() -> Entry {
         incarnation: 4,
         unlock: None,
         rotation: None,
+        volume_moves: Vec::new(),
     };
     let nodes = [
         node(FIRST, Role::Manager, 1),

@@ -65,6 +65,7 @@ fn state(expires: Option<WallTime>) -> State {
         incarnation: 1,
         unlock: None,
         rotation: None,
+        volume_moves: Vec::new(),
     };
     assert!(applied(
         &mut state,

@@ -214,7 +214,11 @@ impl State {
     /// Records events for the difference between `before` and the current object.
     pub(super) fn record(&mut self, before: OldObject, entry: &Entry) {
         let notes = match before {
-            OldObject::Cluster(old) => cluster(old.as_deref(), self.cluster.as_deref()),
+            OldObject::Cluster(old) => {
+                let mut events = cluster(old.as_deref(), self.cluster.as_deref());
+                events.extend(node::volume_moves(self, old.as_deref()));
+                events
+            }
             OldObject::Node(id, old) => {
                 node::notes(old.as_deref(), self.nodes.get(&id).map(|it| &**it))
             }

@@ -65,6 +65,7 @@ mod tests {
             incarnation: 1,
             unlock: None,
             rotation: None,
+            volume_moves: Vec::new(),
         };
         let mut state = State::default();
         change(&mut state, Change::PutCluster(Arc::new(cluster)));

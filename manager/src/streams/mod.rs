@@ -67,6 +67,12 @@ impl Relay {
 
     /// Connects to a node. The error has the node's name and the reason.
     async fn reach_node(&self, node: &Node) -> Result<NodeConnection, String> {
+        let client = ContainersClient::new(self.channel(node).await?);
+        Ok(NodeConnection { client })
+    }
+
+    /// Opens a channel to a node. The error has the node's name and the reason.
+    pub(crate) async fn channel(&self, node: &Node) -> Result<Channel, String> {
         let host = &node.description.hostname;
         if node.status.state == NodeState::Down {
             return Err(format!("node {host}, which is down"));
@@ -74,12 +80,8 @@ impl Relay {
         let addr = node
             .listen_addr()
             .ok_or_else(|| format!("node {host}, whose address is not known yet"))?;
-        match channel::connect(addr, None, &self.identity).await {
-            Ok(channel) => Ok(NodeConnection {
-                client: ContainersClient::new(channel),
-            }),
-            Err(error) => Err(format!("node {host}: {error}")),
-        }
+        let channel = channel::connect(addr, None, &self.identity).await;
+        channel.map_err(|error| format!("node {host}: {error}"))
     }
 }
 

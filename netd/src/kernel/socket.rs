@@ -161,7 +161,7 @@ fn gone(_: rtnetlink::Error) -> io::Error {
 
 #[cfg(test)]
 mod tests {
-    use rtnetlink::packet_route::link::LinkMessage;
+    use netlink_packet_route::link::LinkMessage;
 
     use super::*;
 
@@ -171,7 +171,12 @@ mod tests {
         let (mut connection, handle, _) = rtnetlink::new_connection().unwrap();
         connection.set_forward_done(true);
         tokio::spawn(connection);
-        let links = || dump(&handle, RouteNetlinkMessage::GetLink(LinkMessage::default()));
+        let links = || {
+            dump(
+                &handle,
+                RouteNetlinkMessage::GetLink(LinkMessage::default()),
+            )
+        };
         for found in futures_util::future::join_all((0..200).map(|_| links())).await {
             assert!(!found.unwrap().is_empty());
         }

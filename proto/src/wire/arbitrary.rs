@@ -318,6 +318,7 @@ impl Generator {
             incarnation: self.0.random(),
             unlock: self.option(|draw| UnlockKey::new(draw.0.random())),
             rotation: self.option(Self::root_rotation),
+            volume_moves: self.list(Self::volume_move),
         }
     }
 

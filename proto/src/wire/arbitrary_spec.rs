@@ -14,8 +14,24 @@ use crate::spec::{
     Propagation, PullPolicy, RestartCondition, RestartPolicy, Seccomp, ServiceSpec, TaskSpec,
     Ulimit, UpdateConfig, UpdateOrder, VolumeUse,
 };
+use crate::time::ClusterTime;
+use crate::volume_move::{MovePhase, VolumeMove};
 
 impl Generator {
+    pub(super) fn volume_move(&mut self) -> VolumeMove {
+        VolumeMove {
+            id: self.0.random(),
+            volumes: self.list(Self::text),
+            shared: self.list(Self::text),
+            from: self.id(),
+            to: self.id(),
+            phase: self.pick(&[MovePhase::Copying, MovePhase::Switching, MovePhase::Failed]),
+            started: ClusterTime::from_millis(self.0.random()),
+            since: ClusterTime::from_millis(self.0.random()),
+            error: self.text(),
+        }
+    }
+
     fn key(&mut self) -> Key {
         let label = self.text();
         match self.0.random_range(0..8) {

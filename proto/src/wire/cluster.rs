@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
-use super::field::{bytes, id, list, message, millis, number, secret};
+use super::field::{bytes, enumeration, id, list, message, millis, number, secret};
 use super::{WireError, WireId, v1};
 use crate::cluster::{Authority, Cluster, ClusterSpec, JoinSecrets, Rotation};
 use crate::level::KNOWN;
-use crate::time::WallTime;
+use crate::time::{ClusterTime, WallTime};
 use crate::unlock::{Autolock, UnlockKey};
+use crate::volume_move::VolumeMove;
 
 impl From<&Cluster> for v1::Cluster {
     fn from(cluster: &Cluster) -> Self {
@@ -22,6 +23,7 @@ impl From<&Cluster> for v1::Cluster {
             incarnation: cluster.incarnation,
             unlock_key: unlock_bytes(cluster.unlock.as_ref()),
             rotation: cluster.rotation.as_ref().map(Into::into),
+            volume_moves: cluster.volume_moves.iter().map(Into::into).collect(),
         }
     }
 }
@@ -41,6 +43,41 @@ impl TryFrom<v1::Cluster> for Cluster {
             incarnation: from.incarnation,
             unlock: unlock_key(from.unlock_key.as_deref())?,
             rotation: from.rotation.map(Rotation::try_from).transpose()?,
+            volume_moves: list(from.volume_moves, "volume_moves")?,
+        })
+    }
+}
+
+impl From<&VolumeMove> for v1::VolumeMove {
+    fn from(record: &VolumeMove) -> Self {
+        Self {
+            id: record.id,
+            volumes: record.volumes.clone(),
+            shared: record.shared.clone(),
+            from: record.from.to_bytes(),
+            to: record.to.to_bytes(),
+            phase: v1::MovePhase::from(record.phase).into(),
+            started_ms: record.started.millis(),
+            since_ms: record.since.millis(),
+            error: record.error.clone(),
+        }
+    }
+}
+
+impl TryFrom<v1::VolumeMove> for VolumeMove {
+    type Error = WireError;
+
+    fn try_from(from: v1::VolumeMove) -> Result<Self, WireError> {
+        Ok(Self {
+            id: from.id,
+            volumes: from.volumes,
+            shared: from.shared,
+            from: id(&from.from, "from")?,
+            to: id(&from.to, "to")?,
+            phase: enumeration::<v1::MovePhase, _>(from.phase, "phase")?,
+            started: ClusterTime::from_millis(from.started_ms),
+            since: ClusterTime::from_millis(from.since_ms),
+            error: from.error,
         })
     }
 }

@@ -14,6 +14,7 @@ use crate::spec::{
 };
 use crate::task::TaskState;
 use crate::view::EndpointState;
+use crate::volume_move::MovePhase;
 
 macro_rules! enumeration {
     ($wire:ident, $domain:ident, $($value:ident),+) => {
@@ -43,6 +44,9 @@ macro_rules! enumeration {
 enumeration!(
     TaskState, TaskState, New, Pending, Assigned, Accepted, Preparing, Ready, Starting, Running,
     Complete, Shutdown, Failed, Rejected, Orphaned, Remove
+);
+enumeration!(
+    MovePhase, MovePhase, Copying, Stopping, Switching, Done, Aborting, Failed
 );
 enumeration!(RolloutKind, RequestKind, Change, Repeat, Scale);
 enumeration!(RolloutUntil, Until, Started, There, Stays, Completed);

@@ -197,12 +197,16 @@ impl Store {
         let mut keep = self.keep();
         let held = self.image(image).ok_or(ImageError::Absent(*image))?;
         keep.uses.insert(task.to_owned(), *image);
+        self.note_use(image);
         Ok(held)
     }
 
     /// Ends the use of an image by `task`.
     pub fn forget_use(&self, task: &str) {
-        self.keep().uses.remove(task);
+        let image = self.keep().uses.remove(task);
+        if let Some(image) = image {
+            self.note_use(&image);
+        }
     }
 
     /// The image that a task uses.

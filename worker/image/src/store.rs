@@ -40,6 +40,7 @@ pub(super) struct Inner {
     pub(super) naming: Mutex<()>,
     /// Garbage collection roots. Lock it before `images` and `names`, never while holding either.
     pub(super) keep: Mutex<GcRoots>,
+    pub(super) pulls: Mutex<super::pulls::Pulls>,
     /// One fetch at a time for each digest.
     locks: Locks,
     /// Download slots for layers.
@@ -96,6 +97,7 @@ impl Store {
             "names",
             "leases",
             "partial",
+            "pulled",
             "rootfs",
             "tmp",
         ] {
@@ -112,6 +114,7 @@ impl Store {
                 names: Mutex::default(),
                 naming: Mutex::default(),
                 keep: Mutex::default(),
+                pulls: Mutex::default(),
                 locks: Locks::default(),
                 turns,
                 wide: Mutex::default(),
@@ -228,6 +231,7 @@ impl Store {
 
     /// Durably deletes the marker and then the record. Either one alone would bring the image back.
     pub(super) fn remove_record(&self, digest: &Digest) -> Result<(), ImageError> {
+        remove_file(&self.pull_path(digest))?;
         for path in [self.marker_path(digest), self.record_path(digest)] {
             remove_file(&path)?;
             path.parent().map_or(Ok(()), files::sync_directory)?;

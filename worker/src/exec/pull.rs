@@ -191,7 +191,7 @@ impl<S: Source> ImagePuller<S> {
             let checked = self.registries.check(&reference, auth).await;
             checked.map_err(|error| refused(&image.name, &error))?;
         }
-        let registry = self.registries.source(reference, auth.cloned());
+        let registry = self.registries.source(reference.clone(), auth.cloned());
         let both = FallbackSource {
             nodes: &self.nodes,
             registry: &registry,
@@ -200,6 +200,12 @@ impl<S: Source> ImagePuller<S> {
         let fetched = self.store.fetch(&both, digest).await;
         fetched.map_err(|error| failed(&error))?;
         self.transfers.forget(digest);
+        let (store, auth) = (self.store.clone(), auth.cloned());
+        // It fails only while the daemon shuts down.
+        let _ = tokio::task::spawn_blocking(move || {
+            store.note_pull(&digest, &reference, auth.as_ref())
+        })
+        .await;
         self.name(&image.name, digest).await;
         Ok(digest)
     }

@@ -30,6 +30,14 @@ pub enum VolumeError {
         /// Comma-separated task names.
         users: String,
     },
+    /// A move between nodes keeps it from being used.
+    #[error("volume {name} of this node cannot be used: it is {status}; see: skep volume ls")]
+    Moving {
+        /// The volume name.
+        name: String,
+        /// Its part in the move.
+        status: String,
+    },
     /// The requested subpath does not exist.
     #[error("volume {name} has no directory {subpath}: create it in the volume first")]
     Subpath {

@@ -20,7 +20,7 @@ use rustix::fs::{
 use rustix::io::Errno;
 
 /// Maximum directory depth; each level holds two descriptors during the copy.
-const MAX_DEPTH: usize = 256;
+pub(super) const MAX_DEPTH: usize = 256;
 /// The prefix of overlayfs attributes, which belong to the layer and not to the file.
 const OVERLAY_XATTR_PREFIX: &[u8] = b"trusted.overlay.";
 /// The name prefix of a staging directory, which may belong to any node that shares the volume.
@@ -166,7 +166,7 @@ pub(super) fn size(image: BorrowedFd<'_>, target: &str) -> io::Result<u64> {
     Ok(sum)
 }
 
-const DIRECTORY: OFlags = OFlags::DIRECTORY
+pub(super) const DIRECTORY: OFlags = OFlags::DIRECTORY
     .union(OFlags::NOFOLLOW)
     .union(OFlags::CLOEXEC);
 
@@ -339,7 +339,7 @@ fn times(stat: &Stat) -> Timestamps {
 }
 
 /// Names of a file's extended attributes.
-fn names(of: &OwnedFd) -> io::Result<Vec<CString>> {
+pub(super) fn names(of: &impl AsFd) -> io::Result<Vec<CString>> {
     let length = match rustix::fs::flistxattr_query(of) {
         Err(Errno::OPNOTSUPP) => 0,
         other => other?,

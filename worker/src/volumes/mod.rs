@@ -3,6 +3,7 @@
 //! ```text
 //! ROOT/NAME/volume.json   what it was made with
 //! ROOT/NAME/_data         its content, or where what it stands for is mounted while it is used
+//! ROOT/NAME/move.json     its part in a move between nodes, if any
 //! ROOT/NAME/users/TASK    a file for each task that uses it
 //! ```
 //!
@@ -12,16 +13,19 @@
 //! finished or taken back. This module
 //! never removes content that was not asked to be removed, save that of a nameless volume, which goes with its task.
 
+mod directories;
 mod driver;
 mod error;
 mod fill;
 mod guard;
 mod mounting;
+mod moving;
 mod populate;
 mod record;
 mod redact;
 #[cfg(test)]
 mod tests;
+mod transfer;
 mod view;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -43,8 +47,9 @@ use error::IoContext;
 pub use error::VolumeError;
 use guard::VolumeGuard;
 pub use record::ANONYMOUS;
-use record::{CREATING_PREFIX, REMOVING_PREFIX, Record, VolumeDir, anonymous_name, sync_directory};
+use record::{Record, VolumeDir, anonymous_name};
 use skep_fs::cleanup;
+pub use transfer::TransferServer;
 
 /// The volumes below one directory. Clones share the state.
 #[derive(Clone, Debug)]
@@ -78,6 +83,8 @@ pub struct Volume {
     pub anonymous: bool,
     /// Names of the tasks that use it.
     pub users: Vec<String>,
+    /// Why a move keeps it from being used; usually empty.
+    pub status: String,
 }
 
 /// A task's request for a volume.
@@ -234,7 +241,14 @@ impl Volumes {
             // Its data is here all the same, and a sticky task must not start with an empty volume elsewhere.
             Err(_) => validate::volume_name("VOLUME", &dir.name).is_ok(),
         };
-        let places = self.places()?.into_iter().filter(named);
+        let incoming = |dir: &VolumeDir| {
+            dir.marker()
+                .is_ok_and(|it| it.is_some_and(|it| it.is_incoming()))
+        };
+        let places = self
+            .places()?
+            .into_iter()
+            .filter(|dir| named(dir) && !incoming(dir));
         Ok(places.map(|dir| dir.name).collect())
     }
 
@@ -271,9 +285,11 @@ impl Volumes {
         let (lock, place) = (self.lock_of(name), self.place(name));
         let _turn = self.guard(&lock, &place);
         place.read()?;
-        let users = place.used_by()?;
+        if !place.is_retired() {
+            place.check_not_moving()?;
+        }
+        let users = place.holders()?;
         if !users.is_empty() {
-            let users: Vec<String> = users.into_values().collect();
             return Err(VolumeError::InUse {
                 name: name.to_owned(),
                 users: users.join(", "),
@@ -298,6 +314,7 @@ impl Volumes {
         validate::volume_name("--mount", &name)?;
         let (lock, place) = (self.lock_of(&name), self.place(&name));
         let _turn = self.guard(&lock, &place);
+        place.check_not_moving()?;
         let (mut record, new) = match place.read() {
             Ok(record) => (record, false),
             Err(VolumeError::Unknown(_)) => {
@@ -396,53 +413,12 @@ impl Volumes {
             options: record.options,
             labels: record.labels,
             created: WallTime::from_unix_millis(record.created_ms),
-            users: dir.used_by()?.into_values().collect(),
+            users: dir.holders()?,
+            status: dir.marker().map_or_else(
+                |error| error.to_string(),
+                |it| it.and_then(|it| it.status()).unwrap_or_default(),
+            ),
         })
-    }
-
-    fn make_for(
-        &self,
-        dir: &VolumeDir,
-        request: &VolumeRequest<'_>,
-        task: &str,
-    ) -> Result<Record, VolumeError> {
-        let mut labels = request.wanted.labels.clone();
-        let goes_with = request.wanted.name.is_none().then(|| {
-            labels.insert(ANONYMOUS.to_owned(), String::new());
-            task.to_owned()
-        });
-        self.make(dir, request.wanted.options.clone(), labels, goes_with)
-    }
-
-    /// Creates a volume atomically.
-    fn make(
-        &self,
-        dir: &VolumeDir,
-        options: BTreeMap<String, String>,
-        labels: BTreeMap<String, String>,
-        task: Option<String>,
-    ) -> Result<Record, VolumeError> {
-        let now = crate::clock::wall_now().unix_millis();
-        let record = Record::new(options, labels, now, task);
-        let fresh = self.place(&format!("{CREATING_PREFIX}{:032x}", rand::random::<u128>()));
-        let made = fresh.make(&record).and_then(|()| {
-            fs::rename(&fresh.root, &dir.root).doing("create the volume", &dir.root)
-        });
-        made.inspect_err(|_| cleanup::start(vec![fresh.root.clone()], record::clear))?;
-        sync_directory(&self.0.root)?;
-        Ok(record)
-    }
-
-    /// Removes a volume by one rename. Returns where its files are now, which are still to be cleared.
-    fn set_aside(&self, dir: &VolumeDir) -> Result<PathBuf, VolumeError> {
-        dir.unmount()?;
-        let gone = self
-            .0
-            .root
-            .join(format!("{REMOVING_PREFIX}{:032x}", rand::random::<u128>()));
-        fs::rename(&dir.root, &gone).doing("remove the volume", &dir.root)?;
-        sync_directory(&self.0.root)?;
-        Ok(gone)
     }
 
     fn lock_of(&self, name: &str) -> Arc<Mutex<()>> {

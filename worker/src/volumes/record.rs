@@ -118,8 +118,13 @@ impl VolumeDir {
     }
 
     pub(super) fn write(&self, record: &Record) -> Result<(), VolumeError> {
-        let (path, fresh) = (self.root.join(RECORD), self.root.join("volume.new"));
-        let bytes = serde_json::to_vec_pretty(record).map_err(std::io::Error::from);
+        self.write_json(RECORD, record)
+    }
+
+    /// Replaces a file beside the content, atomically and durably.
+    pub(super) fn write_json(&self, name: &str, value: &impl Serialize) -> Result<(), VolumeError> {
+        let (path, fresh) = (self.root.join(name), self.root.join("volume.new"));
+        let bytes = serde_json::to_vec_pretty(value).map_err(std::io::Error::from);
         let bytes = bytes.doing("write", &path)?;
         let write = || -> std::io::Result<()> {
             let mut file = File::create(&fresh)?;

@@ -72,7 +72,7 @@ pub enum Command {
     /// Manage configs.
     #[command(subcommand)]
     Config(super::file::args::FileCommand),
-    /// Manage the volumes on this node.
+    /// Manage the volumes on this node, and move volumes between nodes.
     #[command(subcommand)]
     Volume(super::volume::args::VolumeCommand),
     /// Manage images.

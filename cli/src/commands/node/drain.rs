@@ -12,9 +12,10 @@ use skep_proto::task::{Slot, Task, TaskState};
 use skep_proto::wire::{self, v1};
 use tonic::{Code, Response};
 
-use super::lookup;
 use crate::commands::client::{Client, request, with_retries};
+use crate::commands::node_lookup;
 use crate::commands::swarm::args::DrainArgs;
+use crate::commands::volume::moves;
 use crate::output;
 
 /// The exit code on timeout, as of timeout(1). The drain continues.
@@ -26,7 +27,10 @@ type Slots = BTreeSet<(ServiceId, Slot)>;
 
 /// Drains a node. With `--wait`, waits until no task runs on it and, without `--force`, until the replacements run.
 pub(super) async fn run(client: &Client, args: DrainArgs) -> anyhow::Result<ExitCode> {
-    let reference = lookup::reference(client, &args.node).await?;
+    let reference = node_lookup::reference(client, &args.node).await?;
+    if args.move_volumes {
+        moves::off_node(client, &reference).await?;
+    }
     let mut moving = match args.wait && !args.force {
         true => to_move(client, &reference).await?,
         false => Slots::new(),
@@ -88,7 +92,7 @@ pub(super) async fn run(client: &Client, args: DrainArgs) -> anyhow::Result<Exit
 
 /// Returns the slots that run on the node; if it is already draining, also those that were stopped on it.
 async fn to_move(client: &Client, reference: &str) -> anyhow::Result<Slots> {
-    let node: Node = wire::message(lookup::get(client, reference).await?.node, "node")?;
+    let node: Node = wire::message(node_lookup::get(client, reference).await?.node, "node")?;
     let moves = |task: &&Task| match (task.slot, task.status.state) {
         (Slot::Replica(_), TaskState::Running) => true,
         (Slot::Replica(_), TaskState::Shutdown) => node.spec.availability.drains(),
@@ -101,7 +105,7 @@ async fn to_move(client: &Client, reference: &str) -> anyhow::Result<Slots> {
 /// Returns the slots with an unfinished task on the node. A down node reports nothing, so there the desired state
 /// decides.
 async fn still_there(client: &Client, reference: &str) -> anyhow::Result<Slots> {
-    let node: Node = wire::message(lookup::get(client, reference).await?.node, "node")?;
+    let node: Node = wire::message(node_lookup::get(client, reference).await?.node, "node")?;
     ensure!(
         node.spec.availability.drains(),
         "the drain of {} was cancelled; see by whom with: skep events --since 1h --until 0s -f type=node",

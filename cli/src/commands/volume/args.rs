@@ -19,6 +19,32 @@ pub enum VolumeCommand {
     Rm(RmArgs),
     /// Remove unused anonymous volumes.
     Prune(PruneArgs),
+    /// Move a volume to another node, with the tasks that use it.
+    ///
+    /// The data is copied while the tasks run. Then they stop, the rest is copied and verified, and they start on the
+    /// target. The old copy stays until you remove it.
+    #[command(after_help = "Example:\n  skep volume move shop_rows --to node-2")]
+    Move(MoveArgs),
+}
+
+/// Arguments of `skep volume move`.
+#[derive(Args, Debug)]
+pub struct MoveArgs {
+    /// Volume name.
+    #[arg(value_name = "VOLUME", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    pub name: String,
+    /// The target node.
+    #[arg(long, value_name = "NODE", required_unless_present = "cancel")]
+    pub to: Option<String>,
+    /// The source node, if several have a volume of this name.
+    #[arg(long, value_name = "NODE")]
+    pub from: Option<String>,
+    /// Do not wait for the move to end.
+    #[arg(long, short)]
+    pub detach: bool,
+    /// Abort the move that is in progress.
+    #[arg(long, conflicts_with_all = ["to", "from"])]
+    pub cancel: bool,
 }
 
 /// Arguments of `skep volume create`.

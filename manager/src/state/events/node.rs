@@ -2,10 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use skep_proto::cluster::Cluster;
 use skep_proto::event::{Action, EventKind};
 use skep_proto::node::{Node, NodeState};
 
 use super::PendingEvent;
+use crate::state::State;
 
 pub(super) fn notes(old: Option<&Node>, new: Option<&Node>) -> Vec<PendingEvent> {
     let note = |action, node: &Node| {
@@ -70,6 +72,29 @@ fn volumes(old: &Node, new: &Node) -> Vec<PendingEvent> {
     let made = has.difference(&had).map(|name| note(Action::Create, name));
     let gone = had.difference(&has).map(|name| note(Action::Remove, name));
     made.chain(gone).collect()
+}
+
+/// Returns an event for each volume whose move has entered another phase.
+pub(super) fn volume_moves(state: &State, old: Option<&Cluster>) -> Vec<PendingEvent> {
+    let (Some(old), Some(new)) = (old, state.cluster()) else {
+        return Vec::new();
+    };
+    let host = |id| state.node(id).map_or("", |it| &it.description.hostname);
+    let mut events = Vec::new();
+    for record in &new.volume_moves {
+        let mut before = old.volume_moves.iter();
+        if before.any(|it| (it.id, it.phase) == (record.id, record.phase)) {
+            continue;
+        }
+        events.extend(record.volumes.iter().map(|name| {
+            PendingEvent::new(EventKind::Volume, Action::Update, name, name)
+                .attr("move", record.phase)
+                .attr("from", host(record.from))
+                .attr("to", host(record.to))
+                .attr("reason", &record.error)
+        }));
+    }
+    events
 }
 
 /// Returns the node's manager address while it is in the Raft group, or an empty string.

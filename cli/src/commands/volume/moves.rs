@@ -1,0 +1,148 @@
+//! `skep volume move`, and the moves of `skep node drain --move-volumes`. The leader carries them out; this only watches.
+
+use std::io::IsTerminal;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::{bail, ensure};
+use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
+use skep_proto::level::Feature;
+use skep_proto::volume_move::{MovePhase, VolumeMove};
+use skep_proto::wire::{self, v1};
+
+use super::args::MoveArgs;
+use crate::commands::client::{Client, require_cluster_feature, with_retries};
+use crate::commands::node_lookup;
+use crate::output;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+pub(super) async fn run(client: &Client, args: MoveArgs) -> anyhow::Result<ExitCode> {
+    require_cluster_feature(client, Feature::VolumeMoves).await?;
+    let id = match &args.to {
+        Some(to) => {
+            let from = match &args.from {
+                Some(from) => node_lookup::reference(client, from).await?,
+                None => String::new(),
+            };
+            ensure!(!to.is_empty(), "--to: expected a node");
+            start(
+                client,
+                &args.name,
+                from,
+                node_lookup::reference(client, to).await?,
+            )
+            .await?
+        }
+        None => {
+            let cancelled = with_retries(|| {
+                let (mut moves, name) = (client.volume_moves.clone(), args.name.clone());
+                async move {
+                    moves
+                        .cancel_volume_move(v1::CancelVolumeMoveRequest { name })
+                        .await
+                }
+            });
+            Some(cancelled.await?.id)
+        }
+    };
+    match id.filter(|_| !args.detach) {
+        Some(id) if args.cancel => drop(watch(client, id).await?),
+        Some(id) => finish(client, id).await?,
+        None if id.is_none() => {
+            output::notice(&format!("Volume {} is on that node already.", args.name))
+        }
+        None => {}
+    }
+    output::line(&args.name)?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Moves the local volumes of a node's replicated tasks to other nodes, one group after another.
+pub(in crate::commands) async fn off_node(client: &Client, node: &str) -> anyhow::Result<()> {
+    require_cluster_feature(client, Feature::VolumeMoves).await?;
+    while let Some(id) = start(client, "", node.to_owned(), String::new()).await? {
+        finish(client, id).await?;
+    }
+    Ok(())
+}
+
+async fn start(
+    client: &Client,
+    name: &str,
+    from: String,
+    to: String,
+) -> anyhow::Result<Option<u64>> {
+    let message = v1::MoveVolumeRequest {
+        id: rand::random(),
+        name: name.to_owned(),
+        from,
+        to,
+    };
+    let response = with_retries(|| {
+        let (mut moves, message) = (client.volume_moves.clone(), message.clone());
+        async move { moves.move_volume(message).await }
+    });
+    Ok(response.await?.id)
+}
+
+/// Waits for a move, and fails unless its tasks then run on the target.
+async fn finish(client: &Client, id: u64) -> anyhow::Result<()> {
+    let (record, status) = watch(client, id).await?;
+    let (names, from, to) = (record.volumes.join(" "), &status.from, &status.to);
+    if record.phase != MovePhase::Done {
+        bail!("{names} stays on {from}: {}", record.error);
+    }
+    ensure!(
+        status.task_error.is_empty(),
+        "{names} is now on {to}, but {}",
+        status.task_error
+    );
+    output::notice(&format!(
+        "Moved {names} to {to}. Remove the old copy on {from} with: skep volume rm {names}"
+    ));
+    Ok(())
+}
+
+/// Shows the progress of a move until its outcome is known.
+async fn watch(client: &Client, id: u64) -> anyhow::Result<(VolumeMove, v1::VolumeMoveStatus)> {
+    let terminal = std::io::stderr().is_terminal();
+    let style = ProgressStyle::with_template("[{bar:30}] {bytes}/{total_bytes} {wide_msg}")?;
+    let target = if terminal {
+        ProgressDrawTarget::stderr()
+    } else {
+        ProgressDrawTarget::hidden()
+    };
+    let bar =
+        ProgressBar::with_draw_target(Some(0), target).with_style(style.progress_chars("=> "));
+    loop {
+        let status = with_retries(|| {
+            let mut moves = client.volume_moves.clone();
+            async move { moves.get_volume_move(v1::GetVolumeMoveRequest { id }).await }
+        })
+        .await?;
+        let record: VolumeMove = wire::message(status.record.clone(), "record")?;
+        let (names, from, to) = (record.volumes.join(", "), &status.from, &status.to);
+        let activity = match (record.phase, &status.progress) {
+            (MovePhase::Copying, _) => format!("Copying {names} from {from} to {to}"),
+            (MovePhase::Stopping, None) => format!("Stopping the tasks on {from}"),
+            (MovePhase::Stopping, Some(it)) if it.verifying => format!("Verifying {}", it.name),
+            (MovePhase::Stopping, Some(it)) => format!("Copying the rest of {}", it.name),
+            (MovePhase::Switching, _) => format!("Waiting for {to} to take over"),
+            (MovePhase::Done, _) if status.starting > 0 => format!("Starting the tasks on {to}"),
+            (MovePhase::Done | MovePhase::Aborting | MovePhase::Failed, _) => {
+                bar.finish_and_clear();
+                return Ok((record, status));
+            }
+        };
+        if let Some(progress) = &status.progress {
+            bar.set_length(progress.total.max(progress.done));
+            bar.set_position(progress.done);
+        }
+        if !terminal && bar.message() != activity {
+            output::notice(&activity);
+        }
+        bar.set_message(activity);
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}

@@ -1,0 +1,251 @@
+//! Decides which volumes move together, and whether their tasks can run on the target. Pure.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use skep_proto::ids::NodeId;
+use skep_proto::level::Feature;
+use skep_proto::node::{Node, NodeState};
+use skep_proto::spec::Mode;
+use skep_proto::task::{Slot, Task, TaskState};
+use skep_proto::time::ClusterTime;
+use skep_proto::volume_move::{MovePhase, VolumeMove};
+
+use super::{all, edited, host, is_old_copy, last_node, names_in, names_of, uses, written_names};
+use crate::plan::attempt;
+use crate::plan::filter::{self, Unfit};
+use crate::state::{Change, State};
+
+/// Maximum number of volume names in all records, which share one log entry.
+const MAX_NAMES: usize = 500;
+/// Nodes whose reason is given if none can take a volume.
+const MAX_REASONS: usize = 3;
+
+/// A user's request for a move.
+#[derive(Clone, Copy, Debug)]
+pub struct MoveRequest<'a> {
+    /// Identifies the move.
+    pub id: u64,
+    /// The volume.
+    pub name: &'a str,
+    /// The node that has it.
+    pub from: &'a Node,
+    /// The target; `None` is the node with the fewest tasks among those that suit.
+    pub to: Option<NodeId>,
+    /// The source's volumes that stand for a share or a disk.
+    pub shared: &'a [String],
+}
+
+fn holds(state: &State, node: &Node, name: &String) -> bool {
+    node.description.volumes.contains(name) && !is_old_copy(state, node, name)
+}
+
+/// Returns the nodes that have a volume, without those that only have an old copy.
+pub fn holders<'a>(state: &'a State, name: &String) -> Vec<&'a Arc<Node>> {
+    state
+        .nodes()
+        .filter(|node| holds(state, node, name))
+        .collect()
+}
+
+/// Returns the wanted tasks that are on a node, or wait to return to it.
+fn residents(state: &State, node: NodeId) -> impl Iterator<Item = &Arc<Task>> {
+    let returning = state
+        .pending()
+        .filter(move |it| last_node(state, it) == Some(node));
+    let tasks = state.tasks_on(node).chain(returning);
+    tasks.filter(|it| it.desired <= TaskState::Running && !it.status.state.ended())
+}
+
+/// Returns a local volume of a node that a task needs which a drain would move.
+pub fn next_to_drain(state: &State, node: &Node, shared: &[String]) -> Option<String> {
+    let tasks = residents(state, node.id).filter(|it| matches!(it.slot, Slot::Replica(_)));
+    let mut names = tasks.flat_map(|it| names_of(state, it));
+    names.find(|it| holds(state, node, it) && !shared.contains(it))
+}
+
+/// Returns the volumes that must move with `name`, and the shared ones that the same tasks mount.
+fn group(state: &State, from: &Node, name: &str, shared: &[String]) -> (Vec<String>, Vec<String>) {
+    let mut sets: Vec<Vec<String>> = residents(state, from.id)
+        .map(|it| names_of(state, it))
+        .collect();
+    // A service may be scaled to zero.
+    for service in state.services().filter(|it| it.removed.is_none()) {
+        let (spec, Some(replicas)) = (&service.spec.task, service.spec.mode.replicas()) else {
+            continue;
+        };
+        let templated = written_names(&spec.container).any(|it| it.contains("{{"));
+        let slots = 1..=if templated { replicas.max(1) } else { 1 };
+        sets.extend(slots.map(|slot| names_in(service, spec, Slot::Replica(slot))));
+    }
+    let (mut found, mut stay) = (BTreeSet::from([name.to_owned()]), BTreeSet::new());
+    while let Some(at) = sets
+        .iter()
+        .position(|set| set.iter().any(|it| found.contains(it)))
+    {
+        for name in sets.swap_remove(at) {
+            if shared.contains(&name) {
+                stay.insert(name);
+            } else if holds(state, from, &name) {
+                found.insert(name);
+            }
+        }
+    }
+    (found.into_iter().collect(), stay.into_iter().collect())
+}
+
+/// Returns the record of a new move.
+///
+/// # Errors
+/// Fails with the reason why the volume cannot move.
+pub fn prepare(
+    state: &State,
+    request: MoveRequest<'_>,
+    now: ClusterTime,
+) -> Result<VolumeMove, String> {
+    let MoveRequest {
+        id,
+        name,
+        from,
+        to,
+        shared,
+    } = request;
+    if !holds(state, from, &name.to_owned()) {
+        return Err(format!(
+            "node {} does not have it",
+            from.description.hostname
+        ));
+    }
+    if shared.iter().any(|it| it == name) {
+        return Err(
+            "it has driver options, so its data is on a share, a disk or elsewhere on the node"
+                .to_owned(),
+        );
+    }
+    let (volumes, shared) = group(state, from, name, shared);
+    let active = || all(state).iter().filter(|it| it.phase.is_active());
+    if let Some(busy) = volumes.iter().find(|name| active().any(|it| it.has(name))) {
+        return Err(format!("volume {busy} is being moved already"));
+    }
+    let names = all(state)
+        .iter()
+        .flat_map(|it| it.volumes.iter().chain(&it.shared));
+    if names.chain(&volumes).chain(&shared).count() > MAX_NAMES {
+        return Err(format!(
+            "moves are limited to {MAX_NAMES} volumes; remove the old copies that earlier moves left"
+        ));
+    }
+    let mut targets: Vec<NodeId> = match to {
+        Some(to) => vec![to],
+        None => state
+            .nodes()
+            .map(|it| it.id)
+            .filter(|it| *it != from.id)
+            .collect(),
+    };
+    targets.sort_by_key(|it| state.load_of(*it).tasks);
+    let mut record = VolumeMove {
+        id,
+        volumes,
+        shared,
+        from: from.id,
+        to: from.id,
+        phase: MovePhase::Copying,
+        started: now,
+        since: now,
+        error: String::new(),
+    };
+    let mut reasons = BTreeSet::new();
+    for to in targets {
+        record.to = to;
+        match obstacle(state, &record) {
+            None => return Ok(record),
+            Some(reason) => reasons.insert(reason),
+        };
+    }
+    let reasons: Vec<String> = reasons.into_iter().take(MAX_REASONS).collect();
+    Err(match reasons.is_empty() {
+        true => "the cluster has no other node".to_owned(),
+        false => reasons.join("; "),
+    })
+}
+
+/// Returns the change that starts a move.
+pub fn start(state: &State, new: VolumeMove) -> Option<Change> {
+    edited(state, |moves| {
+        // The target has no old copy of these any more.
+        for old in moves
+            .iter_mut()
+            .filter(|it| it.phase == MovePhase::Done && it.from == new.to)
+        {
+            old.volumes.retain(|name| !new.has(name));
+        }
+        moves.retain(|it| !it.volumes.is_empty());
+        moves.push(new);
+    })
+}
+
+/// Returns why a move cannot start or go on.
+pub(super) fn obstacle(state: &State, record: &VolumeMove) -> Option<String> {
+    let member = |id: NodeId| match state.node(id) {
+        None => Err(format!("node {id} was removed from the cluster")),
+        Some(node) if node.status.state != NodeState::Up => {
+            Err(format!("node {} is down", host(state, id)))
+        }
+        Some(node) if !node.description.knows(Feature::VolumeMoves) => Err(format!(
+            "the release of node {} cannot move volumes; upgrade it",
+            host(state, id)
+        )),
+        Some(node) => Ok(node),
+    };
+    let (from, to) = match member(record.from).and_then(|from| Ok((from, member(record.to)?))) {
+        Ok(nodes) => nodes,
+        Err(reason) => return Some(reason),
+    };
+    let target = &to.description.hostname;
+    if let Some(name) = record
+        .volumes
+        .iter()
+        .find(|it| to.description.volumes.contains(it))
+    {
+        let what = if is_old_copy(state, to, name) {
+            "an old copy of"
+        } else {
+            "a volume named"
+        };
+        return Some(format!(
+            "node {target} has {what} {name}; remove it there with: skep volume rm {name}"
+        ));
+    }
+    let mut reserved = state.load_of(to.id).reserved;
+    for task in residents(state, from.id).filter(|it| uses(state, it, record)) {
+        let found = state
+            .service(task.service)
+            .zip(state.template(task.service, task.template));
+        let Some((service, spec)) = found else {
+            continue;
+        };
+        let name = format!("{}.{}", service.spec.name, task.slot);
+        if !matches!(service.spec.mode, Mode::Replicated { .. }) || attempt::runs_once(state, task)
+        {
+            return Some(format!(
+                "it is used by {name}, which is a global task, a job or never restarted"
+            ));
+        }
+        let left =
+            |it: &String| !record.has(it) && !record.shared.contains(it) && holds(state, from, it);
+        if let Some(other) = names_of(state, task).into_iter().find(left) {
+            return Some(format!("{name} now also mounts volume {other}"));
+        }
+        reserved = reserved.plus(spec.reservations);
+        let mut unfit = filter::all_unfit(state, service, spec, to).into_iter();
+        let unfit = unfit.find(|it| !matches!(it, Unfit::Volume(_) | Unfit::VolumeMoving(_)));
+        let short = || {
+            (!to.description.resources.holds(reserved)).then(|| "insufficient resources".to_owned())
+        };
+        if let Some(reason) = unfit.map(|it| it.text()).or_else(short) {
+            return Some(format!("{name} cannot run on node {target}: {reason}"));
+        }
+    }
+    None
+}

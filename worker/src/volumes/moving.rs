@@ -1,0 +1,263 @@
+//! A volume's part in a move between nodes, stored in `move.json` beside its record.
+//!
+//! The managers decide which copy is authoritative. This file keeps tasks and users away from the other one, also across
+//! restarts, and makes a late or repeated step harmless.
+
+use std::collections::BTreeMap;
+use std::{fs, io};
+
+use serde::{Deserialize, Serialize};
+use skep_fs::cleanup;
+use skep_proto::validate;
+
+use super::error::IoContext;
+use super::record::{self, Record, VolumeDir};
+use super::{VolumeError, Volumes};
+
+const FILE: &str = "move.json";
+
+/// One of the two nodes of a move.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(super) struct Party {
+    /// The move.
+    pub(super) id: u64,
+    /// The host name of the other node.
+    pub(super) peer: String,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum Stage {
+    /// On the source: closed to tasks, and perhaps the only complete copy.
+    Sealed,
+    /// On the source: the move was aborted.
+    Reopened,
+    /// On the source: the target has taken over.
+    Retired,
+    /// On the target: incomplete.
+    Arriving,
+    /// On the target: equal to the sealed source, and durable.
+    Verified,
+    /// On the target: an ordinary volume.
+    Installed,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(super) struct Marker {
+    #[serde(flatten)]
+    party: Party,
+    pub(super) stage: Stage,
+}
+
+impl Marker {
+    /// Says why the volume cannot be used, if so.
+    pub(super) fn status(&self) -> Option<String> {
+        let peer = &self.party.peer;
+        match self.stage {
+            Stage::Sealed => Some(format!("being moved to {peer}")),
+            Stage::Retired => Some(format!("an old copy, moved to {peer}")),
+            Stage::Arriving | Stage::Verified => Some(format!("being moved from {peer}")),
+            Stage::Reopened | Stage::Installed => None,
+        }
+    }
+
+    pub(super) fn is_incoming(&self) -> bool {
+        matches!(self.stage, Stage::Arriving | Stage::Verified)
+    }
+}
+
+impl VolumeDir {
+    pub(super) fn marker(&self) -> Result<Option<Marker>, VolumeError> {
+        let path = self.root.join(FILE);
+        match fs::read(&path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            read => read
+                .and_then(|bytes| Ok(Some(serde_json::from_slice(&bytes)?)))
+                .doing("read", &path),
+        }
+    }
+
+    /// Returns its stage in this move, if it takes part.
+    pub(super) fn stage(&self, id: u64) -> Result<Option<Stage>, VolumeError> {
+        Ok(self
+            .marker()?
+            .filter(|it| it.party.id == id)
+            .map(|it| it.stage))
+    }
+
+    pub(super) fn mark(&self, party: &Party, stage: Stage) -> Result<(), VolumeError> {
+        self.write_json(
+            FILE,
+            &Marker {
+                party: party.clone(),
+                stage,
+            },
+        )
+    }
+
+    /// Fails if a move keeps tasks away from it.
+    pub(super) fn check_not_moving(&self) -> Result<(), VolumeError> {
+        self.marker()?
+            .and_then(|it| it.status())
+            .map_or(Ok(()), |status| Err(self.moving(status)))
+    }
+
+    fn moving(&self, status: impl Into<String>) -> VolumeError {
+        VolumeError::Moving {
+            name: self.name.clone(),
+            status: status.into(),
+        }
+    }
+
+    /// Returns the tasks that keep it from being removed. An old copy has none.
+    pub(super) fn holders(&self) -> Result<Vec<String>, VolumeError> {
+        match self.is_retired() {
+            true => Ok(Vec::new()),
+            false => Ok(self.used_by()?.into_values().collect()),
+        }
+    }
+
+    pub(super) fn is_retired(&self) -> bool {
+        self.marker()
+            .is_ok_and(|it| it.is_some_and(|it| it.stage == Stage::Retired))
+    }
+}
+
+impl Volumes {
+    /// Runs a step on a volume under its lock.
+    pub(super) fn locked<T>(
+        &self,
+        name: &str,
+        step: impl FnOnce(&VolumeDir) -> Result<T, VolumeError>,
+    ) -> Result<T, VolumeError> {
+        validate::volume_name("VOLUME", name)?;
+        let (lock, place) = (self.lock_of(name), self.place(name));
+        let _turn = self.guard(&lock, &place);
+        step(&place)
+    }
+
+    /// Like [`Self::locked`], after any transfer into the volume has ended.
+    fn between_transfers<T>(
+        &self,
+        name: &str,
+        step: impl FnOnce(&VolumeDir) -> Result<T, VolumeError>,
+    ) -> Result<T, VolumeError> {
+        self.transferring(name, || self.locked(name, step))
+    }
+
+    /// Runs one transfer into a volume at a time.
+    pub(super) fn transferring<T>(&self, name: &str, work: impl FnOnce() -> T) -> T {
+        let lock = self.lock_of(&format!("{name}/transfer"));
+        let _turn = lock
+            .lock()
+            .unwrap_or_else(std::sync::PoisonError::into_inner);
+        work()
+    }
+
+    /// Reserves the name of an incoming volume. Returns whether its content is still needed.
+    pub(super) fn expect(&self, name: &str, party: &Party) -> Result<bool, VolumeError> {
+        self.between_transfers(name, |dir| {
+            if let Some(stage @ (Stage::Arriving | Stage::Verified | Stage::Installed)) =
+                dir.stage(party.id)?
+            {
+                return Ok(stage == Stage::Arriving);
+            }
+            // What an earlier, failed move left is overwritten.
+            if dir.marker()?.is_some_and(|it| it.is_incoming()) {
+                return dir.mark(party, Stage::Arriving).map(|()| true);
+            }
+            if dir.root.symlink_metadata().is_ok() {
+                return Err(dir.moving("on the target already"));
+            }
+            self.check_capacity(&dir.name)?;
+            let now = crate::clock::wall_now().unix_millis();
+            let record = Record::new(BTreeMap::new(), BTreeMap::new(), now, None);
+            self.appear(dir, |fresh| {
+                fresh
+                    .make(&record)
+                    .and_then(|()| fresh.mark(party, Stage::Arriving))
+            })?;
+            Ok(true)
+        })
+    }
+
+    /// Closes a volume to tasks. Fails if one may still be running.
+    pub(super) fn seal(&self, name: &str, party: &Party) -> Result<(), VolumeError> {
+        self.locked(name, |dir| {
+            match dir.stage(party.id)? {
+                Some(Stage::Sealed | Stage::Retired) => return Ok(()),
+                Some(_) => return Err(dir.moving("open again, because its move was aborted")),
+                None => dir.read().and_then(|_| dir.check_not_moving())?,
+            }
+            let mut users = dir.used_by()?;
+            users.retain(|task, _| !self.stopped().contains(task));
+            if !users.is_empty() {
+                let users = users.into_values().collect::<Vec<_>>().join(", ");
+                return Err(VolumeError::InUse {
+                    name: name.to_owned(),
+                    users,
+                });
+            }
+            dir.mark(party, Stage::Sealed)
+        })
+    }
+
+    /// Undoes [`Self::seal`], and refuses a late one.
+    pub(super) fn reopen(&self, name: &str, party: &Party) -> Result<(), VolumeError> {
+        self.locked(name, |dir| {
+            if dir.stage(party.id)? == Some(Stage::Sealed) {
+                // A full disk must not keep the volume closed.
+                let path = dir.root.join(FILE);
+                fs::remove_file(&path).doing("remove", &path)?;
+                record::sync_directory(&dir.root)?;
+            }
+            if dir.root.exists()
+                && dir.check_not_moving().is_ok()
+                && let Err(error) = dir.mark(party, Stage::Reopened)
+            {
+                tracing::warn!(volume = name, %error, "cannot record that a move was aborted");
+            }
+            Ok(())
+        })
+    }
+
+    /// Lets the user remove a sealed volume. Returns whether it still exists.
+    pub(super) fn retire(&self, name: &str, party: &Party) -> Result<bool, VolumeError> {
+        self.locked(name, |dir| match dir.stage(party.id)? {
+            Some(Stage::Sealed) => dir.mark(party, Stage::Retired).map(|()| true),
+            stage => Ok(stage == Some(Stage::Retired)),
+        })
+    }
+
+    /// Turns verified copies into volumes, or none of them if one is missing.
+    pub(super) fn install(&self, names: &[String], party: &Party) -> Result<(), VolumeError> {
+        let is_new = |dir: &VolumeDir| match dir.stage(party.id)? {
+            Some(stage @ (Stage::Verified | Stage::Installed)) => Ok(stage == Stage::Verified),
+            _ => Err(VolumeError::Unknown(dir.name.clone())),
+        };
+        for name in names {
+            self.locked(name, is_new)?;
+        }
+        for name in names {
+            self.locked(name, |dir| match is_new(dir)? {
+                true => dir.mark(party, Stage::Installed),
+                false => Ok(()),
+            })?;
+        }
+        Ok(())
+    }
+
+    /// Removes an incoming copy.
+    pub(super) fn discard(&self, name: &str, id: u64) -> Result<(), VolumeError> {
+        // A later move may be writing to it, and must not be waited for.
+        if self.locked(name, |dir| dir.stage(id))?.is_none() {
+            return Ok(());
+        }
+        self.between_transfers(name, |dir| {
+            if let Some(Stage::Arriving | Stage::Verified) = dir.stage(id)? {
+                cleanup::start(vec![self.set_aside(dir)?], record::clear);
+            }
+            Ok(())
+        })
+    }
+}

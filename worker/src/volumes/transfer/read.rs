@@ -1,0 +1,412 @@
+//! Reads a volume as a sequence of entries, for its size, its digest or a transfer.
+//!
+//! A task may change the tree meanwhile. Each entry is opened once, without following a link, and then only used through
+//! that descriptor, so nothing outside the volume is read.
+
+use std::collections::HashMap;
+use std::ffi::OsStr;
+use std::fs::{self, File, Metadata};
+use std::io;
+use std::os::fd::AsRawFd;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use aws_lc_rs::digest::{Context, SHA256};
+use prost::Message;
+use rustix::fs::{Mode, OFlags, ResolveFlags, SeekFrom};
+use rustix::io::Errno;
+use skep_proto::wire::v1;
+use skep_proto::wire::v1::volume_entry::Entry;
+use tokio_util::sync::CancellationToken;
+
+use super::{BLOCK, interrupted};
+use crate::volumes::error::IoContext;
+use crate::volumes::fill::{self, MAX_DEPTH};
+use crate::volumes::moving::Stage;
+use crate::volumes::{VolumeError, Volumes};
+
+/// A chunk is sent once it has this many bytes.
+const CHUNK: usize = 256 << 10;
+/// What an entry counts for in the progress, besides its content.
+const ENTRY_COST: u64 = 256;
+/// The times of a file that changed less than this many seconds ago may stay the same after another write.
+const TIME_RESOLUTION: i64 = 2;
+/// The node's security policy sets this attribute.
+pub(super) const SELINUX: &[u8] = b"security.selinux";
+
+/// The progress of a transfer.
+#[derive(Default)]
+pub(super) struct Pass {
+    pub(super) done: AtomicU64,
+    pub(super) total: AtomicU64,
+    pub(super) sent: AtomicU64,
+    pub(super) verifying: AtomicBool,
+    pub(super) cancelled: CancellationToken,
+}
+
+/// What the target has, by hash of the path. Hashes are short because the digest of the whole volume is the proof.
+#[derive(Default)]
+pub(super) struct Sent(HashMap<u128, SentFile>);
+
+#[derive(Clone, Default)]
+struct SentFile {
+    /// A hash of its inode, size and times, if a change would show in them.
+    stamp: Option<u128>,
+    /// The index and hash of each block that is not all zeros, ascending.
+    blocks: Vec<(u64, u128)>,
+}
+
+impl Sent {
+    /// Makes the next pass read every file.
+    pub(super) fn distrust_times(&mut self) {
+        self.0.values_mut().for_each(|file| file.stamp = None);
+    }
+}
+
+fn hash(bytes: &[u8]) -> u128 {
+    let digest = aws_lc_rs::digest::digest(&SHA256, bytes);
+    u128::from_be_bytes(digest.as_ref().first_chunk().copied().unwrap_or_default())
+}
+
+/// The path of an open file, which stays valid if the file is renamed.
+pub(super) fn by_descriptor(file: &impl AsRawFd) -> PathBuf {
+    PathBuf::from(format!("/proc/self/fd/{}", file.as_raw_fd()))
+}
+
+/// Sends what differs from `before`, and returns what the target has afterwards.
+pub(super) fn send(
+    volumes: &Volumes,
+    request: &v1::SendVolumeRequest,
+    before: &Sent,
+    pass: &Pass,
+    emit: &mut dyn FnMut(v1::VolumeChunk) -> io::Result<()>,
+) -> Result<Sent, VolumeError> {
+    let (root, record) = volumes.locked(&request.name, |dir| {
+        let (record, sealed) = (dir.read()?, dir.stage(request.id)? == Some(Stage::Sealed));
+        if !record.options.is_empty() || request.verify && !sealed {
+            return Err(io::Error::other(
+                "it has driver options, or is open to tasks",
+            ))
+            .doing("send", &dir.root);
+        }
+        if !sealed {
+            dir.check_not_moving()?;
+        }
+        Ok((dir.content(), record))
+    })?;
+    let all = || {
+        pass.verifying.store(false, Ordering::Relaxed);
+        pass.done.store(0, Ordering::Relaxed);
+        walk(
+            &root,
+            Purpose::Measure,
+            (&pass.total, &pass.cancelled),
+            &mut |_| Ok(()),
+        )?;
+        let bytes = pass.total.load(Ordering::Relaxed);
+        let header = v1::VolumeHeader {
+            id: request.id,
+            name: request.name.clone(),
+            labels: record.labels,
+            bytes,
+        };
+        emit(v1::VolumeChunk {
+            header: Some(header),
+            entries: Vec::new(),
+        })?;
+        let (mut entries, mut size) = (Vec::new(), 0);
+        let mut push = |entry: Entry, flush: bool| {
+            if let Entry::Block(block) = &entry {
+                pass.sent
+                    .fetch_add(block.bytes.len().try_into().unwrap_or(0), Ordering::Relaxed);
+            }
+            size += entry.encoded_len();
+            entries.push(v1::VolumeEntry { entry: Some(entry) });
+            if !flush && size < CHUNK {
+                return Ok(());
+            }
+            size = 0;
+            emit(v1::VolumeChunk {
+                header: None,
+                entries: std::mem::take(&mut entries),
+            })
+        };
+        let progress = (&pass.done, &pass.cancelled);
+        let sent = walk(&root, Purpose::Send(before), progress, &mut |entry| {
+            push(entry, false)
+        })?;
+        push(Entry::Verify(request.verify), true)?;
+        if request.verify {
+            pass.verifying.store(true, Ordering::Relaxed);
+            push(Entry::Digest(digest(&root, progress)?), true)?;
+        }
+        Ok::<_, io::Error>(sent)
+    };
+    all().doing("send", &root)
+}
+
+/// Returns the SHA-256 of a tree's entries. Times count in whole seconds, because some file systems store no more.
+pub(super) fn digest(
+    root: &Path,
+    progress: (&AtomicU64, &CancellationToken),
+) -> io::Result<Vec<u8>> {
+    let mut context = Context::new(&SHA256);
+    walk(root, Purpose::Digest, progress, &mut |mut entry| {
+        if let Entry::Leave(attributes)
+        | Entry::Close(attributes)
+        | Entry::Special(v1::SpecialFile {
+            attributes: Some(attributes),
+            ..
+        }) = &mut entry
+        {
+            attributes.modified_nanos = 0;
+        }
+        context.update(&v1::VolumeEntry { entry: Some(entry) }.encode_length_delimited_to_vec());
+        Ok(())
+    })?;
+    Ok(context.finish().as_ref().to_vec())
+}
+
+#[derive(Clone, Copy)]
+enum Purpose<'a> {
+    /// Opens no file.
+    Measure,
+    /// Emits all content.
+    Digest,
+    /// Emits the content that differs from an earlier pass.
+    Send(&'a Sent),
+}
+
+struct Walker<'a> {
+    purpose: Purpose<'a>,
+    done: &'a AtomicU64,
+    cancelled: &'a CancellationToken,
+    emit: &'a mut dyn FnMut(Entry) -> io::Result<()>,
+    sent: Sent,
+    /// The first path of each file with several.
+    links: HashMap<(u64, u64), PathBuf>,
+    /// The entry that is being read.
+    path: PathBuf,
+}
+
+fn walk<'a>(
+    root: &Path,
+    purpose: Purpose<'a>,
+    (done, cancelled): (&'a AtomicU64, &'a CancellationToken),
+    emit: &'a mut dyn FnMut(Entry) -> io::Result<()>,
+) -> io::Result<Sent> {
+    done.store(0, Ordering::Relaxed);
+    let mut walker = Walker {
+        purpose,
+        done,
+        cancelled,
+        emit,
+        sent: Sent::default(),
+        links: HashMap::new(),
+        path: PathBuf::new(),
+    };
+    match walker.directory(&File::open(root)?, 0) {
+        Ok(()) => Ok(walker.sent),
+        Err(error) => Err(io::Error::new(
+            error.kind(),
+            format!("/{}: {error}", walker.path.display()),
+        )),
+    }
+}
+
+impl Walker<'_> {
+    fn advance(&self, bytes: u64) -> io::Result<()> {
+        self.done.fetch_add(bytes, Ordering::Relaxed);
+        match self.cancelled.is_cancelled() {
+            true => Err(interrupted()),
+            false => Ok(()),
+        }
+    }
+
+    fn directory(&mut self, directory: &File, depth: usize) -> io::Result<()> {
+        if depth > MAX_DEPTH {
+            return Err(io::Error::other(format!(
+                "more than {MAX_DEPTH} directories deep"
+            )));
+        }
+        let names = fs::read_dir(by_descriptor(directory))?.map(|entry| Ok(entry?.file_name()));
+        let mut names = names.collect::<io::Result<Vec<_>>>()?;
+        names.sort_unstable();
+        for name in names {
+            self.path.push(&name);
+            self.entry(directory, &name, depth)?;
+            self.path.pop();
+        }
+        (self.emit)(Entry::Leave(attributes(
+            &directory.metadata()?,
+            Some(directory),
+        )?))
+    }
+
+    fn entry(&mut self, directory: &File, name: &OsStr, depth: usize) -> io::Result<()> {
+        self.advance(ENTRY_COST)?;
+        let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+        let handle =
+            match rustix::fs::openat2(directory, name, flags, Mode::empty(), ResolveFlags::NO_XDEV)
+            {
+                Err(Errno::NOENT) => return Ok(()),
+                Err(Errno::XDEV) => return Err(io::Error::other("a file system is mounted there")),
+                other => File::from(other?),
+            };
+        let (about, name) = (handle.metadata()?, name.as_bytes().to_vec());
+        if about.is_dir() {
+            (self.emit)(Entry::Enter(name))?;
+            return self.directory(&File::open(by_descriptor(&handle))?, depth + 1);
+        }
+        if about.nlink() > 1 {
+            let first = self
+                .links
+                .entry((about.dev(), about.ino()))
+                .or_insert_with(|| self.path.clone());
+            if *first != self.path {
+                let first = first.as_os_str().as_bytes().to_vec();
+                return (self.emit)(Entry::Link(v1::HardLink { name, first }));
+            }
+        }
+        if about.is_file() {
+            return self.file(&handle, name, &about);
+        }
+        let link_target = match about.is_symlink() {
+            true => rustix::fs::readlinkat(&handle, "", Vec::new())?.into_bytes(),
+            false => Vec::new(),
+        };
+        let attributes = Some(attributes(&about, None)?);
+        (self.emit)(Entry::Special(v1::SpecialFile {
+            name,
+            attributes,
+            link_target,
+            device: about.rdev(),
+        }))
+    }
+
+    fn file(&mut self, handle: &File, name: Vec<u8>, about: &Metadata) -> io::Result<()> {
+        let mut left = about.len().min(about.blocks().saturating_mul(512));
+        let key = hash(self.path.as_os_str().as_bytes());
+        let before = match self.purpose {
+            Purpose::Measure => return self.advance(left),
+            Purpose::Digest => None,
+            Purpose::Send(before) => before.0.get(&key),
+        };
+        let mut now = SentFile {
+            stamp: stamp(about),
+            blocks: Vec::new(),
+        };
+        if let Some(before) = before.filter(|it| it.stamp.is_some() && it.stamp == now.stamp) {
+            self.sent.0.insert(key, before.clone());
+            (self.emit)(Entry::Keep(name))?;
+            return self.advance(left);
+        }
+        let file = File::open(by_descriptor(handle))?;
+        (self.emit)(if before.is_some() {
+            Entry::Patch(name)
+        } else {
+            Entry::Create(name)
+        })?;
+        let (old, remembers) = (
+            before.map_or(&[][..], |it| &it.blocks),
+            matches!(self.purpose, Purpose::Send(_)),
+        );
+        let mut offset = 0;
+        while let Some(block) = next_block(&file, &mut offset, about.len())? {
+            let step = left.min(BLOCK);
+            left -= step;
+            self.advance(step)?;
+            if block.bytes.is_empty() {
+                continue;
+            }
+            let known = remembers.then(|| (block.index, hash(&block.bytes)));
+            now.blocks.extend(known);
+            if known.is_none_or(|it| old.binary_search(&it).is_err()) {
+                (self.emit)(Entry::Block(block))?;
+            }
+        }
+        for (index, _) in old {
+            if now.blocks.binary_search_by_key(index, |it| it.0).is_err() {
+                (self.emit)(Entry::Block(v1::FileBlock {
+                    index: *index,
+                    bytes: Vec::new(),
+                }))?;
+            }
+        }
+        if remembers {
+            self.sent.0.insert(key, now);
+        }
+        (self.emit)(Entry::Close(attributes(about, Some(&file))?))?;
+        self.advance(left)
+    }
+}
+
+/// Reads the next block that is no hole. A block of zeros has no bytes.
+fn next_block(file: &File, offset: &mut u64, size: u64) -> io::Result<Option<v1::FileBlock>> {
+    let index = match rustix::fs::seek(file, SeekFrom::Data(*offset)) {
+        Err(Errno::NXIO) => return Ok(None),
+        data => data? / BLOCK,
+    };
+    let start = index * BLOCK;
+    if start >= size {
+        return Ok(None);
+    }
+    *offset = start.saturating_add(BLOCK);
+    let mut bytes = vec![0; usize::try_from(BLOCK.min(size - start)).map_err(io::Error::other)?];
+    match file.read_exact_at(&mut bytes, start) {
+        // The file was truncated meanwhile, so the next pass reads it again.
+        Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(None),
+        other => other?,
+    }
+    if bytes.first() == Some(&0) && bytes[1..] == bytes[..bytes.len() - 1] {
+        bytes.clear();
+    }
+    Ok(Some(v1::FileBlock { index, bytes }))
+}
+
+fn stamp(about: &Metadata) -> Option<u128> {
+    let now = i64::try_from(crate::clock::wall_now().unix_millis() / 1000).ok()?;
+    let identity = [about.dev(), about.ino(), about.len()].map(u64::to_be_bytes);
+    let times = [
+        about.mtime(),
+        about.mtime_nsec(),
+        about.ctime(),
+        about.ctime_nsec(),
+    ]
+    .map(i64::to_be_bytes);
+    (now.saturating_sub(about.ctime()) > TIME_RESOLUTION)
+        .then(|| hash(&[identity.concat(), times.concat()].concat()))
+}
+
+/// Returns a file's attributes; the extended ones only if it is `open`.
+fn attributes(about: &Metadata, open: Option<&File>) -> io::Result<v1::FileAttributes> {
+    let mut extended = Vec::new();
+    if let Some(file) = open {
+        let mut names = fill::names(file)?;
+        names.sort_unstable();
+        for name in names.into_iter().filter(|it| it.as_bytes() != SELINUX) {
+            // The kernel's limit for a value.
+            let mut value = vec![0; 64 << 10];
+            match rustix::fs::fgetxattr(file, &name, value.as_mut_slice()) {
+                Err(Errno::NODATA) => continue,
+                length => value.truncate(length?),
+            }
+            value.shrink_to_fit();
+            extended.push(v1::ExtendedAttribute {
+                name: name.into_bytes(),
+                value,
+            });
+        }
+    }
+    Ok(v1::FileAttributes {
+        mode: about.mode(),
+        uid: about.uid(),
+        gid: about.gid(),
+        modified_seconds: about.mtime(),
+        modified_nanos: about.mtime_nsec(),
+        size: if about.is_file() { about.len() } else { 0 },
+        extended,
+    })
+}

@@ -1,0 +1,323 @@
+//! Transfers between two volume directories, without a network.
+
+use std::fs;
+use std::os::unix::fs::{FileExt, MetadataExt};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use skep_proto::ids::TaskId;
+use skep_proto::spec::VolumeUse;
+use skep_proto::wire::v1::volume_entry::Entry;
+
+use super::*;
+use crate::volumes::VolumeRequest;
+
+struct Rig {
+    directory: tempfile::TempDir,
+    source: Volumes,
+    target: Volumes,
+    party: Party,
+    sent: Sent,
+}
+
+fn shell(directory: &Path, script: &str) -> String {
+    let ended = Command::new("sh")
+        .args(["-ec", script])
+        .current_dir(directory)
+        .output()
+        .unwrap();
+    assert!(ended.status.success(), "{script}: {ended:?}");
+    String::from_utf8_lossy(&ended.stdout).into_owned()
+}
+
+fn acquire(volumes: &Volumes, task: u128) -> Result<(), VolumeError> {
+    let wanted = VolumeUse {
+        name: Some("rows".into()),
+        no_copy: true,
+        ..VolumeUse::default()
+    };
+    let request = VolumeRequest {
+        task: TaskId::new(task),
+        task_name: "db.1",
+        wanted: &wanted,
+        target: "/rows",
+        layers: &[],
+    };
+    volumes.acquire(&request).map(drop)
+}
+
+impl Rig {
+    fn new() -> Self {
+        let directory = tempfile::tempdir().unwrap();
+        let [source, target] =
+            ["source", "target"].map(|it| Volumes::open(&directory.path().join(it)).unwrap());
+        source
+            .create(
+                Some("rows"),
+                &BTreeMap::new(),
+                &[("team".into(), "a".into())].into(),
+            )
+            .unwrap();
+        let party = Party {
+            id: u64::MAX,
+            peer: "other".into(),
+        };
+        assert!(target.expect("rows", &party).unwrap());
+        Self {
+            directory,
+            source,
+            target,
+            party,
+            sent: Sent::default(),
+        }
+    }
+
+    fn content(&self, side: &str) -> PathBuf {
+        self.directory.path().join(side).join("rows/_data")
+    }
+
+    fn read(&mut self, verify: bool) -> (v1::VolumeHeader, Vec<v1::VolumeEntry>, u64) {
+        let request = v1::SendVolumeRequest {
+            id: self.party.id,
+            name: "rows".into(),
+            target: None,
+            verify,
+        };
+        let (pass, mut chunks) = (Pass::default(), Vec::new());
+        let mut emit = |chunk| {
+            chunks.push(chunk);
+            Ok(())
+        };
+        self.sent = read::send(&self.source, &request, &self.sent, &pass, &mut emit).unwrap();
+        let header = chunks[0].header.clone().unwrap();
+        (
+            header,
+            chunks.into_iter().flat_map(|it| it.entries).collect(),
+            pass.sent.into_inner(),
+        )
+    }
+
+    fn write(
+        &self,
+        header: v1::VolumeHeader,
+        entries: &[v1::VolumeEntry],
+    ) -> Result<bool, VolumeError> {
+        write::receive(
+            &self.target,
+            &self.party,
+            header,
+            entries.iter().cloned(),
+            CancellationToken::new(),
+        )
+    }
+
+    /// Returns whether the copy is verified, and the bytes that were sent.
+    fn pass(&mut self, verify: bool) -> (bool, u64) {
+        let (header, entries, sent) = self.read(verify);
+        (self.write(header, &entries).unwrap(), sent)
+    }
+
+    /// Compares with other tools than the transfer's own digest.
+    fn assert_equal(&self) {
+        let list = "find . -printf '%p %y %m %U %G %T@ %l\\n' | sort; find . -type f -printf '%p %n %s\\n' | sort; \
+                    find . -type f -size -99M -exec sha256sum {} + | sort";
+        assert_eq!(
+            shell(&self.content("source"), list),
+            shell(&self.content("target"), list)
+        );
+    }
+}
+
+#[test]
+fn every_kind_of_file_and_change_arrives() {
+    let mut rig = Rig::new();
+    let source = rig.content("source");
+    shell(
+        &source,
+        "mkdir -p a/b was-dir/x; echo one >a/b/f; ln a/b/f twin; ln a/b/f split; ln -s /etc out; mkfifo fifo; : >empty; \
+        echo x >gone; echo x >was-file; echo x >\"$(printf 'odd\\377\\n')\"; head -c 3000000 /dev/urandom >big; \
+        truncate -s 100G sparse; echo end >>sparse; chown -h 70:71 a/b/f out .; chmod 4750 a/b/f; chmod 700 .",
+    );
+    let set = |name: &str| {
+        rustix::fs::setxattr(
+            source.join("big"),
+            name,
+            b"v",
+            rustix::fs::XattrFlags::empty(),
+        )
+        .unwrap()
+    };
+    set("user.old");
+    assert!(rig.pass(false).1 > 3_000_000);
+    rig.assert_equal();
+    assert!(
+        fs::metadata(rig.content("target").join("sparse"))
+            .unwrap()
+            .blocks()
+            < 1000
+    );
+
+    shell(
+        &source,
+        "rm -r gone was-dir was-file split; echo y >was-dir; mkdir was-file; echo two >split; echo more >>twin; ln big 0-first",
+    );
+    let big = fs::File::options()
+        .write(true)
+        .open(source.join("big"))
+        .unwrap();
+    big.write_all_at(b"changed", 1 << 20).unwrap();
+    set("user.new");
+    rustix::fs::removexattr(source.join("big"), "user.old").unwrap();
+    rig.pass(false);
+    rig.assert_equal();
+
+    big.write_all_at(b"again", 1 << 20).unwrap();
+    big.write_all_at(&vec![0; 256 << 10], 0).unwrap();
+    big.set_len(2 << 20).unwrap();
+    rig.source.seal("rows", &rig.party).unwrap();
+    assert_eq!(
+        rig.pass(true),
+        (true, BLOCK),
+        "only the changed block is sent"
+    );
+    rig.assert_equal();
+    let names =
+        crate::volumes::fill::names(&fs::File::open(rig.content("target").join("big")).unwrap())
+            .unwrap();
+    assert_eq!(names, [c"user.new".to_owned()]);
+    rig.target.install(&["rows".into()], &rig.party).unwrap();
+    assert_eq!(rig.target.inspect("rows").unwrap().labels["team"], "a");
+}
+
+#[test]
+fn a_copy_that_differs_or_is_cut_off_is_never_installed() {
+    let mut rig = Rig::new();
+    shell(
+        &rig.content("source"),
+        "mkdir d; echo one >d/f; echo two >g",
+    );
+    rig.pass(false);
+    rig.source.seal("rows", &rig.party).unwrap();
+    shell(&rig.content("target"), "echo ONE >d/f");
+    assert_eq!(rig.pass(true), (false, 0));
+    rig.sent = Sent::default();
+    let (header, entries, _) = rig.read(true);
+    for cut in 0..entries.len() {
+        assert!(rig.write(header.clone(), &entries[..cut]).is_err(), "{cut}");
+        rig.target = Volumes::open(&rig.directory.path().join("target")).unwrap();
+        assert!(rig.target.install(&["rows".into()], &rig.party).is_err());
+        assert!(rig.target.names().unwrap().is_empty() && acquire(&rig.target, 1).is_err());
+    }
+    assert!(rig.write(header.clone(), &entries).unwrap());
+    assert!(
+        rig.write(header, &entries[..1]).is_err(),
+        "a late transfer changes nothing"
+    );
+    assert!(!rig.target.expect("rows", &rig.party).unwrap());
+    rig.assert_equal();
+}
+
+#[test]
+fn entries_cannot_leave_the_volume() {
+    let mut rig = Rig::new();
+    let outside = rig.directory.path().join("outside");
+    fs::create_dir(&outside).unwrap();
+    fs::write(outside.join("kept"), "kept").unwrap();
+    std::os::unix::fs::symlink(&outside, rig.content("source").join("out")).unwrap();
+    rig.pass(false);
+    let (header, ..) = rig.read(false);
+    let link = |first: &[u8]| {
+        Entry::Link(v1::HardLink {
+            name: b"l".to_vec(),
+            first: first.to_vec(),
+        })
+    };
+    let absolute = outside.join("kept").into_os_string().into_encoded_bytes();
+    for entry in [
+        Entry::Create(b"out/kept".to_vec()),
+        Entry::Patch(b"../../../outside/kept".to_vec()),
+        Entry::Enter(b"..".to_vec()),
+        link(b"out/kept"),
+        link(b"../../../outside/kept"),
+        link(&absolute),
+    ] {
+        let error = rig
+            .write(header.clone(), &[v1::VolumeEntry { entry: Some(entry) }])
+            .unwrap_err();
+        assert!(!error.to_string().contains("interrupted"), "{error}");
+    }
+    assert_eq!(fs::read(outside.join("kept")).unwrap(), b"kept");
+    assert_eq!(fs::metadata(outside.join("kept")).unwrap().nlink(), 1);
+}
+
+#[test]
+fn the_source_is_closed_from_the_seal_until_an_abort_or_its_removal() {
+    let rig = Rig::new();
+    let (source, first) = (&rig.source, &rig.party);
+    acquire(source, 1).unwrap();
+    assert!(matches!(
+        source.seal("rows", first),
+        Err(VolumeError::InUse { .. })
+    ));
+    source.mark_stopped(TaskId::new(1));
+    source.seal("rows", first).unwrap();
+    assert!(matches!(
+        acquire(source, 2),
+        Err(VolumeError::Moving { .. })
+    ));
+    assert!(matches!(
+        source.remove("rows"),
+        Err(VolumeError::Moving { .. })
+    ));
+    source.reopen("rows", first).unwrap();
+    assert!(source.seal("rows", first).is_err(), "a late seal");
+    acquire(source, 2).unwrap();
+    rig.target.discard("rows", first.id).unwrap();
+    assert!(rig.target.list().unwrap().is_empty());
+
+    let second = Party {
+        id: 2,
+        ..first.clone()
+    };
+    source.mark_stopped(TaskId::new(2));
+    source.seal("rows", &second).unwrap();
+    source.reopen("rows", first).unwrap();
+    assert!(source.retire("rows", &second).unwrap());
+    source.reopen("rows", &second).unwrap();
+    assert!(
+        acquire(source, 3)
+            .unwrap_err()
+            .to_string()
+            .contains("old copy")
+    );
+    assert!(
+        source
+            .expect(
+                "rows",
+                &Party {
+                    id: 3,
+                    ..second.clone()
+                }
+            )
+            .is_err(),
+        "it is not overwritten"
+    );
+    source.remove("rows").unwrap();
+    assert!(!source.retire("rows", &second).unwrap());
+}
+
+#[test]
+fn a_volume_that_does_not_fit_is_refused_before_it_is_written() {
+    let mut rig = Rig::new();
+    let (header, entries, _) = rig.read(false);
+    let error = rig
+        .write(
+            v1::VolumeHeader {
+                bytes: u64::MAX,
+                ..header
+            },
+            &entries,
+        )
+        .unwrap_err();
+    assert!(error.to_string().contains("do not fit"), "{error}");
+}

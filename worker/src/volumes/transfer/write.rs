@@ -1,0 +1,324 @@
+//! Applies the entries of a transfer to an incoming volume.
+//!
+//! The source is another node and is not trusted with this one: every name is a single component below a directory that
+//! was opened without following a link.
+
+use std::collections::BTreeSet;
+use std::ffi::{CString, OsStr};
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::{FileExt, PermissionsExt};
+use std::path::{Path, PathBuf};
+use std::sync::atomic::AtomicU64;
+
+use rustix::fs::{
+    AtFlags, FallocateFlags, FileType, Mode, OFlags, ResolveFlags, Timespec, Timestamps, XattrFlags,
+};
+use rustix::io::Errno;
+use skep_fs::disk_space::{self, HumanBytes};
+use skep_proto::validate;
+use skep_proto::wire::v1;
+use skep_proto::wire::v1::volume_entry::Entry;
+use tokio_util::sync::CancellationToken;
+
+use super::read::{self, SELINUX, by_descriptor};
+use super::{BLOCK, interrupted};
+use crate::volumes::error::IoContext;
+use crate::volumes::fill::{self, DIRECTORY, MAX_DEPTH};
+use crate::volumes::moving::{Party, Stage};
+use crate::volumes::record::{Record, VolumeDir};
+use crate::volumes::{VolumeError, Volumes};
+
+/// Receives one pass. Returns whether the copy is now verified.
+pub(super) fn receive(
+    volumes: &Volumes,
+    party: &Party,
+    header: v1::VolumeHeader,
+    entries: impl Iterator<Item = v1::VolumeEntry>,
+    cancelled: CancellationToken,
+) -> Result<bool, VolumeError> {
+    volumes.transferring(&header.name, || {
+        let root = volumes.locked(&header.name, |dir| prepare(dir, party, &header))?;
+        let mut entries = entries.map(|it| it.entry);
+        let mut all = || {
+            Writer::apply(&root, &mut entries)?;
+            // An early sync also shortens the one for which the tasks are stopped.
+            rustix::fs::syncfs(File::open(&root)?)?;
+            if entries.next().ok_or_else(interrupted)? != Some(Entry::Verify(true)) {
+                return Ok::<_, io::Error>(false);
+            }
+            let own = read::digest(&root, (&AtomicU64::default(), &cancelled))?;
+            Ok(entries.next().ok_or_else(interrupted)? == Some(Entry::Digest(own)))
+        };
+        let verified = all().doing("receive", &root)?;
+        if verified {
+            volumes.locked(&header.name, |dir| dir.mark(party, Stage::Verified))?;
+        }
+        Ok(verified)
+    })
+}
+
+/// Checks that the volume is expected and fits, and stores its labels. Returns the path of its content.
+fn prepare(
+    dir: &VolumeDir,
+    party: &Party,
+    header: &v1::VolumeHeader,
+) -> Result<PathBuf, VolumeError> {
+    let root = dir.content();
+    if dir.stage(party.id)? != Some(Stage::Arriving) {
+        return Err(interrupted()).doing("receive", &root);
+    }
+    let disk = rustix::fs::statvfs(&root).doing("receive", &root)?;
+    if disk.f_bavail.saturating_mul(disk.f_frsize) < header.bytes
+        && fill::is_empty(&root).doing("list", &root)?
+    {
+        let reason = format!(
+            "{} do not fit in {}",
+            HumanBytes(header.bytes),
+            disk_space::path_with_free_space(&dir.root)
+        );
+        return Err(io::Error::other(reason)).doing("receive", &root);
+    }
+    let record: Record = dir.read()?;
+    validate::volume_sizes(&record.options, &header.labels)?;
+    let mut labelled = record.clone();
+    labelled.labels.clone_from(&header.labels);
+    if labelled != record {
+        dir.write(&labelled)?;
+    }
+    Ok(root)
+}
+
+fn invalid() -> io::Error {
+    io::Error::new(
+        io::ErrorKind::InvalidData,
+        "the source sent an invalid entry",
+    )
+}
+
+/// A directory that has been entered, and the names that it is to have.
+struct Level {
+    open: File,
+    names: BTreeSet<Vec<u8>>,
+}
+
+struct Writer {
+    /// The root first.
+    levels: Vec<Level>,
+    file: Option<File>,
+    /// For messages: the current directory, and the last name in it.
+    place: (PathBuf, PathBuf),
+}
+
+impl Writer {
+    /// Applies entries until the root directory is left.
+    fn apply(root: &Path, entries: &mut impl Iterator<Item = Option<Entry>>) -> io::Result<()> {
+        let levels = vec![Level {
+            open: File::open(root)?,
+            names: BTreeSet::new(),
+        }];
+        let mut writer = Self {
+            levels,
+            file: None,
+            place: ("/".into(), PathBuf::new()),
+        };
+        while !writer.levels.is_empty() {
+            let entry = entries
+                .next()
+                .ok_or_else(interrupted)?
+                .ok_or_else(invalid)?;
+            writer.entry(entry).map_err(|error| {
+                io::Error::new(
+                    error.kind(),
+                    format!(
+                        "{}: {error}",
+                        writer.place.0.join(&writer.place.1).display()
+                    ),
+                )
+            })?;
+        }
+        Ok(())
+    }
+
+    /// Notes a name of the current directory, and returns its path.
+    fn mention(&mut self, name: &[u8]) -> io::Result<PathBuf> {
+        let level = self.levels.last_mut().ok_or_else(invalid)?;
+        if matches!(name, b"" | b"." | b"..")
+            || name.contains(&b'/')
+            || !level.names.insert(name.to_vec())
+        {
+            return Err(invalid());
+        }
+        self.place.1 = OsStr::from_bytes(name).into();
+        Ok(by_descriptor(&level.open).join(&self.place.1))
+    }
+
+    /// Like [`Self::mention`], and removes what is there.
+    fn replace(&mut self, name: &[u8]) -> io::Result<PathBuf> {
+        let path = self.mention(name)?;
+        skep_fs::tree::remove(&path).map(|()| path)
+    }
+
+    fn entry(&mut self, entry: Entry) -> io::Result<()> {
+        match entry {
+            Entry::Enter(name) => self.enter(&name),
+            Entry::Leave(attributes) => self.leave(&attributes),
+            Entry::Keep(name) => self.mention(&name).map(drop),
+            Entry::Create(name) => {
+                self.file = Some(create(&self.replace(&name)?)?);
+                Ok(())
+            }
+            Entry::Patch(name) => {
+                let path = self.mention(&name)?;
+                self.file = Some(match path.symlink_metadata().is_ok_and(|it| it.is_file()) {
+                    true => File::options().write(true).open(path)?,
+                    // The verification notices what is missing.
+                    false => skep_fs::tree::remove(&path).and_then(|()| create(&path))?,
+                });
+                Ok(())
+            }
+            Entry::Block(block) => write_block(self.file.as_ref().ok_or_else(invalid)?, &block),
+            Entry::Close(attributes) => {
+                let file = self.file.take().ok_or_else(invalid)?;
+                file.set_len(attributes.size)?;
+                set_attributes(&file, &attributes)
+            }
+            Entry::Special(special) => make_special(&self.replace(&special.name)?, &special),
+            Entry::Link(link) => self.link(&link),
+            Entry::Verify(_) | Entry::Digest(_) => Err(invalid()),
+        }
+    }
+
+    fn enter(&mut self, name: &[u8]) -> io::Result<()> {
+        let path = self.mention(name)?;
+        if self.levels.len() > MAX_DEPTH + 1 {
+            return Err(invalid());
+        }
+        if !path.symlink_metadata().is_ok_and(|it| it.is_dir()) {
+            skep_fs::tree::remove(&path)?;
+            rustix::fs::mkdir(&path, Mode::RWXU)?;
+        }
+        let open = File::from(rustix::fs::open(&path, DIRECTORY, Mode::empty())?);
+        self.levels.push(Level {
+            open,
+            names: BTreeSet::new(),
+        });
+        let name = std::mem::take(&mut self.place.1);
+        self.place.0.push(name);
+        Ok(())
+    }
+
+    fn leave(&mut self, attributes: &v1::FileAttributes) -> io::Result<()> {
+        let level = self.levels.pop().ok_or_else(invalid)?;
+        self.place.1 = PathBuf::new();
+        for entry in fs::read_dir(by_descriptor(&level.open))? {
+            let entry = entry?;
+            if !level.names.contains(entry.file_name().as_bytes()) {
+                skep_fs::tree::remove(&entry.path())?;
+            }
+        }
+        set_attributes(&level.open, attributes)?;
+        self.place.0.pop();
+        Ok(())
+    }
+
+    fn link(&mut self, link: &v1::HardLink) -> io::Result<()> {
+        let path = self.replace(&link.name)?;
+        let first = Path::new(OsStr::from_bytes(&link.first));
+        let (parent, name) = first.parent().zip(first.file_name()).ok_or_else(invalid)?;
+        let root = &self.levels.first().ok_or_else(invalid)?.open;
+        let resolve = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS;
+        let parent = rustix::fs::openat2(
+            root,
+            Path::new(".").join(parent),
+            DIRECTORY,
+            Mode::empty(),
+            resolve,
+        )?;
+        match rustix::fs::linkat(parent, name, rustix::fs::CWD, &path, AtFlags::empty()) {
+            // The verification notices what is missing.
+            Err(Errno::NOENT) => Ok(()),
+            other => Ok(other?),
+        }
+    }
+}
+
+fn create(path: &Path) -> io::Result<File> {
+    let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
+    Ok(rustix::fs::open(path, flags, Mode::RUSR | Mode::WUSR)?.into())
+}
+
+fn write_block(file: &File, block: &v1::FileBlock) -> io::Result<()> {
+    let offset = block.index.checked_mul(BLOCK).ok_or_else(invalid)?;
+    if !block.bytes.is_empty() {
+        return file.write_all_at(&block.bytes, offset);
+    }
+    match rustix::fs::fallocate(
+        file,
+        FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE,
+        offset,
+        BLOCK,
+    ) {
+        Err(Errno::OPNOTSUPP) => file.write_all_at(
+            &vec![0; usize::try_from(BLOCK).map_err(io::Error::other)?],
+            offset,
+        ),
+        other => Ok(other?),
+    }
+}
+
+fn times(attributes: &v1::FileAttributes) -> Timestamps {
+    let time = Timespec {
+        tv_sec: attributes.modified_seconds,
+        tv_nsec: attributes.modified_nanos,
+    };
+    Timestamps {
+        last_access: time,
+        last_modification: time,
+    }
+}
+
+/// The owner comes first, since changing it clears set-user-id bits and capabilities.
+fn set_attributes(file: &File, attributes: &v1::FileAttributes) -> io::Result<()> {
+    std::os::unix::fs::fchown(file, Some(attributes.uid), Some(attributes.gid))?;
+    // They are from an earlier pass, or inherited from the directory's default ACL.
+    for name in fill::names(file)?
+        .iter()
+        .filter(|it| it.as_bytes() != SELINUX)
+    {
+        rustix::fs::fremovexattr(file, name)?;
+    }
+    for it in &attributes.extended {
+        let name = CString::new(it.name.as_slice())?;
+        rustix::fs::fsetxattr(file, &name, &it.value, XattrFlags::empty()).map_err(|errno| {
+            io::Error::other(format!(
+                "cannot set the attribute {}: {errno}",
+                name.to_string_lossy()
+            ))
+        })?;
+    }
+    file.set_permissions(fs::Permissions::from_mode(attributes.mode))?;
+    Ok(rustix::fs::futimens(file, &times(attributes))?)
+}
+
+fn make_special(path: &Path, special: &v1::SpecialFile) -> io::Result<()> {
+    let attributes = special.attributes.as_ref().ok_or_else(invalid)?;
+    let kind = FileType::from_raw_mode(attributes.mode);
+    match kind {
+        FileType::Symlink => {
+            std::os::unix::fs::symlink(OsStr::from_bytes(&special.link_target), path)?
+        }
+        _ => rustix::fs::mknodat(rustix::fs::CWD, path, kind, Mode::empty(), special.device)?,
+    }
+    std::os::unix::fs::lchown(path, Some(attributes.uid), Some(attributes.gid))?;
+    if kind != FileType::Symlink {
+        fs::set_permissions(path, fs::Permissions::from_mode(attributes.mode))?;
+    }
+    Ok(rustix::fs::utimensat(
+        rustix::fs::CWD,
+        path,
+        &times(attributes),
+        AtFlags::SYMLINK_NOFOLLOW,
+    )?)
+}

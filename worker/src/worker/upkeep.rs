@@ -1,0 +1,179 @@
+//! Periodic work on the node's disk: notices volumes that were copied in, and removes images when space runs short.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use skep_fs::disk_space::HumanBytes;
+use skep_image::registry::Registries;
+use skep_image::{PulledImage, Store};
+use skep_proto::image::Digest;
+use skep_proto::node::Role;
+use skep_proto::wire::v1;
+use tokio::sync::watch;
+use tokio::task::spawn_blocking;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::Config;
+use crate::dial::Dial;
+use crate::report::Outbox;
+use crate::volumes::Volumes;
+
+/// Interval between checks for new volumes and for the free space; each costs one system call.
+const INTERVAL: Duration = Duration::from_secs(2);
+/// Delay after a collection that did not free enough.
+const SHORT_DELAY: Duration = Duration::from_secs(10);
+/// How long an image that its registry did not confirm is kept without asking again, unless there are new credentials.
+const RECHECK_AFTER: Duration = Duration::from_secs(10 * 60);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
+/// Images that one collection considers.
+const MAX_CANDIDATES: usize = 2000;
+
+/// Returns the work, which never ends.
+pub(super) fn run(
+    config: &Config,
+    store: &Store,
+    outbox: &Arc<Outbox>,
+    leader: &watch::Receiver<Option<SocketAddr>>,
+) -> BoxFuture<'static, ()> {
+    let adopting = report_adopted(config.volumes.clone(), Arc::clone(outbox));
+    let collector = Collector {
+        store: store.clone(),
+        registries: config.registries.clone(),
+        outbox: Arc::clone(outbox),
+        dial: Arc::clone(&config.dial),
+        leader: leader.clone(),
+        unconfirmed: BTreeMap::new(),
+    };
+    Box::pin(async move {
+        tokio::join!(adopting, collector.run());
+    })
+}
+
+/// Tells managers of volumes that are copied in or removed by hand.
+async fn report_adopted(volumes: Volumes, outbox: Arc<Outbox>) {
+    let mut seen = None;
+    loop {
+        sleep(INTERVAL).await;
+        let volumes = volumes.clone();
+        let changed = spawn_blocking(move || {
+            let modified = volumes.modified().filter(|at| Some(*at) != seen)?;
+            Some((modified, volumes.names().ok()?))
+        });
+        if let Ok(Some((modified, names))) = changed.await {
+            seen = Some(modified);
+            outbox.volumes(names);
+        }
+    }
+}
+
+/// Removes an image only if the leader says that nothing needs it and its registry confirms that it still has it.
+struct Collector {
+    store: Store,
+    registries: Registries,
+    outbox: Arc<Outbox>,
+    dial: Dial,
+    leader: watch::Receiver<Option<SocketAddr>>,
+    /// Images that their registry did not confirm: when, and with which credentials.
+    unconfirmed: BTreeMap<Digest, (Instant, Option<skep_proto::image::RegistryAuth>)>,
+}
+
+impl Collector {
+    async fn run(mut self) {
+        let mut warned = false;
+        loop {
+            sleep(INTERVAL).await;
+            if self.on_store(Store::is_above_threshold).await != Some(true) {
+                warned = false;
+                continue;
+            }
+            match self.collect().await {
+                Some(true) => continue,
+                Some(false) if !std::mem::replace(&mut warned, true) => tracing::warn!(
+                    "the disk is above image-gc-threshold, and the remaining images are needed or cannot be pulled again"
+                ),
+                _ => {}
+            }
+            sleep(SHORT_DELAY).await;
+        }
+    }
+
+    async fn on_store<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&Store) -> T + Send + 'static,
+    ) -> Option<T> {
+        let store = self.store.clone();
+        spawn_blocking(move || work(&store)).await.ok()
+    }
+
+    /// Returns whether the disk is below the threshold afterwards, or `None` if the leader does not respond.
+    async fn collect(&mut self) -> Option<bool> {
+        self.unconfirmed
+            .retain(|_, (at, _)| at.elapsed() < RECHECK_AFTER);
+        let mut candidates = self.on_store(Store::unused_pulls).await?;
+        candidates.retain(|it| {
+            self.unconfirmed
+                .get(&it.digest)
+                .is_none_or(|(_, auth)| *auth != it.auth)
+        });
+        candidates.truncate(MAX_CANDIDATES);
+        for image in self.unneeded(candidates).await? {
+            let digest = image.digest;
+            let check = self.registries.check(&image.reference, image.auth.as_ref());
+            if !matches!(timeout(QUERY_TIMEOUT, check).await, Ok(Ok(()))) {
+                tracing::debug!(image.digest = %digest, "keeping an image that its registry does not confirm");
+                self.unconfirmed
+                    .insert(digest, (Instant::now(), image.auth));
+                continue;
+            }
+            // Asking the registries may have taken long.
+            if self.unneeded(vec![image]).await?.is_empty() {
+                continue;
+            }
+            match self.on_store(move |store| store.remove(&digest)).await? {
+                Ok(freed) => {
+                    tracing::info!(image.digest = %digest, size = %HumanBytes(freed.bytes), "removed an unused image to free disk space")
+                }
+                Err(error) => {
+                    tracing::warn!(image.digest = %digest, %error, "cannot remove an unused image")
+                }
+            }
+            self.outbox
+                .images(self.store.images().iter().map(|it| it.digest).collect());
+            if self.on_store(Store::is_well_below_threshold).await? {
+                break;
+            }
+        }
+        self.on_store(|store| !store.is_above_threshold()).await
+    }
+
+    async fn unneeded(&self, mut images: Vec<PulledImage>) -> Option<Vec<PulledImage>> {
+        if images.is_empty() {
+            return Some(images);
+        }
+        let leader = (*self.leader.borrow())?;
+        let described = images.iter().map(|it| v1::ImageCandidate {
+            digest: it.digest.0.to_vec(),
+            names: it.names.clone(),
+        });
+        let message = v1::ImageCandidates {
+            images: described.collect(),
+        };
+        let call = async {
+            let channel = (self.dial)(leader, Some(Role::Manager)).await.ok()?;
+            v1::dispatch_client::DispatchClient::new(channel)
+                .needed_images(message)
+                .await
+                .ok()
+        };
+        let needed = timeout(QUERY_TIMEOUT, call)
+            .await
+            .ok()??
+            .into_inner()
+            .images;
+        images.retain(|image| !needed.iter().any(|it| it.digest == image.digest.0));
+        Some(images)
+    }
+}
