@@ -31,6 +31,7 @@ pub mod streams;
 mod task;
 #[cfg(test)]
 mod unpack_tests;
+pub mod volume_transfer;
 pub mod volumes;
 mod worker;
 

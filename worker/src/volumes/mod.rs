@@ -19,13 +19,13 @@ mod error;
 mod fill;
 mod guard;
 mod mounting;
-mod moving;
+pub(crate) mod moving;
 mod populate;
 mod record;
 mod redact;
 #[cfg(test)]
 mod tests;
-mod transfer;
+pub(crate) mod transfer;
 mod view;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -49,7 +49,6 @@ use guard::VolumeGuard;
 pub use record::ANONYMOUS;
 use record::{Record, VolumeDir, anonymous_name};
 use skep_fs::cleanup;
-pub use transfer::TransferServer;
 
 /// The volumes below one directory. Clones share the state.
 #[derive(Clone, Debug)]

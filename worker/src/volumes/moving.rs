@@ -18,11 +18,11 @@ const FILE: &str = "move.json";
 
 /// One of the two nodes of a move.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(super) struct Party {
+pub(crate) struct Party {
     /// The move.
-    pub(super) id: u64,
+    pub(crate) id: u64,
     /// The host name of the other node.
-    pub(super) peer: String,
+    pub(crate) peer: String,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -155,7 +155,7 @@ impl Volumes {
     }
 
     /// Reserves the name of an incoming volume. Returns whether its content is still needed.
-    pub(super) fn expect(&self, name: &str, party: &Party) -> Result<bool, VolumeError> {
+    pub(crate) fn expect(&self, name: &str, party: &Party) -> Result<bool, VolumeError> {
         self.between_transfers(name, |dir| {
             if let Some(stage @ (Stage::Arriving | Stage::Verified | Stage::Installed)) =
                 dir.stage(party.id)?
@@ -182,7 +182,7 @@ impl Volumes {
     }
 
     /// Closes a volume to tasks. Fails if one may still be running.
-    pub(super) fn seal(&self, name: &str, party: &Party) -> Result<(), VolumeError> {
+    pub(crate) fn seal(&self, name: &str, party: &Party) -> Result<(), VolumeError> {
         self.locked(name, |dir| {
             match dir.stage(party.id)? {
                 Some(Stage::Sealed | Stage::Retired) => return Ok(()),
@@ -203,7 +203,7 @@ impl Volumes {
     }
 
     /// Undoes [`Self::seal`], and refuses a late one.
-    pub(super) fn reopen(&self, name: &str, party: &Party) -> Result<(), VolumeError> {
+    pub(crate) fn reopen(&self, name: &str, party: &Party) -> Result<(), VolumeError> {
         self.locked(name, |dir| {
             if dir.stage(party.id)? == Some(Stage::Sealed) {
                 // A full disk must not keep the volume closed.
@@ -222,7 +222,7 @@ impl Volumes {
     }
 
     /// Lets the user remove a sealed volume. Returns whether it still exists.
-    pub(super) fn retire(&self, name: &str, party: &Party) -> Result<bool, VolumeError> {
+    pub(crate) fn retire(&self, name: &str, party: &Party) -> Result<bool, VolumeError> {
         self.locked(name, |dir| match dir.stage(party.id)? {
             Some(Stage::Sealed) => dir.mark(party, Stage::Retired).map(|()| true),
             stage => Ok(stage == Some(Stage::Retired)),
@@ -230,7 +230,7 @@ impl Volumes {
     }
 
     /// Turns verified copies into volumes, or none of them if one is missing.
-    pub(super) fn install(&self, names: &[String], party: &Party) -> Result<(), VolumeError> {
+    pub(crate) fn install(&self, names: &[String], party: &Party) -> Result<(), VolumeError> {
         let is_new = |dir: &VolumeDir| match dir.stage(party.id)? {
             Some(stage @ (Stage::Verified | Stage::Installed)) => Ok(stage == Stage::Verified),
             _ => Err(VolumeError::Unknown(dir.name.clone())),
@@ -248,7 +248,7 @@ impl Volumes {
     }
 
     /// Removes an incoming copy.
-    pub(super) fn discard(&self, name: &str, id: u64) -> Result<(), VolumeError> {
+    pub(crate) fn discard(&self, name: &str, id: u64) -> Result<(), VolumeError> {
         // A later move may be writing to it, and must not be waited for.
         if self.locked(name, |dir| dir.stage(id))?.is_none() {
             return Ok(());

@@ -38,17 +38,17 @@ pub(super) const SELINUX: &[u8] = b"security.selinux";
 
 /// The progress of a transfer.
 #[derive(Default)]
-pub(super) struct Pass {
-    pub(super) done: AtomicU64,
-    pub(super) total: AtomicU64,
-    pub(super) sent: AtomicU64,
-    pub(super) verifying: AtomicBool,
-    pub(super) cancelled: CancellationToken,
+pub(crate) struct Pass {
+    pub(crate) done: AtomicU64,
+    pub(crate) total: AtomicU64,
+    pub(crate) sent: AtomicU64,
+    pub(crate) verifying: AtomicBool,
+    pub(crate) cancelled: CancellationToken,
 }
 
 /// What the target has, by hash of the path. Hashes are short because the digest of the whole volume is the proof.
 #[derive(Default)]
-pub(super) struct Sent(HashMap<u128, SentFile>);
+pub(crate) struct Sent(HashMap<u128, SentFile>);
 
 #[derive(Clone, Default)]
 struct SentFile {
@@ -60,7 +60,7 @@ struct SentFile {
 
 impl Sent {
     /// Makes the next pass read every file.
-    pub(super) fn distrust_times(&mut self) {
+    pub(crate) fn distrust_times(&mut self) {
         self.0.values_mut().for_each(|file| file.stamp = None);
     }
 }
@@ -76,7 +76,7 @@ pub(super) fn by_descriptor(file: &impl AsRawFd) -> PathBuf {
 }
 
 /// Sends what differs from `before`, and returns what the target has afterwards.
-pub(super) fn send(
+pub(crate) fn send(
     volumes: &Volumes,
     request: &v1::SendVolumeRequest,
     before: &Sent,

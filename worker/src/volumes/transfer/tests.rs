@@ -1,5 +1,6 @@
 //! Transfers between two volume directories, without a network.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
@@ -7,10 +8,14 @@ use std::process::Command;
 
 use skep_proto::ids::TaskId;
 use skep_proto::spec::VolumeUse;
+use skep_proto::wire::v1;
 use skep_proto::wire::v1::volume_entry::Entry;
+use tokio_util::sync::CancellationToken;
 
+use super::read::{Pass, Sent};
 use super::*;
-use crate::volumes::VolumeRequest;
+use crate::volumes::moving::Party;
+use crate::volumes::{VolumeError, VolumeRequest, Volumes};
 
 struct Rig {
     directory: tempfile::TempDir,

@@ -31,7 +31,7 @@ use crate::volumes::record::{Record, VolumeDir};
 use crate::volumes::{VolumeError, Volumes};
 
 /// Receives one pass. Returns whether the copy is now verified.
-pub(super) fn receive(
+pub(crate) fn receive(
     volumes: &Volumes,
     party: &Party,
     header: v1::VolumeHeader,
