@@ -69,6 +69,12 @@ pub fn containers(swarm: &Swarm) {
         )),
         "in\nb"
     );
+    let unread = with("seq 3000000 | docker exec -i $c busybox head -n 1");
+    assert_eq!(swarm.run(&unread), "1");
+    assert_eq!(
+        swarm.run("readlink /var/run/docker.sock"),
+        "skep/docker.sock"
+    );
     swarm.prints(&with("docker exec -t $c busybox tty"), "/dev/pts/");
     assert_eq!(
         swarm

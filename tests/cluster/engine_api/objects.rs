@@ -75,7 +75,7 @@ pub fn services(swarm: &Swarm) {
     swarm.prints("docker service ls -f mode=replicated-job", "2/2 completed");
     // The client rounds `--until` down to a whole second.
     swarm.until(
-        "docker events --since 1 --until 0s -f type=service -f service=job | grep -c 'service create'",
+        "docker events --since 0 --until 0s -f type=service -f service=job | grep -c 'service create'",
         "1",
     );
     swarm.run("docker service rm web job; docker network rm back; docker secret rm password; docker config rm settings");
