@@ -4,6 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::Arc;
 
 use ipnet::Ipv4Net;
 use skep_proto::ids::{NetworkId, ServiceId};
@@ -19,7 +20,7 @@ pub struct Backends {
     pub balanced: BalanceTargets,
     /// Pairs of VIP and task, including draining tasks. The VIP is absent for a published port or a service without
     /// one.
-    pub kept: BTreeSet<ConntrackFilter>,
+    pub kept: Arc<BTreeSet<ConntrackFilter>>,
 }
 
 impl Backends {
@@ -93,22 +94,56 @@ pub fn of_networks(view: &View, scope: &[NetworkId]) -> Backends {
         .iter()
         .filter(|network| scope.contains(&network.id))
     {
+        let mut by_service: BTreeMap<ServiceId, Vec<&EndpointView>> = BTreeMap::new();
+        for endpoint in &network.endpoints {
+            by_service
+                .entry(endpoint.service)
+                .or_default()
+                .push(endpoint);
+        }
         for service in &network.services {
-            let all = network
-                .endpoints
-                .iter()
-                .filter(|one| one.service == service.id);
-            backing.kept.extend(all.map(|one| ConntrackFilter::Led {
+            let all = by_service.remove(&service.id).unwrap_or_default();
+            Arc::make_mut(&mut backing.kept).extend(all.iter().map(|one| ConntrackFilter::Led {
                 to: service.vip,
                 from: one.address,
             }));
-            if let Some(vip) = service.vip.filter(|_| has_run(network, service.id)) {
-                let tasks = live(network, service.id).map(|one| one.address);
-                backing.balanced.add_vip(vip, tasks);
+            let has_run = all.iter().any(|one| one.state != EndpointState::Starting);
+            if let Some(vip) = service.vip.filter(|_| has_run) {
+                let live = all.iter().filter(|one| one.state == EndpointState::Live);
+                backing.balanced.add_vip(vip, live.map(|one| one.address));
             }
         }
     }
     backing
+}
+
+/// The result of [`of_networks`] for each set of networks, so that their containers share the work and the memory.
+#[derive(Default)]
+pub struct SharedBackends(BTreeMap<Vec<NetworkId>, (Arc<View>, Backends)>);
+
+impl SharedBackends {
+    pub fn get(&mut self, view: &Arc<View>, scope: &[NetworkId]) -> Backends {
+        let known = self.0.get(scope);
+        if let Some((_, backends)) = known.filter(|(of, _)| Arc::ptr_eq(of, view)) {
+            return backends.clone();
+        }
+        let mut backends = of_networks(view, scope);
+        if let Some((_, before)) = known {
+            backends.balanced.keep_slots(&before.balanced);
+            // Containers compare by pointer first.
+            if backends == *before {
+                backends.clone_from(before);
+            }
+        }
+        self.0
+            .insert(scope.to_vec(), (Arc::clone(view), backends.clone()));
+        backends
+    }
+
+    /// Forgets the sets of networks that no container has asked for in this view.
+    pub fn retain(&mut self, view: &Arc<View>) {
+        self.0.retain(|_, (of, _)| Arc::ptr_eq(of, view));
+    }
 }
 
 /// Returns the backends of the ingress ports on this node, except for ports that `is_led` rejects.
@@ -138,7 +173,7 @@ pub fn of_ports(view: &View, is_led: impl Fn(&PortView) -> bool) -> Backends {
             backing.balanced.add_backend_address(endpoint.address);
         }
         let all = network.endpoints.iter();
-        backing.kept.extend(all.map(|one| ConntrackFilter::Led {
+        Arc::make_mut(&mut backing.kept).extend(all.map(|one| ConntrackFilter::Led {
             to: None,
             from: one.address,
         }));

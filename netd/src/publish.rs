@@ -440,7 +440,7 @@ pub(crate) fn add_local(backing: &mut Backends, tasks: &BTreeMap<TaskId, Attache
             if attached.record.way_out.is_none() {
                 backing.balanced.add_backend_address(address);
             }
-            backing.kept.insert(ConntrackFilter::Led {
+            Arc::make_mut(&mut backing.kept).insert(ConntrackFilter::Led {
                 to: None,
                 from: address,
             });

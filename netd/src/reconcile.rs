@@ -14,7 +14,7 @@ use skep_proto::ids::{NetworkId, NodeId, TaskId};
 use skep_proto::view::{NetworkView, NodeView, View};
 use tokio::sync::{Mutex, watch};
 
-use crate::backends::Backends;
+use crate::backends::{Backends, SharedBackends};
 use crate::dns::{Directory, Forwarder, Handover, Resolver};
 use crate::encryption::{Encryption, EncryptionStatus};
 use crate::error::NetError;
@@ -92,6 +92,7 @@ pub struct Netd<K> {
     /// The latest view, for attachments that wait for a network.
     pub(crate) view: watch::Sender<Option<CurrentView>>,
     pub(crate) forwarder: Arc<Forwarder<K>>,
+    pub(crate) backends: std::sync::Mutex<SharedBackends>,
     pub(crate) handover: Handover,
     pub(crate) published: crate::publish::PublishedPorts<K>,
     pub(crate) limits: watch::Sender<Limits>,
@@ -223,6 +224,7 @@ impl<K: Kernel> Netd<K> {
             directory: watch::channel(Arc::default()).0,
             view,
             forwarder,
+            backends: std::sync::Mutex::default(),
             handover: Handover::default(),
             limits: watch::Sender::default(),
             probe: Mutex::default(),

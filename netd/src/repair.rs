@@ -157,7 +157,7 @@ impl<K: Kernel> Netd<K> {
         let mut repairs = Pass::new(self, &mut inner, &current, &limits)
             .run(changes)
             .await;
-        inner.checks.pause = begin.elapsed().saturating_mul(4).min(INTERVAL);
+        inner.checks.pause = begin.elapsed().saturating_mul(19).min(INTERVAL);
         repairs.fault.clone_from(&inner.checks.fault);
         repairs.mtu = inner
             .address

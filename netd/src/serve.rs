@@ -2,14 +2,14 @@
 //!
 //! After a failure the programmed state is discarded, so the next view rewrites the table in full.
 
-use std::sync::Arc;
+use std::sync::{Arc, MutexGuard, PoisonError};
 
 use futures_util::{StreamExt, stream};
 use ipnet::Ipv4Net;
 use skep_proto::ids::{NetworkId, TaskId};
 use skep_proto::view::{PortView, View};
 
-use crate::backends::{self, Backends};
+use crate::backends::{self, Backends, SharedBackends};
 use crate::dns::Upstream;
 use crate::error::NetError;
 use crate::forwarding::{self, EnabledBy};
@@ -30,7 +30,7 @@ impl<K: Kernel> Netd<K> {
     pub(crate) async fn serve_tasks(
         &self,
         inner: &mut Inner,
-        view: &View,
+        view: &Arc<View>,
     ) -> Vec<(Vec<NetworkId>, NetError)> {
         let mut served = Vec::with_capacity(inner.tasks.len());
         for (task, attached) in &mut inner.tasks {
@@ -40,14 +40,19 @@ impl<K: Kernel> Netd<K> {
             .buffer_unordered(CONCURRENCY)
             .collect()
             .await;
+        self.shared_backends().retain(view);
         done.into_iter().flatten().collect()
+    }
+
+    fn shared_backends(&self) -> MutexGuard<'_, SharedBackends> {
+        self.backends.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     async fn serve_one(
         &self,
         task: TaskId,
         attached: &mut AttachedTask,
-        view: &View,
+        view: &Arc<View>,
     ) -> Option<(Vec<NetworkId>, NetError)> {
         let error = self.serve_task(task, attached, view).await.err()?;
         Some((
@@ -66,7 +71,7 @@ impl<K: Kernel> Netd<K> {
         &self,
         task: TaskId,
         attached: &mut AttachedTask,
-        view: &View,
+        view: &Arc<View>,
     ) -> Result<(), NetError> {
         self.try_serve_task(task, attached, view)
             .await
@@ -77,11 +82,11 @@ impl<K: Kernel> Netd<K> {
         &self,
         task: TaskId,
         attached: &mut AttachedTask,
-        view: &View,
+        view: &Arc<View>,
     ) -> Result<(), KernelError> {
         let ns = task_ns(&task.to_string());
         let scope = attached.record.scope();
-        let next = backends::of_networks(view, &scope);
+        let next = self.shared_backends().get(view, &scope);
         if attached.resolver.is_none() {
             let (kernel, directory) = (self.kernel.as_ref(), self.directory.subscribe());
             let upstream = Upstream::new(Arc::clone(&self.forwarder), &ns, &attached.record);

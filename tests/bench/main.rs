@@ -9,6 +9,7 @@
     reason = "a benchmark is there to print"
 )]
 
+mod busy;
 mod changes;
 mod cluster;
 mod engine;
@@ -39,7 +40,7 @@ use anyhow::Context;
 use report::Line;
 
 /// What can be asked for; without a word, all of it but [`LONG`].
-const FIGURES: [&str; 19] = [
+const FIGURES: [&str; 20] = [
     "start",
     "rate",
     "memory",
@@ -58,6 +59,7 @@ const FIGURES: [&str; 19] = [
     "scale",
     "watchers",
     "engine",
+    "busy",
     LONG,
 ];
 /// Takes an hour.
@@ -110,6 +112,9 @@ fn run(words: &[String]) -> anyhow::Result<()> {
         let of_one = ["start", "rate", "memory", "stack", "update", "rm"];
         if of_one.into_iter().any(selected) {
             lines.extend(one_node(&selected).await?);
+        }
+        if selected("busy") {
+            lines.extend(busy::measure().await.context("busy")?);
         }
         several_nodes(&selected, &mut lines).await?;
         if selected("pull") {

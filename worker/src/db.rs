@@ -24,6 +24,7 @@ mod error;
 mod positional;
 mod record;
 mod recover;
+mod writer;
 
 /// The first byte of the records that have only ever had one format.
 const VERSION: u8 = Format::Positional as u8;
@@ -52,6 +53,7 @@ struct DbInner {
     open: RwLock<OpenDatabase>,
     /// Whether records are written in the tagged format.
     tagged: AtomicBool,
+    queue: writer::Queue,
 }
 
 #[derive(Debug)]
@@ -71,6 +73,7 @@ impl DbInner {
             path,
             open: RwLock::new(OpenDatabase { times: 1, database }),
             tagged: AtomicBool::new(false),
+            queue: writer::Queue::default(),
         })
     }
 
@@ -315,14 +318,7 @@ impl Db {
         act: &'static str,
         work: impl Fn(&redb::WriteTransaction) -> Result<(), redb::Error> + Send + 'static,
     ) -> Result<(), DbError> {
-        let database = Arc::clone(&self.0);
-        let written = tokio::task::spawn_blocking(move || {
-            database.with(|database| {
-                let writing = database.begin_write()?;
-                work(&writing)?;
-                writing.commit().map_err(redb::Error::from)
-            })
-        });
+        let written = self.0.submit(Box::new(work));
         written
             .await
             .map_err(|_| DbError::Ending)?

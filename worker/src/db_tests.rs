@@ -245,3 +245,22 @@ async fn a_damaged_file_is_set_aside_and_replaced() {
     assert!(Db::open(directory.path()).is_err(), "it is in use");
     assert!(!aside.exists(), "a database that is in use is not damaged");
 }
+
+#[tokio::test]
+async fn concurrent_writes_are_all_durable_and_keep_their_order() {
+    let directory = tempfile::tempdir().unwrap();
+    let db = Db::open(directory.path()).unwrap();
+    let local = Local::default();
+    let saved = (0..300).map(|task| db.keep_task(TaskId::new(task), &local));
+    let deleted = (0..100).map(|task| db.forget_task(TaskId::new(task)));
+    let all = saved
+        .map(futures_util::future::Either::Left)
+        .chain(deleted.map(futures_util::future::Either::Right));
+    // The first poll queues each write.
+    let all: futures_util::stream::FuturesOrdered<_> = all.collect();
+    futures_util::TryStreamExt::try_collect::<Vec<()>>(all)
+        .await
+        .unwrap();
+    let tasks = reopened(&directory, db).tasks(Moment::default()).unwrap();
+    assert!(tasks.iter().map(|(task, _)| task.bits()).eq(100..300));
+}

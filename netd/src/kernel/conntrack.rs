@@ -25,7 +25,10 @@ const ZONE: u16 = 18;
 const ID: u16 = 12;
 /// NFNL_SUBSYS_CTNETLINK and IPCTNL_MSG_CT_NEW: a message that describes a connection.
 const CONNECTION: u16 = 0x100;
-/// Bytes of such a message before its attributes.
+/// IPCTNL_MSG_CT_GET_STATS, and its attribute CTA_STATS_GLOBAL_ENTRIES.
+const STATISTICS: u16 = 0x105;
+const ENTRIES: u16 = 1;
+/// Bytes of a message before its attributes.
 const HEADERS: usize = 20;
 /// The nested attribute path CTA_PROTOINFO, CTA_PROTOINFO_TCP, CTA_PROTOINFO_TCP_STATE.
 const TCP_STATE: [u16; 3] = [4, 1, 1];
@@ -37,6 +40,10 @@ const CLOSED: std::ops::RangeInclusive<u8> = 6..=8;
 /// Closed ones are left to expire. Between the dump and the delete, the client may reopen the same tuple, and the
 /// kernel may reuse the old entry's memory and therefore its id, so the new connection would be deleted.
 pub(super) fn forget(socket: &Socket, which: &[ConntrackFilter]) -> io::Result<usize> {
+    // A dump walks the table of the whole machine, which takes milliseconds even for a namespace without entries.
+    if count(socket)? == Some(0) {
+        return Ok(0);
+    }
     let mut gone = 0usize;
     // A range of ports names thousands, of which only one can match a connection.
     let (mut by_port, mut others) = (BTreeMap::new(), Vec::new());
@@ -57,6 +64,30 @@ pub(super) fn forget(socket: &Socket, which: &[ConntrackFilter]) -> io::Result<u
         }
     }
     Ok(gone)
+}
+
+/// Returns the number of connections in the socket's namespace, including those that are being set up.
+fn count(socket: &Socket) -> io::Result<Option<u32>> {
+    let mut request = [0; HEADERS];
+    let mut header = NetlinkBuffer::new(&mut request);
+    header.set_length(u32::try_from(HEADERS).map_err(io::Error::other)?);
+    header.set_message_type(STATISTICS);
+    header.set_flags(NLM_F_REQUEST);
+    socket.send(&request, 0)?;
+    let mut response = Vec::with_capacity(256);
+    socket.recv(&mut response, 0)?;
+    let is_answer =
+        NetlinkBuffer::new_checked(&response).is_ok_and(|it| it.message_type() == STATISTICS);
+    let attributes = response
+        .get(HEADERS..)
+        .filter(|_| is_answer)
+        .unwrap_or_default();
+    let entries = NlasIterator::new(attributes)
+        .map_while(Result::ok)
+        .find(|it| it.kind() == ENTRIES);
+    Ok(entries
+        .and_then(|it| it.value().try_into().ok())
+        .map(u32::from_be_bytes))
 }
 
 /// Dumps the connections that are not closed. Nearly all on a busy port are closed, and the node acknowledges a new

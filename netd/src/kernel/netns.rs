@@ -12,7 +12,7 @@ use std::sync::Arc;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sched::{CloneFlags, setns, unshare};
 use nix::sys::stat::{fstat, stat};
-use tokio::sync::oneshot;
+use tokio::sync::{Semaphore, oneshot};
 
 /// The network namespace of the thread that opens this path.
 const OWN: &str = "/proc/thread-self/ns/net";
@@ -57,6 +57,9 @@ where
 
 /// Creates a namespace and pins it at `path`, reusing an unpinned file left there by a crash.
 pub(super) async fn make(path: PathBuf) -> io::Result<()> {
+    // The kernel does much of this under one lock, so more threads would only wait.
+    static CREATING: Semaphore = Semaphore::const_new(4);
+    let _turn = CREATING.acquire().await;
     on_thread(move || {
         unshare(CloneFlags::CLONE_NEWNET)?;
         bind(Path::new(OWN), &path)

@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
+use std::sync::Arc;
 
 use skep_proto::spec::Protocol;
 
@@ -22,7 +23,8 @@ const TAKEN: &str = "taken";
 /// refused, so they retry.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct BalanceTargets {
-    targets: BTreeMap<Vec<u8>, Vec<Vec<u8>>>,
+    /// Shared, because all containers on the same networks have the same.
+    targets: Arc<BTreeMap<Vec<u8>, Vec<Vec<u8>>>>,
     /// The elements of all other maps, by table, map and key.
     others: BTreeMap<(Table, &'static str, Vec<u8>), Datum>,
 }
@@ -31,7 +33,7 @@ impl BalanceTargets {
     /// Adds a VIP and its backends.
     pub fn add_vip(&mut self, vip: Ipv4Addr, tasks: impl IntoIterator<Item = Ipv4Addr>) {
         let tasks = tasks.into_iter().map(|task| task.octets().to_vec());
-        self.targets.insert(vip.octets().to_vec(), tasks.collect());
+        Arc::make_mut(&mut self.targets).insert(vip.octets().to_vec(), tasks.collect());
     }
 
     /// Adds a published port and the addresses and ports of its backends.
@@ -49,7 +51,25 @@ impl BalanceTargets {
                 target
             })
             .collect();
-        self.targets.insert(port_key(protocol, port), tasks);
+        Arc::make_mut(&mut self.targets).insert(port_key(protocol, port), tasks);
+    }
+
+    /// Reorders the targets so that as many as possible keep their slot from `before`. A target that comes or goes then
+    /// changes one or two elements, instead of all that follow it.
+    pub fn keep_slots(&mut self, before: &Self) {
+        for (key, targets) in Arc::make_mut(&mut self.targets) {
+            let Some(old) = before.targets.get(key).filter(|old| *old != targets) else {
+                continue;
+            };
+            let mut rest: BTreeSet<Vec<u8>> = std::mem::take(targets).into_iter().collect();
+            let slots = (0..rest.len()).map(|slot| rest.take(old.get(slot)?));
+            let slots: Vec<Option<Vec<u8>>> = slots.collect();
+            targets.extend(
+                slots
+                    .into_iter()
+                    .filter_map(|kept| kept.or_else(|| rest.pop_first())),
+            );
+        }
     }
 
     pub(super) fn add_element(
@@ -82,7 +102,7 @@ impl BalanceTargets {
     pub fn udp_targets_gone_since(&self, before: &Self) -> BTreeSet<(u16, u16)> {
         let port_of = |bytes: &Vec<u8>| Some(u16::from_be_bytes(*bytes.get(4..)?.first_chunk()?));
         let mut gone = BTreeSet::new();
-        for (key, old) in &before.targets {
+        for (key, old) in before.targets.iter() {
             let now = self.targets.get(key);
             let is_udp_port = key.len() == 8 && key.first() == Some(&UDP);
             if !is_udp_port || now.is_some_and(|now| now.is_empty() || now == old) {
@@ -121,7 +141,7 @@ impl BalanceTargets {
         self.changed_elements(&Self::default())
     }
 
-    /// The elements of the destinations that have other targets in `other`, or are not there.
+    /// The elements of the destinations that differ in `other`, without the slots that are the same there.
     fn changed_elements(&self, other: &Self) -> BTreeMap<(&'static str, Vec<u8>), Datum> {
         let mut all = BTreeMap::new();
         let destinations = self.targets.iter();
@@ -131,7 +151,11 @@ impl BalanceTargets {
             if count > 0 {
                 all.insert((CHOICES, key.clone()), Datum::Goto(chain_of(count)));
             }
+            let mut others = other.targets.get(key).into_iter().flatten();
             for (place, target) in (0u32..).zip(targets) {
+                if others.next() == Some(target) {
+                    continue;
+                }
                 // The kernel generates random numbers in host byte order.
                 let mut slot = key.clone();
                 slot.extend(place.to_ne_bytes());

@@ -82,3 +82,23 @@ fn a_new_task_changes_only_the_elements_of_its_service() {
     );
     assert_eq!(chain_of(3), "of3");
 }
+
+proptest! {
+    #[test]
+    fn one_task_more_or_less_changes_few_elements(tasks in prop::collection::btree_set(any::<u8>(), 2..200), which: prop::sample::Index) {
+        let all: Vec<u8> = tasks.into_iter().collect();
+        let mut fewer = all.clone();
+        fewer.remove(which.index(all.len()));
+        for (before, after) in [(&all, &fewer), (&fewer, &all)] {
+            let [before, sorted] = [before, after].map(|it| balanced(&BTreeMap::from([(1, it.clone())])));
+            let mut after = sorted.clone();
+            after.keep_slots(&before);
+            let mut targets = after.targets.values().next().unwrap().clone();
+            targets.sort();
+            prop_assert_eq!(Some(&targets), sorted.targets.values().next());
+            let (edits, _) = ProgrammedTable::whole(before).change(after, BalanceKey::Vip);
+            let targets = edits.iter().filter(|it| matches!(it, Edit::PutElement { map: "targets", .. }));
+            prop_assert!(targets.count() <= 1, "{:?}", edits);
+        }
+    }
+}

@@ -166,7 +166,7 @@ struct Prepared {
 impl Inner {
     async fn create(self: Arc<Self>, bundle: Bundle) -> Result<Container, RuntimeError> {
         let id = bundle.id.clone();
-        let prepared = tokio::task::spawn_blocking(move || self.prepare(&bundle)).await;
+        let prepared = crate::blocking::run(move || self.prepare(&bundle)).await;
         let Ok(prepared) = prepared else {
             let source = io::Error::other("the daemon is shutting down");
             return Err(RuntimeError::Files {

@@ -34,6 +34,7 @@ use crate::volumes::Volumes;
 use placeholders::Placeholders;
 use skep_image::registry::Registries;
 use skep_image::{Source, Store};
+use skep_runtime::blocking;
 use skep_runtime::bundle::Bundle;
 use skep_runtime::runtime::{Container, Ended, ExecPlan, RunOutcome, Runtime, State};
 use volumes::Acquired;
@@ -307,7 +308,7 @@ impl<S: Source + 'static> ContainerExec<S> {
         let Some(pid) = self.container(task).ok().and_then(|it| it.pid()) else {
             return 0;
         };
-        let counted = tokio::task::spawn_blocking(move || queue::of_process(pid)).await;
+        let counted = blocking::run(move || queue::of_process(pid)).await;
         counted.unwrap_or_default()
     }
 
@@ -355,7 +356,7 @@ impl<S: Source + 'static> ContainerExec<S> {
         let Ok(container) = self.container(task) else {
             return false;
         };
-        let looked = tokio::task::spawn_blocking(move || container.group().is_frozen());
+        let looked = blocking::run(move || container.group().is_frozen());
         looked.await.unwrap_or_default()
     }
 
@@ -444,7 +445,7 @@ fn chain(error: skep_runtime::runtime::RuntimeError) -> ExecError {
 async fn off_runtime<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, ExecError> + Send + 'static,
 ) -> Result<T, ExecError> {
-    tokio::task::spawn_blocking(work)
+    blocking::run(work)
         .await
         .unwrap_or_else(|error| match error.is_panic() {
             true => Err(ExecError::new(format!("internal error: {error}"))),

@@ -10,6 +10,7 @@ use std::sync::{Mutex, PoisonError};
 use futures_util::future::{BoxFuture, FutureExt};
 use skep_proto::image::{BUILT_IN, Digest, RegistryAuth, familiar};
 use skep_proto::spec::PullPolicy;
+use skep_runtime::blocking;
 use tokio::sync::oneshot;
 
 use super::{ContainerRequest, ExecError};
@@ -150,19 +151,19 @@ impl<S: Source> ImagePuller<S> {
     async fn claim(&self, request: &ContainerRequest, image: Digest) -> bool {
         let (store, user) = (self.store.clone(), request.id.to_string());
         let (sender, receiver) = oneshot::channel();
-        tokio::task::spawn_blocking(move || {
+        let claim = blocking::run(move || {
             let claimed = store.claim(&user, &image).is_ok();
             // The caller was cancelled and may already have released the image.
             if sender.send(claimed).is_err() {
                 store.forget_use(&user);
             }
         });
-        receiver.await.unwrap_or(false)
+        claim.await.is_ok() && receiver.await.unwrap_or(false)
     }
 
     async fn used_by(&self, request: &ContainerRequest) -> Option<Digest> {
         let (store, user) = (self.store.clone(), request.id.to_string());
-        let used = tokio::task::spawn_blocking(move || store.used_by(&user)).await;
+        let used = blocking::run(move || store.used_by(&user)).await;
         used.ok().flatten()
     }
 

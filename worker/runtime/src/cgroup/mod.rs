@@ -303,13 +303,15 @@ impl Group {
     /// # Errors
     /// Fails if processes remain after the deadline.
     pub async fn kill(&self, deadline: Duration) -> Result<(), CgroupError> {
-        let until = Instant::now() + deadline;
+        // The wait for the first attempt does not count.
+        let mut until = None;
         loop {
             let group = self.clone();
-            let alive = tokio::task::spawn_blocking(move || group.kill_once()).await;
+            let alive = crate::blocking::run(move || group.kill_once()).await;
             if !alive.unwrap_or(true) {
                 return Ok(());
             }
+            let until = *until.get_or_insert_with(|| Instant::now() + deadline);
             self.pause(until, deadline).await?;
         }
     }
@@ -439,13 +441,15 @@ impl Group {
     /// # Errors
     /// Returns [`CgroupError::Busy`] after the deadline.
     pub async fn remove(&self, deadline: Duration) -> Result<(), CgroupError> {
-        let until = Instant::now() + deadline;
+        // The wait for the first attempt does not count.
+        let mut until = None;
         loop {
             let group = self.clone();
-            let removed = tokio::task::spawn_blocking(move || group.try_remove()).await;
+            let removed = crate::blocking::run(move || group.try_remove()).await;
             if removed.unwrap_or(false) {
                 return Ok(());
             }
+            let until = *until.get_or_insert_with(|| Instant::now() + deadline);
             self.pause(until, deadline).await?;
         }
     }

@@ -271,7 +271,7 @@ impl Container {
     /// Unpauses it if it is paused. In cgroup v1 not even SIGKILL ends a frozen process.
     async fn resume(&self) -> Result<(), RuntimeError> {
         let group = self.record.group.clone();
-        let resumed = tokio::task::spawn_blocking(move || match group.is_frozen() {
+        let resumed = crate::blocking::run(move || match group.is_frozen() {
             true => group.set_frozen(false),
             false => Ok(()),
         });
@@ -349,7 +349,7 @@ impl Container {
         let _ = tokio::time::timeout(KILL_TIMEOUT, self.wait()).await;
         self.record.group.remove(KILL_TIMEOUT).await.map_err(busy)?;
         let place = Arc::clone(&self.place);
-        let cleared = tokio::task::spawn_blocking(move || place.clear()).await;
+        let cleared = crate::blocking::run(move || place.clear()).await;
         cleared
             .unwrap_or(Ok(()))
             .map_err(|source| RuntimeError::Files {

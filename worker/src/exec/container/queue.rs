@@ -1,7 +1,6 @@
 //! Counts the connections that a container has not accepted yet, from the kernel's socket table.
 
 use std::fs;
-use std::path::PathBuf;
 
 /// The state `TCP_LISTEN`, as the kernel prints it.
 const TCP_LISTEN: &str = "0A";
@@ -11,10 +10,16 @@ const TCP_SYN_RECV: &str = "03";
 /// Returns the number of pending connections in a process's network namespace; zero if the process is gone. Blocks
 /// briefly.
 pub(super) fn of_process(pid: i32) -> usize {
-    let tables = ["tcp", "tcp6"].map(|name| PathBuf::from(format!("/proc/{pid}/net/{name}")));
-    let read = tables
-        .iter()
-        .filter_map(|path| fs::read_to_string(path).ok());
+    let read = |name: &str| fs::read_to_string(format!("/proc/{pid}/net/{name}")).ok();
+    // Reading a table walks the sockets of the whole machine, so the empty ones are skipped.
+    let tables = [
+        ("tcp", "sockstat", "TCP: inuse 0"),
+        ("tcp6", "sockstat6", "TCP6: inuse 0"),
+    ]
+    .into_iter();
+    let tables =
+        tables.filter(|(_, counts, none)| read(counts).is_none_or(|it| !it.contains(none)));
+    let read = tables.filter_map(|(table, ..)| read(table));
     read.fold(0, |sum, table| sum.saturating_add(waiting(&table)))
 }
 
@@ -63,6 +68,7 @@ mod tests {
         let own = |line: &&str| line.contains(&port) && line.contains(" 0A ");
         let rows: Vec<&str> = table.lines().filter(own).collect();
         assert_eq!(waiting(&format!("heading\n{}\n", rows.join("\n"))), 3);
+        assert!(of_process(std::process::id().cast_signed()) >= 3);
         drop(clients);
     }
 }

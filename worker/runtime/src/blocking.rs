@@ -1,0 +1,47 @@
+//! Runs the blocking steps of containers on a few threads, however many containers start or stop at once.
+
+use std::time::Duration;
+
+use tokio::sync::Semaphore;
+use tokio::task::JoinError;
+
+/// Steps that run at once. Most wait for a kernel lock that all containers share.
+const CONCURRENT: usize = 12;
+/// A step that takes longer stops counting, so that a hung file server holds up no other container.
+const SLOW: Duration = Duration::from_millis(500);
+
+static TURNS: Semaphore = Semaphore::const_new(CONCURRENT);
+
+/// Like [`tokio::task::spawn_blocking`], but waits for its turn first.
+///
+/// # Errors
+/// Fails if `work` panics or the runtime shuts down.
+pub async fn run<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, JoinError> {
+    let turn = TURNS.acquire().await;
+    let mut running = tokio::task::spawn_blocking(work);
+    if let Ok(done) = tokio::time::timeout(SLOW, &mut running).await {
+        return done;
+    }
+    drop(turn);
+    running.await
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::{Arc, Barrier};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn steps_that_hang_do_not_hold_up_the_next() {
+        let all = Arc::new(Barrier::new(CONCURRENT + 1));
+        let mut steps = tokio::task::JoinSet::new();
+        for all in std::iter::repeat_n(all, CONCURRENT + 1) {
+            steps.spawn(run(move || all.wait().is_leader()));
+        }
+        let leaders = steps.join_all().await.into_iter().flatten();
+        assert_eq!(leaders.filter(|it| *it).count(), 1);
+    }
+}
