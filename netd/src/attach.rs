@@ -239,6 +239,7 @@ impl<K: Kernel> Netd<K> {
         // Bind the ports before rules route them here, since another program may be using them.
         self.open_ports(&inner, &current, ports).await?;
         self.program_node(&mut inner, &current.view).await?;
+        self.reselect_backends(&mut inner).await;
         Ok(record)
     }
 

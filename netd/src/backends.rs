@@ -3,7 +3,7 @@
 //! Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
 use ipnet::Ipv4Net;
@@ -190,6 +190,16 @@ pub fn target_of(view: &View, port: &PortView, place: usize) -> Option<SocketAdd
         .collect();
     let task = tasks.get(place.checked_rem(tasks.len())?)?;
     Some(SocketAddr::from((task.address, task.target_of(port))))
+}
+
+/// Returns whether a service has live backends on ingress, and `address` is not one of them.
+#[must_use]
+pub fn prefers_others(view: &View, service: ServiceId, address: IpAddr) -> bool {
+    let networks = view.networks.iter().filter(|network| network.ingress);
+    let mut tasks = networks
+        .flat_map(|network| live(network, service))
+        .peekable();
+    tasks.peek().is_some() && tasks.all(|task| task.address != address)
 }
 
 /// Returns the state of each service on ingress: `Live` if it accepts new clients, `Draining` if it serves only

@@ -31,6 +31,7 @@ impl<K: Kernel> Netd<K> {
             Some(attached) => self.cut(task, &attached.record).await,
             None => self.clear(task).await,
         };
+        self.reselect_backends(inner).await;
         cut.map_err(failed)?;
         self.kernel.remove_namespace(&ns).await.map_err(failed)?;
         record::remove(&self.config.records, task)?;

@@ -13,6 +13,7 @@ mod netns;
 mod nft;
 mod nft_dump;
 mod nft_expr;
+mod packet;
 mod partition;
 mod route;
 mod socket;
@@ -125,6 +126,13 @@ pub trait Kernel: Send + Sync + 'static {
         ns: &Ns,
         domain: socket2::Domain,
         kind: socket2::Type,
+    ) -> impl Future<Output = Result<Option<socket2::Socket>, KernelError>> + Send;
+
+    /// Opens a non-blocking packet socket for peer probes on the bridge in a network's namespace. Returns `None` if the
+    /// kernel has no real sockets.
+    fn probe_socket(
+        &self,
+        ns: &Ns,
     ) -> impl Future<Output = Result<Option<socket2::Socket>, KernelError>> + Send;
 
     /// Runs steps in their order and stops at the first that fails.

@@ -5,6 +5,7 @@ use std::sync::LazyLock;
 #[doc(hidden)]
 pub use crate::compat::in_metrics::*;
 use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::Registry;
@@ -22,6 +23,10 @@ pub struct Metrics {
     pub repairs: Counter,
     /// 1 while the node cannot repair its network.
     pub fault: Gauge,
+    /// 1 for each node that does not answer probes, by its id and address.
+    pub unreachable: Family<[(&'static str, String); 2], Gauge>,
+    /// Number of task addresses that get no new connections because their node is unreachable.
+    pub excluded: Gauge,
 }
 
 static METRICS: LazyLock<Metrics> = LazyLock::new(|| Metrics {
@@ -31,6 +36,8 @@ static METRICS: LazyLock<Metrics> = LazyLock::new(|| Metrics {
     revision: Gauge::default(),
     repairs: Counter::default(),
     fault: Gauge::default(),
+    unreachable: Family::default(),
+    excluded: Gauge::default(),
 });
 
 /// Returns the process-wide metrics.
@@ -55,5 +62,14 @@ impl Metrics {
         registry.register("netd_repairs", repairs, self.repairs.clone());
         let fault = "1 while the node cannot repair its network";
         registry.register("netd_fault", fault, self.fault.clone());
+        let unreachable = "1 for each node that this node cannot reach over the data path";
+        registry.register(
+            "netd_peer_unreachable",
+            unreachable,
+            self.unreachable.clone(),
+        );
+        let excluded =
+            "Task addresses that get no new connections because their node is unreachable";
+        registry.register("netd_excluded_backends", excluded, self.excluded.clone());
     }
 }

@@ -27,6 +27,8 @@ pub const TABLE: &str = "skep";
 pub const MARK: u32 = 0x2000;
 /// netd's routing table in every namespace. The number is large because other programs use small ones.
 pub const ROUTE_TABLE: u32 = 0x736b_6570;
+/// The payload of a peer probe.
+pub(crate) const PROBE_TAG: [u8; 4] = *b"skep";
 /// The name prefix of the host ends of egress interfaces.
 pub(crate) const EGRESS_PORT_PREFIX: &str = "sk";
 

@@ -62,6 +62,8 @@ pub struct ProbeResults {
     pub sent: u32,
     /// The numbers of the nodes on its encrypted networks whose WireGuard packets do not arrive.
     pub wireguard_blocked: BTreeSet<u16>,
+    /// The nodes whose tasks do not answer its peer probes.
+    pub unreachable: BTreeSet<NodeId>,
     /// Why this node cannot repair its network.
     pub fault: Option<String>,
 }
@@ -281,6 +283,7 @@ impl<K: Kernel> Netd<K> {
             received,
             sent,
             wireguard_blocked: &silent | &inner.encryption.overdue(),
+            unreachable: self.unreachable_peers(),
             fault: fault.map(str::to_owned),
         })
     }

@@ -18,6 +18,7 @@ use crate::backends::{Backends, SharedBackends};
 use crate::dns::{Directory, Forwarder, Handover, Resolver};
 use crate::encryption::{Encryption, EncryptionStatus};
 use crate::error::NetError;
+use crate::exclusion::{Excluded, PeerPath};
 use crate::forwarding::{self, EnabledBy};
 use crate::kernel::{Kernel, KernelError};
 use crate::metrics::metrics;
@@ -98,13 +99,18 @@ pub struct Netd<K> {
     pub(crate) limits: watch::Sender<Limits>,
     pub(crate) probe: Mutex<Option<Probe>>,
     pub(crate) encryption: EncryptionStatus,
+    /// The paths on which peer probes get no reply.
+    pub(crate) unreachable: watch::Sender<BTreeSet<PeerPath>>,
 }
 
 /// A view and the id of this node.
 #[derive(Clone)]
 pub(crate) struct CurrentView {
     pub(crate) me: NodeId,
+    /// What is programmed: `assigned` without exited and unreachable backends.
     pub(crate) view: Arc<View>,
+    /// The view from the managers.
+    pub(crate) assigned: Arc<View>,
 }
 
 impl Default for CurrentView {
@@ -112,6 +118,7 @@ impl Default for CurrentView {
         Self {
             me: NodeId::new(0),
             view: Arc::default(),
+            assigned: Arc::default(),
         }
     }
 }
@@ -137,6 +144,8 @@ pub(crate) struct Inner {
     pub(crate) gateway: Option<(Gateway, NetworkId)>,
     /// Published ports on which another program of this node answers, or that were refused: no rule leads them to tasks.
     pub(crate) of_others: BTreeSet<NodePort>,
+    /// The backends that the rules leave out as unreachable.
+    pub(crate) excluded: Excluded,
     /// The content of the node's nftables table.
     pub(crate) node: Option<(NodeRules, (ProgrammedTable, Backends))>,
 }
@@ -228,6 +237,7 @@ impl<K: Kernel> Netd<K> {
             handover: Handover::default(),
             limits: watch::Sender::default(),
             probe: Mutex::default(),
+            unreachable: watch::Sender::default(),
         })
     }
 
@@ -282,7 +292,10 @@ impl<K: Kernel> Netd<K> {
         let mut failed = self
             .program_networks(&mut inner, &view, me, &mut acks)
             .await;
-        self.directory.send_replace(Arc::new(Directory::of(&view)));
+        let selection = self.select_backends(&inner, me, view);
+        let view = Arc::clone(&selection.current.view);
+        self.directory
+            .send_replace(Arc::new(Directory::of(&selection.running)));
         for (networks, error) in self.serve_tasks(&mut inner, &view).await {
             failed.extend(networks);
             acks.failures.push(error);
@@ -323,8 +336,9 @@ impl<K: Kernel> Netd<K> {
             .revisions
             .extend(whole.map(|network| (network.id, network.revision)));
         acks.revisions = inner.revisions.clone();
-        self.view.send_replace(Some(CurrentView { me, view }));
+        self.view.send_replace(Some(selection.current));
         self.published.follow_tasks().await;
+        self.forget_attempts(&mut inner, selection.excluded).await;
         acks
     }
 
@@ -378,7 +392,7 @@ impl<K: Kernel> Netd<K> {
             match before {
                 None => self
                     .kernel
-                    .run(&ns, vec![Step::Rules(rules::switch(network))])
+                    .run(&ns, vec![Step::Rules(rules::switch(network, own.number))])
                     .await
                     .map_err(failed)?,
                 Some(before) if before.mtu != goal.mtu => inner.expect_new_mtu(),

@@ -285,12 +285,31 @@ impl<K: Kernel> Relay<K> {
         Ok((socket, target))
     }
 
+    /// Connects to a backend, and to another one if the first is excluded before it answers.
+    async fn connect(&self) -> io::Result<(TcpStream, SocketAddr)> {
+        let mut views = self.view.clone();
+        loop {
+            views.mark_unchanged();
+            let (socket, target) = self.open(Type::STREAM).await?;
+            let is_excluded = || match (self.behind, &*self.view.borrow()) {
+                (PortBackend::Service(service), Some(current)) => {
+                    backends::prefers_others(&current.view, service, target.ip())
+                }
+                _ => false,
+            };
+            let excluded = async { while views.changed().await.is_ok() && !is_excluded() {} };
+            tokio::select! {
+                biased;
+                far = TcpSocket::from_std_stream(socket.into()).connect(target) => return Ok((far?, target)),
+                () = excluded => {}
+            }
+        }
+    }
+
     async fn carry(&self, mut near: TcpStream) -> io::Result<()> {
         let mut views = self.view.clone();
         views.mark_unchanged();
-        let (socket, target) = self.open(Type::STREAM).await?;
-        let socket = TcpSocket::from_std_stream(socket.into());
-        let mut far = timeout(CONNECT_TIMEOUT, socket.connect(target)).await??;
+        let (mut far, target) = timeout(CONNECT_TIMEOUT, self.connect()).await??;
         near.set_nodelay(true)?;
         far.set_nodelay(true)?;
         // A task that was lost with its node closes no connection.

@@ -21,9 +21,9 @@ use expressions::{base, chain, equal, field, load, protocol, recreate, rule};
 use ingress::{ingress_switch, return_path};
 pub use node::{NodeRules, node};
 pub use partition::partition;
-use switch::overlay_switch;
+use switch::{overlay_switch, probe_replies};
 
-use crate::names::TABLE;
+use crate::names::{Mac, TABLE};
 use crate::nft::{Edit, Expr, Family, Header, Hook, Kind, Meta, Policy, Reg, Table};
 
 /// The IPv4 table, in a container's namespace and in the node's.
@@ -58,13 +58,15 @@ const ICMP: u8 = 1;
 const TCP: u8 = 6;
 const UDP: u8 = 17;
 
-/// Returns the edits that write the table of a network's bridge.
+/// Returns the edits that write the table of a network's bridge on the node with this number.
 #[must_use]
-pub fn switch(network: &NetworkView) -> Vec<Edit> {
-    match network.ingress {
+pub fn switch(network: &NetworkView, node: u16) -> Vec<Edit> {
+    let mut edits = match network.ingress {
         true => ingress_switch(),
         false => overlay_switch(),
-    }
+    };
+    edits.extend(probe_replies(node, Mac::of_address(network.gateway)));
+    edits
 }
 
 /// The inputs of a container's rules.

@@ -7,7 +7,7 @@ use ipnet::Ipv4Net;
 
 #[doc(hidden)]
 pub use crate::compat::in_network::*;
-use crate::ids::NetworkId;
+use crate::ids::{NetworkId, NodeId};
 use crate::spec::TaskSpec;
 use crate::time::WallTime;
 
@@ -155,6 +155,8 @@ pub struct NetworkHealth {
     pub wireguard: bool,
     /// Its keys, oldest first: one while it is on an encrypted network, and two during a rotation.
     pub keys: Vec<WireguardKey>,
+    /// The nodes that it cannot reach over the data path, and whose tasks it avoids.
+    pub unreachable: Vec<NodeId>,
 }
 
 /// The public key of one of a node's WireGuard devices.

@@ -198,7 +198,7 @@ fn partition_drills_match_an_external_observer() {
             millis(&report["measured"]["lasted_ms"]) >= 10_000,
             "{report:#}"
         );
-        // The others answer, save where they lead to what is not known to be gone.
+        // The others answer, except for the requests that were in flight.
         assert!(millis(&report["requests"]["sent"]) > millis(&report["requests"]["lost"]));
     }
     whole(&cluster, "node-1", 4);

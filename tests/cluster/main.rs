@@ -64,6 +64,7 @@ mod three_managers;
 mod tokens;
 mod tour;
 mod unpacked;
+mod unreachable;
 mod updates;
 mod volume_moves;
 mod volumes;

@@ -10,7 +10,11 @@ use skep_harness::cluster::Cluster;
 use crate::SKEP;
 
 /// Runs `work` in the network of a task's container.
-fn inside<T: Send>(cluster: &Cluster, task: &Value, work: impl FnOnce() -> T + Send) -> T {
+pub(crate) fn inside<T: Send>(
+    cluster: &Cluster,
+    task: &Value,
+    work: impl FnOnce() -> T + Send,
+) -> T {
     let node = task["node"].as_str().unwrap_or_default();
     let pid = u32::try_from(task["pid"].as_u64().unwrap_or_default()).unwrap_or_default();
     cluster
@@ -20,7 +24,7 @@ fn inside<T: Send>(cluster: &Cluster, task: &Value, work: impl FnOnce() -> T + S
 }
 
 /// Who answered, as a container of the built-in image says.
-fn hostname(body: &str) -> String {
+pub(crate) fn hostname(body: &str) -> String {
     let line = body
         .lines()
         .find_map(|line| line.strip_prefix("hostname: "));
@@ -257,7 +261,7 @@ fn answers(cluster: &Cluster, from: &str, at: SocketAddr) -> bool {
         .unwrap_or_default()
 }
 
-fn port_of(cluster: &Cluster, node: &str, port: u16) -> SocketAddr {
+pub(crate) fn port_of(cluster: &Cluster, node: &str, port: u16) -> SocketAddr {
     let address = cluster.lab.address(node);
     (address.unwrap_or_else(|error| panic!("{error}")), port).into()
 }

@@ -12,7 +12,7 @@ use crate::archive::shell_root;
 use crate::images::given;
 
 /// What a node's metrics are, asked for from node-1's network.
-fn scrape(cluster: &Cluster, node: &str) -> String {
+pub(crate) fn scrape(cluster: &Cluster, node: &str) -> String {
     let address = (cluster.lab.address(node).unwrap(), 9323);
     let responses = cluster
         .lab

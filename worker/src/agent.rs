@@ -107,7 +107,11 @@ impl<E: Exec, K: Kernel> Agent<E, K> {
         let now = tools.clock.now();
         let mut found: BTreeMap<TaskId, Local> = tools.db.tasks(now)?.into_iter().collect();
         let containers = tools.exec.recover().await?;
-        let with_container: BTreeSet<TaskId> = containers.iter().map(|one| one.task).collect();
+        // One that exited while no daemon ran is detached too, so that it gets no more connections.
+        let alive = containers
+            .iter()
+            .filter(|one| !matches!(one.stage, RecoveredStage::Ended(_)));
+        let with_container: BTreeSet<TaskId> = alive.map(|one| one.task).collect();
         for container in containers {
             let known = found.remove(&container.task).unwrap_or_default();
             let note = tools.exec.note(container.task);
@@ -138,6 +142,9 @@ impl<E: Exec, K: Kernel> Agent<E, K> {
         state
             .running
             .spawn(network::repair(tools, agent.assignment.subscribe()));
+        state
+            .running
+            .spawn(network::watch_peers(Arc::clone(&agent.tools)));
         state.running.spawn(network::program_views(
             Arc::clone(&agent.tools),
             me,
@@ -354,6 +361,7 @@ impl<E: Exec, K: Kernel> Agent<E, K> {
         let mut state = self.state.lock().await;
         state.stopped = true;
         state.running.shutdown().await;
+        self.tools.netd.lift_exclusions().await;
         self.tools.netd.stop_dns().await;
     }
 }

@@ -196,6 +196,18 @@ async fn an_exit_is_reported_with_its_code() {
 }
 
 #[tokio::test]
+async fn a_container_that_exited_without_a_daemon_is_detached() {
+    let mut node = Node::new().await;
+    node.assign(1, vec![task(TaskState::Running)]).await;
+    node.reported(TASK, TaskState::Running).await;
+    node.agent().stop().await;
+    node.exec.exit(TASK, 3);
+    assert_eq!(node.agent().tools.netd.attached().await, [TASK]);
+    node.restart().await;
+    assert_eq!(node.agent().tools.netd.attached().await, []);
+}
+
+#[tokio::test]
 async fn a_missing_image_rejects_with_its_reason() {
     let node = Node::new().await;
     let missing = changed(|container| container.image.name = "missing:latest".to_owned());

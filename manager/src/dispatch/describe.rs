@@ -16,6 +16,8 @@ use crate::state::{Change, Entry, State};
 const MAX_ATTEMPTS: usize = 5;
 /// Maximum length in bytes of a stored text about a node's network.
 const MAX_HEALTH_TEXT: usize = 1024;
+/// Maximum number of stored nodes that one node cannot reach. An isolated node reports all.
+const MAX_UNREACHABLE: usize = 32;
 /// The smallest MTU of IPv4 hosts. No node can lower the MTU of the cluster's networks further.
 const MIN_MTU: u16 = 576;
 
@@ -123,6 +125,12 @@ pub async fn keep_network_health(
             mtu: health.mtu.map(|mtu| mtu.max(MIN_MTU)),
             wireguard: health.wireguard,
             keys: keys.clone(),
+            unreachable: health
+                .unreachable
+                .iter()
+                .copied()
+                .take(MAX_UNREACHABLE)
+                .collect(),
         };
         NodeDescription {
             network,

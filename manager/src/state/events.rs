@@ -220,7 +220,7 @@ impl State {
                 events
             }
             OldObject::Node(id, old) => {
-                node::notes(old.as_deref(), self.nodes.get(&id).map(|it| &**it))
+                node::notes(self, old.as_deref(), self.nodes.get(&id).map(|it| &**it))
             }
             OldObject::Service(id, old) => {
                 service::notes(old.as_deref(), self.services.get(&id).map(|it| &**it))

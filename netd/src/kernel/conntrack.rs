@@ -166,13 +166,22 @@ fn matches(which: &ConntrackFilter, attributes: &[ConntrackAttribute]) -> bool {
             to != from && is_datagram_to(sent, *port) && back.iter().any(from_target)
         }
         ConntrackFilter::Unmasqueraded { range } => {
-            let answered = |it: &ConntrackAttribute| matches!(it, ConntrackAttribute::CtaStatus(status) if status.contains(Status::SeenReply));
             let source = address(sent, Side::Source).filter(|source| range.contains(source));
             source.is_some()
                 && source == address(back, Side::Destination)
-                && !attributes.iter().any(answered)
+                && !is_answered(attributes)
+        }
+        ConntrackFilter::Unanswered { backends } => {
+            to != from
+                && from.is_some_and(|task| backends.contains(&task))
+                && !is_answered(attributes)
         }
     }
+}
+
+fn is_answered(attributes: &[ConntrackAttribute]) -> bool {
+    let answered = |it: &ConntrackAttribute| matches!(it, ConntrackAttribute::CtaStatus(status) if status.contains(Status::SeenReply));
+    attributes.iter().any(answered)
 }
 
 fn destination_port(attributes: &[ConntrackAttribute]) -> Option<u16> {

@@ -412,6 +412,10 @@ impl Kernel for FakeKernel {
         Ok(None)
     }
 
+    async fn probe_socket(&self, _ns: &Ns) -> Result<Option<socket2::Socket>, KernelError> {
+        Ok(None)
+    }
+
     async fn run(&self, ns: &Ns, steps: Vec<Step>) -> Result<(), KernelError> {
         let mut world = self.world();
         steps.into_iter().try_for_each(|step| world.step(ns, step))

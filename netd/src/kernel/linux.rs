@@ -15,8 +15,8 @@ use tokio::sync::OnceCell;
 use super::describe::describe;
 use super::watch::{self, Watcher};
 use super::{
-    Changes, Kernel, KernelError, conntrack, link, neighbour, netns, nft, nft_dump, route, socket,
-    sysctl, wireguard,
+    Changes, Kernel, KernelError, conntrack, link, neighbour, netns, nft, nft_dump, packet, route,
+    socket, sysctl, wireguard,
 };
 use crate::names::{Ns, wireguard_ns};
 use crate::ruleset::Ruleset;
@@ -411,6 +411,16 @@ impl Kernel for LinuxKernel {
         let open = move || socket2::Socket::new(domain, kind.nonblocking(), None).map(Some);
         let opened = netns::inside_nonblocking(Arc::clone(&self.handle(ns)?.ns), open).await;
         opened.map_err(|error| KernelError::new(format!("open a socket in {ns}"), error))
+    }
+
+    async fn probe_socket(&self, ns: &Ns) -> Result<Option<socket2::Socket>, KernelError> {
+        // A handle would keep the namespace alive if it is removed meanwhile.
+        let open = async {
+            let fd = netns::open(&self.path_of(ns))?;
+            netns::inside(Arc::new(fd), packet::open).await
+        };
+        let failed = |error| KernelError::new(format!("open a packet socket in {ns}"), error);
+        open.await.map(Some).map_err(failed)
     }
 
     async fn run(&self, ns: &Ns, steps: Vec<Step>) -> Result<(), KernelError> {

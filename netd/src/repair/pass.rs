@@ -211,7 +211,7 @@ impl<'a, K: Kernel> Pass<'a, K> {
 
     /// Runs in every pass, because the kernel does not notify of changes to WireGuard peers or of handshakes.
     async fn check_encryption(&mut self) -> Result<(), NetError> {
-        let CurrentView { me, view } = self.current;
+        let CurrentView { me, view, .. } = self.current;
         let mesh = Mesh::of(view, *me, &self.inner.underlay);
         // Devices that were never programmed are left to `apply`, which retries them.
         let Some(mesh) = mesh.filter(|_| self.inner.encryption.mesh().is_some()) else {
@@ -236,13 +236,14 @@ impl<'a, K: Kernel> Pass<'a, K> {
     }
 
     async fn check_network(&mut self, ns: &Ns, network: &NetworkView) -> Result<(), KernelError> {
-        let Some(goal) = self.inner.networks.get(&network.id).cloned() else {
+        let own = plan::own_node(&self.current.view, self.current.me);
+        let Some((goal, own)) = self.inner.networks.get(&network.id).cloned().zip(own) else {
             return Ok(());
         };
         let settings = self.changed_settings(ns, plan::network_settings()).await?;
         // Loading br_netfilter creates its sysctls with other values.
         self.netd.kernel.run(ns, settings).await?;
-        let whole = rules::switch(network);
+        let whole = rules::switch(network, own.number);
         if !self.has_rules(ns, &whole).await? {
             self.netd.kernel.run(ns, vec![Step::Rules(whole)]).await?;
             self.note_rules(ns);
@@ -288,7 +289,7 @@ impl<'a, K: Kernel> Pass<'a, K> {
     /// Gives the networks the MTU and the source address that the underlay now requires.
     async fn follow_underlay(&mut self) -> Result<(), NetError> {
         self.snapshots.clear();
-        let CurrentView { me, view } = self.current;
+        let CurrentView { me, view, .. } = self.current;
         for network in &view.networks {
             let Some(before) = self.inner.networks.get(&network.id).cloned() else {
                 continue;

@@ -2,10 +2,10 @@
 //!
 //! Pure.
 
-use super::SWITCH;
-use super::expressions::{base, chain, equal, load, recreate, rule};
-use crate::names::PREFIX;
-use crate::nft::{Edit, Expr, Header, Hook, Kind, Meta, Policy, Reg};
+use super::expressions::{base, chain, equal, field, load, meta, recreate, rule};
+use super::{ICMP, SWITCH};
+use crate::names::{Mac, PREFIX, PROBE_TAG};
+use crate::nft::{Edit, Expr, Header, Hook, Kind, Meta, Policy, Reg, Test};
 
 const IPV4: [u8; 2] = [0x08, 0x00];
 const ARP: [u8; 2] = [0x08, 0x06];
@@ -19,6 +19,37 @@ pub fn overlay_switch() -> Vec<Edit> {
     edits.push(chain(SWITCH, "forward", forward));
     edits.extend(allowed_frames().map(|frame| rule(SWITCH, "forward", frame)));
     edits
+}
+
+/// Delivers the replies to this node's peer probes to the bridge itself, instead of the task or gateway whose address
+/// the probe used. Their ICMP identifier is the node's number.
+pub(super) fn probe_replies(node: u16, bridge: Mac) -> [Edit; 2] {
+    let redirect = vec![
+        Expr::Immediate {
+            to: Reg(0),
+            bytes: bridge.0.to_vec(),
+        },
+        Expr::Store {
+            header: Header::Link,
+            offset: 0,
+            len: 6,
+            from: Reg(0),
+        },
+    ];
+    let reply = [
+        field(Header::Network, 9, &[ICMP]),
+        meta(Meta::Ethertype, Test::Equal, &IPV4),
+        // An echo reply. Probes have no IP options.
+        field(Header::Network, 20, &[0]),
+        field(Header::Network, 24, &node.to_be_bytes()),
+        field(Header::Network, 28, &PROBE_TAG),
+        redirect,
+    ];
+    let hook = base(Kind::Filter, Hook::Prerouting, 0, Policy::Accept);
+    [
+        chain(SWITCH, "probes", hook),
+        rule(SWITCH, "probes", reply.concat()),
+    ]
 }
 
 /// Accepts IPv4 and ARP, and prevents ARP spoofing. A container's MAC is derived from its IP address, so the sender MAC

@@ -39,6 +39,7 @@ impl Generator {
             mtu: self.option(|draw| draw.0.random()),
             wireguard: self.0.random(),
             keys: self.list(Self::wireguard_key),
+            unreachable: self.list(Self::id),
         }
     }
 

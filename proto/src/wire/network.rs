@@ -1,6 +1,6 @@
 //! Wire conversions for networks and their specs.
 
-use super::field::{bytes, id, ipv4, list, message, number, optional};
+use super::field::{bytes, id, ids, ipv4, list, message, number, optional};
 use super::{WireError, WireId, v1};
 use crate::network::{KeySlot, Network, NetworkHealth, NetworkSpec, WireguardKey};
 use crate::time::WallTime;
@@ -85,6 +85,7 @@ impl From<&NetworkHealth> for v1::NetworkHealth {
             mtu: health.mtu.map(u32::from),
             wireguard: health.wireguard,
             keys: health.keys.iter().map(Into::into).collect(),
+            unreachable: health.unreachable.iter().map(|id| id.to_bytes()).collect(),
         }
     }
 }
@@ -99,6 +100,7 @@ impl TryFrom<v1::NetworkHealth> for NetworkHealth {
             repaired_at: WallTime::from_unix_millis(from.repaired_ms),
             wireguard: from.wireguard,
             keys: list(from.keys, "keys")?,
+            unreachable: ids(&from.unreachable, "unreachable")?,
             mtu: from.mtu.map(|mtu| number(mtu, "mtu")).transpose()?,
         })
     }

@@ -1,5 +1,6 @@
 //! Drives netd: programs each view, keeps the kernel repaired, and reports both to the managers.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -24,6 +25,8 @@ const INITIAL_BACKOFF: Duration = Duration::from_millis(250);
 const MAX_BACKOFF: Duration = Duration::from_secs(10);
 /// Minimum interval between two reports of repairs. Each is a Raft entry, and another program may undo every repair.
 const REPORT_INTERVAL: Duration = Duration::from_secs(5);
+/// How long a node must stay unreachable before it is reported.
+const UNREACHABLE_AFTER: Duration = Duration::from_millis(500);
 /// The number of repairs that one report names.
 const MAX_NAMED: usize = 3;
 /// Supervisors that are asked for their sockets at once, so that one that hangs does not delay the others.
@@ -115,6 +118,40 @@ fn may_configure_network(privileges: &Privileges) -> bool {
     privileges.privileged || privileges.cap_add.iter().any(allows)
 }
 
+/// Keeps new connections away from the nodes that this one cannot reach.
+pub(super) async fn watch_peers<E: Exec, K: Kernel>(tools: Arc<DriverDeps<E, K>>) {
+    tools.netd.watch_peers().await;
+}
+
+/// Limits the reports of unreachable nodes, each of which is a Raft entry.
+struct UnreachableReport {
+    sampled: BTreeSet<NodeId>,
+    next_sample: Instant,
+    next_report: Instant,
+}
+
+impl UnreachableReport {
+    fn new(now: Instant) -> Self {
+        Self {
+            sampled: BTreeSet::new(),
+            next_sample: now,
+            next_report: now,
+        }
+    }
+
+    /// Sets `reported` to the nodes that were unreachable in two samples in a row, unless it changed recently.
+    fn update(&mut self, now: Instant, unreachable: BTreeSet<NodeId>, reported: &mut Vec<NodeId>) {
+        if now < self.next_sample {
+            return;
+        }
+        let lasting: Vec<NodeId> = self.sampled.intersection(&unreachable).copied().collect();
+        (self.sampled, self.next_sample) = (unreachable, now + UNREACHABLE_AFTER);
+        if lasting != *reported && now >= self.next_report {
+            (*reported, self.next_report) = (lasting, now + REPORT_INTERVAL);
+        }
+    }
+}
+
 /// Repairs the node's network whenever something else changes it.
 pub(super) async fn repair<E: Exec, K: Kernel>(
     tools: Arc<DriverDeps<E, K>>,
@@ -122,6 +159,7 @@ pub(super) async fn repair<E: Exec, K: Kernel>(
 ) {
     let mut health = NetworkHealth::default();
     let (mut unreported, mut next_report, mut failures) = (Vec::new(), Instant::now(), Vec::new());
+    let mut unreachable = UnreachableReport::new(Instant::now());
     loop {
         let changes = tools.netd.changes().await;
         // The feature level can rise without a new assignment.
@@ -155,6 +193,11 @@ pub(super) async fn repair<E: Exec, K: Kernel>(
         health.mtu = mtu.filter(|mtu| *mtu < OVERLAY_MTU);
         health.wireguard = tools.netd.has_wireguard().await;
         health.keys = tools.netd.wireguard_keys();
+        unreachable.update(
+            Instant::now(),
+            tools.netd.unreachable_peers(),
+            &mut health.unreachable,
+        );
         tools.outbox.network_health(&health);
     }
 }
@@ -163,5 +206,33 @@ fn summary(repairs: &[String]) -> String {
     match repairs.split_at_checked(MAX_NAMED) {
         Some((named, rest @ [_, ..])) => format!("{}; and {} more", named.join("; "), rest.len()),
         _ => repairs.join("; "),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_lasting_loss_is_reported_and_not_too_often() {
+        let (start, peer) = (Instant::now(), NodeId::new(2));
+        let (mut report, mut reported) = (UnreachableReport::new(start), Vec::new());
+        for (millis, is_unreachable, is_reported) in [
+            (0, true, false),
+            (100, true, false),
+            (1000, false, false),
+            (2000, true, false),
+            (3000, true, true),
+            (4000, false, true),
+            (8000, false, false),
+        ] {
+            let unreachable = is_unreachable.then_some(peer).into_iter().collect();
+            report.update(
+                start + Duration::from_millis(millis),
+                unreachable,
+                &mut reported,
+            );
+            assert_eq!(reported == [peer], is_reported, "after {millis} ms");
+        }
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Weak;
 use skep_netd::{LinuxKernel, NetError, Netd, ProbePlan, firewall};
 use skep_proto::error::with_causes;
 use skep_proto::ids::NodeId;
-use skep_proto::wire::{self, WireError, v1};
+use skep_proto::wire::{self, WireError, WireId, v1};
 use tonic::Status;
 
 /// Runs the phases of network diagnoses. An open connection must not keep a stopped worker's ports bound, so the
@@ -40,6 +40,7 @@ impl Diagnosis {
                     .into_iter()
                     .map(u32::from)
                     .collect();
+                response.unreachable = results.unreachable.iter().map(|id| id.to_bytes()).collect();
                 response.received = results
                     .received
                     .into_iter()

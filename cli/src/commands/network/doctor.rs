@@ -145,6 +145,13 @@ fn findings((node, result): &Outcome, all: &[Outcome], port: u16) -> Vec<Finding
         .map(|(peer, _)| peer.description.hostname.as_str())
         .collect();
     problems.extend(wireguard_problem(&blocked, port));
+    let avoided = all
+        .iter()
+        .filter(|(peer, _)| own.unreachable.contains(&peer.id.to_bytes()));
+    let avoided: Vec<_> = avoided
+        .map(|(peer, _)| peer.description.hostname.as_str())
+        .collect();
+    problems.extend(unreachable_problem(&avoided, port));
     if problems.is_empty() {
         let found = match peers.len() {
             0 => "no other node to probe".to_owned(),
@@ -159,6 +166,17 @@ fn findings((node, result): &Outcome, all: &[Outcome], port: u16) -> Vec<Finding
         .into_iter()
         .map(|(found, fix)| finding(FAILED, found, Some(fix)))
         .collect()
+}
+
+/// Returns the cause and the fix if a node avoids the tasks of others.
+fn unreachable_problem(peers: &[&str], port: u16) -> Option<(String, String)> {
+    let names = peers.join(", ");
+    (!peers.is_empty()).then(|| {
+        (
+            format!("cannot reach the tasks on {names}; new connections go to other replicas"),
+            format!("check the state of {names}, and the routes and firewalls for {port}/udp in both directions"),
+        )
+    })
 }
 
 /// Returns the cause and the fix if the WireGuard packets of some nodes do not arrive.

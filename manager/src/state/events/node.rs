@@ -9,7 +9,7 @@ use skep_proto::node::{Node, NodeState};
 use super::PendingEvent;
 use crate::state::State;
 
-pub(super) fn notes(old: Option<&Node>, new: Option<&Node>) -> Vec<PendingEvent> {
+pub(super) fn notes(state: &State, old: Option<&Node>, new: Option<&Node>) -> Vec<PendingEvent> {
     let note = |action, node: &Node| {
         PendingEvent::new(EventKind::Node, action, node.id, &node.description.hostname)
             .labels(&node.spec.labels)
@@ -39,6 +39,26 @@ pub(super) fn notes(old: Option<&Node>, new: Option<&Node>) -> Vec<PendingEvent>
     let (before, network) = (&old.description.network, &new.description.network);
     if (&before.repaired, before.repaired_at) != (&network.repaired, network.repaired_at) {
         notes.push(note(Action::Update, new).attr("network.repaired", &network.repaired));
+    }
+    for (attribute, peers, others) in [
+        (
+            "network.unreachable",
+            &network.unreachable,
+            &before.unreachable,
+        ),
+        (
+            "network.unreachable.cleared",
+            &before.unreachable,
+            &network.unreachable,
+        ),
+    ] {
+        let changed = peers.iter().filter(|peer| !others.contains(peer));
+        let names =
+            changed.filter_map(|peer| Some(state.node(*peer)?.description.hostname.as_str()));
+        let names: Vec<&str> = names.collect();
+        if !names.is_empty() {
+            notes.push(note(Action::Update, new).attr(attribute, names.join(",")));
+        }
     }
     let update = note(Action::Update, new)
         .turned("network.fault", &before.fault, &network.fault)

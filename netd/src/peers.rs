@@ -1,0 +1,224 @@
+//! Probes the other nodes over the data path, and keeps new connections away from those that do not answer.
+//!
+//! A probe is a ping to one of the peer's tasks, so the peer's kernel answers it without a daemon of any release. It is
+//! sent from the network's bridge, where a rule also takes the reply, so no host firewall sees more than a tunnel packet.
+
+mod frame;
+mod monitor;
+mod sockets;
+
+use std::collections::BTreeSet;
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use futures_util::{StreamExt, stream};
+use skep_proto::error::with_causes;
+use skep_proto::ids::{NetworkId, NodeId};
+use skep_proto::view::View;
+
+use crate::dns::Directory;
+use crate::exclusion::{self, Excluded, PeerPath};
+use crate::kernel::Kernel;
+use crate::metrics::metrics;
+use crate::names::{Ns, task_ns};
+use crate::plan;
+use crate::reconcile::{CurrentView, Inner, Netd};
+use crate::serve::CONCURRENCY;
+use crate::step::ConntrackFilter;
+use monitor::Monitor;
+use sockets::Sockets;
+
+/// The pause before a socket that failed is opened again.
+const REOPEN_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The backends that a node uses.
+pub(crate) struct Selection {
+    /// The view without exited tasks. DNS keeps unreachable ones: clustered programs must learn of all their members.
+    pub(crate) running: Arc<View>,
+    pub(crate) current: CurrentView,
+    pub(crate) excluded: Excluded,
+}
+
+impl<K: Kernel> Netd<K> {
+    /// Probes the peers and excludes the backends on unreachable ones. Never returns.
+    pub async fn watch_peers(&self) {
+        let mut changes = self.unreachable.subscribe();
+        let exclude = async {
+            while changes.changed().await.is_ok() {
+                self.reselect_backends(&mut *self.inner.lock().await).await;
+            }
+        };
+        // The probes go on while the lock is busy.
+        tokio::join!(self.probe_peers(), exclude);
+    }
+
+    /// Returns the nodes that do not answer probes.
+    pub fn unreachable_peers(&self) -> BTreeSet<NodeId> {
+        self.unreachable
+            .borrow()
+            .iter()
+            .map(|path| path.node)
+            .collect()
+    }
+
+    /// Uses all backends again. Call it once [`Self::watch_peers`] has stopped: nothing would notice a peer's return.
+    pub async fn lift_exclusions(&self) {
+        metrics().unreachable.clear();
+        self.unreachable.send_replace(BTreeSet::new());
+        self.reselect_backends(&mut *self.inner.lock().await).await;
+    }
+
+    async fn probe_peers(&self) {
+        let mut views = self.view.subscribe();
+        let (mut monitor, mut sockets) = (Monitor::default(), Sockets::default());
+        let (mut current, mut opened) = (CurrentView::default(), Instant::now());
+        loop {
+            sockets.receive(|network, echo| monitor.note_reply(network, echo));
+            let latest = views.borrow_and_update().clone();
+            let latest = latest.filter(|it| !Arc::ptr_eq(&it.assigned, &current.assigned));
+            let retries = sockets.is_incomplete()
+                && (monitor.is_idle() || opened.elapsed() >= REOPEN_INTERVAL);
+            if latest.is_some() || retries {
+                (current, opened) = (latest.unwrap_or(current), Instant::now());
+                sockets.open(self.kernel.as_ref(), &current).await;
+                follow_view(&mut monitor, &sockets, &current);
+            }
+            let (requests, pause) = monitor.step();
+            if !sockets.send(&requests) {
+                // Probes that were not sent must not count as unanswered.
+                follow_view(&mut monitor, &sockets, &current);
+            }
+            self.publish_unreachable(monitor.unreachable(), &current.assigned);
+            if !monitor.is_idle() {
+                tokio::time::sleep(pause).await;
+            } else if sockets.is_incomplete() {
+                tokio::time::sleep(REOPEN_INTERVAL).await;
+            } else if views.changed().await.is_err() {
+                return;
+            }
+        }
+    }
+
+    fn publish_unreachable(&self, paths: BTreeSet<PeerPath>, view: &View) {
+        if *self.unreachable.borrow() == paths {
+            return;
+        }
+        let before = self.unreachable.send_replace(paths.clone());
+        metrics().unreachable.clear();
+        for node in &view.nodes {
+            let (id, address) = (node.id, node.address);
+            for encrypted in [false, true] {
+                let path = PeerPath {
+                    node: id,
+                    encrypted,
+                };
+                match (before.contains(&path), paths.contains(&path)) {
+                    (false, true) => {
+                        tracing::warn!(peer.id = %id, %address, encrypted, "a node is unreachable over the data path; avoiding its tasks")
+                    }
+                    (true, false) => {
+                        tracing::info!(peer.id = %id, %address, encrypted, "no longer avoiding the tasks of a node")
+                    }
+                    _ => {}
+                }
+                if paths.contains(&path) {
+                    let labels = [("peer", id.to_string()), ("address", address.to_string())];
+                    metrics().unreachable.get_or_create(&labels).set(1);
+                }
+            }
+        }
+    }
+
+    /// Returns the backends to use with this view from the managers.
+    pub(crate) fn select_backends(
+        &self,
+        inner: &Inner,
+        me: NodeId,
+        assigned: Arc<View>,
+    ) -> Selection {
+        let running =
+            exclusion::without_exited(&assigned, me, |task| inner.tasks.contains_key(&task));
+        let (view, excluded) = exclusion::without_unreachable(&running, &self.unreachable.borrow());
+        Selection {
+            running,
+            current: CurrentView { me, view, assigned },
+            excluded,
+        }
+    }
+
+    /// Programs the backends after a peer or a local task has come or gone. Failures are left to the next repair pass.
+    pub(crate) async fn reselect_backends(&self, inner: &mut Inner) {
+        let Some(before) = self.view.borrow().clone() else {
+            return;
+        };
+        let Selection {
+            running,
+            current,
+            excluded,
+        } = self.select_backends(inner, before.me, before.assigned);
+        if current.view == before.view && excluded == inner.excluded {
+            return;
+        }
+        let view = Arc::clone(&current.view);
+        self.view.send_replace(Some(current));
+        self.published.follow_tasks().await;
+        // Published ports first: they take one transaction, and VIPs one for each container.
+        let mut failures = Vec::from_iter(self.program_node(inner, &view).await.err());
+        self.directory
+            .send_replace(Arc::new(Directory::of(&running)));
+        failures.extend(
+            self.serve_tasks(inner, &view)
+                .await
+                .into_iter()
+                .map(|(_, error)| error),
+        );
+        self.forget_attempts(inner, excluded).await;
+        for error in &failures {
+            tracing::warn!(error = with_causes(error), "cannot update the backends");
+        }
+        if !failures.is_empty() {
+            inner
+                .checks
+                .expect_changes(inner.tasks.keys().map(|task| task_ns(&task.to_string())));
+        }
+    }
+
+    /// Deletes the unanswered connections to newly excluded backends, so that a repeated SYN is balanced again. The
+    /// rules must exclude these backends already.
+    pub(crate) async fn forget_attempts(&self, inner: &mut Inner, excluded: Excluded) {
+        let new: Excluded = excluded.difference(&inner.excluded).copied().collect();
+        let on = |networks: &[NetworkId]| -> BTreeSet<Ipv4Addr> {
+            let found = new.iter().filter(|(network, _)| networks.contains(network));
+            found.map(|(_, address)| *address).collect()
+        };
+        let mut work = Vec::from_iter(inner.gateway.map(|(_, ingress)| (Ns::Host, on(&[ingress]))));
+        for (task, attached) in inner.tasks.iter().filter(|_| !new.is_empty()) {
+            work.push((task_ns(&task.to_string()), on(&attached.record.scope())));
+        }
+        work.retain(|(_, backends)| !backends.is_empty());
+        let forget = |(ns, backends): (Ns, BTreeSet<Ipv4Addr>)| async move {
+            let which = vec![ConntrackFilter::Unanswered { backends }];
+            if let Err(error) = self.kernel.forget(&ns, which).await {
+                tracing::warn!(
+                    error = with_causes(&error),
+                    "connection attempts to an unreachable node will time out"
+                );
+            }
+        };
+        stream::iter(work)
+            .for_each_concurrent(CONCURRENCY, forget)
+            .await;
+        metrics()
+            .excluded
+            .set(i64::try_from(excluded.len()).unwrap_or(i64::MAX));
+        inner.excluded = excluded;
+    }
+}
+
+fn follow_view(monitor: &mut Monitor, sockets: &Sockets, current: &CurrentView) {
+    match plan::own_node(&current.assigned, current.me) {
+        Some(own) => monitor.set_view(&current.assigned, own, |network| sockets.has(network)),
+        None => *monitor = Monitor::default(),
+    }
+}

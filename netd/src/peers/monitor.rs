@@ -1,0 +1,395 @@
+//! Decides which tasks to probe, and which peers are unreachable.
+//!
+//! Pure. Time is counted in ticks that the caller has waited, and the replies are read before each decision. So a
+//! daemon that was frozen or starved misses no reply.
+//!
+//! A container may ignore pings. Its silence therefore counts only if a task of its service has answered.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
+use std::time::Duration;
+
+use skep_proto::ids::{NetworkId, NodeId, ServiceId, TaskId};
+use skep_proto::view::{EndpointState, NetworkView, NodeView, View};
+
+use super::frame::Echo;
+use crate::exclusion::PeerPath;
+use crate::names::Mac;
+
+const TICK: Duration = Duration::from_millis(50);
+/// Ticks from one regular probe of a path to the next.
+const ROUND: u32 = 5;
+/// Ticks without a reply that make a path unreachable. A round and this take less than half a second.
+const TIMEOUT: u64 = 4;
+/// The same for a path that has not answered yet: the peer may not know this node's task, or have no WireGuard session.
+/// It ends before a client repeats its SYN.
+const FIRST_TIMEOUT: u64 = 12;
+/// Ticks for which a path must answer before it is used again.
+const RECOVERY: u64 = 40;
+/// A late reply is followed by this many ticks with further probes, and by this many probes in each.
+const RETRY_TICKS: u64 = 3;
+const RETRY_PROBES: usize = 2;
+/// The longest round trip, in ticks, that extends the timeout.
+const MAX_LATENCY: u64 = 10;
+/// The number of paths that one round probes. More paths take turns.
+const PATHS_PER_ROUND: usize = 128;
+
+/// An address on a network.
+type Endpoint = (NetworkId, Ipv4Addr);
+
+/// A probe to send.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Request {
+    pub network: NetworkId,
+    pub source_mac: Mac,
+    pub echo: Echo,
+}
+
+/// A live task on one network.
+struct Target {
+    task: TaskId,
+    service: ServiceId,
+    path: PeerPath,
+    has_answered: bool,
+}
+
+/// The live tasks of a service on one network.
+#[derive(Default)]
+struct Service {
+    tasks: Vec<Ipv4Addr>,
+    answers_pings: bool,
+}
+
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum Status {
+    /// No task has answered, and none is expected to.
+    #[default]
+    Unknown,
+    Reachable,
+    /// It has never answered. The first reply makes it reachable.
+    NeverReached,
+    Lost {
+        answers_since: Option<u64>,
+    },
+}
+
+#[derive(Default)]
+struct Path {
+    /// The peer's tasks, with the networks in turn.
+    targets: Vec<Endpoint>,
+    /// The target and the source of the last reply.
+    preferred: Option<(Endpoint, Ipv4Addr)>,
+    /// The number of other targets that were tried since then.
+    attempts: usize,
+    /// When the oldest unanswered probe was sent.
+    waiting_since: Option<u64>,
+    /// Whether an unanswered probe went to a service that answers pings.
+    expects_reply: bool,
+    /// The last wait timed out, so only the regular probes are sent.
+    is_silent: bool,
+    /// The ticks that a reply takes beyond the first.
+    latency: u64,
+    status: Status,
+}
+
+impl Path {
+    fn note_reply(&mut self, now: u64, target: Endpoint, echo: Echo) {
+        let ticks = u64::from(sequence(now).wrapping_sub(echo.sequence));
+        self.latency = (ticks.min(MAX_LATENCY).max(self.latency)).saturating_sub(1);
+        self.preferred = Some((target, echo.source));
+        (self.attempts, self.waiting_since) = (0, None);
+        (self.expects_reply, self.is_silent) = (false, false);
+        self.status = match self.status {
+            Status::Lost { answers_since } if now < answers_since.unwrap_or(now) + RECOVERY => {
+                Status::Lost {
+                    answers_since: answers_since.or(Some(now)),
+                }
+            }
+            _ => Status::Reachable,
+        };
+    }
+
+    /// Ends a wait that has lasted too long.
+    fn expire(&mut self, now: u64) {
+        let timeout = match self.status {
+            Status::Unknown => FIRST_TIMEOUT,
+            _ => TIMEOUT + 2 * self.latency,
+        };
+        if self
+            .waiting_since
+            .take_if(|since| now >= *since + timeout)
+            .is_none()
+        {
+            return;
+        }
+        self.is_silent = true;
+        self.status = match (self.status, self.expects_reply) {
+            (Status::Unknown | Status::NeverReached, true) => Status::NeverReached,
+            (Status::Unknown | Status::Reachable, false) => Status::Unknown,
+            _ => Status::Lost {
+                answers_since: None,
+            },
+        };
+    }
+
+    /// Returns how many targets to try besides the preferred one.
+    fn other_targets(&self, now: u64, is_due: bool) -> usize {
+        let late = self
+            .waiting_since
+            .map(|since| now.saturating_sub(since + self.latency));
+        match late {
+            Some(1..=RETRY_TICKS) => RETRY_PROBES,
+            _ => usize::from(is_due && (self.is_silent || self.preferred.is_none())),
+        }
+    }
+}
+
+fn sequence(now: u64) -> u16 {
+    let [.., high, low] = now.to_be_bytes();
+    u16::from_be_bytes([high, low])
+}
+
+/// The tasks that can be probed.
+#[derive(Default)]
+struct Targets {
+    tasks: BTreeMap<Endpoint, Target>,
+    services: BTreeMap<(NetworkId, ServiceId), Service>,
+    /// The addresses whose replies the peers send to this node.
+    sources: BTreeMap<NetworkId, Vec<(Mac, Ipv4Addr)>>,
+}
+
+impl Targets {
+    fn service_of(&self, target: Endpoint) -> Option<&Service> {
+        self.services
+            .get(&(target.0, self.tasks.get(&target)?.service))
+    }
+
+    fn answers_pings(&self, target: Endpoint) -> bool {
+        self.service_of(target)
+            .is_some_and(|service| service.answers_pings)
+    }
+
+    /// Returns a probe from the source `preferred` if it still exists, and else from the one whose turn it is.
+    fn request(
+        &self,
+        (network, target): Endpoint,
+        preferred: Option<Ipv4Addr>,
+        turn: usize,
+        now: u64,
+    ) -> Option<Request> {
+        let sources = self.sources.get(&network)?;
+        let found = sources
+            .iter()
+            .find(|(_, address)| Some(*address) == preferred);
+        let (source_mac, source) = *found.or_else(|| in_turn(sources, turn))?;
+        let sequence = sequence(now);
+        Some(Request {
+            network,
+            source_mac,
+            echo: Echo {
+                source,
+                target,
+                sequence,
+            },
+        })
+    }
+
+    /// Adds the probes of one path in this tick.
+    fn probe(&self, path: &mut Path, now: u64, is_due: bool, requests: &mut Vec<Request>) {
+        let preferred = path.preferred.filter(|_| is_due);
+        let mut probes =
+            Vec::from_iter(preferred.map(|(target, source)| (target, Some(source), 0)));
+        for turn in (path.attempts..).take(path.other_targets(now, is_due)) {
+            probes.extend(in_turn(&path.targets, turn).map(|target| (*target, None, turn)));
+            path.attempts = turn + 1;
+        }
+        for (target, source, turn) in probes {
+            requests.extend(self.request(target, source, turn, now));
+            match self.service_of(target) {
+                Some(service) if !service.answers_pings => {
+                    // Another task shows whether the service ignores pings.
+                    let cycle = turn / path.targets.len().max(1);
+                    let other = in_turn(&service.tasks, cycle).filter(|it| **it != target.1);
+                    requests.extend(
+                        other.and_then(|it| self.request((target.0, *it), None, turn, now)),
+                    );
+                }
+                _ => {
+                    path.expects_reply = true;
+                    path.is_silent &= path.status != Status::Unknown;
+                }
+            }
+            if !path.is_silent {
+                path.waiting_since.get_or_insert(now);
+            }
+        }
+    }
+}
+
+fn in_turn<T>(all: &[T], turn: usize) -> Option<&T> {
+    all.get(turn.checked_rem(all.len())?)
+}
+
+/// Returns the addresses on a network whose replies come to this node. Peers have known a live task for longest.
+fn sources(network: &NetworkView, own: &NodeView) -> Vec<(Mac, Ipv4Addr)> {
+    if network.ingress {
+        return Vec::from_iter(
+            own.ingress
+                .map(|address| (Mac::of_gateway(own.number), address)),
+        );
+    }
+    let mut local: Vec<_> = network
+        .endpoints
+        .iter()
+        .filter(|it| it.node == own.id)
+        .collect();
+    local.sort_by_key(|it| it.state != EndpointState::Live);
+    local
+        .iter()
+        .map(|it| (Mac::of_address(it.address), it.address))
+        .collect()
+}
+
+/// Returns whether another node has a live task on a network.
+pub fn has_peers(network: &NetworkView, me: NodeId) -> bool {
+    let mut endpoints = network.endpoints.iter();
+    endpoints.any(|it| it.node != me && it.state == EndpointState::Live)
+}
+
+/// The state of the paths to all peers.
+#[derive(Default)]
+pub struct Monitor {
+    now: u64,
+    rounds: usize,
+    /// Ticks until the next round.
+    until_round: u32,
+    targets: Targets,
+    paths: BTreeMap<PeerPath, Path>,
+}
+
+impl Monitor {
+    /// Follows a new view, on the networks that `can_probe` accepts.
+    pub fn set_view(&mut self, view: &View, own: &NodeView, can_probe: impl Fn(NetworkId) -> bool) {
+        let before = std::mem::take(&mut self.targets).tasks;
+        let mut by_path: BTreeMap<PeerPath, Vec<(usize, bool, Endpoint)>> = BTreeMap::new();
+        for network in view.networks.iter().filter(|it| can_probe(it.id)) {
+            let sources = sources(network, own);
+            if sources.is_empty() {
+                continue;
+            }
+            self.targets.sources.insert(network.id, sources);
+            for endpoint in network
+                .endpoints
+                .iter()
+                .filter(|it| it.state == EndpointState::Live)
+            {
+                let (key, path) = (
+                    (network.id, endpoint.address),
+                    PeerPath::of(network, endpoint),
+                );
+                let has_answered = before
+                    .get(&key)
+                    .is_some_and(|it| it.task == endpoint.task && it.has_answered);
+                let (task, service) = (endpoint.task, endpoint.service);
+                self.targets.tasks.insert(
+                    key,
+                    Target {
+                        task,
+                        service,
+                        path,
+                        has_answered,
+                    },
+                );
+                let service = self
+                    .targets
+                    .services
+                    .entry((network.id, service))
+                    .or_default();
+                service.tasks.push(endpoint.address);
+                service.answers_pings |= has_answered;
+                if endpoint.node != own.id {
+                    let ranked = by_path.entry(path).or_default();
+                    let last = ranked.last().filter(|(_, _, last)| last.0 == network.id);
+                    ranked.push((last.map_or(0, |(rank, ..)| rank + 1), !network.ingress, key));
+                }
+            }
+        }
+        let mut before = std::mem::take(&mut self.paths);
+        for (peer, mut ranked) in by_path {
+            // Ingress comes first, because its source does not come and go with this node's tasks.
+            ranked.sort_unstable();
+            let targets: Vec<Endpoint> = ranked.into_iter().map(|(.., key)| key).collect();
+            let is_expected = targets.iter().any(|it| self.targets.answers_pings(*it));
+            let known = before.remove(&peer);
+            let known = known
+                .filter(|it| is_expected || (it.status == Status::Unknown && !it.expects_reply));
+            let mut path = known.unwrap_or_default();
+            if path
+                .preferred
+                .take_if(|(target, _)| !targets.contains(target))
+                .is_some()
+            {
+                // Its silence was that of a task that has exited.
+                (path.waiting_since, path.expects_reply) = (None, false);
+            }
+            path.targets = targets;
+            self.paths.insert(peer, path);
+        }
+    }
+
+    /// Returns whether there is nothing to probe.
+    pub fn is_idle(&self) -> bool {
+        self.paths.is_empty()
+    }
+
+    /// Records a reply.
+    pub fn note_reply(&mut self, network: NetworkId, echo: Echo) {
+        let key = (network, echo.target);
+        let Some(target) = self.targets.tasks.get_mut(&key) else {
+            return;
+        };
+        if !std::mem::replace(&mut target.has_answered, true)
+            && let Some(service) = self.targets.services.get_mut(&(network, target.service))
+        {
+            service.answers_pings = true;
+        }
+        if let Some(path) = self.paths.get_mut(&target.path) {
+            path.note_reply(self.now, key, echo);
+        }
+    }
+
+    /// Returns the probes to send, and how long to wait after sending them.
+    pub fn step(&mut self) -> (Vec<Request>, Duration) {
+        let mut due = None;
+        if self.until_round == 0 {
+            due = self
+                .rounds
+                .checked_rem(self.paths.len().div_ceil(PATHS_PER_ROUND));
+            (self.rounds, self.until_round) = (self.rounds.wrapping_add(1), ROUND);
+        }
+        let (mut requests, mut ticks) = (Vec::new(), self.until_round);
+        for (index, path) in self.paths.values_mut().enumerate() {
+            path.expire(self.now);
+            let is_due = due == Some(index / PATHS_PER_ROUND);
+            self.targets.probe(path, self.now, is_due, &mut requests);
+            if path.waiting_since.is_some() {
+                ticks = 1;
+            }
+        }
+        self.now += u64::from(ticks);
+        self.until_round -= ticks;
+        (requests, TICK * ticks)
+    }
+
+    /// Returns the paths that are not to be used.
+    pub fn unreachable(&self) -> BTreeSet<PeerPath> {
+        let paths = self.paths.iter();
+        let paths = paths
+            .filter(|(_, path)| matches!(path.status, Status::NeverReached | Status::Lost { .. }));
+        paths.map(|(peer, _)| *peer).collect()
+    }
+}
+
+#[cfg(test)]
+#[path = "monitor_tests.rs"]
+mod tests;

@@ -1,0 +1,186 @@
+use skep_proto::view::EndpointView;
+
+use super::*;
+
+const NET: NetworkId = NetworkId::new(1);
+const WEB: u128 = 1;
+const VPN: u128 = 2;
+
+fn node(number: u16) -> NodeView {
+    NodeView {
+        id: NodeId::new(number.into()),
+        address: Ipv4Addr::LOCALHOST.into(),
+        number,
+        ingress: None,
+        keys: Vec::new(),
+    }
+}
+
+fn address(task: u32) -> Ipv4Addr {
+    Ipv4Addr::from(0x0a00_0000 + task)
+}
+
+/// A network with a client on node 1, and these tasks, each with its service and node.
+fn network(tasks: &[(u32, u128, u16)]) -> NetworkView {
+    let endpoint = |&(task, service, number): &(u32, u128, u16)| EndpointView {
+        task: TaskId::new(task.into()),
+        service: ServiceId::new(service),
+        name: String::new(),
+        address: address(task),
+        node: node(number).id,
+        state: EndpointState::Live,
+        hostname: None,
+        targets: Vec::new(),
+    };
+    NetworkView {
+        id: NET,
+        name: "front".to_owned(),
+        revision: 1,
+        vni: 4096,
+        subnet: "10.0.0.0/8".parse().unwrap(),
+        gateway: address(1),
+        mtu: 1450,
+        internal: false,
+        ingress: false,
+        encrypted: false,
+        endpoints: [(9999, 9, 1)].iter().chain(tasks).map(endpoint).collect(),
+        services: Vec::new(),
+    }
+}
+
+/// The monitor of node 1, and the replies that are on their way.
+#[derive(Default)]
+struct Bench {
+    monitor: Monitor,
+    millis: u128,
+    round_trip: u128,
+    replies: Vec<(u128, Request)>,
+    sent: usize,
+}
+
+impl Bench {
+    fn of(tasks: &[(u32, u128, u16)]) -> Self {
+        let mut bench = Self::default();
+        bench.set(vec![network(tasks)]);
+        bench
+    }
+
+    fn set(&mut self, networks: Vec<NetworkView>) {
+        let view = View {
+            networks,
+            ..View::default()
+        };
+        self.monitor.set_view(&view, &node(1), |_| true);
+    }
+
+    /// Runs while the tasks in `silent` do not answer. Returns each change of the unreachable nodes, with its time.
+    fn run(&mut self, millis: u128, silent: &[u32]) -> Vec<(u128, Vec<u128>)> {
+        let (start, mut changes) = (self.millis, Vec::new());
+        let mut before = self.monitor.unreachable();
+        while self.millis < start + millis {
+            let now = self.millis;
+            for (_, request) in self.replies.extract_if(.., |(at, _)| *at <= now) {
+                self.monitor.note_reply(request.network, request.echo);
+            }
+            let (requests, pause) = self.monitor.step();
+            self.sent += requests.len();
+            let answered = requests
+                .into_iter()
+                .filter(|it| silent.iter().all(|task| address(*task) != it.echo.target));
+            self.replies
+                .extend(answered.map(|it| (now + self.round_trip, it)));
+            let after = self.monitor.unreachable();
+            if after != before {
+                changes.push((now - start, after.iter().map(|it| it.node.bits()).collect()));
+            }
+            before = after;
+            self.millis += pause.as_millis();
+        }
+        changes
+    }
+}
+
+#[test]
+fn a_lost_peer_is_excluded_quickly_and_returns_slowly() {
+    let mut bench = Bench::of(&[(2, WEB, 2), (3, WEB, 3)]);
+    // It fails right after it has answered.
+    assert_eq!(bench.run(1050, &[]), []);
+    assert_eq!(bench.run(4950, &[3]), [(400, vec![3])]);
+    for _ in 0..5 {
+        assert_eq!(bench.run(1500, &[]), [], "a flapping path stays excluded");
+        assert_eq!(bench.run(1000, &[3]), []);
+    }
+    assert_eq!(bench.run(5000, &[]), [(2300, vec![])]);
+}
+
+#[test]
+fn a_short_loss_and_an_exited_task_do_not_count() {
+    let mut bench = Bench::of(&[(2, WEB, 2), (3, VPN, 2)]);
+    bench.run(1000, &[]);
+    assert_eq!(bench.run(150, &[2, 3]), []);
+    assert_eq!(bench.run(2000, &[]), []);
+    assert_eq!(bench.run(2000, &[2]), []);
+    assert_eq!(bench.run(2000, &[3]), []);
+}
+
+#[test]
+fn a_distant_peer_is_reachable() {
+    for round_trip in [40, 120, 240, 300, 480] {
+        let mut bench = Bench::of(&[(2, WEB, 2), (3, WEB, 3)]);
+        bench.round_trip = round_trip;
+        assert_eq!(bench.run(10_000, &[]), [], "{round_trip} ms");
+        assert_eq!(bench.run(3000, &[3]).len(), 1, "{round_trip} ms");
+    }
+}
+
+#[test]
+fn a_peer_that_never_answered_counts_if_its_service_answers_elsewhere() {
+    for witness in [1, 2] {
+        let mut bench = Bench::of(&[(2, WEB, witness), (3, WEB, 3)]);
+        assert_eq!(bench.run(3000, &[3]), [(600, vec![3])]);
+        assert_eq!(bench.run(1000, &[]), [(250, vec![])]);
+    }
+    let mut bench = Bench::of(&[(3, WEB, 3)]);
+    assert_eq!(bench.run(3000, &[3]), []);
+    bench.set(vec![network(&[(2, WEB, 2), (3, WEB, 3)])]);
+    assert_eq!(bench.run(3000, &[3]).len(), 1);
+}
+
+#[test]
+fn a_service_that_ignores_pings_makes_no_peer_unreachable() {
+    let mut bench = Bench::of(&[(2, WEB, 2), (3, VPN, 2), (4, VPN, 3), (5, WEB, 3)]);
+    assert_eq!(bench.run(3000, &[3, 4]), []);
+    bench.set(vec![network(&[(2, WEB, 2), (3, VPN, 2), (4, VPN, 3)])]);
+    assert_eq!(bench.run(10_000, &[3, 4]), []);
+}
+
+#[test]
+fn an_encrypted_path_fails_by_itself() {
+    let mut bench = Bench::default();
+    let mut secret = network(&[(3, WEB, 2)]);
+    (secret.id, secret.encrypted) = (NetworkId::new(2), true);
+    bench.set(vec![network(&[(2, WEB, 2)]), secret]);
+    bench.run(1000, &[]);
+    bench.run(1000, &[3]);
+    let lost = PeerPath {
+        node: node(2).id,
+        encrypted: true,
+    };
+    assert_eq!(bench.monitor.unreachable(), [lost].into());
+}
+
+#[test]
+fn the_rate_of_probes_is_bounded() {
+    for (peers, expected) in [(100u16, 400), (1280, 512)] {
+        let tasks: Vec<_> = (2..peers + 2).map(|it| (it.into(), WEB, it)).collect();
+        let mut bench = Bench::of(&tasks);
+        assert_eq!(bench.run(5000, &[]), []);
+        assert_eq!(bench.sent, 5 * expected);
+        let all: Vec<u32> = tasks.iter().map(|it| it.0).collect();
+        bench.run(5000, &all);
+        assert_eq!(bench.monitor.unreachable().len(), usize::from(peers));
+        bench.sent = 0;
+        bench.run(5000, &all);
+        assert_eq!(bench.sent, 2 * 5 * expected);
+    }
+}
