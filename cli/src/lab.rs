@@ -60,12 +60,22 @@ enum LabCommand {
         /// Node name.
         node: String,
     },
-    /// Disconnect a node from the network.
+    /// Disconnect a node from the network, or from one other node.
     Cut {
         /// Node name.
         node: String,
+        /// Drop only the traffic between NODE and this node.
+        peer: Option<String>,
+        /// Drop only the packets that NODE sends to PEER.
+        #[arg(long, requires = "peer")]
+        one_way: bool,
     },
-    /// Reconnect a node to the network.
+    /// Block all writes to a node's disk, in a lab created with --disks.
+    HangDisk {
+        /// Node name.
+        node: String,
+    },
+    /// Reconnect a node to the network, and unblock its disk.
     Heal {
         /// Node name.
         node: String,
@@ -91,6 +101,9 @@ struct UpArgs {
     /// Start the daemons without creating a cluster.
     #[arg(long)]
     bare: bool,
+    /// Give each node a disk of its own, for `lab hang-disk`.
+    #[arg(long)]
+    disks: bool,
 }
 
 /// Runs a `skep lab` subcommand.
@@ -112,7 +125,16 @@ pub fn run(args: LabArgs) -> anyhow::Result<ExitCode> {
             daemon: false,
         } => open(name)?.kill(&node)?,
         LabCommand::Start { node } => open(name)?.start(&node)?,
-        LabCommand::Cut { node } => open(name)?.cut(&node)?,
+        LabCommand::Cut {
+            node,
+            peer,
+            one_way,
+        } => match peer {
+            None => open(name)?.cut(&node)?,
+            Some(peer) if one_way => open(name)?.cut_one_way(&node, &peer)?,
+            Some(peer) => open(name)?.cut_between(&node, &peer)?,
+        },
+        LabCommand::HangDisk { node } => open(name)?.hang_disk(&node)?,
         LabCommand::Heal { node } => open(name)?.heal(&node)?,
         LabCommand::Logs { node } => logs(&open(name)?.logs(&node)?)?,
         LabCommand::Down => Lab::down_in(&Roots::default(), &chosen(name)?)?,
@@ -146,6 +168,13 @@ fn open(name: Option<&str>) -> anyhow::Result<Lab> {
 
 fn up(name: &str, args: &UpArgs) -> anyhow::Result<()> {
     let lab = Lab::up(&LabOptions::new(name, args.managers, args.workers)?)?;
+    if args.disks {
+        let mut nodes = lab.nodes()?.into_iter().filter(|it| it.role.is_some());
+        if let Err(error) = nodes.try_for_each(|node| lab.add_disk(&node.name)) {
+            lab.down()?;
+            return Err(error.into());
+        }
+    }
     output::notice(&format!(
         "lab {name}: {} machines are up",
         args.managers + args.workers
@@ -181,6 +210,7 @@ struct Row {
     address: String,
     state: String,
     cable: String,
+    disk: &'static str,
     daemon: String,
 }
 
@@ -191,6 +221,7 @@ const COLUMNS: &[Column<Row>] = &[
     ("ADDRESS", |row, _| row.address.clone()),
     ("STATE", |row, _| row.state.clone()),
     ("CABLE", |row, _| row.cable.clone()),
+    ("DISK", |row, _| row.disk.to_owned()),
     ("DAEMON", |row, _| row.daemon.clone()),
 ];
 
@@ -221,12 +252,12 @@ fn row(lab: &str, node: &NodeStatus) -> Row {
         role: node.role.map_or("client", word).to_owned(),
         address: node.address.to_string(),
         state: if node.power == Power::On { "on" } else { "off" }.to_owned(),
-        cable: if node.cable == Cable::Plugged {
-            "plugged"
-        } else {
-            "cut"
-        }
-        .to_owned(),
+        cable: match node.cable {
+            Cable::Cut => "cut".to_owned(),
+            Cable::Plugged if node.cut_to.is_empty() => "plugged".to_owned(),
+            Cable::Plugged => format!("cut to {}", node.cut_to.join(",")),
+        },
+        disk: if node.hung { "hung" } else { "ok" },
         daemon: match &node.daemon {
             DaemonStatus::Running(pid) => format!("running (pid {pid})"),
             DaemonStatus::Stopped(Some(why)) => why.clone(),

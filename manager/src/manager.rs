@@ -16,6 +16,7 @@ use skep_proto::wire::v1::ca_server::CaServer;
 use skep_proto::wire::v1::control_server::ControlServer;
 use skep_proto::wire::v1::dispatch_server::DispatchServer;
 use skep_proto::wire::v1::drills_server::DrillsServer;
+use skep_proto::wire::v1::reachability_server::ReachabilityServer;
 use skep_proto::wire::v1::streams_server::StreamsServer;
 use skep_proto::wire::v1::tokens_server::TokensServer;
 use skep_proto::wire::v1::volume_moves_server::VolumeMovesServer;
@@ -29,6 +30,8 @@ use crate::ca::{
     CaService, JoinLimiter, MAX_JOIN_REQUEST_BYTES, SelfRenewalError, renew_own_certificate,
 };
 use crate::control::{Control, Forward, SharedResolver};
+use crate::dispatch::connect_back::Reachability;
+use crate::dispatch::relay::{RelayToLeader, Relayed};
 use crate::dispatch::{Dispatch, Notifier, reports};
 use crate::leader::{self, LeaderState, LiveState};
 use crate::peers::Peers;
@@ -179,6 +182,14 @@ impl Manager {
         parts.spawn(keep_locked(store.clone(), config.vault.clone()));
         let relay = Relay::new(store.clone(), config.identity.clone());
         let (node, peers) = (config.node, Peers::new(config.identity));
+        let fitness = leader::fitness::Monitor {
+            node,
+            store: store.clone(),
+            consensus: consensus.clone(),
+            live: live.clone(),
+            peers: peers.clone(),
+        };
+        parts.spawn(fitness.run(leader_state.clone()));
         let control = Control::new(
             store.clone(),
             consensus.clone(),
@@ -284,9 +295,16 @@ impl Manager {
         let routes =
             routes.add_service(self.with_auth::<TokensServer<Control>, _>(self.user_service()));
         let routes = routes.add_service(self.with_auth::<StreamsServer<Relay>, _>(self.streams()));
-        let (store, nodes) = admit(AllowedCallers::Nodes);
         let dispatch = DispatchServer::new(self.dispatch.clone());
-        let routes = routes.add_service(Admit::new(dispatch, store, nodes));
+        let relayed = Relayed(self.for_nodes(dispatch.clone()));
+        let routes = routes.add_service(self.for_managers(relayed));
+        let routes = routes.add_service(self.for_nodes(RelayToLeader {
+            inner: dispatch,
+            leader_state: self.leader_state.clone(),
+            peers: self.peers.clone(),
+        }));
+        let reachability = ReachabilityServer::new(Reachability(self.store.clone()));
+        let routes = routes.add_service(self.for_managers(reachability));
         let ca = CaServer::new(self.ca.clone()).max_decoding_message_size(MAX_JOIN_REQUEST_BYTES);
         let ca = Forward::new(ca, self.leader_state.clone(), self.peers.clone());
         routes.add_service(JoinLimiter::new(ca))

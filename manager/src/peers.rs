@@ -33,6 +33,11 @@ impl Peers {
         }
     }
 
+    /// Returns an empty set with the same identity, whose connections no other caller shares.
+    pub fn unshared(&self) -> Self {
+        Self::new(self.identity.clone())
+    }
+
     /// Returns a channel to the manager at `address`. The peer must have a manager certificate.
     ///
     /// # Errors

@@ -69,6 +69,8 @@ pub enum Feature {
     EncryptedNetworks,
     /// Nodes whose overlay traffic uses another address than their control traffic.
     DataPathAddress,
+    /// Nodes report that their disk hangs or fails.
+    DiskFaults,
     /// Tasks that run only while they hold a lease.
     Fencing,
     /// Replica counts that follow CPU use.
@@ -98,7 +100,7 @@ impl Feature {
             | Self::Canaries
             | Self::RootRotation => 2,
             Self::ServicePatches => 6,
-            Self::DataPathAddress => 6,
+            Self::DataPathAddress | Self::DiskFaults => 6,
             Self::Fencing | Self::Autoscaling | Self::Rebalancing | Self::StatefulWait => 6,
             Self::Templates => 3,
             Self::VolumeMoves => 6,
@@ -143,6 +145,7 @@ impl fmt::Display for Feature {
             Self::StatefulWait => "waits for stateful tasks",
             Self::RootRotation => "root CA rotations",
             Self::DataPathAddress => "data path addresses",
+            Self::DiskFaults => "disk fault reports",
             Self::Templates => "templates",
             Self::PacedNodes => "node statuses that record a mass node loss",
             Self::TmpfsOptions => "tmpfs options",

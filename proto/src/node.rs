@@ -166,6 +166,8 @@ pub struct NodeDescription {
     pub roots: Option<Roots>,
     /// The state of its network stack. Updated by reports, and kept when a new session opens.
     pub network: NetworkHealth,
+    /// Why it cannot write to its disk; empty if it can. Updated by heartbeats, and kept when a new session opens.
+    pub disk_fault: String,
 }
 
 /// The roots of a node's identity, as SHA-256 digests of their DER certificates.

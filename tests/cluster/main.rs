@@ -40,6 +40,7 @@ mod one_node;
 mod outcomes;
 mod outsider;
 mod overlay;
+mod partial;
 mod programs;
 mod published;
 mod registry;

@@ -8,6 +8,7 @@
 mod images;
 mod levels;
 mod limits;
+mod relays;
 mod released_names;
 mod releases;
 mod reports;

@@ -77,7 +77,7 @@ async fn a_worker_reconnects_when_its_report_is_not_committed() {
             tokio::select! {
                 message = inbound.message() => if !matches!(message, Ok(Some(_))) { return },
                 _ = ticker.tick() => drop(sender.try_send(v1::WorkerMessage {
-                    message: Some(ToManager::Beat(v1::Beat {})),
+                    message: Some(ToManager::Beat(v1::Beat::default())),
                 })),
             }
         }

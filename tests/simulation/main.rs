@@ -35,6 +35,7 @@ mod losses;
 mod modes;
 mod nodes;
 mod parsers;
+mod partial;
 mod passes;
 mod placement;
 mod plans;

@@ -12,6 +12,7 @@ mod compat;
 mod connect;
 pub mod db;
 pub mod dial;
+mod disk_probe;
 mod drill;
 pub mod exec;
 pub mod features;

@@ -40,6 +40,8 @@ struct Inner {
     /// `None` until the network has been checked.
     health: Option<NetworkHealth>,
     health_sent: Option<NetworkHealth>,
+    /// Sent with every heartbeat: reports wait while an assignment is being saved.
+    disk_fault: String,
     in_flight: Option<Report>,
 }
 
@@ -148,6 +150,16 @@ impl Outbox {
     pub fn resend_network_health(&self) {
         self.inner().health_sent = None;
         self.changed.notify_one();
+    }
+
+    /// Sets why this node cannot write to its disk; empty if it can. Returns whether that is a change.
+    pub(crate) fn set_disk_fault(&self, fault: &str) -> bool {
+        std::mem::replace(&mut self.inner().disk_fault, fault.to_owned()) != fault
+    }
+
+    /// Returns why this node cannot write to its disk; empty if it can.
+    pub(crate) fn disk_fault(&self) -> String {
+        self.inner().disk_fault.clone()
     }
 
     /// Starts a new session whose `Hello` lists these images. The report in flight may not have been committed, and

@@ -48,6 +48,7 @@ pub fn describe(labels: &BTreeMap<String, String>) -> NodeDescription {
         level: level::KNOWN,
         roots: None,
         network: Default::default(),
+        disk_fault: String::new(),
     }
 }
 

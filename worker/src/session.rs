@@ -15,8 +15,8 @@ use skep_proto::difference::Difference;
 use skep_proto::node::{NodeDescription, NodeMembership, Roots};
 use skep_proto::wire::{self, WireError, v1};
 use tokio::sync::{mpsc, watch};
-use tokio::time::Interval;
 use tokio_stream::wrappers::ReceiverStream;
+use tonic::metadata::MetadataMap;
 use tonic::transport::Channel;
 use tonic::{Code, Status, Streaming};
 
@@ -24,7 +24,7 @@ use crate::agent::Agent;
 use crate::blobs::Peers;
 use crate::db::Db;
 use crate::dial::{CurrentRoots, Dial};
-use crate::drill::{DrillStatus, Drills};
+use crate::drill::Drills;
 use crate::report::Outbox;
 use crate::task::Exec;
 use crate::{connect, resources};
@@ -32,9 +32,13 @@ use crate::{connect, resources};
 pub(crate) mod address;
 mod cluster_info;
 mod managers;
+mod outgoing;
 mod removed;
+mod route;
 
 pub use cluster_info::{ClusterInfo, REMOVED};
+use outgoing::{Sender, send, send_beat, send_drill_status, send_roots, with_heartbeats};
+use route::{Route, Search, SessionOutcome};
 
 /// The protocol version.
 const VERSION: u32 = 1;
@@ -68,6 +72,10 @@ enum SessionError {
     Drilled,
     #[error("this node's host name or address changed")]
     Renamed,
+    #[error("it has stopped responding, and the leader is reachable through {0}")]
+    Detour(SocketAddr),
+    #[error("the leader is reachable without a relay again")]
+    Direct,
     #[error("invalid message from the manager: {0}")]
     Wire(#[from] WireError),
 }
@@ -79,8 +87,7 @@ impl SessionError {
         let Self::Status(status) = self else {
             return None;
         };
-        let leader = status.metadata().get(channel::LEADER)?;
-        leader.to_str().ok()?.parse().ok()
+        named_leader(status.metadata())
     }
 
     /// Returns whether another machine is using this node's identity.
@@ -89,16 +96,17 @@ impl SessionError {
     }
 }
 
-/// The outcome of a session attempt.
-enum SessionOutcome {
-    /// No session was opened.
-    None,
-    /// No session was opened, but the manager named the leader.
-    Elsewhere(SocketAddr),
-    /// A session with this manager was opened and has ended.
-    Stood(SocketAddr),
-    /// Another machine with this node's identity holds the session.
-    Rival,
+fn named_leader(metadata: &MetadataMap) -> Option<SocketAddr> {
+    metadata.get(channel::LEADER)?.to_str().ok()?.parse().ok()
+}
+
+/// A session that the leader has welcomed.
+struct Opened {
+    welcome: v1::Welcome,
+    /// The leader, if another manager relays the session.
+    relayed_to: Option<SocketAddr>,
+    sender: Sender,
+    stream: Streaming<v1::ManagerMessage>,
 }
 
 /// The state and dependencies of the session loop.
@@ -125,54 +133,6 @@ pub(crate) struct Session<E, K> {
     pub(crate) info: watch::Sender<ClusterInfo>,
 }
 
-type Sender = mpsc::Sender<v1::WorkerMessage>;
-
-fn send(sender: &Sender, message: v1::worker_message::Message) -> Result<(), SessionError> {
-    let message = v1::WorkerMessage {
-        message: Some(message),
-    };
-    sender.try_send(message).map_err(|_| SessionError::Full)
-}
-
-/// Sends the status of the last drill. Repeated in each session, since it may not have been received.
-fn send_drill_status(sender: &Sender, status: Option<DrillStatus>) -> Result<(), SessionError> {
-    let Some(status) = status else {
-        return Ok(());
-    };
-    let message = v1::DrillSaid {
-        id: status.id.bits().to_be_bytes().to_vec(),
-        undone: status.undone.as_ref().map(Into::into),
-    };
-    send(sender, v1::worker_message::Message::Drill(message))
-}
-
-/// Sends the roots that this node's identity chains to, if they differ from `reported`. Returns the current roots.
-fn send_roots(
-    sender: &Sender,
-    roots: Option<Roots>,
-    reported: Option<Roots>,
-) -> Result<Option<Roots>, SessionError> {
-    if let Some(roots) = roots.filter(|roots| reported != Some(*roots)) {
-        send(sender, v1::worker_message::Message::Roots(roots.into()))?;
-    }
-    Ok(roots)
-}
-
-/// Runs `work` while sending heartbeats: applying a message writes to disk, which can be slow.
-async fn with_heartbeats<T>(
-    ticker: &mut Interval,
-    sender: &Sender,
-    work: impl Future<Output = T>,
-) -> Result<T, SessionError> {
-    let mut work = std::pin::pin!(work);
-    loop {
-        tokio::select! {
-            done = &mut work => return Ok(done),
-            _ = ticker.tick() => send(sender, v1::worker_message::Message::Beat(v1::Beat {}))?,
-        }
-    }
-}
-
 /// Waits until the daemon is told to stop.
 async fn wait_for_stop(stopping: &mut watch::Receiver<bool>) {
     // The sender is only dropped when the daemon exits anyway.
@@ -183,8 +143,7 @@ impl<E: Exec, K: Kernel> Session<E, K> {
     /// Runs sessions until the daemon stops.
     pub(crate) async fn run(mut self) {
         let mut pause = INITIAL_BACKOFF;
-        let mut turn = 0_usize;
-        let mut named = None;
+        let mut search = Search::default();
         self.peers.set(self.managers.clone());
         while !*self.stopping.borrow() {
             if self.info.borrow().rival {
@@ -192,24 +151,21 @@ impl<E: Exec, K: Kernel> Session<E, K> {
                 return wait_for_stop(&mut self.stopping).await;
             }
             if self.pointed.has_changed().is_ok_and(|changed| changed) {
-                named = *self.pointed.borrow_and_update();
+                search.leader = *self.pointed.borrow_and_update();
             }
-            let named_now = named.take();
-            let order = connect::order(&self.managers, named_now, turn);
-            if named_now.is_none() {
-                turn = turn.wrapping_add(1);
-            }
-            let end = self.one(order).await;
+            let end = self.one(search.order(&self.managers), search.leader).await;
             self.connected.send_replace(None);
+            let known = search.leader;
+            search.record(end, &self.managers);
             match end {
-                SessionOutcome::Stood(manager) => {
-                    pause = INITIAL_BACKOFF;
-                    // Try the same manager first: the interruption may have been brief.
-                    named = Some(manager);
-                }
-                SessionOutcome::Elsewhere(leader) => named = Some(leader),
+                SessionOutcome::Stood { .. } => pause = INITIAL_BACKOFF,
                 SessionOutcome::Rival => continue,
-                SessionOutcome::None => {}
+                // A new leader is already counting towards this node's deadline.
+                SessionOutcome::Refused { leader, .. } if leader.is_some() && leader != known => {
+                    tokio::time::sleep(INITIAL_BACKOFF).await;
+                    continue;
+                }
+                SessionOutcome::None | SessionOutcome::Refused { .. } => {}
             }
             let jitter = rand::random_range(0.5..1.0);
             let mut stopping = self.stopping.clone();
@@ -221,8 +177,12 @@ impl<E: Exec, K: Kernel> Session<E, K> {
         }
     }
 
-    /// Runs one session with the first of `managers` that responds.
-    async fn one(&mut self, managers: Vec<SocketAddr>) -> SessionOutcome {
+    /// Runs one session with the first of `managers` that responds. If that is not `leader`, it is asked to relay.
+    async fn one(
+        &mut self,
+        managers: Vec<SocketAddr>,
+        leader: Option<SocketAddr>,
+    ) -> SessionOutcome {
         let own = *self.address.borrow_and_update();
         let itself = connect::loopback_fallback(own.advertise).filter(|_| !own.nat);
         let managers = managers.into_iter().chain(itself);
@@ -236,8 +196,14 @@ impl<E: Exec, K: Kernel> Session<E, K> {
         };
         // Read first: a name that changes while the session opens must count as changed.
         let hostname = resources::hostname();
-        let opened = self.open(channel.clone(), own).await;
-        let (welcome, sender, mut stream) = match opened {
+        let unreached = leader.filter(|leader| *leader != manager);
+        let opened = self.open(channel.clone(), own, unreached).await;
+        let Opened {
+            welcome,
+            relayed_to,
+            sender,
+            mut stream,
+        } = match opened {
             Ok(opened) => opened,
             Err(error) => {
                 if error.is_duplicate() {
@@ -249,10 +215,13 @@ impl<E: Exec, K: Kernel> Session<E, K> {
                 tracing::debug!(manager = %manager, error = %error, "no session");
                 self.retire(&error).await;
                 let leader = error.leader().filter(|leader| *leader != manager);
-                return leader.map_or(SessionOutcome::None, SessionOutcome::Elsewhere);
+                return SessionOutcome::Refused { manager, leader };
             }
         };
         tracing::info!(manager = %manager, session = welcome.session, "session opened");
+        if let Some(leader) = relayed_to {
+            tracing::warn!(%leader, relay = %manager, "cannot reach the leader; another manager relays the session");
+        }
         self.connected.send_replace(Some(manager));
         self.info
             .send_if_modified(|info| std::mem::take(&mut info.removed));
@@ -260,24 +229,33 @@ impl<E: Exec, K: Kernel> Session<E, K> {
         let heartbeat = heartbeat.clamp(HEARTBEAT_RANGE.0, HEARTBEAT_RANGE.1);
         let mut renewal = tokio::task::JoinSet::new();
         renewal.spawn(crate::lease::renew(Arc::clone(&self.agent), channel));
+        let down_after = Duration::from_millis(welcome.down_after_ms);
         let ended = match self.learn(welcome.managers).await {
             Ok(()) => {
-                self.converse(heartbeat, &hostname, &sender, &mut stream)
+                let route = Route {
+                    dial: Arc::clone(&self.dial),
+                    manager,
+                    info: self.info.subscribe(),
+                    relayed_to,
+                    silence: route::silence(heartbeat, down_after),
+                };
+                self.converse((heartbeat, route), &hostname, &sender, &mut stream)
                     .await
             }
             Err(error) => Err(error),
         };
-        if let Err(error) = ended {
+        if let Err(error) = &ended {
             tracing::info!(manager = %manager, error = %error, "session ended");
         }
-        SessionOutcome::Stood(manager)
+        SessionOutcome::ended(manager, relayed_to, &ended)
     }
 
     async fn open(
         &self,
         channel: Channel,
         own: address::OwnAddress,
-    ) -> Result<(v1::Welcome, Sender, Streaming<v1::ManagerMessage>), SessionError> {
+        unreached: Option<SocketAddr>,
+    ) -> Result<Opened, SessionError> {
         let mut client = v1::dispatch_client::DispatchClient::new(channel)
             .max_decoding_message_size(MAX_MESSAGE)
             .max_encoding_message_size(MAX_MESSAGE);
@@ -301,24 +279,34 @@ impl<E: Exec, K: Kernel> Session<E, K> {
             same_interface: own.is_gone() && own.has_interface(),
         };
         send(&sender, v1::worker_message::Message::Hello(hello))?;
+        let mut request = tonic::Request::new(ReceiverStream::new(receiver));
+        if let Some(leader) = unreached.and_then(|it| it.to_string().parse().ok()) {
+            request.metadata_mut().insert(channel::RELAY, leader);
+        }
         let greeted = async {
-            let response = client.session(ReceiverStream::new(receiver)).await?;
+            let response = client.session(request).await?;
+            let relayed_to = named_leader(response.metadata());
             let mut stream = response.into_inner();
             match stream.message().await?.and_then(|first| first.message) {
-                Some(v1::manager_message::Message::Welcome(welcome)) => Ok((welcome, stream)),
+                Some(v1::manager_message::Message::Welcome(welcome)) => Ok(Opened {
+                    welcome,
+                    relayed_to,
+                    sender,
+                    stream,
+                }),
                 _ => Err(SessionError::NoWelcome),
             }
         };
-        let (welcome, stream) = tokio::time::timeout(CONNECT_TIMEOUT, greeted)
+        let opened = tokio::time::timeout(CONNECT_TIMEOUT, greeted)
             .await
             .map_err(|_| SessionError::Silent)??;
         self.outbox.begin(images);
-        Ok((welcome, sender, stream))
+        Ok(opened)
     }
 
     async fn converse(
         &mut self,
-        heartbeat: Duration,
+        (heartbeat, route): (Duration, Route),
         hostname: &str,
         sender: &Sender,
         stream: &mut Streaming<v1::ManagerMessage>,
@@ -332,6 +320,8 @@ impl<E: Exec, K: Kernel> Session<E, K> {
         let first = drills.borrow_and_update().clone();
         send_drill_status(sender, first)?;
         let mut sent_roots = None;
+        let (acks, acked) = watch::channel(());
+        let mut better_route = std::pin::pin!(route.wait_for_better(acked));
         loop {
             tokio::select! {
                 _ = drills.changed() => {
@@ -345,13 +335,17 @@ impl<E: Exec, K: Kernel> Session<E, K> {
                 }
                 message = stream.message() => {
                     let message = message?.ok_or(SessionError::Closed)?;
+                    if matches!(message.message, Some(v1::manager_message::Message::BeatAck(_))) {
+                        acks.send_replace(());
+                    }
                     let applied = self.apply(message, number, sender);
-                    with_heartbeats(&mut ticker, sender, applied).await??;
+                    with_heartbeats(&mut ticker, sender, &outbox, applied).await??;
                 }
+                reason = &mut better_route => return Err(reason),
                 () = outbox.wait() => {}
                 Ok(()) = address.changed() => return Err(SessionError::Renamed),
                 _ = ticker.tick() => {
-                    send(sender, v1::worker_message::Message::Beat(v1::Beat {}))?;
+                    send_beat(sender, &outbox)?;
                     sent_roots = send_roots(sender, (self.worn)(), sent_roots)?;
                     // Managers learn the name when a session opens.
                     if resources::hostname() != hostname {

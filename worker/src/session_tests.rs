@@ -18,6 +18,9 @@ use v1::worker_message::Message as ToManager;
 use super::*;
 use crate::agent::tests::{FakeExec, Node, TASK, assignment, task};
 
+#[path = "session/route_tests.rs"]
+mod routes;
+
 const SOON: Duration = Duration::from_secs(10);
 
 /// One end of a session, in the test's hands.
@@ -60,7 +63,7 @@ impl v1::dispatch_server::Dispatch for Service {
                 inbound: hears,
                 early: VecDeque::new(),
             })
-            .unwrap();
+            .map_err(|_| Status::unavailable("the test takes no more sessions"))?;
         Ok(Response::new(ReceiverStream::new(receiver)))
     }
 
@@ -492,6 +495,7 @@ async fn heartbeats_continue_while_the_disk_is_slow() {
         }
         "stored"
     };
-    let done = with_heartbeats(&mut ticker, &sender, stored).await;
+    let outbox = Outbox::default();
+    let done = with_heartbeats(&mut ticker, &sender, &outbox, stored).await;
     assert_eq!(done.unwrap(), "stored");
 }

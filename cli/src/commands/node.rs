@@ -50,9 +50,13 @@ const COLUMNS: &[Column<NodeRow>] = &[
     }),
     ("HOSTNAME", |row, _| row.name.clone()),
     ("STATUS", |row, _| {
-        match row.state == "ready" && !row.network_fault.is_empty() {
-            true => "Ready (network fault)".to_owned(),
-            false => capital(&row.state),
+        let state = capital(&row.state);
+        if !row.disk_fault.is_empty() {
+            format!("{state} (disk fault)")
+        } else if row.state == "ready" && !row.network_fault.is_empty() {
+            format!("{state} (network fault)")
+        } else {
+            state
         }
     }),
     ("AVAILABILITY", |row, _| capital(&row.availability)),

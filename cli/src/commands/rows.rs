@@ -243,6 +243,9 @@ pub struct NodeRow {
     /// Why it cannot repair its network and takes no new tasks.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub network_fault: String,
+    /// Why it cannot write to its disk and takes no new tasks.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub disk_fault: String,
     /// Whether its kernel has WireGuard, which encrypted networks need.
     pub wireguard: bool,
     /// `active`, `pause` or `drain`.
@@ -293,6 +296,7 @@ impl NodeRow {
             state: node.status.state.to_string(),
             message: node.status.message,
             network_fault: description.network.fault,
+            disk_fault: description.disk_fault,
             wireguard: description.network.wireguard,
             availability: node.spec.availability.to_string(),
             role: node.spec.role.to_string(),

@@ -61,6 +61,8 @@ pub(crate) async fn overview(client: &Client) -> Result<Value> {
 fn node(entry: v1::NodeEntry) -> Result<Value> {
     let node: Node = wire::message(entry.node, "node")?;
     let has = &node.description;
+    let mut faults = [&has.disk_fault, &has.network.fault].into_iter();
+    let fault = faults.find(|fault| !fault.is_empty());
     Ok(json!({
         "id": node.id.to_string(),
         "name": has.hostname,
@@ -68,7 +70,7 @@ fn node(entry: v1::NodeEntry) -> Result<Value> {
         "role": if entry.leader { "leader".to_owned() } else { node.spec.role.to_string() },
         "state": node.status.state.to_string(),
         "availability": node.spec.availability.to_string(),
-        "problem": if has.network.fault.is_empty() { &node.status.message } else { &has.network.fault },
+        "problem": fault.unwrap_or(&node.status.message),
         "labels": node.spec.labels,
         "nanoCpus": has.resources.nano_cpus,
         "memory": has.resources.memory,

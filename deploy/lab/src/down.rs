@@ -6,9 +6,9 @@ use std::fs;
 use std::io;
 use std::path::Path;
 
-use super::cgroups;
 use super::error::LabError;
 use super::record::LabPaths;
+use super::{cgroups, disks};
 
 pub(crate) fn down(paths: &LabPaths) -> Result<(), LabError> {
     if !nix::unistd::geteuid().is_root() {
@@ -34,6 +34,9 @@ pub(crate) fn clear(paths: &LabPaths) -> Result<(), LabError> {
         if !hierarchies.contains(&found) {
             hierarchies.push(found);
         }
+    }
+    for m in paths.read().iter().flat_map(|record| &record.machines) {
+        disks::thaw(paths, m);
     }
     cgroups::clear(&hierarchies, &paths.name, None)?;
     remove(&paths.store)?;

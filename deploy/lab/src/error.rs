@@ -82,6 +82,18 @@ pub enum LabError {
         /// The machine.
         node: String,
     },
+    /// The node's data root is a directory of the host.
+    #[error("{node} has no disk of its own: create the lab with `skep lab up --disks`")]
+    NoDisk {
+        /// The node.
+        node: String,
+    },
+    /// Both ends of a cut are the same machine.
+    #[error("cannot cut {node} from itself: name two different machines")]
+    SameMachine {
+        /// The machine.
+        node: String,
+    },
     /// Another command holds the lock on the labs.
     #[error(
         "another lab command has held the lock on {path} for {seconds} s: wait for it or stop it"

@@ -12,6 +12,7 @@
 
 mod cgroups;
 mod control;
+mod disks;
 mod down;
 mod enter;
 mod error;
@@ -58,6 +59,10 @@ pub struct NodeStatus {
     pub power: Power,
     /// Whether it is connected to the switch.
     pub cable: Cable,
+    /// The machines that receive nothing from it.
+    pub cut_to: Vec<String>,
+    /// Whether its disk hangs.
+    pub hung: bool,
     /// The status of its daemon.
     pub daemon: DaemonStatus,
 }
@@ -276,7 +281,29 @@ impl Lab {
         lifecycle::set_cable(&self.place, node, Cable::Cut)
     }
 
-    /// Reconnects the node to the switch.
+    /// Drops the packets that `from` sends to `to`. Other traffic is unaffected.
+    pub fn cut_one_way(&self, from: &str, to: &str) -> Result<(), LabError> {
+        lifecycle::cut_one_way(&self.place, from, to)
+    }
+
+    /// Drops all packets between two machines.
+    pub fn cut_between(&self, one: &str, other: &str) -> Result<(), LabError> {
+        lifecycle::alive(&self.place, self.place.read()?.machine(other)?)?;
+        self.cut_one_way(one, other)?;
+        self.cut_one_way(other, one)
+    }
+
+    /// Restarts the daemon of a new node with an empty disk of its own as the data root. Needs `mkfs.ext4`.
+    pub fn add_disk(&self, node: &str) -> Result<(), LabError> {
+        disks::add(&self.place, node)
+    }
+
+    /// Blocks every write to the disk from [`Lab::add_disk`] until the node is healed or killed. Needs `fsfreeze`.
+    pub fn hang_disk(&self, node: &str) -> Result<(), LabError> {
+        disks::hang(&self.place, node)
+    }
+
+    /// Ends all cuts of the node, and lets its disk continue.
     pub fn heal(&self, node: &str) -> Result<(), LabError> {
         lifecycle::set_cable(&self.place, node, Cable::Plugged)
     }

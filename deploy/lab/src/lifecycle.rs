@@ -10,7 +10,7 @@ use super::control::{self, InitRequest, InitResponse};
 use super::error::LabError;
 use super::procs::{self, Proc};
 use super::record::{Kind, LabPaths, Machine, Record};
-use super::{Cable, DaemonStatus, NodeStatus, Power, cgroups, links, machine, up};
+use super::{Cable, DaemonStatus, NodeStatus, Power, cgroups, disks, links, machine, up};
 
 /// A machine boots in about 20 ms; many at once on a slow disk take longer.
 pub(crate) const BOOT_TIMEOUT: Duration = Duration::from_secs(20);
@@ -63,12 +63,14 @@ fn status(paths: &LabPaths, m: &Machine) -> NodeStatus {
         address: m.address,
         power: if on { Power::On } else { Power::Off },
         cable: m.cable,
+        cut_to: m.cut_to.iter().filter(|_| on).cloned().collect(),
+        hung: on && m.hung,
         daemon,
     }
 }
 
 /// Returns the machine with that name, if it is a node.
-fn node<'a>(record: &'a Record, name: &str) -> Result<&'a Machine, LabError> {
+pub(crate) fn node<'a>(record: &'a Record, name: &str) -> Result<&'a Machine, LabError> {
     let m = record.machine(name)?;
     match m.kind {
         Kind::Node(_) => Ok(m),
@@ -83,6 +85,7 @@ pub(crate) fn kill(paths: &LabPaths, name: &str) -> Result<(), LabError> {
     let init = alive(paths, m)?;
     // Disconnect first: peers must see silence, not connections closed by dying processes.
     links::detach(alive(paths, record.switch()?)?, name)?;
+    disks::thaw(paths, m);
     init.kill(EXIT_TIMEOUT)
         .map_err(LabError::io(format!("kill PID 1 of {name}")))?;
     remove_leftovers(paths, &record, m)
@@ -120,7 +123,8 @@ pub(crate) fn start(paths: &LabPaths, name: &str) -> Result<(), LabError> {
     remove_leftovers(paths, &record, &m)?;
     up::finish(paths, up::begin(paths, &record, &m)?, &m)?;
     up::connect(paths, &record, &m)?;
-    remember(paths, &mut record, name, Cable::Plugged)?;
+    disks::mount(paths, &m)?;
+    clear_faults(paths, &mut record, name)?;
     up::start_daemon(paths, &m)
 }
 
@@ -158,21 +162,53 @@ pub(crate) fn set_cable(paths: &LabPaths, name: &str, cable: Cable) -> Result<()
     }
     alive(paths, m)?;
     let switch = alive(paths, record.switch()?)?;
-    match cable {
-        Cable::Cut => links::cut(switch, name)?,
-        Cable::Plugged => links::heal(switch, name)?,
+    if cable == Cable::Plugged {
+        links::heal(switch, name)?;
+        disks::thaw(paths, m);
+        return clear_faults(paths, &mut record, name);
     }
-    remember(paths, &mut record, name, cable)
+    links::cut(switch, name)?;
+    record.edit(name, |m| m.cable = cable);
+    paths.write(&record)
 }
 
-fn remember(
-    paths: &LabPaths,
-    record: &mut Record,
-    name: &str,
-    cable: Cable,
-) -> Result<(), LabError> {
-    for m in record.machines.iter_mut().filter(|m| m.name == name) {
-        m.cable = cable;
+/// Drops what `from` sends to `to`.
+pub(crate) fn cut_one_way(paths: &LabPaths, from: &str, to: &str) -> Result<(), LabError> {
+    let _lock = paths.lock()?;
+    let mut record = paths.read()?;
+    let (sender, receiver) = (record.machine(from)?, record.machine(to)?);
+    if let Some(switch) = [sender, receiver]
+        .into_iter()
+        .find(|m| m.kind == Kind::Switch)
+    {
+        let node = switch.name.clone();
+        return Err(LabError::NotANode { node });
     }
+    if from == to {
+        return Err(LabError::SameMachine { node: from.into() });
+    }
+    links::divert(alive(paths, sender)?, receiver.address, true)?;
+    record.edit(from, |m| m.cut_to.extend([to.to_owned()]));
+    paths.write(&record)
+}
+
+/// Ends the cuts between a machine and single others, and records that it has no fault.
+fn clear_faults(paths: &LabPaths, record: &mut Record, name: &str) -> Result<(), LabError> {
+    for sender in record.linked() {
+        let Ok(init) = alive(paths, sender) else {
+            continue;
+        };
+        for to in sender
+            .cut_to
+            .iter()
+            .filter(|to| sender.name == name || *to == name)
+        {
+            links::divert(init, record.machine(to)?.address, false)?;
+        }
+    }
+    for m in &mut record.machines {
+        m.cut_to.retain(|to| m.name != name && to != name);
+    }
+    record.edit(name, |m| (m.cable, m.hung) = (Cable::Plugged, false));
     paths.write(record)
 }

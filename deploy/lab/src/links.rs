@@ -10,6 +10,7 @@ use std::time::Duration;
 use futures_util::TryStreamExt;
 use nix::sched::{CloneFlags, setns};
 use rtnetlink::packet_route::link::{InfoData, InfoVeth};
+use rtnetlink::packet_route::neighbour::NeighbourState;
 use rtnetlink::{
     Handle, LinkBridge, LinkMessageBuilder, LinkUnspec, LinkVeth, RouteMessageBuilder,
 };
@@ -109,6 +110,29 @@ pub(crate) fn heal(switch: Proc, name: &str) -> Result<(), LabError> {
         let link = LinkUnspec::new_with_index(index).controller(bridge).build();
         net.0.link().set(link).execute().await
     })
+}
+
+/// Makes a machine send its packets for `to` to a MAC address that nobody has, or to the right one again. Unlike a
+/// blackhole route, that gives the sender no error.
+pub(crate) fn divert(machine: Proc, to: Ipv4Addr, lost: bool) -> Result<(), LabError> {
+    within(
+        machine,
+        &format!("change the path to {to}"),
+        async move |net: Net| {
+            let port = net.index(PORT).await?;
+            let (address, state) = match lost {
+                true => (mac(Ipv4Addr::UNSPECIFIED), NeighbourState::Permanent),
+                false => (mac(to), NeighbourState::Stale),
+            };
+            let entry = net.0.neighbours().add(port, IpAddr::V4(to));
+            entry
+                .link_layer_address(&address)
+                .state(state)
+                .replace()
+                .execute()
+                .await
+        },
+    )
 }
 
 /// Derives the MAC address from the IP address, so that it survives a power failure as on real hardware: neighbours

@@ -15,6 +15,8 @@ use super::record::{Kind, LabPaths, Machine, Record};
 pub(crate) const EXEC: &str = "/run/skep";
 /// The CLI's default daemon socket.
 pub(crate) const SOCKET: &str = "/run/skep/skep.sock";
+/// The node's store.
+pub(crate) const STORE: &str = "/run/lab/store";
 /// The daemon's `--data-root`, which survives a kill.
 pub(crate) const DATA_ROOT: &str = "/run/lab/store/data";
 /// The daemon's log file.

@@ -3,6 +3,7 @@
 //! The record is written atomically, before the first process starts. Removing a lab never needs it: the names of
 //! directories and cgroups derive from the lab's name.
 
+use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::net::Ipv4Addr;
@@ -43,6 +44,12 @@ pub(crate) struct Machine {
     pub(crate) kind: Kind,
     pub(crate) address: Ipv4Addr,
     pub(crate) cable: Cable,
+    /// The machines that receive nothing from this one.
+    #[serde(default)]
+    pub(crate) cut_to: BTreeSet<String>,
+    /// Whether its disk hangs.
+    #[serde(default)]
+    pub(crate) hung: bool,
 }
 
 /// The purpose of a machine.
@@ -83,6 +90,12 @@ impl Record {
                 .collect::<Vec<_>>()
                 .join(", "),
         })
+    }
+
+    pub(crate) fn edit(&mut self, name: &str, change: impl FnOnce(&mut Machine)) {
+        if let Some(m) = self.machines.iter_mut().find(|m| m.name == name) {
+            change(m);
+        }
     }
 
     /// Returns every machine that has a link: all except the switch.

@@ -118,6 +118,8 @@ fn plan(paths: &LabPaths, options: &LabOptions) -> Result<Record, LabError> {
         kind,
         address: ranges::address(third, last),
         cable: Cable::Plugged,
+        cut_to: Default::default(),
+        hung: false,
     };
     let mut machines = vec![at(SWITCH.into(), Kind::Switch, 0)];
     for (role, last) in options.nodes.iter().zip(1..) {

@@ -117,7 +117,7 @@ async fn settled(leader_state: &mut watch::Receiver<LeaderState>) -> LeaderState
     }
 }
 
-fn leader_changed() -> Status {
+pub(crate) fn leader_changed() -> Status {
     Status::unavailable("the leader has just changed; try again")
 }
 
@@ -129,7 +129,12 @@ pub fn no_leader() -> Status {
     )
 }
 
-async fn pass_on(mut request: Request<Body>, leader: SocketAddr, peers: &Peers) -> Response<Body> {
+/// Sends a call to the leader, with the caller's address and node in its headers.
+pub(crate) async fn pass_on(
+    mut request: Request<Body>,
+    leader: SocketAddr,
+    peers: &Peers,
+) -> Response<Body> {
     let from = Peers::caller(request.extensions());
     let headers = request.headers_mut();
     headers.insert(FORWARDED, HeaderValue::from_static("1"));

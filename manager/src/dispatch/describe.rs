@@ -14,7 +14,7 @@ use crate::state::{Change, Entry, State};
 
 /// Maximum number of attempts to commit a description while others modify the node.
 const MAX_ATTEMPTS: usize = 5;
-/// Maximum length in bytes of a stored text about a node's network.
+/// Maximum length in bytes of a stored text about a node's network or disk.
 const MAX_HEALTH_TEXT: usize = 1024;
 /// Maximum number of stored nodes that one node cannot reach. An isolated node reports all.
 const MAX_UNREACHABLE: usize = 32;
@@ -50,6 +50,7 @@ pub async fn describe(
     let change = |known: &Node| Node {
         description: NodeDescription {
             volumes: known.description.volumes.clone(),
+            disk_fault: known.description.disk_fault.clone(),
             network: NetworkHealth {
                 wireguard: has_encryption && description.network.wireguard,
                 ..known.description.network.clone()
@@ -136,6 +137,18 @@ pub async fn keep_network_health(
             network,
             ..known.clone()
         }
+    };
+    redescribe(dispatch, node, change).await
+}
+
+/// Commits why a node cannot write to its disk. Below its feature level the report is discarded.
+pub async fn keep_disk_fault(dispatch: &Dispatch, node: NodeId, fault: &str) -> bool {
+    if reached(&dispatch.store.stale(), Feature::DiskFaults).is_err() {
+        return true;
+    }
+    let change = |known: &NodeDescription| NodeDescription {
+        disk_fault: fault[..fault.floor_char_boundary(MAX_HEALTH_TEXT)].to_owned(),
+        ..known.clone()
     };
     redescribe(dispatch, node, change).await
 }

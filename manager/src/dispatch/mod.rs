@@ -4,12 +4,14 @@
 //! message at a time. This module makes no decisions and holds no state except messages in flight.
 
 pub mod assign;
+pub(crate) mod connect_back;
 mod describe;
 mod drills;
 mod holders;
 mod images;
 mod needed_images;
 mod notify;
+pub(crate) mod relay;
 pub mod reports;
 mod rpc;
 mod session;

@@ -341,7 +341,7 @@ fn decode_message(message: v1::WorkerMessage) -> Result<Option<FromWorker>, Wire
     use v1::worker_message::Message;
     Ok(match message.message {
         None | Some(Message::Hello(_)) => None,
-        Some(Message::Beat(_)) => Some(FromWorker::Beat),
+        Some(Message::Beat(it)) => Some(FromWorker::Beat(it.disk_fault)),
         Some(Message::Stopping(_)) => Some(FromWorker::Stopping),
         Some(Message::Roots(roots)) => Some(FromWorker::Roots(roots.try_into()?)),
         Some(Message::Acknowledgement(it)) => Some(FromWorker::Acknowledged(
@@ -379,6 +379,7 @@ fn message(outgoing: ToWorker) -> v1::ManagerMessage {
         ToWorker::Managers(known) => Message::Managers(managers(&known)),
         ToWorker::Place(place) => Message::Place(v1::Place::from(place)),
         ToWorker::Roots(roots) => Message::Roots(v1::Roots::from(roots)),
+        ToWorker::BeatAck => Message::BeatAck(v1::BeatAck {}),
         ToWorker::Committed(number) => Message::ReportCommitted(v1::ReportCommitted { number }),
     };
     v1::ManagerMessage {

@@ -19,7 +19,7 @@ use skep_proto::task::TaskStatus;
 use skep_proto::time::ClusterTime;
 use tokio::sync::mpsc;
 
-use super::describe::{keep_network_health, keep_roots, keep_volumes};
+use super::describe::{keep_disk_fault, keep_network_health, keep_roots, keep_volumes};
 use super::views::Views;
 use super::{Dispatch, assign, drills};
 use crate::leader::{RESTART_GRACE, Session};
@@ -37,8 +37,8 @@ const COMMIT_FAILURE_DELAY: Duration = Duration::from_secs(1);
 
 /// A message from a worker.
 pub enum FromWorker {
-    /// A heartbeat.
-    Beat,
+    /// A heartbeat, with the node's disk fault; empty if it has none.
+    Beat(String),
     /// A report, with its number.
     Report(u64, Report),
     /// The worker stored the message with this sequence number, or rejected it for the given reason.
@@ -59,6 +59,8 @@ pub enum ToWorker {
     Difference(u64, Box<Difference>),
     /// The content of a secret or config that a task in the next assignment needs.
     Content(FileId, u64, Content),
+    /// The response to a heartbeat.
+    BeatAck,
     /// All reports up to this number are committed.
     Committed(u64),
     /// The fault to inject; `None` cancels it.
@@ -151,7 +153,7 @@ async fn session_loop(
                 let Some(incoming) = incoming else { break "the connection closed" };
                 dispatch.live.heard(&session, Instant::now(), full);
                 match incoming {
-                    FromWorker::Beat => {}
+                    FromWorker::Beat(disk_fault) => teller.beat(&dispatch, disk_fault, &report_sender),
                     FromWorker::Drill(id, undone) => {
                         if undone.is_none() { teller.drill = Some(id); }
                         let undone = undone.map(|it| teller.guard.explain(id, it));
@@ -221,6 +223,8 @@ enum Durable {
     },
     /// The root CAs that the worker uses.
     Roots(Roots),
+    /// From a heartbeat.
+    DiskFault(String),
 }
 
 /// Commits the worker's reports in order and acknowledges each. Returns on the first failed commit: the session then
@@ -241,6 +245,12 @@ async fn commit_reports(
             } => (number, tasks, volumes, network),
             Durable::Roots(roots) => {
                 if !keep_roots(&dispatch, session.node, roots).await {
+                    break;
+                }
+                continue;
+            }
+            Durable::DiskFault(fault) => {
+                if !keep_disk_fault(&dispatch, session.node, &fault).await {
                     break;
                 }
                 continue;
@@ -286,6 +296,8 @@ struct SessionSender<'a> {
     guard: drills::Guard,
     /// The number of consecutive rejections by the worker, and the time of the last.
     refused: (u32, Instant),
+    /// The state is known to have no disk fault for the node.
+    is_disk_sound: bool,
 }
 
 impl<'a> SessionSender<'a> {
@@ -312,6 +324,22 @@ impl<'a> SessionSender<'a> {
             roots: None,
             drill: None,
             refused: (0, Instant::now()),
+            is_disk_sound: false,
+        }
+    }
+
+    /// Handles a heartbeat. The next one makes up for a message that finds its queue full.
+    fn beat(&mut self, dispatch: &Dispatch, fault: String, reports: &mpsc::Sender<Durable>) {
+        let _ = self.sender.try_send(ToWorker::BeatAck);
+        let (is_sound, now) = (fault.is_empty(), Instant::now());
+        if is_sound && self.is_disk_sound {
+            return;
+        }
+        dispatch.live.disk(self.session, !is_sound, now);
+        self.is_disk_sound = reports.try_send(Durable::DiskFault(fault)).is_ok() && is_sound;
+        // The worker is still saving the assignment. A new session would only queue another write behind that one.
+        if let Some(sent) = self.sent.as_mut().filter(|_| !is_sound) {
+            sent.at = now;
         }
     }
 

@@ -18,6 +18,10 @@ pub use crate::compat::in_leader_live::*;
 use crate::plan::{self, Liveness, NodeLiveness};
 use crate::state::State;
 
+mod faults;
+
+pub use faults::DISK_FAULT_GRACE;
+
 /// A live machine is heard from within this many heartbeat periods.
 const CLAIM_HEARTBEATS: u32 = 3;
 /// Time allowed for a restarting daemon to reconnect.
@@ -56,6 +60,8 @@ struct NodeLive {
     left: bool,
     /// The node counts as silent from this time on.
     deadline: Instant,
+    /// While the node reports a disk fault: it counts as down from this time on.
+    disk_deadline: Option<Instant>,
     /// The network revisions that the node has programmed.
     networks: BTreeMap<NetworkId, u64>,
     images: Arc<BTreeSet<Digest>>,
@@ -396,7 +402,7 @@ impl LiveState {
         inner
             .nodes
             .values()
-            .map(|entry| entry.deadline)
+            .flat_map(|entry| entry.disk_deadline.into_iter().chain([entry.deadline]))
             .filter(|deadline| *deadline > now)
             .min()
     }
@@ -437,6 +443,7 @@ impl NodeLive {
             ready: false,
             left: false,
             deadline,
+            disk_deadline: None,
             networks: BTreeMap::new(),
             images: Arc::default(),
             taken_ports: BTreeSet::new(),
@@ -448,6 +455,7 @@ impl NodeLive {
         let session = match (&self.session, self.ready) {
             _ if self.left => plan::SessionState::Left,
             _ if self.deadline <= now => plan::SessionState::Silent,
+            _ if self.disk_deadline.is_some_and(|at| at <= now) => plan::SessionState::DiskFault,
             (Some(_), true) => plan::SessionState::Open,
             (Some(_), false) => plan::SessionState::Opening,
             (None, _) => plan::SessionState::Away,

@@ -154,3 +154,27 @@ fn a_node_that_moved_regains_its_session() {
         .unwrap();
     assert_eq!(asks(now + HEARTBEAT * 3), ClaimVerdict::Yes);
 }
+
+#[test]
+fn postponing_revives_no_silent_node() {
+    let (live, _, now) = led();
+    live.open((node(), None), now, FULL).unwrap();
+    live.postpone(now + FULL / 2, now + FULL * 2);
+    assert!(!live.is_due(node(), now + FULL));
+    live.postpone(now + FULL * 2, now + FULL * 3);
+    assert!(live.is_due(node(), now + FULL * 2));
+}
+
+#[test]
+fn a_lasting_disk_fault_takes_a_node_down_across_its_sessions() {
+    let (live, _, now) = led();
+    let late = now + DISK_FAULT_GRACE;
+    let first = live.open((node(), None), now, FULL).unwrap();
+    live.disk(&first, true, now);
+    let second = live.open((node(), None), late - FULL / 2, FULL).unwrap();
+    live.disk(&second, true, late - FULL / 2);
+    assert_eq!(live.next_deadline(now), Some(late));
+    assert_eq!(session_state(&live, late), plan::SessionState::DiskFault);
+    live.disk(&second, false, late);
+    assert_eq!(session_state(&live, late), plan::SessionState::Opening);
+}

@@ -4,6 +4,8 @@
 //! is lost, all of them stop immediately; each proposal is either committed or not, and the next leader starts from the
 //! committed state.
 
+pub(crate) mod fitness;
+pub mod hand_over;
 pub mod live;
 mod members;
 

@@ -27,6 +27,8 @@ pub enum Unfit {
     NotActive,
     /// It cannot repair its network.
     NetworkFault,
+    /// It cannot write to its disk.
+    DiskFault,
     /// Its release lacks a feature that the task needs.
     Release(Feature),
     /// The task is on an encrypted network, and the node's kernel has no WireGuard.
@@ -62,6 +64,7 @@ impl Unfit {
             Self::NotUp => "not up".to_owned(),
             Self::NotActive => "paused or drained".to_owned(),
             Self::NetworkFault => "network fault".to_owned(),
+            Self::DiskFault => "disk fault".to_owned(),
             Self::Release(feature) => format!("release lacks {feature}"),
             Self::NoWireguard => "kernel lacks WireGuard for encrypted networks".to_owned(),
             Self::Constraint(text) => format!("{text} not met"),
@@ -121,7 +124,8 @@ fn unready(node: &Node) -> impl Iterator<Item = Unfit> {
     let down = (node.status.state != NodeState::Up).then_some(Unfit::NotUp);
     let idle = (node.spec.availability != Availability::Active).then_some(Unfit::NotActive);
     let broken = (!node.description.network.fault.is_empty()).then_some(Unfit::NetworkFault);
-    down.into_iter().chain(idle).chain(broken)
+    let hung = (!node.description.disk_fault.is_empty()).then_some(Unfit::DiskFault);
+    down.into_iter().chain(idle).chain(broken).chain(hung)
 }
 
 /// A release that would run the task without a part of its spec, or with templates as they are written. What runs

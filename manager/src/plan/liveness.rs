@@ -44,6 +44,8 @@ pub enum SessionState {
     Open,
     /// No heartbeat arrived before the deadline.
     Silent,
+    /// The node has reported a disk fault for too long.
+    DiskFault,
     /// The node announced that it is leaving, or must be marked down immediately.
     Left,
 }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use skep_proto::ids::{NodeId, TaskId};
 use skep_proto::node::{Availability, Node, NodeState, NodeStatus};
 use skep_proto::resources::Resources;
+use skep_proto::spec::TaskSpec;
 use skep_proto::task::{Slot, Task, TaskState, TaskStatus};
 use skep_proto::time::ClusterTime;
 
@@ -76,6 +77,7 @@ fn status_changes(draft: &Draft<'_>) -> Vec<(NodeId, NodeStatus)> {
                 let deadline = node_loss::period(&draft.state);
                 (NodeState::Down, format!("no heartbeat for {deadline:?}"))
             }
+            SessionState::DiskFault => (NodeState::Down, "it cannot write to its disk".to_owned()),
             SessionState::Left => (NodeState::Down, "it left".to_owned()),
             SessionState::Away | SessionState::Opening => continue,
         };
@@ -189,7 +191,8 @@ fn enforce(draft: &mut Draft<'_>, node: &Node) {
             let sum = things.get(kind).copied().unwrap_or_default();
             sum.saturating_add(*amount) > has.generic.get(kind).copied().unwrap_or_default()
         };
-        if short || spec.generic.iter().any(lacks) || filter::unsuitable(&spec, node).is_some() {
+        let unfit = filter::unsuitable(&spec, node).is_some() || is_stuck(&task, &spec, node);
+        if short || spec.generic.iter().any(lacks) || unfit {
             orchestrate::end(draft, task.id);
             continue;
         }
@@ -199,6 +202,14 @@ fn enforce(draft: &mut Draft<'_>, node: &Node) {
             *sum = sum.saturating_add(*amount);
         }
     }
+}
+
+/// Whether a task cannot start because of its node's disk, and may start on another node.
+fn is_stuck(task: &Task, spec: &TaskSpec, node: &Node) -> bool {
+    !node.description.disk_fault.is_empty()
+        && task.status.state < TaskState::Starting
+        && matches!(task.slot, Slot::Replica(_))
+        && !stateful::may_have_data(spec, node)
 }
 
 /// Orphans the tasks of a node that has been down for too long, so that their addresses can be reused.

@@ -158,6 +158,7 @@ fn is_available(node: &Node) -> bool {
     node.status.state == NodeState::Up
         && node.spec.availability == Availability::Active
         && node.description.network.fault.is_empty()
+        && node.description.disk_fault.is_empty()
 }
 
 /// Decides when to rebalance automatically. It lives in the leader's memory, so to a new leader every node is new.

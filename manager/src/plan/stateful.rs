@@ -25,11 +25,18 @@ pub(super) fn lost_after(state: &State, task: &Task) -> Option<Duration> {
     })
 }
 
+/// Whether a node may have a local volume of this spec.
+pub(super) fn may_have_data(spec: &TaskSpec, node: &Node) -> bool {
+    let mut names = spec.container.local_volumes().map(|(name, _)| name);
+    let volumes = &node.description.volumes;
+    names.any(|name| volumes.iter().any(|it| it == name || name.contains("{{")))
+}
+
 /// Where a pending task goes for the sake of its volume.
 pub(super) enum Home<'a> {
     /// To this node.
     Node(&'a Node),
-    /// Nowhere yet: the node with the volume is coming up, or its predecessor is still stopping there.
+    /// Nowhere yet: the node with the volume is coming up or has a disk fault, or its predecessor is still stopping there.
     Busy(filter::Unfit),
     /// To any node.
     Anywhere,
@@ -49,6 +56,10 @@ pub(super) fn home<'a>(
     else {
         return Home::Node(node);
     };
+    // The disk recovers, or the node is soon marked down.
+    if unfit == filter::Unfit::DiskFault {
+        return Home::Busy(unfit);
+    }
     // A rebooted node may report its failed task before it counts as up.
     let session = seen.nodes.get(&node.id).map(|it| it.session);
     if unfit == filter::Unfit::NotUp && session == Some(SessionState::Opening) {

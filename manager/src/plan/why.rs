@@ -117,7 +117,7 @@ fn cost(unfit: &Unfit) -> u32 {
         Unfit::MaxPerNode(_) => 2,
         Unfit::Port(_) => 3,
         Unfit::Cpu | Unfit::Memory | Unfit::Generic(_) => 4,
-        Unfit::NotUp => 6,
+        Unfit::NotUp | Unfit::DiskFault => 6,
         Unfit::Release(_) | Unfit::NoWireguard => 7,
         Unfit::VolumeMoving(_) => 0,
         Unfit::Volume(_) | Unfit::VolumeMoved(_) => 8,
@@ -170,6 +170,7 @@ impl Explainer<'_> {
                 None => unfit.text(),
             },
             Unfit::NetworkFault => format!("network fault: {}", node.description.network.fault),
+            Unfit::DiskFault => format!("disk fault: {}", node.description.disk_fault),
             Unfit::Release(feature) => {
                 let release = &node.description.engine;
                 format!("its release {release} does not support {feature}")
@@ -200,6 +201,7 @@ impl Explainer<'_> {
                 format!("activate {name}: skep node update --availability active {name}")
             }
             Unfit::NetworkFault => format!("fix the network of {name}: skep network doctor"),
+            Unfit::DiskFault => format!("fix the disk of {name}: see its kernel log"),
             Unfit::NoWireguard => format!("install the kernel module wireguard on {name}"),
             Unfit::Release(_) => format!("install this release of skep on {name}"),
             Unfit::Constraint(text) => self.meet(name, text),
@@ -333,6 +335,10 @@ fn other_reason(state: &State, service: &Service, task: &Task, now: ClusterTime)
             node.description.hostname, node.status.state, node.status.message
         ),
         Some(_) if status.state == TaskState::Running => "it is running".to_owned(),
+        Some(node) if !node.description.disk_fault.is_empty() => format!(
+            "its node {} has a disk fault: {}",
+            node.description.hostname, node.description.disk_fault
+        ),
         Some(_) if (task.desired, status.state) == (TaskState::Ready, TaskState::Ready) => {
             "it is ready, and starts when the previous task has stopped".to_owned()
         }

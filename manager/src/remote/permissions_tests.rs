@@ -17,6 +17,7 @@ const INSIDE: &[&str] = &[
     "/skep.v1.Images/",
     "/skep.v1.Local/",
     "/skep.v1.Raft/",
+    "/skep.v1.Reachability/",
     "/skep.v1.Volumes/",
 ];
 

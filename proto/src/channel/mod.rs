@@ -48,6 +48,8 @@ use rustls::crypto::CryptoProvider;
 
 /// The metadata key in which a follower returns the leader's address, as ADDRESS:PORT.
 pub const LEADER: &str = "skep-leader";
+/// The metadata key in which a node names the leader that it cannot reach, to have a follower relay its session.
+pub const RELAY: &str = "skep-relay";
 /// The metadata key that tells a rejected node that it was removed; its value is the cluster's incarnation. A node that
 /// is rejected without it may merely be unknown to that manager.
 pub const REMOVED: &str = "skep-removed";

@@ -273,6 +273,7 @@ impl Generator {
                     trusted: draw.0.random(),
                 }),
                 network: self.network_health(),
+                disk_fault: self.text(),
             },
             address: self.ip(),
             status: NodeStatus {

@@ -99,6 +99,7 @@ impl From<&NodeDescription> for v1::NodeDescription {
             arch: description.arch.clone(),
             resources: Some(description.resources.into()),
             engine: description.engine.clone(),
+            disk_fault: description.disk_fault.clone(),
             network: (description.network != NetworkHealth::default())
                 .then(|| (&description.network).into()),
             labels: description.labels.clone(),
@@ -123,6 +124,7 @@ impl TryFrom<v1::NodeDescription> for NodeDescription {
             arch: from.arch,
             resources: message(from.resources, "resources")?,
             engine: from.engine,
+            disk_fault: from.disk_fault,
             network: optional(from.network, "network")?.unwrap_or_default(),
             labels: from.labels,
             routes: list(from.routes, "routes")?,

@@ -155,7 +155,7 @@ async fn run_worker(
     loop {
         let message = tokio::select! {
             _ = ticker.tick() => {
-                if sender.send(worker_message(ToManager::Beat(v1::Beat {}))).await.is_err() { return }
+                if sender.send(worker_message(ToManager::Beat(v1::Beat::default()))).await.is_err() { return }
                 continue;
             }
             message = inbound.message() => message,

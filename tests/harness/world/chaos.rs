@@ -43,6 +43,7 @@ impl World {
         if self.rng.in_thousand(10) {
             self.change_managers();
         }
+        self.fail_partially();
     }
 
     /// Some ticks, as milliseconds from now on.
@@ -201,7 +202,7 @@ impl World {
             if !machine.alive {
                 machine.start(now);
             }
-            (machine.still_until, machine.full_until) = (0, 0);
+            (machine.still_until, machine.full_until, machine.hung) = (0, 0, 0..0);
         }
         for manager in self.managers.values_mut() {
             if !manager.on {
@@ -223,7 +224,7 @@ impl World {
 
     /// Sends something from or to a machine: it is lost, comes later or comes twice.
     pub(super) fn post(&mut self, from: Host, to: Host, mail: InFlight) {
-        if !self.links.reaches(from, to) || self.loses() {
+        if !self.carries(from, to) || self.loses() {
             return;
         }
         if self.faults && self.rng.in_thousand(50) {
@@ -260,7 +261,7 @@ impl World {
             };
             if on && !runs {
                 self.put((from, to, mail), TICK);
-            } else if on && self.links.reaches(from, to) {
+            } else if on && self.carries(from, to) {
                 self.arrive(mail);
             }
         }

@@ -49,11 +49,19 @@ pub enum Fault {
     Repeated,
     /// A wall clock was set to another time.
     ClockStepped,
+    /// Two hosts lost each other, and nobody else.
+    PairCut,
+    /// What one host sent to one other was lost.
+    PairOneWay,
+    /// Nobody could connect to the leader.
+    LeaderFirewalled,
+    /// A machine's disk hung.
+    MachineDiskHung,
 }
 
 impl Fault {
     /// All kinds.
-    pub const ALL: [Self; 22] = [
+    pub const ALL: [Self; 26] = [
         Self::ManagerKilled,
         Self::Blackout,
         Self::ManagerPaused,
@@ -76,6 +84,10 @@ impl Fault {
         Self::Lost,
         Self::Repeated,
         Self::ClockStepped,
+        Self::PairCut,
+        Self::PairOneWay,
+        Self::LeaderFirewalled,
+        Self::MachineDiskHung,
     ];
 }
 

@@ -64,7 +64,7 @@ impl World {
             let there = Host::Manager(other);
             let (disk, arrives, returns) = (self.disk(), !self.loses(), !self.loses());
             let follower = self.managers.get_mut(&other).filter(|it| it.listens(now));
-            let sent = arrives && self.links.reaches(here, there);
+            let sent = arrives && self.links.reaches(here, there) && self.links.accepts(there);
             let Some(follower) = follower.filter(|_| sent) else {
                 continue;
             };

@@ -5,12 +5,14 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use skep_manager::dispatch::assign::assign;
+use skep_manager::leader::hand_over::HandOver;
 use skep_manager::leader::{LiveState, Session};
 use skep_manager::plan::{Ids, Liveness};
 use skep_manager::state::{Change, Entry, State};
 use skep_proto::assignment::Assignment;
 use skep_proto::difference::difference;
 use skep_proto::ids::{NodeId, RequestId, TaskId};
+use skep_proto::node::Node;
 use skep_proto::task::TaskStatus;
 use skep_proto::time::{ClusterTime, WallTime};
 use tokio::sync::watch;
@@ -20,7 +22,7 @@ use super::clock::Moments;
 use super::machine::Heartbeat;
 
 /// A node silent for so long is down.
-const DOWN_AFTER: Duration = Duration::from_secs(3);
+pub const DOWN_AFTER: Duration = Duration::from_secs(3);
 /// An assignment that was not acknowledged is sent again after so many milliseconds.
 const RESEND_AFTER: u64 = 500;
 /// What was proposed is waited for so many milliseconds. It may be committed later.
@@ -40,11 +42,15 @@ pub struct Leader {
     pub look: bool,
     /// It looks again then, in milliseconds.
     pub wake_at: Option<u64>,
+    /// Whether the followers can connect to it.
+    pub hand_over: HandOver,
     news: watch::Receiver<u64>,
     moments: Moments,
     waiting: VecDeque<PendingProposal>,
     sessions: BTreeMap<NodeId, WorkerSession>,
     reports: BTreeMap<TaskId, TaskStatus>,
+    /// Nodes whose disk fault has changed.
+    described: BTreeMap<NodeId, Change>,
 }
 
 /// A session and what was sent in it.
@@ -93,6 +99,8 @@ impl Leader {
             waiting: VecDeque::new(),
             sessions: BTreeMap::new(),
             reports: BTreeMap::new(),
+            described: BTreeMap::new(),
+            hand_over: HandOver::default(),
         }
     }
 
@@ -169,6 +177,14 @@ impl Leader {
             return;
         };
         self.live.heard(&worker.session, at, DOWN_AFTER);
+        self.live.disk(&worker.session, heartbeat.disk_fault, at);
+        let fault = if heartbeat.disk_fault { "it hangs" } else { "" };
+        let known = state.node(heartbeat.node);
+        if let Some(known) = known.filter(|it| it.description.disk_fault != fault) {
+            let mut node = Node::clone(known);
+            fault.clone_into(&mut node.description.disk_fault);
+            self.described.insert(node.id, Change::PutNode(node.into()));
+        }
         let generation = heartbeat.generation.filter(|it| it.term == self.term);
         worker.acknowledged = generation.map_or(0, |it| it.index);
         if generation.is_some_and(|it| it.index >= worker.opened_at) {
@@ -205,12 +221,13 @@ impl Leader {
 
     /// One entry with the last state of each task that was reported.
     pub fn gather(&mut self, (time, wall): (ClusterTime, WallTime)) -> Option<Entry> {
-        if self.reports.is_empty() || self.proposed(Kind::Report) {
+        if (self.reports.is_empty() && self.described.is_empty()) || self.proposed(Kind::Report) {
             return None;
         }
         let reports = std::mem::take(&mut self.reports).into_iter();
         let changes = reports
             .map(|(task, status)| Change::Observed { task, status })
+            .chain(std::mem::take(&mut self.described).into_values())
             .collect();
         Some(Entry {
             time,

@@ -8,6 +8,7 @@ use super::bug::{self, Bug};
 use super::leader::{Kind, Leader};
 use super::links::Host;
 use super::manager::Payload;
+use super::partial::relays;
 use super::{InFlight, World, files, user};
 use crate::check;
 
@@ -60,6 +61,7 @@ impl World {
             }
         }
         leader.give_up(now);
+        self.check_reachability(number, leader);
         let state = self.state(number);
         let machines = &self.machines;
         leader.close(&state, now, |node, connection| {
@@ -200,6 +202,7 @@ impl World {
 
     /// Machines look for a leader and drop unresponsive connections.
     pub(super) fn connect(&mut self) {
+        self.reroute();
         let (now, numbers) = (self.now, self.numbers());
         for machine in self.machines.values_mut() {
             let here = Host::Machine(machine.node);
@@ -211,7 +214,13 @@ impl World {
             };
             if let Some(held) = &mut machine.connection {
                 let since = held.quiet.unwrap_or(now);
-                match reached(held.manager) {
+                let reached = match held.via {
+                    None => reached(held.manager),
+                    Some(via) => reached(via)
+                        .filter(|it| relays(it, held.manager, &self.links))
+                        .and_then(|_| self.managers.get(&held.manager).filter(|it| it.runs(now))),
+                };
+                match reached {
                     Some(manager) if manager.leads.is_some() => held.quiet = None,
                     Some(_) => machine.connection = None,
                     None if now - since >= IDLE_TIMEOUT + self.rng.below(1000) => {
@@ -227,7 +236,7 @@ impl World {
                     machine.tries = (now, manager.knows.filter(|it| *it != manager.number));
                     if manager.leads.is_some() {
                         self.connections += 1;
-                        machine.connect(manager.number, self.connections, now);
+                        machine.connect((manager.number, None), self.connections, now);
                     }
                 }
             }

@@ -1,6 +1,6 @@
 //! Simulated network connectivity and partitions.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use skep_proto::ids::NodeId;
 
@@ -47,26 +47,50 @@ impl Partition {
 
 /// All cuts there are now.
 #[derive(Clone, Debug, Default)]
-pub struct Links(Vec<Partition>);
+pub struct Links {
+    partitions: Vec<Partition>,
+    /// What the first host sends to the second is lost until then.
+    pairs: BTreeMap<(Host, Host), u64>,
+    /// These hosts accept no connection until then; those that they open work.
+    firewalls: BTreeMap<Host, u64>,
+}
 
 impl Links {
     /// One more cut.
     pub fn cut(&mut self, cut: Partition) {
-        self.0.push(cut);
+        self.partitions.push(cut);
+    }
+
+    /// Drops what one host sends to one other.
+    pub fn cut_one_way(&mut self, from: Host, to: Host, until: u64) {
+        self.pairs.insert((from, to), until);
+    }
+
+    /// Blocks the connections to a host.
+    pub fn firewall(&mut self, host: Host, until: u64) {
+        self.firewalls.insert(host, until);
+    }
+
+    /// Whether a host accepts connections.
+    pub fn accepts(&self, host: Host) -> bool {
+        !self.firewalls.contains_key(&host)
     }
 
     /// Heals the partitions that have expired.
     pub fn heal_expired(&mut self, now: u64) {
-        self.0.retain(|cut| cut.until > now);
+        self.partitions.retain(|cut| cut.until > now);
+        self.pairs.retain(|_, until| *until > now);
+        self.firewalls.retain(|_, until| *until > now);
     }
 
     /// Whether what is sent arrives.
     pub fn reaches(&self, from: Host, to: Host) -> bool {
-        !self.0.iter().any(|cut| cut.stops(from, to))
+        !self.pairs.contains_key(&(from, to))
+            && !self.partitions.iter().any(|cut| cut.stops(from, to))
     }
 
-    /// Whether both hear each other.
+    /// Whether `one` can use a connection that it opens to `other`.
     pub fn converse(&self, one: Host, other: Host) -> bool {
-        self.reaches(one, other) && self.reaches(other, one)
+        self.reaches(one, other) && self.reaches(other, one) && self.accepts(other)
     }
 }

@@ -2,6 +2,7 @@
 //! fail and exit on their own.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::time::Duration;
 
 use skep_proto::assignment::{AssignedTask, Assignment, Generation};
@@ -17,6 +18,8 @@ use super::rng::Rng;
 
 /// So long, in milliseconds, after its last word a machine lets hear of itself.
 const HEARTBEAT_INTERVAL: u64 = 500;
+/// A disk that has hung for this many milliseconds is reported. Shorter than a worker's, to fit into a world.
+const DISK_TIMEOUT: u64 = 1000;
 
 /// One machine.
 #[derive(Clone, Debug)]
@@ -29,6 +32,8 @@ pub struct Machine {
     pub still_until: u64,
     /// Its disk is full until then.
     pub full_until: u64,
+    /// Its disk hangs during this time.
+    pub hung: Range<u64>,
     /// Its wall clock.
     pub wall: WallClock,
     /// To a manager, if there is one.
@@ -55,6 +60,8 @@ pub struct Machine {
 pub struct Connection {
     /// To whom.
     pub manager: u64,
+    /// The manager that relays it.
+    pub via: Option<u64>,
     /// Later ones have higher numbers.
     pub number: u64,
     /// Since when one of both has not answered.
@@ -84,6 +91,8 @@ pub struct Heartbeat {
     pub statuses: Vec<(TaskId, TaskStatus)>,
     /// What its networks show.
     pub networks: Vec<(NetworkId, u64)>,
+    /// Whether it reports a disk fault.
+    pub disk_fault: bool,
 }
 
 impl Machine {
@@ -94,6 +103,7 @@ impl Machine {
             alive: true,
             still_until: 0,
             full_until: 0,
+            hung: 0..0,
             wall: WallClock::default(),
             connection: None,
             tries: (0, None),
@@ -153,9 +163,10 @@ impl Machine {
     }
 
     /// A manager takes its call.
-    pub fn connect(&mut self, manager: u64, number: u64, now: u64) {
+    pub fn connect(&mut self, (manager, via): (u64, Option<u64>), number: u64, now: u64) {
         self.connection = Some(Connection {
             manager,
+            via,
             number,
             quiet: None,
         });
@@ -171,7 +182,7 @@ impl Machine {
     ) {
         let held = self.assignment.as_ref().map(|old| old.generation);
         let newer = held.is_none_or(|held| held <= new.generation);
-        let full = now < self.full_until;
+        let full = now < self.full_until || self.hung.contains(&now);
         if full || !(newer || self.bug == Some(Bug::ObeysTheOld)) {
             return;
         }
@@ -217,7 +228,11 @@ impl Machine {
         if !self.runs(now) {
             return None;
         }
-        let statuses = self.go_on(now, rng, faults);
+        let hung = self.hung.contains(&now);
+        let statuses = match hung {
+            true => Vec::new(),
+            false => self.go_on(now, rng, faults),
+        };
         let connection = self.connection?;
         if now < self.next_beat {
             return None;
@@ -233,6 +248,7 @@ impl Machine {
             connection: connection.number,
             generation: self.assignment.as_ref().map(|it| it.generation),
             statuses,
+            disk_fault: hung && now >= self.hung.start + DISK_TIMEOUT,
             networks: networks
                 .map(|network| (network.id, network.revision))
                 .collect(),

@@ -18,6 +18,7 @@ mod links;
 mod machine;
 mod manager;
 pub mod many;
+pub mod partial;
 pub mod rng;
 mod settled;
 mod user;
@@ -115,6 +116,7 @@ struct World {
     rng: Rng,
     bug: Option<Bug>,
     faults: bool,
+    partial: partial::PartialFailures,
     /// What was committed, as the first that applied it had it.
     log: Vec<Record>,
     managers: BTreeMap<u64, Manager>,
@@ -174,6 +176,12 @@ impl World {
             world.tick();
             world.verdict()?;
         }
+        world.settle()
+    }
+
+    /// Ends the faults, and checks that the world comes to rest.
+    fn settle(&mut self) -> Result<Summary, Vec<InvariantViolation>> {
+        let world = self;
         world.heal();
         for tick in 0..SETTLE {
             world.tick();
@@ -206,6 +214,7 @@ impl World {
             rng: Rng::new(seed),
             bug,
             faults: true,
+            partial: partial::PartialFailures::new(seed, bug),
             log: Vec::new(),
             managers: (1..=MANAGERS).map(|it| (it, Manager::new(it, 0))).collect(),
             wanted: members.voters.clone(),
@@ -397,7 +406,8 @@ impl World {
             }
         }
         self.note(1, revived);
-        for heartbeat in beats {
+        for mut heartbeat in beats {
+            heartbeat.disk_fault &= !self.partial.ignored;
             let mounted = self.machines.get(&heartbeat.node).map(Machine::mounted);
             let mounted = mounted.unwrap_or_default();
             self.note(

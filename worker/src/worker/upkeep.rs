@@ -1,4 +1,5 @@
-//! Periodic work on the node's disk: notices volumes that were copied in, and removes images when space runs short.
+//! Periodic work on the node's disk: notices volumes that were copied in, removes images when space runs short, and
+//! checks that writes finish.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -47,8 +48,9 @@ pub(super) fn run(
         leader: leader.clone(),
         unconfirmed: BTreeMap::new(),
     };
+    let probing = crate::disk_probe::run(config.data_root.clone(), Arc::clone(outbox));
     Box::pin(async move {
-        tokio::join!(adopting, collector.run());
+        tokio::join!(adopting, collector.run(), probing);
     })
 }
 

@@ -62,6 +62,11 @@ pub(super) fn notes(state: &State, old: Option<&Node>, new: Option<&Node>) -> Ve
     }
     let update = note(Action::Update, new)
         .turned("network.fault", &before.fault, &network.fault)
+        .turned(
+            "disk.fault",
+            &old.description.disk_fault,
+            &new.description.disk_fault,
+        )
         .turned("role", old.spec.role, new.spec.role)
         .turned("availability", old.spec.availability, new.spec.availability)
         .turned("labels", listed(&old.spec.labels), listed(&new.spec.labels))
