@@ -30,7 +30,7 @@ use crate::publish::{NodePort, PortFailures};
 use crate::record::{self, Record};
 use crate::repair::{Checks, Limits};
 use crate::rules::{self, NodeRules, ProgrammedTable};
-use crate::step::Step;
+use crate::step::{NamespaceSnapshot, Step};
 
 /// The paths and address pools of netd.
 #[derive(Clone, Debug)]
@@ -161,6 +161,27 @@ pub(crate) struct AttachedTask {
     pub(crate) served: bool,
 }
 
+/// Returns who enabled IP forwarding, if netd has needed it since the node booted.
+async fn adopt_forwarding<K: Kernel>(
+    kernel: &K,
+    config: &Config,
+    seen: &NamespaceSnapshot,
+) -> Result<Option<EnabledBy>, NetError> {
+    let recorded = forwarding::load(config);
+    let has_link = |name: &&str| seen.links.contains_key(*name);
+    if recorded.is_some() || ![EGRESS_BRIDGE, GATEWAY].iter().any(has_link) {
+        return Ok(recorded);
+    }
+    // An older release kept no record. Whatever else routes on this node has rules for it.
+    let rules = kernel.rules(&Ns::Host).await;
+    let rules = rules.map_err(|source| NetError::Adopt { source })?;
+    let origin = match rules.foreign_forwarding {
+        true => EnabledBy::Others,
+        false => EnabledBy::Skep,
+    };
+    Ok(Some(forwarding::store(config, origin)))
+}
+
 impl<K: Kernel> Netd<K> {
     /// Adopts the state left by a previous daemon. Nothing is changed before the first view.
     ///
@@ -199,22 +220,7 @@ impl<K: Kernel> Netd<K> {
                 record::remove(&config.records, task)?;
             }
         }
-        inner.forwarding = forwarding::load(&config);
-        if inner.forwarding.is_none()
-            && [EGRESS_BRIDGE, GATEWAY]
-                .iter()
-                .any(|name| seen.links.contains_key(*name))
-        {
-            // An older release kept no record. Whatever else routes on this node has rules for it.
-            let rules = kernel.rules(&Ns::Host).await;
-            let rules = rules.map_err(|source| NetError::Adopt { source })?;
-            let origin = if rules.foreign_forwarding {
-                EnabledBy::Others
-            } else {
-                EnabledBy::Skep
-            };
-            inner.forwarding = Some(forwarding::store(&config, origin));
-        }
+        inner.forwarding = adopt_forwarding(kernel.as_ref(), &config, &seen).await?;
         // An older release may have programmed them differently.
         inner
             .checks
