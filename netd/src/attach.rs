@@ -19,7 +19,7 @@ use skep_proto::view::NetworkView;
 use crate::descriptors;
 use crate::error::NetError;
 use crate::kernel::{Kernel, KernelError};
-use crate::names::{self, Ns, network_ns, task_ns};
+use crate::names::{self, Ns, SHARED_PARENT, SHARED_PORT, task_ns};
 use crate::plan::{self, Wire, host};
 use crate::publish;
 use crate::reconcile::{AttachedTask, CurrentView, Inner, Netd};
@@ -198,12 +198,17 @@ impl<K: Kernel> Netd<K> {
         record.servers.clone_from(&dns.servers);
         record.search = Some(dns.search.clone());
         // A previous daemon may have attached it and died before reporting that. Dropping its resolver frees the port.
-        inner.tasks.remove(&task);
-        let settings = self
-            .kernel
-            .run(&task_ns(&task.to_string()), plan::task_settings())
-            .await;
+        let earlier = inner.tasks.remove(&task).map(|it| it.record);
+        let earlier = earlier.iter().flat_map(|it| it.interfaces(task));
+        let mut steps: Vec<Step> = earlier
+            .map(|(name, ..)| Step::DeleteLink { name })
+            .collect();
+        steps.extend(plan::task_settings());
+        inner.choose_ports(&mut record, self.config.dedicated_ports);
+        let settings = self.kernel.run(&task_ns(&task.to_string()), steps).await;
         settings.map_err(|source| NetError::Prepare { task, source })?;
+        inner.unfinished.insert(task);
+        self.leaving().remove(&task);
         // Write the record first, so that a partial attachment is found after a crash.
         record::store(&self.config.records, task, &record)?;
         for (endpoint, (_, network)) in record.plugs.iter().zip(&networks) {
@@ -236,6 +241,7 @@ impl<K: Kernel> Netd<K> {
         };
         self.serve_task(task, &mut attached, &current.view).await?;
         inner.tasks.insert(task, attached);
+        inner.unfinished.remove(&task);
         // Bind the ports before rules route them here, since another program may be using them.
         self.open_ports(&inner, &current, ports).await?;
         self.program_node(&mut inner, &current.view).await?;
@@ -282,24 +288,20 @@ impl<K: Kernel> Netd<K> {
 
     /// Waits until every interface has a carrier at both ends, so that the container's first packet is not lost.
     async fn await_carriers(&self, task: TaskId, record: &Record) -> Result<(), NetError> {
-        let text = task.to_string();
-        let up = |name: String| Step::AwaitCarrier { name };
-        let ways_out = usize::from(record.way_out.is_some());
-        let count = record.plugs.len().saturating_add(ways_out);
-        let inside = (0..count)
-            .map(|place| up(names::interface(place)))
-            .collect();
+        let up = |name: String| vec![Step::AwaitCarrier { name }];
+        let ends: Vec<_> = record.interfaces(task).collect();
         let wait = async {
-            self.kernel.run(&task_ns(&text), inside).await?;
-            for endpoint in &record.plugs {
-                let port = vec![up(names::port_of_task(&text))];
-                self.kernel
-                    .run(&network_ns(&endpoint.network.to_string()), port)
-                    .await?;
-            }
-            if record.way_out.is_some() {
-                let port = vec![up(names::egress_port_of_task(&text))];
-                self.kernel.run(&Ns::Host, port).await?;
+            for (name, ns, port) in ends {
+                // A macvlan device sends as soon as its parent does.
+                match port == SHARED_PORT {
+                    true => self.kernel.run(&ns, up(SHARED_PARENT.to_owned())).await?,
+                    false => {
+                        self.kernel
+                            .run(&task_ns(&task.to_string()), up(name))
+                            .await?
+                    }
+                }
+                self.kernel.run(&ns, up(port)).await?;
             }
             Ok(())
         };
@@ -347,6 +349,18 @@ impl<K: Kernel> Netd<K> {
 }
 
 impl Inner {
+    /// Puts an interface on the shared port if its bridge has `dedicated` ports for single containers already.
+    fn choose_ports(&self, record: &mut Record, dedicated: usize) {
+        let others = || self.tasks.values().map(|attached| &attached.record);
+        for endpoint in &mut record.plugs {
+            let all = others().flat_map(|other| &other.plugs);
+            let ports = all.filter(|it| it.network == endpoint.network && !it.shared);
+            endpoint.shared = ports.count() >= dedicated;
+        }
+        let ports = others().filter(|it| it.way_out.is_some() && !it.shared_egress);
+        record.shared_egress = ports.count() >= dedicated;
+    }
+
     /// Returns a task's interface on a network, with the MTU that the network has on this node.
     pub(crate) fn overlay_wire(
         &self,
@@ -401,6 +415,7 @@ fn record_of(networks: &[(&AssignedAttachment, &NetworkView)], ports: &[HostPort
                 address: Ipv4Net::new(attachment.address, prefix).unwrap_or(network.subnet),
                 device: names::interface(place),
                 ingress: network.ingress,
+                shared: false,
             }
         });
     let outside = networks.is_empty() || networks.iter().any(|(_, network)| !network.internal);
@@ -415,7 +430,7 @@ fn record_of(networks: &[(&AssignedAttachment, &NetworkView)], ports: &[HostPort
 
 /// Returns the next free address after the last allocated one, so that a freed address is not reused at once.
 fn free_address(pool: Ipv4Net, gateway: Ipv4Addr, inner: &mut Inner) -> Option<Ipv4Addr> {
-    let used: Vec<Ipv4Addr> = inner
+    let used: BTreeSet<Ipv4Addr> = inner
         .tasks
         .values()
         .filter_map(|attached| attached.record.way_out)

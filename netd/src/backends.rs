@@ -11,7 +11,7 @@ use skep_proto::ids::{NetworkId, ServiceId};
 use skep_proto::spec::PublishMode;
 use skep_proto::view::{EndpointState, EndpointView, NetworkView, PortView, View};
 
-use crate::rules::BalanceTargets;
+use crate::rules::{BalanceTargets, TargetChange};
 use crate::step::ConntrackFilter;
 
 /// The load-balancing targets for a set of networks, and the tracked connections that may stay.
@@ -117,32 +117,76 @@ pub fn of_networks(view: &View, scope: &[NetworkId]) -> Backends {
     backing
 }
 
+/// What follows from a change of backends.
+pub(crate) struct BackendChange {
+    before: Backends,
+    pub(crate) targets: TargetChange,
+    /// The conntrack entries to delete.
+    pub(crate) gone: Vec<ConntrackFilter>,
+}
+
+impl BackendChange {
+    pub(crate) fn between(before: &Backends, next: &Backends) -> Self {
+        Self {
+            before: before.clone(),
+            targets: TargetChange::between(&before.balanced, next.balanced.clone()),
+            gone: next.gone_since(before),
+        }
+    }
+}
+
 /// The result of [`of_networks`] for each set of networks, so that their containers share the work and the memory.
 #[derive(Default)]
-pub struct SharedBackends(BTreeMap<Vec<NetworkId>, (Arc<View>, Backends)>);
+pub(crate) struct SharedBackends(BTreeMap<Vec<NetworkId>, Shared>);
+
+struct Shared {
+    view: Arc<View>,
+    backends: Backends,
+    /// The change from the previous view, which most containers have.
+    change: Option<Arc<BackendChange>>,
+}
 
 impl SharedBackends {
-    pub fn get(&mut self, view: &Arc<View>, scope: &[NetworkId]) -> Backends {
+    pub(crate) fn get(&mut self, view: &Arc<View>, scope: &[NetworkId]) -> Backends {
         let known = self.0.get(scope);
-        if let Some((_, backends)) = known.filter(|(of, _)| Arc::ptr_eq(of, view)) {
-            return backends.clone();
+        if let Some(known) = known.filter(|known| Arc::ptr_eq(&known.view, view)) {
+            return known.backends.clone();
         }
-        let mut backends = of_networks(view, scope);
-        if let Some((_, before)) = known {
+        let (mut backends, mut change) = (of_networks(view, scope), None);
+        if let Some(before) = known.map(|known| &known.backends) {
             backends.balanced.keep_slots(&before.balanced);
-            // Containers compare by pointer first.
-            if backends == *before {
-                backends.clone_from(before);
+            match backends == *before {
+                // Containers compare by pointer first.
+                true => backends.clone_from(before),
+                false => change = Some(Arc::new(BackendChange::between(before, &backends))),
             }
         }
-        self.0
-            .insert(scope.to_vec(), (Arc::clone(view), backends.clone()));
+        let shared = Shared {
+            view: Arc::clone(view),
+            backends: backends.clone(),
+            change,
+        };
+        self.0.insert(scope.to_vec(), shared);
         backends
     }
 
+    /// Returns the change from `before` to `next` for a container on these networks.
+    pub(crate) fn change(
+        &self,
+        scope: &[NetworkId],
+        before: &Backends,
+        next: &Backends,
+    ) -> Arc<BackendChange> {
+        let known = self.0.get(scope).filter(|known| known.backends == *next);
+        match known.and_then(|known| known.change.as_ref()) {
+            Some(change) if change.before == *before => Arc::clone(change),
+            _ => Arc::new(BackendChange::between(before, next)),
+        }
+    }
+
     /// Forgets the sets of networks that no container has asked for in this view.
-    pub fn retain(&mut self, view: &Arc<View>) {
-        self.0.retain(|_, (of, _)| Arc::ptr_eq(of, view));
+    pub(crate) fn retain(&mut self, view: &Arc<View>) {
+        self.0.retain(|_, known| Arc::ptr_eq(&known.view, view));
     }
 }
 

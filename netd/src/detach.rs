@@ -3,6 +3,10 @@
 //! Traffic to it stops at once. Its devices are destroyed with its namespace, which the kernel cleans up asynchronously
 //! in batches. Deleting each device here would hold the kernel's RTNL lock for about 30 ms and block every other task.
 
+use std::collections::BTreeSet;
+use std::io::ErrorKind;
+use std::sync::{MutexGuard, PoisonError};
+
 use skep_proto::ids::TaskId;
 
 use crate::error::NetError;
@@ -19,22 +23,34 @@ impl<K: Kernel> Netd<K> {
     /// # Errors
     /// Fails on a kernel error.
     pub async fn detach(&self, task: TaskId) -> Result<(), NetError> {
+        self.leaving().insert(task);
         let mut inner = self.inner.lock().await;
         self.take_off(&mut inner, task).await
+    }
+
+    /// Returns the tasks that wait for their turn to be detached. The first of them removes all from the backends, so
+    /// that many exits at once do not each change the rules of every container.
+    pub(crate) fn leaving(&self) -> MutexGuard<'_, BTreeSet<TaskId>> {
+        self.leaving.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) async fn take_off(&self, inner: &mut Inner, task: TaskId) -> Result<(), NetError> {
         let failed = |source| NetError::Detach { task, source };
         let ns = task_ns(&task.to_string());
         drop(self.take_dns_sockets(task));
-        let cut = match inner.tasks.remove(&task) {
-            Some(attached) => self.cut(task, &attached.record).await,
-            None => self.clear(task).await,
+        self.leaving().remove(&task);
+        let attached = inner.tasks.remove(&task);
+        inner.unfinished.extend(attached.as_ref().map(|_| task));
+        let cut = match attached {
+            Some(attached) => self.cut(inner, task, &attached.record).await,
+            None if inner.unfinished.contains(&task) => self.clear(inner, task).await,
+            None => Ok(()),
         };
         self.reselect_backends(inner).await;
         cut.map_err(failed)?;
         self.kernel.remove_namespace(&ns).await.map_err(failed)?;
         record::remove(&self.config.records, task)?;
+        inner.unfinished.remove(&task);
         let current = self.view.borrow().clone();
         if let Some(current) = current {
             self.program_node(inner, &current.view).await?;
@@ -48,24 +64,19 @@ impl<K: Kernel> Netd<K> {
     }
 
     /// Stops all forwarding to the task, even if a process still holds its namespace.
-    async fn cut(&self, task: TaskId, record: &Record) -> Result<(), KernelError> {
-        let text = task.to_string();
+    async fn cut(&self, inner: &Inner, task: TaskId, record: &Record) -> Result<(), KernelError> {
         if let Some(address) = record.way_out {
-            let port = names::egress_port_of_task(&text);
+            let port = record.egress_port(task);
             let steps = vec![
                 Step::DropNeighbour(Neighbour::container(EGRESS_BRIDGE, address)),
                 Step::DropForwarding(Forwarding::to_container(&port, address)),
             ];
             self.run_while_there(&Ns::Host, steps).await?;
         }
-        let port = names::port_of_task(&text);
-        let pinned = self.kernel.namespaces().await?;
-        for endpoint in &record.plugs {
+        let endpoints = record.plugs.iter();
+        for endpoint in endpoints.filter(|it| inner.pinned.contains(&it.network)) {
             let ns = network_ns(&endpoint.network.to_string());
-            if !matches!(&ns, Ns::Named(file) if pinned.contains(file)) {
-                continue;
-            }
-            let entry = Forwarding::to_container(&port, endpoint.address.addr());
+            let entry = Forwarding::to_container(&endpoint.port(task), endpoint.address.addr());
             self.run_while_there(&ns, vec![Step::DropForwarding(entry)])
                 .await?;
         }
@@ -81,22 +92,21 @@ impl<K: Kernel> Netd<K> {
     ) -> Result<(), KernelError> {
         match self.kernel.run(ns, steps).await {
             Err(error) if error.source.raw_os_error() == Some(libc::ENODEV) => Ok(()),
+            // Something else has unpinned the namespace.
+            Err(error) if error.source.kind() == ErrorKind::NotFound => Ok(()),
             done => done,
         }
     }
 
     /// Removes the leftovers of an unfinished attachment.
-    async fn clear(&self, task: TaskId) -> Result<(), KernelError> {
+    async fn clear(&self, inner: &Inner, task: TaskId) -> Result<(), KernelError> {
         let text = task.to_string();
         let port = Step::DeleteLink {
             name: names::port_of_task(&text),
         };
-        for file in self.kernel.namespaces().await? {
-            if names::network_of_ns(&file).is_some() {
-                self.kernel
-                    .run(&Ns::Named(file), vec![port.clone()])
-                    .await?;
-            }
+        for network in &inner.pinned {
+            let ns = network_ns(&network.to_string());
+            self.run_while_there(&ns, vec![port.clone()]).await?;
         }
         let exit = Step::DeleteLink {
             name: names::egress_port_of_task(&text),

@@ -4,6 +4,7 @@
 //! makes decisions, and no external program is run.
 
 mod conntrack;
+mod contacted;
 mod describe;
 mod fake;
 mod link;

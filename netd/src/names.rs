@@ -19,6 +19,11 @@ pub const GATEWAY_PORT: &str = "gw0";
 pub const GATEWAY: &str = "skep-in0";
 /// The egress bridge for containers, in the node's namespace.
 pub const EGRESS_BRIDGE: &str = "skep0";
+/// The bridge port that carries all containers without a port of their own, and the other end of its veth pair, which
+/// is the parent of their macvlan devices.
+pub const SHARED_PORT: &str = "skep-shared0";
+/// See [`SHARED_PORT`].
+pub const SHARED_PARENT: &str = "skep-parent0";
 /// The name of netd's nftables table in every namespace.
 pub const TABLE: &str = "skep";
 

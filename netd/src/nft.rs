@@ -251,6 +251,12 @@ pub enum Expr {
         map: &'static str,
         key: Reg,
     },
+    /// Adds an element to a map, unless it has the key.
+    Insert {
+        map: &'static str,
+        key: Reg,
+        value: Reg,
+    },
     /// Rewrites the destination.
     Dnat {
         address: Reg,

@@ -13,7 +13,6 @@ impl<K: Kernel> Netd<K> {
         ns: &Ns,
         goal: &NetworkGoal,
     ) -> Result<(), KernelError> {
-        self.kernel.make_namespace(ns).await?;
         self.kernel.run(ns, plan::network_settings()).await?;
         let steps = plan::network_steps(goal, &self.kernel.look(ns).await?);
         match self.kernel.run(ns, steps).await {
@@ -62,7 +61,7 @@ impl<K: Kernel> Netd<K> {
         let tunnel = Step::DeleteLink {
             name: VXLAN.to_owned(),
         };
-        self.kernel.run(ns, vec![tunnel]).await?;
+        self.run_while_there(ns, vec![tunnel]).await?;
         self.kernel.remove_namespace(ns).await
     }
 }

@@ -137,8 +137,9 @@ impl<K: Kernel> Netd<K> {
         me: NodeId,
         assigned: Arc<View>,
     ) -> Selection {
-        let running =
-            exclusion::without_exited(&assigned, me, |task| inner.tasks.contains_key(&task));
+        let leaving = self.leaving();
+        let is_attached = |task| inner.tasks.contains_key(&task) && !leaving.contains(&task);
+        let running = exclusion::without_exited(&assigned, me, is_attached);
         let (view, excluded) = exclusion::without_unreachable(&running, &self.unreachable.borrow());
         Selection {
             running,

@@ -43,6 +43,9 @@ pub struct Config {
     pub resolv_conf: PathBuf,
     /// The node's sysctl files, and the directories that hold more.
     pub sysctl_files: Vec<PathBuf>,
+    /// How many containers get a port of their own on a bridge; the others share one. A bridge has 1,023 ports, and a
+    /// port stays for a while after its container.
+    pub dedicated_ports: usize,
 }
 
 impl Config {
@@ -69,6 +72,7 @@ impl Config {
             pools: pools.iter().filter_map(|pool| pool.parse().ok()).collect(),
             resolv_conf: PathBuf::from("/etc/resolv.conf"),
             sysctl_files: sysctl_files.map(PathBuf::from).into(),
+            dedicated_ports: 256,
         }
     }
 }
@@ -94,6 +98,7 @@ pub struct Netd<K> {
     pub(crate) view: watch::Sender<Option<CurrentView>>,
     pub(crate) forwarder: Arc<Forwarder<K>>,
     pub(crate) backends: std::sync::Mutex<SharedBackends>,
+    pub(crate) leaving: std::sync::Mutex<BTreeSet<TaskId>>,
     pub(crate) handover: Handover,
     pub(crate) published: crate::publish::PublishedPorts<K>,
     pub(crate) limits: watch::Sender<Limits>,
@@ -126,6 +131,10 @@ impl Default for CurrentView {
 #[derive(Default)]
 pub(crate) struct Inner {
     pub(crate) tasks: BTreeMap<TaskId, AttachedTask>,
+    /// The tasks whose attachment or detachment failed partway.
+    pub(crate) unfinished: BTreeSet<TaskId>,
+    /// The networks that have a namespace.
+    pub(crate) pinned: BTreeSet<NetworkId>,
     /// The goal that was last programmed for each network.
     pub(crate) networks: BTreeMap<NetworkId, NetworkGoal>,
     pub(crate) egress_pool: Option<Ipv4Net>,
@@ -200,6 +209,10 @@ impl<K: Kernel> Netd<K> {
             egress_pool: host::current_egress_pool(&seen),
             underlay: Underlay::of(&seen),
             encryption: Encryption::adopt(&config, &pinned),
+            pinned: pinned
+                .iter()
+                .filter_map(|file| network_of_ns(file)?.parse().ok())
+                .collect(),
             ..Inner::default()
         };
         for (task, record) in record::load_all(&config.records)? {
@@ -240,6 +253,7 @@ impl<K: Kernel> Netd<K> {
             view,
             forwarder,
             backends: std::sync::Mutex::default(),
+            leaving: std::sync::Mutex::default(),
             handover: Handover::default(),
             limits: watch::Sender::default(),
             probe: Mutex::default(),
@@ -394,6 +408,8 @@ impl<K: Kernel> Netd<K> {
         if inner.networks.get(&network.id) != Some(&goal) {
             let ns = network_ns(&network.id.to_string());
             let before = inner.networks.remove(&network.id);
+            self.kernel.make_namespace(&ns).await.map_err(failed)?;
+            inner.pinned.insert(network.id);
             self.program_switch(&ns, &goal).await.map_err(failed)?;
             match before {
                 None => self
@@ -435,24 +451,16 @@ impl<K: Kernel> Netd<K> {
 
     /// Removes networks that neither the view nor an attached task needs.
     pub(crate) async fn remove_unused(&self, inner: &mut Inner, view: &View, acks: &mut Acks) {
-        let pinned = match self.kernel.namespaces().await {
-            Ok(pinned) => pinned,
-            Err(source) => {
-                acks.failures.push(NetError::Adopt { source });
-                return;
-            }
-        };
-        let endpoints = inner
-            .tasks
-            .values()
-            .flat_map(|attached| &attached.record.plugs);
-        let used: BTreeSet<NetworkId> = endpoints.map(|endpoint| endpoint.network).collect();
         let known = |id: &NetworkId| view.networks.iter().any(|network| network.id == *id);
-        let ids = pinned
+        let unknown: Vec<NetworkId> = inner
+            .pinned
             .iter()
-            .filter_map(|file| network_of_ns(file)?.parse::<NetworkId>().ok());
-        for network in ids.filter(|id| !known(id)) {
-            if used.contains(&network) {
+            .copied()
+            .filter(|id| !known(id))
+            .collect();
+        for network in unknown {
+            let mut endpoints = inner.tasks.values().flat_map(|it| &it.record.plugs);
+            if endpoints.any(|endpoint| endpoint.network == network) {
                 acks.held.push(network);
                 continue;
             }
@@ -464,7 +472,9 @@ impl<K: Kernel> Netd<K> {
                 acks.held.push(network);
                 acks.failures
                     .push(NetError::RemoveNetwork { network, source });
+                continue;
             }
+            inner.pinned.remove(&network);
         }
     }
 }

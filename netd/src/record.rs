@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use skep_proto::ids::{NetworkId, TaskId};
 
 use crate::error::NetError;
+use crate::names::{Ns, SHARED_PORT, egress_port_of_task, interface, network_ns, port_of_task};
 
 /// One attached task.
 #[derive(Clone, Debug, Serialize, Deserialize, PartialEq, Eq)]
@@ -22,6 +23,9 @@ pub(crate) struct Record {
     pub(crate) plugs: Vec<EndpointRecord>,
     /// Its address on the egress bridge.
     pub(crate) way_out: Option<Ipv4Addr>,
+    /// Whether its egress interface is on the shared port of the bridge.
+    #[serde(default)]
+    pub(crate) shared_egress: bool,
     /// Whether its DNS queries may be forwarded to external resolvers.
     pub(crate) outside: bool,
     pub(crate) ports: Vec<PortRecord>,
@@ -41,6 +45,9 @@ pub(crate) struct EndpointRecord {
     pub(crate) address: Ipv4Net,
     pub(crate) device: String,
     pub(crate) ingress: bool,
+    /// Whether it is on the shared port of the bridge.
+    #[serde(default)]
+    pub(crate) shared: bool,
 }
 
 /// One host-mode published port.
@@ -69,6 +76,16 @@ mod id {
 const VERSION: u32 = 1;
 const SUFFIX: &str = "json";
 
+impl EndpointRecord {
+    /// Returns the name of its bridge port.
+    pub(crate) fn port(&self, task: TaskId) -> String {
+        match self.shared {
+            true => SHARED_PORT.to_owned(),
+            false => port_of_task(&task.to_string()),
+        }
+    }
+}
+
 impl Record {
     pub(crate) fn new(
         endpoints: Vec<EndpointRecord>,
@@ -79,6 +96,7 @@ impl Record {
             version: VERSION,
             plugs: endpoints,
             way_out: None,
+            shared_egress: false,
             outside,
             ports,
             servers: Vec::new(),
@@ -93,6 +111,28 @@ impl Record {
             .filter(|endpoint| !endpoint.ingress)
             .map(|endpoint| endpoint.network)
             .collect()
+    }
+
+    /// Returns the name of its port on the egress bridge.
+    pub(crate) fn egress_port(&self, task: TaskId) -> String {
+        match self.shared_egress {
+            true => SHARED_PORT.to_owned(),
+            false => egress_port_of_task(&task.to_string()),
+        }
+    }
+
+    /// Returns the name of each interface in the container, with the namespace and the name of its bridge port.
+    pub(crate) fn interfaces(&self, task: TaskId) -> impl Iterator<Item = (String, Ns, String)> {
+        let overlays = self.plugs.iter().map(move |it| {
+            let ns = network_ns(&it.network.to_string());
+            (it.device.clone(), ns, it.port(task))
+        });
+        let egress = (
+            interface(self.plugs.len()),
+            Ns::Host,
+            self.egress_port(task),
+        );
+        overlays.chain(self.way_out.map(|_| egress))
     }
 
     /// Its interface on the ingress network.

@@ -3,7 +3,7 @@
 //! Pure. A table is written in full at first and when its structure changes, and incrementally otherwise.
 
 mod balance;
-mod expressions;
+pub(crate) mod expressions;
 mod guard;
 mod ingress;
 mod node;
@@ -15,13 +15,14 @@ use std::net::Ipv4Addr;
 
 use skep_proto::view::NetworkView;
 
+pub(crate) use balance::TargetChange;
 pub use balance::{BalanceKey, BalanceTargets, ProgrammedTable};
 use balance::{balance, drop_unbalanced, follow, maps};
 use expressions::{base, chain, equal, field, load, protocol, recreate, rule};
 use ingress::{ingress_switch, return_path};
 pub use node::{NodeRules, node};
 pub use partition::partition;
-use switch::{overlay_switch, probe_replies};
+use switch::{overlay_switch, probe_replies, unicast_arp};
 
 use crate::names::{Mac, TABLE};
 use crate::nft::{Edit, Expr, Family, Header, Hook, Kind, Meta, Policy, Reg, Table};
@@ -65,6 +66,7 @@ pub fn switch(network: &NetworkView, node: u16) -> Vec<Edit> {
         true => ingress_switch(),
         false => overlay_switch(),
     };
+    edits.extend(unicast_arp());
     edits.extend(probe_replies(node, Mac::of_address(network.gateway)));
     edits
 }

@@ -9,7 +9,7 @@ use ipnet::Ipv4Net;
 use skep_proto::ids::{NetworkId, TaskId};
 use skep_proto::view::{PortView, View};
 
-use crate::backends::{self, Backends, SharedBackends};
+use crate::backends::{self, BackendChange, Backends, SharedBackends};
 use crate::dns::Upstream;
 use crate::error::NetError;
 use crate::forwarding::{self, EnabledBy};
@@ -92,7 +92,8 @@ impl<K: Kernel> Netd<K> {
             let upstream = Upstream::new(Arc::clone(&self.forwarder), &ns, &attached.record);
             let inherited = self.take_dns_sockets(task);
             let is_new = inherited.is_empty();
-            let served = crate::dns::serve(kernel, &ns, scope, directory, upstream, inherited);
+            let served =
+                crate::dns::serve(kernel, &ns, scope.clone(), directory, upstream, inherited);
             attached.resolver = served.await?;
             if let Some(resolver) = attached.resolver.as_ref().filter(|_| is_new) {
                 self.reuse_dns_sockets(task, resolver.sockets());
@@ -109,6 +110,8 @@ impl<K: Kernel> Netd<K> {
         let endpoints = endpoints.filter(|endpoint| served && !endpoint.ingress);
         let ranges: Vec<Ipv4Net> = endpoints.map(|endpoint| endpoint.address.trunc()).collect();
         let whole = || attached.rules(&next);
+        let had = had
+            .map(|(table, before)| (table, self.shared_backends().change(&scope, &before, &next)));
         let programmed = self
             .program_table(&ns, had.as_ref(), &next, BalanceKey::Vip, whole, &ranges)
             .await?;
@@ -127,7 +130,7 @@ impl<K: Kernel> Netd<K> {
     async fn program_table<W: Fn() -> Vec<Edit>>(
         &self,
         ns: &Ns,
-        had: Option<&(ProgrammedTable, Backends)>,
+        had: Option<&(ProgrammedTable, Arc<BackendChange>)>,
         next: &Backends,
         balance: BalanceKey,
         whole: W,
@@ -135,8 +138,8 @@ impl<K: Kernel> Netd<K> {
     ) -> Result<ProgrammedTable, KernelError> {
         let changed = match had {
             None => None,
-            Some((had, _)) => {
-                let (edits, programmed) = had.change(next.balanced.clone(), balance);
+            Some((had, change)) => {
+                let (edits, programmed) = had.apply(&change.targets, balance);
                 let steps = if edits.is_empty() {
                     Vec::new()
                 } else {
@@ -160,7 +163,7 @@ impl<K: Kernel> Netd<K> {
             }
         };
         let gone = match had {
-            Some((_, before)) => next.gone_since(before),
+            Some((_, change)) => change.gone.clone(),
             None if ranges.is_empty() => Vec::new(),
             None => next.gone_unseen(ranges),
         };
@@ -201,7 +204,7 @@ impl<K: Kernel> Netd<K> {
             .node
             .take()
             .filter(|(had, _)| *had == rules)
-            .map(|(_, had)| had);
+            .map(|(_, (table, before))| (table, Arc::new(BackendChange::between(&before, &next))));
         let whole = || rules::node(&rules, &next.balanced);
         let ranges: Vec<Ipv4Net> = rules.subnets().map(|(_, range)| range).collect();
         let programmed = self.program_table(

@@ -57,6 +57,15 @@ pub enum Step {
         mac: Option<Mac>,
         peer: Peer,
     },
+    /// Creates the veth pair of the shared bridge port, unless it exists.
+    AddSharedPort {
+        mtu: u32,
+    },
+    /// Creates a macvlan device on the shared port, in the peer's namespace. All its frames pass the bridge.
+    AddMacvlan {
+        mtu: u32,
+        peer: Peer,
+    },
     /// Deletes a device if it exists.
     DeleteLink {
         name: String,

@@ -225,7 +225,7 @@ fn a_node_routes_for_other_hosts_only_if_it_did_before() {
 
 #[test]
 fn tasks_reach_a_host_port_of_their_own_node_but_not_each_other() {
-    run(|place| async {
+    run_on_shared_ports_too(|place| async {
         let mut world = World::of(1, place).await;
         add_host_port(&mut world).await;
         for value in ["0", "1"] {
@@ -245,7 +245,7 @@ fn tasks_reach_a_host_port_of_their_own_node_but_not_each_other() {
 
 #[test]
 fn the_mtu_follows_the_underlay() {
-    run(|place| async {
+    run_on_shared_ports_too(|place| async {
         let world = published(place, &[(1, 0)]).await;
         world.check_all(0).await;
         world.check_all(1).await;

@@ -23,7 +23,7 @@ use world::*;
 
 #[test]
 fn every_node_accepts_and_the_task_sees_the_client() {
-    run(|place| async {
+    run_on_shared_ports_too(|place| async {
         let world = published(place, &[(1, 0), (2, 1)]).await;
         for node in 0..3 {
             let to = port_of(&world, node);
@@ -115,7 +115,7 @@ fn loopback_requests_from_many_ports_are_all_answered() {
 
 #[test]
 fn tasks_on_ingress_reach_external_hosts_but_not_each_other() {
-    run(|place| async {
+    run_on_shared_ports_too(|place| async {
         let world = published(place, &[(1, 0), (2, 1), (3, 0)]).await;
         let client = client_ns();
         serve_in(&world.router, &client, 9000, "client").await;
@@ -151,7 +151,7 @@ fn tasks_on_ingress_reach_external_hosts_but_not_each_other() {
 
 #[test]
 fn no_container_can_be_its_nodes_router() {
-    run(|place| async {
+    run_on_shared_ports_too(|place| async {
         let mut world = published(place, &[(1, 0)]).await;
         world.add_network(NET, 1, false);
         world.add_endpoint(NET, 2, ASKER, 0);
@@ -339,7 +339,7 @@ fn a_proxy_on_the_node_keeps_many_connections_by_loopback() {
 
 #[test]
 fn a_port_published_on_one_node_is_open_there_alone() {
-    run(|place| async {
+    run_on_shared_ports_too(|place| async {
         let mut world = World::of(2, place).await;
         world.machine("client", CLIENT).await;
         world.add_network(NET, 1, false);
@@ -373,7 +373,7 @@ fn a_port_published_on_one_node_is_open_there_alone() {
 
 #[test]
 fn no_container_can_intercept_traffic_of_another() {
-    run(|place| async {
+    run_on_shared_ports_too(|place| async {
         let mut world = World::of(1, place).await;
         world.machine("client", CLIENT).await;
         world.add_network(NET, 1, false);

@@ -44,7 +44,7 @@ fn address(task: u8) -> Ipv4Addr {
 
 #[test]
 fn tasks_reach_each_other_across_nodes() {
-    run(|place| async {
+    run_on_shared_ports_too(|place| async {
         let world = web_on_two_nodes(place).await;
         assert_eq!(world.ask(9, address(1), 80).await.unwrap(), "1 10.77.1.109");
         assert_eq!(world.ask(9, address(2), 80).await.unwrap(), "2 10.77.1.109");
@@ -61,7 +61,7 @@ fn tasks_reach_each_other_across_nodes() {
 
 #[test]
 fn a_vip_is_balanced_and_supports_hairpin() {
-    run(|place| async {
+    run_on_shared_ports_too(|place| async {
         let world = web_on_two_nodes(place).await;
         let spread = world.spread(9, VIP, 60).await;
         assert_eq!(spread.len(), 2, "{spread:?}");
@@ -343,7 +343,7 @@ fn other_names_are_forwarded_to_the_node_resolvers() {
 
 #[test]
 fn egress_traffic_uses_the_node_address() {
-    run(|place| async {
+    run_on_shared_ports_too(|place| async {
         let world = web_on_two_nodes(place).await;
         let hub = Ns::Named("hub".into());
         serve_in(&world.router, &hub, 8080, "hub").await;
@@ -389,7 +389,7 @@ fn a_container_sends_nothing_into_the_tunnels_of_other_networks() {
 
 #[test]
 fn a_restarted_daemon_adopts_existing_state() {
-    run(|place| async {
+    run_on_shared_ports_too(|place| async {
         let mut world = web_on_two_nodes(place).await;
         let ns = task_ns(&task_id(9).to_string());
         let to = SocketAddr::from((VIP, 80));

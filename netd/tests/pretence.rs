@@ -35,7 +35,7 @@ async fn claim(world: &World, address: Ipv4Addr) {
 
 #[test]
 fn a_task_cannot_spoof_another_on_its_network() {
-    run(|place| async {
+    run_on_shared_ports_too(|place| async {
         let mut world = World::of(2, place).await;
         world.add_network(NET, 1, false);
         for (task, node) in [(1, 0), (2, 1), (PRETENDER, 0), (9, 0)] {

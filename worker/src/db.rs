@@ -32,6 +32,9 @@ const VERSION: u8 = Format::Positional as u8;
 const SINGLE: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("single");
 const TASKS: TableDefinition<'_, u128, &[u8]> = TableDefinition::new("tasks");
 
+/// Records are read only at startup. The default cache would keep up to 1 GiB of old assignments.
+const CACHE_SIZE: usize = 2 << 20;
+
 /// How long to wait for the last writes when closing.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -64,9 +67,13 @@ struct OpenDatabase {
     database: Option<Database>,
 }
 
+fn create(path: &Path) -> Result<Database, redb::DatabaseError> {
+    Database::builder().set_cache_size(CACHE_SIZE).create(path)
+}
+
 impl DbInner {
     fn open(path: PathBuf) -> Result<Self, redb::Error> {
-        let mut database = Database::create(&path)?;
+        let mut database = create(&path)?;
         database.check_integrity()?;
         let database = Some(database);
         Ok(Self {
@@ -92,7 +99,7 @@ impl DbInner {
         if open.times == times {
             // Drop the old handle first, because it holds the file lock.
             open.database = None;
-            open.database = Some(Database::create(&self.path)?);
+            open.database = Some(create(&self.path)?);
             open.times += 1;
             tracing::info!("reopened the worker database after a failed write");
         }

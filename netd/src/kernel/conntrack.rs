@@ -1,6 +1,6 @@
 //! Connection tracking: deletes exactly the entries that netd selects.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -40,11 +40,19 @@ const CLOSED: std::ops::RangeInclusive<u8> = 6..=8;
 /// Closed ones are left to expire. Between the dump and the delete, the client may reopen the same tuple, and the
 /// kernel may reuse the old entry's memory and therefore its id, so the new connection would be deleted.
 pub(super) fn forget(socket: &Socket, which: &[ConntrackFilter]) -> io::Result<usize> {
-    // A dump walks the table of the whole machine, which takes milliseconds even for a namespace without entries.
-    if count(socket)? == Some(0) {
-        return Ok(0);
+    match is_empty(socket)? {
+        true => Ok(0),
+        false => Ok(scan(socket, which)?.0),
     }
-    let mut gone = 0usize;
+}
+
+/// Does the work of [`forget`], and also returns the destinations of the remaining connections after NAT. It walks the
+/// table of the whole machine, which takes milliseconds even for a namespace without entries.
+pub(super) fn scan(
+    socket: &Socket,
+    which: &[ConntrackFilter],
+) -> io::Result<(usize, BTreeSet<Ipv4Addr>)> {
+    let (mut gone, mut remaining) = (0usize, BTreeSet::new());
     // A range of ports names thousands, of which only one can match a connection.
     let (mut by_port, mut others) = (BTreeMap::new(), Vec::new());
     for one in which {
@@ -59,15 +67,20 @@ pub(super) fn forget(socket: &Socket, which: &[ConntrackFilter]) -> io::Result<u
         let of_port = destination_port(&attributes).and_then(|port| by_port.get(&port));
         let mut candidates = others.iter().chain(of_port.into_iter().flatten());
         let named = candidates.any(|one| matches(one, &attributes));
-        if named && delete(socket, attributes)? {
+        if !named {
+            remaining.extend(attributes.iter().find_map(|attribute| match attribute {
+                ConntrackAttribute::CtaTupleReply(tuple) => address(tuple, Side::Source),
+                _ => None,
+            }));
+        } else if delete(socket, attributes)? {
             gone = gone.saturating_add(1);
         }
     }
-    Ok(gone)
+    Ok((gone, remaining))
 }
 
-/// Returns the number of connections in the socket's namespace, including those that are being set up.
-fn count(socket: &Socket) -> io::Result<Option<u32>> {
+/// Returns whether the socket's namespace has no connections, not even one that is being set up.
+pub(super) fn is_empty(socket: &Socket) -> io::Result<bool> {
     let mut request = [0; HEADERS];
     let mut header = NetlinkBuffer::new(&mut request);
     header.set_length(u32::try_from(HEADERS).map_err(io::Error::other)?);
@@ -85,9 +98,7 @@ fn count(socket: &Socket) -> io::Result<Option<u32>> {
     let entries = NlasIterator::new(attributes)
         .map_while(Result::ok)
         .find(|it| it.kind() == ENTRIES);
-    Ok(entries
-        .and_then(|it| it.value().try_into().ok())
-        .map(u32::from_be_bytes))
+    Ok(entries.is_some_and(|it| it.value() == [0; 4]))
 }
 
 /// Dumps the connections that are not closed. Nearly all on a busy port are closed, and the node acknowledges a new

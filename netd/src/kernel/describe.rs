@@ -1,5 +1,6 @@
 //! Steps as text. Pure.
 
+use crate::names::{SHARED_PARENT, SHARED_PORT};
 use crate::step::Step;
 
 /// Describes a step for error messages and events.
@@ -21,6 +22,10 @@ pub(crate) fn describe(step: &Step) -> String {
         },
         Step::DropWireguardPeer { dev, .. } => format!("delete a WireGuard peer on {dev}"),
         Step::AddVeth { name, peer, .. } => format!("create {name} with peer {}", peer.name),
+        Step::AddSharedPort { .. } => format!("create {SHARED_PORT}"),
+        Step::AddMacvlan { peer, .. } => {
+            format!("create the macvlan device {} on {SHARED_PARENT}", peer.name)
+        }
         Step::DeleteLink { name } => format!("delete {name}"),
         Step::SetUp { name } => format!("set {name} up"),
         Step::AwaitCarrier { name } => format!("wait for a carrier on {name}"),

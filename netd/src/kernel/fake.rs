@@ -9,7 +9,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use super::{Changes, Kernel, KernelError};
-use crate::names::{Mac, Ns};
+use crate::names::{Mac, Ns, SHARED_PARENT, SHARED_PORT};
 use crate::nft::{Datum, Edit, Table};
 use crate::ruleset::Ruleset;
 use crate::step::{
@@ -113,6 +113,20 @@ impl World {
                 }
                 let link = up(LinkKind::Vxlan(tunnel), mtu, None, Some(bridge));
                 self.space(ns, "create a link in")?.add_link(name, link)
+            }
+            Step::AddSharedPort { mtu } => {
+                let links = &mut self.space(ns, "create a link in")?.snapshot.links;
+                for name in [SHARED_PORT, SHARED_PARENT].map(str::to_owned) {
+                    links
+                        .entry(name)
+                        .or_insert(up(LinkKind::Veth, mtu, None, None));
+                }
+                Ok(())
+            }
+            Step::AddMacvlan { mtu, peer } => {
+                let link = up(LinkKind::Other, mtu, Some(peer.mac), None);
+                self.space(&peer.ns, "create a link in")?
+                    .add_link(peer.name, link)
             }
             Step::DeleteLink { name } => {
                 let peer = self.space(ns, "delete a link in")?.delete_link(&name);

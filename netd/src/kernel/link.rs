@@ -10,21 +10,23 @@ use netlink_packet_core::{NLM_F_CREATE, NLM_F_EXCL};
 use netlink_packet_route::RouteNetlinkMessage;
 use netlink_packet_route::link::{
     InfoBridgePort, InfoData, InfoKind, InfoPortData, InfoVeth, InfoVxlan, LinkAttribute,
-    LinkFlags, LinkInfo, LinkMessage, State,
+    LinkFlags, LinkInfo, LinkMessage, MacVlanMode, State,
 };
 use rtnetlink::{
-    Handle, LinkBridge, LinkBridgePort, LinkMessageBuilder, LinkUnspec, LinkVeth, LinkVxlan,
+    Handle, LinkBridge, LinkBridgePort, LinkMacVlan, LinkMessageBuilder, LinkUnspec, LinkVeth,
+    LinkVxlan,
 };
 
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::socket::{change, dump, get};
-use crate::names::Mac;
+use crate::names::{Mac, SHARED_PARENT, SHARED_PORT};
 use crate::step::{LinkKind, LinkState, NamespaceSnapshot, Port, PortOptions, Tunnel};
 
 const NEW: u16 = NLM_F_CREATE | NLM_F_EXCL;
 /// Poll interval. The carrier comes up in well under a millisecond unless the RTNL lock is contended.
 const CARRIER_POLL: Duration = Duration::from_millis(1);
+const ADDRESS_POLL: Duration = Duration::from_millis(10);
 /// The kernel updates link state at least once a second.
 const CARRIER_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -102,6 +104,34 @@ pub(super) async fn add_veth(
     change(handle, RouteNetlinkMessage::NewLink(link.build()), NEW).await
 }
 
+/// Creates the veth pair of the shared bridge port, unless it exists.
+pub(super) async fn add_shared_port(handle: &Handle, mtu: u32) -> io::Result<()> {
+    let parent = LinkUnspec::new_with_name(SHARED_PARENT).mtu(mtu).build();
+    let link = LinkMessageBuilder::<LinkVeth>::new_with_info_kind(InfoKind::Veth)
+        .name(SHARED_PORT)
+        .mtu(mtu)
+        .set_info_data(InfoData::Veth(InfoVeth::Peer(parent)));
+    match change(handle, RouteNetlinkMessage::NewLink(link.build()), NEW).await {
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
+        done => done,
+    }
+}
+
+/// Creates a macvlan device on the shared port in the namespace `into`. In VEPA mode the frames between two of them
+/// pass the bridge and its rules.
+pub(super) async fn add_macvlan(
+    handle: &Handle,
+    mtu: u32,
+    (into, name, mac): (RawFd, &str, Mac),
+) -> io::Result<()> {
+    let parent = index_of(handle, SHARED_PARENT).await?;
+    let link = LinkMacVlan::new(name, parent, MacVlanMode::Vepa)
+        .address(mac.0.to_vec())
+        .mtu(mtu)
+        .setns_by_fd(into);
+    change(handle, RouteNetlinkMessage::NewLink(link.build()), NEW).await
+}
+
 /// Attaches a device to a bridge and sets the options of the port.
 pub(super) async fn join_bridge(handle: &Handle, name: &str, port: &Port) -> io::Result<()> {
     let Some((bridge, options)) = port.settings() else {
@@ -125,9 +155,18 @@ pub(super) async fn set_mac(handle: &Handle, name: &str, mac: Mac) -> io::Result
     change(handle, RouteNetlinkMessage::NewLink(link), 0).await
 }
 
+/// A macvlan device waits while another has its MAC: that of a stopped container, whose namespace is being freed.
 pub(super) async fn set_up(handle: &Handle, name: &str) -> io::Result<()> {
     let link = LinkUnspec::new_with_name(name).up().build();
-    change(handle, RouteNetlinkMessage::NewLink(link), 0).await
+    let late = Instant::now() + CARRIER_TIMEOUT;
+    loop {
+        match change(handle, RouteNetlinkMessage::NewLink(link.clone()), 0).await {
+            Err(error) if error.kind() == io::ErrorKind::AddrInUse && Instant::now() < late => {
+                sleep(ADDRESS_POLL).await;
+            }
+            done => return done,
+        }
+    }
 }
 
 pub(super) async fn set_mtu(handle: &Handle, name: &str, mtu: u32) -> io::Result<()> {

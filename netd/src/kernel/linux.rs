@@ -15,8 +15,8 @@ use tokio::sync::OnceCell;
 use super::describe::describe;
 use super::watch::{self, Watcher};
 use super::{
-    Changes, Kernel, KernelError, conntrack, link, neighbour, netns, nft, nft_dump, packet, route,
-    socket, sysctl, wireguard,
+    Changes, Kernel, KernelError, conntrack, contacted, link, neighbour, netns, nft, nft_dump,
+    packet, route, socket, sysctl, wireguard,
 };
 use crate::names::{Ns, wireguard_ns};
 use crate::ruleset::Ruleset;
@@ -145,6 +145,11 @@ impl LinuxKernel {
                 };
                 made.await.map_err(failed)
             }
+            Step::AddMacvlan { mtu, peer } => {
+                let far = self.handle(&peer.ns)?;
+                let peer = (far.ns.as_raw_fd(), peer.name.as_str(), peer.mac);
+                link::add_macvlan(route, *mtu, peer).await.map_err(failed)
+            }
             Step::AddWireguard { name, mtu, .. } => {
                 let host = self.handle(&Ns::Host)?;
                 let made = async {
@@ -154,10 +159,6 @@ impl LinuxKernel {
                 };
                 made.await.map_err(failed)
             }
-            Step::DeleteLink { name } => link::delete(route, name).await.map_err(failed),
-            Step::SetUp { name } => link::set_up(route, name).await.map_err(failed),
-            Step::SetMtu { name, mtu } => link::set_mtu(route, name, *mtu).await.map_err(failed),
-            Step::AwaitCarrier { name } => link::await_carrier(route, name).await.map_err(failed),
             other => other_step(&handle, route, other).await.map_err(failed),
         }
     }
@@ -208,6 +209,11 @@ async fn other_step(
 ) -> io::Result<()> {
     let index = |dev| link::index_of(handle, dev);
     match step {
+        Step::AddSharedPort { mtu } => link::add_shared_port(handle, *mtu).await,
+        Step::DeleteLink { name } => link::delete(handle, name).await,
+        Step::SetUp { name } => link::set_up(handle, name).await,
+        Step::SetMtu { name, mtu } => link::set_mtu(handle, name, *mtu).await,
+        Step::AwaitCarrier { name } => link::await_carrier(handle, name).await,
         Step::SetMac { name, mac } => link::set_mac(handle, name, *mac).await,
         Step::JoinBridge { name, port } => link::join_bridge(handle, name, port).await,
         Step::AddAddress { dev, address } => {
@@ -431,8 +437,13 @@ impl Kernel for LinuxKernel {
     }
 
     async fn forget(&self, ns: &Ns, which: Vec<ConntrackFilter>) -> Result<usize, KernelError> {
+        // The node talks to all tasks, and an index would only add work.
+        let forget = match ns {
+            Ns::Host => conntrack::forget,
+            Ns::Named(_) => contacted::forget,
+        };
         self.handle(ns)?
-            .netfilter(move |socket| conntrack::forget(socket, &which))
+            .netfilter(move |socket| forget(socket, &which))
             .await
             .map_err(|error| KernelError::new(format!("delete conntrack entries in {ns}"), error))
     }

@@ -42,6 +42,8 @@ const NUMBER: u32 = 19;
 const DROP: u32 = 0;
 /// NF_ACCEPT.
 const ACCEPT: u32 = 1;
+/// Map elements in one message, whose list of them is limited to 64 KiB.
+const MAX_ELEMENTS: usize = 256;
 /// The largest response that the kernel sends at once.
 pub(super) const MAX_RESPONSE_LEN: usize = 64 * 1024;
 
@@ -51,11 +53,15 @@ pub(super) fn commit(socket: &Socket, edits: &[Edit]) -> io::Result<()> {
         return Ok(());
     }
     let mut batch = vec![control(ControlMessage::BatchBegin)];
-    let mut set_id = 0u32;
-    for edit in edits {
-        set_id = set_id.saturating_add(1);
-        batch.push(message(edit, set_id));
-    }
+    let runs = edits.chunk_by(|one, other| {
+        elements_of(one).is_some() && elements_of(one) == elements_of(other)
+    });
+    let runs: Vec<&[Edit]> = runs.flat_map(|run| run.chunks(MAX_ELEMENTS)).collect();
+    batch.extend(
+        (1u32..)
+            .zip(&runs)
+            .filter_map(|(set_id, run)| Some(message(run.first()?, run, set_id))),
+    );
     if let Some(last) = batch.last_mut() {
         last.header.flags |= NLM_F_ACK;
     }
@@ -77,23 +83,32 @@ pub(super) fn commit(socket: &Socket, edits: &[Edit]) -> io::Result<()> {
             .wrapping_sub(1);
         let which = usize::try_from(place)
             .ok()
-            .and_then(|place| edits.get(place));
+            .and_then(|place| runs.get(place));
         let cause = error.to_io();
         return Err(match which {
-            Some(edit) => io::Error::new(
-                cause.kind(),
-                EditError {
-                    what: describe(edit),
-                    cause,
-                },
-            ),
-            None => cause,
+            Some([edit, rest @ ..]) => {
+                let mut what = describe(edit);
+                if !rest.is_empty() {
+                    what = format!("{what}, with {} more elements", rest.len());
+                }
+                io::Error::new(cause.kind(), EditError { what, cause })
+            }
+            _ => cause,
         });
     }
     if acknowledged {
         Ok(())
     } else {
         Err(io::Error::from(io::ErrorKind::UnexpectedEof))
+    }
+}
+
+/// Returns the map whose elements an edit changes, and whether it adds one. Neighbours that agree share a message.
+fn elements_of(edit: &Edit) -> Option<(Table, &str, bool)> {
+    match edit {
+        Edit::PutElement { table, map, .. } => Some((*table, map, true)),
+        Edit::DropElement { table, map, .. } => Some((*table, map, false)),
+        _ => None,
     }
 }
 
@@ -187,7 +202,8 @@ fn control(which: ControlMessage) -> Message {
     message
 }
 
-fn message(edit: &Edit, set_id: u32) -> Message {
+/// Encodes an edit. If it changes an element, the message has all elements of `run`.
+fn message(edit: &Edit, run: &[Edit], set_id: u32) -> Message {
     let (table, inner, flags) = match edit {
         Edit::AddTable(table) => (
             table,
@@ -228,19 +244,14 @@ fn message(edit: &Edit, set_id: u32) -> Message {
             }),
             NLM_F_CREATE | NLM_F_APPEND,
         ),
-        Edit::PutElement {
+        Edit::PutElement { table, map, .. } => (
             table,
-            map,
-            key,
-            value,
-        } => (
-            table,
-            NfTablesMessage::NewSetElement(element(table, map, key, Some(value))),
+            NfTablesMessage::NewSetElement(elements(table, map, run)),
             NLM_F_CREATE,
         ),
-        Edit::DropElement { table, map, key } => (
+        Edit::DropElement { table, map, .. } => (
             table,
-            NfTablesMessage::DeleteSetElement(element(table, map, key, None)),
+            NfTablesMessage::DeleteSetElement(elements(table, map, run)),
             0,
         ),
     };
@@ -344,7 +355,22 @@ fn concatenation(parts: &[u32]) -> u32 {
     parts.iter().fold(0, |sum, part| (sum << 6) | part)
 }
 
-fn element(table: &Table, map: &str, key: &[u8], value: Option<&Datum>) -> SetElementMessage {
+fn elements(table: &Table, map: &str, edits: &[Edit]) -> SetElementMessage {
+    let all = edits.iter().filter_map(|edit| match edit {
+        Edit::PutElement { key, value, .. } => Some(element(key, Some(value))),
+        Edit::DropElement { key, .. } => Some(element(key, None)),
+        _ => None,
+    });
+    SetElementMessage {
+        attributes: vec![
+            SetElementList::Table(table.name.to_owned()),
+            SetElementList::Set(map.to_owned()),
+            SetElementList::Elements(all.collect()),
+        ],
+    }
+}
+
+fn element(key: &[u8], value: Option<&Datum>) -> ListAttribute<SetElementAttribute> {
     let mut parts = vec![SetElementAttribute::Key(DataAttribute::Value(key.to_vec()))];
     match value {
         None => {}
@@ -366,13 +392,7 @@ fn element(table: &Table, map: &str, key: &[u8], value: Option<&Datum>) -> SetEl
             parts.push(SetElementAttribute::Data(DataAttribute::Verdict(verdict)));
         }
     }
-    SetElementMessage {
-        attributes: vec![
-            SetElementList::Table(table.name.to_owned()),
-            SetElementList::Set(map.to_owned()),
-            SetElementList::Elements(vec![ListAttribute::Element(parts)]),
-        ],
-    }
+    ListAttribute::Element(parts)
 }
 
 /// Returns a numeric attribute.

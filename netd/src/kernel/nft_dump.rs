@@ -25,9 +25,10 @@ const GET_SET: u16 = 0xa0a;
 const GET_ELEMENTS: u16 = 0xa0d;
 /// NFPROTO_UNSPEC, which selects all families.
 const ANY_FAMILY: u8 = 0;
+const IPV4: u8 = 2;
 const FAMILIES: [(u8, Family); 5] = [
     (1, Family::Inet),
-    (2, Family::Ip),
+    (IPV4, Family::Ip),
     (5, Family::Netdev),
     (7, Family::Bridge),
     (10, Family::Ip6),
@@ -116,6 +117,16 @@ pub(super) fn read(socket: &Socket) -> io::Result<Ruleset> {
         }
     }
     Ok(ruleset)
+}
+
+/// Returns the keys of a map in an IPv4 table; none if it does not exist.
+pub(super) fn keys(socket: &Socket, table: &str, map: &str) -> io::Result<Vec<Vec<u8>>> {
+    let parts = dump(socket, GET_ELEMENTS, IPV4, &[text(1, table), text(2, map)])?;
+    let elements = parts
+        .iter()
+        .flat_map(|part| attributes(part.get(&[3]).unwrap_or_default()));
+    let keys = elements.filter_map(|(_, element)| find(element, &[1, 1]));
+    Ok(keys.map(<[u8]>::to_vec).collect())
 }
 
 fn add_chain(ruleset: &mut Ruleset, chain: &Object) {

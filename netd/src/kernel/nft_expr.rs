@@ -101,6 +101,15 @@ fn encode_action(expr: &Expr) -> (&'static str, Vec<DefaultNla>) {
             "lookup",
             vec![text(1, map), number(2, register(*key)), number(3, VERDICT)],
         ),
+        Expr::Insert { map, key, value } => (
+            "dynset",
+            vec![
+                text(1, map),
+                number(3, 0),
+                number(4, register(*key)),
+                number(5, register(*value)),
+            ],
+        ),
         Expr::Dnat { address, port } => ("nat", dnat(*address, *port)),
         Expr::Masquerade => ("masq", Vec::new()),
         Expr::Immediate { to, bytes } => {

@@ -1,6 +1,6 @@
-//! The veth pairs of a container: how each is created, and the desired state of its two ends.
+//! The interfaces of a container: how each is created, and the desired state of its two ends.
 //!
-//! Pure.
+//! Pure. An interface is a veth pair, or on a full bridge a macvlan device on the bridge's shared port.
 
 use std::net::Ipv4Addr;
 
@@ -11,7 +11,7 @@ use skep_proto::view::{NetworkView, NodeView};
 use super::host::gateway_of;
 use super::overlay_port;
 use crate::names::{
-    EGRESS_BRIDGE, Mac, Ns, egress_port_of_task, interface, network_ns, port_of_task, task_ns,
+    BRIDGE, EGRESS_BRIDGE, Mac, Ns, SHARED_PARENT, SHARED_PORT, interface, network_ns, task_ns,
 };
 use crate::record::{EndpointRecord, Record};
 use crate::step::{Forwarding, Neighbour, Peer, Port, Route, Step};
@@ -42,14 +42,18 @@ impl Wire {
         own: Option<&NodeView>,
         mtu: u32,
     ) -> Self {
-        let task = task.to_string();
         let own = own.filter(|_| endpoint.ingress);
         Self {
             outer: network_ns(&network.id.to_string()),
-            port: port_of_task(&task),
-            attachment: overlay_port(),
+            port: endpoint.port(task),
+            attachment: match endpoint.shared {
+                true => Port::Hairpin {
+                    bridge: BRIDGE.to_owned(),
+                },
+                false => overlay_port(),
+            },
             peer: Peer {
-                ns: task_ns(&task),
+                ns: task_ns(&task.to_string()),
                 name: endpoint.device.clone(),
                 mac: Mac::of_address(endpoint.address.addr()),
             },
@@ -62,18 +66,18 @@ impl Wire {
     /// Returns the egress interface of a task that has one.
     #[must_use]
     pub(crate) fn egress(task: TaskId, record: &Record, pool: Ipv4Net, mtu: u32) -> Option<Self> {
-        let (task, address) = (task.to_string(), record.way_out?);
+        let address = record.way_out?;
         let bridge = EGRESS_BRIDGE.to_owned();
         Some(Self {
             outer: Ns::Host,
-            port: egress_port_of_task(&task),
-            attachment: match record.ports.is_empty() {
+            port: record.egress_port(task),
+            attachment: match record.ports.is_empty() && !record.shared_egress {
                 true => Port::Isolated { bridge },
                 // An nftables rule isolates it instead, and lets connections to its published ports pass.
                 false => Port::Hairpin { bridge },
             },
             peer: Peer {
-                ns: task_ns(&task),
+                ns: task_ns(&task.to_string()),
                 name: interface(record.plugs.len()),
                 mac: Mac::of_address(address),
             },
@@ -83,9 +87,16 @@ impl Wire {
         })
     }
 
-    /// Returns the steps in the bridge's namespace that create the pair, replacing any earlier one.
+    /// Returns the steps in the bridge's namespace that create the interface. They replace an earlier veth pair.
     #[must_use]
     pub fn create(&self) -> Vec<Step> {
+        if self.port == SHARED_PORT {
+            let (mtu, peer) = (self.mtu, self.peer.clone());
+            let mut steps = vec![Step::AddSharedPort { mtu }];
+            steps.extend(self.outside());
+            steps.push(Step::AddMacvlan { mtu, peer });
+            return steps;
+        }
         let name = || self.port.clone();
         let mut steps = vec![
             Step::DeleteLink { name: name() },
@@ -120,7 +131,7 @@ impl Wire {
     #[must_use]
     pub fn outside(&self) -> Vec<Step> {
         let name = || self.port.clone();
-        let link = vec![
+        let mut link = vec![
             Step::JoinBridge {
                 name: name(),
                 port: self.attachment.clone(),
@@ -131,6 +142,13 @@ impl Wire {
             },
             Step::SetUp { name: name() },
         ];
+        if self.port == SHARED_PORT {
+            let (name, mtu) = (|| SHARED_PARENT.to_owned(), self.mtu);
+            link.extend([
+                Step::SetMtu { name: name(), mtu },
+                Step::SetUp { name: name() },
+            ]);
+        }
         [link, self.entries()].concat()
     }
 

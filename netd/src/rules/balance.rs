@@ -218,54 +218,67 @@ impl ProgrammedTable {
     /// Returns the edits that change the table to `next`, and its content afterwards.
     #[must_use]
     pub fn change(&self, next: BalanceTargets, key: BalanceKey) -> (Vec<Edit>, Self) {
-        let (old, new) = (
-            self.balanced.changed_elements(&next),
-            next.changed_elements(&self.balanced),
-        );
-        let mut edits = Vec::new();
-        for ((map, key), value) in &old {
-            if new.get(&(*map, key.clone())) != Some(value) {
-                edits.push(Edit::DropElement {
-                    table: IP,
-                    map,
-                    key: key.clone(),
-                });
-            }
-        }
+        self.apply(&TargetChange::between(&self.balanced, next), key)
+    }
+
+    /// Like [`Self::change`], for a change from this table's targets.
+    pub(crate) fn apply(&self, change: &TargetChange, key: BalanceKey) -> (Vec<Edit>, Self) {
         let mut counts = self.counts.clone();
-        for count in next.counts() {
-            if counts.insert(count) {
-                edits.extend(choice(count, key));
-            }
-        }
-        for ((map, key), value) in new {
-            if old.get(&(map, key.clone())) != Some(&value) {
-                edits.push(Edit::PutElement {
-                    table: IP,
-                    map,
-                    key,
-                    value,
-                });
-            }
-        }
-        let gone = self
-            .balanced
+        let new = change.counts.iter().filter(|count| counts.insert(**count));
+        let mut edits: Vec<Edit> = new.flat_map(|count| choice(*count, key)).collect();
+        edits.extend_from_slice(&change.elements);
+        let balanced = change.next.clone();
+        (edits, Self { balanced, counts })
+    }
+}
+
+/// The part of a change that is the same for all tables with the same targets.
+#[derive(Debug)]
+pub(crate) struct TargetChange {
+    next: BalanceTargets,
+    counts: BTreeSet<u32>,
+    elements: Vec<Edit>,
+}
+
+impl TargetChange {
+    pub(crate) fn between(before: &BalanceTargets, next: BalanceTargets) -> Self {
+        let (old, new) = (
+            before.changed_elements(&next),
+            next.changed_elements(before),
+        );
+        let table = IP;
+        let dropped = old.iter().filter(|(at, value)| new.get(at) != Some(value));
+        let mut elements: Vec<Edit> = dropped
+            .map(|((map, key), _)| Edit::DropElement {
+                table,
+                map,
+                key: key.clone(),
+            })
+            .collect();
+        let put = new
+            .into_iter()
+            .filter(|(at, value)| old.get(at) != Some(value));
+        elements.extend(put.map(|((map, key), value)| Edit::PutElement {
+            table,
+            map,
+            key,
+            value,
+        }));
+        let gone = before
             .others
             .keys()
             .filter(|key| !next.others.contains_key(key));
-        edits.extend(gone.map(|(table, map, key)| Edit::DropElement {
+        elements.extend(gone.map(|(table, map, key)| Edit::DropElement {
             table: *table,
             map,
             key: key.clone(),
         }));
-        edits.extend(next.put_others(&self.balanced));
-        (
-            edits,
-            Self {
-                balanced: next,
-                counts,
-            },
-        )
+        elements.extend(next.put_others(before));
+        Self {
+            counts: next.counts(),
+            next,
+            elements,
+        }
     }
 }
 

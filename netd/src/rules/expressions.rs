@@ -14,7 +14,7 @@ const LOCAL_ADDRESS: u32 = 2;
 pub(super) const SOURCE_NAT: u32 = 0x10;
 pub(super) const DESTINATION_NAT: u32 = 0x20;
 
-pub(super) fn load(header: Header, offset: u32, len: u32, to: Reg) -> Expr {
+pub(crate) fn load(header: Header, offset: u32, len: u32, to: Reg) -> Expr {
     Expr::Load {
         header,
         offset,
@@ -24,7 +24,7 @@ pub(super) fn load(header: Header, offset: u32, len: u32, to: Reg) -> Expr {
 }
 
 /// Replaces any table of this name with an empty one, within one batch.
-pub(super) fn recreate(table: Table) -> Vec<Edit> {
+pub(crate) fn recreate(table: Table) -> Vec<Edit> {
     vec![
         Edit::AddTable(table),
         Edit::DropTable(table),
@@ -32,7 +32,7 @@ pub(super) fn recreate(table: Table) -> Vec<Edit> {
     ]
 }
 
-pub(super) fn base(kind: Kind, hook: Hook, priority: i32, policy: Policy) -> Option<Base> {
+pub(crate) fn base(kind: Kind, hook: Hook, priority: i32, policy: Policy) -> Option<Base> {
     Some(Base {
         kind,
         hook,
@@ -41,7 +41,7 @@ pub(super) fn base(kind: Kind, hook: Hook, priority: i32, policy: Policy) -> Opt
     })
 }
 
-pub(super) fn chain(table: Table, name: &str, base: Option<Base>) -> Edit {
+pub(crate) fn chain(table: Table, name: &str, base: Option<Base>) -> Edit {
     Edit::AddChain {
         table,
         name: name.to_owned(),
@@ -49,7 +49,7 @@ pub(super) fn chain(table: Table, name: &str, base: Option<Base>) -> Edit {
     }
 }
 
-pub(super) fn rule(table: Table, chain: &str, rule: Vec<Expr>) -> Edit {
+pub(crate) fn rule(table: Table, chain: &str, rule: Vec<Expr>) -> Edit {
     Edit::AddRule {
         table,
         chain: chain.to_owned(),

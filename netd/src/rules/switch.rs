@@ -52,6 +52,32 @@ pub(super) fn probe_replies(node: u16, bridge: Mac) -> [Edit; 2] {
     ]
 }
 
+/// Sends each ARP request only to the MAC of the address that it asks for. A broadcast would cost a copy for every
+/// container on the node, and beyond 1,000 of them overflow the kernel's receive queue.
+pub(super) fn unicast_arp() -> [Edit; 2] {
+    let write = |offset, len| Expr::Store {
+        header: Header::Link,
+        offset,
+        len,
+        from: Reg(0),
+    };
+    let prefix = Expr::Immediate {
+        to: Reg(0),
+        bytes: PREFIX.to_vec(),
+    };
+    let target = load(Header::Network, 24, 4, Reg(0));
+    let request = [
+        meta(Meta::Ethertype, Test::Equal, &ARP),
+        field(Header::Link, 0, &[0xff; 6]),
+        vec![prefix, write(0, 2), target, write(2, 4)],
+    ];
+    let hook = base(Kind::Filter, Hook::Prerouting, 0, Policy::Accept);
+    [
+        chain(SWITCH, "arp", hook),
+        rule(SWITCH, "arp", request.concat()),
+    ]
+}
+
 /// Accepts IPv4 and ARP, and prevents ARP spoofing. A container's MAC is derived from its IP address, so the sender MAC
 /// of an ARP packet is overwritten with the one that belongs to its sender address.
 pub(super) fn allowed_frames() -> [Vec<Expr>; 2] {

@@ -12,8 +12,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use ipnet::Ipv4Net;
-use nix::mount::{MsFlags, mount};
-use nix::sched::{CloneFlags, unshare};
 use skep_netd::names::{Mac, Ns, task_ns};
 use skep_netd::step::{Peer, Port, Route, Step};
 use skep_netd::{Config, HostPort, Kernel, LinuxKernel, Netd};
@@ -25,9 +23,11 @@ use skep_proto::view::{
 };
 
 mod commands;
+mod runner;
 mod spoof;
 mod traffic;
 
+pub use runner::*;
 pub use traffic::*;
 
 pub const TIMEOUT: Duration = Duration::from_secs(10);
@@ -38,44 +38,6 @@ pub const ASKER: ServiceId = ServiceId::new(51);
 /// The number of a machine that is no node.
 pub const CLIENT: u8 = 9;
 pub const VIP: Ipv4Addr = Ipv4Addr::new(10, 77, 1, 200);
-
-/// Runs a test in a mount namespace of its own, with a directory that goes with it.
-pub fn run<F, T>(test: F)
-where
-    F: FnOnce(PathBuf) -> T,
-    T: Future<Output = ()>,
-{
-    unshare(CloneFlags::CLONE_NEWNS).expect("these tests need root");
-    let none = None::<&str>;
-    mount(none, "/", none, MsFlags::MS_REC | MsFlags::MS_PRIVATE, none).unwrap();
-    let dir = tempfile::tempdir().unwrap();
-    mount(
-        Some("tmpfs"),
-        dir.path(),
-        Some("tmpfs"),
-        MsFlags::empty(),
-        none,
-    )
-    .unwrap();
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(2)
-        .enable_all()
-        .build()
-        .unwrap();
-    let mounted = Mounted(dir.path().to_owned());
-    runtime.block_on(test(dir.path().to_owned()));
-    drop(runtime);
-    drop(mounted);
-}
-
-/// Taken away also when a test fails, so that its directory can go.
-struct Mounted(PathBuf);
-
-impl Drop for Mounted {
-    fn drop(&mut self) {
-        nix::mount::umount2(&self.0, nix::mount::MntFlags::MNT_DETACH).unwrap();
-    }
-}
 
 pub struct World {
     pub router: LinuxKernel,
@@ -192,6 +154,7 @@ impl World {
         let mut config = Config::new(dir.join("tasks"));
         config.resolv_conf = dir.join("resolv.conf");
         config.sysctl_files = vec![dir.join("sysctl.conf")];
+        config.dedicated_ports = DEDICATED_PORTS.get().unwrap_or(config.dedicated_ports);
         let netd = Netd::open(Arc::clone(&kernel), config).await.unwrap();
         (kernel, netd)
     }

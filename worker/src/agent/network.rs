@@ -23,6 +23,9 @@ use crate::task::{DriverDeps, Exec};
 const INITIAL_BACKOFF: Duration = Duration::from_millis(250);
 /// Maximum retry delay.
 const MAX_BACKOFF: Duration = Duration::from_secs(10);
+/// After a view that took this long, the next one is delayed if it is waiting already.
+const SLOW_VIEW: Duration = Duration::from_millis(50);
+const MAX_VIEW_PAUSE: Duration = Duration::from_millis(750);
 /// Minimum interval between two reports of repairs. Each is a Raft entry, and another program may undo every repair.
 const REPORT_INTERVAL: Duration = Duration::from_secs(5);
 /// How long a node must stay unreachable before it is reported.
@@ -85,6 +88,7 @@ pub(super) async fn program_views<E: Exec, K: Kernel>(
         let Some(view) = views.borrow_and_update().clone() else {
             continue;
         };
+        let begin = Instant::now();
         let acks = tools.netd.apply(me, view).await;
         for failure in &acks.failures {
             tracing::warn!(error = with_causes(failure), "cannot program a network");
@@ -100,6 +104,11 @@ pub(super) async fn program_views<E: Exec, K: Kernel>(
                 pause.saturating_mul(2).min(MAX_BACKOFF)
             })
         });
+        // A view costs a transaction in every container. While views keep coming, collect more changes in each.
+        let took = begin.elapsed();
+        if took >= SLOW_VIEW && views.has_changed().unwrap_or(false) {
+            tokio::time::sleep(took.saturating_mul(3).min(MAX_VIEW_PAUSE)).await;
+        }
     }
 }
 

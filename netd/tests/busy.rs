@@ -1,0 +1,142 @@
+//! What keeps the cost of a change low on a node with many containers.
+
+#![expect(
+    clippy::unwrap_used,
+    clippy::expect_used,
+    reason = "a test stops where it fails"
+)]
+
+mod world;
+
+use std::net::{Ipv4Addr, SocketAddr};
+use std::path::PathBuf;
+
+use skep_netd::Kernel;
+use skep_netd::names::{SHARED_PARENT, SHARED_PORT, task_ns};
+use skep_netd::step::ConntrackFilter;
+use world::*;
+
+const CALLER: u8 = 9;
+
+fn address(task: u8) -> Ipv4Addr {
+    Ipv4Addr::new(10, 77, 1, 100 + task)
+}
+
+/// One node with the web tasks 1 to 3 and a caller.
+async fn node(place: PathBuf) -> World {
+    let mut world = World::of(1, place).await;
+    world.machine("client", CLIENT).await;
+    serve_in(&world.router, &client_ns(), 9000, "client").await;
+    world.add_network(NET, 1, false);
+    let tasks = [(1, WEB), (2, WEB), (3, WEB), (CALLER, ASKER)];
+    for (task, service) in tasks {
+        world.add_endpoint(NET, task, service, 0);
+    }
+    world.apply().await;
+    for (task, _) in tasks {
+        world.attach(task, &[]).await;
+        world.serve(task, 80).await;
+    }
+    world
+}
+
+#[test]
+fn the_index_of_contacted_addresses_misses_no_connection() {
+    run(|place| async {
+        let world = node(place).await;
+        let (kernel, ns) = (
+            world.kernel_of(CALLER),
+            task_ns(&task_id(CALLER).to_string()),
+        );
+        let socket = kernel
+            .udp(&ns, SocketAddr::from((address(CALLER), 0)))
+            .await;
+        let socket = socket.unwrap().unwrap();
+        let send = |task| socket.send_to(b"?", (address(task), 80)).unwrap();
+        let forgets = async |task| {
+            let (to, from) = (None, address(task));
+            kernel
+                .forget(&ns, vec![ConntrackFilter::Led { to, from }])
+                .await
+                .unwrap()
+        };
+        let path = world.task_path(CALLER);
+        let indexed = async || {
+            let listed = world
+                .inside(&path, "nft list table ip skep-contacted")
+                .await;
+            [1, 2, 3].map(|task| listed.contains(&format!("0.0.1.{} :", 100 + task)))
+        };
+
+        send(1);
+        assert_eq!(forgets(3).await, 0);
+        assert_eq!(indexed().await, [true, false, false], "from the first scan");
+        send(2);
+        send(3);
+        assert_eq!(indexed().await, [true; 3], "from the rule");
+        assert_eq!(
+            [forgets(1).await, forgets(2).await, forgets(2).await],
+            [1, 1, 0]
+        );
+        assert_eq!(indexed().await, [false, false, true]);
+
+        // As after a daemon was killed during a scan.
+        world
+            .inside(&path, "nft flush map ip skep-contacted addresses")
+            .await;
+        assert_eq!(forgets(3).await, 1);
+    });
+}
+
+#[test]
+fn an_arp_request_reaches_only_the_container_that_it_asks_for() {
+    run_on_shared_ports_too(|place| async {
+        let world = node(place).await;
+        let watch = "nft 'add table netdev seen; add chain netdev seen all { type filter hook ingress device eth0 \
+                     priority 0; }; add rule netdev seen all ether type arp counter'";
+        for task in [1, 2] {
+            world.inside(&world.task_path(task), watch).await;
+        }
+        world.ask(CALLER, address(1), 80).await.unwrap();
+        for (task, is_asked) in [(1, true), (2, false)] {
+            let seen = world
+                .inside(&world.task_path(task), "nft list table netdev seen")
+                .await;
+            assert_eq!(!seen.contains("packets 0 "), is_asked, "{seen}");
+        }
+    });
+}
+
+#[test]
+fn shared_ports_are_repaired_and_their_addresses_are_reusable() {
+    run_on_shared_ports_too(|place| async {
+        let mut world = node(place).await;
+        let works = async |world: &World| {
+            assert_eq!(world.spread(CALLER, VIP, 60).await.len(), 3);
+            world.ask(CALLER, client_address(), 9000).await.unwrap();
+        };
+        let damages = [
+            format!("ip link del {SHARED_PORT}"),
+            format!("ip link set {SHARED_PARENT} down"),
+            format!("ip link set {SHARED_PORT} nomaster"),
+        ];
+        for damage in damages.map(|damage| format!("{damage} || true")) {
+            world.on("node-1", &damage).await;
+            world.inside(&world.network_path(0, NET), &damage).await;
+            let repairs = world.check_all(0).await;
+            assert!(repairs.failures.is_empty(), "{damage}: {repairs:?}");
+            works(&world).await;
+            assert_eq!(world.check_all(0).await.repaired, [""; 0], "{damage}");
+        }
+        world.add_endpoint(NET, CALLER + 1, ASKER, 0);
+        world.network().endpoints.last_mut().unwrap().address = address(4);
+        world.apply().await;
+        world.attach(CALLER + 1, &[]).await;
+        // The next task with this address comes before the kernel has freed the namespace.
+        world.lose(CALLER + 1).await;
+        world.add_endpoint(NET, 4, ASKER, 0);
+        world.apply().await;
+        world.attach(4, &[]).await;
+        world.ask(4, VIP, 80).await.unwrap();
+    });
+}

@@ -1,0 +1,74 @@
+//! Runs a test in its own mount namespace and runtime.
+
+use std::cell::Cell;
+use std::io::Write;
+use std::path::PathBuf;
+
+use nix::mount::{MsFlags, mount};
+use nix::sched::{CloneFlags, unshare};
+
+/// Runs a test in a mount namespace of its own, with a directory that goes with it.
+pub fn run<F, T>(test: F)
+where
+    F: FnOnce(PathBuf) -> T,
+    T: Future<Output = ()>,
+{
+    unshare(CloneFlags::CLONE_NEWNS).expect("these tests need root");
+    let none = None::<&str>;
+    mount(none, "/", none, MsFlags::MS_REC | MsFlags::MS_PRIVATE, none).unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    mount(
+        Some("tmpfs"),
+        dir.path(),
+        Some("tmpfs"),
+        MsFlags::empty(),
+        none,
+    )
+    .unwrap();
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(2)
+        .enable_all()
+        .build()
+        .unwrap();
+    let mounted = Mounted(dir.path().to_owned());
+    runtime.block_on(test(dir.path().to_owned()));
+    drop(runtime);
+    drop(mounted);
+}
+
+thread_local! {
+    /// Replaces the default of [`Config::dedicated_ports`].
+    pub(super) static DEDICATED_PORTS: Cell<Option<usize>> = const { Cell::new(None) };
+}
+
+/// Runs a test with a bridge port for each container, with one for the first only, and with none.
+pub fn run_on_shared_ports_too<F, T>(test: F)
+where
+    F: Fn(PathBuf) -> T,
+    T: Future<Output = ()>,
+{
+    run(&test);
+    let create = "ip link add v0 type veth && ip link add m0 link v0 type macvlan";
+    let mut probe = std::process::Command::new("unshare");
+    let probe = probe.args(["--net", "sh", "-c", create]).output().unwrap();
+    if String::from_utf8_lossy(&probe.stderr).contains("Unknown device type") {
+        // Bypasses the capture of test output.
+        let warning = "warning: this kernel has no macvlan, so shared bridge ports are not tested";
+        return writeln!(std::io::stderr(), "{warning}").unwrap();
+    }
+    for count in [1, 0] {
+        println!("with {count} dedicated ports");
+        DEDICATED_PORTS.set(Some(count));
+        run(&test);
+    }
+    DEDICATED_PORTS.set(None);
+}
+
+/// Taken away also when a test fails, so that its directory can go.
+struct Mounted(PathBuf);
+
+impl Drop for Mounted {
+    fn drop(&mut self) {
+        nix::mount::umount2(&self.0, nix::mount::MntFlags::MNT_DETACH).unwrap();
+    }
+}
