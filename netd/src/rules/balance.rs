@@ -215,13 +215,7 @@ impl ProgrammedTable {
         }
     }
 
-    /// Returns the edits that change the table to `next`, and its content afterwards.
-    #[must_use]
-    pub fn change(&self, next: BalanceTargets, key: BalanceKey) -> (Vec<Edit>, Self) {
-        self.apply(&TargetChange::between(&self.balanced, next), key)
-    }
-
-    /// Like [`Self::change`], for a change from this table's targets.
+    /// Returns the edits for a change from this table's targets, and its content afterwards.
     pub(crate) fn apply(&self, change: &TargetChange, key: BalanceKey) -> (Vec<Edit>, Self) {
         let mut counts = self.counts.clone();
         let new = change.counts.iter().filter(|count| counts.insert(**count));

@@ -6,6 +6,12 @@ use proptest::prelude::*;
 use super::{BalanceKey, BalanceTargets, ProgrammedTable, chain_of};
 use crate::nft::{Datum, Edit};
 
+impl ProgrammedTable {
+    fn change(&self, next: BalanceTargets, key: BalanceKey) -> (Vec<Edit>, Self) {
+        self.apply(&TargetChange::between(&self.balanced, next), key)
+    }
+}
+
 /// What the kernel holds, with its constraints: no element twice, no verdict to a chain that is not there.
 #[derive(Default)]
 struct Maps {
