@@ -3,7 +3,7 @@ use std::net::Ipv4Addr;
 
 use proptest::prelude::*;
 
-use super::{BalanceKey, BalanceTargets, ProgrammedTable, chain_of};
+use super::{BalanceKey, BalanceTargets, ProgrammedTable, TargetChange, chain_of};
 use crate::nft::{Datum, Edit};
 
 impl ProgrammedTable {
