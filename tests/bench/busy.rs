@@ -1,25 +1,35 @@
 //! Benchmarks a node with many containers on one overlay, beside the same work on an empty node.
 
+use std::cell::Cell;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, ensure};
+use anyhow::{Context, bail, ensure};
 use skep_harness::builders;
 use skep_harness::cluster::Cluster;
 use skep_harness::in_process::request;
 use skep_proto::ids::NetworkId;
+use skep_proto::task::{Task, TaskState};
 use skep_proto::wire::{self, v1};
 
 use crate::cluster::{self, User, creation, daemon, remove, until_running, user};
 use crate::report::{Line, Times, shown};
 use crate::start::{NODE, in_node};
 
-const SERVICES: u32 = 100;
-/// Names another number of replicas for the large service.
+/// Names another number of replicas for the large service. Below 1,000, the number of small services shrinks with it.
 const REPLICAS: &str = "SKEP_BENCH_REPLICAS";
+const MAX_SERVICES: u32 = 100;
 const UPDATES: usize = 7;
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// The large service counts as stuck when no further task has started for this long.
+const STALL: Duration = Duration::from_secs(30);
+/// The time from the removal to the last look at the daemon.
+const REST: Duration = Duration::from_secs(20);
 
 pub async fn measure() -> anyhow::Result<Vec<Line>> {
+    let replicas: u32 = std::env::var(REPLICAS)
+        .map_or(Ok(1000), |it| it.parse())
+        .context(REPLICAS)?;
+    ensure!(replicas >= 20, "{REPLICAS} must be at least 20");
     let cluster = cluster::up(1, 0)?;
     let mut user = user(&cluster, NODE).await?;
     let mut spec = builders::network_spec("busy");
@@ -29,9 +39,77 @@ pub async fn measure() -> anyhow::Result<Vec<Line>> {
         spec: Some((&spec).into()),
     };
     let network = wire::id(&user.create_network(message).await?.into_inner().id, "id")?;
-    let mut lines = many_services(&cluster, &mut user, network).await?;
-    lines.extend(large_service(&cluster, &mut user, network).await?);
+    let pid = daemon(&cluster, NODE)?;
+    let status = in_node(&cluster, NODE, &format!("proc/{pid}/status"))?;
+    let idle = Usage::read(&status, "VmRSS:")?;
+    let services = MAX_SERVICES.min(replicas / 10);
+    let mut lines = many_services(&cluster, &mut user, network, services).await?;
+    let threads = Cell::new(0);
+    let peak = || {
+        let now = Usage::read(&status, "VmHWM:")?;
+        threads.set(threads.get().max(now.threads));
+        let threads = threads.get();
+        anyhow::Ok(Usage { threads, ..now })
+    };
+    let watch = async {
+        while peak().is_ok() {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    };
+    let work = async {
+        let (times, full) = large_service(&mut user, network, replicas, &status).await?;
+        lines.extend(times);
+        tokio::time::sleep(REST).await;
+        anyhow::Ok(full)
+    };
+    let full = tokio::select! {
+        full = work => full?,
+        () = watch => bail!("the daemon has exited"),
+    };
+    let after = Usage::read(&status, "VmRSS:")?;
+    for (when, usage, goal) in [
+        ("while they run", full, ""),
+        ("at its peak", peak()?, "≤ 100 MiB, 32 threads"),
+        ("20 s after their removal", after, ""),
+    ] {
+        lines.push(Line {
+            what: format!("the daemon {when}"),
+            measured: usage.to_string(),
+            floor: format!("{idle} on the empty node"),
+            ratio: f64::from(usage.kib) / f64::from(idle.kib),
+            goal,
+        });
+    }
     Ok(lines)
+}
+
+/// The daemon's resident memory and threads.
+#[derive(Clone, Copy)]
+struct Usage {
+    kib: u32,
+    threads: u32,
+}
+
+impl Usage {
+    /// Reads a process's `status` file, with the given field for memory.
+    fn read(status: &str, memory: &str) -> anyhow::Result<Self> {
+        let text = std::fs::read_to_string(status).with_context(|| format!("read {status}"))?;
+        let field = |name: &str| {
+            let (_, rest) = text.split_once(name)?;
+            rest.split_whitespace().next()?.parse().ok()
+        };
+        Ok(Self {
+            kib: field(memory).with_context(|| format!("no {memory}"))?,
+            threads: field("Threads:").context("no thread count")?,
+        })
+    }
+}
+
+impl std::fmt::Display for Usage {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let mib = f64::from(self.kib) / 1024.0;
+        write!(f, "{mib:.0} MiB, {} threads", self.threads)
+    }
 }
 
 fn line(
@@ -71,6 +149,7 @@ async fn many_services(
     cluster: &Cluster,
     user: &mut User,
     network: NetworkId,
+    services: u32,
 ) -> anyhow::Result<Vec<Line>> {
     let update = || {
         let once = |_| {
@@ -80,11 +159,11 @@ async fn many_services(
         };
         Times::new((0..UPDATES).map(once).collect()).median()
     };
-    let one = start(user, &["one".to_owned()], 2 * SERVICES, network).await?;
+    let one = start(user, &["one".to_owned()], 2 * services, network).await?;
     remove(user, "one").await?;
     start(user, &["small".to_owned()], 2, network).await?;
     let alone = update();
-    let names: Vec<String> = (0..SERVICES)
+    let names: Vec<String> = (0..services)
         .map(|number| format!("many-{number}"))
         .collect();
     let many = start(user, &names, 2, network).await?;
@@ -94,96 +173,100 @@ async fn many_services(
     }
     Ok(vec![
         line(
-            "forced update of 2 replicas beside 100 services of 2",
+            &format!("forced update of 2 replicas beside {services} services of 2"),
             (beside, alone),
             "alone",
             "≤ 1.5 ×",
         ),
         line(
-            "start of 100 services of 2",
+            &format!("start of {services} services of 2"),
             (many, one),
-            "one service of 200",
-            "≤ 1.25 ×",
+            &format!("one service of {}", 2 * services),
+            "≤ 1.25 × (0.8 × the rate)",
         ),
     ])
 }
 
+/// Starts and removes one service. Also returns the daemon's usage while all its tasks run.
 async fn large_service(
-    cluster: &Cluster,
     user: &mut User,
     network: NetworkId,
-) -> anyhow::Result<Vec<Line>> {
-    let replicas: u32 = std::env::var(REPLICAS)
-        .map_or(Ok(1000), |it| it.parse())
-        .context(REPLICAS)?;
-    let status = in_node(
-        cluster,
-        NODE,
-        &format!("proc/{}/status", daemon(cluster, NODE)?),
-    )?;
-    let field = |name: &str| {
-        let text = std::fs::read_to_string(&status).ok()?;
-        text.lines()
-            .find_map(|line| line.strip_prefix(name))?
-            .split_whitespace()
-            .next()?
-            .parse::<u32>()
-            .ok()
+    replicas: u32,
+    status: &str,
+) -> anyhow::Result<(Vec<Line>, Usage)> {
+    let get = v1::GetRequest {
+        reference: "large".into(),
+        read: None,
     };
-    let idle = field("Threads:").context("no thread count")?;
-    let mut threads = idle;
-    let watch = async {
-        loop {
-            threads = threads.max(field("Threads:").unwrap_or(0));
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
-    };
-    let work = async {
-        let (begin, mut reached) = (Instant::now(), Vec::new());
-        user.create_service(creation("large", replicas, Some(network)))
-            .await?;
-        for count in [1, replicas / 10, replicas - replicas / 10, replicas] {
-            let get = v1::GetRequest {
-                reference: "large".into(),
-                read: None,
-            };
-            while user.get_service(get.clone()).await?.into_inner().running < count {
-                ensure!(
-                    begin.elapsed() < Duration::from_secs(900),
-                    "fewer than {count} tasks run"
-                );
-                tokio::time::sleep(POLL_INTERVAL).await;
-            }
-            reached.push(begin.elapsed());
-        }
-        remove(user, "large").await?;
-        Ok((reached, begin.elapsed()))
-    };
-    let (reached, removed) = tokio::select! {
-        done = work => done?,
-        never = watch => never,
-    };
-    let peak = f64::from(field("VmHWM:").context("no peak memory")?) / 1024.0;
-    let tenths = (reached[3] - reached[2], reached[1] - reached[0]);
-    Ok(vec![
+    // The time at which each task was first counted as running.
+    let (begin, mut started) = (Instant::now(), Vec::new());
+    user.create_service(creation("large", replicas, Some(network)))
+        .await?;
+    let mut running = 0;
+    while running < replicas && begin.elapsed() < *started.last().unwrap_or(&STALL) + STALL {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        running = running.max(user.get_service(get.clone()).await?.into_inner().running);
+        started.resize(running as usize, begin.elapsed());
+    }
+    let (full, waiting) = (Usage::read(status, "VmRSS:")?, first_waiting(user).await?);
+    let (tenth, last) = (started.len() / 10, started.len().saturating_sub(1));
+    ensure!(tenth > 0, "only {running} tasks run{waiting}");
+    let begin = Instant::now();
+    remove(user, "large").await?;
+    let rate = f64::from(running) / started[last].as_secs_f64();
+    let lines = vec![
+        Line {
+            what: format!("start of {replicas} replicas"),
+            measured: format!(
+                "{running} run after {}, {rate:.1}/s{waiting}",
+                shown(started[last])
+            ),
+            floor: format!("{replicas} requested"),
+            ratio: f64::from(running) / f64::from(replicas),
+            goal: "all run, up to 2,000",
+        },
         line(
-            &format!("start of the last tenth of {replicas} replicas"),
-            tenths,
+            "start of their last tenth",
+            (
+                started[last] - started[last - tenth],
+                started[tenth] - started[0],
+            ),
             "the first tenth",
-            "≤ 1.25 ×",
+            "≤ 1.25 × (0.8 × the rate)",
         ),
         line(
             "their removal",
-            (removed - reached[3], reached[3]),
+            (begin.elapsed(), started[last]),
             "their start",
             "≤ 1 ×",
         ),
-        Line {
-            what: "the daemon at its peak".to_owned(),
-            measured: format!("{peak:.0} MiB, {threads} threads"),
-            floor: format!("{idle} threads before"),
-            ratio: f64::from(threads) / f64::from(idle),
-            goal: "≤ 100 MiB, 32 threads",
-        },
-    ])
+    ];
+    Ok((lines, full))
+}
+
+/// Describes a task that does not run, preferably one with an error. Empty if all run.
+async fn first_waiting(user: &mut User) -> anyhow::Result<String> {
+    let mut waiting = Vec::new();
+    let mut request = v1::ListTasksRequest {
+        page_size: 500,
+        ..Default::default()
+    };
+    loop {
+        let page = user.list_tasks(request.clone()).await?.into_inner();
+        for entry in page.tasks {
+            waiting.push(Task::try_from(entry.task.context("a task")?)?.status);
+        }
+        request.page_token = page.next_page_token;
+        if request.page_token.is_empty() {
+            break;
+        }
+    }
+    waiting.retain(|status| status.state != TaskState::Running);
+    let status = waiting.iter().min_by_key(|status| status.error.is_empty());
+    Ok(status.map_or_else(String::new, |status| {
+        format!(
+            "; another is {:?} with the error {:?}",
+            status.state, status.error
+        )
+    }))
 }

@@ -47,9 +47,16 @@ pub async fn measure() -> anyhow::Result<Vec<Line>> {
     let ((alone, rate), idle) = (timed(users).await?, timed(idle).await?);
     drop(cluster);
     let mut lines = Vec::new();
-    for (beside, (one, many)) in [
-        ("a call that is refused unread", idle),
-        ("etcd, puts of 1 KiB", etcd::measure()?),
+    let etcd = etcd::measure()?;
+    let (overhead, speed) = (idle.1 / rate, rate / etcd.1);
+    for (beside, (one, many), ratio, goal) in [
+        (
+            "a call that is refused unread",
+            idle,
+            overhead,
+            "≥ 20,000/s",
+        ),
+        ("etcd, puts of 1 KiB", etcd, speed, "≥ 1 × etcd's rate"),
     ] {
         lines.push(Line {
             what: "single change, one client, three managers".into(),
@@ -62,8 +69,8 @@ pub async fn measure() -> anyhow::Result<Vec<Line>> {
             what: format!("single changes, {CLIENTS} clients, three managers"),
             measured: format!("{rate:.0} a second"),
             floor: format!("{many:.0} a second, {beside}"),
-            ratio: many / rate,
-            goal: "≥ 20,000/s",
+            ratio,
+            goal,
         });
     }
     Ok(lines)

@@ -135,7 +135,10 @@ pub async fn remove(user: &mut User, service: &str) -> anyhow::Result<()> {
         if left.iter().all(|task| task.service_name != service) {
             return Ok(());
         }
-        tokio::time::sleep(Duration::from_millis(20)).await;
+        // Long lists cost CPU time that the removal needs. No node removes 4,000 tasks a second, so this wait ends first.
+        let own = left.iter().filter(|task| task.service_name == service);
+        let wait = Duration::from_micros(250) * u32::try_from(own.count())?;
+        tokio::time::sleep(wait.max(Duration::from_millis(20))).await;
     }
     bail!("tasks of {service} are left after {TIMEOUT:?}")
 }

@@ -1,6 +1,6 @@
 //! The kernel baseline: a minimal container built directly from the same parts as skep's.
 //!
-//! One thread in a lab machine creates six namespaces, an overlay mount, /proc, a veth pair on a bridge and a cgroup in
+//! One thread in a lab machine creates six namespaces, an overlay mount, /proc, the [`network`] of a task and a cgroup in
 //! every hierarchy, and executes the same program. There is no image, seccomp, masked path, supervisor, log or report,
 //! so the ratio shows skep's overhead.
 
@@ -9,10 +9,15 @@
     reason = "clone and what its child does before exec have no safe form"
 )]
 
+mod netlink;
+mod network;
+mod nftables;
+
+use std::convert::Infallible;
 use std::ffi::CStr;
 use std::fs;
 use std::io::{Read, Write};
-use std::os::fd::{AsRawFd, OwnedFd};
+use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
@@ -21,12 +26,11 @@ use anyhow::{Context, bail};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sched::{CloneFlags, clone, unshare};
 use nix::sys::signal::{Signal, kill};
-use nix::unistd::{Pid, chdir, execve, pipe2, pivot_root, read};
-use rtnetlink::packet_route::link::{InfoData, InfoKind, InfoVeth};
-use rtnetlink::{Handle, LinkBridge, LinkMessageBuilder, LinkUnspec, LinkVeth};
+use nix::unistd::{Pid, chdir, execve, pipe2, pivot_root};
 use skep_harness::cluster::Cluster;
 
 use crate::report::Times;
+use network::Network;
 
 /// Started with it, this program is the floor.
 pub const SUBCOMMAND: &str = "floor";
@@ -34,9 +38,10 @@ const NODE: &str = "node-1";
 /// Where a node keeps its files, on the disk that images lie on too.
 const STORE: &str = "/run/lab/store/data";
 const GROUPS: &str = "/sys/fs/cgroup";
-const BRIDGE: &str = "floor";
-const COUNT: usize = 50;
-const STACK: usize = 64 * 1024;
+/// The argument that puts the containers on an overlay.
+const OVERLAY: &str = "overlay";
+const COUNT: u8 = 50;
+const STACK: usize = 256 * 1024;
 /// One per core.
 const SIDE_BY_SIDE: usize = 2;
 
@@ -57,15 +62,17 @@ struct Timings {
 }
 
 /// The time for one container with nothing beside it.
-pub fn alone(cluster: &Cluster, program: &[u8]) -> anyhow::Result<Times> {
-    let found = run(cluster, program, 1)?.pop().unwrap_or_default();
+pub fn alone(cluster: &Cluster, program: &[u8], on_overlay: bool) -> anyhow::Result<Times> {
+    let found = run(cluster, program, on_overlay, 1)?
+        .pop()
+        .unwrap_or_default();
     let begun = found.begun.into_iter().map(Duration::from_nanos);
     Ok(Times::new(begun.collect()))
 }
 
 /// Containers a second when one maker per core is at work.
-pub fn many(cluster: &Cluster, program: &[u8]) -> anyhow::Result<Rates> {
-    let found = run(cluster, program, SIDE_BY_SIDE)?;
+pub fn many(cluster: &Cluster, program: &[u8], on_overlay: bool) -> anyhow::Result<Rates> {
+    let found = run(cluster, program, on_overlay, SIDE_BY_SIDE)?;
     let rate = |times: &[u64]| {
         let total = Duration::from_nanos(times.iter().sum());
         let count = f64::from(u32::try_from(times.len()).unwrap_or(0));
@@ -78,7 +85,12 @@ pub fn many(cluster: &Cluster, program: &[u8]) -> anyhow::Result<Rates> {
 }
 
 /// The times that each of `makers` took for its containers.
-fn run(cluster: &Cluster, program: &[u8], makers: usize) -> anyhow::Result<Vec<Timings>> {
+fn run(
+    cluster: &Cluster,
+    program: &[u8],
+    on_overlay: bool,
+    makers: usize,
+) -> anyhow::Result<Vec<Timings>> {
     let own = std::env::current_exe()?;
     let own = own.to_str().context("the program's path is not UTF-8")?;
     let mut children = Vec::new();
@@ -86,6 +98,7 @@ fn run(cluster: &Cluster, program: &[u8], makers: usize) -> anyhow::Result<Vec<T
         let maker = maker.to_string();
         let mut command: Command = cluster.lab.command(NODE, &[own, SUBCOMMAND, &maker])?;
         let mut child = command
+            .args(on_overlay.then_some(OVERLAY))
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .spawn()?;
@@ -122,34 +135,22 @@ pub fn main(words: &[String]) -> anyhow::Result<()> {
         MsFlags::MS_REC | MsFlags::MS_PRIVATE,
         None::<&str>,
     )?;
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()?;
-    let taken = runtime.block_on(async {
-        let (connection, handle, _) = rtnetlink::new_connection()?;
-        tokio::spawn(connection);
-        handle
-            .link()
-            .add(LinkBridge::new(BRIDGE).up().build())
-            .execute()
-            .await?;
-        let bridge = nix::net::if_::if_nametoindex(BRIDGE)?;
-        let mut taken = Timings::default();
-        let mut made = Vec::new();
-        for number in 0..COUNT {
-            let work = Work::new(&directory, maker, number)?;
-            let begin = Instant::now();
-            let pid = work.make(&handle, bridge).await;
-            taken.begun.push(u64::try_from(begin.elapsed().as_nanos())?);
-            made.push((work, pid?));
-        }
-        for (work, pid) in made {
-            let begin = Instant::now();
-            work.end(pid)?;
-            taken.ended.push(u64::try_from(begin.elapsed().as_nanos())?);
-        }
-        anyhow::Ok(taken)
-    })?;
+    let bridges = network::create_bridges()?;
+    let on_overlay = words.get(1).is_some_and(|word| word == OVERLAY);
+    let works = (0..COUNT).map(|number| Work::new(&directory, maker, number, on_overlay));
+    let works = works.collect::<anyhow::Result<Vec<Work>>>()?;
+    let (mut taken, mut made) = (Timings::default(), Vec::new());
+    let mut stack = vec![0; STACK];
+    for work in &works {
+        let begin = Instant::now();
+        made.push(work.make(&bridges, &mut stack)?);
+        taken.begun.push(u64::try_from(begin.elapsed().as_nanos())?);
+    }
+    for (work, pid) in works.iter().zip(made) {
+        let begin = Instant::now();
+        work.end(pid)?;
+        taken.ended.push(u64::try_from(begin.elapsed().as_nanos())?);
+    }
     fs::remove_dir_all(&directory)?;
     print!("{}", serde_json::to_string(&taken)?);
     Ok(())
@@ -160,11 +161,11 @@ struct Work {
     root: PathBuf,
     options: String,
     groups: Vec<PathBuf>,
-    near: String,
+    network: Network,
 }
 
 impl Work {
-    fn new(directory: &Path, maker: &str, number: usize) -> anyhow::Result<Self> {
+    fn new(directory: &Path, maker: &str, number: u8, on_overlay: bool) -> anyhow::Result<Self> {
         let own = directory.join(number.to_string());
         let part = |name: &str| own.join(name).display().to_string();
         let mut groups = Vec::new();
@@ -184,12 +185,12 @@ impl Work {
             ),
             root: own.join("root"),
             groups,
-            near: format!("f{number}"),
+            network: Network::new(number + 2, on_overlay),
         })
     }
 
     /// Does everything between the request for a container and its program's first instruction.
-    async fn make(&self, handle: &Handle, bridge: u32) -> anyhow::Result<Pid> {
+    fn make(&self, bridges: &OwnedFd, stack: &mut [u8]) -> anyhow::Result<Pid> {
         let own = self.root.parent().context("a directory")?;
         for directory in ["root", "up", "work"] {
             fs::create_dir_all(own.join(directory))?;
@@ -211,53 +212,40 @@ impl Work {
             };
             files.push(fs::OpenOptions::new().write(true).open(entry)?);
         }
-        let (wait, go) = pipe2(nix::fcntl::OFlag::O_CLOEXEC)?;
-        let (began, begin) = pipe2(nix::fcntl::OFlag::O_CLOEXEC)?;
-        let pid = self.born(&files, &wait, go.as_raw_fd())?;
-        drop((wait, begin));
-        // A peer that is to be up is refused while its pair is being made.
-        let far = LinkUnspec::new_with_name("eth0");
-        let far = far.setns_by_pid(u32::try_from(pid.as_raw())?).build();
-        let pair = LinkMessageBuilder::<LinkVeth>::new_with_info_kind(InfoKind::Veth)
-            .name(self.near.clone())
-            .controller(bridge)
-            .up()
-            .set_info_data(InfoData::Veth(InfoVeth::Peer(far)));
-        handle.link().add(pair.build()).execute().await?;
-        nix::unistd::write(&go, b"go")?;
-        // The program's exec closes its end; a child that fails says so first.
-        let mut buffer = [0; 1];
-        if read(&began, &mut buffer)? != 0 {
-            bail!("the child could not begin its program");
+        let (errors, report) = pipe2(nix::fcntl::OFlag::O_CLOEXEC)?;
+        let pid = Self::born(stack, || {
+            let Err(error) = self.begin(&files, bridges);
+            nix::unistd::write(&report, format!("{error:#}").as_bytes()).map_or(2, |_| 1)
+        })?;
+        drop(report);
+        // The program's exec closes the child's end.
+        let error = std::io::read_to_string(fs::File::from(errors))?;
+        if !error.is_empty() {
+            bail!("cannot start a container of the floor: {error}");
         }
         Ok(pid)
     }
 
     /// Clones a child into six namespaces of its own.
-    fn born(&self, files: &[fs::File], wait: &OwnedFd, other: i32) -> anyhow::Result<Pid> {
+    fn born(stack: &mut [u8], child: impl FnMut() -> isize) -> anyhow::Result<Pid> {
         let flags = CloneFlags::CLONE_NEWNS
             | CloneFlags::CLONE_NEWUTS
             | CloneFlags::CLONE_NEWIPC
             | CloneFlags::CLONE_NEWPID
             | CloneFlags::CLONE_NEWNET
             | CloneFlags::CLONE_NEWCGROUP;
-        let mut stack = vec![0; STACK];
-        let child = Box::new(|| {
-            // SAFETY: the number is the child's own copy of the writing end; nothing else uses it there.
-            unsafe { nix::libc::close(other) };
-            self.begin(files, wait).unwrap_or(1)
-        });
         // SAFETY: this process has one thread, and the child has a copy of its memory and a stack of
         // its own, so whatever the child calls finds its locks free.
-        let pid = unsafe { clone(child, &mut stack, flags, Some(nix::libc::SIGCHLD)) };
+        let pid = unsafe { clone(Box::new(child), stack, flags, Some(nix::libc::SIGCHLD)) };
         pid.context("clone")
     }
 
     /// The child's part, up to exec.
-    fn begin(&self, files: &[fs::File], wait: &OwnedFd) -> nix::Result<isize> {
+    fn begin(&self, files: &[fs::File], bridges: &OwnedFd) -> anyhow::Result<Infallible> {
         for file in files {
             nix::unistd::write(file, b"0")?;
         }
+        let _sockets = self.network.attach(bridges)?;
         let none = None::<&str>;
         mount(none, "/", none, MsFlags::MS_REC | MsFlags::MS_PRIVATE, none)?;
         mount(
@@ -271,11 +259,9 @@ impl Work {
         mount(Some("proc"), "proc", Some("proc"), MsFlags::empty(), none)?;
         pivot_root(".", ".")?;
         umount2(".", MntFlags::MNT_DETACH)?;
-        let mut go = [0; 2];
-        read(wait, &mut go)?;
         let name: &CStr = c"/hello";
         // A word with which it prints nothing: what this program prints is read.
-        execve(name, &[name, c"sleep", c"1000"], &[c"PATH=/"]).map(|never| match never {})
+        Ok(execve(name, &[name, c"sleep", c"1000"], &[c"PATH=/"])?)
     }
 
     fn end(&self, pid: Pid) -> anyhow::Result<()> {

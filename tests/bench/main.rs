@@ -29,6 +29,8 @@ mod service;
 mod skopeo;
 mod stack;
 mod start;
+mod swarm;
+mod traffic;
 mod watchers;
 mod wire;
 
@@ -40,7 +42,7 @@ use anyhow::Context;
 use report::Line;
 
 /// What can be asked for; without a word, all of it but [`LONG`].
-const FIGURES: [&str; 20] = [
+const FIGURES: [&str; 22] = [
     "start",
     "rate",
     "memory",
@@ -60,6 +62,8 @@ const FIGURES: [&str; 20] = [
     "watchers",
     "engine",
     "busy",
+    "swarm",
+    "traffic",
     LONG,
 ];
 /// Takes an hour.
@@ -115,6 +119,12 @@ fn run(words: &[String]) -> anyhow::Result<()> {
         }
         if selected("busy") {
             lines.extend(busy::measure().await.context("busy")?);
+        }
+        if selected("swarm") {
+            lines.extend(swarm::measure().await.context("swarm")?);
+        }
+        if selected("traffic") {
+            lines.extend(traffic::measure().context("traffic")?);
         }
         several_nodes(&selected, &mut lines).await?;
         if selected("pull") {

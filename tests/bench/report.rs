@@ -10,7 +10,7 @@ pub struct Line {
     pub measured: String,
     /// What the same work costs without skep, measured in this run.
     pub floor: String,
-    /// The one by the other, above 1 where skep is slower.
+    /// The one by the other: above 1 where skep is slower, unless the goal is a multiple of the floor's speed or rate.
     pub ratio: f64,
     /// What was promised.
     pub goal: &'static str,
@@ -65,7 +65,7 @@ pub fn table(lines: &[Line]) -> String {
         String::from("| figure | measured | floor | ratio | to reach |\n|---|---|---|---|---|\n");
     for line in lines {
         text.push_str(&format!(
-            "| {} | {} | {} | {:.1} | {} |\n",
+            "| {} | {} | {} | {:.2} | {} |\n",
             line.what, line.measured, line.floor, line.ratio, line.goal
         ));
     }

@@ -29,7 +29,7 @@ pub async fn measure(
     selected: &impl Fn(&str) -> bool,
 ) -> anyhow::Result<Vec<Line>> {
     let mut user = user(cluster, NODE).await?;
-    let floor = floor::many(cluster, &hello(cluster, &mut user).await?)?;
+    let floor = floor::many(cluster, &hello(cluster, &mut user).await?, false)?;
     let by_hand = |count: u32, rate: f64| Duration::from_secs_f64(f64::from(count) / rate);
     let mut lines = Vec::new();
     if selected("update") {

@@ -22,6 +22,7 @@ const MANY: [u32; 2] = [100, 200];
 pub async fn one(cluster: &Cluster) -> anyhow::Result<Vec<Line>> {
     let mut user = user(cluster, NODE).await?;
     let overlay = network(&mut user, "one").await?;
+    let program = hello(cluster, &mut user).await?;
     let mut lines = Vec::new();
     for (place, network) in [
         ("on an overlay", Some(overlay)),
@@ -40,33 +41,33 @@ pub async fn one(cluster: &Cluster) -> anyhow::Result<Vec<Line>> {
         }
         let (accepted, called) = (Times::new(accepted), Times::new(called));
         eprintln!("one replica {place}: {}", accepted.shown());
-        lines.push((place, network.is_some(), accepted, called));
+        let floor = floor::alone(cluster, &program, network.is_some())?;
+        lines.push(Line {
+            what: format!("one replica {place}, accepted → running"),
+            measured: format!(
+                "{}; from the call {}",
+                accepted.shown(),
+                shown(called.median())
+            ),
+            floor: format!("{} a container by hand", floor.shown()),
+            ratio: accepted.median().as_secs_f64() / floor.median().as_secs_f64(),
+            goal: if network.is_some() { "≤ 100 ms" } else { "" },
+        });
     }
-    let floor = floor::alone(cluster, &hello(cluster, &mut user).await?)?;
-    let line = |(place, overlay, accepted, called): (_, bool, Times, Times)| Line {
-        what: format!("one replica {place}, accepted → running"),
-        measured: format!(
-            "{}; from the call {}",
-            accepted.shown(),
-            shown(called.median())
-        ),
-        floor: format!("{} a container by hand", floor.shown()),
-        ratio: accepted.median().as_secs_f64() / floor.median().as_secs_f64(),
-        goal: if overlay { "≤ 100 ms" } else { "" },
-    };
-    Ok(lines.into_iter().map(line).collect())
+    Ok(lines)
 }
 
 /// Tasks a second for many replicas on one node.
 pub async fn many(cluster: &Cluster) -> anyhow::Result<Vec<Line>> {
     let mut user = user(cluster, NODE).await?;
     let overlay = network(&mut user, "many").await?;
-    let floor = floor::many(cluster, &hello(cluster, &mut user).await?)?.begun;
+    let program = hello(cluster, &mut user).await?;
     let mut lines = Vec::new();
     for (place, network) in [
         ("on an overlay", Some(overlay)),
         ("without a network", None),
     ] {
+        let floor = floor::many(cluster, &program, network.is_some())?.begun;
         for replicas in MANY {
             let took = rate(&mut user, replicas, network).await?;
             let rate = f64::from(replicas) / took.as_secs_f64();

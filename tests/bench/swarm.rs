@@ -1,0 +1,187 @@
+//! Benchmarks starting a service with skep and with the Swarm of Debian's dockerd, each on one node of the same lab.
+//!
+//! Both are timed from outside: from the start of their own CLI until each container has appended one byte to a
+//! bind-mounted file.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, ensure};
+use serde_json::json;
+use skep_harness::cluster::{Cluster, DEADLINE};
+use skep_harness::docker::Docker;
+use skep_harness::{ended, images, packages};
+
+use crate::report::{Line, Times, shown};
+use crate::start::{NODE, hello};
+use crate::{cluster, floor};
+
+const DOCKER_NODE: &str = "node-2";
+const ROUNDS: usize = 5;
+const MANY: u32 = 100;
+/// For skep. Swarm runs once, because that takes most of a minute.
+const ROUNDS_OF_MANY: usize = 3;
+/// A directory of each node, which its containers mount.
+const SHARED: &str = "/run/lab/store/started";
+const IMAGE: &str = "localhost:1/busybox:1";
+const SCRIPT: &str = "echo >>/shared/count; exec /busybox sleep 9999";
+
+/// A cluster of one node, and its CLI on this machine.
+struct Engine {
+    program: PathBuf,
+    host: String,
+    image: String,
+    /// The file to which its containers append.
+    count: PathBuf,
+    /// The node's `/proc`.
+    processes: PathBuf,
+}
+
+impl Engine {
+    fn new(cluster: &Cluster, node: &str, program: PathBuf, socket: &str) -> anyhow::Result<Self> {
+        let file = |path: &str| cluster.lab.file(node, Path::new(path));
+        fs::create_dir(file(SHARED)?)?;
+        Ok(Self {
+            program,
+            host: format!("unix://{}", file(socket)?.display()),
+            image: IMAGE.to_owned(),
+            count: file(SHARED)?.join("count"),
+            processes: file("/proc")?,
+        })
+    }
+
+    fn command(&self, line: &str) -> Command {
+        let mut command = Command::new(&self.program);
+        command
+            .args(["-H", &self.host])
+            .args(line.split_whitespace());
+        command
+    }
+
+    fn run(&self, line: &str) -> anyhow::Result<String> {
+        let (Ok(output) | Err(output)) = ended::ended(&mut self.command(line));
+        ensure!(output.code == 0, "{line}: {}", output.err);
+        Ok(output.out)
+    }
+
+    /// Creates a service and returns the time until all its containers run. Removes it again.
+    fn time(&self, replicas: u32, on_overlay: bool) -> anyhow::Result<Duration> {
+        fs::write(&self.count, "")?;
+        let network = if on_overlay { "--network bench" } else { "" };
+        let mut create = self.command(&format!(
+            "service create -d --no-resolve-image --name timed --replicas {replicas} --stop-signal KILL \
+             --mount type=bind,src={SHARED},dst=/shared {network} {} /busybox sh -c",
+            self.image
+        ));
+        create.arg(SCRIPT).stdout(Stdio::null());
+        // At most half a percent of the shortest time.
+        let interval = Duration::from_micros(100) * replicas.min(20);
+        let begin = Instant::now();
+        let mut client = create.spawn().context("start the CLI")?;
+        while fs::metadata(&self.count)?.len() < u64::from(replicas) {
+            let failed = client.try_wait()?.is_some_and(|status| !status.success());
+            ensure!(
+                !failed && begin.elapsed() < DEADLINE,
+                "the service does not start: {}",
+                self.run("service ps --no-trunc timed")?
+            );
+            std::thread::park_timeout(interval);
+        }
+        let taken = begin.elapsed();
+        client.wait()?;
+        self.remove(replicas)?;
+        Ok(taken)
+    }
+
+    fn remove(&self, replicas: u32) -> anyhow::Result<()> {
+        self.run("service rm timed")?;
+        let begin = Instant::now();
+        while self.has_containers()? || !self.run("ps -aq")?.trim().is_empty() {
+            ensure!(begin.elapsed() < DEADLINE, "containers are left");
+            std::thread::park_timeout(Duration::from_millis(100));
+        }
+        // The kernel frees namespaces in the background, which must not count against the next start.
+        std::thread::park_timeout(Duration::from_secs(1) + Duration::from_millis(25) * replicas);
+        Ok(())
+    }
+
+    fn has_containers(&self) -> anyhow::Result<bool> {
+        let processes = fs::read_dir(&self.processes)?.flatten();
+        let mut commands = processes.filter_map(|it| fs::read(it.path().join("cmdline")).ok());
+        Ok(commands.any(|command| command.starts_with(b"/busybox\0")))
+    }
+}
+
+/// Returns skep and Swarm, each with the image and the overlay.
+fn engines(cluster: &Cluster) -> anyhow::Result<(Engine, Engine)> {
+    let program = cluster::program()?.into();
+    let skep = Engine::new(cluster, NODE, program, "/run/skep/skep.sock")?;
+    let docker = packages::tree(&["docker.io", "containerd", "runc", "iptables"]);
+    let docker = docker.join("usr/bin/docker");
+    let mut swarm = Engine::new(cluster, DOCKER_NODE, docker, "/run/docker.sock")?;
+    let address = cluster.lab.address(DOCKER_NODE)?;
+    swarm.run(&format!("swarm init --advertise-addr {address}"))?;
+
+    let busybox = fs::read(packages::tree(&["busybox-static"]).join("bin/busybox"))?;
+    let layer = images::tar(&[("busybox", busybox)]);
+    let file = tempfile::NamedTempFile::new()?;
+    fs::write(&file, &layer)?;
+    // Swarm tries to pull for each task unless the image is given by its ID.
+    swarm.image = swarm.run(&format!("import {}", file.path().display()))?;
+    let image = images::OciImage::new(vec![layer], json!({}));
+    fs::write(&file, image.archive(IMAGE))?;
+    skep.run(&format!("image load -i {}", file.path().display()))?;
+    for engine in [&skep, &swarm] {
+        engine.run("network create -d overlay bench")?;
+        // The first start creates the egress bridge, and reads the programs from disk.
+        engine.time(1, true)?;
+    }
+    Ok((skep, swarm))
+}
+
+pub async fn measure() -> anyhow::Result<Vec<Line>> {
+    eprintln!("skep and Swarm, on one node each …");
+    let cluster = Cluster::bare(&cluster::program()?, 2).founded(1, 0);
+    let _docker = Docker::with_firewall(&cluster, DOCKER_NODE)?;
+    let program = hello(&cluster, &mut cluster::user(&cluster, NODE).await?).await?;
+    let (skep, swarm) = engines(&cluster)?;
+    let mut lines = Vec::new();
+    for (place, on_overlay, goal) in [
+        ("without a network", false, "≥ 30 × Swarm's speed"),
+        ("on an overlay", true, "≥ 60 × Swarm's speed"),
+    ] {
+        let (mut ours, mut theirs) = (Vec::new(), Vec::new());
+        for _ in 0..ROUNDS {
+            ours.push(skep.time(1, on_overlay)?);
+            theirs.push(swarm.time(1, on_overlay)?);
+        }
+        let (ours, theirs) = (Times::new(ours), Times::new(theirs));
+        lines.push(Line {
+            what: format!("one replica {place}, from the start of the CLI"),
+            measured: ours.shown(),
+            floor: format!("{} Swarm", theirs.shown()),
+            ratio: theirs.median().div_duration_f64(ours.median()),
+            goal,
+        });
+    }
+    let ours = (0..ROUNDS_OF_MANY).map(|_| skep.time(MANY, true));
+    let ours = Times::new(ours.collect::<anyhow::Result<_>>()?);
+    let theirs = swarm.time(MANY, true)?;
+    let floor = floor::many(&cluster, &program, true)?.begun;
+    let floor = Duration::from_secs_f64(f64::from(MANY) / floor);
+    let rate = |time: Duration| format!("{:.1}/s", f64::from(MANY) / time.as_secs_f64());
+    let line = |time: Duration, baseline: &str, ratio, goal| Line {
+        what: format!("{MANY} replicas on an overlay, from the start of the CLI"),
+        measured: format!("{}, {}", rate(ours.median()), ours.shown()),
+        floor: format!("{}, {} {baseline}", rate(time), shown(time)),
+        ratio,
+        goal,
+    };
+    let speed = theirs.div_duration_f64(ours.median());
+    lines.push(line(theirs, "Swarm", speed, "≥ 30 × Swarm's speed"));
+    let overhead = ours.median().div_duration_f64(floor);
+    lines.push(line(floor, "by hand", overhead, "≤ 2.5 × the floor's time"));
+    Ok(lines)
+}

@@ -1,0 +1,161 @@
+//! Runs updates, crash loops, execs and log followers for half an hour, and checks that the daemons' memory, threads,
+//! descriptors and disk use are flat after the warm-up.
+
+#![expect(
+    clippy::unwrap_used,
+    clippy::panic,
+    reason = "a test ends where an expectation is broken"
+)]
+
+mod growth;
+mod usage;
+
+use std::fs::File;
+use std::process::{Child, Stdio};
+use std::time::{Duration, Instant};
+
+use skep_harness::cluster::Cluster;
+use skep_manager::state::EVENTS_KEPT;
+
+use growth::{MIN_WINDOW, Trend};
+use usage::{Sample, TOLERANCES};
+
+/// Sets another length than 30 minutes.
+const MINUTES: &str = "SKEP_SOAK_MINUTES";
+/// Names another `skep` binary, as for the benchmarks.
+const PROGRAM: &str = "SKEP_BENCH_PROGRAM";
+/// Two managers and a worker.
+const NODES: [&str; 3] = ["node-1", "node-2", "node-3"];
+
+/// A command that runs until it is killed, which happens when this is dropped.
+struct Client {
+    child: Child,
+    output: File,
+}
+
+impl Client {
+    fn start(cluster: &Cluster, node: &str, line: &str) -> Self {
+        let program = cluster.lab.program().unwrap();
+        let mut argv = vec![program.to_str().unwrap()];
+        argv.extend(line.split_whitespace());
+        let output = tempfile::tempfile().unwrap();
+        let mut command = cluster.lab.command(node, &argv).unwrap();
+        command.stdin(Stdio::null());
+        let child = command.stdout(output.try_clone().unwrap()).spawn().unwrap();
+        Self { child, output }
+    }
+
+    /// Waits for more than `seen` bytes and returns their number, so that a client that hangs or has exited fails the test.
+    fn await_output(&mut self, cluster: &Cluster, seen: u64) -> u64 {
+        let length = || self.output.metadata().unwrap().len();
+        cluster.until("a client prints", || length() > seen);
+        let length = length();
+        assert_eq!(self.child.try_wait().unwrap(), None, "a client has exited");
+        length
+    }
+}
+
+impl Drop for Client {
+    fn drop(&mut self) {
+        drop(self.child.kill());
+        drop(self.child.wait());
+    }
+}
+
+/// Fills the managers' event buffer, which the rounds alone would take most of the test to do. The tasks stay pending.
+fn fill_events(cluster: &Cluster) {
+    const REPLICAS: usize = 256;
+    // It makes up for the node, which the events of pending tasks lack.
+    let label = "x".repeat(48);
+    let create = format!(
+        "service create -d --name pending --replicas {REPLICAS} --label a={label} \
+         --constraint node.labels.absent==true skep/hello"
+    );
+    // One event for the creation of each task, and one for its removal.
+    for _ in 0..EVENTS_KEPT.div_ceil(2 * REPLICAS) {
+        cluster.typed(NODES[0], &create);
+        cluster.until("the tasks exist", || {
+            let tasks = cluster.typed(NODES[0], "service ps -q pending");
+            tasks.lines().count() == REPLICAS
+        });
+        cluster.typed(NODES[0], "service rm pending");
+    }
+}
+
+/// Does the same work each time, and leaves the cluster as it found it. The clients alternate between the managers.
+fn round(cluster: &Cluster, number: usize) {
+    let manager = NODES[number % 2];
+    let skep = |line: &str| cluster.typed(manager, line);
+    let crash = format!("crash-{number}");
+    skep(&format!("network create {crash}"));
+    skep(&format!(
+        "service create -d --name {crash} --mode global --network {crash} --restart-delay 100ms skep/hello exit 1"
+    ));
+    let mut followers = ["service logs -f web", "service logs -f restarts", "events"]
+        .map(|line| Client::start(cluster, manager, line));
+    skep(&format!("service update -q --env-add ROUND={number} web"));
+    let tasks = cluster.running(manager, "web");
+    assert_eq!(tasks.len(), NODES.len(), "{}", cluster.logs());
+    let mut abandoned = Vec::new();
+    for task in &tasks {
+        let exec = format!("task exec {} /hello", task["id"].as_str().unwrap());
+        abandoned.push(Client::start(cluster, manager, &format!("{exec} serve 81")));
+        skep(&format!("{exec} get http://web/"));
+    }
+    cluster.until("each task has crashed three times", || {
+        let tasks = cluster.list(manager, &["service", "ps", &crash]);
+        tasks.iter().filter(|it| it["state"] == "failed").count() >= 3 * NODES.len()
+    });
+    for client in followers.iter_mut().chain(&mut abandoned) {
+        client.await_output(cluster, 0);
+    }
+    drop((followers, abandoned));
+    skep(&format!("service rm {crash}"));
+    cluster.until("the network is unused", || {
+        cluster.tried(manager, &format!("network rm {crash}")).code == 0
+    });
+}
+
+#[test]
+fn resource_use_is_flat_after_the_warm_up() {
+    let minutes = std::env::var(MINUTES).map_or(30, |it| it.parse().expect(MINUTES));
+    let program = std::env::var(PROGRAM);
+    let program = program.as_deref();
+    let cluster = Cluster::up(program.unwrap_or(env!("CARGO_BIN_EXE_skep-tested")), 2, 1);
+    fill_events(&cluster);
+    for line in [
+        // The log in memory then reaches its full size during the warm-up.
+        "swarm update --snapshot-interval 200",
+        "network create front",
+        "service create --name web --mode global --network front --publish 8080:80 --update-parallelism 2 \
+         --update-monitor 100ms skep/hello",
+        // It succeeds each time, so no back-off slows it down.
+        "service create -d --name restarts --network front --restart-delay 1s skep/hello print 100",
+    ] {
+        cluster.typed(NODES[0], line);
+    }
+    let mut follower = Client::start(&cluster, NODES[1], "service logs -f restarts");
+    let daemons = || NODES.map(|node| usage::daemon(&cluster, node));
+    let (started, begin) = (daemons(), Instant::now());
+    let (mut samples, mut followed) = (Vec::<[Sample; NODES.len()]>::new(), 0);
+    while begin.elapsed() < Duration::from_secs(60 * minutes) || samples.len() < 3 * MIN_WINDOW {
+        round(&cluster, samples.len());
+        followed = follower.await_output(&cluster, followed);
+        let sample = NODES.map(|node| usage::sample(&cluster, node));
+        println!("{:>5} s {sample:?}", begin.elapsed().as_secs());
+        samples.push(sample);
+    }
+    assert_eq!(daemons(), started, "a daemon has restarted");
+    let mut grown = Vec::new();
+    for (index, node) in NODES.iter().enumerate() {
+        for (value, (name, tolerance)) in TOLERANCES.into_iter().enumerate() {
+            let series: Vec<u64> = samples.iter().map(|it| it[index][value]).collect();
+            let trend = Trend::of(&series).unwrap();
+            let Trend { before, after } = trend;
+            let line = format!("{node}, {name}: {before}, then {after} (tolerance {tolerance})");
+            println!("{line}");
+            grown.extend((!trend.is_flat(tolerance)).then_some(line));
+        }
+    }
+    assert!(grown.is_empty(), "not flat:\n{}", grown.join("\n"));
+}

@@ -1,0 +1,90 @@
+//! Samples the resources that the daemon of a node uses.
+
+use std::fs;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+
+use skep_harness::cluster::Cluster;
+use skep_lab::DaemonStatus;
+
+/// The name of each value of a sample, and the growth that still counts as flat.
+pub const TOLERANCES: [(&str, u64); 6] = [
+    // The allocator's fragmentation.
+    ("memory in KiB", 2048),
+    // The blocking pool grows in steps with the load.
+    ("threads", 8),
+    // A sample may find one or two more containers of the service that keeps restarting. A leak of one descriptor or
+    // file in each round exceeds these in a run of the full length.
+    ("descriptors", 16),
+    ("files", 56),
+    ("disk use in KiB, without Raft", 256),
+    // One segment, and the variation of the snapshot.
+    ("Raft's disk use in KiB", 9 * 1024),
+];
+
+/// The values in the order of [`TOLERANCES`].
+pub type Sample = [u64; TOLERANCES.len()];
+
+/// Returns the process ID of a node's daemon.
+pub fn daemon(cluster: &Cluster, node: &str) -> u32 {
+    let mut nodes = cluster.lab.nodes().unwrap().into_iter();
+    match nodes.find(|it| it.name == node).unwrap().daemon {
+        DaemonStatus::Running(pid) => Some(pid),
+        _ => None,
+    }
+    .unwrap_or_else(|| panic!("the daemon of {node} has exited\n{}", cluster.logs()))
+}
+
+pub fn sample(cluster: &Cluster, node: &str) -> Sample {
+    let file = |path: &str| cluster.lab.file(node, Path::new(path)).unwrap();
+    let process = file(&format!("/proc/{}", daemon(cluster, node)));
+    let status = fs::read_to_string(process.join("status")).unwrap();
+    let field = |name: &str| -> u64 {
+        let (_, rest) = status.split_once(name).unwrap();
+        rest.split_whitespace().next().unwrap().parse().unwrap()
+    };
+    let descriptors = fs::read_dir(process.join("fd")).unwrap().count();
+    let (mut other, mut raft) = (DiskUse::default(), DiskUse::default());
+    other.add(&file("/run/skep"));
+    for entry in fs::read_dir(file("/run/lab/store/data")).unwrap().flatten() {
+        match entry.file_name() == "manager" {
+            true => raft.add(&entry.path()),
+            false => other.add(&entry.path()),
+        }
+    }
+    [
+        // Not the pages of the program, which the kernel loads and drops as it likes.
+        field("RssAnon:") + field("VmSwap:"),
+        field("Threads:"),
+        descriptors as u64,
+        other.files + raft.files,
+        other.bytes / 1024,
+        raft.bytes / 1024,
+    ]
+}
+
+#[derive(Default)]
+struct DiskUse {
+    files: u64,
+    bytes: u64,
+}
+
+impl DiskUse {
+    /// Adds a file, or a directory tree without the file systems that are mounted in it. Files may vanish meanwhile.
+    fn add(&mut self, path: &Path) {
+        let Ok(metadata) = fs::symlink_metadata(path) else {
+            return;
+        };
+        self.files += 1;
+        self.bytes += metadata.blocks() * 512;
+        if !metadata.is_dir() {
+            return;
+        }
+        for entry in fs::read_dir(path).into_iter().flatten().flatten() {
+            match entry.metadata() {
+                Ok(inner) if inner.dev() == metadata.dev() => self.add(&entry.path()),
+                _ => self.files += 1,
+            }
+        }
+    }
+}
