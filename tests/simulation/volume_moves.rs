@@ -16,6 +16,8 @@ use skep_proto::volume_move::{MovePhase, VolumeMove};
 use crate::bench::{Bench, only_on, running};
 use crate::stateful::with_volume;
 
+mod afterwards;
+
 fn lists(bench: &mut Bench, node: u128, names: &[&str]) {
     bench.edit_node(node, |it| {
         it.description.volumes = names.iter().map(|it| (*it).to_owned()).collect()
@@ -38,12 +40,21 @@ fn now(bench: &Bench) -> ClusterTime {
 }
 
 fn start(bench: &mut Bench, from: u128, to: u128) -> Result<VolumeMove, String> {
+    request(bench, "rows", from, Some(to))
+}
+
+fn request(
+    bench: &mut Bench,
+    name: &str,
+    from: u128,
+    to: Option<u128>,
+) -> Result<VolumeMove, String> {
     let (id, shared) = (bench.state.applied(), ["nfs".to_owned()]);
     let request = MoveRequest {
         id,
-        name: "rows",
+        name,
         from: &bench.node(from),
-        to: Some(NodeId::new(to)),
+        to: to.map(NodeId::new),
         shared: &shared,
     };
     let record = volume_move::prepare(&bench.state, request, now(bench))?;
@@ -77,6 +88,10 @@ fn lead(bench: &mut Bench, copies: &mut Copies, dies: bool) {
         Step::Install => {
             copies.get_mut(&2).unwrap().1 = true;
             return lists(bench, 2, &["rows"]);
+        }
+        Step::Discard => {
+            copies.remove(&2);
+            return;
         }
         Step::Reopen => {
             copies.get_mut(&1).unwrap().1 = true;
@@ -213,15 +228,19 @@ fn the_volumes_of_a_task_move_together_and_it_waits_for_their_node() {
     enter(&mut bench, MovePhase::Done);
     bench.set(2, Availability::Pause);
     bench.converge();
-    assert!(volume_move::starting(&bench.state, &newest(&bench)).is_err());
+    assert!(volume_move::starting(&bench.state, &newest(&bench), now(&bench)).is_err());
     assert_eq!(
-        volume_move::expire(&bench.state, record.id, now(&bench)),
+        volume_move::expire(&bench.state, record.id, &record.volumes, now(&bench)),
         None
     );
     bench.set(2, Availability::Active);
     bench.converge();
     assert_eq!(bench.places(), [2]);
-    assert_eq!(volume_move::starting(&bench.state, &newest(&bench)), Ok(0));
+    bench.now += 60_000;
+    assert_eq!(
+        volume_move::starting(&bench.state, &newest(&bench), now(&bench)),
+        Ok(0)
+    );
 
     assert!(start(&mut bench, 2, 1).unwrap_err().contains("old copy"));
     bench.scale(3);

@@ -2,14 +2,31 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use skep_proto::drill::{ALLOW_EMPTY_VOLUMES, DrillKind};
 use skep_proto::ids::{NodeId, ServiceId, TaskId};
-use skep_proto::node::{Node, NodeState};
+use skep_proto::node::{Availability, Node, NodeState};
 use skep_proto::service::Service;
 use skep_proto::spec::{Mount, MountSource, ServiceSpec, VolumeUse};
 use skep_proto::task::{Slot, Task, TaskState};
 use skep_proto::time::WallTime;
+
+/// The time that a node may need to reach a manager again after a cut.
+const RECONNECT_TIME: Duration = Duration::from_secs(5);
+
+/// The fault of a planned drill.
+#[derive(Clone, Copy, Debug)]
+pub struct PlannedFault {
+    /// The kind of drill.
+    pub kind: DrillKind,
+    /// Its duration.
+    pub lasts: Duration,
+    /// The node on which it is injected.
+    pub node: NodeId,
+    /// The task that it kills, if only one.
+    pub task: Option<TaskId>,
+}
 
 /// The nodes that are up and the tasks that run on them. Jobs are left out: their tasks end by design.
 #[derive(Clone, Debug, Default)]
@@ -23,6 +40,8 @@ struct Host {
     name: String,
     /// It is a manager that the leader reaches.
     votes: bool,
+    /// It takes new tasks.
+    active: bool,
     volumes: BTreeSet<String>,
 }
 
@@ -43,6 +62,7 @@ impl Census {
             let host = Host {
                 name: node.description.hostname.clone(),
                 votes: *votes,
+                active: node.spec.availability == Availability::Active,
                 volumes: node.description.volumes.iter().cloned().collect(),
             };
             (node.id, host)
@@ -183,8 +203,11 @@ impl Census {
         found
     }
 
-    /// Warnings for a plan: the tasks that a fault of this kind may bring back on an empty volume.
-    pub fn at_risk(&self, kind: DrillKind, node: NodeId, killed: Option<TaskId>) -> Vec<String> {
+    /// Warnings for a plan: the tasks that a fault may bring back on an empty volume. `stateful_wait` is the cluster's
+    /// `stateful_lost_after`.
+    pub fn at_risk(&self, fault: PlannedFault, stateful_wait: Option<Duration>) -> Vec<String> {
+        let (kind, node, killed) = (fault.kind, fault.node, fault.task);
+        let active = self.nodes.get(&node).is_some_and(|it| it.active);
         let mut found = Vec::new();
         for service in self
             .services
@@ -197,7 +220,19 @@ impl Census {
             let Some((_, (slot, _))) = service.tasks.iter().find(hit) else {
                 continue;
             };
-            let stays = service.spec.mode.is_global()
+            let stateful = service.spec.task.is_stateful();
+            let wait = service
+                .spec
+                .lost_after
+                .or(stateful_wait.filter(|_| stateful));
+            let outlasts = wait >= Some(fault.lasts.saturating_add(RECONNECT_TIME));
+            // Only a node drill kills the containers behind the cut.
+            if outlasts && kind.cuts() && kind != DrillKind::Node && !service.spec.task.fenced {
+                continue;
+            }
+            let returns = stateful && active && (outlasts || !kind.cuts());
+            let stays = returns
+                || service.spec.mode.is_global()
                 || local_volumes(&service.spec).any(|(_, it)| it.sticky);
             let places = self.nodes.keys().filter(|to| !stays || **to == node);
             let volumes: BTreeSet<String> = places

@@ -39,7 +39,7 @@ impl v1::volume_moves_server::VolumeMoves for Control {
             )
         })?;
         let starting = match record.phase {
-            MovePhase::Done => volume_move::starting(&state, record),
+            MovePhase::Done => volume_move::starting(&state, record, self.store.now()),
             _ => Ok(0),
         };
         Ok(Response::new(v1::VolumeMoveStatus {

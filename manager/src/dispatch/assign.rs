@@ -25,6 +25,7 @@ use skep_proto::view::{
 
 #[doc(hidden)]
 pub use crate::compat::in_dispatch_assign::*;
+use crate::plan::slot_volumes::template_labels;
 use crate::state::{Holder, State, local_endpoint};
 
 /// The standard VXLAN port, used if the state has no cluster object.
@@ -118,16 +119,12 @@ fn template_inputs(
         return None;
     }
     let node = state.node(task.node?)?;
-    // A task created from an earlier revision gets the labels of that revision.
-    let mut before = service.history.iter().rev();
-    let before = before.find(|it| task.template != service.template && it.spec.task == *spec);
-    let labels = before.map_or(&service.spec.labels, |it| &it.spec.labels);
     Some(Arc::new(TemplateInputs {
         node: node.id,
         hostname: node.description.hostname.clone(),
         os: node.description.os.clone(),
         arch: node.description.arch.clone(),
-        labels: labels.clone(),
+        labels: template_labels(service, task.template, spec).clone(),
     }))
 }
 

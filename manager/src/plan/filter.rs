@@ -15,7 +15,7 @@ use skep_proto::service::{PortBinding, Service};
 use skep_proto::spec::{Mount, MountSource, Platform, PublishMode, TaskSpec};
 use skep_proto::task::{Task, TaskState};
 
-use super::volume_move;
+use super::{slot_volumes, volume_move};
 use crate::state::{State, uses};
 
 /// Why a node cannot take a task, in the order in which the filters run.
@@ -95,7 +95,7 @@ pub(super) fn unfit(
         .or_else(|| cannot_encrypt(state, spec, node))
         .or_else(|| unsuitable(spec, node))
         .or_else(|| occupied(state, service, spec, node))
-        .or_else(|| volume_move::unusable(state, spec, node))
+        .or_else(|| volume_move::unusable(state, slot_volumes::written_names(spec), node))
         .or_else(|| lacks_volume(state, service, spec, node))
 }
 
@@ -114,7 +114,11 @@ pub(super) fn all_unfit(
     found.extend(short_of(state, spec, node));
     found.extend(too_many(state, service, spec, node));
     found.extend(ports_in_use(state, service, node).map(Unfit::Port));
-    found.extend(volume_move::unusable(state, spec, node));
+    found.extend(volume_move::unusable(
+        state,
+        slot_volumes::written_names(spec),
+        node,
+    ));
     found.extend(lacks_volume(state, service, spec, node));
     found
 }
@@ -243,7 +247,7 @@ fn lacks_volume(state: &State, service: &Service, spec: &TaskSpec, node: &Node) 
     if service.spec.mode.is_global() {
         return None;
     }
-    let has = |node: &Node, name: &String| node.description.volumes.contains(name);
+    let has = |node: &Node, name: &String| volume_move::holds(state, node, name);
     spec.container.mounts.iter().find_map(|mount| {
         let MountSource::Volume(volume) = &mount.source else {
             return None;
@@ -254,9 +258,22 @@ fn lacks_volume(state: &State, service: &Service, spec: &TaskSpec, node: &Node) 
     })
 }
 
+/// Returns the first filter that excludes `node` for this task, but maybe not for others with its spec.
+pub(super) fn unfit_for_task(state: &State, task: &Task, node: &Node) -> Option<Unfit> {
+    former(state, task, node.id).or_else(|| {
+        let spec = state.template(task.service, task.template)?;
+        let templated = slot_volumes::written_names(spec).any(|it| it.contains("{{"));
+        if !templated || volume_move::all(state).is_empty() {
+            return None;
+        }
+        let volumes = slot_volumes::of_task(state, task, Some(node));
+        volume_move::unusable(state, volumes.iter().map(|it| &it.name), node)
+    })
+}
+
 /// What was lost with its node and came back runs until it has been told to end: beside it, a new one would write to the
 /// same volumes, where there are any. Nor does a task that is moved come back to its node.
-pub(super) fn former(state: &State, task: &Task, node: NodeId) -> Option<Unfit> {
+fn former(state: &State, task: &Task, node: NodeId) -> Option<Unfit> {
     let service = state.service(task.service);
     if let Some(service) = service.filter(|it| !it.moving.is_empty()) {
         let mut slot = state.tasks_in(task.service, task.slot);

@@ -34,6 +34,7 @@ mod restart;
 pub mod rotation;
 mod scale_down;
 mod schedule;
+pub(crate) mod slot_volumes;
 mod spread;
 mod stateful;
 mod summary;

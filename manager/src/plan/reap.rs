@@ -10,7 +10,7 @@ use skep_proto::task::{Slot, Task, TaskState};
 
 use super::draft::{Draft, SlotFilter};
 use super::release::Acknowledged;
-use super::{attempt, update};
+use super::{attempt, stateful, update};
 use crate::state::{Change, State};
 
 /// Number of terminated tasks kept per slot if the state has no cluster object.
@@ -60,8 +60,10 @@ fn clear_slot(draft: &mut Draft<'_>, service: ServiceId, slot: Slot) {
         return;
     }
     let needed = still_needed(&draft.state, service, slot);
+    let service = draft.state.service(service);
+    let with_data = service.and_then(|it| Some(stateful::last_user(&draft.state, it, slot)?.id));
     for task in history.into_iter().skip(kept) {
-        if Some(task.id) != needed {
+        if ![needed, with_data].contains(&Some(task.id)) {
             delete(draft, task);
         }
     }

@@ -84,7 +84,7 @@ fn place_global(draft: &mut Draft<'_>, service: &Service, spec: &TaskSpec, tasks
         };
         let Some(home) = home else { continue };
         let unfit = filter::unfit(&draft.state, service, spec, &home);
-        match unfit.or_else(|| filter::former(&draft.state, &task, home.id)) {
+        match unfit.or_else(|| filter::unfit_for_task(&draft.state, &task, &home)) {
             None => assign(draft, &task, home.id),
             Some(unfit) => {
                 let reason = filter::explain(&BTreeMap::from([(unfit, 1)]));
@@ -104,15 +104,17 @@ fn place_directed(draft: &mut Draft<'_>, service: &Service, spec: &TaskSpec, id:
     let Some(task) = state.task(id).cloned() else {
         return false;
     };
-    let place = volume_move::place(state, service, spec, &task).or_else(|| {
-        if let Some(node) = super::rebalance::target(state, service, task.slot) {
-            return Some(filter::unfit(state, service, spec, node).map_or(Ok(node.id), Err));
-        }
-        match stateful::home((state, draft.seen), service, spec, &task) {
-            Home::Node(node) => Some(Ok(node.id)),
-            Home::Busy(unfit) => Some(Err(unfit)),
-            Home::Anywhere => None,
-        }
+    let moved = volume_move::place(state, service, spec, &task);
+    let place = moved.map(|it| it.map_err(|hold| hold.reason)).or_else(|| {
+        let place = match super::rebalance::target(state, service, task.slot) {
+            Some(node) => filter::unfit(state, service, spec, node).map_or(Ok(node.id), Err),
+            None => match stateful::home((state, draft.seen), service, spec, &task) {
+                Home::Node(node) => Ok(node.id),
+                Home::Busy(unfit) => Err(unfit),
+                Home::Anywhere => return None,
+            },
+        };
+        Some(place.map_err(|unfit| filter::explain(&BTreeMap::from([(unfit, 1)]))))
     });
     let Some(place) = place else {
         return false;
@@ -120,16 +122,12 @@ fn place_directed(draft: &mut Draft<'_>, service: &Service, spec: &TaskSpec, id:
     match place {
         _ if draft.full_for(id) => {}
         Ok(node) => assign(draft, &task, node),
-        Err(unfit) => set_pending_reason(
-            draft,
-            &task,
-            &filter::explain(&BTreeMap::from([(unfit, 1)])),
-        ),
+        Err(reason) => set_pending_reason(draft, &task, &reason),
     }
     true
 }
 
-/// Places tasks with the same spec: if one finds no node, none does, unless only its predecessor was blocking it.
+/// Places tasks with the same spec: if one finds no node, none does, unless the reason applies to that task alone.
 fn place_group(draft: &mut Draft<'_>, service: &Service, spec: &TaskSpec, tasks: &[TaskId]) {
     let leaving = replaced_soon(&draft.state, service.id);
     let (mut found, mut turned_away) = candidates(draft, (service, spec), &leaving);
@@ -151,13 +149,14 @@ fn place_group(draft: &mut Draft<'_>, service: &Service, spec: &TaskSpec, tasks:
                     found.count(leaf, 1);
                 }
             }
-            Err(0) => {
+            Err(own) if own.is_empty() => {
                 let reason = reason.get_or_insert_with(|| filter::explain(&turned_away));
                 set_pending_reason(draft, &task, reason);
             }
-            Err(formers) => {
+            Err(own) => {
                 let mut turned_away = turned_away.clone();
-                turned_away.insert(Unfit::Former, formers);
+                own.into_iter()
+                    .for_each(|unfit| count(&mut turned_away, unfit));
                 set_pending_reason(draft, &task, &filter::explain(&turned_away));
             }
         }
@@ -221,34 +220,34 @@ fn candidates(
 }
 
 /// Takes the best node that still fits; tasks placed a moment ago may have filled it. If there is none, returns the
-/// number of nodes blocked only by this task's predecessor.
+/// reason of each node that refuses only this task.
 fn next_node(
     state: &State,
     task: &Task,
     unfit: impl Fn(&Node) -> Option<Unfit>,
     found: &mut Candidates,
     turned_away: &mut BTreeMap<Unfit, usize>,
-) -> Result<(Leaf, NodeId), usize> {
-    let mut aside = Vec::new();
+) -> Result<(Leaf, NodeId), Vec<Unfit>> {
+    let (mut aside, mut own) = (Vec::new(), Vec::new());
     let mut chosen = None;
     while let Some((leaf, best)) = found.take() {
         let Some(node) = state.node(best.node) else {
             continue;
         };
-        match unfit(node) {
-            Some(unfit) => count(turned_away, unfit),
-            None if filter::former(state, task, best.node).is_some() => aside.push((leaf, best)),
-            None => {
-                chosen = Some((leaf, best.node));
-                break;
-            }
+        if let Some(unfit) = unfit(node) {
+            count(turned_away, unfit);
+        } else if let Some(unfit) = filter::unfit_for_task(state, task, node) {
+            aside.push((leaf, best));
+            own.push(unfit);
+        } else {
+            chosen = Some((leaf, best.node));
+            break;
         }
     }
-    let formers = aside.len();
     for (leaf, rank) in aside {
         found.put_back(leaf, rank);
     }
-    chosen.ok_or(formers)
+    chosen.ok_or(own)
 }
 
 fn rank(

@@ -1,15 +1,16 @@
 //! Keeps tasks with a local volume with their data: they wait longer for their node, and return to it. Pure.
 
+use std::cmp::Reverse;
 use std::sync::Arc;
 use std::time::Duration;
 
-use skep_proto::expand::{self, TemplateContext};
 use skep_proto::node::Node;
 use skep_proto::service::Service;
 use skep_proto::spec::TaskSpec;
 use skep_proto::task::{Slot, Task, TaskState};
 
-use super::{Liveness, SessionState, filter};
+use super::slot_volumes::{self, SlotVolume};
+use super::{Liveness, SessionState, filter, volume_move};
 use crate::state::{FAILURES_KEPT, State};
 
 /// How long the node of a task may be silent before the task is replaced; `None` for as soon as the node is down.
@@ -48,12 +49,15 @@ pub(super) fn home<'a>(
     spec: &TaskSpec,
     task: &Task,
 ) -> Home<'a> {
-    let Some(node) = holder(state, service, spec, task) else {
+    let unfit_on = |node: &Node| {
+        filter::unfit(state, service, spec, node)
+            .or_else(|| filter::unfit_for_task(state, task, node))
+    };
+    let holders = holders(state, task, |node| unfit_on(node).is_none());
+    let Some((&node, others)) = holders.split_first() else {
         return Home::Anywhere;
     };
-    let Some(unfit) =
-        filter::unfit(state, service, spec, node).or_else(|| filter::former(state, task, node.id))
-    else {
+    let Some(unfit) = unfit_on(node) else {
         return Home::Node(node);
     };
     // The disk recovers, or the node is soon marked down.
@@ -70,56 +74,61 @@ pub(super) fn home<'a>(
     };
     let passes = unfit == filter::Unfit::Former
         || Some(unfit) == filter::occupied(state, service, spec, node);
-    match passes && state.tasks_in(task.service, task.slot).any(stops) {
-        true => Home::Busy(filter::Unfit::Former),
-        false => Home::Anywhere,
+    if passes && state.tasks_in(task.service, task.slot).any(stops) {
+        return Home::Busy(filter::Unfit::Former);
     }
+    let other = others.iter().copied().find(|it| unfit_on(it).is_none());
+    other.map_or(Home::Anywhere, Home::Node)
 }
 
-/// Returns the node with the data of a task's slot.
-fn holder<'a>(
+/// Returns the nodes with the data of a task's slot, the one with the authoritative copy first.
+fn holders<'a>(state: &'a State, task: &Task, fits: impl Fn(&Node) -> bool) -> Vec<&'a Node> {
+    if !matches!(task.slot, Slot::Replica(_)) {
+        return Vec::new();
+    }
+    let mut volumes = slot_volumes::of_task(state, task, None);
+    let moved = |name: &String| volume_move::all(state).iter().any(|it| it.has(name));
+    volumes.retain(|it| it.writable || moved(&it.name));
+    if volumes.is_empty() {
+        return Vec::new();
+    }
+    let last = slot_volumes::last_run(state, task.service, task.slot);
+    let per_node = volumes.iter().any(|it| !it.portable);
+    volumes.retain(|it| it.portable);
+    let known = last.and_then(|last| {
+        let stays = || state.node(last.node?).filter(|_| per_node);
+        volume_move::data_node(state, last, &volumes).or_else(stays)
+    });
+    // Replicas that share a name each have their own volume, so only the history tells which is the slot's.
+    volumes.retain(|it| it.exclusive);
+    let held = |node: &Node| {
+        let has = |it: &&SlotVolume| volume_move::holds(state, node, &it.name);
+        volumes.iter().filter(has).count()
+    };
+    let arrival = |node: &Node| volume_move::arrival(state, node.id, &volumes);
+    // A node that cannot start the task at all is given up, unless the slot is known to have data there.
+    let placed = state
+        .tasks_in(task.service, task.slot)
+        .filter(|it| it.node.is_some());
+    let newest = placed.max_by_key(|it| (it.created, it.id));
+    let rejected = newest.is_some_and(|it| it.status.state == TaskState::Rejected);
+    let given_up = |node: &Node| {
+        rejected
+            && state.failures(task.service, node.id).len() >= FAILURES_KEPT
+            && arrival(node).is_none()
+    };
+    let others = state.nodes().map(|it| &**it);
+    let mut others: Vec<&Node> = others.filter(|it| held(it) > 0 && !given_up(it)).collect();
+    others.sort_by_cached_key(|it| Reverse((arrival(it), held(it), fits(it))));
+    known.map(|it| &**it).into_iter().chain(others).collect()
+}
+
+/// Returns the ended task that tells on which node a slot has its data, however many were rejected since.
+pub(super) fn last_user<'a>(
     state: &'a State,
     service: &Service,
-    spec: &TaskSpec,
-    task: &Task,
-) -> Option<&'a Node> {
-    let ((written, _), Slot::Replica(number)) = (spec.container.local_volumes().next()?, task.slot)
-    else {
-        return None;
-    };
-    let templated = written.contains("{{");
-    let name = match templated {
-        true => {
-            let context = TemplateContext::sample_in(&service.spec, number);
-            let container = context.container(&spec.container).ok()?;
-            container.local_volumes().next()?.0.to_owned()
-        }
-        false => written.to_owned(),
-    };
-    let has = |node: &Node| node.description.volumes.binary_search(&name).is_ok();
-    let history = || {
-        state
-            .tasks_in(task.service, task.slot)
-            .filter(|it| it.node.is_some())
-    };
-    let ran = history()
-        .filter(|it| state.times(it.id).running.is_some() || it.status.exit_code.is_some());
-    let last = ran
-        .max_by_key(|it| (it.created, it.id))
-        .and_then(|it| state.node(it.node?));
-    // Replicas that share a name each have their own volume, so only the history tells which is the slot's.
-    let own_name = service.spec.mode.replicas() == Some(1) || expand::may_name_slot(written);
-    let node = match last.filter(|node| templated || has(node)) {
-        Some(node) => node,
-        None if own_name => {
-            let holders = state.nodes().filter(|node| has(node));
-            holders.min_by_key(|node| filter::unfit(state, service, spec, node).is_some())?
-        }
-        None => return None,
-    };
-    // A program that crashes stays with its data, but a node that cannot start it at all is given up.
-    let newest = history().max_by_key(|it| (it.created, it.id));
-    let rejected = newest.is_some_and(|it| it.status.state == TaskState::Rejected);
-    let broken = rejected && state.failures(service.id, node.id).len() >= FAILURES_KEPT;
-    (!broken).then_some(&**node)
+    slot: Slot,
+) -> Option<&'a Arc<Task>> {
+    slot_volumes::written_names(&service.spec.task).next()?;
+    slot_volumes::last_run(state, service.id, slot).filter(|_| matches!(slot, Slot::Replica(_)))
 }

@@ -3,27 +3,27 @@
 //! The committed phase alone says which copy is authoritative, so a new leader continues from it. No task runs on either
 //! copy between the last transfer and the end of the move.
 
+mod placement;
 mod prepare;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use skep_proto::cluster::Cluster;
-use skep_proto::expand::{self, TemplateContext};
 use skep_proto::ids::NodeId;
-use skep_proto::node::{Node, NodeState};
-use skep_proto::service::Service;
-use skep_proto::spec::{ContainerSpec, MountSource, TaskSpec};
+use skep_proto::node::NodeState;
 use skep_proto::task::{Slot, Task, TaskState};
 use skep_proto::time::ClusterTime;
 use skep_proto::volume_move::{MovePhase, VolumeMove};
 
 use super::draft::Draft;
-use super::filter::{self, Unfit};
-use super::orchestrate;
+use super::{attempt, orchestrate, slot_volumes};
 use crate::state::{Change, State};
 
-pub use prepare::{MoveRequest, holders, next_to_drain, prepare, start};
+pub use placement::holders;
+pub(super) use placement::{Remedy, arrival, data_node, holds, place, unusable};
+use placement::{awaited, claims, lists};
+pub use prepare::{MoveRequest, next_to_drain, prepare, start};
 
 /// How long the record of a failed move stays at least, so that its client learns the reason.
 const FAILURE_KEPT: Duration = Duration::from_secs(60);
@@ -46,37 +46,11 @@ pub fn host(state: &State, node: NodeId) -> String {
     known.map_or_else(|| node.to_string(), |it| it.description.hostname.clone())
 }
 
-/// Returns the named volumes of a container that may have their data on its node, also the read-only ones.
-fn written_names(container: &ContainerSpec) -> impl Iterator<Item = &String> {
-    container.mounts.iter().filter_map(|it| match &it.source {
-        MountSource::Volume(volume) if volume.is_local() => volume.name.as_ref(),
-        _ => None,
-    })
-}
-
-/// Like [`written_names`], with the templates expanded for a slot.
-fn names_in(service: &Service, spec: &TaskSpec, slot: Slot) -> Vec<String> {
-    if let Slot::Replica(number) = slot
-        && written_names(&spec.container).any(|it| it.contains("{{"))
-        && let Ok(container) =
-            TemplateContext::sample_in(&service.spec, number).container(&spec.container)
-    {
-        return written_names(&container).cloned().collect();
-    }
-    written_names(&spec.container).cloned().collect()
-}
-
-fn names_of(state: &State, task: &Task) -> Vec<String> {
-    let found = state
-        .service(task.service)
-        .zip(state.template(task.service, task.template));
-    found.map_or_else(Vec::new, |(service, spec)| {
-        names_in(service, spec, task.slot)
-    })
-}
-
+/// Whether a task mounts a volume of the move. An unplaced one is taken to be on the source.
 fn uses(state: &State, task: &Task, record: &VolumeMove) -> bool {
-    names_of(state, task).iter().any(|it| record.has(it))
+    let node = state.node(task.node.unwrap_or(record.from));
+    let volumes = slot_volumes::of_task(state, task, node.map(|it| &**it));
+    volumes.iter().any(|it| record.has(&it.name))
 }
 
 /// Returns the tasks on the source that mount a volume of the move and have not ended.
@@ -85,85 +59,6 @@ fn live_users<'a>(state: &'a State, record: &'a VolumeMove) -> impl Iterator<Ite
         .tasks_on(record.from)
         .filter(|it| !it.status.state.ended());
     live.filter(move |it| uses(state, it, record))
-}
-
-/// Returns the node on which the slot of a task last ran, or else was last placed.
-fn last_node(state: &State, task: &Task) -> Option<NodeId> {
-    let placed = state
-        .tasks_in(task.service, task.slot)
-        .filter(|it| it.node.is_some());
-    let ran = |it: &Task| state.times(it.id).running.is_some() || it.status.exit_code.is_some();
-    placed.max_by_key(|it| (ran(it), it.created, it.id))?.node
-}
-
-/// Whether a node's volume is what a finished move left behind.
-fn is_old_copy(state: &State, node: &Node, name: &String) -> bool {
-    let left = |it: &VolumeMove| it.phase == MovePhase::Done && it.from == node.id && it.has(name);
-    all(state).iter().any(left) && node.description.volumes.contains(name)
-}
-
-/// The scheduler filter: a node takes no task that mounts a volume which is arriving, sealed or an old copy there.
-pub(super) fn unusable(state: &State, spec: &TaskSpec, node: &Node) -> Option<Unfit> {
-    let busy = |it: &&VolumeMove| {
-        it.from == node.id && it.phase.holds_tasks() || it.to == node.id && it.phase.is_active()
-    };
-    written_names(&spec.container).find_map(|name| {
-        if all(state).iter().filter(busy).any(|it| it.has(name)) {
-            return Some(Unfit::VolumeMoving(name.clone()));
-        }
-        is_old_copy(state, node, name).then(|| Unfit::VolumeMoved(name.clone()))
-    })
-}
-
-/// Returns the newest move of the data of an unplaced task.
-fn followed<'a>(state: &'a State, task: &Task) -> Option<&'a VolumeMove> {
-    if all(state).is_empty() || !matches!(task.slot, Slot::Replica(_)) {
-        return None;
-    }
-    let (service, spec) = state
-        .service(task.service)
-        .zip(state.template(task.service, task.template))?;
-    let names = names_in(service, spec, task.slot);
-    let mut moves = all(state)
-        .iter()
-        .filter(|it| names.iter().any(|name| it.has(name)));
-    let Some(mut node) = last_node(state, task) else {
-        // Replicas that share a name each have their own volume, and a new one has none yet.
-        let own = service.spec.mode.replicas() == Some(1)
-            || written_names(&spec.container).any(|it| expand::may_name_slot(it));
-        return moves.rfind(|it| own || it.phase.holds_tasks());
-    };
-    let mut newest = None;
-    for record in moves {
-        if record.from == node {
-            newest = Some(record);
-            if record.phase == MovePhase::Done {
-                node = record.to;
-            }
-        }
-    }
-    newest
-}
-
-/// Places a task whose data is or was being moved. It waits for the node with the authoritative copy, so that a move never
-/// makes it start on an empty volume. Returns `None` if no move concerns it.
-pub(super) fn place(
-    state: &State,
-    service: &Service,
-    spec: &TaskSpec,
-    task: &Task,
-) -> Option<Result<NodeId, Unfit>> {
-    let record = followed(state, task)?;
-    let node = match record.phase {
-        MovePhase::Copying | MovePhase::Failed => state.node(record.from)?,
-        MovePhase::Done => state.node(record.to)?,
-        MovePhase::Stopping | MovePhase::Switching | MovePhase::Aborting => {
-            return Some(Err(Unfit::VolumeMoving(record.volumes.join(", "))));
-        }
-    };
-    let unfit =
-        filter::unfit(state, service, spec, node).or_else(|| filter::former(state, task, node.id));
-    Some(unfit.map_or(Ok(node.id), Err))
 }
 
 /// Stops the tasks on volumes that are about to change nodes.
@@ -184,42 +79,42 @@ pub(super) fn stop_users(draft: &mut Draft<'_>) {
 fn waiting<'a>(state: &'a State, record: &'a VolumeMove) -> impl Iterator<Item = &'a Arc<Task>> {
     state
         .pending()
-        .filter(move |task| followed(state, task).is_some_and(|it| it.id == record.id))
+        .filter(move |task| awaited(state, task).is_some_and(|(it, _)| it.id == record.id))
 }
 
-/// Returns how many tasks of a finished move do not run yet.
+/// Returns how many tasks of a finished move have not yet run on the target for the monitor time of their service.
 ///
 /// # Errors
 /// Fails with the reason if one of them has failed on the target or cannot be placed there.
-pub fn starting(state: &State, record: &VolumeMove) -> Result<usize, String> {
-    let name = |task: &Task| {
-        let service = state.service(task.service);
-        format!("{}.{}", service.map_or("", |it| &it.spec.name), task.slot)
-    };
+pub fn starting(state: &State, record: &VolumeMove, now: ClusterTime) -> Result<usize, String> {
     let mut count = 0usize;
-    for task in waiting(state, record) {
+    let there = state
+        .tasks_on(record.to)
+        .filter(|it| it.created >= record.started && uses(state, it, record));
+    for task in waiting(state, record).chain(there) {
         let found = state
             .service(task.service)
             .zip(state.template(task.service, task.template));
-        if let Some(Err(unfit)) =
-            found.and_then(|(service, spec)| place(state, service, spec, task))
+        let Some((service, spec)) = found else {
+            continue;
+        };
+        let name = format!("{}.{}", service.spec.name, task.slot);
+        if task.node.is_none()
+            && let Some(Err(hold)) = place(state, service, spec, task)
         {
-            return Err(format!(
-                "{} cannot be placed there: {}",
-                name(task),
-                unfit.text()
-            ));
+            return Err(format!("{name} cannot start: {}", hold.reason));
         }
-        count = count.saturating_add(1);
-    }
-    let there = state
-        .tasks_on(record.to)
-        .filter(|it| it.created >= record.started);
-    for task in there.filter(|it| uses(state, it, record)) {
-        if matches!(task.status.state, TaskState::Failed | TaskState::Rejected) {
-            return Err(format!("{} {}", name(task), super::attempt::end_of(task)));
+        let failed = match task.status.state {
+            TaskState::Failed | TaskState::Rejected => true,
+            TaskState::Complete => !stopped_first(state, task),
+            _ => false,
+        };
+        if failed && !attempt::succeeded(state, service, task) {
+            return Err(format!("{name} {}", attempt::end_of(task)));
         }
-        if task.desired <= TaskState::Running && task.status.state < TaskState::Running {
+        let running = state.times(task.id).running;
+        let stable = running.is_some_and(|at| now.since(at) >= attempt::monitor(service));
+        if task.desired <= TaskState::Running && !task.status.state.ended() && !stable {
             if state.is_down(record.to) {
                 return Err("the node is down".to_owned());
             }
@@ -227,6 +122,12 @@ pub fn starting(state: &State, record: &VolumeMove) -> Result<usize, String> {
         }
     }
     Ok(count)
+}
+
+/// Whether a task was told to stop before it ended, for example by an update.
+fn stopped_first(state: &State, task: &Task) -> bool {
+    let times = state.times(task.id);
+    times.stopping.is_some() && times.stopping < times.ended
 }
 
 /// What the leader does next for a move.
@@ -240,6 +141,8 @@ pub enum Step {
     Finish,
     /// Turns the target's copies into volumes.
     Install,
+    /// Removes the target's incomplete copies while an abort waits for the source.
+    Discard,
     /// Lets the source admit tasks again; then enters `Failed`.
     Reopen,
     /// Enters this phase.
@@ -281,7 +184,8 @@ pub fn next(state: &State, record: &VolumeMove) -> Step {
             Some(_) => when_up(record.to, Step::Install),
         },
         MovePhase::Aborting if state.node(record.from).is_none() => Step::Enter(MovePhase::Failed),
-        MovePhase::Aborting => when_up(record.from, Step::Reopen),
+        MovePhase::Aborting if is_up(record.from) => Step::Reopen,
+        MovePhase::Aborting => when_up(record.to, Step::Discard),
         MovePhase::Done => Step::Retire,
         MovePhase::Failed => Step::CleanUp,
     }
@@ -330,12 +234,53 @@ pub fn abort(state: &State, seen: &VolumeMove, reason: &str, now: ClusterTime) -
     )
 }
 
-/// Returns the change that drops the record of an ended move, unless a client or a task may still need it.
-pub fn expire(state: &State, id: u64, now: ClusterTime) -> Option<Change> {
+/// Returns the change that drops what is no longer needed of an ended move, whose nodes have cleaned up. `retired` are the
+/// volumes that the source still keeps closed as old copies.
+pub fn expire(state: &State, id: u64, retired: &[String], now: ClusterTime) -> Option<Change> {
     let record = find(state, id).filter(|it| !it.phase.is_active())?;
-    let fresh = record.phase == MovePhase::Failed && now.since(record.since) < FAILURE_KEPT;
-    if fresh || waiting(state, record).next().is_some() {
+    if record.phase == MovePhase::Failed {
+        let needed =
+            now.since(record.since) < FAILURE_KEPT || waiting(state, record).next().is_some();
+        return edited(state, |moves| moves.retain(|it| it.id != id)).filter(|_| !needed);
+    }
+    // The user has reopened the old copy, or created another volume of its name.
+    let source = state.node(record.from);
+    let reopened =
+        |name: &String| !retired.contains(name) && source.is_some_and(|it| lists(it, name));
+    if record.volumes.iter().any(reopened) {
+        return edited(state, |moves| {
+            for record in moves.iter_mut().filter(|it| it.id == id) {
+                record.volumes.retain(|name| !reopened(name));
+            }
+            moves.retain(|it| !it.volumes.is_empty());
+        });
+    }
+    if !retired.is_empty() || directs_tasks(state, record, now) {
         return None;
     }
-    edited(state, |moves| moves.retain(|it| it.id != id))
+    edited(state, |moves| {
+        // Earlier moves of the same data must not lead to a node that no longer has it.
+        let earlier = moves.iter_mut().take_while(|it| it.id != id);
+        for old in earlier.filter(|it| it.phase == MovePhase::Done && it.to == record.from) {
+            if old.volumes.iter().all(|name| record.has(name)) {
+                old.to = record.to;
+            }
+        }
+        moves.retain(|it| it.id != id);
+    })
+}
+
+/// Whether a finished move is still watched, or is all that tells a slot that its data is on the target.
+fn directs_tasks(state: &State, record: &VolumeMove, now: ClusterTime) -> bool {
+    let Some(target) = state.node(record.to) else {
+        return false;
+    };
+    let unstarted = claims(state, target).into_iter().any(|claim| {
+        let replicas = claim.service.spec.mode.replicas().unwrap_or_default();
+        let last = slot_volumes::last_run(state, claim.service.id, claim.slot);
+        claim.slot <= Slot::Replica(replicas.max(1))
+            && claim.volumes.iter().any(|it| record.has(&it.name))
+            && last.is_none_or(|it| it.node != Some(record.to))
+    });
+    unstarted || starting(state, record, now).is_ok_and(|count| count > 0)
 }

@@ -13,6 +13,7 @@ use skep_proto::time::ClusterTime;
 
 use super::filter::{self, Unfit};
 use super::restart;
+use super::volume_move::{self, Remedy};
 #[doc(hidden)]
 pub use crate::compat::in_plan_why::*;
 use crate::state::State;
@@ -56,15 +57,28 @@ pub fn why(state: &State, task: &Task, now: ClusterTime) -> Explanation {
 }
 
 fn no_node(state: &State, service: &Service, spec: &TaskSpec, task: &Task) -> Explanation {
-    let asked: Vec<&Arc<Node>> = match task.slot {
-        Slot::Node(home) if service.spec.mode.is_global() => state.node(home).into_iter().collect(),
-        _ => state.nodes().collect(),
+    let hold = volume_move::place(state, service, spec, task).and_then(Result::err);
+    let (held, remedy) = hold.map(|it| (it.reason, it.remedy)).unzip();
+    let asked: Vec<&Arc<Node>> = match (remedy, task.slot) {
+        (Some(Remedy::Advice(advice)), _) => {
+            return Explanation {
+                reason: held.unwrap_or_default(),
+                nodes: Vec::new(),
+                changes: vec![advice],
+            };
+        }
+        (Some(Remedy::Node(holder)), _) => state.node(holder).into_iter().collect(),
+        (None, Slot::Node(home)) if service.spec.mode.is_global() => {
+            state.node(home).into_iter().collect()
+        }
+        (None, _) => state.nodes().collect(),
     };
     let found: Vec<(&Arc<Node>, Vec<Unfit>)> = asked
         .into_iter()
         .map(|node| {
             let mut unfit = filter::all_unfit(state, service, spec, node);
-            unfit.extend(filter::former(state, task, node.id));
+            let own = filter::unfit_for_task(state, task, node).filter(|it| !unfit.contains(it));
+            unfit.extend(own);
             (node, unfit)
         })
         .collect();
@@ -99,7 +113,7 @@ fn no_node(state: &State, service: &Service, spec: &TaskSpec, task: &Task) -> Ex
         ),
     };
     Explanation {
-        reason,
+        reason: held.unwrap_or(reason),
         nodes,
         changes,
     }
@@ -237,8 +251,8 @@ impl Explainer<'_> {
             }
             Unfit::Former => format!("wait until the previous task has stopped on {name}"),
             Unfit::Volume(volume) => format!(
-                "make the node that has volume {volume} available for the task, or move the volume to {name}: \
-                 remove it on the old node and create it on the new one"
+                "make the node that has volume {volume} available for the task, or move the volume: \
+                 skep volume move {volume} --to {name}"
             ),
         }
     }
@@ -246,7 +260,7 @@ impl Explainer<'_> {
     /// Returns the hostname of a node that has a volume.
     fn owner(&self, volume: &String) -> Option<&str> {
         let mut nodes = self.state.nodes();
-        let owner = nodes.find(|node| node.description.volumes.contains(volume))?;
+        let owner = nodes.find(|node| volume_move::holds(self.state, node, volume))?;
         Some(&owner.description.hostname)
     }
 

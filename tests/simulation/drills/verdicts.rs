@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
-use skep_deploy::drill::{Audit, Census, Findings, RequestSample, Requests};
+use skep_deploy::drill::{Audit, Census, Findings, PlannedFault, RequestSample, Requests};
 use skep_proto::ids::{ServiceId, TaskId};
 use skep_proto::node::Availability;
 use skep_proto::spec::{Mount, MountSource, VolumeUse};
@@ -166,6 +166,19 @@ impl World {
         Census::new(&nodes, &services, &tasks)
     }
 
+    /// Whether the plan for a fault of 20 s at the first task warns of an empty volume.
+    fn warns(&self, kind: DrillKind, stateful_wait: Option<u64>) -> bool {
+        let (task, node, _) = self.of(WEB).next().unwrap();
+        let fault = PlannedFault {
+            kind,
+            lasts: Duration::from_secs(20),
+            node,
+            task: (kind == DrillKind::Task).then_some(task),
+        };
+        let wait = stateful_wait.map(Duration::from_secs);
+        !self.census().at_risk(fault, wait).is_empty()
+    }
+
     /// The request of this step, which goes to each replica in turn.
     fn request(&self) -> RequestSample {
         let at = self.bench.now;
@@ -258,12 +271,7 @@ fn a_drill_passes_exactly_when_the_cluster_recovers() {
     for seed in 0..120 {
         let case = draw(seed);
         let mut world = World::new(case);
-        let warned = world.of(WEB).next().is_some_and(|(task, node, _)| {
-            !world
-                .census()
-                .at_risk(DrillKind::Task, node, Some(task))
-                .is_empty()
-        });
+        let warned = world.warns(DrillKind::Node, None);
         assert_eq!(warned, case.volume == Some(false), "seed {seed}: {case:?}");
         let findings = world.drill();
         let harm = world.harm();
@@ -285,4 +293,34 @@ fn a_drill_passes_exactly_when_the_cluster_recovers() {
         met.len() >= 5 && met.contains(&None) && met.contains(&Some("an empty volume")),
         "{met:?}"
     );
+}
+
+#[test]
+fn the_plan_warns_of_an_empty_volume_only_if_the_task_may_change_nodes() {
+    for (kind, cluster, service, paused, warns) in [
+        (DrillKind::Node, Some(60), None, false, false),
+        (DrillKind::Node, Some(60), None, true, true),
+        (DrillKind::Node, Some(20), None, false, true),
+        (DrillKind::Node, Some(60), Some(5), false, true),
+        (DrillKind::Link, None, Some(60), true, false),
+        (DrillKind::Link, None, None, false, true),
+        (DrillKind::Task, None, None, false, false),
+        (DrillKind::Task, None, None, true, true),
+        (DrillKind::Disk, None, None, false, false),
+    ] {
+        let mut world = World::new(Case {
+            replicas: 1,
+            volume: Some(false),
+            ..draw(0)
+        });
+        world.bench.edit(|it| {
+            Arc::make_mut(&mut it.spec).lost_after = service.map(Duration::from_secs);
+        });
+        let (_, node, _) = world.of(WEB).next().unwrap();
+        if paused {
+            world.bench.set(node.bits(), Availability::Pause);
+        }
+        let case = (kind, cluster, service, paused);
+        assert_eq!(world.warns(kind, cluster), warns, "{case:?}");
+    }
 }

@@ -3,7 +3,7 @@
 //! ```text
 //! ROOT/NAME/volume.json   what it was made with
 //! ROOT/NAME/_data         its content, or where what it stands for is mounted while it is used
-//! ROOT/NAME/move.json     its part in a move between nodes, if any
+//! ROOT/NAME/move.json     its part in a move between nodes, if any; move.STAGE.ID.PEER on a full disk
 //! ROOT/NAME/users/TASK    a file for each task that uses it
 //! ```
 //!

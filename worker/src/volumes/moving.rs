@@ -2,8 +2,11 @@
 //!
 //! The managers decide which copy is authoritative. This file keeps tasks and users away from the other one, also across
 //! restarts, and makes a late or repeated step harmless.
+//!
+//! A full disk is a reason to move a volume. There the name of a file holds the same facts, which needs no new block.
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::{fs, io};
 
 use serde::{Deserialize, Serialize};
@@ -15,6 +18,8 @@ use super::record::{self, Record, VolumeDir};
 use super::{VolumeError, Volumes};
 
 const FILE: &str = "move.json";
+/// Characters of the other node's host name in a file name. A longer one could need another directory block.
+const MAX_PEER: usize = 64;
 
 /// One of the two nodes of a move.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -42,6 +47,17 @@ pub(super) enum Stage {
     Installed,
 }
 
+impl Stage {
+    const NAMES: [(Self, &str); 6] = [
+        (Self::Sealed, "sealed"),
+        (Self::Reopened, "reopened"),
+        (Self::Retired, "retired"),
+        (Self::Arriving, "arriving"),
+        (Self::Verified, "verified"),
+        (Self::Installed, "installed"),
+    ];
+}
+
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(super) struct Marker {
     #[serde(flatten)]
@@ -50,6 +66,36 @@ pub(super) struct Marker {
 }
 
 impl Marker {
+    /// Returns `move.STAGE.ID.PEER`.
+    fn file_name(&self) -> String {
+        let stage = Stage::NAMES.iter().find(|it| it.0 == self.stage);
+        let plain = |it: &char| it.is_ascii_alphanumeric() || "._-".contains(*it);
+        let peer: String = self
+            .party
+            .peer
+            .chars()
+            .filter(plain)
+            .take(MAX_PEER)
+            .collect();
+        format!(
+            "move.{}.{}.{peer}",
+            stage.map_or("", |it| it.1),
+            self.party.id
+        )
+    }
+
+    fn from_file_name(name: &str) -> Option<Self> {
+        let (stage, rest) = name.strip_prefix("move.")?.split_once('.')?;
+        let (id, peer) = rest.split_once('.')?;
+        Some(Self {
+            party: Party {
+                id: id.parse().ok()?,
+                peer: peer.to_owned(),
+            },
+            stage: Stage::NAMES.iter().find(|it| it.1 == stage)?.0,
+        })
+    }
+
     /// Says why the volume cannot be used, if so.
     pub(super) fn status(&self) -> Option<String> {
         let peer = &self.party.peer;
@@ -66,8 +112,33 @@ impl Marker {
     }
 }
 
+fn is_full(error: &io::Error) -> bool {
+    matches!(
+        error.kind(),
+        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded
+    )
+}
+
 impl VolumeDir {
+    /// Returns the marker that is stored in a file name. There is one at most, and it overrides `move.json`.
+    fn named_marker(&self) -> Result<Option<(PathBuf, Marker)>, VolumeError> {
+        let entries = match fs::read_dir(&self.root) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            listed => listed.doing("list", &self.root)?,
+        };
+        for entry in entries {
+            let entry = entry.doing("list", &self.root)?;
+            if let Some(marker) = entry.file_name().to_str().and_then(Marker::from_file_name) {
+                return Ok(Some((entry.path(), marker)));
+            }
+        }
+        Ok(None)
+    }
+
     pub(super) fn marker(&self) -> Result<Option<Marker>, VolumeError> {
+        if let Some((_, marker)) = self.named_marker()? {
+            return Ok(Some(marker));
+        }
         let path = self.root.join(FILE);
         match fs::read(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -86,13 +157,36 @@ impl VolumeDir {
     }
 
     pub(super) fn mark(&self, party: &Party, stage: Stage) -> Result<(), VolumeError> {
-        self.write_json(
-            FILE,
-            &Marker {
-                party: party.clone(),
-                stage,
+        let marker = Marker {
+            party: party.clone(),
+            stage,
+        };
+        let path = self.root.join(marker.file_name());
+        let stored = match self.named_marker()? {
+            Some((old, _)) => fs::rename(old, &path),
+            None => match self.write_json(FILE, &marker) {
+                Err(VolumeError::Files { source, .. }) if is_full(&source) => {
+                    // A link needs no inode either, but an adopted volume may have no record.
+                    fs::hard_link(self.root.join(record::RECORD), &path)
+                        .or_else(|_| fs::File::create(&path).map(drop))
+                }
+                written => return written,
             },
-        )
+        };
+        stored.doing("write", &path)?;
+        record::sync_directory(&self.root)
+    }
+
+    /// Removes the marker. The overridden file goes first, so that it never counts again.
+    fn unmark(&self) -> Result<(), VolumeError> {
+        let named = self.named_marker()?.map(|(path, _)| path);
+        for path in [self.root.join(FILE)].into_iter().chain(named) {
+            match fs::remove_file(&path) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                removed => removed.doing("remove", &path)?,
+            }
+        }
+        record::sync_directory(&self.root)
     }
 
     /// Fails if a move keeps tasks away from it.
@@ -207,9 +301,7 @@ impl Volumes {
         self.locked(name, |dir| {
             if dir.stage(party.id)? == Some(Stage::Sealed) {
                 // A full disk must not keep the volume closed.
-                let path = dir.root.join(FILE);
-                fs::remove_file(&path).doing("remove", &path)?;
-                record::sync_directory(&dir.root)?;
+                dir.unmark()?;
             }
             if dir.root.exists()
                 && dir.check_not_moving().is_ok()

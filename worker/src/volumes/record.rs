@@ -26,7 +26,7 @@ const VERSION: u32 = 1;
 /// The content directory.
 const CONTENT: &str = "_data";
 /// The record file.
-const RECORD: &str = "volume.json";
+pub(super) const RECORD: &str = "volume.json";
 /// A directory with one file per task that uses the volume, containing the task's name.
 const USERS: &str = "users";
 
@@ -132,7 +132,9 @@ impl VolumeDir {
             file.sync_all()?;
             fs::rename(&fresh, &path)
         };
-        write().doing("write", &path)?;
+        // An empty leftover still takes an inode.
+        let written = write().inspect_err(|_| drop(fs::remove_file(&fresh)));
+        written.doing("write", &path)?;
         sync_directory(&self.root)
     }
 

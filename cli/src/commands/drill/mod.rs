@@ -94,7 +94,7 @@ async fn plan(client: &Client, args: PlanArgs) -> anyhow::Result<ExitCode> {
         Ok(plan) => plan,
         Err(error) => return Ok(report_error(&error)),
     };
-    let warnings = driver::warnings(client, kind, &plan).await?;
+    let warnings = driver::warnings(client, kind, args.lasts, &plan).await?;
     match args.output {
         ReportFormat::Json => output::line(&serde_json::to_string_pretty(&show::planned(
             &plan, &warnings,

@@ -337,7 +337,7 @@ pub struct DrainArgs {
     /// Stop waiting after this time; 0s is no timeout.
     #[arg(long, value_name = "DURATION", value_parser = read::duration, default_value = "0s", requires = "wait")]
     pub timeout: Duration,
-    /// First move the local volumes of its replicated tasks to other nodes, as `volume move` does.
+    /// First move the local volumes of replicated services, also stopped ones, to other nodes, as `volume move` does.
     #[arg(long)]
     pub move_volumes: bool,
     /// Stop all tasks at once, even those that no other node can take.

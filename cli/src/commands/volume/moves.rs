@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{bail, ensure};
-use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
+use indicatif::{HumanBytes, ProgressBar, ProgressDrawTarget, ProgressStyle};
 use skep_proto::level::Feature;
 use skep_proto::volume_move::{MovePhase, VolumeMove};
 use skep_proto::wire::{self, v1};
@@ -16,6 +16,7 @@ use crate::commands::node_lookup;
 use crate::output;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
+const BAR_WIDTH: usize = 30;
 
 pub(super) async fn run(client: &Client, args: MoveArgs) -> anyhow::Result<ExitCode> {
     require_cluster_feature(client, Feature::VolumeMoves).await?;
@@ -58,7 +59,7 @@ pub(super) async fn run(client: &Client, args: MoveArgs) -> anyhow::Result<ExitC
     Ok(ExitCode::SUCCESS)
 }
 
-/// Moves the local volumes of a node's replicated tasks to other nodes, one group after another.
+/// Moves the local volumes of a node's replicated services to other nodes, one group after another.
 pub(in crate::commands) async fn off_node(client: &Client, node: &str) -> anyhow::Result<()> {
     require_cluster_feature(client, Feature::VolumeMoves).await?;
     while let Some(id) = start(client, "", node.to_owned(), String::new()).await? {
@@ -86,7 +87,7 @@ async fn start(
     Ok(response.await?.id)
 }
 
-/// Waits for a move, and fails unless its tasks then run on the target.
+/// Waits for a move, and fails unless its tasks then stay up on the target for their monitor time.
 async fn finish(client: &Client, id: u64) -> anyhow::Result<()> {
     let (record, status) = watch(client, id).await?;
     let (names, from, to) = (record.volumes.join(" "), &status.from, &status.to);
@@ -107,14 +108,14 @@ async fn finish(client: &Client, id: u64) -> anyhow::Result<()> {
 /// Shows the progress of a move until its outcome is known.
 async fn watch(client: &Client, id: u64) -> anyhow::Result<(VolumeMove, v1::VolumeMoveStatus)> {
     let terminal = std::io::stderr().is_terminal();
-    let style = ProgressStyle::with_template("[{bar:30}] {bytes}/{total_bytes} {wide_msg}")?;
+    let style = ProgressStyle::with_template("{wide_msg}")?;
     let target = if terminal {
         ProgressDrawTarget::stderr()
     } else {
         ProgressDrawTarget::hidden()
     };
-    let bar =
-        ProgressBar::with_draw_target(Some(0), target).with_style(style.progress_chars("=> "));
+    let bar = ProgressBar::with_draw_target(None, target).with_style(style);
+    let mut shown = String::new();
     loop {
         let status = with_retries(|| {
             let mut moves = client.volume_moves.clone();
@@ -129,20 +130,66 @@ async fn watch(client: &Client, id: u64) -> anyhow::Result<(VolumeMove, v1::Volu
             (MovePhase::Stopping, Some(it)) if it.verifying => format!("Verifying {}", it.name),
             (MovePhase::Stopping, Some(it)) => format!("Copying the rest of {}", it.name),
             (MovePhase::Switching, _) => format!("Waiting for {to} to take over"),
-            (MovePhase::Done, _) if status.starting > 0 => format!("Starting the tasks on {to}"),
+            (MovePhase::Done, _) if status.starting > 0 => {
+                format!("Starting and monitoring the tasks on {to}")
+            }
             (MovePhase::Done | MovePhase::Aborting | MovePhase::Failed, _) => {
                 bar.finish_and_clear();
                 return Ok((record, status));
             }
         };
-        if let Some(progress) = &status.progress {
-            bar.set_length(progress.total.max(progress.done));
-            bar.set_position(progress.done);
-        }
-        if !terminal && bar.message() != activity {
+        bar.set_message(progress_line(&activity, status.progress.as_ref()));
+        if !terminal && shown != activity {
             output::notice(&activity);
         }
-        bar.set_message(activity);
+        shown = activity;
         tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Returns the activity, with a bar while a volume of known size is being read.
+fn progress_line(activity: &str, progress: Option<&v1::VolumeProgress>) -> String {
+    let Some(progress) = progress.filter(|it| it.total > 0) else {
+        return activity.to_owned();
+    };
+    // A volume in use may have grown since it was measured.
+    let (done, total) = (progress.done, progress.total.max(progress.done));
+    let filled = u128::from(done) * BAR_WIDTH as u128 / u128::from(total);
+    let bar = "=".repeat(usize::try_from(filled).unwrap_or(BAR_WIDTH));
+    format!(
+        "[{bar:BAR_WIDTH$}] {}/{} {activity}",
+        HumanBytes(done),
+        HumanBytes(total)
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_bar_is_shown_only_for_a_known_size() {
+        assert_eq!(progress_line("Stopping", None), "Stopping");
+        for (done, total, line) in [
+            (0, 0, "Copying"),
+            (80, 0, "Copying"),
+            (
+                50,
+                100,
+                "[===============               ] 50 B/100 B Copying",
+            ),
+            (
+                120,
+                100,
+                "[==============================] 120 B/120 B Copying",
+            ),
+        ] {
+            let progress = v1::VolumeProgress {
+                done,
+                total,
+                ..v1::VolumeProgress::default()
+            };
+            assert_eq!(progress_line("Copying", Some(&progress)), line);
+        }
     }
 }

@@ -1,8 +1,10 @@
 //! Reads what runs in the whole cluster, to compare it before and after a drill.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use anyhow::Context;
+use skep_proto::cluster::ClusterSpec;
 use skep_proto::drill::DrillKind;
 use skep_proto::ids::ServiceId;
 use skep_proto::task::Task;
@@ -11,7 +13,7 @@ use tonic::{Code, Response};
 
 use crate::client::{Client, with_retries};
 use crate::clock::wall_time;
-use crate::drill::census::Census;
+use crate::drill::census::{Census, PlannedFault};
 use crate::query;
 
 /// The cluster now.
@@ -32,12 +34,24 @@ pub async fn before(client: &Client, plan: &v1::DrillPlan) -> anyhow::Result<Cen
 pub async fn warnings(
     client: &Client,
     kind: DrillKind,
+    lasts: Duration,
     plan: &v1::DrillPlan,
 ) -> anyhow::Result<Vec<String>> {
     let task = plan.task.as_ref().map(|task| wire::id(task, "task"));
     let mut census = now(client).await?;
     let unknown = add_image_volumes(client, &mut census, plan).await.err();
-    let mut warnings = census.at_risk(kind, wire::id(&plan.node, "node")?, task.transpose()?);
+    let cluster = with_retries(|| {
+        let mut control = client.control.clone();
+        async move { control.get_cluster(v1::GetClusterRequest::default()).await }
+    });
+    let spec: ClusterSpec = wire::message(cluster.await?.spec, "spec")?;
+    let fault = PlannedFault {
+        kind,
+        lasts,
+        node: wire::id(&plan.node, "node")?,
+        task: task.transpose()?,
+    };
+    let mut warnings = census.at_risk(fault, spec.stateful_lost_after);
     warnings.extend(unknown.map(|error| format!("{error:#}")));
     Ok(warnings)
 }

@@ -106,10 +106,13 @@ impl Control {
                         .await
                         .is_ok()
                 {
+                    failures = 0;
                     continue;
                 }
             }
             match (&step, result) {
+                // An incomplete copy may have filled the target's disk.
+                (Step::CleanUp, Err(_)) if failures <= MAX_FAILURES => sleep(RETRY_DELAY).await,
                 (Step::Retire | Step::CleanUp, _) => sleep(CLEAN_UP_INTERVAL).await,
                 (_, Err(_)) => sleep(RETRY_DELAY).await,
                 (_, Ok(())) => failures = 0,
@@ -134,6 +137,10 @@ impl Control {
                 // The target's report of its new volumes leads to the next step.
                 sleep(RETRY_DELAY).await;
                 return Ok(());
+            }
+            Step::Discard => {
+                self.step(record, VolumeStep::Discard).await?;
+                return std::future::pending().await;
             }
             Step::Reopen => self
                 .step(record, VolumeStep::Reopen)
@@ -192,14 +199,17 @@ impl Control {
                 (record.from, VolumeStep::Reopen),
             ],
         };
-        let mut left = false;
+        let (mut unreachable, mut retired) = (false, Vec::new());
         for (node, step) in steps.iter().filter(|(node, _)| state.node(*node).is_some()) {
-            left |= state.is_down(*node) || !self.step(record, *step).await?.is_empty();
+            match state.is_down(*node) {
+                true => unreachable = true,
+                false => retired.extend(self.step(record, *step).await?),
+            }
         }
-        if left {
+        if unreachable {
             return Ok(());
         }
-        self.commit_step(|state| volume_move::expire(state, record.id, self.store.now()))
+        self.commit_step(|state| volume_move::expire(state, record.id, &retired, self.store.now()))
             .await
     }
 

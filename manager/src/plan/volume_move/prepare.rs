@@ -11,9 +11,11 @@ use skep_proto::task::{Slot, Task, TaskState};
 use skep_proto::time::ClusterTime;
 use skep_proto::volume_move::{MovePhase, VolumeMove};
 
-use super::{all, edited, host, is_old_copy, last_node, names_in, names_of, uses, written_names};
+use super::placement::{claims, data_node, holds, is_old_copy};
+use super::{all, edited, host, uses};
 use crate::plan::attempt;
 use crate::plan::filter::{self, Unfit};
+use crate::plan::slot_volumes::{self, SlotVolume};
 use crate::state::{Change, State};
 
 /// Maximum number of volume names in all records, which share one log entry.
@@ -36,48 +38,42 @@ pub struct MoveRequest<'a> {
     pub shared: &'a [String],
 }
 
-fn holds(state: &State, node: &Node, name: &String) -> bool {
-    node.description.volumes.contains(name) && !is_old_copy(state, node, name)
-}
-
-/// Returns the nodes that have a volume, without those that only have an old copy.
-pub fn holders<'a>(state: &'a State, name: &String) -> Vec<&'a Arc<Node>> {
-    state
-        .nodes()
-        .filter(|node| holds(state, node, name))
-        .collect()
-}
-
 /// Returns the wanted tasks that are on a node, or wait to return to it.
-fn residents(state: &State, node: NodeId) -> impl Iterator<Item = &Arc<Task>> {
-    let returning = state
-        .pending()
-        .filter(move |it| last_node(state, it) == Some(node));
-    let tasks = state.tasks_on(node).chain(returning);
+fn residents<'a>(state: &'a State, node: &'a Node) -> impl Iterator<Item = &'a Arc<Task>> {
+    let returning = state.pending().filter(move |task| {
+        let volumes = slot_volumes::of_task(state, task, Some(node));
+        let last = slot_volumes::last_placed(state, task.service, task.slot);
+        let holder = last.and_then(|it| data_node(state, it, &volumes));
+        holder.is_some_and(|it| it.id == node.id)
+    });
+    let tasks = state.tasks_on(node.id).chain(returning);
     tasks.filter(|it| it.desired <= TaskState::Running && !it.status.state.ended())
 }
 
-/// Returns a local volume of a node that a task needs which a drain would move.
+/// Returns the volumes of each task on a node, and of each slot whose data is there.
+fn users(state: &State, node: &Node) -> Vec<(Slot, Vec<SlotVolume>)> {
+    let tasks = residents(state, node);
+    let tasks = tasks.map(|it| (it.slot, slot_volumes::of_task(state, it, Some(node))));
+    let slots = claims(state, node).into_iter();
+    tasks.chain(slots.map(|it| (it.slot, it.volumes))).collect()
+}
+
+/// Returns a local volume of a node that a replicated service needs, also a stopped one. A volume that cannot move comes
+/// first, so that the drain is refused before it stops anything.
 pub fn next_to_drain(state: &State, node: &Node, shared: &[String]) -> Option<String> {
-    let tasks = residents(state, node.id).filter(|it| matches!(it.slot, Slot::Replica(_)));
-    let mut names = tasks.flat_map(|it| names_of(state, it));
-    names.find(|it| holds(state, node, it) && !shared.contains(it))
+    let users = users(state, node).into_iter();
+    let replicated = users.filter(|(slot, _)| matches!(slot, Slot::Replica(_)));
+    let volumes = replicated.flat_map(|(_, volumes)| volumes);
+    let local = volumes.filter(|it| holds(state, node, &it.name) && !shared.contains(&it.name));
+    local.min_by_key(|it| it.portable).map(|it| it.name)
 }
 
 /// Returns the volumes that must move with `name`, and the shared ones that the same tasks mount.
 fn group(state: &State, from: &Node, name: &str, shared: &[String]) -> (Vec<String>, Vec<String>) {
-    let mut sets: Vec<Vec<String>> = residents(state, from.id)
-        .map(|it| names_of(state, it))
+    let users = users(state, from).into_iter();
+    let mut sets: Vec<Vec<String>> = users
+        .map(|(_, volumes)| volumes.into_iter().map(|it| it.name).collect())
         .collect();
-    // A service may be scaled to zero.
-    for service in state.services().filter(|it| it.removed.is_none()) {
-        let (spec, Some(replicas)) = (&service.spec.task, service.spec.mode.replicas()) else {
-            continue;
-        };
-        let templated = written_names(&spec.container).any(|it| it.contains("{{"));
-        let slots = 1..=if templated { replicas.max(1) } else { 1 };
-        sets.extend(slots.map(|slot| names_in(service, spec, Slot::Replica(slot))));
-    }
     let (mut found, mut stay) = (BTreeSet::from([name.to_owned()]), BTreeSet::new());
     while let Some(at) = sets
         .iter()
@@ -155,11 +151,41 @@ pub fn prepare(
         since: now,
         error: String::new(),
     };
+    choose_target(state, &mut record, from, (targets, to.is_none()))?;
+    Ok(record)
+}
+
+/// Sets the target of a move to the first candidate that suits. One that the user has not named must also suit the
+/// stopped services; the user may change their constraints before starting them.
+fn choose_target(
+    state: &State,
+    record: &mut VolumeMove,
+    from: &Node,
+    (candidates, automatic): (Vec<NodeId>, bool),
+) -> Result<(), String> {
+    let mut claims = claims(state, from);
+    claims.retain(|claim| claim.volumes.iter().any(|it| record.has(&it.name)));
+    for claim in &claims {
+        let name = &claim.service.spec.name;
+        unportable(record, name, &claim.volumes).map_or(Ok(()), Err)?;
+    }
+    let unsuitable = |to: NodeId| {
+        let to = state.node(to).filter(|_| automatic)?;
+        claims.iter().find_map(|claim| {
+            let spec = &claim.service.spec;
+            let reason = filter::unsuitable(&spec.task, to)?.text();
+            let target = &to.description.hostname;
+            Some(format!(
+                "{} cannot run on node {target}: {reason}",
+                spec.name
+            ))
+        })
+    };
     let mut reasons = BTreeSet::new();
-    for to in targets {
+    for to in candidates {
         record.to = to;
-        match obstacle(state, &record) {
-            None => return Ok(record),
+        match obstacle(state, record).or_else(|| unsuitable(to)) {
+            None => return Ok(()),
             Some(reason) => reasons.insert(reason),
         };
     }
@@ -168,6 +194,18 @@ pub fn prepare(
         true => "the cluster has no other node".to_owned(),
         false => reasons.join("; "),
     })
+}
+
+/// Returns the refusal for a volume that its user would not mount on the target.
+fn unportable(record: &VolumeMove, user: &str, volumes: &[SlotVolume]) -> Option<String> {
+    let volume = volumes
+        .iter()
+        .find(|it| !it.portable && record.has(&it.name))?;
+    Some(format!(
+        "{user} names volume {} after its node or task, so it would not find it on another node; use that name without a \
+         template in its mount",
+        volume.name
+    ))
 }
 
 /// Returns the change that starts a move.
@@ -217,8 +255,14 @@ pub(super) fn obstacle(state: &State, record: &VolumeMove) -> Option<String> {
             "node {target} has {what} {name}; remove it there with: skep volume rm {name}"
         ));
     }
+    cannot_follow(state, record, from, to)
+}
+
+/// Returns why a task that uses the volumes would not run with them on the target.
+fn cannot_follow(state: &State, record: &VolumeMove, from: &Node, to: &Node) -> Option<String> {
+    let target = &to.description.hostname;
     let mut reserved = state.load_of(to.id).reserved;
-    for task in residents(state, from.id).filter(|it| uses(state, it, record)) {
+    for task in residents(state, from).filter(|it| uses(state, it, record)) {
         let found = state
             .service(task.service)
             .zip(state.template(task.service, task.template));
@@ -232,9 +276,13 @@ pub(super) fn obstacle(state: &State, record: &VolumeMove) -> Option<String> {
                 "it is used by {name}, which is a global task, a job or never restarted"
             ));
         }
+        let volumes = slot_volumes::of_task(state, task, Some(from));
+        if let Some(reason) = unportable(record, &name, &volumes) {
+            return Some(reason);
+        }
         let left =
             |it: &String| !record.has(it) && !record.shared.contains(it) && holds(state, from, it);
-        if let Some(other) = names_of(state, task).into_iter().find(left) {
+        if let Some(other) = volumes.into_iter().map(|it| it.name).find(left) {
             return Some(format!("{name} now also mounts volume {other}"));
         }
         reserved = reserved.plus(spec.reservations);

@@ -99,13 +99,8 @@ pub(crate) fn send(
     let all = || {
         pass.verifying.store(false, Ordering::Relaxed);
         pass.done.store(0, Ordering::Relaxed);
-        walk(
-            &root,
-            Purpose::Measure,
-            (&pass.total, &pass.cancelled),
-            &mut |_| Ok(()),
-        )?;
-        let bytes = pass.total.load(Ordering::Relaxed);
+        let bytes = measure(&root, &pass.cancelled)?;
+        pass.total.store(bytes, Ordering::Relaxed);
         let header = v1::VolumeHeader {
             id: request.id,
             name: request.name.clone(),
@@ -145,6 +140,13 @@ pub(crate) fn send(
         Ok::<_, io::Error>(sent)
     };
     all().doing("send", &root)
+}
+
+/// Returns the disk space that a tree needs.
+fn measure(root: &Path, cancelled: &CancellationToken) -> io::Result<u64> {
+    let bytes = AtomicU64::default();
+    walk(root, Purpose::Measure, (&bytes, cancelled), &mut |_| Ok(()))?;
+    Ok(bytes.into_inner())
 }
 
 /// Returns the SHA-256 of a tree's entries. Times count in whole seconds, because some file systems store no more.

@@ -326,3 +326,70 @@ fn a_volume_that_does_not_fit_is_refused_before_it_is_written() {
         .unwrap_err();
     assert!(error.to_string().contains("do not fit"), "{error}");
 }
+
+/// A small file system, which is unmounted when this is dropped.
+struct SmallDisk(PathBuf);
+
+impl Drop for SmallDisk {
+    fn drop(&mut self) {
+        nix::mount::umount2(&self.0, nix::mount::MntFlags::MNT_DETACH).unwrap();
+    }
+}
+
+impl SmallDisk {
+    fn at(path: PathBuf) -> Self {
+        let (kind, flags) = (Some("tmpfs"), nix::mount::MsFlags::empty());
+        nix::mount::mount(kind, &path, kind, flags, Some("size=1m")).unwrap();
+        Self(path)
+    }
+
+    fn fill(&self) {
+        let error = fs::write(self.0.join("filler"), vec![1; 2 << 20]).unwrap_err();
+        assert_eq!(error.kind(), std::io::ErrorKind::StorageFull);
+    }
+}
+
+#[test]
+fn a_volume_moves_off_a_full_disk() {
+    let mut rig = Rig::new();
+    let disk = SmallDisk::at(rig.directory.path().join("source"));
+    acquire(&rig.source, 1).unwrap();
+    rig.source.mark_stopped(TaskId::new(1));
+    shell(&rig.content("source"), "echo one >f");
+    let aborted = Party {
+        id: 1,
+        peer: "node-3.example".into(),
+    };
+    disk.fill();
+    rig.source.seal("rows", &aborted).unwrap();
+    let status = |rig: &Rig| rig.source.inspect("rows").unwrap().status;
+    assert_eq!(status(&rig), "being moved to node-3.example");
+    rig.source.reopen("rows", &aborted).unwrap();
+    assert!(rig.source.seal("rows", &aborted).is_err(), "a late seal");
+
+    rig.source.seal("rows", &rig.party).unwrap();
+    assert!(rig.pass(true).0);
+    rig.assert_equal();
+    assert!(rig.source.retire("rows", &rig.party).unwrap());
+    rig.source = Volumes::open(&disk.0).unwrap();
+    assert_eq!(status(&rig), "an old copy, moved to other");
+    // The manual's way to reopen it.
+    shell(&disk.0, "rm filler rows/move.*");
+    assert!(!rig.source.retire("rows", &rig.party).unwrap());
+    acquire(&rig.source, 2).unwrap();
+}
+
+#[test]
+fn a_copy_that_fills_the_target_is_discarded() {
+    let mut rig = Rig::new();
+    let disk = SmallDisk::at(rig.directory.path().join("target"));
+    assert!(rig.target.expect("rows", &rig.party).unwrap());
+    shell(&rig.content("source"), "echo one >f");
+    rig.pass(false);
+    shell(&rig.content("source"), "head -c 3000000 /dev/urandom >big");
+    let (header, entries, _) = rig.read(false);
+    let error = rig.write(header, &entries).unwrap_err().to_string();
+    assert!(error.contains("No space left"), "{error}");
+    rig.target.discard("rows", rig.party.id).unwrap();
+    assert!(!disk.0.join("rows").exists());
+}

@@ -62,7 +62,7 @@ async fn plan(client: &Client, script: &Script, form: ReportFormat) -> anyhow::R
             0 => Duration::ZERO,
             _ => step.pause,
         };
-        let warnings = driver::warnings(client, kind, &plan).await?;
+        let warnings = driver::warnings(client, kind, step.wanted.lasts, &plan).await?;
         match form {
             ReportFormat::Json => {
                 values.push(serde_json::to_value(show::planned(&plan, &warnings))?)

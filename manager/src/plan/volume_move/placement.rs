@@ -1,0 +1,267 @@
+//! Which node has the authoritative copy of a volume, and which tasks wait because of a move. Pure.
+//!
+//! The volume lists of the nodes decide. Records and task history only choose among the nodes that have a volume, so a
+//! stale one never sends a task to a node without it.
+
+use std::sync::Arc;
+
+use skep_proto::ids::NodeId;
+use skep_proto::node::{Node, NodeState};
+use skep_proto::service::Service;
+use skep_proto::spec::TaskSpec;
+use skep_proto::task::{Slot, Task};
+use skep_proto::volume_move::{MovePhase, VolumeMove};
+
+use super::{all, host};
+use crate::plan::filter::{self, Unfit};
+use crate::plan::slot_volumes::{self, SlotVolume};
+use crate::state::State;
+
+/// Whether a node reports a volume, which may be an old copy.
+pub(super) fn lists(node: &Node, name: &String) -> bool {
+    node.description.volumes.contains(name)
+}
+
+/// Whether a node's volume is what a finished move left behind.
+pub(super) fn is_old_copy(state: &State, node: &Node, name: &String) -> bool {
+    let left = |it: &VolumeMove| it.phase == MovePhase::Done && it.from == node.id && it.has(name);
+    all(state).iter().any(left) && lists(node, name)
+}
+
+/// Whether a node has a volume that is not an old copy.
+pub(in crate::plan) fn holds(state: &State, node: &Node, name: &String) -> bool {
+    lists(node, name) && !is_old_copy(state, node, name)
+}
+
+/// Returns the nodes that have a volume, without those that only have an old copy.
+pub fn holders<'a>(state: &'a State, name: &String) -> Vec<&'a Arc<Node>> {
+    state
+        .nodes()
+        .filter(|node| holds(state, node, name))
+        .collect()
+}
+
+fn moves_any(record: &VolumeMove, volumes: &[SlotVolume]) -> bool {
+    volumes.iter().any(|it| record.has(&it.name))
+}
+
+/// Returns the position of the newest move that brought one of these volumes to a node.
+pub(in crate::plan) fn arrival(
+    state: &State,
+    node: NodeId,
+    volumes: &[SlotVolume],
+) -> Option<usize> {
+    let brought =
+        |it: &VolumeMove| it.phase == MovePhase::Done && it.to == node && moves_any(it, volumes);
+    all(state).iter().rposition(brought)
+}
+
+/// Returns the node that now has the volumes which a placed task used.
+pub(in crate::plan) fn data_node<'a>(
+    state: &'a State,
+    task: &Task,
+    volumes: &[SlotVolume],
+) -> Option<&'a Arc<Node>> {
+    let mut node = task.node?;
+    for record in all(state).iter().filter(|it| it.phase == MovePhase::Done) {
+        if record.from == node && task.created <= record.since && moves_any(record, volumes) {
+            node = record.to;
+        }
+    }
+    let node = state.node(node)?;
+    let has = volumes.iter().any(|it| holds(state, node, &it.name));
+    has.then_some(node)
+}
+
+/// The scheduler filter: a node takes no task that mounts a volume which is arriving, sealed or an old copy there.
+pub(in crate::plan) fn unusable<'a>(
+    state: &State,
+    mut names: impl Iterator<Item = &'a String>,
+    node: &Node,
+) -> Option<Unfit> {
+    let busy = |it: &&VolumeMove| {
+        it.from == node.id && it.phase.holds_tasks() || it.to == node.id && it.phase.is_active()
+    };
+    names.find_map(|name| {
+        if all(state).iter().filter(busy).any(|it| it.has(name)) {
+            return Some(Unfit::VolumeMoving(name.clone()));
+        }
+        is_old_copy(state, node, name).then(|| Unfit::VolumeMoved(name.clone()))
+    })
+}
+
+/// What an unplaced task waits for because of a move.
+pub(super) enum Awaited<'a> {
+    /// The end of the move.
+    Move,
+    /// The node with the authoritative copy.
+    Node(&'a Node),
+    /// The user's decision on the old copy, which is the only one left.
+    Recovery,
+}
+
+/// Returns the move that keeps an unplaced task from starting on an empty volume, if any.
+pub(super) fn awaited<'a>(state: &'a State, task: &Task) -> Option<(&'a VolumeMove, Awaited<'a>)> {
+    if all(state).is_empty() || !matches!(task.slot, Slot::Replica(_)) {
+        return None;
+    }
+    let mut volumes = slot_volumes::of_task(state, task, None);
+    volumes.retain(|it| it.portable);
+    let moves = || all(state).iter().filter(|it| moves_any(it, &volumes));
+    moves().next()?;
+    let last = slot_volumes::last_placed(state, task.service, task.slot);
+    let known = last.and_then(|it| data_node(state, it, &volumes));
+    let concerns = |record: &&VolumeMove| match known {
+        Some(node) => record.from == node.id,
+        None => {
+            let own = |it: &SlotVolume| it.exclusive && record.has(&it.name);
+            record.phase.holds_tasks() || volumes.iter().any(own)
+        }
+    };
+    if let Some(record) = moves().filter(|it| it.phase.is_active()).find(concerns) {
+        return match record.phase.holds_tasks() {
+            true => Some((record, Awaited::Move)),
+            false => Some((record, Awaited::Node(state.node(record.from)?))),
+        };
+    }
+    let Some((last, node)) = last.zip(known) else {
+        let lost = moves().rfind(|it| is_lost(state, it, &volumes))?;
+        return Some((lost, Awaited::Recovery));
+    };
+    let spec = state.template(task.service, task.template)?;
+    let record = moves().rfind(|record| match record.phase {
+        MovePhase::Done => record.to == node.id && last.node != Some(node.id),
+        MovePhase::Failed => record.from == node.id && displaced(state, record, last, spec, node),
+        _ => false,
+    })?;
+    Some((record, Awaited::Node(node)))
+}
+
+/// Whether the target of a finished move has left the cluster, so that only an old copy remains of one of these volumes.
+fn is_lost(state: &State, record: &VolumeMove, volumes: &[SlotVolume]) -> bool {
+    let only_old = |name: &String| {
+        let source = state.node(record.from);
+        record.has(name)
+            && source.is_some_and(|it| lists(it, name))
+            && holders(state, name).is_empty()
+    };
+    record.phase == MovePhase::Done
+        && state.node(record.to).is_none()
+        && volumes.iter().any(|it| only_old(&it.name))
+}
+
+/// Whether a slot lost its task during a failed move, unless a drain or a constraint takes it off the source anyway.
+fn displaced(
+    state: &State,
+    record: &VolumeMove,
+    last: &Task,
+    spec: &TaskSpec,
+    source: &Node,
+) -> bool {
+    let during = |at| (record.started..=record.since).contains(&at);
+    let went_down = source.status.state != NodeState::Up && during(source.status.since);
+    let leaves = source.spec.availability.drains() || filter::unsuitable(spec, source).is_some();
+    !leaves && (went_down || state.times(last.id).stopping.is_some_and(during))
+}
+
+/// Why a move keeps a task pending.
+pub(in crate::plan) struct Hold {
+    /// For the task's status.
+    pub(in crate::plan) reason: String,
+    pub(in crate::plan) remedy: Remedy,
+}
+
+/// What ends a [`Hold`].
+pub(in crate::plan) enum Remedy {
+    /// This node has to pass the scheduler's filters.
+    Node(NodeId),
+    /// This advice to the user.
+    Advice(String),
+}
+
+/// Places a task that waits for the authoritative copy of its data. Returns `None` if no move holds it.
+pub(in crate::plan) fn place(
+    state: &State,
+    service: &Service,
+    spec: &TaskSpec,
+    task: &Task,
+) -> Option<Result<NodeId, Hold>> {
+    let (record, awaited) = awaited(state, task)?;
+    let (names, from) = (record.volumes.join(", "), host(state, record.from));
+    let (reason, remedy) = match awaited {
+        Awaited::Move => (
+            format!(
+                "volume {names} is being moved from {from} to {}",
+                host(state, record.to)
+            ),
+            Remedy::Advice(format!("wait until the move of volume {names} has ended")),
+        ),
+        Awaited::Recovery => (
+            format!(
+                "volume {names} was moved to a node that has been removed; only an old copy is left, on {from}"
+            ),
+            Remedy::Advice(format!(
+                "to use the old copy, delete volumes/NAME/move.* under the data root of {from}; to start with an empty \
+                 volume, run there: skep volume rm {}",
+                record.volumes.join(" ")
+            )),
+        ),
+        Awaited::Node(node) => {
+            let unfit = filter::unfit(state, service, spec, node)
+                .or_else(|| filter::unfit_for_task(state, task, node));
+            let Some(unfit) = unfit else {
+                return Some(Ok(node.id));
+            };
+            let holder = &node.description.hostname;
+            (
+                format!(
+                    "waiting for {holder}, which has volume {names}: {}",
+                    unfit.text()
+                ),
+                Remedy::Node(node.id),
+            )
+        }
+    };
+    Some(Err(Hold { reason, remedy }))
+}
+
+/// A slot of a replicated service whose data is on a node, whether or not it has a task.
+pub(super) struct Claim<'a> {
+    pub(super) service: &'a Service,
+    pub(super) slot: Slot,
+    pub(super) volumes: Vec<SlotVolume>,
+}
+
+/// Returns the slots whose next task would look for its data on this node, also those that were scaled away.
+pub(super) fn claims<'a>(state: &'a State, node: &Node) -> Vec<Claim<'a>> {
+    let mut found = Vec::new();
+    for service in state.services().filter(|it| it.removed.is_none()) {
+        let mut names = slot_volumes::written_names(&service.spec.task);
+        let mounts = names.any(|it| it.contains("{{") || lists(node, it));
+        let Some(replicas) = service.spec.mode.replicas().filter(|_| mounts) else {
+            continue;
+        };
+        let mut slots = slot_volumes::scaled_down(service, node);
+        slots.extend(1..=replicas.max(1));
+        for slot in slots.into_iter().map(Slot::Replica) {
+            let volumes = slot_volumes::of_slot(service, slot, node);
+            let last = slot_volumes::last_run(state, service.id, slot);
+            let elsewhere = |it: &Arc<Task>| !it.status.state.ended() && it.node != Some(node.id);
+            let here = match last.and_then(|it| data_node(state, it, &volumes)) {
+                Some(holder) => holder.id == node.id,
+                None if last.is_some_and(elsewhere) => false,
+                None => volumes
+                    .iter()
+                    .any(|it| it.exclusive && holds(state, node, &it.name)),
+            };
+            if here {
+                found.push(Claim {
+                    service,
+                    slot,
+                    volumes,
+                });
+            }
+        }
+    }
+    found
+}
