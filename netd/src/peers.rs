@@ -185,7 +185,7 @@ impl<K: Kernel> Netd<K> {
         }
     }
 
-    /// Deletes the unanswered connections to newly excluded backends, so that a repeated SYN is balanced again. The
+    /// Deletes the unanswered connections and UDP flows to newly excluded backends, so that they are balanced again. The
     /// rules must exclude these backends already.
     pub(crate) async fn forget_attempts(&self, inner: &mut Inner, excluded: Excluded) {
         let new: Excluded = excluded.difference(&inner.excluded).copied().collect();

@@ -183,6 +183,7 @@ impl<K: Kernel> Netd<K> {
             goal.far(peer, Mac::of_address(peer), node.address);
             steps.push(Step::PutNeighbour(Neighbour::container(BRIDGE, peer)));
         }
+        self.kernel.make_namespace(&ns).await?;
         self.program_switch(&ns, &goal).await?;
         self.kernel.run(&ns, steps).await?;
         let peers = others.iter().map(|node| (node.number, address_of(node)));

@@ -375,6 +375,6 @@ pub enum ConntrackFilter {
     Retargeted { port: u16, target: u16 },
     /// Unanswered connections from this range that were not translated.
     Unmasqueraded { range: Ipv4Net },
-    /// Unanswered connections that were translated to one of these backends.
+    /// Unanswered connections and all UDP flows that were translated to one of these backends.
     Unanswered { backends: BTreeSet<Ipv4Addr> },
 }

@@ -92,8 +92,8 @@ fn the_index_of_contacted_addresses_misses_no_connection() {
 fn an_arp_request_reaches_only_the_container_that_it_asks_for() {
     run_on_shared_ports_too(|place| async {
         let world = node(place).await;
-        let watch = "nft 'add table netdev seen; add chain netdev seen all { type filter hook ingress device eth0 \
-                     priority 0; }; add rule netdev seen all ether type arp counter'";
+        let watch = "nft 'add table netdev seen; add chain netdev seen frames { type filter hook ingress device eth0 \
+                     priority 0; }; add rule netdev seen frames ether type arp counter'";
         for task in [1, 2] {
             world.inside(&world.task_path(task), watch).await;
         }
@@ -138,5 +138,30 @@ fn shared_ports_are_repaired_and_their_addresses_are_reusable() {
         world.apply().await;
         world.attach(4, &[]).await;
         world.ask(4, VIP, 80).await.unwrap();
+    });
+}
+
+#[test]
+fn an_answered_udp_flow_to_an_unreachable_backend_is_balanced_again() {
+    run(|place| async {
+        let world = node(place).await;
+        let (kernel, ns) = (
+            world.kernel_of(CALLER),
+            task_ns(&task_id(CALLER).to_string()),
+        );
+        let socket = kernel
+            .udp(&ns, SocketAddr::from((address(CALLER), 0)))
+            .await;
+        let socket = socket.unwrap().unwrap();
+        socket.send_to(b"?", (VIP, 80)).unwrap();
+        until("the answer arrives", async || {
+            socket.recv(&mut [0; 64]).is_ok()
+        })
+        .await;
+        let backends = [1, 2, 3].map(address).into();
+        let forgotten = kernel
+            .forget(&ns, vec![ConntrackFilter::Unanswered { backends }])
+            .await;
+        assert_eq!(forgotten.unwrap(), 1);
     });
 }

@@ -236,3 +236,19 @@ fn the_replacement_is_held_until_the_last_lease_has_expired() {
         bench.only().id
     ));
 }
+
+#[test]
+fn a_service_that_is_created_again_waits_for_the_lease_of_the_removed_one() {
+    let mut bench = running(2, 1, |it| it.task.fenced = true);
+    let (old, spec) = (bench.only(), bench.service().spec.as_ref().clone());
+    bench.session(1, SessionState::Silent);
+    bench.remove(old.service);
+    let again = skep_harness::builders::service(777, spec);
+    let id = again.id;
+    bench.put(skep_manager::state::Change::PutService(again.into()));
+    bench.at(1_000);
+    let new = bench.state.tasks_of(id).next().unwrap().id;
+    assert!(!fence::grants(&bench.state, NodeId::new(2), new));
+    bench.at(ClusterTime::from_millis(1_000).after(fence::WAIT).millis());
+    assert!(fence::grants(&bench.state, NodeId::new(2), new));
+}

@@ -4,6 +4,7 @@ use skep_harness::world::partial::{KINDS, outlast};
 use skep_manager::plan::SessionState;
 use skep_proto::spec::Mode;
 use skep_proto::task::TaskState;
+use skep_proto::view::EndpointState;
 
 use crate::bench::{Bench, plain, running, two};
 use crate::stateful::with_volume;
@@ -64,4 +65,18 @@ fn a_short_disk_fault_does_not_part_a_task_from_its_volume() {
     assert_eq!(bench.places(), [1]);
     disk_fault(&mut bench, 1, "it hangs again");
     assert_eq!(bench.places(), [1]);
+}
+
+#[test]
+fn a_task_on_a_hung_disk_serves_until_its_replacement_runs() {
+    let mut bench = running(2, 1, crate::bench::attached);
+    let old = bench.only();
+    disk_fault(&mut bench, 1, "it hangs");
+    bench.session(1, SessionState::DiskFault);
+    bench.settle();
+    let endpoint = |bench: &Bench| bench.state.endpoint(&bench.task(&old));
+    assert_eq!(bench.places(), [2]);
+    assert_eq!(endpoint(&bench), Some(EndpointState::Live));
+    bench.see(&bench.only(), TaskState::Running);
+    assert_eq!(endpoint(&bench), None);
 }

@@ -19,7 +19,10 @@ use crate::stateful::with_volume;
 
 /// All tasks run on the first `used` nodes, and the others have joined since.
 fn crowded(used: u8, nodes: u8, replicas: u32, how: impl FnOnce(&mut ServiceSpec)) -> Bench {
-    let mut bench = running(used, replicas, how);
+    let mut bench = running(used, replicas, |spec| {
+        spec.update.monitor = Duration::ZERO;
+        how(spec);
+    });
     (used + 1..=nodes).for_each(|number| bench.join(builders::up_node(number)));
     bench.settle();
     bench
@@ -193,6 +196,31 @@ fn a_failed_or_stuck_replacement_a_lost_target_or_an_update_stops_it() {
         assert!(bench.service().rebalance.is_none() && bench.service().moving.is_empty());
         assert_eq!((bench.wanted().len(), bench.wanted() == before), (6, stays));
     }
+}
+
+#[test]
+fn a_moved_task_that_fails_within_the_monitor_time_stops_it() {
+    let mut bench = crowded(1, 2, 4, |it| it.update.monitor = Duration::from_secs(5));
+    start(&mut bench, Reach::Services);
+    bench.converge();
+    bench.at(2_000);
+    assert_eq!(counts(&bench), [3, 1]);
+    let moved = bench.tasks(|it| it.node == Some(NodeId::new(2))).remove(0);
+    bench.reports(&moved, TaskState::Failed, Some(1));
+    bench.at(6_000);
+    assert!(bench.service().rebalance.is_none());
+    assert!(counts(&bench)[0] >= 3);
+}
+
+#[test]
+fn no_task_moves_to_a_node_whose_data_path_is_broken() {
+    let mut bench = crowded(1, 2, 4, plain);
+    bench.edit_node(2, |it| {
+        it.description.network.unreachable = vec![NodeId::new(1)]
+    });
+    assert_eq!(start(&mut bench, Reach::Nodes), 0);
+    bench.edit_node(2, |it| it.description.network.unreachable.clear());
+    assert_eq!(start(&mut bench, Reach::Nodes), 2);
 }
 
 #[test]

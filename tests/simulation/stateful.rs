@@ -128,3 +128,35 @@ fn a_task_that_fails_while_its_node_comes_up_waits_for_that_node() {
     bench.at(31_000);
     assert_eq!(bench.places(), [1]);
 }
+
+#[test]
+fn an_update_or_a_new_slot_during_an_outage_waits_for_the_volume() {
+    let rescale: fn(&mut Bench) = |bench| {
+        bench.scale(0);
+        bench.settle();
+        bench.scale(1);
+    };
+    for change in [|bench: &mut Bench| bench.new_version(), rescale] {
+        for (returns, place) in [(true, 1), (false, 2)] {
+            let mut bench = running(2, 1, |spec| with_volume(spec, "rows"));
+            bench.edit_cluster(|it| it.spec.stateful_lost_after = Some(Duration::from_secs(60)));
+            holds(&mut bench, 1, "rows");
+            bench.session(1, SessionState::Silent);
+            bench.at(0);
+            change(&mut bench);
+            assert!(
+                bench
+                    .at(56_000)
+                    .wake_at
+                    .is_some_and(|at| at.millis() <= 57_000)
+            );
+            assert!(!bench.places().contains(&2));
+            if returns {
+                bench.session(1, SessionState::Open);
+            }
+            bench.at(57_000);
+            bench.converge();
+            assert_eq!(bench.places(), [place]);
+        }
+    }
+}

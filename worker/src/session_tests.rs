@@ -424,7 +424,6 @@ async fn a_node_learns_the_managers_and_its_own_membership() {
     assert!(info.manages(one) && !info.manages(two));
 }
 
-/// A node with a task that runs.
 async fn busy() -> Node {
     let node = Node::new().await;
     let agent = node.agent.as_ref().unwrap();

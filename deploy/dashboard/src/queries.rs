@@ -234,10 +234,15 @@ pub(crate) async fn logs(client: &Client, reference: &str) -> Result<Value> {
         }
     }
     let lines = records.iter().map(|it| {
-        let text = String::from_utf8_lossy(&it.line);
-        json!({ "at": it.at_ns / 1_000_000, "source": sources.get(&it.source), "text": text.trim_end_matches('\n') })
+        json!({ "at": it.at_ns / 1_000_000, "source": sources.get(&it.source), "text": plain_text(&it.line) })
     });
     Ok(json!({ "lines": lines.collect::<Vec<_>>(), "notices": notices }))
+}
+
+/// Returns a log line without its end and without terminal escape sequences, such as colours.
+fn plain_text(line: &[u8]) -> String {
+    let text = String::from_utf8_lossy(line);
+    anstream::adapter::strip_str(text.trim_end_matches('\n')).to_string()
 }
 
 /// The stored drills with their reports, newest first.
@@ -264,4 +269,15 @@ pub(crate) async fn drills(client: &Client) -> Result<Value> {
         })
     });
     Ok(rows.collect())
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_log_line_loses_its_colours_and_keeps_its_text() {
+        assert_eq!(
+            super::plain_text("\x1b[1;32mINFO\x1b[0m\t<b>é\n".as_bytes()),
+            "INFO\t<b>é"
+        );
+    }
 }

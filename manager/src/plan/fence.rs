@@ -39,6 +39,15 @@ pub fn grants(state: &State, node: NodeId, task: TaskId) -> bool {
         && task.lease_end.is_none()
         && !task.status.state.ended()
         && !state.tasks_in(task.service, task.slot).any(may_run)
+        && (task.status.state >= TaskState::Running || !predecessors(state, task).any(may_run))
+}
+
+/// Returns the tasks in the same slot of removed services with the same name.
+fn predecessors<'a>(state: &'a State, task: &'a Task) -> impl Iterator<Item = &'a Arc<Task>> {
+    let name = state.service(task.service).map(|it| &it.spec.name);
+    let removed = state.services().filter(|it| it.removed.is_some());
+    let namesakes = removed.filter(move |it| Some(&it.spec.name) == name);
+    namesakes.flat_map(|it| state.tasks_in(it.id, task.slot))
 }
 
 fn is_unreachable(state: &State, node: NodeId) -> bool {

@@ -4,7 +4,7 @@
 
 mod moves;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -115,22 +115,27 @@ fn advance(
     }
     let config = &service.spec.update;
     if !std::mem::take(&mut rebalance.active).is_empty() {
-        rebalance.next = draft.now.after(config.delay);
+        // A moved task that fails within the monitor time stops the rebalance.
+        let delay = Some(config.delay).filter(|_| !rebalance.waiting.is_empty());
+        rebalance.next = draft
+            .now
+            .after(config.monitor.max(delay.unwrap_or_default()));
     }
     let template = |it: &TaskMove| state.task(it.task).map(|task| task.template);
+    let separated = separated(state);
     let has_room = |it: &TaskMove| {
-        let node = state.node(it.to);
+        let node = state.node(it.to).filter(|_| !separated.contains(&it.to));
         node.is_some_and(|node| filter::unfit(state, service, &service.spec.task, node).is_none())
     };
     rebalance
         .waiting
         .retain(|it| runs(it) && template(it) == Some(service.template) && has_room(it));
-    if rebalance.waiting.is_empty() {
-        return None;
-    }
     if rebalance.next > draft.now {
         draft.wake(rebalance.next);
         return Some(rebalance);
+    }
+    if rebalance.waiting.is_empty() {
+        return None;
     }
     rebalance.next = draft.now;
     let all = rebalance.waiting.len();
@@ -154,6 +159,30 @@ pub(super) fn target<'a>(state: &'a State, service: &Service, slot: Slot) -> Opt
     state.node(to).map(AsRef::as_ref)
 }
 
+/// Returns the nodes that are up and cannot reach another such node over the data path, or be reached by it.
+fn separated(state: &State) -> BTreeSet<NodeId> {
+    let is_up = |id: NodeId| {
+        state
+            .node(id)
+            .is_some_and(|it| it.status.state == NodeState::Up)
+    };
+    let pairs = state.nodes().flat_map(|node| {
+        let peers = node.description.network.unreachable.iter();
+        peers.map(|peer| [node.id, *peer])
+    });
+    pairs
+        .filter(|pair| pair.iter().copied().all(is_up))
+        .flatten()
+        .collect()
+}
+
+/// Returns the nodes that a rebalance moves tasks between.
+fn available(state: &State) -> impl Iterator<Item = &Node> {
+    let separated = separated(state);
+    let nodes = state.nodes().map(AsRef::as_ref);
+    nodes.filter(move |node| is_available(node) && !separated.contains(&node.id))
+}
+
 fn is_available(node: &Node) -> bool {
     node.status.state == NodeState::Up
         && node.spec.availability == Availability::Active
@@ -173,7 +202,7 @@ impl Arrivals {
     pub fn is_due(&mut self, state: &State, stable: Duration, now: ClusterTime) -> bool {
         let before = std::mem::take(&mut self.nodes);
         let mut due = false;
-        for node in state.nodes().filter(|node| is_available(node)) {
+        for node in available(state) {
             let known = before
                 .get(&node.id)
                 .filter(|(up, _)| *up == node.status.since);

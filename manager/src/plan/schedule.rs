@@ -104,13 +104,20 @@ fn place_directed(draft: &mut Draft<'_>, service: &Service, spec: &TaskSpec, id:
     let Some(task) = state.task(id).cloned() else {
         return false;
     };
+    let mut awaited = None;
     let moved = volume_move::place(state, service, spec, &task);
     let place = moved.map(|it| it.map_err(|hold| hold.reason)).or_else(|| {
         let place = match super::rebalance::target(state, service, task.slot) {
             Some(node) => filter::unfit(state, service, spec, node).map_or(Ok(node.id), Err),
-            None => match stateful::home((state, draft.seen), service, spec, &task) {
+            None => match stateful::home((state, draft.seen, draft.now), service, spec, &task) {
                 Home::Node(node) => Ok(node.id),
                 Home::Busy(unfit) => Err(unfit),
+                Home::Awaited(until) => {
+                    awaited = Some(until);
+                    return Some(Err(
+                        "waiting for the node with its volume to return".to_owned()
+                    ));
+                }
                 Home::Anywhere => return None,
             },
         };
@@ -119,6 +126,9 @@ fn place_directed(draft: &mut Draft<'_>, service: &Service, spec: &TaskSpec, id:
     let Some(place) = place else {
         return false;
     };
+    if let Some(until) = awaited {
+        draft.wake(until);
+    }
     match place {
         _ if draft.full_for(id) => {}
         Ok(node) => assign(draft, &task, node),

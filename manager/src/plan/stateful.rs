@@ -4,13 +4,14 @@ use std::cmp::Reverse;
 use std::sync::Arc;
 use std::time::Duration;
 
-use skep_proto::node::Node;
+use skep_proto::node::{Availability, Node};
 use skep_proto::service::Service;
 use skep_proto::spec::TaskSpec;
 use skep_proto::task::{Slot, Task, TaskState};
+use skep_proto::time::ClusterTime;
 
 use super::slot_volumes::{self, SlotVolume};
-use super::{Liveness, SessionState, filter, volume_move};
+use super::{Liveness, SessionState, filter, node_loss, volume_move};
 use crate::state::{FAILURES_KEPT, State};
 
 /// How long the node of a task may be silent before the task is replaced; `None` for as soon as the node is down.
@@ -39,12 +40,14 @@ pub(super) enum Home<'a> {
     Node(&'a Node),
     /// Nowhere yet: the node with the volume is coming up or has a disk fault, or its predecessor is still stopping there.
     Busy(filter::Unfit),
+    /// Nowhere until then: the node with the volume is down, and may still return.
+    Awaited(ClusterTime),
     /// To any node.
     Anywhere,
 }
 
 pub(super) fn home<'a>(
-    (state, seen): (&'a State, &Liveness),
+    (state, seen, now): (&'a State, &Liveness, ClusterTime),
     service: &Service,
     spec: &TaskSpec,
     task: &Task,
@@ -60,6 +63,9 @@ pub(super) fn home<'a>(
     let Some(unfit) = unfit_on(node) else {
         return Home::Node(node);
     };
+    if let Some(until) = awaited_until(state, spec, task, node).filter(|until| *until > now) {
+        return Home::Awaited(until);
+    }
     // The disk recovers, or the node is soon marked down.
     if unfit == filter::Unfit::DiskFault {
         return Home::Busy(unfit);
@@ -79,6 +85,18 @@ pub(super) fn home<'a>(
     }
     let other = others.iter().copied().find(|it| unfit_on(it).is_none());
     other.map_or(Home::Anywhere, Home::Node)
+}
+
+/// Returns when a task of this slot that ran on a down node is replaced. An update or a new slot waits as long.
+fn awaited_until(state: &State, spec: &TaskSpec, task: &Task, node: &Node) -> Option<ClusterTime> {
+    let could_run =
+        node.spec.availability == Availability::Active && filter::unsuitable(spec, node).is_none();
+    let wait = lost_after(state, task).filter(|_| could_run && state.is_down(node.id))?;
+    Some(
+        node.status
+            .since
+            .after(wait.saturating_sub(node_loss::period(state))),
+    )
 }
 
 /// Returns the nodes with the data of a task's slot, the one with the authoritative copy first.

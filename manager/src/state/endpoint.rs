@@ -25,10 +25,11 @@ impl State {
     /// A down node may only be unreachable, with its containers still running. They get no new connections. Existing
     /// connections last until the task is replaced and are then reset, so that clients move to the replacement. A task
     /// that is bound to its node is never replaced, so its endpoint is removed at once. A task that returns with its
-    /// node serves until its replacement runs.
+    /// node serves until its replacement runs, and so does one whose node is down for a disk fault.
     pub fn endpoint(&self, task: &Task) -> Option<EndpointState> {
         let at_home = local_endpoint(task)?;
-        if self.nodes.get(&task.node?)?.status.state == NodeState::Up {
+        let node = self.nodes.get(&task.node?)?;
+        if node.status.state == NodeState::Up {
             let times = self.times(task.id);
             let runs_on = at_home == EndpointState::Draining
                 && task.desired < TaskState::Remove
@@ -42,7 +43,13 @@ impl State {
         let stays = at_home != EndpointState::Starting
             && matches!(task.slot, Slot::Replica(_))
             && !self.has_run_since(task);
-        stays.then_some(EndpointState::Draining)
+        let serves = !node.description.disk_fault.is_empty()
+            && task.desired < TaskState::Remove
+            && task.lease_end.is_none();
+        stays.then_some(match serves {
+            true => EndpointState::Live,
+            false => EndpointState::Draining,
+        })
     }
 
     /// Whether a later task of its slot was seen running.

@@ -89,6 +89,8 @@ impl LogSession {
         for task in meant.tasks.iter().filter(|task| tasks::has_run(task)) {
             opened.push(self.open(&state, task).await?);
         }
+        // A client may follow for days, and this would keep everything that has changed since.
+        drop(state);
         let live = self.past(opened).await?;
         if self.range.follow {
             self.follow(live, &meant).await?;

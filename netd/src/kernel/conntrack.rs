@@ -183,9 +183,11 @@ fn matches(which: &ConntrackFilter, attributes: &[ConntrackAttribute]) -> bool {
                 && !is_answered(attributes)
         }
         ConntrackFilter::Unanswered { backends } => {
+            let is_udp =
+                destination_port(attributes).is_some_and(|port| is_datagram_to(sent, port));
             to != from
                 && from.is_some_and(|task| backends.contains(&task))
-                && !is_answered(attributes)
+                && (is_udp || !is_answered(attributes))
         }
     }
 }

@@ -110,7 +110,7 @@ fn a_lost_peer_is_excluded_quickly_and_returns_slowly() {
         assert_eq!(bench.run(1500, &[]), [], "a flapping path stays excluded");
         assert_eq!(bench.run(1000, &[3]), []);
     }
-    assert_eq!(bench.run(5000, &[]), [(2300, vec![])]);
+    assert_eq!(bench.run(5000, &[]), [(2050, vec![])]);
 }
 
 #[test]
@@ -135,10 +135,11 @@ fn a_distant_peer_is_reachable() {
 
 #[test]
 fn a_peer_that_never_answered_counts_if_its_service_answers_elsewhere() {
-    for witness in [1, 2] {
+    // Replies are read sooner while another peer is probed too.
+    for (witness, returns_after) in [(1, 250), (2, 50)] {
         let mut bench = Bench::of(&[(2, WEB, witness), (3, WEB, 3)]);
         assert_eq!(bench.run(3000, &[3]), [(600, vec![3])]);
-        assert_eq!(bench.run(1000, &[]), [(250, vec![])]);
+        assert_eq!(bench.run(1000, &[]), [(returns_after, vec![])]);
     }
     let mut bench = Bench::of(&[(3, WEB, 3)]);
     assert_eq!(bench.run(3000, &[3]), []);
@@ -174,6 +175,9 @@ fn the_rate_of_probes_is_bounded() {
     for (peers, expected) in [(100u16, 400), (1280, 512)] {
         let tasks: Vec<_> = (2..peers + 2).map(|it| (it.into(), WEB, it)).collect();
         let mut bench = Bench::of(&tasks);
+        // The first round also finds out whether the service answers pings.
+        assert_eq!(bench.run(5000, &[]), []);
+        bench.sent = 0;
         assert_eq!(bench.run(5000, &[]), []);
         assert_eq!(bench.sent, 5 * expected);
         let all: Vec<u32> = tasks.iter().map(|it| it.0).collect();

@@ -40,8 +40,9 @@ impl World {
                 mac,
             },
         };
-        let anew = vec![Step::DeleteLink { name: port.clone() }, veth];
-        kernel.run(&Ns::Host, anew).await.unwrap();
+        let old = vec![Step::DeleteLink { name: name() }];
+        kernel.run(&ns, old).await.unwrap();
+        kernel.run(&Ns::Host, vec![veth]).await.unwrap();
         let inside = vec![
             Step::AddAddress {
                 dev: name(),

@@ -22,6 +22,8 @@ const USE_AWAITED: Duration = Duration::from_secs(10 * 60);
 pub(super) struct Pulls {
     /// In percent of the file system.
     threshold: Option<u8>,
+    /// Something did not fit since the last call of [`Store::needs_collection`].
+    was_full: bool,
     /// The newest credentials, by registry and repository.
     logins: BTreeMap<(String, String), RegistryAuth>,
 }
@@ -120,6 +122,17 @@ impl Store {
     /// Whether the file system's space or inodes are used beyond the threshold. Blocks.
     pub fn is_above_threshold(&self) -> bool {
         self.is_above(0)
+    }
+
+    /// Whether the disk is above the threshold, or an image did not fit since the last call. Blocks.
+    pub fn needs_collection(&self) -> bool {
+        let was_full = std::mem::take(&mut self.pulls().was_full);
+        let is_enabled = self.pulls().threshold.is_some();
+        was_full && is_enabled || self.is_above_threshold()
+    }
+
+    pub(super) fn note_full(&self) {
+        self.pulls().was_full = true;
     }
 
     /// Whether a collection has freed enough. Blocks.

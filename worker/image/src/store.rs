@@ -262,6 +262,7 @@ impl Store {
         if !error.is_full() {
             return error;
         }
+        self.note_full();
         ImageError::Full {
             what: what(),
             place: skep_fs::disk_space::path_with_free_space(self.root()),

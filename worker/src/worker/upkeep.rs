@@ -27,7 +27,7 @@ const INTERVAL: Duration = Duration::from_secs(2);
 /// Delay after a collection that did not free enough.
 const SHORT_DELAY: Duration = Duration::from_secs(10);
 /// How long an image that its registry did not confirm is kept without asking again, unless there are new credentials.
-const RECHECK_AFTER: Duration = Duration::from_secs(10 * 60);
+const RECHECK_AFTER: Duration = Duration::from_secs(60);
 const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Images that one collection considers.
 const MAX_CANDIDATES: usize = 2000;
@@ -87,7 +87,7 @@ impl Collector {
         let mut warned = false;
         loop {
             sleep(INTERVAL).await;
-            if self.on_store(Store::is_above_threshold).await != Some(true) {
+            if self.on_store(Store::needs_collection).await != Some(true) {
                 warned = false;
                 continue;
             }

@@ -12,7 +12,7 @@ use skep_proto::service::{Service, TaskMove};
 use skep_proto::spec::{PublishMode, RestartCondition};
 use skep_proto::task::TaskState;
 
-use super::is_available;
+use super::available;
 use crate::plan::{filter, scale_down};
 use crate::state::State;
 
@@ -58,11 +58,7 @@ pub fn moves(
     services: &[&Service],
     reach: Reach,
 ) -> BTreeMap<ServiceId, Vec<TaskMove>> {
-    let nodes: Vec<&Node> = state
-        .nodes()
-        .map(AsRef::as_ref)
-        .filter(|it| is_available(it))
-        .collect();
+    let nodes: Vec<&Node> = available(state).collect();
     let mut load = Load::of(state);
     let mut spreads: Vec<Spread<'_>> = services.iter().map(|it| Spread::of(state, it)).collect();
     for spread in spreads

@@ -57,6 +57,7 @@ impl State {
         let shown = |node: &Node| {
             (
                 node.status.state == NodeState::Up,
+                node.status.state == NodeState::Down && !node.description.disk_fault.is_empty(),
                 node.data_path_addr(),
                 node.number,
             )
