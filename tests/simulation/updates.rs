@@ -92,7 +92,7 @@ impl Bench {
                 TaskState::Ready | TaskState::Running => task.desired,
                 _ => TaskState::Shutdown,
             };
-            task.node.is_some() && task.status.state < reached
+            task.node.is_some() && task.status.state < reached && !task.status.state.ended()
         });
         for task in &behind {
             let reached = task.desired.min(TaskState::Shutdown);

@@ -61,16 +61,19 @@ fn templated(template: &str, name: &str) -> Bench {
     bench
 }
 
-/// Has the nodes reject the next tasks, until one has failed more often than the history is long.
-fn reject_many(bench: &mut Bench) {
+/// Has the nodes reject the next tasks, until one has failed more often than the history is long. Returns the
+/// nodes that were tried.
+fn reject_many(bench: &mut Bench) -> Vec<u128> {
+    let mut tried = Vec::new();
     for _ in 0..12 {
         bench.now += 45_000;
         bench.settle();
+        tried.extend(bench.places());
         bench.see(&bench.only(), TaskState::Rejected);
         bench.settle();
     }
-    bench.now += 45_000;
-    bench.settle();
+    tried.dedup();
+    tried
 }
 
 #[test]
@@ -128,22 +131,19 @@ fn a_node_that_rejects_the_task_keeps_it_if_it_has_the_data() {
         let record = finish(&mut bench, "rows", 1, 3);
         remove_old_copy(&mut bench, &record);
         bench.scale(1);
-        reject_many(&mut bench);
+        assert_eq!(reject_many(&mut bench), [3]);
         clean_up(&mut bench, &record);
-        reject_many(&mut bench);
-        assert_eq!(bench.places(), [3]);
+        assert_eq!(reject_many(&mut bench), [3]);
     }
     let mut unmoved = database(|_| {});
     unmoved.reports(&unmoved.only(), TaskState::Failed, Some(1));
-    reject_many(&mut unmoved);
-    assert_eq!(unmoved.places(), [1]);
+    assert_eq!(reject_many(&mut unmoved), [1]);
 
     // Here the volume is only what the first attempt created.
     let mut new = database(|_| {});
     scale(&mut new, 0);
     new.scale(1);
-    reject_many(&mut new);
-    assert_ne!(new.places(), [1]);
+    assert!(reject_many(&mut new).starts_with(&[1, 2]));
 }
 
 #[test]
