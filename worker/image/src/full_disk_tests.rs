@@ -119,5 +119,8 @@ async fn a_fetch_on_a_full_disk_reports_the_needed_space_and_succeeds_later() {
         &["(4.", " MB to fetch, more unpacked)"],
     );
     small.grow();
+    small.store().set_threshold(99);
+    let asks = [(); 2].map(|()| small.store().needs_collection());
+    assert_eq!(asks, [true, false], "once, also below the threshold");
     small.store().fetch(&peer, sample.digest()).await.unwrap();
 }
