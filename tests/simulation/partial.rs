@@ -71,6 +71,7 @@ fn a_short_disk_fault_does_not_part_a_task_from_its_volume() {
 fn a_task_on_a_hung_disk_serves_until_its_replacement_runs() {
     let mut bench = running(2, 1, crate::bench::attached);
     let old = bench.only();
+    bench.now = 10_000;
     disk_fault(&mut bench, 1, "it hangs");
     bench.session(1, SessionState::DiskFault);
     bench.settle();
