@@ -53,11 +53,11 @@ where
     let probe = probe.args(["--net", "sh", "-c", create]).output().unwrap();
     if String::from_utf8_lossy(&probe.stderr).contains("Unknown device type") {
         // Bypasses the capture of test output.
-        let warning = "warning: this kernel has no macvlan, so shared bridge ports are not tested";
-        return writeln!(std::io::stderr(), "{warning}").unwrap();
+        let warning =
+            "warning: this kernel has no macvlan, so shared bridge ports are not tested\n";
+        return std::io::stderr().write_all(warning.as_bytes()).unwrap();
     }
     for count in [1, 0] {
-        println!("with {count} dedicated ports");
         DEDICATED_PORTS.set(Some(count));
         run(&test);
     }
