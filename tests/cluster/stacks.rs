@@ -326,7 +326,9 @@ fn a_failed_version_is_rolled_back_or_paused_with_its_exit_code() {
 #[test]
 fn a_service_that_exits_after_its_start_is_not_reported_running() {
     let cluster = Cluster::up(SKEP, 1, 0);
-    let folder = Folder::new(&versions_of("[sleep, \"1\"]", "pause"));
+    // The monitor time must clearly outlast the program.
+    let file = versions_of("[sleep, \"1\"]", "pause").replace("monitor: 1s", "monitor: 5s");
+    let folder = Folder::new(&file);
     let made = folder.stack(&cluster, &["deploy"]);
     assert_eq!(made.code, 11, "{made:?}\n{}", cluster.logs());
     assert!(made.err.contains("end again and again"), "{made:?}");

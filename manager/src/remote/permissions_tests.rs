@@ -18,6 +18,7 @@ const INSIDE: &[&str] = &[
     "/skep.v1.Local/",
     "/skep.v1.Raft/",
     "/skep.v1.Reachability/",
+    "/skep.v1.VolumeTransfer/",
     "/skep.v1.Volumes/",
 ];
 

@@ -4,4 +4,5 @@ pub mod cleanup;
 pub mod disk_space;
 pub mod input;
 pub mod layers;
+pub mod resolve;
 pub mod tree;

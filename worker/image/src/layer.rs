@@ -5,7 +5,8 @@ use std::io;
 use std::os::fd::OwnedFd;
 use std::path::Path;
 
-use rustix::fs::{Mode, OFlags, ResolveFlags, XattrFlags, fsetxattr, openat2};
+use rustix::fs::{Mode, OFlags, ResolveFlags, XattrFlags, fsetxattr};
+use skep_fs::resolve::openat2;
 use skep_proto::image::Digest;
 
 use super::blob::expect;

@@ -161,7 +161,7 @@ fn is_directory(source: &Path, below: Option<&str>) -> std::io::Result<bool> {
     let root = rustix::fs::open(source, flags, Mode::empty())?;
     let resolve = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS;
     let flags = OFlags::PATH | OFlags::CLOEXEC;
-    let found = rustix::fs::openat2(root, below, flags, Mode::empty(), resolve)?;
+    let found = skep_fs::resolve::openat2(root, below, flags, Mode::empty(), resolve)?;
     Ok(std::fs::File::from(found).metadata()?.is_dir())
 }
 

@@ -36,7 +36,7 @@ pub(super) fn copy(
     number: u64,
 ) -> io::Result<bool> {
     let resolve = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS;
-    let from = match rustix::fs::openat2(image, target, DIRECTORY, Mode::empty(), resolve) {
+    let from = match skep_fs::resolve::openat2(image, target, DIRECTORY, Mode::empty(), resolve) {
         Err(Errno::NOENT | Errno::NOTDIR) => return Ok(false),
         other => other?,
     };
@@ -138,7 +138,7 @@ pub(super) fn is_empty(directory: &Path) -> io::Result<bool> {
 /// Returns the total size of the files below `target` in `image`.
 pub(super) fn size(image: BorrowedFd<'_>, target: &str) -> io::Result<u64> {
     let resolve = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS;
-    let top = rustix::fs::openat2(image, target, DIRECTORY, Mode::empty(), resolve)?;
+    let top = skep_fs::resolve::openat2(image, target, DIRECTORY, Mode::empty(), resolve)?;
     let (mut sum, mut left) = (0_u64, vec![top]);
     while let Some(directory) = left.pop() {
         for entry in Dir::read_from(&directory)? {
@@ -257,7 +257,8 @@ impl Copier<'_> {
                 let flags = OFlags::PATH | OFlags::CLOEXEC;
                 let parent = first.parent().filter(|parent| *parent != Path::new(""));
                 let parent = parent.unwrap_or(Path::new("."));
-                let there = rustix::fs::openat2(self.root, parent, flags, Mode::empty(), resolve)?;
+                let there =
+                    skep_fs::resolve::openat2(self.root, parent, flags, Mode::empty(), resolve)?;
                 let last = first.file_name().unwrap_or_default();
                 rustix::fs::linkat(there, last, to, name, AtFlags::empty())?;
                 return Ok(());

@@ -458,6 +458,6 @@ fn has(dir: &VolumeDir, subpath: &str) -> Result<(), VolumeError> {
     let root = rustix::fs::open(&content, flags | OFlags::DIRECTORY, Mode::empty());
     let root = root.doing("open", &content)?;
     let resolve = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS;
-    let found = rustix::fs::openat2(root, subpath, flags, Mode::empty(), resolve);
+    let found = skep_fs::resolve::openat2(root, subpath, flags, Mode::empty(), resolve);
     found.map(|_| ()).map_err(missing)
 }

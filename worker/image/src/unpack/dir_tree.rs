@@ -8,9 +8,10 @@ use std::rc::Rc;
 
 use rustix::fs::{
     AtFlags, Dir, FileType, Gid, Mode, OFlags, ResolveFlags, Timespec, Timestamps, UTIME_OMIT, Uid,
-    chownat, fstat, futimens, mkdirat, mknodat, openat2, statat, unlinkat,
+    chownat, fstat, futimens, mkdirat, mknodat, statat, unlinkat,
 };
 use rustix::io::{Errno, Result};
+use skep_fs::resolve::openat2;
 
 use super::path::EntryPath;
 

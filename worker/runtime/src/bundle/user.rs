@@ -174,7 +174,8 @@ fn read_below(layer: &Path, path: &Path) -> Option<Vec<u8>> {
     let root = rustix::fs::open(layer, flags, Mode::empty()).ok()?;
     let resolve = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS;
     let flags = OFlags::PATH | OFlags::CLOEXEC;
-    let found = File::from(rustix::fs::openat2(root, path, flags, Mode::empty(), resolve).ok()?);
+    let found =
+        File::from(skep_fs::resolve::openat2(root, path, flags, Mode::empty(), resolve).ok()?);
     // Check the type before opening: a container can put any device there, the daemon may use all devices, and opening
     // and closing a watchdog reboots the node.
     found.metadata().ok()?.is_file().then_some(())?;

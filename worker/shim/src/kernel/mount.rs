@@ -58,16 +58,22 @@ fn resolve(
         u64::from(mode),
         libc::RESOLVE_IN_ROOT | refused,
     ];
-    // SAFETY: `how` has the layout and size of the kernel's struct open_how.
-    owned(unsafe {
-        libc::syscall(
-            libc::SYS_openat2,
-            root.as_raw_fd(),
-            path.as_ptr(),
-            how.as_ptr(),
-            size_of_val(&how),
-        )
-    })
+    let open = || {
+        // SAFETY: `how` has the layout and size of the kernel's struct open_how.
+        owned(unsafe {
+            libc::syscall(
+                libc::SYS_openat2,
+                root.as_raw_fd(),
+                path.as_ptr(),
+                how.as_ptr(),
+                size_of_val(&how),
+            )
+        })
+    };
+    // A path with `..` fails with EAGAIN if anything on the machine is renamed or mounted during the lookup.
+    let mut attempts = std::iter::repeat_with(open).take(1024);
+    let settled = attempts.find(|opened| !matches!(opened, Err(super::Errno(libc::EAGAIN))));
+    settled.unwrap_or_else(open)
 }
 
 /// Opens the directory that holds another.

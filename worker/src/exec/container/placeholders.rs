@@ -182,5 +182,5 @@ fn open_parent(source: &Path, path: &Path) -> Result<OwnedFd, Errno> {
     let root = rustix::fs::open(source, flags, Mode::empty())?;
     let parent = Path::new(".").join(path.parent().unwrap_or(path));
     let resolve = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS;
-    rustix::fs::openat2(root, parent, flags, Mode::empty(), resolve)
+    skep_fs::resolve::openat2(root, parent, flags, Mode::empty(), resolve)
 }

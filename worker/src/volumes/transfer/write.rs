@@ -229,7 +229,7 @@ impl Writer {
         let (parent, name) = first.parent().zip(first.file_name()).ok_or_else(invalid)?;
         let root = &self.levels.first().ok_or_else(invalid)?.open;
         let resolve = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS;
-        let parent = rustix::fs::openat2(
+        let parent = skep_fs::resolve::openat2(
             root,
             Path::new(".").join(parent),
             DIRECTORY,
