@@ -58,6 +58,10 @@ fn lead(cluster: &Cluster, wanted: &str) {
         Some(leader) if leader != wanted => {
             // One that hands over would choose the same one each time.
             cluster.lab.kill_daemon(&leader).unwrap();
+            // One that returns before the election may simply lead again.
+            cluster.until("another one leads", || {
+                cluster.leader(wanted).is_some_and(|it| it != leader)
+            });
             cluster.start(&leader);
             false
         }
