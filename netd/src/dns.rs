@@ -6,6 +6,7 @@ mod answer;
 mod directory;
 mod forward;
 mod handover;
+mod quick;
 mod search;
 mod server;
 

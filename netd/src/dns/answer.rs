@@ -70,7 +70,7 @@ pub(super) fn failure(bytes: &[u8], why: ResponseCode) -> Option<Vec<u8>> {
     }
 }
 
-/// Returns the addresses of a name, rotated by the query's random id, because many programs use only the first.
+/// Returns the address records of a name.
 fn addresses_of(
     directory: &Directory,
     scope: &[NetworkId],
@@ -81,13 +81,17 @@ fn addresses_of(
     // Cluster names have only IPv4 addresses. Other record types get an empty answer, not NXDOMAIN.
     let wanted = matches!(kind, RecordType::A | RecordType::ANY);
     let record = |address: &Ipv4Addr| Record::from_rdata(name.clone(), TTL, RData::A(A(*address)));
-    let turn = usize::from(number).checked_rem(found.len()).unwrap_or(0);
     Some(if wanted {
-        let in_turn = found.iter().cycle().skip(turn).take(found.len());
-        in_turn.map(record).collect()
+        rotated(found, number).map(record).collect()
     } else {
         Vec::new()
     })
+}
+
+/// Rotates addresses by the query's random id, because many programs use only the first.
+pub(super) fn rotated(addresses: &[Ipv4Addr], id: u16) -> impl Iterator<Item = &Ipv4Addr> {
+    let turn = usize::from(id).checked_rem(addresses.len()).unwrap_or(0);
+    addresses.iter().cycle().skip(turn).take(addresses.len())
 }
 
 fn name_of(directory: &Directory, scope: &[NetworkId], name: &Name) -> Option<Vec<Record>> {

@@ -194,3 +194,36 @@ fn a_non_query_gets_no_response() {
         assert_eq!(verdict, Verdict::Ignore);
     }
 }
+
+/// Also for each query with one byte changed.
+#[test]
+fn quick_answers_equal_the_decoded_ones() {
+    let mut answered = 0;
+    for tasks in [0, 3, 40] {
+        let directory = directory(tasks);
+        for name in ["WEB.", "tasks.web.front.", "web.3.abc.", "other."] {
+            let plain = dns_query(name, RecordType::A);
+            let mut extended = [&plain[..], &[0, 0, 41, 16, 0, 0, 0, 0, 0, 0, 0]].concat();
+            extended[11] = 1;
+            for query in [plain, extended] {
+                let values = [0, 1, 12, 28, b'.', b'-', 0x80, 0xc0];
+                let changes = (0..query.len()).flat_map(|at| values.map(|value| (at, value)));
+                for (at, value) in changes {
+                    let mut query = query.clone();
+                    query[at] = value;
+                    let Some(quick) = crate::dns::quick::answer(&query, &directory, &[NET]) else {
+                        continue;
+                    };
+                    let Verdict::Reply(full) = judge(&query, Transport::Udp, &directory, &[NET])
+                    else {
+                        panic!("no reply to {query:?}");
+                    };
+                    let [quick, full] = [quick, full].map(|it| Message::from_vec(&it).unwrap());
+                    assert_eq!(quick, full, "{query:?}");
+                    answered += 1;
+                }
+            }
+        }
+    }
+    assert!(answered > 500, "{answered}");
+}

@@ -126,7 +126,14 @@ async fn bind<K: Kernel>(
 async fn serve_udp<K: Kernel>(socket: Arc<UdpSocket>, client: Arc<Client<K>>) {
     let mut in_flight = JoinSet::new();
     let mut buffer = vec![0; MAX_QUERY_LEN];
-    while let Some(received) = client.unless_draining(socket.recv_from(&mut buffer)).await {
+    let mut draining = client.draining.clone();
+    let mut draining = std::pin::pin!(async { drop(draining.wait_for(|it| *it).await) });
+    loop {
+        let received = tokio::select! {
+            biased;
+            () = &mut draining => break,
+            received = socket.recv_from(&mut buffer) => received,
+        };
         while in_flight.try_join_next().is_some() {}
         // An error here is an ICMP report about an earlier, undelivered response.
         let Ok((length, from)) = received else {
@@ -194,7 +201,10 @@ impl<K: Kernel> Client<K> {
 
     fn judge(&self, query: &[u8], transport: Transport) -> Verdict {
         let directory = Arc::clone(&self.directory.borrow());
-        judge(query, transport, &directory, &self.scope)
+        match super::quick::answer(query, &directory, &self.scope) {
+            Some(response) => Verdict::Reply(response),
+            None => judge(query, transport, &directory, &self.scope),
+        }
     }
 
     async fn converse(&self, mut stream: TcpStream) -> io::Result<()> {
