@@ -23,7 +23,7 @@ use crate::rules::{self, BalanceKey, ContainerRules, NodeRules, ProgrammedTable}
 use crate::step::{NamespaceSnapshot, Step};
 
 /// Number of containers whose rules are changed concurrently; each waits briefly for the kernel.
-pub(crate) const CONCURRENCY: usize = 8;
+pub(crate) const CONCURRENCY: usize = 4;
 
 impl<K: Kernel> Netd<K> {
     /// Programs DNS and rules for all containers. Returns the failures, each with the affected networks.

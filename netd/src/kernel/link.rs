@@ -13,13 +13,12 @@ use netlink_packet_route::link::{
     LinkFlags, LinkInfo, LinkMessage, MacVlanMode, State,
 };
 use rtnetlink::{
-    Handle, LinkBridge, LinkBridgePort, LinkMacVlan, LinkMessageBuilder, LinkUnspec, LinkVeth,
-    LinkVxlan,
+    LinkBridge, LinkBridgePort, LinkMacVlan, LinkMessageBuilder, LinkUnspec, LinkVeth, LinkVxlan,
 };
 
 use tokio::time::{Instant, sleep, timeout};
 
-use super::socket::{change, dump, get};
+use super::socket::{Handle, change, dump, get};
 use crate::names::{Mac, SHARED_PARENT, SHARED_PORT};
 use crate::step::{LinkKind, LinkState, NamespaceSnapshot, Port, PortOptions, Tunnel};
 

@@ -33,7 +33,7 @@ pub struct LinuxKernel {
 /// The netlink sockets of one namespace. They keep it alive, so they are closed when it is removed.
 struct NetlinkHandle {
     ns: Arc<OwnedFd>,
-    route: OnceCell<rtnetlink::Handle>,
+    route: OnceCell<socket::Handle>,
     netfilter: OnceCell<Arc<Mutex<Socket>>>,
     /// The netlink port of the netfilter socket, which identifies our own changes in notifications.
     netfilter_port: OnceLock<u32>,
@@ -204,7 +204,7 @@ impl LinuxKernel {
 
 async fn other_step(
     netlink: &NetlinkHandle,
-    handle: &rtnetlink::Handle,
+    handle: &socket::Handle,
     step: &Step,
 ) -> io::Result<()> {
     let index = |dev| link::index_of(handle, dev);
@@ -240,12 +240,13 @@ async fn other_step(
         }
         Step::Sysctl { key, value } => {
             let (key, value) = (key.clone(), *value);
-            netns::inside(Arc::clone(&netlink.ns), move || sysctl::write(&key, value)).await
+            let write = move || sysctl::write(&key, value);
+            netns::inside_nonblocking(Arc::clone(&netlink.ns), write).await
         }
         Step::Raise { key, least } => {
             let (name, least) = (key.clone(), *least);
             let raise = move || sysctl::raise(&name, least);
-            if let Err(error) = netns::inside(Arc::clone(&netlink.ns), raise).await {
+            if let Err(error) = netns::inside_nonblocking(Arc::clone(&netlink.ns), raise).await {
                 tracing::warn!(setting = %key, %least, %error, "cannot raise a sysctl limit; keeping its current value");
             }
             Ok(())
@@ -261,7 +262,7 @@ async fn other_step(
 }
 
 impl NetlinkHandle {
-    async fn route(&self) -> io::Result<&rtnetlink::Handle> {
+    async fn route(&self) -> io::Result<&socket::Handle> {
         self.route
             .get_or_try_init(|| socket::open_route(Arc::clone(&self.ns)))
             .await

@@ -9,9 +9,8 @@ use netlink_packet_route::neighbour::{
     NeighbourAddress, NeighbourAttribute, NeighbourFlags, NeighbourMessage, NeighbourState,
 };
 use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
-use rtnetlink::Handle;
 
-use super::socket::{change, dump};
+use super::socket::{Handle, change, dump};
 use crate::names::Mac;
 use crate::step::{Forwarding, NamespaceSnapshot, Neighbour};
 

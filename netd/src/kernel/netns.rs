@@ -1,7 +1,7 @@
 //! Creates, pins, opens and enters network namespaces.
 //!
-//! Each namespace is entered on a dedicated thread that exits afterwards and never returns to a pool, so no other work
-//! can run in the wrong namespace.
+//! No other work may run in the wrong namespace. Work that blocks gets a thread that exits afterwards; other work
+//! enters and leaves the namespace within one synchronous call.
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
@@ -11,7 +11,8 @@ use std::sync::Arc;
 
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sched::{CloneFlags, setns, unshare};
-use nix::sys::stat::{fstat, stat};
+use nix::sys::stat::fstat;
+use nix::unistd::{getpid, gettid};
 use tokio::sync::{Semaphore, oneshot};
 
 /// The network namespace of the thread that opens this path.
@@ -40,25 +41,44 @@ where
     .await
 }
 
-/// Like [`inside`] for work that never blocks, but without a thread if the caller is in the namespace already. A thread
-/// for each port of a large range would delay the node's other tasks by seconds.
+/// Like [`inside`] for work that never blocks, on the calling thread. Starting a thread takes longer than such work.
 pub(super) async fn inside_nonblocking<T, F>(ns: Arc<OwnedFd>, work: F) -> io::Result<T>
 where
     T: Send + 'static,
     F: FnOnce() -> io::Result<T> + Send + 'static,
 {
     tokio::task::coop::consume_budget().await;
-    let (own, wanted) = (stat(OWN)?, fstat(ns.as_fd())?);
-    if (own.st_dev, own.st_ino) == (wanted.st_dev, wanted.st_ino) {
+    let own = current()?;
+    let (now, wanted) = (fstat(own.as_fd())?, fstat(ns.as_fd())?);
+    if (now.st_dev, now.st_ino) == (wanted.st_dev, wanted.st_ino) {
         return work();
     }
-    inside(ns, work).await
+    // `/proc/self/net` shows every thread the namespace of the main thread.
+    if gettid() == getpid() {
+        return inside(ns, work).await;
+    }
+    setns(ns.as_fd(), CloneFlags::CLONE_NEWNET)?;
+    let _back = ReturnTo(own);
+    work()
+}
+
+/// Returns the calling thread to a namespace when dropped, also after a panic.
+struct ReturnTo(OwnedFd);
+
+impl Drop for ReturnTo {
+    fn drop(&mut self) {
+        if let Err(error) = setns(self.0.as_fd(), CloneFlags::CLONE_NEWNET) {
+            // The thread would open the daemon's sockets in a container. Containers survive the restart.
+            tracing::error!(%error, "cannot return to the node's network namespace");
+            std::process::abort();
+        }
+    }
 }
 
 /// Creates a namespace and pins it at `path`, reusing an unpinned file left there by a crash.
 pub(super) async fn make(path: PathBuf) -> io::Result<()> {
     // The kernel does much of this under one lock, so more threads would only wait.
-    static CREATING: Semaphore = Semaphore::const_new(4);
+    static CREATING: Semaphore = Semaphore::const_new(2);
     let _turn = CREATING.acquire().await;
     on_thread(move || {
         unshare(CloneFlags::CLONE_NEWNET)?;
@@ -132,5 +152,21 @@ mod tests {
         let ns = Arc::new(current().unwrap());
         let thread = inside_nonblocking(ns, || Ok(std::thread::current().id()));
         assert_eq!(thread.await.unwrap(), std::thread::current().id());
+    }
+
+    #[tokio::test]
+    async fn a_thread_returns_from_a_namespace_even_after_a_panic() {
+        let inode = |ns: &OwnedFd| fstat(ns).unwrap().st_ino;
+        let create = || unshare(CloneFlags::CLONE_NEWNET).map_err(io::Error::from);
+        let other = on_thread(move || create().and_then(|()| current())).await;
+        let (own, other) = (current().unwrap(), Arc::new(other.unwrap()));
+        let seen = inside_nonblocking(Arc::clone(&other), current).await;
+        assert_eq!(inode(&seen.unwrap()), inode(&other));
+        assert_eq!(inode(&current().unwrap()), inode(&own));
+
+        let fail = || -> io::Result<()> { panic!("in the namespace") };
+        let failed = tokio::spawn(inside_nonblocking(other, fail)).await;
+        assert!(failed.unwrap_err().is_panic());
+        assert_eq!(inode(&current().unwrap()), inode(&own));
     }
 }

@@ -4,10 +4,9 @@
 
 use std::io;
 
-use bytes::BytesMut;
 use netlink_packet_core::{
-    DefaultNla, NLM_F_ACK, NLM_F_APPEND, NLM_F_CREATE, NLM_F_REQUEST, NetlinkBuffer,
-    NetlinkMessage, NetlinkPayload,
+    DefaultNla, NLM_F_ACK, NLM_F_APPEND, NLM_F_CREATE, NLM_F_REQUEST, NetlinkMessage,
+    NetlinkPayload,
 };
 use netlink_packet_netfilter::nftables::{
     ChainAttribute, ChainMessage, DataAttribute, DevHookNumber, Hook as WireHook, HookNumber,
@@ -21,7 +20,7 @@ use netlink_sys::Socket;
 use nix::sys::socket::{setsockopt, sockopt};
 
 use super::nft_expr::encode;
-use super::socket::NETFILTER_BUFFER;
+use super::socket::{NETFILTER_BUFFER, receive_each};
 use crate::nft::{Base, Datum, Edit, Family, Hook, Key, Kind, Policy, Table, Value};
 use crate::ruleset::fingerprint;
 
@@ -44,8 +43,6 @@ const DROP: u32 = 0;
 const ACCEPT: u32 = 1;
 /// Map elements in one message, whose list of them is limited to 64 KiB.
 const MAX_ELEMENTS: usize = 256;
-/// The largest response that the kernel sends at once.
-pub(super) const MAX_RESPONSE_LEN: usize = 64 * 1024;
 
 /// Applies all edits atomically.
 pub(super) fn commit(socket: &Socket, edits: &[Edit]) -> io::Result<()> {
@@ -172,26 +169,18 @@ pub(super) fn receive_where(
     socket: &Socket,
     wanted: fn(&[u8]) -> bool,
 ) -> io::Result<Vec<Message>> {
-    let mut answers = Vec::new();
-    loop {
-        let mut buffer = BytesMut::with_capacity(MAX_RESPONSE_LEN);
-        match socket.recv(&mut buffer, 0) {
-            Ok(_) => {}
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(answers),
-            Err(error) => return Err(error),
-        }
-        let mut rest: &[u8] = &buffer;
-        while !rest.is_empty() {
-            let bad = |_| io::Error::from(io::ErrorKind::InvalidData);
-            let length = NetlinkBuffer::new_checked(rest).map_err(bad)?.length();
-            let length = usize::try_from(length)
-                .unwrap_or(usize::MAX)
-                .next_multiple_of(4);
-            if wanted(rest.get(..length).unwrap_or(rest)) {
-                answers.push(Message::deserialize(rest).map_err(bad)?);
+    let (mut answers, mut damaged) = (Vec::new(), false);
+    receive_each(socket, &mut |bytes| {
+        if wanted(bytes) {
+            match Message::deserialize(bytes) {
+                Ok(message) => answers.push(message),
+                Err(_) => damaged = true,
             }
-            rest = rest.get(length..).unwrap_or_default();
         }
+    })?;
+    match damaged {
+        true => Err(io::ErrorKind::InvalidData.into()),
+        false => Ok(answers),
     }
 }
 

@@ -11,9 +11,8 @@ use netlink_packet_core::{
 };
 use netlink_sys::Socket;
 
-use super::nft::MAX_RESPONSE_LEN;
 use super::nft_expr::text;
-use super::socket::DUMP_TRIES;
+use super::socket::{DUMP_TRIES, MAX_RESPONSE_LEN};
 use crate::names::TABLE;
 use crate::nft::{Datum, Family, Policy};
 use crate::ruleset::{ChainContent, Ruleset};

@@ -12,9 +12,9 @@ use netlink_packet_route::route::{
 };
 use netlink_packet_route::rule::{RuleAction, RuleAttribute, RuleMessage};
 use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
-use rtnetlink::{AddressMessageBuilder, Handle, RouteMessageBuilder};
+use rtnetlink::{AddressMessageBuilder, RouteMessageBuilder};
 
-use super::socket::{change, dump};
+use super::socket::{Handle, change, dump};
 use crate::names::{EGRESS_BRIDGE, GATEWAY, MARK, ROUTE_TABLE};
 use crate::step::{MAIN_TABLE, NamespaceSnapshot, Route, RouteKind, RoutingPolicy, TableRoute};
 

@@ -1,113 +1,174 @@
-//! Netlink sockets bound to one namespace: an async rtnetlink connection and a synchronous netfilter socket.
+//! Netlink sockets bound to one namespace, for rtnetlink and netfilter.
 //!
-//! A socket stays in the namespace it was opened in, whichever thread uses it. A dump that the kernel marks as
-//! interrupted is retried, because its result is inconsistent.
+//! A socket stays in the namespace it was opened in, whichever thread uses it. The kernel handles a request during the
+//! send, and the next part of a dump during a receive, so a socket needs no task or buffer of its own. The connection
+//! of the `rtnetlink` crate has both, and costs 72 KiB for each container.
 
 use std::io;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
-use futures_util::StreamExt;
 use netlink_packet_core::{
-    NLM_F_ACK, NLM_F_DUMP, NLM_F_DUMP_INTR, NLM_F_REQUEST, NetlinkMessage, NetlinkPayload,
+    NLM_F_ACK, NLM_F_DUMP, NLM_F_DUMP_INTR, NLM_F_REQUEST, NetlinkBuffer, NetlinkMessage,
+    NetlinkPayload,
 };
 use netlink_packet_route::RouteNetlinkMessage;
 use netlink_sys::protocols::{NETLINK_NETFILTER, NETLINK_ROUTE};
-use netlink_sys::{AsyncSocket, Socket, SocketAddr, TokioSocket};
+use netlink_sys::{Socket, SocketAddr};
 use nix::sys::socket::{setsockopt, sockopt};
+use tokio::sync::Mutex;
 
 use super::netns;
 
 /// Number of attempts at a dump before it fails.
 pub(super) const DUMP_TRIES: usize = 16;
-/// How often, and at what interval, a dump is requested while another is running.
-const BUSY_TRIES: usize = 5000;
-const BUSY_DELAY: std::time::Duration = std::time::Duration::from_millis(1);
 /// Socket buffer size, for one batch of rules and its responses.
 pub(super) const NETFILTER_BUFFER: usize = 8 * 1024 * 1024;
+/// The largest response that the kernel sends at once.
+pub(super) const MAX_RESPONSE_LEN: usize = 64 * 1024;
 
-/// Opens a route socket inside a namespace and serves it until the handle is dropped.
-pub(super) async fn open_route(ns: Arc<OwnedFd>) -> io::Result<rtnetlink::Handle> {
-    let runtime = tokio::runtime::Handle::current();
-    let socket = netns::inside(ns, move || {
-        let _entered = runtime.enter();
-        let mut socket = TokioSocket::new(NETLINK_ROUTE)?;
-        socket.socket_mut().bind_auto()?;
-        // Otherwise the kernel copies each rejected request into its response.
-        socket.socket_mut().set_cap_ack(true)?;
-        Ok(socket)
-    })
-    .await?;
-    let (mut connection, handle, _unasked) = rtnetlink::from_socket(socket);
-    connection.set_forward_done(true);
-    connection.set_forward_ack(true);
-    tokio::spawn(connection);
-    Ok(handle)
+/// An rtnetlink socket, which serves one request at a time.
+pub(super) struct Handle(Arc<Mutex<Socket>>);
+
+/// The responses to one request.
+#[derive(Default)]
+struct Responses {
+    objects: Vec<RouteNetlinkMessage>,
+    /// An acknowledgement, or the end of a dump, was received.
+    complete: bool,
+    /// The objects changed during the dump, so it is inconsistent.
+    interrupted: bool,
 }
 
-/// Opens a netfilter socket inside a namespace. It never blocks: the response is ready when a send returns.
+/// Opens a route socket inside a namespace.
+pub(super) async fn open_route(ns: Arc<OwnedFd>) -> io::Result<Handle> {
+    let socket = netns::inside_nonblocking(ns, || open(NETLINK_ROUTE)).await?;
+    Ok(Handle(Arc::new(Mutex::new(socket))))
+}
+
+/// Opens a netfilter socket inside a namespace.
 pub(super) async fn open_netfilter(ns: Arc<OwnedFd>) -> io::Result<Socket> {
-    netns::inside(ns, netfilter).await
+    netns::inside_nonblocking(ns, netfilter).await
 }
 
 /// Opens a netfilter socket in the calling thread's namespace.
 pub(super) fn netfilter() -> io::Result<Socket> {
-    let mut socket = Socket::new(NETLINK_NETFILTER)?;
-    socket.bind_auto()?;
-    socket.connect(&SocketAddr::new(0, 0))?;
-    socket.set_non_blocking(true)?;
-    socket.set_cap_ack(true)?;
+    let socket = open(NETLINK_NETFILTER)?;
     setsockopt(&socket, sockopt::SndBufForce, &NETFILTER_BUFFER)?;
     setsockopt(&socket, sockopt::RcvBufForce, &NETFILTER_BUFFER)?;
     Ok(socket)
 }
 
+fn open(protocol: isize) -> io::Result<Socket> {
+    let mut socket = Socket::new(protocol)?;
+    socket.bind_auto()?;
+    socket.connect(&SocketAddr::new(0, 0))?;
+    socket.set_non_blocking(true)?;
+    // Otherwise the kernel copies each rejected request into its response.
+    socket.set_cap_ack(true)?;
+    Ok(socket)
+}
+
+/// Reads all pending responses, and passes the bytes of each message to `each`.
+pub(super) fn receive_each(socket: &Socket, each: &mut dyn FnMut(&[u8])) -> io::Result<()> {
+    let mut buffer = Vec::with_capacity(MAX_RESPONSE_LEN);
+    loop {
+        buffer.clear();
+        match socket.recv(&mut buffer, 0) {
+            Ok(_) => {}
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(()),
+            Err(error) => return Err(error),
+        }
+        let mut rest: &[u8] = &buffer;
+        while !rest.is_empty() {
+            let header = NetlinkBuffer::new_checked(rest);
+            let length = header.map_err(|_| io::ErrorKind::InvalidData)?.length();
+            let length = usize::try_from(length).unwrap_or(rest.len());
+            let message;
+            (message, rest) = rest.split_at(length.next_multiple_of(4).min(rest.len()));
+            each(message);
+        }
+    }
+}
+
+/// Sends a request and reads all its responses, so that the next request finds none.
+fn exchange(socket: &Socket, message: RouteNetlinkMessage, flags: u16) -> io::Result<Responses> {
+    let mut request = NetlinkMessage::from(message);
+    request.header.flags = NLM_F_REQUEST | flags;
+    request.finalize();
+    let mut bytes = vec![0; request.buffer_len()];
+    request.serialize(&mut bytes);
+    socket.send(&bytes, 0)?;
+    let (mut responses, mut refusal) = (Responses::default(), None);
+    receive_each(socket, &mut |bytes| {
+        // Another program's device may have attributes that the parser does not know.
+        let response = match NetlinkMessage::deserialize(bytes) {
+            Ok(response) => response,
+            Err(error) => return tracing::debug!(%error, "cannot decode a netlink message"),
+        };
+        responses.interrupted |= response.header.flags & NLM_F_DUMP_INTR != 0;
+        match response.payload {
+            NetlinkPayload::InnerMessage(found) => responses.objects.push(found),
+            NetlinkPayload::Error(error) if error.code.is_some() => refusal = Some(error.to_io()),
+            NetlinkPayload::Error(_) | NetlinkPayload::Done(_) => responses.complete = true,
+            _ => {}
+        }
+    })?;
+    refusal.map_or(Ok(responses), Err)
+}
+
+impl Handle {
+    /// Sends a request that the kernel handles in microseconds.
+    async fn quick(&self, message: RouteNetlinkMessage, flags: u16) -> io::Result<Responses> {
+        exchange(&*self.0.lock().await, message, flags)
+    }
+
+    /// Sends a request on a blocking thread.
+    async fn slow(&self, message: RouteNetlinkMessage, flags: u16) -> io::Result<Responses> {
+        let socket = Arc::clone(&self.0).lock_owned().await;
+        let done = tokio::task::spawn_blocking(move || exchange(&socket, message, flags));
+        done.await.map_err(io::Error::other)?
+    }
+}
+
 /// Requests a change and waits for its acknowledgement.
 pub(super) async fn change(
-    handle: &rtnetlink::Handle,
+    handle: &Handle,
     message: RouteNetlinkMessage,
     flags: u16,
 ) -> io::Result<()> {
-    let mut request = NetlinkMessage::from(message);
-    request.header.flags = NLM_F_REQUEST | NLM_F_ACK | flags;
-    let mut answers = handle.clone().request(request).map_err(gone)?;
-    while let Some(response) = answers.next().await {
-        if let NetlinkPayload::Error(error) = response.payload {
-            return match error.code {
-                None => Ok(()),
-                Some(_) => Err(error.to_io()),
-            };
-        }
+    let responses = match message {
+        // It waits for RCU grace periods.
+        RouteNetlinkMessage::DelLink(_) => handle.slow(message, NLM_F_ACK | flags).await?,
+        _ => handle.quick(message, NLM_F_ACK | flags).await?,
+    };
+    match responses.complete {
+        true => Ok(()),
+        false => Err(io::ErrorKind::UnexpectedEof.into()),
     }
-    Err(io::Error::from(io::ErrorKind::UnexpectedEof))
 }
 
 /// Requests one object.
 pub(super) async fn get(
-    handle: &rtnetlink::Handle,
+    handle: &Handle,
     message: RouteNetlinkMessage,
 ) -> io::Result<RouteNetlinkMessage> {
-    let mut request = NetlinkMessage::from(message);
-    request.header.flags = NLM_F_REQUEST;
-    let mut answers = handle.clone().request(request).map_err(gone)?;
-    while let Some(response) = answers.next().await {
-        match response.payload {
-            NetlinkPayload::InnerMessage(found) => return Ok(found),
-            NetlinkPayload::Error(error) => return Err(error.to_io()),
-            _ => {}
-        }
-    }
-    Err(io::Error::from(io::ErrorKind::UnexpectedEof))
+    let found = handle.quick(message, 0).await?.objects.pop();
+    found.ok_or_else(|| io::ErrorKind::UnexpectedEof.into())
 }
 
 /// Requests all objects of a kind.
 pub(super) async fn dump(
-    handle: &rtnetlink::Handle,
+    handle: &Handle,
     message: RouteNetlinkMessage,
 ) -> io::Result<Vec<RouteNetlinkMessage>> {
     for _ in 0..DUMP_TRIES {
-        if let Some(all) = dump_in_turn(handle, &message).await? {
-            return Ok(all);
+        let responses = handle.slow(message.clone(), NLM_F_DUMP).await?;
+        if !responses.complete {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+        if !responses.interrupted {
+            return Ok(responses.objects);
         }
     }
     Err(io::Error::new(
@@ -116,61 +177,21 @@ pub(super) async fn dump(
     ))
 }
 
-/// A socket runs one dump at a time, and the kernel refuses others until it has ended, also if its caller is gone.
-async fn dump_in_turn(
-    handle: &rtnetlink::Handle,
-    message: &RouteNetlinkMessage,
-) -> io::Result<Option<Vec<RouteNetlinkMessage>>> {
-    for _ in 0..BUSY_TRIES {
-        match dump_once(handle, message.clone()).await {
-            Err(error) if error.kind() == io::ErrorKind::ResourceBusy => {
-                tokio::time::sleep(BUSY_DELAY).await;
-            }
-            other => return other,
-        }
-    }
-    Err(io::ErrorKind::ResourceBusy.into())
-}
-
-async fn dump_once(
-    handle: &rtnetlink::Handle,
-    message: RouteNetlinkMessage,
-) -> io::Result<Option<Vec<RouteNetlinkMessage>>> {
-    let mut request = NetlinkMessage::from(message);
-    request.header.flags = NLM_F_REQUEST | NLM_F_DUMP;
-    let mut answers = handle.clone().request(request).map_err(gone)?;
-    let mut all = Vec::new();
-    let mut whole = true;
-    while let Some(response) = answers.next().await {
-        whole &= response.header.flags & NLM_F_DUMP_INTR == 0;
-        match response.payload {
-            NetlinkPayload::InnerMessage(found) => all.push(found),
-            NetlinkPayload::Error(error) => return Err(error.to_io()),
-            _ => {}
-        }
-    }
-    Ok(whole.then_some(all))
-}
-
-fn gone(_: rtnetlink::Error) -> io::Error {
-    io::Error::new(
-        io::ErrorKind::BrokenPipe,
-        "the netlink connection is closed",
-    )
-}
-
 #[cfg(test)]
 mod tests {
     use netlink_packet_route::link::LinkMessage;
+    use rtnetlink::LinkUnspec;
 
     use super::*;
 
-    /// All requests are sent before the first response is read.
+    async fn handle() -> Handle {
+        let ns = Arc::new(netns::current().unwrap());
+        open_route(ns).await.unwrap()
+    }
+
     #[tokio::test]
     async fn concurrent_dumps_on_one_socket_all_succeed() {
-        let (mut connection, handle, _) = rtnetlink::new_connection().unwrap();
-        connection.set_forward_done(true);
-        tokio::spawn(connection);
+        let handle = handle().await;
         let links = || {
             dump(
                 &handle,
@@ -180,5 +201,15 @@ mod tests {
         for found in futures_util::future::join_all((0..200).map(|_| links())).await {
             assert!(!found.unwrap().is_empty());
         }
+    }
+
+    #[tokio::test]
+    async fn a_refusal_reaches_only_its_own_request() {
+        let handle = handle().await;
+        let link = |name| RouteNetlinkMessage::GetLink(LinkUnspec::new_with_name(name).build());
+        let missing = get(&handle, link("skep-missing")).await.unwrap_err();
+        assert_eq!(missing.raw_os_error(), Some(libc::ENODEV));
+        let found = get(&handle, link("lo")).await.unwrap();
+        assert!(matches!(found, RouteNetlinkMessage::NewLink(it) if it.header.index == 1));
     }
 }

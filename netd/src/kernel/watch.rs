@@ -15,7 +15,7 @@ use nix::errno::Errno;
 use nix::sys::socket::{ControlMessageOwned, MsgFlags, recvmsg, setsockopt, sockopt};
 use tokio::io::unix::AsyncFd;
 
-use super::socket::{change, get};
+use super::socket::{Handle, change, get};
 
 /// RTNLGRP_LINK, _NEIGH, _IPV4_IFADDR, _IPV4_ROUTE, _IPV4_RULE and _IPV4_NETCONF.
 const ROUTE_GROUPS: [u32; 6] = [1, 3, 5, 7, 8, 24];
@@ -62,7 +62,7 @@ pub(super) fn subscribe() -> io::Result<(Socket, Socket)> {
 }
 
 /// Returns the id of the namespace `fd` in the namespace of `host`, after assigning one if it has none.
-pub(super) async fn id_of(host: &rtnetlink::Handle, fd: RawFd) -> io::Result<i32> {
+pub(super) async fn id_of(host: &Handle, fd: RawFd) -> io::Result<i32> {
     let mut request = NsidMessage::default();
     request.attributes = vec![NsidAttribute::Fd(fd.cast_unsigned())];
     let mut assign = request.clone();
