@@ -264,10 +264,10 @@ impl Inner {
                 source,
             })
             .and_then(|()| self.plan(bundle, &paths, &record))
-            .and_then(|plan| {
+            .and_then(|mut plan| {
                 let spawned = self
                     .launcher
-                    .spawn()
+                    .spawn_for(&mut plan)
                     .map_err(|source| shim_error(id, source));
                 spawned.map(|(supervisor, stream)| (plan, supervisor, stream))
             });

@@ -12,10 +12,11 @@ use rustix::net::{
     SendAncillaryMessage, SendFlags,
 };
 use rustix::process::{Pid, PidfdFlags, WaitId, WaitIdOptions};
+use skep_shim::plan::LaunchPlan;
 use skep_shim::protocol::{self, FrameError, Reply, Request};
-use std::ffi::CString;
+use std::ffi::{CStr, CString};
 use std::fs::File;
-use std::io::{self, IoSlice, IoSliceMut, Write};
+use std::io::{self, IoSlice, IoSliceMut, Read, Write};
 use std::mem::MaybeUninit;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::path::Path;
@@ -28,6 +29,9 @@ use tokio::net::UnixStream;
 /// The supervisor program, compiled by the build script.
 static PROGRAM: &[u8] = skep_embedded::SHIM;
 
+const NAME: &CStr = c"skep-shim";
+/// How long a new supervisor may take to report its process id.
+const SPAWN_TIMEOUT: Duration = Duration::from_secs(60);
 /// POSIX_SPAWN_SETSID of the C library.
 const SET_SESSION: i32 = 128;
 /// The descriptor number of its first connection; see the supervisor's `main`.
@@ -95,10 +99,36 @@ impl Launcher {
     /// [`ShimError::Spawn`].
     pub fn spawn(&self) -> Result<(Pid, std::os::unix::net::UnixStream), ShimError> {
         debug_assert!(self.program.as_raw_fd() >= MIN_SPAWN_FD);
-        self.try_spawn().map_err(ShimError::Spawn)
+        self.try_spawn(&[NAME]).map_err(ShimError::Spawn)
     }
 
-    fn try_spawn(&self) -> io::Result<(Pid, std::os::unix::net::UnixStream)> {
+    /// Like [`Self::spawn`] for a supervisor that follows `plan`. If it can start in its v2 cgroup, the step that would
+    /// move it there is removed from the plan.
+    pub(crate) fn spawn_for(
+        &self,
+        plan: &mut LaunchPlan,
+    ) -> Result<(Pid, std::os::unix::net::UnixStream), ShimError> {
+        let last = plan.supervisor_groups.last();
+        let cgroup = last.and_then(|file| file.as_bytes().strip_suffix(b"/cgroup.procs"));
+        let Some(cgroup) = cgroup.and_then(|path| CString::new(path).ok()) else {
+            return self.spawn();
+        };
+        let spawned = self.try_spawn(&[NAME, &cgroup]);
+        let (first, stream) = spawned.map_err(ShimError::Spawn)?;
+        let (supervisor, other) = read_process_ids(&stream).map_err(|error| {
+            discard(first);
+            ShimError::Spawn(error)
+        })?;
+        if let Some(other) = other {
+            discard(other);
+        }
+        if supervisor != first {
+            plan.supervisor_groups.pop();
+        }
+        Ok((supervisor, stream))
+    }
+
+    fn try_spawn(&self, args: &[&CStr]) -> io::Result<(Pid, std::os::unix::net::UnixStream)> {
         let (ours, theirs) = std::os::unix::net::UnixStream::pair()?;
         let theirs = rustix::io::fcntl_dupfd_cloexec(&theirs, MIN_SPAWN_FD)?;
         ours.set_nonblocking(true)?;
@@ -121,12 +151,29 @@ impl Launcher {
         )?;
         attributes.set_sigmask(&SigSet::empty())?;
         attributes.set_sigdefault(&SigSet::all())?;
-        let args = [c"skep-shim"];
-        let env: [&std::ffi::CStr; 0] = [];
-        let pid = posix_spawn(self.path.as_c_str(), &actions, &attributes, &args, &env)?;
+        let env: [&CStr; 0] = [];
+        let pid = posix_spawn(self.path.as_c_str(), &actions, &attributes, args, &env)?;
         let pid = Pid::from_raw(pid.as_raw()).ok_or(io::ErrorKind::InvalidData)?;
         Ok((pid, ours))
     }
+}
+
+/// Reads what a supervisor with a cgroup argument sends first: its own id, and that of a child that is not needed.
+fn read_process_ids(mut stream: &std::os::unix::net::UnixStream) -> io::Result<(Pid, Option<Pid>)> {
+    let mut ids = [[0; 4]; 2];
+    stream.set_nonblocking(false)?;
+    stream.set_read_timeout(Some(SPAWN_TIMEOUT))?;
+    stream.read_exact(ids.as_flattened_mut())?;
+    stream.set_nonblocking(true)?;
+    let [supervisor, other] = ids.map(|id| Pid::from_raw(i32::from_ne_bytes(id)));
+    Ok((supervisor.ok_or(io::ErrorKind::InvalidData)?, other))
+}
+
+/// Kills and reaps a child.
+fn discard(child: Pid) {
+    let _ = rustix::process::kill_process(child, rustix::process::Signal::KILL);
+    let wait = || rustix::process::waitid(WaitId::Pid(child), WaitIdOptions::EXITED);
+    let _ = rustix::io::retry_on_intr(wait);
 }
 
 /// Seals a memfd permanently.

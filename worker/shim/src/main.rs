@@ -13,6 +13,7 @@ mod kernel;
 mod launch;
 mod lease;
 mod log;
+mod relocate;
 mod report;
 mod serve;
 mod state_file;
@@ -20,6 +21,7 @@ mod steps;
 mod streams;
 
 use skep_shim::protocol::{self, Reply, Request, StateRecord};
+use std::ffi::CString;
 use std::io::{Read, Write};
 use std::os::unix::net::UnixStream;
 use std::process::ExitCode;
@@ -40,6 +42,11 @@ fn main() -> ExitCode {
     // harmlessly.
     let _ = kernel::write_file(c"/proc/self/oom_score_adj", b"-999");
     let mut first = UnixStream::from(first);
+    let cgroup = std::env::args_os().nth(1);
+    let cgroup = cgroup.and_then(|path| CString::new(path.into_encoded_bytes()).ok());
+    if cgroup.is_some_and(|cgroup| relocate::into_cgroup(&cgroup, &mut first).is_err()) {
+        return ExitCode::from(3);
+    }
     // If the daemon died before sending the plan, there is nothing to do.
     let Some(plan) = read_plan(&mut first) else {
         return ExitCode::from(3);

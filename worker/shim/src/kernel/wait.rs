@@ -23,6 +23,16 @@ pub enum Side {
 ///
 /// The caller must have only one thread; the child gets a copy of its memory.
 pub fn clone(namespaces: u64, cgroup: Option<BorrowedFd<'_>>) -> Result<Side> {
+    clone3(namespaces, libc::SIGCHLD, cgroup)
+}
+
+/// Like [`clone`], but creates another child of the caller's parent.
+pub fn clone_sibling(cgroup: BorrowedFd<'_>) -> Result<Side> {
+    // It inherits the caller's exit signal, and the kernel refuses any other.
+    clone3(libc::CLONE_PARENT.unsigned_abs().into(), 0, Some(cgroup))
+}
+
+fn clone3(flags: u64, exit_signal: i32, cgroup: Option<BorrowedFd<'_>>) -> Result<Side> {
     let mut pidfd: libc::c_int = -1;
     let pidfd_flag = u64::from(libc::CLONE_PIDFD.unsigned_abs());
     let cgroup_flag = if cgroup.is_some() {
@@ -33,9 +43,9 @@ pub fn clone(namespaces: u64, cgroup: Option<BorrowedFd<'_>>) -> Result<Side> {
     // flags, pidfd, child_tid, parent_tid, exit_signal, stack, stack_size, tls, set_tid,
     // set_tid_size, cgroup: the fields of struct clone_args.
     let mut args = [0_u64; 11];
-    args[0] = namespaces | pidfd_flag | cgroup_flag;
+    args[0] = flags | pidfd_flag | cgroup_flag;
     args[1] = u64::try_from((&raw mut pidfd).expose_provenance()).unwrap_or(0);
-    args[4] = u64::from(libc::SIGCHLD.unsigned_abs());
+    args[4] = u64::from(exit_signal.unsigned_abs());
     args[10] = cgroup.map_or(0, |fd| u64::try_from(fd.as_raw_fd()).unwrap_or(0));
     // SAFETY: without CLONE_VM this is a fork; `args` has the layout of struct clone_args and the
     // kernel writes the pidfd into a live variable.
