@@ -14,7 +14,7 @@ use skep_netd::nft::{
 use skep_netd::step::{Peer, Port, Step, Tunnel};
 use skep_netd::{Kernel, KernelError, LinuxKernel};
 
-use super::finding::Finding;
+use super::finding::{Finding, State};
 use super::namespace::in_namespaces;
 
 const BRIDGE: &str = "check0";
@@ -75,6 +75,7 @@ pub(super) fn attempts() -> io::Result<Vec<Finding>> {
         for (subject, ns, steps) in links(&far) {
             all.push(finding(subject, kernel.run(&ns, steps).await));
         }
+        all.push(macvlan(&kernel, far).await);
         for (subject, edits) in rules() {
             let tried = kernel.run(&Ns::Host, vec![Step::Rules(edits)]).await;
             all.push(finding(subject, tried));
@@ -98,6 +99,26 @@ pub(super) fn finding(subject: KernelFeature, tried: Result<(), KernelError>) ->
             Finding::missing(name, format!("{why}; without it {without}"), fix)
         }
     }
+}
+
+/// Only a node with many containers needs macvlan.
+async fn macvlan(kernel: &LinuxKernel, ns: Ns) -> Finding {
+    let peer = Peer {
+        ns,
+        name: "check4".to_owned(),
+        mac: Mac::of_address(Ipv4Addr::new(10, 0, 0, 3)),
+    };
+    let steps = vec![
+        Step::AddSharedPort { mtu: MTU },
+        Step::AddMacvlan { mtu: MTU, peer },
+    ];
+    let without = "a node runs at most 256 containers";
+    let subject = ("macvlan", "CONFIG_MACVLAN", "macvlan", without);
+    let mut found = finding(subject, kernel.run(&Ns::Host, steps).await);
+    if found.state == State::Missing {
+        found.state = State::Degraded;
+    }
+    found
 }
 
 fn links(far: &Ns) -> Vec<(KernelFeature, Ns, Vec<Step>)> {
