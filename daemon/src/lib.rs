@@ -4,6 +4,8 @@
 //! `listener` its sockets. It makes no decisions: managers decide, and workers execute.
 
 pub mod address;
+#[cfg(target_env = "gnu")]
+mod allocator;
 mod backup_stream;
 mod bootstrap;
 mod call;
@@ -56,6 +58,8 @@ pub fn run(config: Config) -> anyhow::Result<ExitCode> {
         .enable_all()
         .build()
         .context("cannot start threads")?;
+    #[cfg(target_env = "gnu")]
+    runtime.spawn(allocator::trim_periodically());
     runtime.block_on(serve::serve(config))?;
     Ok(ExitCode::SUCCESS)
 }

@@ -83,7 +83,8 @@ const API_BOUNDARY: [&str; 20] = [
 ];
 
 /// Files that may hold `unsafe`: they speak to the kernel.
-const KERNEL: [&str; 11] = [
+const KERNEL: [&str; 12] = [
+    "daemon/src/allocator.rs",
     "daemon/engine-api/src/kernel.rs",
     "cli/src/check/kernel.rs",
     "worker/src/unpack_tests.rs",

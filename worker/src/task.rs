@@ -121,6 +121,17 @@ impl<E: Exec, K: Kernel> Driver<E, K> {
     }
 
     async fn act(&mut self, action: Action, order: Option<&TaskAssignment>) {
+        if let Action::Wait(until) = action {
+            return self.rest(Some(until)).await;
+        }
+        // Boxed, so that a task that only runs does not keep the memory of its largest action.
+        if !Box::pin(self.perform(action, order)).await {
+            self.rest(None).await;
+        }
+    }
+
+    /// Returns `false` if there is nothing to do.
+    async fn perform(&mut self, action: Action, order: Option<&TaskAssignment>) -> bool {
         match (action, order) {
             (Action::FetchImage, Some(order)) => self.fetch(order).await,
             (Action::Attach, Some(order)) => self.attach(order).await,
@@ -151,9 +162,9 @@ impl<E: Exec, K: Kernel> Driver<E, K> {
             (Action::Cancel, _) => self.cancel().await,
             (Action::Unmount, _) => self.unmount().await,
             (Action::Remove, _) => self.remove().await,
-            (Action::Wait(until), _) => self.rest(Some(until)).await,
-            _ => self.rest(None).await,
+            _ => return false,
         }
+        true
     }
 
     async fn settle(&mut self) {
@@ -393,7 +404,7 @@ impl<E: Exec, K: Kernel> Driver<E, K> {
             () = time => None,
         };
         if let Some(exit) = exit {
-            self.exited(exit).await;
+            Box::pin(self.exited(exit)).await;
         }
     }
 

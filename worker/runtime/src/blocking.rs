@@ -1,16 +1,21 @@
 //! Runs the blocking steps of containers on a few threads, however many containers start or stop at once.
 
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use tokio::sync::Semaphore;
 use tokio::task::JoinError;
 
 /// Steps that run at once. Most wait for a kernel lock that all containers share.
-const CONCURRENT: usize = 12;
-/// A step that takes longer stops counting, so that a hung file server holds up no other container.
-const SLOW: Duration = Duration::from_millis(500);
+const CONCURRENT: usize = 10;
+/// A step stops counting when no step has finished for this long, so that a hung file server holds up no other
+/// container. While steps finish, the machine is only busy, and more threads would not help.
+const STALL: Duration = Duration::from_secs(1);
+/// After this many such periods, a step stops counting in any case.
+const MAX_PERIODS: usize = 10;
 
 static TURNS: Semaphore = Semaphore::const_new(CONCURRENT);
+static FINISHED: AtomicUsize = AtomicUsize::new(0);
 
 /// Like [`tokio::task::spawn_blocking`], but waits for its turn first.
 ///
@@ -21,8 +26,15 @@ pub async fn run<T: Send + 'static>(
 ) -> Result<T, JoinError> {
     let turn = TURNS.acquire().await;
     let mut running = tokio::task::spawn_blocking(work);
-    if let Ok(done) = tokio::time::timeout(SLOW, &mut running).await {
-        return done;
+    for _ in 0..MAX_PERIODS {
+        let finished = FINISHED.load(Ordering::Relaxed);
+        if let Ok(done) = tokio::time::timeout(STALL, &mut running).await {
+            FINISHED.fetch_add(1, Ordering::Relaxed);
+            return done;
+        }
+        if FINISHED.load(Ordering::Relaxed) == finished {
+            break;
+        }
     }
     drop(turn);
     running.await

@@ -30,7 +30,7 @@ impl<E: Exec, K: Kernel> Driver<E, K> {
                     let killed = self.tools.exec.kill(self.id).await;
                     self.warn("cannot kill a container that will not be started", killed);
                 }
-                self.could_not_begin(&ExecError::new(reason)).await;
+                Box::pin(self.could_not_begin(&ExecError::new(reason))).await;
             }
         }
     }
