@@ -267,7 +267,7 @@ impl Inner {
             .and_then(|mut plan| {
                 let spawned = self
                     .launcher
-                    .spawn_for(&mut plan)
+                    .spawn_for(&mut plan.supervisor_groups)
                     .map_err(|source| shim_error(id, source));
                 spawned.map(|(supervisor, stream)| (plan, supervisor, stream))
             });

@@ -12,7 +12,6 @@ use rustix::net::{
     SendAncillaryMessage, SendFlags,
 };
 use rustix::process::{Pid, PidfdFlags, WaitId, WaitIdOptions};
-use skep_shim::plan::LaunchPlan;
 use skep_shim::protocol::{self, FrameError, Reply, Request};
 use std::ffi::{CStr, CString};
 use std::fs::File;
@@ -102,13 +101,13 @@ impl Launcher {
         self.try_spawn(&[NAME]).map_err(ShimError::Spawn)
     }
 
-    /// Like [`Self::spawn`] for a supervisor that follows `plan`. If it can start in its v2 cgroup, the step that would
-    /// move it there is removed from the plan.
+    /// Like [`Self::spawn`] for a supervisor that joins the cgroups of these `files`. If it starts in the v2 cgroup
+    /// among them, that file is removed.
     pub(crate) fn spawn_for(
         &self,
-        plan: &mut LaunchPlan,
+        files: &mut Vec<CString>,
     ) -> Result<(Pid, std::os::unix::net::UnixStream), ShimError> {
-        let last = plan.supervisor_groups.last();
+        let last = files.last();
         let cgroup = last.and_then(|file| file.as_bytes().strip_suffix(b"/cgroup.procs"));
         let Some(cgroup) = cgroup.and_then(|path| CString::new(path).ok()) else {
             return self.spawn();
@@ -123,7 +122,7 @@ impl Launcher {
             discard(other);
         }
         if supervisor != first {
-            plan.supervisor_groups.pop();
+            files.pop();
         }
         Ok((supervisor, stream))
     }

@@ -301,3 +301,27 @@ async fn the_device_program_allows_what_the_rules_allow() {
     assert!(!can("head -c 1 /dev/full > /dev/null"));
     group.remove(Duration::from_secs(10)).await.unwrap();
 }
+
+/// After a write to `cgroup.kill`, some kernels kill every process that is cloned into the cgroup.
+#[tokio::test]
+async fn a_supervisor_starts_in_its_cgroup_or_is_left_to_move_there() {
+    let (real, launcher) = (Real::new("spawn"), crate::shim::Launcher::new().unwrap());
+    let unified = real.groups.hierarchies.unified.as_ref().unwrap();
+    let cgroup = unified.join(&real.parent).join(SUPERVISORS);
+    let procs = cgroup.join("cgroup.procs");
+    for was_killed in [false, true] {
+        let mut files = vec![CString::new(procs.as_os_str().as_bytes()).unwrap()];
+        let (pid, connection) = launcher.spawn_for(&mut files).unwrap();
+        let members = std::fs::read_to_string(&procs).unwrap();
+        match files.is_empty() {
+            true => assert_eq!(members.trim(), pid.as_raw_nonzero().to_string()),
+            false => assert!(was_killed && members.is_empty(), "{members}"),
+        }
+        assert_eq!(rustix::process::getsid(Some(pid)), Ok(pid));
+        drop(connection);
+        crate::shim::reap(pid).await;
+        let children = std::fs::read_to_string("/proc/thread-self/children");
+        assert_eq!(children.unwrap_or_default(), "", "all are reaped");
+        std::fs::write(cgroup.join("cgroup.kill"), "1").unwrap();
+    }
+}
