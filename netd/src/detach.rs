@@ -2,6 +2,7 @@
 //!
 //! Traffic to it stops at once. Its devices are destroyed with its namespace, which the kernel cleans up asynchronously
 //! in batches. Deleting each device here would hold the kernel's RTNL lock for about 30 ms and block every other task.
+//! That is done only if a connection keeps the namespace alive, as it can for many minutes.
 
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
@@ -13,7 +14,7 @@ use crate::error::NetError;
 use crate::kernel::{Kernel, KernelError};
 use crate::names::{self, EGRESS_BRIDGE, Ns, network_ns, task_ns};
 use crate::publish;
-use crate::reconcile::{Acks, Inner, Netd};
+use crate::reconcile::{Acks, AttachedTask, Inner, Netd};
 use crate::record::{self, Record};
 use crate::step::{Forwarding, Neighbour, Step};
 
@@ -42,7 +43,10 @@ impl<K: Kernel> Netd<K> {
         let attached = inner.tasks.remove(&task);
         inner.unfinished.extend(attached.as_ref().map(|_| task));
         let cut = match attached {
-            Some(attached) => self.cut(inner, task, &attached.record).await,
+            Some(attached) => match self.cut(inner, task, &attached.record).await {
+                Ok(()) => self.delete_lasting_devices(task, &attached).await,
+                failed => failed,
+            },
             None if inner.unfinished.contains(&task) => self.clear(inner, task).await,
             None => Ok(()),
         };
@@ -81,6 +85,25 @@ impl<K: Kernel> Netd<K> {
                 .await?;
         }
         Ok(())
+    }
+
+    /// Deletes the task's devices if its namespace will outlive it. They would keep their bridge ports, and a macvlan
+    /// device would keep the next task with the same address from starting.
+    async fn delete_lasting_devices(
+        &self,
+        task: TaskId,
+        attached: &AttachedTask,
+    ) -> Result<(), KernelError> {
+        let ns = task_ns(&task.to_string());
+        let listeners = usize::from(attached.resolver.is_some());
+        match self.kernel.tcp_sockets(&ns).await {
+            Ok(sockets) if sockets <= listeners => Ok(()),
+            _ => {
+                let devices = attached.record.interfaces(task);
+                let steps = devices.map(|(name, ..)| Step::DeleteLink { name });
+                self.run_while_there(&ns, steps.collect()).await
+            }
+        }
     }
 
     /// Runs steps, and stops without error at the first whose device is gone, either with its namespace or because a

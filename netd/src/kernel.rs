@@ -7,6 +7,7 @@ mod conntrack;
 mod contacted;
 mod describe;
 mod fake;
+mod handle;
 mod link;
 mod linux;
 mod neighbour;
@@ -114,6 +115,11 @@ pub trait Kernel: Send + Sync + 'static {
         ns: &Ns,
         keys: Vec<String>,
     ) -> impl Future<Output = Result<Vec<Option<String>>, KernelError>> + Send;
+
+    /// Counts the TCP sockets that keep a namespace alive, including those that are closed but have data to send.
+    fn tcp_sockets(&self, _ns: &Ns) -> impl Future<Output = Result<usize, KernelError>> + Send {
+        std::future::ready(Ok(0))
+    }
 
     /// Waits until a namespace that netd has worked in changes, or for `timeout`. Changes between calls are kept.
     fn changes(

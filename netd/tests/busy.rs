@@ -8,12 +8,12 @@
 
 mod world;
 
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{Ipv4Addr, UdpSocket};
 use std::path::PathBuf;
 
-use skep_netd::Kernel;
-use skep_netd::names::{SHARED_PARENT, SHARED_PORT, task_ns};
+use skep_netd::names::{Ns, SHARED_PARENT, SHARED_PORT, task_ns};
 use skep_netd::step::ConntrackFilter;
+use skep_netd::{Kernel, LinuxKernel};
 use world::*;
 
 const CALLER: u8 = 9;
@@ -40,18 +40,22 @@ async fn node(place: PathBuf) -> World {
     world
 }
 
+/// The caller's kernel and namespace, and a socket there.
+async fn caller(world: &World) -> (&LinuxKernel, Ns, UdpSocket) {
+    let (kernel, ns) = (world.kernel_of(CALLER), ns_of(CALLER));
+    let socket = kernel.udp(&ns, (address(CALLER), 0).into()).await;
+    (kernel, ns, socket.unwrap().unwrap())
+}
+
+fn ns_of(task: u8) -> Ns {
+    task_ns(&task_id(task).to_string())
+}
+
 #[test]
 fn the_index_of_contacted_addresses_misses_no_connection() {
     run(|place| async {
         let world = node(place).await;
-        let (kernel, ns) = (
-            world.kernel_of(CALLER),
-            task_ns(&task_id(CALLER).to_string()),
-        );
-        let socket = kernel
-            .udp(&ns, SocketAddr::from((address(CALLER), 0)))
-            .await;
-        let socket = socket.unwrap().unwrap();
+        let (kernel, ns, socket) = caller(&world).await;
         let send = |task| socket.send_to(b"?", (address(task), 80)).unwrap();
         let forgets = async |task| {
             let (to, from) = (None, address(task));
@@ -145,14 +149,7 @@ fn shared_ports_are_repaired_and_their_addresses_are_reusable() {
 fn an_answered_udp_flow_to_an_unreachable_backend_is_balanced_again() {
     run(|place| async {
         let world = node(place).await;
-        let (kernel, ns) = (
-            world.kernel_of(CALLER),
-            task_ns(&task_id(CALLER).to_string()),
-        );
-        let socket = kernel
-            .udp(&ns, SocketAddr::from((address(CALLER), 0)))
-            .await;
-        let socket = socket.unwrap().unwrap();
+        let (kernel, ns, socket) = caller(&world).await;
         socket.send_to(b"?", (VIP, 80)).unwrap();
         until("the answer arrives", async || {
             socket.recv(&mut [0; 64]).is_ok()
@@ -163,5 +160,27 @@ fn an_answered_udp_flow_to_an_unreachable_backend_is_balanced_again() {
             .forget(&ns, vec![ConntrackFilter::Unanswered { backends }])
             .await;
         assert_eq!(forgotten.unwrap(), 1);
+    });
+}
+
+#[test]
+fn a_connection_that_outlives_its_task_keeps_no_device() {
+    run_on_shared_ports_too(|place| async {
+        let mut world = node(place).await;
+        let switch = world.network_path(0, NET);
+        let ports = async |world: &World| world.inside(&switch, "ip -o link | wc -l").await;
+        let before = ports(&world).await;
+        let mut orphans = Vec::new();
+        for task in [4, 5] {
+            world.add_endpoint(NET, task, ASKER, 0);
+            world.network().endpoints.last_mut().unwrap().address = address(4);
+            world.apply().await;
+            world.attach(task, &[]).await;
+            let (kernel, ns) = (world.kernel_of(task), ns_of(task));
+            assert_eq!(kernel.tcp_sockets(&ns).await.unwrap(), 1, "the resolver");
+            orphans.push(open_from(kernel, &ns, (VIP, 80).into()).await.unwrap());
+            world.lose(task).await;
+            assert_eq!(ports(&world).await, before);
+        }
     });
 }

@@ -23,6 +23,18 @@ pub(super) fn current() -> io::Result<OwnedFd> {
     Ok(File::open(OWN)?.into())
 }
 
+/// Counts the TCP sockets in the calling thread's namespace. Listing them would scan those of all namespaces.
+pub(super) fn tcp_sockets() -> io::Result<usize> {
+    let mut text = fs::read_to_string("/proc/thread-self/net/sockstat")?;
+    // A kernel without IPv6 has no such file.
+    text += &fs::read_to_string("/proc/thread-self/net/sockstat6").unwrap_or_default();
+    let counts = text.lines().filter_map(|line| {
+        let rest = line.strip_prefix("TCP")?.split_once(" inuse ")?.1;
+        rest.split_whitespace().next()?.parse::<usize>().ok()
+    });
+    Ok(counts.sum())
+}
+
 /// Opens a pinned namespace.
 pub(super) fn open(path: &Path) -> io::Result<OwnedFd> {
     Ok(File::open(path)?.into())

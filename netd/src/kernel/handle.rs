@@ -1,0 +1,130 @@
+//! The sockets that netd keeps open in one namespace, and the steps that need no others.
+
+use std::io;
+use std::os::fd::OwnedFd;
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+
+use netlink_sys::Socket;
+use tokio::sync::OnceCell;
+
+use super::{link, neighbour, netns, nft, route, socket, sysctl, wireguard};
+use crate::step::Step;
+
+/// The netlink sockets of one namespace. They keep it alive, so they are closed when it is removed.
+pub(super) struct NetlinkHandle {
+    pub(super) ns: Arc<OwnedFd>,
+    route: OnceCell<socket::Handle>,
+    netfilter: OnceCell<Arc<Mutex<Socket>>>,
+    /// The netlink port of the netfilter socket, which identifies our own changes in notifications.
+    pub(super) netfilter_port: OnceLock<u32>,
+    /// Its id in notifications, once it is watched; `None` for the node's namespace.
+    pub(super) id: OnceLock<Option<i32>>,
+}
+
+/// Runs a step that concerns only one namespace.
+pub(super) async fn other_step(
+    netlink: &NetlinkHandle,
+    handle: &socket::Handle,
+    step: &Step,
+) -> io::Result<()> {
+    let index = |dev| link::index_of(handle, dev);
+    match step {
+        Step::AddSharedPort { mtu } => link::add_shared_port(handle, *mtu).await,
+        Step::DeleteLink { name } => link::delete(handle, name).await,
+        Step::SetUp { name } => link::set_up(handle, name).await,
+        Step::SetMtu { name, mtu } => link::set_mtu(handle, name, *mtu).await,
+        Step::AwaitCarrier { name } => link::await_carrier(handle, name).await,
+        Step::SetMac { name, mac } => link::set_mac(handle, name, *mac).await,
+        Step::JoinBridge { name, port } => link::join_bridge(handle, name, port).await,
+        Step::AddAddress { dev, address } => {
+            route::add_address(handle, index(dev).await?, *address).await
+        }
+        Step::AddRoute(it) => route::add(handle, index(&it.dev).await?, it).await,
+        Step::AnswerBy { dev, from, via } => {
+            route::add_source_route(handle, index(dev).await?, *from, *via).await
+        }
+        Step::PutTableRoute(it) => route::put_in_table(handle, index(&it.dev).await?, it).await,
+        Step::DropTableRoute(it) => match index(&it.dev).await {
+            // Its routes went with it.
+            Err(error) if error.raw_os_error() == Some(libc::ENODEV) => Ok(()),
+            found => route::drop_from_table(handle, found?, it).await,
+        },
+        Step::PutPolicy(policy) => route::put_policy(handle, *policy).await,
+        Step::DropPolicy(policy) => route::drop_policy(handle, *policy).await,
+        Step::PutForwarding(it) => {
+            neighbour::put_forwarding(handle, index(&it.dev).await?, it).await
+        }
+        Step::DropForwarding(it) => {
+            neighbour::drop_forwarding(handle, index(&it.dev).await?, it).await
+        }
+        Step::PutNeighbour(it) => neighbour::put(handle, index(&it.dev).await?, it).await,
+        Step::DropNeighbour(it) => neighbour::drop(handle, index(&it.dev).await?, it).await,
+        Step::PutWireguardPeer { .. } | Step::DropWireguardPeer { .. } => {
+            netlink.configure_wireguard(step).await
+        }
+        Step::Sysctl { key, value } => {
+            let (key, value) = (key.clone(), *value);
+            let write = move || sysctl::write(&key, value);
+            netns::inside_nonblocking(Arc::clone(&netlink.ns), write).await
+        }
+        Step::Raise { key, least } => {
+            let (name, least) = (key.clone(), *least);
+            let raise = move || sysctl::raise(&name, least);
+            if let Err(error) = netns::inside_nonblocking(Arc::clone(&netlink.ns), raise).await {
+                tracing::warn!(setting = %key, %least, %error, "cannot raise a sysctl limit; keeping its current value");
+            }
+            Ok(())
+        }
+        Step::Rules(edits) => {
+            let edits = edits.clone();
+            netlink
+                .netfilter(move |socket| nft::commit(socket, &edits))
+                .await
+        }
+        _ => Err(io::Error::from(io::ErrorKind::Unsupported)),
+    }
+}
+
+impl NetlinkHandle {
+    pub(super) fn new(ns: Arc<OwnedFd>) -> Self {
+        Self {
+            ns,
+            route: OnceCell::new(),
+            netfilter: OnceCell::new(),
+            netfilter_port: OnceLock::new(),
+            id: OnceLock::new(),
+        }
+    }
+
+    pub(super) async fn route(&self) -> io::Result<&socket::Handle> {
+        self.route
+            .get_or_try_init(|| socket::open_route(Arc::clone(&self.ns)))
+            .await
+    }
+
+    pub(super) async fn configure_wireguard(&self, step: &Step) -> io::Result<()> {
+        let step = step.clone();
+        netns::inside(Arc::clone(&self.ns), move || wireguard::configure(&step)).await
+    }
+
+    /// Uses the netfilter socket on a blocking thread, because a commit waits for readers of the old rules.
+    pub(super) async fn netfilter<T, F>(&self, work: F) -> io::Result<T>
+    where
+        T: Send + 'static,
+        F: FnOnce(&Socket) -> io::Result<T> + Send + 'static,
+    {
+        let open = || async {
+            let socket = socket::open_netfilter(Arc::clone(&self.ns)).await?;
+            let mut address = netlink_sys::SocketAddr::new(0, 0);
+            socket.get_address(&mut address)?;
+            self.netfilter_port.get_or_init(|| address.port_number());
+            Ok::<_, io::Error>(Arc::new(Mutex::new(socket)))
+        };
+        let socket = Arc::clone(self.netfilter.get_or_try_init(open).await?);
+        tokio::task::spawn_blocking(move || {
+            work(&socket.lock().unwrap_or_else(PoisonError::into_inner))
+        })
+        .await
+        .map_err(io::Error::other)?
+    }
+}
