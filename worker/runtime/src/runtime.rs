@@ -141,8 +141,9 @@ impl Runtime {
         // Side by side: one whose supervisor cannot be reached takes up to its grace period.
         let found = records
             .into_iter()
-            .map(|(record, place)| reconnect(record, place));
-        let mut found = futures_util::future::join_all(found).await;
+            .map(|(record, place)| recover_one(record, place));
+        let found = futures_util::future::join_all(found).await;
+        let mut found: Vec<Container> = found.into_iter().flatten().collect();
         found.sort_by(|one, other| one.id().cmp(other.id()));
         Ok(found)
     }
@@ -325,6 +326,21 @@ impl Inner {
         *last = Some((policy.clone(), filter.clone()));
         Ok(filter)
     }
+}
+
+/// Returns `None` for a container whose daemon died before the supervisor had its plan. It has not failed, and its
+/// owner can create it again.
+async fn recover_one(record: Record, paths: ContainerPaths) -> Option<Container> {
+    let traces = [paths.socket(), paths.created(), paths.log(), paths.ended()];
+    // After a restart of the machine the mount point is gone too, and missing files prove nothing.
+    let never_created = paths.mount_point().exists()
+        && !traces.iter().any(|file| file.exists())
+        && record.group.processes().is_empty();
+    let container = reconnect(record, paths).await;
+    if never_created && container.ended().is_some() && container.delete().await.is_ok() {
+        return None;
+    }
+    Some(container)
 }
 
 /// Reconnects to a container's supervisor, or reads the exit status that it left.

@@ -181,6 +181,21 @@ async fn an_orphan_of_a_dead_daemon_is_reported_too() {
 }
 
 #[tokio::test]
+async fn a_container_that_its_supervisor_never_created_has_not_failed() {
+    let rig = Rig::new("no-plan");
+    let pid = run_daemon(&rig);
+    let supervisor = Pid::from_raw(supervisor_of(&rig, "long")).unwrap();
+    rustix::process::kill_process(supervisor, rustix::process::Signal::KILL).unwrap();
+    until("it is dead", || !is_alive(pid)).await;
+    for file in ["sock", "created", "started"] {
+        std::fs::remove_file(rig.paths.exec_root.join("long").join(file)).unwrap();
+    }
+    std::fs::remove_file(rig.paths.state_root.join("long/log")).unwrap();
+    assert!(rig.runtime.recover().await.unwrap().is_empty());
+    rig.assert_nothing_left("long");
+}
+
+#[tokio::test]
 async fn a_container_whose_socket_is_gone_gets_its_stop_signal() {
     let rig = Rig::new("no-socket");
     let script = "trap 'echo closed; exit 0' TERM; echo open; while :; do sleep 0.05; done";
