@@ -219,7 +219,11 @@ fn no_task_moves_to_a_node_whose_data_path_is_broken() {
         it.description.network.unreachable = vec![NodeId::new(1)]
     });
     assert_eq!(start(&mut bench, Reach::Nodes), 0);
+    let service = bench.service();
+    let blocked = |bench: &Bench| rebalance::blocked(&bench.state, &[&service], Reach::Nodes);
+    assert_eq!(blocked(&bench), [service.id]);
     bench.edit_node(2, |it| it.description.network.unreachable.clear());
+    assert_eq!(blocked(&bench), []);
     assert_eq!(start(&mut bench, Reach::Nodes), 2);
 }
 

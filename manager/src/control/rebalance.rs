@@ -18,6 +18,9 @@ use crate::state::{Answer, State};
 /// Services whose containers are inspected at once.
 const CONCURRENT_INSPECTIONS: usize = 16;
 
+const UNREACHABLE: &str = "the tasks are not spread evenly, but the nodes that they would move between cannot reach \
+                           each other; see: skep network doctor";
+
 type Moves = BTreeMap<ServiceId, Vec<TaskMove>>;
 
 impl Control {
@@ -45,7 +48,7 @@ impl Control {
         });
         let mut inspected = BTreeSet::new();
         let moves = loop {
-            let moves = plan(&state, &services, reach).await?;
+            let moves = plan(&state, &services, reach, rebalance::moves).await?;
             let new: Vec<ServiceId> = moves
                 .keys()
                 .copied()
@@ -61,6 +64,12 @@ impl Control {
                     .extend(services.remove(&id).map(|it| skipped(&it, &reason)));
             }
         };
+        if moves.is_empty() && running.values().all(Vec::is_empty) {
+            let blocked = plan(&state, &services, reach, rebalance::blocked).await?;
+            if !blocked.is_empty() {
+                return Err(Status::failed_precondition(UNREACHABLE));
+            }
+        }
         for (id, moves) in moves.iter().filter(|_| run == RunMode::Change) {
             retry_on_conflict(|| self.start_rebalance(*id, moves)).await?;
         }
@@ -120,15 +129,16 @@ fn select(
 }
 
 /// Plans on a blocking thread: the cost grows with services times nodes.
-async fn plan(
+async fn plan<T: Send + 'static>(
     state: &State,
     services: &BTreeMap<ServiceId, Arc<Service>>,
     reach: Reach,
-) -> Result<Moves, Status> {
+    planner: fn(&State, &[&Service], Reach) -> T,
+) -> Result<T, Status> {
     let (state, services) = (state.clone(), services.clone());
     let planned = tokio::task::spawn_blocking(move || {
         let services: Vec<&Service> = services.values().map(AsRef::as_ref).collect();
-        rebalance::moves(&state, &services, reach)
+        planner(&state, &services, reach)
     });
     planned
         .await

@@ -18,7 +18,7 @@ use super::draft::Draft;
 use super::{filter, orchestrate};
 use crate::state::{Change, State};
 
-pub use moves::{MAX_MOVES, Reach, moves, obstacle};
+pub use moves::{MAX_MOVES, Reach, blocked, moves, obstacle};
 
 /// How long a batch may take if the service has no progress deadline.
 const BATCH_DEADLINE: Duration = Duration::from_secs(10 * 60);

@@ -12,7 +12,7 @@ use skep_proto::service::{Service, TaskMove};
 use skep_proto::spec::{PublishMode, RestartCondition};
 use skep_proto::task::TaskState;
 
-use super::available;
+use super::{available, is_available, separated};
 use crate::plan::{filter, scale_down};
 use crate::state::State;
 
@@ -58,7 +58,26 @@ pub fn moves(
     services: &[&Service],
     reach: Reach,
 ) -> BTreeMap<ServiceId, Vec<TaskMove>> {
-    let nodes: Vec<&Node> = available(state).collect();
+    moves_between(state, services, reach, available(state).collect())
+}
+
+/// Returns those of `services` that would have moves if all nodes could reach each other.
+pub fn blocked(state: &State, services: &[&Service], reach: Reach) -> Vec<ServiceId> {
+    if separated(state).is_empty() {
+        return Vec::new();
+    }
+    let nodes = state.nodes().map(AsRef::as_ref);
+    let nodes = nodes.filter(|node| is_available(node)).collect();
+    let moves = moves_between(state, services, reach, nodes);
+    moves.into_keys().collect()
+}
+
+fn moves_between(
+    state: &State,
+    services: &[&Service],
+    reach: Reach,
+    nodes: Vec<&Node>,
+) -> BTreeMap<ServiceId, Vec<TaskMove>> {
     let mut load = Load::of(state);
     let mut spreads: Vec<Spread<'_>> = services.iter().map(|it| Spread::of(state, it)).collect();
     for spread in spreads
