@@ -65,11 +65,14 @@ fn report_parse_error(error: &clap::Error) -> ExitCode {
         output::notice(&format!("Error: {why}"));
         return ExitCode::from(USAGE_ERROR);
     }
-    // If this write fails, there is nowhere left to report it.
-    drop(error.print());
-    match error.use_stderr() {
-        true => ExitCode::from(USAGE_ERROR),
-        false => ExitCode::SUCCESS,
+    match error.print() {
+        _ if error.use_stderr() => ExitCode::from(USAGE_ERROR),
+        // A reader such as `head` may stop early.
+        Err(failed) if failed.kind() != std::io::ErrorKind::BrokenPipe => {
+            output::notice(&format!("Error: cannot write the output: {failed}"));
+            ExitCode::FAILURE
+        }
+        _ => ExitCode::SUCCESS,
     }
 }
 

@@ -90,6 +90,13 @@ impl Backup {
         self.published.state.cluster().map(AsRef::as_ref)
     }
 
+    /// Returns the ports at which the nodes reached its managers.
+    pub fn control_ports(&self) -> std::collections::BTreeSet<u16> {
+        let managers = self.published.state.managers();
+        let ports = managers.filter_map(|node| Some(node.manager.as_ref()?.address.port()));
+        ports.collect()
+    }
+
     /// Returns a summary of its content.
     pub fn content(&self) -> BackupSummary {
         let state = &self.published.state;

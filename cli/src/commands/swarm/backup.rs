@@ -127,7 +127,13 @@ impl Drop for PartialFile {
 pub async fn restore(client: &Client, args: &RestoreArgs) -> anyhow::Result<ExitCode> {
     let addresses = Addresses::read(&args.door)?;
     let (advertise, listen) = (addresses.advertise, addresses.listen);
-    read(&args.file)?;
+    let (ports, port) = (read(&args.file)?.control_ports(), listen.port());
+    if let Some(former) = ports.first().filter(|_| !ports.contains(&port)) {
+        output::notice(&format!(
+            "Warning: this manager will listen on port {port}, but the cluster's nodes look for it on port {former}; \
+             they reconnect by themselves only after a restore with --control-port {former}"
+        ));
+    }
     let file =
         File::open(&args.file).with_context(|| format!("cannot open {}", args.file.display()))?;
     let first = v1::RestoreChunk {
