@@ -117,6 +117,13 @@ pub fn of_networks(view: &View, scope: &[NetworkId]) -> Backends {
     backing
 }
 
+/// Returns the addresses of all tasks on these networks.
+fn addresses_on(view: &View, scope: &[NetworkId]) -> BTreeSet<Ipv4Addr> {
+    let networks = view.networks.iter().filter(|it| scope.contains(&it.id));
+    let endpoints = networks.flat_map(|network| &network.endpoints);
+    endpoints.map(|endpoint| endpoint.address).collect()
+}
+
 /// What follows from a change of backends.
 pub(crate) struct BackendChange {
     before: Backends,
@@ -155,6 +162,11 @@ impl SharedBackends {
         let (mut backends, mut change) = (of_networks(view, scope), None);
         if let Some(before) = known.map(|known| &known.backends) {
             backends.balanced.keep_slots(&before.balanced);
+            let tasks = std::cell::LazyCell::new(|| addresses_on(view, scope));
+            let exists = |address| tasks.contains(&address);
+            backends
+                .balanced
+                .keep_unused_slots(&before.balanced, exists);
             match backends == *before {
                 // Containers compare by pointer first.
                 true => backends.clone_from(before),

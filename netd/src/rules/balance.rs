@@ -18,6 +18,8 @@ const CHOICES: &str = "choices";
 const TARGETS: &str = "targets";
 /// The map of destinations that only tasks may answer, never the node or another holder of the address.
 const TAKEN: &str = "taken";
+/// A destination that loses this many targets at once leaves their slots in the map for now.
+const MIN_UNUSED: usize = 32;
 
 /// Destinations in key order, each with its targets. Clients of a destination without targets are neither routed nor
 /// refused, so they retry.
@@ -25,6 +27,8 @@ const TAKEN: &str = "taken";
 pub struct BalanceTargets {
     /// Shared, because all containers on the same networks have the same.
     targets: Arc<BTreeMap<Vec<u8>, Vec<Vec<u8>>>>,
+    /// Elements of the map of targets that no rule picks any more.
+    unused: Arc<BTreeMap<Vec<u8>, Vec<u8>>>,
     /// The elements of all other maps, by table, map and key.
     others: BTreeMap<(Table, &'static str, Vec<u8>), Datum>,
 }
@@ -69,6 +73,36 @@ impl BalanceTargets {
                     .into_iter()
                     .filter_map(|kept| kept.or_else(|| rest.pop_first())),
             );
+        }
+    }
+
+    /// Keeps the slots that many targets of a VIP have left, until none of their tasks `exists`. Those tasks have this
+    /// table too, so deleting the slots while they stop would cost the square of their number.
+    pub(crate) fn keep_unused_slots(&mut self, before: &Self, exists: impl Fn(Ipv4Addr) -> bool) {
+        let mut unused = BTreeMap::clone(&before.unused);
+        for (key, old) in before.targets.iter() {
+            let count = self.targets.get(key).map_or(0, Vec::len);
+            if old.len().saturating_sub(count) >= MIN_UNUSED {
+                let left = (0u32..).zip(old).skip(count);
+                unused.extend(left.map(|(place, target)| (slot_of(key, place), target.clone())));
+            }
+        }
+        if unused.is_empty() {
+            return;
+        }
+        let mut used = BTreeSet::new();
+        for (key, targets) in self.targets.iter() {
+            for (place, target) in (0u32..).zip(targets) {
+                unused.remove(&slot_of(key, place));
+                used.insert(target);
+            }
+        }
+        let is_stopping = |target: &Vec<u8>| {
+            let address = <[u8; 4]>::try_from(&target[..]);
+            !used.contains(target) && address.is_ok_and(|it| exists(it.into()))
+        };
+        if unused.values().any(is_stopping) {
+            self.unused = Arc::new(unused);
         }
     }
 
@@ -156,11 +190,12 @@ impl BalanceTargets {
                 if others.next() == Some(target) {
                     continue;
                 }
-                // The kernel generates random numbers in host byte order.
-                let mut slot = key.clone();
-                slot.extend(place.to_ne_bytes());
-                all.insert((TARGETS, slot), Datum::Bytes(target.clone()));
+                all.insert((TARGETS, slot_of(key, place)), Datum::Bytes(target.clone()));
             }
+        }
+        let unused = self.unused.iter();
+        for (slot, target) in unused.filter(|it| other.unused.get(it.0) != Some(it.1)) {
+            all.insert((TARGETS, slot.clone()), Datum::Bytes(target.clone()));
         }
         all
     }
@@ -172,6 +207,11 @@ impl BalanceTargets {
             .filter(|count| *count > 0)
             .collect()
     }
+}
+
+fn slot_of(destination: &[u8], place: u32) -> Vec<u8> {
+    // The kernel generates random numbers in host byte order.
+    [destination, &place.to_ne_bytes()].concat()
 }
 
 pub(super) fn port_key(protocol: Protocol, port: u16) -> Vec<u8> {

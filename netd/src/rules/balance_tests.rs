@@ -108,3 +108,30 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn the_slots_of_many_stopping_tasks_are_deleted_after_them() {
+    let (mut maps, mut programmed) = (Maps::default(), ProgrammedTable::default());
+    // The backends, the tasks that exist, and the expected edits and slots.
+    for (live, existing, most_edits, slots) in [
+        (Some(200), 200, 210, 200),
+        (Some(100), 200, 5, 200),
+        (Some(120), 200, 5, 200),
+        (Some(119), 119, 90, 119),
+        (None, 119, 2, 119),
+        (None, 1, 0, 119),
+        (None, 0, 119, 0),
+    ] {
+        let services = live.map(|live| (1, (0..live).collect()));
+        let mut next = balanced(&services.into_iter().collect());
+        next.keep_slots(&programmed.balanced);
+        next.keep_unused_slots(&programmed.balanced, |it| it.octets()[3] < existing);
+        let edits;
+        (edits, programmed) = programmed.change(next, BalanceKey::Vip);
+        assert!(edits.len() <= most_edits, "{live:?}: {}", edits.len());
+        maps.commit(edits);
+        assert_eq!(maps.elements, programmed.balanced.elements());
+        let found = maps.elements.keys().filter(|it| it.0 == super::TARGETS);
+        assert_eq!(found.count(), slots, "{live:?} of {existing}");
+    }
+}
