@@ -3,6 +3,8 @@
 //! `LinuxKernel` executes steps over netlink; `FakeKernel` keeps the same state in memory for the simulation. Neither
 //! makes decisions, and no external program is run.
 
+mod accept_queue;
+mod blocking;
 mod conntrack;
 mod contacted;
 mod describe;
@@ -31,6 +33,7 @@ use std::os::fd::OwnedFd;
 use std::path::PathBuf;
 use std::time::Duration;
 
+pub use accept_queue::pending_connections;
 pub(crate) use describe::describe;
 pub use fake::FakeKernel;
 pub use linux::LinuxKernel;

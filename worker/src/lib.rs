@@ -44,5 +44,6 @@ pub use drill::RestartFn;
 pub use session::address::{OwnAddress, interface_of};
 pub use session::{ClusterInfo, REMOVED};
 pub use skep_image::unpack::{UNPACK_SUBCOMMAND, unpack_main};
+pub use skep_runtime::blocking::use_own_threads;
 pub use task::Exec;
 pub use worker::{Config, Worker, WorkerError};

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use netlink_sys::Socket;
 use tokio::sync::OnceCell;
 
-use super::{link, neighbour, netns, nft, route, socket, sysctl, wireguard};
+use super::{blocking, link, neighbour, netns, nft, route, socket, sysctl, wireguard};
 use crate::step::Step;
 
 /// The netlink sockets of one namespace. They keep it alive, so they are closed when it is removed.
@@ -121,10 +121,6 @@ impl NetlinkHandle {
             Ok::<_, io::Error>(Arc::new(Mutex::new(socket)))
         };
         let socket = Arc::clone(self.netfilter.get_or_try_init(open).await?);
-        tokio::task::spawn_blocking(move || {
-            work(&socket.lock().unwrap_or_else(PoisonError::into_inner))
-        })
-        .await
-        .map_err(io::Error::other)?
+        blocking::run(move || work(&socket.lock().unwrap_or_else(PoisonError::into_inner))).await
     }
 }

@@ -18,7 +18,7 @@ use netlink_sys::{Socket, SocketAddr};
 use nix::sys::socket::{setsockopt, sockopt};
 use tokio::sync::Mutex;
 
-use super::netns;
+use super::{blocking, netns};
 
 /// Number of attempts at a dump before it fails.
 pub(super) const DUMP_TRIES: usize = 16;
@@ -59,7 +59,8 @@ pub(super) fn netfilter() -> io::Result<Socket> {
     Ok(socket)
 }
 
-fn open(protocol: isize) -> io::Result<Socket> {
+/// Opens a socket in the calling thread's namespace.
+pub(super) fn open(protocol: isize) -> io::Result<Socket> {
     let mut socket = Socket::new(protocol)?;
     socket.bind_auto()?;
     socket.connect(&SocketAddr::new(0, 0))?;
@@ -126,8 +127,7 @@ impl Handle {
     /// Sends a request on a blocking thread.
     async fn slow(&self, message: RouteNetlinkMessage, flags: u16) -> io::Result<Responses> {
         let socket = Arc::clone(&self.0).lock_owned().await;
-        let done = tokio::task::spawn_blocking(move || exchange(&socket, message, flags));
-        done.await.map_err(io::Error::other)?
+        blocking::run(move || exchange(&socket, message, flags)).await
     }
 }
 

@@ -1,13 +1,15 @@
 //! Runs the blocking steps of containers on a few threads, however many containers start or stop at once.
 
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::Semaphore;
-use tokio::task::JoinError;
+use tokio::task::{JoinError, JoinHandle};
 
 /// Steps that run at once. Most wait for a kernel lock that all containers share.
-const CONCURRENT: usize = 10;
+const CONCURRENT: usize = 8;
 /// A step stops counting when no step has finished for this long, so that a hung file server holds up no other
 /// container. While steps finish, the machine is only busy, and more threads would not help.
 const STALL: Duration = Duration::from_secs(1);
@@ -16,6 +18,33 @@ const MAX_PERIODS: usize = 10;
 
 static TURNS: Semaphore = Semaphore::const_new(CONCURRENT);
 static FINISHED: AtomicUsize = AtomicUsize::new(0);
+static POOL: OnceLock<Runtime> = OnceLock::new();
+/// A permit for each free thread of the pool. A step that hangs keeps its permit.
+static THREADS: Semaphore = Semaphore::const_new(CONCURRENT);
+
+/// Gives the steps threads of their own. The runtime's pool starts a thread whenever none is idle at that instant, which
+/// on a busy machine adds dozens. Only for a process whose threads all have the same namespaces.
+///
+/// # Errors
+/// Fails if the pool cannot be created.
+pub fn use_own_threads() -> std::io::Result<()> {
+    let mut pool = Builder::new_current_thread();
+    let pool = pool.max_blocking_threads(CONCURRENT).thread_name("skep");
+    let pool = pool.build()?;
+    POOL.get_or_init(|| pool);
+    Ok(())
+}
+
+fn spawn<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> JoinHandle<T> {
+    let Some((pool, thread)) = POOL.get().zip(THREADS.try_acquire().ok()) else {
+        return tokio::task::spawn_blocking(work);
+    };
+    let runtime = Handle::current();
+    pool.spawn_blocking(move || {
+        let (_thread, _entered) = (thread, runtime.enter());
+        work()
+    })
+}
 
 /// Like [`tokio::task::spawn_blocking`], but waits for its turn first.
 ///
@@ -25,7 +54,7 @@ pub async fn run<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, JoinError> {
     let turn = TURNS.acquire().await;
-    let mut running = tokio::task::spawn_blocking(work);
+    let mut running = spawn(work);
     for _ in 0..MAX_PERIODS {
         let finished = FINISHED.load(Ordering::Relaxed);
         if let Ok(done) = tokio::time::timeout(STALL, &mut running).await {

@@ -308,8 +308,7 @@ impl<S: Source + 'static> ContainerExec<S> {
         let Some(pid) = self.container(task).ok().and_then(|it| it.pid()) else {
             return 0;
         };
-        let counted = blocking::run(move || queue::of_process(pid)).await;
-        counted.unwrap_or_default()
+        queue::pending(pid).await
     }
 
     /// Kills all processes of the container.

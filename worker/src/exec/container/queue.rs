@@ -7,9 +7,22 @@ const TCP_LISTEN: &str = "0A";
 /// The state `TCP_SYN_RECV`: the handshake is in progress.
 const TCP_SYN_RECV: &str = "03";
 
-/// Returns the number of pending connections in a process's network namespace; zero if the process is gone. Blocks
-/// briefly.
-pub(super) fn of_process(pid: i32) -> usize {
+/// Returns the number of pending connections in a process's network namespace; zero if the process is gone.
+pub(super) async fn pending(pid: i32) -> usize {
+    let Ok(ns) = fs::File::open(format!("/proc/{pid}/ns/net")) else {
+        return 0;
+    };
+    match skep_netd::kernel::pending_connections(ns.into()).await {
+        Ok(pending) => pending,
+        Err(_) => {
+            let counted = skep_runtime::blocking::run(move || of_process(pid));
+            counted.await.unwrap_or_default()
+        }
+    }
+}
+
+/// Like [`pending`], for a kernel without `sock_diag`. Blocks for about 10 ms.
+fn of_process(pid: i32) -> usize {
     let read = |name: &str| fs::read_to_string(format!("/proc/{pid}/net/{name}")).ok();
     // Reading a table walks the sockets of the whole machine, so the empty ones are skipped.
     let tables = [
