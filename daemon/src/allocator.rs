@@ -1,14 +1,36 @@
-//! Returns freed heap memory to the system.
+//! Keeps glibc's heap close to the memory in use.
 //!
-//! glibc shrinks a heap only from its end, so a daemon would otherwise stay as large as it was at its busiest.
-#![expect(unsafe_code, reason = "`malloc_trim` has no safe wrapper")]
+//! By default it has eight arenas per core, and each stays as large as it was at its busiest. mimalloc used more memory
+//! on a busy node, and was no faster.
+#![expect(
+    unsafe_code,
+    reason = "`mallopt` and `malloc_trim` have no safe wrappers"
+)]
 
 use std::time::Duration;
 
-/// One pass takes about a millisecond for 100 MiB, and blocks the allocations of one arena at a time.
+/// A pass blocks the allocations of one arena at a time.
 const INTERVAL: Duration = Duration::from_secs(5);
+/// The number of threads that allocate much: those of the daemon's runtime and of Raft.
+const MAX_ARENAS: usize = 4;
+/// Larger blocks are mapped one by one. glibc would raise this up to 32 MiB, and keep twice as much free in each arena.
+const MMAP_THRESHOLD: libc::c_int = 2 << 20;
 
-/// Runs until it is dropped.
+/// Must be called before the first thread starts.
+pub(crate) fn configure() {
+    let cores = std::thread::available_parallelism().map_or(1, usize::from);
+    let arenas = libc::c_int::try_from(cores.min(MAX_ARENAS)).unwrap_or(1);
+    for (parameter, value) in [
+        (libc::M_ARENA_MAX, arenas),
+        (libc::M_MMAP_THRESHOLD, MMAP_THRESHOLD),
+        (libc::M_TRIM_THRESHOLD, 2 * MMAP_THRESHOLD),
+    ] {
+        // SAFETY: it sets a number under the allocator's lock.
+        unsafe { libc::mallopt(parameter, value) };
+    }
+}
+
+/// Returns free pages to the system, until it is dropped.
 pub(crate) async fn trim_periodically() {
     loop {
         tokio::time::sleep(INTERVAL).await;

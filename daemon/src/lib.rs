@@ -46,6 +46,8 @@ const THREADS: usize = 2;
 /// # Errors
 /// Fails if the daemon cannot start or hits a fatal error.
 pub fn run(config: Config) -> anyhow::Result<ExitCode> {
+    #[cfg(target_env = "gnu")]
+    allocator::configure();
     set_umask();
     logging::start(&config)?;
     if let Err(error) = skep_netd::descriptors::raise_limit() {
@@ -58,6 +60,7 @@ pub fn run(config: Config) -> anyhow::Result<ExitCode> {
         .enable_all()
         .build()
         .context("cannot start threads")?;
+    skep_worker::use_own_threads().context("cannot start threads")?;
     #[cfg(target_env = "gnu")]
     runtime.spawn(allocator::trim_periodically());
     runtime.block_on(serve::serve(config))?;
