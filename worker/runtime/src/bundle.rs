@@ -164,6 +164,10 @@ pub struct Bundle {
     pub log_attributes: BTreeMap<String, String>,
     /// Whether rotated files of the log are compressed.
     pub log_compress: bool,
+    /// A log file that outlives the container, in place of the one in its directory.
+    pub log_path: Option<PathBuf>,
+    /// Whether attached clients may write to its standard input, which is empty otherwise.
+    pub input: bool,
 }
 
 impl Default for LogLimits {
@@ -237,6 +241,8 @@ impl ContainerPlan {
             log: self.log,
             log_attributes: BTreeMap::new(),
             log_compress: false,
+            log_path: None,
+            input: false,
         }
     }
 

@@ -3,6 +3,7 @@
 //! Every container has a supervisor that outlives this daemon. All of the runtime's state can be rebuilt from its two
 //! root directories. It fetches no images, attaches no networks and knows nothing of tasks.
 
+mod attach;
 mod container;
 mod descendants;
 mod ended;
@@ -18,6 +19,7 @@ mod terminal;
 #[cfg(test)]
 mod tests;
 
+pub use attach::Attached;
 pub use container::{Container, State};
 pub use ended::Ended;
 pub use error::RuntimeError;
@@ -251,6 +253,7 @@ impl Inner {
             created_ms: now_ms(),
             program: bundle.spec.process().as_ref().map(ProcessDefaults::of),
             logless: bundle.log.is_none(),
+            log_path: bundle.log_path.clone(),
             mounts: Mounted::of(bundle.spec.mounts().as_deref().unwrap_or_default()),
             stop_grace: Some(bundle.stop_grace),
             anchors: (std::iter::once(&paths.lasting).chain(&bundle.writes_to))

@@ -27,6 +27,8 @@ pub struct Container {
     pub start: Option<OwnedFd>,
     /// The pipe on which the child reports; EOF means that exec succeeded.
     pub report: Option<OwnedFd>,
+    /// The writing end of its standard input, if that is a pipe.
+    pub input: Option<OwnedFd>,
     pub output: Option<OwnedFd>,
     pub errors: Option<OwnedFd>,
     pub log: Log,
@@ -41,8 +43,8 @@ struct ParentEnds {
 
 /// Where the child's output can be read.
 enum Output {
-    /// Standard output and standard error.
-    Pipes(OwnedFd, OwnedFd),
+    /// Standard input if it is a pipe, standard output and standard error.
+    Pipes(Option<OwnedFd>, OwnedFd, OwnedFd),
     /// The socket on which the child sends its terminal's master before it reports.
     MasterFrom(UnixStream),
 }
@@ -62,7 +64,7 @@ pub fn launch(plan: LaunchPlan) -> Result<Container, (LaunchPlan, Failure)> {
     match try_launch(&plan) {
         Ok(Ok((pid, pidfd, listener, ends, log))) => {
             let (start, report) = (Some(ends.start), Some(ends.report));
-            let (output, errors) = ends.output.descriptors();
+            let (input, output, errors) = ends.output.descriptors();
             let note = StateRecord::Created {
                 pid,
                 supervisor: std::process::id().cast_signed(),
@@ -74,6 +76,7 @@ pub fn launch(plan: LaunchPlan) -> Result<Container, (LaunchPlan, Failure)> {
                 listener,
                 start,
                 report,
+                input,
                 output,
                 errors,
                 log,
@@ -213,21 +216,28 @@ fn streams(plan: &LaunchPlan) -> Result<(Streams, Output), SetupError> {
             .and_then(|()| kernel::chmod(end.as_fd(), 0o666))
             .map_err(during("set the permissions of the output pipes"))?;
     }
-    let input =
-        kernel::open(c"/dev/null", libc::O_RDONLY).map_err(during("open the null device"))?;
+    let null =
+        || kernel::open(c"/dev/null", libc::O_RDONLY).map_err(during("open the null device"));
+    let (input, to_input) = match plan.input.then(pipe).transpose()? {
+        Some((input, to_input)) => (input, Some(to_input)),
+        None => (null()?, None),
+    };
+    if to_input.is_some() {
+        kernel::chmod(input.as_fd(), 0o644).map_err(during("set the mode of the input pipe"))?;
+    }
     let files = Streams::Files([input, child_output, child_errors]);
-    Ok((files, Output::Pipes(output, errors)))
+    Ok((files, Output::Pipes(to_input, output, errors)))
 }
 
 impl Output {
-    /// Returns the child's stdout and, if separate, its stderr. Call after the child has reported.
-    fn descriptors(self) -> (Option<OwnedFd>, Option<OwnedFd>) {
+    /// Returns the child's input pipe, its stdout and, if separate, its stderr. Call after the child has reported.
+    fn descriptors(self) -> (Option<OwnedFd>, Option<OwnedFd>, Option<OwnedFd>) {
         match self {
-            Self::Pipes(output, errors) => (Some(output), Some(errors)),
+            Self::Pipes(input, output, errors) => (input, Some(output), Some(errors)),
             Self::MasterFrom(socket) => {
                 let mut came = Vec::new();
                 let _ = pass::receive(socket.as_fd(), &mut [0], &mut came);
-                (came.pop(), None)
+                (None, came.pop(), None)
             }
         }
     }

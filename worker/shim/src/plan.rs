@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use std::ffi::{CStr, CString};
 
 /// The format version of the plan. A supervisor rejects any other.
-pub const VERSION: u16 = 3;
+pub const VERSION: u16 = 4;
 
 /// Maximum number of bind mounts with shared or slave propagation per container.
 pub const MAX_PROPAGATED_BINDS: usize = 32;
@@ -42,6 +42,8 @@ pub struct LaunchPlan {
     pub program: Program,
     /// True if it gets its own pseudo-terminal for input and output.
     pub terminal: bool,
+    /// True if attached clients may write to its standard input or its terminal.
+    pub input: bool,
     /// The log for its output; `None` discards the output.
     pub log: Option<Log>,
 }

@@ -39,6 +39,13 @@ pub enum Request {
     Held,
     /// Kill the container when `CLOCK_BOOTTIME` reaches this many milliseconds, unless a later time is given before.
     Lease(u64),
+    /// Attach a client to the main process. Three descriptors are passed with the frame: non-blocking pipes that get a
+    /// copy of its output and of its errors, and a socket to which its input is sent if it has one.
+    Attach,
+    /// Close the supervisor's end of the main process's input pipe.
+    CloseInput,
+    /// Set the rows and columns of the main process's terminal, if it has one.
+    Resize(u16, u16),
 }
 
 /// An exec process. It gets the container's rlimits, capabilities and seccomp filter.

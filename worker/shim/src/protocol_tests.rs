@@ -40,6 +40,9 @@ fn released_bytes_never_change() {
     assert_eq!(bytes(&Request::Hold), [1, 0, 0, 0, 7]);
     assert_eq!(bytes(&Request::Lease(5)), [2, 0, 0, 0, 9, 5]);
     assert_eq!(bytes(&Request::Held), [1, 0, 0, 0, 8]);
+    assert_eq!(bytes(&Request::Attach), [1, 0, 0, 0, 10]);
+    assert_eq!(bytes(&Request::CloseInput), [1, 0, 0, 0, 11]);
+    assert_eq!(bytes(&Request::Resize(2, 3)), [3, 0, 0, 0, 12, 2, 3]);
     assert_eq!(bytes(&Reply::Started { pid: 7 }), [2, 0, 0, 0, 6, 14]);
     let exec = Exec {
         candidates: vec![c"/a".into()],

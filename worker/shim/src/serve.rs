@@ -3,16 +3,19 @@
 //! It exits once the container has exited and the state file is written or, if that write fails, once a daemon has
 //! received the exit status.
 
+mod clients;
+
 use crate::exec_process::{self, ExecProcess};
+use crate::kernel;
 use crate::kernel::pass;
 use crate::kernel::wait::{self, WaitStatus, Watch};
-use crate::kernel::{self, Errno};
 use crate::launch::Container;
 use crate::lease::{self, Lease};
 use crate::log::Stream;
 use crate::report::{self, Report};
 use crate::send;
 use crate::state_file::{never_ran, now_ms, oom_kills, write_state_file};
+use clients::Clients;
 use skep_shim::protocol::{
     self, Exec, Exit, Failure, FrameError, Reply, Request, Stage, StateRecord,
 };
@@ -58,6 +61,7 @@ struct Supervisor {
     /// The daemon's descriptors that must outlive it.
     held: Vec<OwnedFd>,
     lease: Option<Lease>,
+    clients: Clients,
     chunk: Vec<u8>,
 }
 
@@ -89,6 +93,7 @@ pub fn serve(container: Container, mut first: UnixStream) -> ExitCode {
         killed: false,
         held: Vec::new(),
         lease: None,
+        clients: Clients::default(),
         chunk: vec![0; CHUNK],
     };
     supervisor.add(first);
@@ -127,7 +132,7 @@ impl Supervisor {
         }
     }
 
-    fn sleep(&self) -> kernel::Result<Ready> {
+    fn sleep(&mut self) -> kernel::Result<Ready> {
         let container = &self.container;
         let nothing = || Watch {
             fd: -1,
@@ -143,11 +148,13 @@ impl Supervisor {
         } else {
             nothing()
         };
+        let behind = self.clients.is_behind();
+        let stream = |fd| if behind { nothing() } else { maybe(fd) };
         let mut watches = vec![
             wait::watch(container.listener.as_fd()),
             wait::watch(container.pidfd.as_fd()),
-            maybe(&container.output),
-            maybe(&container.errors),
+            stream(&container.output),
+            stream(&container.errors),
             report,
         ];
         watches.extend(
@@ -157,6 +164,8 @@ impl Supervisor {
         );
         let programs = watches.len();
         watches.extend(self.execs.iter().flat_map(ExecProcess::watches));
+        let clients = watches.len();
+        watches.extend(self.clients.watches());
         wait::poll(
             &mut watches,
             if container.log.is_compressing() {
@@ -165,8 +174,9 @@ impl Supervisor {
                 -1
             },
         )?;
+        self.clients.serve(&watches[clients..]);
         let woken = |index: usize| watches.get(index).is_some_and(|watch| watch.revents != 0);
-        let execs = (programs..watches.len()).step_by(2);
+        let execs = (programs..clients).step_by(2);
         Ok(Ready {
             listener: woken(0),
             first_process: woken(1),
@@ -209,29 +219,6 @@ impl Supervisor {
         }
         if ready.first_process {
             self.learn_end();
-        }
-    }
-
-    /// Copies once from a pipe to the log; true while there may be more.
-    fn copy(&mut self, stream: Stream) -> bool {
-        let pipe = match stream {
-            Stream::Output => &mut self.container.output,
-            Stream::Errors => &mut self.container.errors,
-        };
-        let Some(open) = pipe else { return false };
-        match kernel::read(open.as_fd(), &mut self.chunk) {
-            Ok(count) if count > 0 => {
-                self.container
-                    .log
-                    .take(stream, self.chunk.get(..count).unwrap_or_default());
-                true
-            }
-            Err(Errno(libc::EAGAIN | libc::EINTR)) => false,
-            // At the end a pipe returns zero bytes, and a terminal with no open peer returns an error.
-            _ => {
-                *pipe = None;
-                false
-            }
         }
     }
 
@@ -306,16 +293,6 @@ impl Supervisor {
         });
     }
 
-    fn is_readable(&self, stream: Stream) -> bool {
-        let pipe = match stream {
-            Stream::Output => &self.container.output,
-            Stream::Errors => &self.container.errors,
-        };
-        let Some(pipe) = pipe else { return false };
-        let mut watches = [wait::watch(pipe.as_fd())];
-        wait::poll(&mut watches, 0).is_ok() && watches[0].revents != 0
-    }
-
     /// Reads from a connection and handles its complete requests. Returns false if it should be closed.
     fn listen_to(&mut self, index: usize) -> bool {
         let Some(connection) = self.connections.get_mut(index) else {
@@ -370,6 +347,15 @@ impl Supervisor {
             Request::Exec(exec) => self.begin(index, exec).err().map(Reply::Refused),
             Request::Signal(signal) => Some(self.signal(index, *signal)),
             Request::Lease(until_ms) => Some(reply_to(self.lease(*until_ms))),
+            Request::Attach => {
+                let passed = std::mem::take(&mut self.connections.get_mut(index)?.descriptors);
+                Some(self.attach(passed))
+            }
+            Request::CloseInput => {
+                self.container.input = None;
+                Some(Reply::Done)
+            }
+            Request::Resize(rows, columns) => Some(self.resize((*rows, *columns))),
             Request::Hold => {
                 self.held = std::mem::take(&mut self.connections.get_mut(index)?.descriptors);
                 Some(Reply::Done)
@@ -469,6 +455,11 @@ impl Supervisor {
             &self.container.plan.notes.ended,
             &StateRecord::Ended(exit.clone()),
         );
+        // Once a daemon knows of the exit, it may start another supervisor at the same path.
+        let socket = self.container.plan.notes.socket.clone();
+        if noted.is_ok() {
+            let _ = std::fs::remove_file(&socket);
+        }
         let ended = Reply::Ended(exit.clone());
         for connection in &mut self.connections {
             if connection.waits {
@@ -479,7 +470,12 @@ impl Supervisor {
         while noted.is_err() && !self.delivered {
             self.linger(&ended);
         }
-        let _ = std::fs::remove_file(&self.container.plan.notes.socket);
+        if noted.is_err() {
+            let _ = std::fs::remove_file(&socket);
+        }
+        // A slow client must keep neither the daemon's sockets nor a request waiting.
+        drop((self.container, self.connections, self.held, self.lease));
+        self.clients.finish();
         ExitCode::SUCCESS
     }
 

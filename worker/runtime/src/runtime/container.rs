@@ -134,7 +134,8 @@ impl Container {
     /// Returns the path of its log file; older ones end in `.1`, `.2` and so on.
     #[must_use]
     pub fn log_path(&self) -> PathBuf {
-        self.place.log()
+        let own = self.record.log_path.clone();
+        own.unwrap_or_else(|| self.place.log())
     }
 
     /// Returns the reason if the container has no log.
@@ -363,7 +364,11 @@ impl Container {
         self.failed("run a program in", source)
     }
 
-    async fn ask(&self, act: &'static str, request: &Request) -> Result<Reply, RuntimeError> {
+    pub(super) async fn ask(
+        &self,
+        act: &'static str,
+        request: &Request,
+    ) -> Result<Reply, RuntimeError> {
         let exchange = async {
             Connection::open(&self.place.socket())
                 .await?

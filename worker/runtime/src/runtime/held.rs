@@ -53,7 +53,7 @@ impl Container {
         self.within_timeout("get the sockets of", exchange).await
     }
 
-    async fn within_timeout<T>(
+    pub(super) async fn within_timeout<T>(
         &self,
         act: &'static str,
         exchange: impl Future<Output = Result<T, ShimError>>,

@@ -136,8 +136,9 @@ fn build(bundle: &Bundle, around: PlanInputs<'_>) -> Result<LaunchPlan, PlanErro
             .unwrap_or(false),
         program: program(process, around.filter)?,
         terminal: process.terminal().unwrap_or(false),
+        input: bundle.input,
         log: bundle.log.map(|bounds| Log {
-            path: path(&place.log()),
+            path: path(bundle.log_path.as_ref().unwrap_or(&place.log())),
             max_bytes: bounds.max_bytes,
             max_files: bounds.max_files.max(1),
             compress: bundle.log_compress,

@@ -43,6 +43,9 @@ pub struct Record {
     /// True if its output is not kept.
     #[serde(default)]
     pub logless: bool,
+    /// Its log file, if that is not in its own directory.
+    #[serde(default)]
+    pub log_path: Option<PathBuf>,
     /// Its mounts other than the standard ones; absent in records of earlier releases.
     #[serde(default)]
     pub mounts: Vec<Mounted>,

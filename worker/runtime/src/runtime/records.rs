@@ -61,6 +61,7 @@ impl Inner {
             created_ms: now_ms(),
             program: None,
             logless: false,
+            log_path: None,
             mounts: Vec::new(),
             stop_grace: None,
             anchors: Vec::new(),
