@@ -1,5 +1,7 @@
-//! File operations that stay safe with untrusted input: bounded reads, paths in image layers, and removal of trees of any depth.
+//! File operations that stay safe with untrusted input: bounded reads, paths in image layers, copies through tar
+//! archives, and removal of trees of any depth.
 
+pub mod archive;
 pub mod cleanup;
 pub mod disk_space;
 pub mod input;

@@ -1,0 +1,98 @@
+//! Copies files to and from tar archives, below a root that another program may change meanwhile.
+//!
+//! Every path is resolved by the kernel as if that root were `/`, and every later step works on a descriptor and one
+//! name, so no link leads outside.
+
+mod pack;
+#[cfg(test)]
+mod tests;
+mod unpack;
+
+use std::ffi::OsStr;
+use std::io;
+use std::os::fd::OwnedFd;
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+
+use rustix::fs::{AtFlags, Mode, OFlags, ResolveFlags, Stat};
+use rustix::io::Errno;
+
+pub use pack::Mounts;
+pub use unpack::Owners;
+
+/// Links that one path may pass, as in the kernel.
+const MAX_LINKS: usize = 40;
+/// The one extended attribute that is copied, as in Docker.
+const CAPABILITY: &str = "security.capability";
+const CAPABILITY_RECORD: &str = "SCHILY.xattr.security.capability";
+
+/// A directory that paths cannot leave. A path that ends in a slash follows a link; any other names the link itself.
+#[derive(Debug)]
+pub struct Root(OwnedFd);
+
+fn at(path: &Path, error: &io::Error) -> io::Error {
+    io::Error::new(error.kind(), format!("{}: {error}", path.display()))
+}
+
+/// Returns the last name of a path as it is written: `.` if the path ends in a slash or in dots.
+pub fn last_name(path: &Path) -> &OsStr {
+    let mut names = path.as_os_str().as_bytes().rsplit(|byte| *byte == b'/');
+    match names.next().unwrap_or_default() {
+        b"" | b"." | b".." => OsStr::new("."),
+        name => OsStr::from_bytes(name),
+    }
+}
+
+impl Root {
+    /// Opens a directory as the root.
+    ///
+    /// # Errors
+    /// Fails if it is no directory.
+    pub fn open(path: &Path) -> io::Result<Self> {
+        let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
+        let opened = rustix::fs::open(path, flags, Mode::empty());
+        opened.map(Self).map_err(|errno| at(path, &errno.into()))
+    }
+
+    fn directory(&self, path: &Path) -> Result<OwnedFd, Errno> {
+        let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
+        let resolve = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS;
+        crate::resolve::openat2(
+            &self.0,
+            Path::new("/").join(path),
+            flags,
+            Mode::empty(),
+            resolve,
+        )
+    }
+
+    /// Returns the directory that holds `path`, and its name there.
+    fn locate<'p>(&self, path: &'p Path) -> Result<(OwnedFd, &'p OsStr), Errno> {
+        let name = last_name(path);
+        let directory = path.parent().filter(|_| name != ".").unwrap_or(path);
+        Ok((self.directory(directory)?, name))
+    }
+
+    /// Describes a file.
+    ///
+    /// # Errors
+    /// Fails if it does not exist.
+    pub fn stat(&self, path: &Path) -> io::Result<Stat> {
+        let stat = |(directory, name): (OwnedFd, &OsStr)| {
+            rustix::fs::statat(directory, name, AtFlags::SYMLINK_NOFOLLOW)
+        };
+        let found = self.locate(path).and_then(stat);
+        found.map_err(|errno| at(path, &errno.into()))
+    }
+
+    /// Returns the absolute path that a link finally points to, whether or not that exists; `None` if it is no link.
+    pub fn link_target(&self, path: &Path) -> Option<PathBuf> {
+        let follow = |path: &PathBuf| {
+            let (directory, name) = self.locate(path).ok()?;
+            let target = rustix::fs::readlinkat(directory, name, Vec::new()).ok()?;
+            Some(path.parent()?.join(OsStr::from_bytes(target.as_bytes())))
+        };
+        let first = follow(&Path::new("/").join(path));
+        std::iter::successors(first, follow).take(MAX_LINKS).last()
+    }
+}
